@@ -59,20 +59,20 @@ use trust::{Authority, User};
 pub struct State {
     /// The last applied entry.
     pub revision: Revision,
-    /// The last revision that changed what the scheduler looks at: nodes, sessions, services, slots' placements.
-    /// Reports of instance states do not count.
+    /// The last revision that changed a scheduler input: nodes, sessions, services or placements. Reports of instance states do
+    /// not count.
     pub topology: Revision,
-    /// The last revision that changed what agents observed of instances.
+    /// The last revision that changed the observed state of an instance.
     pub observed: Revision,
-    /// What of the topology changed when.
+    /// The revisions at which the individual parts of the topology last changed.
     pub modified_revision: ModifiedRevisions,
     /// The last revision that changed an address of a node: part of the version of the voters' list.
     pub addresses: Revision,
-    /// The stamp of the last command. It runs backwards only at `clock_corrected`.
+    /// The timestamp of the last command. It moves backwards only at `clock_corrected`.
     pub now: Timestamp,
     /// The last revision that set `now` back.
     pub clock_corrected: Revision,
-    /// The feature level in force ([`features`]); 0 in states of versions that knew none. It only rises.
+    /// The active feature level ([`features`]); 0 in states from versions without feature levels. It only increases.
     pub features: u32,
     /// Identity and settings; `None` until `Bootstrap`.
     pub cluster: Option<Cluster>,
@@ -86,21 +86,20 @@ pub struct State {
     pub sessions: OrdMap<SessionId, Session>,
     /// All services.
     pub services: OrdMap<ServiceName, Arc<Service>>,
-    /// All slots that hold a placement or remember something.
+    /// All slots that have a placement or other recorded state.
     pub slots: OrdMap<SlotId, Slot>,
     /// Join tokens by their public id.
     pub tokens: OrdMap<String, TokenGrant>,
-    /// Answers to retried writes.
+    /// The replies for retried writes.
     pub clients: ClientTable,
     /// The CAs, oldest first; the last one signs.
     pub authorities: Vec<Arc<Authority>>,
-    /// Who operates the cluster from elsewhere.
+    /// The users who access the cluster remotely.
     pub users: OrdMap<UserName, User>,
-    /// What services may know and nobody may see.
+    /// The encrypted secrets, by name.
     pub secrets: OrdMap<SecretName, Arc<Secret>>,
-    /// What they are encrypted with, oldest first. The keys themselves are never here.
+    /// The records of the secrets' encryption keys, oldest first. The keys themselves are never in the state.
     pub secret_keys: Vec<SecretKey>,
-    /// Who did what.
     pub audit: AuditTrail,
     /// The configured number of voters, and pinned nodes.
     pub voting: voting::Voting,
@@ -133,13 +132,12 @@ pub struct State {
 pub struct Cluster {
     /// Random, from `muster init`.
     pub id: ClusterId,
-    /// Its name.
     pub name: String,
-    /// Which life of this cluster.
+    /// Changes with each disaster recovery.
     pub incarnation: Incarnation,
     /// The configured timing. Open sessions follow it through their terms (LEASES.md R15).
     pub timing: Timing,
-    /// When it was made.
+    /// When it was created.
     pub created: Timestamp,
 }
 
@@ -162,7 +160,7 @@ impl State {
         self.nodes.get(&node).map_or_else(|| format!("#{node}"), |n| n.name.to_string())
     }
 
-    /// The name, if the node is there.
+    /// A node's name, if the node exists.
     #[must_use]
     pub fn node_name(&self, node: NodeId) -> Option<NodeName> {
         self.nodes.get(&node).map(|n| n.name.clone())
@@ -174,7 +172,7 @@ impl State {
         self.membership.contains(node) || self.standbys.contains(&node)
     }
 
-    /// Whom a node asks for what only members of Raft have: all of them but itself, the voters first.
+    /// All Raft members except this node, voters first. A node requests data that only Raft members have from these.
     #[must_use]
     pub fn members_besides(&self, node: NodeId) -> Vec<NodeId> {
         let voters = self.membership.voters();
@@ -188,7 +186,7 @@ impl State {
         self.slots.range(first..).take_while(move |(id, _)| id.service == *service)
     }
 
-    /// All slots in order, with their services. Both tables have the order of the names, so nothing is looked up.
+    /// All slots in order, with their services. Both tables are sorted by name, so no lookups are needed.
     pub fn slots_with_services(&self) -> impl Iterator<Item = (Option<&Arc<Service>>, &SlotId, &Slot)> {
         let mut services = self.services.iter().peekable();
         self.slots.iter().map(move |(id, slot)| {
@@ -206,8 +204,8 @@ impl State {
         })
     }
 
-    /// Whether a slot should have an instance: its service is to run and has such a slot. Whether a node can take
-    /// it now is another question.
+    /// Whether a slot should have an instance: its service should run and has such a slot. This does not imply that a node can
+    /// take it.
     #[must_use]
     pub fn wants(&self, slot: &SlotId) -> bool {
         let Some(service) = self.services.get(&slot.service).filter(|s| s.wanted) else { return false };

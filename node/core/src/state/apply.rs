@@ -59,28 +59,27 @@ use crate::plan::Plan;
 use crate::refusal::Refusal;
 use crate::state::State;
 
-/// What an applied command answers.
+/// The reply to an applied command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reply {
     /// The entry's index.
     pub revision: Revision,
-    /// Whether anything changed; a write that wishes what is already so changes nothing.
+    /// Whether anything changed. False if the requested state was already in effect.
     pub changed: bool,
-    /// What was made.
     pub value: ReplyValue,
 }
 
-/// What a command made.
+/// The value that a command returns.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum ReplyValue {
-    /// Nothing to name.
+    /// No value.
     #[default]
     Nothing,
     /// A node.
     Node(NodeId),
     /// A session.
     Session(SessionId),
-    /// What happened to each declared service.
+    /// The result for each applied service spec.
     Services(Vec<(ServiceName, Declared)>),
 }
 
@@ -94,14 +93,11 @@ impl ReplyValue {
     }
 }
 
-/// What a declaration did.
+/// The result of applying a service spec.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Declared {
-    /// It is new.
     Created,
-    /// It changed.
     Changed,
-    /// It was so already.
     Unchanged,
 }
 
@@ -117,21 +113,21 @@ impl Declared {
     }
 }
 
-/// What an entry did.
+/// The outcome of applying an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// The answer to its proposer.
+    /// The reply to its proposer.
     pub reply: Result<Reply, Refusal>,
-    /// What to tell the world.
+    /// The events to publish.
     pub events: Vec<Event>,
-    /// What it added to the audit trail.
+    /// The records that it added to the audit trail.
     pub audit: Vec<Arc<AuditRecord>>,
 }
 
-/// What one kind of command hands back to [`State::apply`].
+/// The result that a command's handler returns to [`State::apply`].
 pub(crate) struct Effect {
     changed: bool,
-    /// Whether the scheduler has something new to look at.
+    /// Whether a scheduler input changed.
     topology: bool,
     value: ReplyValue,
 }
@@ -161,7 +157,7 @@ impl State {
         if let Some(reply) = self.clients.answered(proposal.request) {
             return Outcome { reply, events: Vec::new(), audit: Vec::new() };
         }
-        // Afterwards what it names may be gone.
+        // Describe the command first, because applying it may remove the objects that it names.
         let act = Act::of(self, &proposal.actor, &proposal.command);
         let (tables, rules) = (self.tables(), self.features);
         let mut events = Vec::new();
@@ -179,7 +175,7 @@ impl State {
                 if self.features == rules {
                     self.mark_modified(tables.as_ref());
                 } else {
-                    // Plans that were made before went by other rules.
+                    // Earlier plans were computed under a different feature level.
                     self.mark_all_modified();
                 }
             }
@@ -204,7 +200,7 @@ impl State {
         self.mark_all_modified();
         self.membership = Membership { id: MembershipId(at.0), configs };
         self.standbys = standbys.into_iter().collect();
-        // The founder's own entry comes before `Bootstrap`: there is no time and no name to tell yet.
+        // The founding node's entry precedes `Bootstrap`, so there is no time and no name for an event yet.
         if self.cluster.is_none() {
             return Vec::new();
         }
@@ -214,7 +210,7 @@ impl State {
         vec![self.event(EventKind::MembershipChanged, format!("voters: {voters}")).with("voters", voters)]
     }
 
-    /// Applies an entry without content: a new leader's first.
+    /// Applies a blank entry, which is a new leader's first.
     pub fn apply_blank(&mut self, at: Revision) {
         self.revision = at;
     }
@@ -342,7 +338,7 @@ impl State {
         Event { service, instance: Some(slot.clone()), ..self.node_event(kind, node, message) }
     }
 
-    /// The state as it would be with a session closed: what the leader plans a failover on.
+    /// The state with a session closed, on which the leader plans a failover.
     #[must_use]
     pub fn without_session(&self, session: SessionId) -> Self {
         let mut state = self.clone();
@@ -351,7 +347,8 @@ impl State {
         state
     }
 
-    /// The same, with every fence of that session's host taken to succeed: the state from which simulations continue.
+    /// Like [`Self::without_session`], but assumes that every fence of the session's host succeeds. Simulations continue from
+    /// this state.
     #[must_use]
     pub fn without_host_of(&self, session: SessionId) -> Self {
         let mut state = self.without_session(session);
@@ -359,14 +356,14 @@ impl State {
         state
     }
 
-    /// Takes in what a host would report, on a copy that is only thought about: nothing is noted for late plans or retries.
+    /// Applies a host's report to a simulated copy of the state. Nothing is recorded for late plans or retries.
     pub(crate) fn suppose(&mut self, report: &Command, now: crate::time::Timestamp) {
         (self.revision, self.now) = (Revision(self.revision.0 + 1), self.now.max(now));
-        // One that came too late changes nothing, here as in the log.
+        // A stale report changes nothing, as in the log.
         let _refused = self.dispatch(report, &mut Vec::new());
     }
 
-    /// The state after a plan, judged as `apply` would: what `simulate` shows.
+    /// The state after a plan, validated as by `apply`. `simulate` shows this state.
     #[must_use]
     pub fn with_plan(&self, plan: &Plan) -> Self {
         let mut state = self.clone();

@@ -74,7 +74,6 @@ pub struct SavedBackup {
 /// A scheduled backup that failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FailedBackup {
-    /// When.
     pub time: Timestamp,
     /// The node that tried.
     pub node: NodeName,
@@ -97,7 +96,7 @@ impl BackupSchedule {
     /// Checks the limits. The syntax of the recipients is checked by the proposer.
     ///
     /// # Errors
-    /// The cause, in words.
+    /// A description of the cause.
     pub fn validate(&self) -> Result<(), String> {
         let destination = match &self.destination {
             BackupDestination::Directory(path) if path.starts_with('/') => std::slice::from_ref(path),

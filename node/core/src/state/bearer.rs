@@ -57,7 +57,7 @@ impl BearerKind {
 pub enum BearerOwner {
     /// A user of the cluster. Removing the user, changing its role or revoking its certificates invalidates the token.
     User(UserName),
-    /// Somebody whom an agent has authenticated in another way: by OIDC, or on its Unix socket.
+    /// An identity that an agent has authenticated in another way: by OIDC, or on its Unix socket.
     External(String),
 }
 
@@ -85,7 +85,7 @@ pub struct BearerGrant {
     pub role: UserRole,
     /// Further limits of an API token.
     pub scope: Option<Arc<TokenScope>>,
-    /// A note for people.
+    /// A human-readable description.
     pub description: String,
     /// Neither this token nor a login that it is exchanged for is valid from this time on.
     pub not_after: Timestamp,

@@ -6,7 +6,7 @@ use crate::id::{RequestId, Revision};
 use crate::refusal::{Refusal, RefusalText};
 use crate::state::apply::Reply;
 
-/// How many clients are remembered; the one that wrote longest ago is forgotten first.
+/// The maximum number of clients that are remembered. The one with the oldest write is evicted first.
 pub const MAX_CLIENTS: usize = 10_000;
 
 /// The last write of each client.
@@ -19,16 +19,15 @@ pub struct ClientTable {
 /// A client's last write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientRecord {
-    /// Its number.
+    /// The sequence number.
     pub seq: u64,
-    /// Where it was applied.
+    /// The revision at which it was applied.
     pub at: Revision,
-    /// What was answered.
     pub reply: Result<Reply, RefusalText>,
 }
 
 impl ClientTable {
-    /// The answer to a write that was applied before, or a refusal of one that a later one superseded.
+    /// The reply to a write that was already applied, or a refusal if a later write has superseded it.
     #[must_use]
     pub fn answered(&self, request: RequestId) -> Option<Result<Reply, Refusal>> {
         let record = self.last.get(&request.client).filter(|_| request.client != 0)?;
@@ -46,7 +45,7 @@ impl ClientTable {
         is_keyed && self.last.get(&request.client).is_some_and(|record| record.seq != request.seq)
     }
 
-    /// Remembers an answer.
+    /// Stores a reply.
     pub fn remember(&mut self, request: RequestId, at: Revision, reply: &Result<Reply, Refusal>) {
         if request.client == 0 {
             return;
@@ -64,7 +63,7 @@ impl ClientTable {
         }
     }
 
-    /// Whether this very write was applied before.
+    /// Whether this exact write was already applied.
     #[must_use]
     pub fn knows(&self, request: RequestId) -> bool {
         self.last.get(&request.client).is_some_and(|record| record.seq == request.seq)
@@ -75,7 +74,7 @@ impl ClientTable {
         self.last.iter().map(|(client, record)| (*client, record))
     }
 
-    /// Puts a record back, from a snapshot.
+    /// Restores a record from a snapshot.
     pub fn restore(&mut self, client: u64, record: ClientRecord) {
         self.by_age.insert(record.at, client);
         self.last.insert(client, record);

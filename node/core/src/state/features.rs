@@ -30,24 +30,25 @@ use crate::refusal::Refusal;
 use crate::state::pause::LeaseCommand;
 use crate::volume::{OperatorCommand, VolumeCommand};
 
-/// The lowest level that this version speaks.
+/// The lowest level that this version supports.
 pub const LOWEST: u32 = 1;
-/// The highest level that this version speaks.
+/// The highest level that this version supports.
 pub const HIGHEST: u32 = 15;
-/// Agents know [`Command::NoteAgent`]; one that does not would stop at it.
+/// Agents support [`Command::NoteAgent`]; an older agent would stop at it.
 pub const LEVEL_2_AGENT_NOTES: u32 = 2;
-/// `Stopped` counts only from the guard that holds the session; an assignment keeps to `apart`, `with` and the room of its
-/// node; a node that may still run something is removed only when its host is said to be off.
+/// `Stopped` is accepted only from the guard that holds the session. An assignment must respect `apart`, `with` and the node's
+/// capacity. A node that may still run instances is removed only if its host is confirmed to be off.
 pub const LEVEL_3_STRICT_APPLY: u32 = 3;
-/// Agents know the keys of declarations that say how programs start, stop and are updated, and which ports they take.
+/// Agents support the spec keys for starting, stopping and updating programs, and for their ports.
 pub const LEVEL_4_TASK_OPTIONS: u32 = 4;
-/// Agents say which declarations they have looked for, who follows them, and what led to a restart, and `apply` goes by it. What
-/// runs a new declaration already is not started anew for it, and a service is also removed when its last instance is lost.
+/// Agents report which specs they have probed, whether an agent replicates the log, and the cause of a restart, and `apply` uses
+/// these reports. Instances that already run a new spec are not restarted for it, and the removal of a service also finishes when
+/// its last instance is lost.
 pub const LEVEL_5_HOST_PROBES: u32 = 5;
-/// Agents know the drivers `ocf`, `unit` and `vip`; one that does not would stop at a declaration with them. A plan that comes late is
-/// carried out as far as nothing has changed by which it goes.
+/// Agents support the drivers `ocf`, `unit` and `vip`; an older agent would stop at a spec with them. A late plan is applied in
+/// part: the steps whose inputs have not changed.
 pub const LEVEL_6_DRIVERS: u32 = 6;
-/// Agents hand the mounts of a container to its engine; one that does not would refuse the declaration.
+/// Agents pass the mounts of a container to its engine; an older agent would refuse the spec.
 pub const LEVEL_7_CONTAINER_MOUNTS: u32 = 7;
 /// Agents report virtual IPs that their host cannot serve, and know the `vip` keys for a prefix length and a gateway.
 pub const LEVEL_8_VIP_CHECKS: u32 = 8;
@@ -194,7 +195,7 @@ impl Command {
 }
 
 impl State {
-    /// Whether the rules of this level hold.
+    /// Whether this feature level is active.
     #[must_use]
     pub fn has_features(&self, level: u32) -> bool {
         self.features >= level
@@ -212,13 +213,13 @@ impl State {
         Err(Refusal::LevelNotActive(level))
     }
 
-    /// The highest level that every node's agent speaks.
+    /// The highest level that every node's agent supports.
     #[must_use]
     pub fn spoken_features(&self) -> u32 {
         self.nodes.values().map(|node| node.description.features.1).min().unwrap_or(LOWEST)
     }
 
-    /// The level that can be put in force now, if there is a new one. Agents that don't speak [`LEVEL_3_STRICT_APPLY`] would stop at the
+    /// The new level that can be activated now, if any. Agents that do not support [`LEVEL_3_STRICT_APPLY`] would stop at the
     /// command.
     #[must_use]
     pub fn features_to_raise(&self) -> Option<u32> {

@@ -272,7 +272,7 @@ impl DeviceConfig {
     /// Checks names and limits. Fence agents read one `name=value` line for each parameter, so no text may contain a line break.
     ///
     /// # Errors
-    /// The cause, in words.
+    /// A description of the cause.
     pub fn validate(&self) -> Result<(), String> {
         NodeName::new(&self.name)
             .map_err(|error| crate::id::NameError { what: "device name", ..error }.to_string())?;

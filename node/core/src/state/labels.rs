@@ -11,12 +11,12 @@ use crate::spec::{Labels, ServiceSpec};
 use crate::state::node::Node;
 use crate::state::{State, features};
 
-/// How many labels a host, or its operators, may give it.
+/// The maximum number of labels that a host, or its operators, may assign to a node.
 pub const MAX_LABELS: usize = 256;
-/// How long a label's name and value may be together.
+/// The maximum combined length of a label's name and value.
 pub const MAX_LABEL_BYTES: usize = 1024;
 
-/// Whether these labels keep to the limits.
+/// Checks the limits on labels.
 ///
 /// # Errors
 /// [`Refusal::Limit`].
@@ -30,7 +30,7 @@ pub fn check_labels(labels: &Labels) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Those of a host that keep to the limits; older versions took any.
+/// The labels of a host that are within the limits. Older versions accepted any.
 #[must_use]
 pub fn within_limits(labels: &Labels) -> Labels {
     let short = labels.iter().filter(|(key, value)| key.len() + value.len() <= MAX_LABEL_BYTES);
@@ -38,7 +38,7 @@ pub fn within_limits(labels: &Labels) -> Labels {
 }
 
 impl State {
-    /// Whether labels of workers need an operator's word for this service: it names secrets, or one that does goes where it is.
+    /// Whether this service ignores workers' self-assigned labels: it uses secrets, or a service that does has affinity to it.
     #[must_use]
     pub fn guards_secrets(&self, spec: &ServiceSpec) -> bool {
         if !self.has_features(features::LEVEL_3_STRICT_APPLY)
@@ -53,8 +53,8 @@ impl State {
             || services.any(|s| s.spec.placement.with.contains(&spec.name) && has_secrets(&s.spec))
     }
 
-    /// What services with secrets went by until now is an operator's word from now on: nothing has to move. Which nodes got
-    /// which labels by that.
+    /// Converts the self-assigned labels on which services with secrets have relied into operator labels, so that no instance has
+    /// to move. Returns the nodes and their converted labels.
     pub(super) fn vouch_for_labels(&mut self) -> Vec<(NodeId, String, String)> {
         let mut vouched = Vec::new();
         for service in self.services.values().filter(|service| self.guards_secrets(&service.spec)) {
@@ -76,8 +76,8 @@ impl State {
     }
 }
 
-/// Whether a node, with all its labels, satisfies what a service requires. `is_guarded`: see [`State::guards_secrets`]. Then a
-/// worker's own word keeps the service away, but does not bring it there.
+/// Whether a node, with all its labels, meets a requirement. If `is_guarded` (see [`State::guards_secrets`]), a worker's
+/// self-assigned labels can exclude the service but cannot attract it.
 #[must_use]
 pub fn satisfies(node: &Node, all: &Labels, is_guarded: bool, required: &Requirement) -> bool {
     let name = node.name.as_str();
@@ -85,15 +85,15 @@ pub fn satisfies(node: &Node, all: &Labels, is_guarded: bool, required: &Require
     required.holds(name, all) && (!is_warned || is_confirmed(node, required))
 }
 
-/// Whether a node's role and labels suit what a service declares.
+/// Whether a node's role and labels satisfy a service's spec.
 #[must_use]
 pub fn suits(node: &Node, all: &Labels, is_guarded: bool, spec: &ServiceSpec) -> bool {
     let mut required = spec.placement.require.iter();
     node.role != Role::Witness && required.all(|r| satisfies(node, all, is_guarded, r))
 }
 
-/// Whether operators say so too. What holds where a label is missing would hold after the host has dropped it, so there has to be
-/// one of theirs.
+/// Whether the operators' labels also meet the requirement. A host could meet a condition that holds for a missing label by
+/// dropping that label, so an operator must have set it.
 fn is_confirmed(node: &Node, required: &Requirement) -> bool {
     let is_theirs = required.label == NODE_LABEL || node.labels.contains_key(&required.label);
     match required.test {

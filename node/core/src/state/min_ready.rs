@@ -53,7 +53,7 @@ impl State {
         self.min_ready_obstacle_to(&slot.service, |id, p| id == slot && p.generation == generation, now)
     }
 
-    /// The same for all instances on a node.
+    /// Like [`Self::min_ready_obstacle`], for all instances on a node.
     pub(crate) fn min_ready_obstacle_on(&self, node: NodeId, now: Timestamp) -> Option<String> {
         let services: BTreeSet<&ServiceName> = self.placements_on(node).map(|(id, _)| &id.service).collect();
         services.into_iter().find_map(|name| {
@@ -62,7 +62,8 @@ impl State {
         })
     }
 
-    /// The same for all placements of a service that `stops` selects. A service that is stopped or removed has no minimum.
+    /// Like [`Self::min_ready_obstacle`], for all placements of a service that `stops` selects. A service that is stopped or
+    /// removed has no minimum.
     pub(crate) fn min_ready_obstacle_to(
         &self,
         name: &ServiceName,

@@ -17,18 +17,18 @@ use super::{State, features};
 use crate::id::{NodeId, Revision, ServiceName, SessionId, SlotId};
 use crate::scheduler::carriers;
 
-/// Kept since [`features::LEVEL_6_DRIVERS`]. Only revisions that count for [`State::topology`] do.
+/// Recorded from [`features::LEVEL_6_DRIVERS`] on. Only revisions that change [`State::topology`] count.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ModifiedRevisions {
-    /// The last one that may have touched everything. What is not named below has not been touched since.
+    /// The last revision that may have modified everything. Objects not listed below have not changed since.
     pub all: Revision,
-    /// Services: their declarations or instances.
+    /// The last change to each service's spec or instances.
     pub services: OrdMap<ServiceName, Revision>,
-    /// Nodes: they themselves, their sessions, or what is there or on its way there.
+    /// The last change to each node, its session, or the instances on it or moving to it.
     pub nodes: OrdMap<NodeId, Revision>,
 }
 
-/// The tables by which plans go, as they were before an entry; they share their structure with the state's.
+/// The scheduler's input tables before an entry. They share their structure with the state's.
 pub(super) struct Tables {
     nodes: OrdMap<NodeId, Node>,
     sessions: OrdMap<SessionId, Session>,
@@ -37,19 +37,19 @@ pub(super) struct Tables {
 }
 
 impl State {
-    /// Whether a service is there and was not touched after this revision.
+    /// Whether a service exists and has not changed after this revision.
     pub(super) fn spares_service(&self, service: &ServiceName, since: Revision) -> bool {
         let last = self.modified_revision.services.get(service).copied().unwrap_or_default();
         self.services.contains_key(service) && last.max(self.modified_revision.all) <= since
     }
 
-    /// Whether a node is there and was not touched after this revision.
+    /// Whether a node exists and has not changed after this revision.
     pub(super) fn spares_node(&self, node: NodeId, since: Revision) -> bool {
         let last = self.modified_revision.nodes.get(&node).copied().unwrap_or_default();
         self.nodes.contains_key(&node) && last.max(self.modified_revision.all) <= since
     }
 
-    /// None while nothing is kept of what is touched.
+    /// `None` while the feature level does not track modifications.
     pub(super) fn tables(&self) -> Option<Tables> {
         self.has_features(features::LEVEL_6_DRIVERS).then(|| Tables {
             nodes: self.nodes.clone(),
@@ -59,7 +59,7 @@ impl State {
         })
     }
 
-    /// Notes what the present entry touched.
+    /// Records the services and nodes that the current entry modified.
     pub(super) fn mark_modified(&mut self, before: Option<&Tables>) {
         let (mut services, mut nodes) = (BTreeSet::new(), BTreeSet::new());
         if let Some(before) = before {
@@ -69,7 +69,7 @@ impl State {
             }
             for change in before.services.diff(&self.services) {
                 let name = sides(&change).0;
-                // What it needs, and from whom it keeps apart, matters to others where it is.
+                // Its resources and anti-affinities affect other services on its nodes.
                 nodes.extend(self.slots_of(name).flat_map(|(_, slot)| carriers(slot)));
                 services.insert(name.clone());
             }
@@ -99,7 +99,7 @@ impl State {
         }
     }
 
-    /// The present entry changed something else: who votes, or the rules.
+    /// Records that the current entry changed something else, such as the voters or the feature level.
     pub(super) fn mark_all_modified(&mut self) {
         if self.has_features(features::LEVEL_6_DRIVERS) {
             self.modified_revision = ModifiedRevisions { all: self.revision, ..ModifiedRevisions::default() };
@@ -107,7 +107,7 @@ impl State {
     }
 }
 
-/// The key of a change, and what it had before and has now.
+/// The key of a change, with its old and new values.
 fn sides<'a, K, V>(change: &DiffItem<'a, 'a, K, V>) -> (&'a K, [Option<&'a V>; 2]) {
     match *change {
         DiffItem::Add(key, new) => (key, [None, Some(new)]),

@@ -15,51 +15,47 @@ use crate::time::Timestamp;
 /// A host with an agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
-    /// Its identity.
     pub id: NodeId,
-    /// Its name.
     pub name: NodeName,
-    /// What it may become in the control plane.
+    /// The part that it may take in the control plane.
     pub role: Role,
-    /// What its agent said last.
+    /// The latest description from its agent.
     pub description: NodeDescription,
-    /// Labels set by operators; they win over those of the description.
+    /// Labels set by operators; they override those of the description.
     pub labels: Labels,
-    /// Nothing new is placed here.
+    /// The node accepts no new placements.
     pub cordoned: bool,
-    /// What runs is left alone.
+    /// The node's instances are left unchanged.
     pub maintenance: bool,
-    /// Everything moves away.
+    /// All instances are moved off the node.
     pub drain: Option<Drain>,
     /// Its open session, if any.
     pub session: Option<SessionId>,
-    /// Since when it has no session, and why; `None` while it has one.
+    /// The start and the cause of its time without a session; `None` while it has one.
     pub lost: Option<Lost>,
     /// Its newest `VoterUp`.
     pub boot: Option<BootId>,
     /// When it joined.
     pub joined: Timestamp,
-    /// With which it shows that it is this node.
+    /// The certificates that authenticate this node.
     pub certificates: Certificates,
     /// Its agent's last report.
     pub report: Arc<HostReport>,
 }
 
-/// A drain under way or done.
+/// A drain that is in progress or finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Drain {
-    /// Since when.
+    /// When the drain started.
     pub since: Timestamp,
-    /// As asked for.
     pub options: DrainOptions,
 }
 
-/// Why a node has no session.
+/// The time and cause of a node's loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lost {
-    /// Since when.
+    /// The start of the time without a session.
     pub since: Timestamp,
-    /// Why.
     pub cause: LostCause,
 }
 
@@ -68,9 +64,9 @@ pub struct Lost {
 pub enum LostCause {
     /// It joined and has not opened one yet.
     Joining,
-    /// A majority of voters gave it up.
+    /// Its lease expired on a majority of voters.
     Silent,
-    /// Its guard proved that its lease ended and nothing of it is left.
+    /// Its guard proved that its lease has expired and none of its instances is still running.
     Fenced,
     /// A fence device or an administrator confirmed that its host is off (LEASES.md R20).
     PoweredOff,
@@ -110,7 +106,7 @@ impl Node {
         parsed.filter(usable).take(MAX_ADDRESSES).collect()
     }
 
-    /// What it offers.
+    /// The resources that it offers.
     #[must_use]
     pub fn capacity(&self) -> Resources {
         self.description.capacity

@@ -25,7 +25,7 @@ const SHUTDOWN_TIME: Duration = Duration::from_secs(90);
 /// A write that concerns one promotable service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PromotionCommand {
-    /// An agent passes on the report of a member's placement.
+    /// An agent forwards the report of a member's placement.
     Report { node: NodeId, member: MemberId, generation: Generation, report: Box<Report> },
     /// An agent has learned from its guard that the primary of a timeline has exited, with all tasks of the primary (P3).
     PrimaryExited { node: NodeId, timeline: u64, guard_boot: BootId },

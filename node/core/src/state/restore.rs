@@ -18,7 +18,7 @@ pub const MAX_OLD_VOTER_SETS: usize = 32;
 /// The limit for a log base. Fencing tokens stay exact in JSON numbers below it.
 pub const MAX_BASE: u64 = 1 << 53;
 
-/// A disaster recovery. It remains in the state after it has finished, so that old hosts can still be told.
+/// A disaster recovery. It remains in the state after it has finished, so that old hosts can still be notified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restore {
     /// The first log index of the recovered cluster, which is also its incarnation.
@@ -50,7 +50,7 @@ pub struct Restore {
 pub struct OldHost {
     /// Its addresses.
     pub addresses: Vec<String>,
-    /// The knowledge about it.
+    /// Its known status.
     pub status: OldHostStatus,
 }
 

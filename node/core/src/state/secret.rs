@@ -13,39 +13,39 @@ use crate::time::Timestamp;
 /// A secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Secret {
-    /// The entry that gave it its value. Another key does not change it.
+    /// The entry that set its value. Re-encryption with another key does not change it.
     pub revision: Revision,
-    /// When it was made.
+    /// When it was created.
     pub created: Timestamp,
-    /// When it got its value.
+    /// When its value was set.
     pub changed: Timestamp,
-    /// Which key it is encrypted with.
+    /// The key that it is encrypted with.
     pub key: SecretKeyId,
     /// The value; empty outside Raft.
     pub sealed: SealedValue,
 }
 
-/// A key that secrets are encrypted with, as far as the state may know it.
+/// The non-secret metadata of a key that encrypts secrets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SecretKey {
     /// Its fingerprint.
     pub id: SecretKeyId,
     /// When it was offered.
     pub since: Timestamp,
-    /// Who has it on disk.
+    /// The nodes that have stored it on disk.
     pub holders: OrdSet<NodeId>,
-    /// A majority of the voters has it, so that no loss that the cluster survives loses it.
+    /// Whether the key is active: a majority of the voters has it, so it survives every failure that the cluster survives.
     pub counts: bool,
 }
 
 impl State {
-    /// The key that is to be encrypted with.
+    /// The key for encrypting new values.
     #[must_use]
     pub fn sealing_key(&self) -> Option<&SecretKey> {
         self.secret_keys.iter().rev().find(|key| key.counts)
     }
 
-    /// Whether a node has every key that counts: what a member needs before it votes.
+    /// Whether a node has every active key, which a member needs before it becomes a voter.
     #[must_use]
     pub fn holds_secret_keys(&self, node: NodeId) -> bool {
         self.secret_keys.iter().filter(|key| key.counts).all(|key| key.holders.contains(&node))
@@ -67,10 +67,10 @@ impl State {
         users.map(|(name, _)| name)
     }
 
-    /// Whether all secrets that a declaration names are there.
+    /// Checks that all secrets that a spec references exist.
     ///
     /// # Errors
-    /// [`Refusal::UnknownSecret`] with the first that is not.
+    /// [`Refusal::UnknownSecret`] with the first missing one.
     pub fn check_secrets(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
         match spec.secrets().chain(spec.certificate_secrets()).find(|name| !self.secrets.contains_key(*name))
         {
@@ -79,8 +79,8 @@ impl State {
         }
     }
 
-    /// The secrets that a node may be given to start a task: it holds that very placement, which is not to end, and
-    /// the task names them. The one place where this is judged.
+    /// The secrets that a node may receive to start a task: the node holds this exact placement, the placement is not being
+    /// revoked, and the task references them. This is the only place where that access is checked.
     ///
     /// # Errors
     /// [`Refusal::NotForThisNode`], or [`Refusal::NoSuchSecret`] when one was removed.

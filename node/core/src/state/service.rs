@@ -12,25 +12,25 @@ use crate::id::Revision;
 use crate::spec::{FileSpec, ServiceSpec};
 use crate::time::Timestamp;
 
-/// How many former declarations are kept for `rollback`.
+/// The number of previous specs that are retained for `rollback`.
 pub const KEPT_DECLARATIONS: usize = 5;
 /// The largest annotation, key and value together, in bytes.
 pub const MAX_ANNOTATION_BYTES: usize = 4096;
-/// How many annotations a service may have.
+/// The maximum number of annotations of a service.
 pub const MAX_ANNOTATIONS: usize = 64;
 
-/// A service and what operators did to it.
+/// A service: its spec, and the effects of operator commands.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Service {
-    /// As declared now.
+    /// The current spec.
     pub spec: Arc<ServiceSpec>,
     /// The digests that its image tags resolved to.
     pub pins: Pins,
-    /// The revision of that declaration (or of a scale, rollback).
+    /// The revision at which the spec last changed, including by a scale or a rollback.
     pub declared: Revision,
-    /// Instances placed before this revision are started anew: the last change to what runs, or `restart`.
+    /// Instances placed before this revision are restarted. It is that of the last change to the tasks, or of `restart`.
     pub rollout: Revision,
-    /// How that goes on.
+    /// The progress of that rollout.
     pub progress: Progress,
     /// Whether it should run.
     pub wanted: bool,
@@ -40,44 +40,43 @@ pub struct Service {
     pub job: Option<Box<Job>>,
     /// The node of each instance, if `spec` is pinned.
     pub pinning: Pinning,
-    /// It is removed as soon as nothing of it is left.
+    /// It is removed as soon as it has no instances left.
     pub removing: bool,
-    /// The revision that made this declaration: neither a scale nor a way back to it changes that. 0 where older agents
-    /// made it.
+    /// The revision that created this spec; neither a scale nor a rollback to it changes that. 0 if older agents created it.
     pub made: Revision,
-    /// Former declarations, in the order in which they were in force last.
+    /// Previous specs, in the order in which they were last current.
     pub former: Vec<Former>,
-    /// Operators' notes and scripts' marks.
+    /// Notes set by operators and scripts.
     pub annotations: OrdMap<String, Arc<str>>,
-    /// When it was first declared.
+    /// When it was created.
     pub created: Timestamp,
 }
 
-/// What is remembered of a rollout: instances that are started anew, one after the other.
+/// The state of a rollout, in which instances are restarted one after the other.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// [`Service::rollout`] before this one, when it came with another declaration.
+    /// The previous [`Service::rollout`], if a new spec caused this one.
     pub leaves: Option<Revision>,
-    /// What ended it before its time.
+    /// The reason why it was halted, if it was.
     pub halt: Option<Halt>,
-    /// An operator has looked at the first instances and lets it go on.
+    /// An operator has approved the first instances, so the rollout may continue.
     pub approved: bool,
     /// The [`Service::made`] of the version that new placements run while the rollout is paused or waits on its canaries.
     pub fallback: Option<Revision>,
 }
 
-/// What a new instance that failed led to, with its message.
+/// The consequence of a new instance's failure, with its message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Halt {
     /// It waits for an operator.
     Paused(Arc<str>),
-    /// The service went back to the declaration before.
+    /// The service was rolled back to the previous spec.
     Reverted(Arc<str>),
 }
 
 impl Service {
-    /// Whether an instance runs another declaration, or is to be started anew. The run of a job finishes with the version
-    /// that it started with.
+    /// Whether an instance runs a previous spec or must be restarted. The run of a job finishes with the version that it started
+    /// with.
     #[must_use]
     pub fn is_outdated(&self, placement: &Placement) -> bool {
         self.job.is_none() && (placement.generation.0 < self.rollout.0 || self.runs_former(placement))
@@ -109,13 +108,13 @@ impl Service {
         self.former_version(made).filter(is_same_mode)
     }
 
-    /// The declaration that an instance runs: its own, until the rollout comes to it.
+    /// The spec that an instance runs. It keeps its own until the rollout reaches it.
     #[must_use]
     pub fn declaration_of(&self, placement: &Placement) -> &Arc<ServiceSpec> {
         self.version_of(placement).spec
     }
 
-    /// The former declaration that an instance runs, if its tasks are others than now.
+    /// The previous version that an instance runs, if its tasks differ from the current ones.
     fn former_of(&self, placement: &Placement) -> Option<Version<'_>> {
         let started = self.former_version(placement.made)?;
         // An instance follows changes of live files, so its last version may be newer than the one that it was started with.
@@ -133,7 +132,7 @@ impl Service {
         former.spec.needs_rollout(&self.spec).then_some(Version { spec: &former.spec, pins: &former.pins })
     }
 
-    /// The declaration that this revision made, if it is the present one or kept.
+    /// The spec created at this revision, if it is current or retained.
     #[must_use]
     pub fn kept(&self, made: Revision) -> Option<&Arc<ServiceSpec>> {
         if made.0 == 0 {
@@ -149,30 +148,30 @@ impl Service {
         matches!(self.progress.halt, Some(Halt::Paused(_)))
     }
 
-    /// Whether so many new instances are enough for an operator to look at first.
+    /// Whether the rollout waits for an operator's approval after this number of new instances.
     #[must_use]
     pub fn waits_after(&self, new: usize) -> bool {
         let canary = usize::try_from(self.spec.update.canary).unwrap_or(usize::MAX);
-        // Only another declaration needs a look, not a restart or the way back.
+        // Only a new spec needs approval; a restart or a rollback does not.
         canary > 0 && new >= canary && self.progress.leaves.is_some() && !self.progress.approved
     }
 
-    /// The revision by which this declaration is called.
+    /// The revision that identifies the current spec.
     #[must_use]
     pub fn made(&self) -> Revision {
         if self.made.0 == 0 { self.declared } else { self.made }
     }
 }
 
-/// A declaration that was in force before.
+/// A previous spec.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Former {
-    /// As it was when another one took its place.
+    /// The spec at the time when it was replaced.
     pub spec: Arc<ServiceSpec>,
     /// As [`Service::pins`].
     pub pins: Pins,
     /// As [`Service::made`].
     pub made: Revision,
-    /// Whether it was left for an older one: `rollback` does not go back to it by itself.
+    /// Whether it was rolled back to an older one. `rollback` then does not select it by default.
     pub left: bool,
 }

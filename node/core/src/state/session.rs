@@ -28,16 +28,15 @@ pub enum Contact {
     Restarted,
 }
 
-/// One uninterrupted tenure of a node.
+/// One uninterrupted period in which a node holds a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Session {
-    /// E.
+    /// E in LEASES.md.
     pub id: SessionId,
-    /// Whose.
     pub node: NodeId,
-    /// The guard's start that holds it.
+    /// The boot id of the guard that holds it.
     pub guard_boot: BootId,
-    /// Checks its datagrams. Reaches voters only.
+    /// Authenticates its datagrams. It is sent only to voters.
     pub key: SessionKey,
     /// The timing with which it was opened.
     pub timing: Timing,
@@ -45,21 +44,21 @@ pub struct Session {
     pub terms: Option<Terms>,
     /// The watchdog that its guard feeds (R22).
     pub watchdog: Option<Watchdog>,
-    /// The best that its guard can give.
+    /// The strongest enforcement that its guard supports.
     pub enforcement: Enforcement,
-    /// gen: promises of a lower one are void (R9).
+    /// gen in LEASES.md: promises with a lower value are void (R9).
     pub reopens: Reopens,
     /// When it was opened.
     pub opened: Timestamp,
     /// Whether its heartbeats arrive; always `Heard` below [`features::LEVEL_14_SAFE_PLACEMENT`].
     pub contact: Contact,
-    /// Since when its host is known to have no agent: what runs goes on, but nothing new can start there.
+    /// The time since which its host is known to have no agent. Running instances continue, but no new ones can start.
     pub agent_gone: Option<Timestamp>,
-    /// That agent is there, but can't follow the log, and would not hear of it.
+    /// The agent is running but cannot replicate the log, so it would not learn of a new instance.
     pub agent_not_replicating: bool,
-    /// What of that which tasks need its agent did not find on the host.
+    /// The requirements of tasks that its agent did not find on the host.
     pub missing: BTreeSet<HostPath>,
-    /// The newest declaration ([`Service::declared`]) whose needs it had looked for by then.
+    /// The newest spec ([`Service::declared`]) whose requirements the agent had probed at that time.
     pub looked: Revision,
 }
 
@@ -89,7 +88,7 @@ impl Session {
         OpenSession { session: self.id, node: self.node, ttl_ms, terms, reopens: self.reopens }
     }
 
-    /// Whether it is known by now what the host lacks of that which the service needs there.
+    /// Whether the host has probed the service's current requirements, or there are none.
     #[must_use]
     pub fn has_looked_for(&self, service: &Service) -> bool {
         self.looked >= service.declared || service.spec.needs().next().is_none()
@@ -114,7 +113,7 @@ impl Session {
         }))
     }
 
-    /// What the service needs and the host lacks, as far as that is known.
+    /// The service's requirements that the host is known to lack.
     pub fn lacks<'a>(&'a self, spec: &'a ServiceSpec) -> impl Iterator<Item = &'a HostPath> {
         // Most hosts lack nothing.
         let vips = || spec.vips().map(|vip| Cow::Owned(vip.need()));

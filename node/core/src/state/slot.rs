@@ -14,75 +14,72 @@ pub struct Slot {
     pub placements: Vec<Placement>,
     /// Failures by node, newest last, at most [`KEPT_FAILURES`].
     pub failures: Vec<Failure>,
-    /// Where an operator wishes it next; used up by the next placement, so that no constraint stays behind.
+    /// The node that an operator requested. The next placement clears it, so that no constraint remains.
     pub requested_node: Option<NodeId>,
-    /// Since when it has no placement although it should have one.
+    /// The time since which it has had no placement although it should have one.
     pub vacant_since: Option<Timestamp>,
 }
 
-/// How many failures a slot remembers.
+/// The number of failures that a slot retains.
 pub const KEPT_FAILURES: usize = 16;
 
-/// An instance's place.
+/// The assignment of an instance to a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placement {
-    /// Where.
     pub node: NodeId,
-    /// Under which session; none for an instance that runs without one (R13).
+    /// Its session; `None` for an instance that runs without one (R13).
     pub session: Option<SessionId>,
     /// The fencing token.
     pub generation: Generation,
-    /// What should happen to it.
     pub phase: Phase,
-    /// What its agent said last.
+    /// The latest report from its agent.
     pub observed: Observed,
-    /// Why it is here.
+    /// The reason for the placement.
     pub reason: String,
     /// When it was placed.
     pub since: Timestamp,
-    /// It took the place of an instance that was started anew, and has not been healthy for long enough since.
+    /// It replaced an instance in a rollout, and has not yet been healthy for long enough.
     pub on_trial: bool,
-    /// The revision that made the declaration which it runs ([`Service::made`](super::service::Service::made)). 0: placed by
-    /// agents that don't know.
+    /// The revision that created the spec which it runs ([`Service::made`](super::service::Service::made)); 0 if placed by older
+    /// agents, which do not record it.
     pub made: Revision,
 }
 
-/// What should happen to a placement.
+/// The desired state of a placement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// Run.
+    /// The instance should run.
     Active,
-    /// Stop, then tell. With a target, the slot goes there in the same apply.
+    /// The instance must stop, and the stop must be reported. With a target, the slot is placed there in the same apply.
     Revoking {
-        /// Where next.
+        /// The slot's next location.
         target: Option<Target>,
-        /// Since when.
+        /// When it was revoked.
         since: Timestamp,
     },
     /// Its node's session was closed; a non-exclusive instance may still run there (R13).
     Orphaned {
-        /// Since when.
+        /// When the session was closed.
         since: Timestamp,
     },
 }
 
-/// What an agent said about an instance.
+/// An agent's report on an instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Observed {
-    /// Its state.
     pub state: InstanceState,
-    /// Since when.
+    /// When the instance entered this state.
     pub since: Timestamp,
     /// Restarts on this node under this placement.
     pub restarts: u32,
-    /// In words.
+    /// Optional human-readable details.
     pub message: Option<String>,
 }
 
 /// The state of an instance, as users see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum InstanceState {
-    /// Assigned; its agent has not begun.
+    /// Assigned, but its agent has not started it yet.
     Placed,
     /// Its tasks are being started.
     Starting,
@@ -94,7 +91,7 @@ pub enum InstanceState {
     Stopping,
     /// It was stopped.
     Stopped,
-    /// A task ended or could not be started.
+    /// A task exited or could not be started.
     Failed,
     /// Its node is lost; it may still run if it is not exclusive.
     Lost,
@@ -120,18 +117,17 @@ impl InstanceState {
 /// One failure of an instance on a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// Where.
     pub node: NodeId,
-    /// When.
     pub at: Timestamp,
-    /// In words.
+    /// Describes the failure.
     pub message: String,
-    /// Whether the node has recovered since: the instance has run there again, or a need that the host lacked is back.
+    /// Whether the node has recovered since: the instance has run there again, or a requirement that the host lacked is met
+    /// again.
     pub is_resolved: bool,
 }
 
 impl Slot {
-    /// The placement that counts: the newest that is not adrift, or else the newest.
+    /// The current placement: the newest one, unless a plan has chosen to keep an older one.
     #[must_use]
     pub fn current(&self) -> Option<&Placement> {
         self.placements.last()
@@ -149,7 +145,7 @@ impl Slot {
         self.failures.iter().rfind(|failure| failure.node == node).filter(|failure| !failure.is_resolved)
     }
 
-    /// Whether nothing needs to be remembered about it.
+    /// Whether the slot has no state worth storing.
     #[must_use]
     pub fn is_blank(&self) -> bool {
         self.placements.is_empty()
@@ -166,19 +162,19 @@ impl Placement {
         self.observed.state == InstanceState::Running && matches!(self.phase, Phase::Active)
     }
 
-    /// Whether it has been running for so long.
+    /// Whether it has been running for at least `time`.
     #[must_use]
     pub fn has_run_for(&self, time: Duration, now: Timestamp) -> bool {
         self.is_running() && now >= self.observed.since.plus(time)
     }
 
-    /// Whether it is on its way out.
+    /// Whether it is being stopped.
     #[must_use]
     pub fn is_revoking(&self) -> bool {
         matches!(self.phase, Phase::Revoking { .. })
     }
 
-    /// Whether its node's session was closed under it.
+    /// Whether its node's session was closed while it was placed.
     #[must_use]
     pub fn is_orphaned(&self) -> bool {
         matches!(self.phase, Phase::Orphaned { .. })

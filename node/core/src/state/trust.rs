@@ -8,47 +8,44 @@ use crate::id::{CertificateId, UserName};
 use crate::state::State;
 use crate::time::Timestamp;
 
-/// A CA of the cluster. While it is being replaced there are two, and the younger one signs.
+/// A CA of the cluster. During a rotation there are two, and the newer one signs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Authority {
-    /// The entry that added it: what was signed before is another one's.
+    /// The entry that added it. Certificates issued earlier were signed by another CA.
     pub id: CertificateId,
     /// When it was added.
     pub since: Timestamp,
     /// Its certificate (DER).
     pub certificate: Arc<[u8]>,
-    /// The same key, vouched for by the CA before it (DER): who trusts only that one accepts this one too.
+    /// The same key, cross-signed by the previous CA (DER), so that a peer that trusts only that CA accepts this one too.
     pub introduction: Option<Arc<[u8]>>,
-    /// Signs. Empty outside Raft.
+    /// The signing key. Empty outside Raft.
     pub key: AuthorityKey,
 }
 
-/// Somebody who operates the cluster from elsewhere.
+/// A user who accesses the cluster remotely.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
-    /// Its name.
     pub name: UserName,
-    /// What it may do.
     pub role: UserRole,
-    /// When it was made.
+    /// When the user was created.
     pub created: Timestamp,
-    /// Its certificates.
     pub certificates: Certificates,
 }
 
-/// The certificates of one holder, by their ids, which grow.
+/// The certificates of one holder, by their increasing ids.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Certificates {
-    /// Those before it are refused.
+    /// Certificates with a lower id are rejected.
     pub oldest: CertificateId,
     /// The one that was issued last.
     pub newest: CertificateId,
-    /// Until when the newest one holds.
+    /// When the newest one expires.
     pub ends: Timestamp,
 }
 
 impl Certificates {
-    /// The first one, which holds until then.
+    /// A holder's first certificate, which expires at `ends`.
     #[must_use]
     pub fn first(id: CertificateId, ends: Timestamp) -> Self {
         Self { oldest: id, newest: id, ends }
@@ -68,8 +65,8 @@ impl State {
         self.authorities.last()
     }
 
-    /// Who still has no certificate of the CA that signs: nodes, then users, with words for people. Expired
-    /// certificates of users don't count; nobody gets in with them anyway.
+    /// The display names of the nodes, then the users, that have no certificate from the signing CA yet. Users with expired
+    /// certificates are ignored, because those no longer grant access.
     #[must_use]
     pub fn holders_of_old_certificates(&self) -> Vec<String> {
         let Some(authority) = self.signing_authority() else { return Vec::new() };

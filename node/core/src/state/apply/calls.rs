@@ -8,7 +8,7 @@ use crate::state::State;
 use crate::state::apply::{Applied, Effect, Reply};
 
 impl State {
-    /// Keeps who caused the command that was just judged, on the state at `before`, and how it ended.
+    /// Records the actor and the outcome of the command that was just applied to the state at `before`.
     pub(super) fn record(
         &mut self,
         before: Revision,
@@ -36,8 +36,8 @@ impl State {
         });
     }
 
-    /// Keeps what an agent tells of its calls; a node that was removed has no say. A worker does nothing for others, so
-    /// that nothing it tells is a change: it could push the true ones out.
+    /// Records the calls that an agent reports; reports from a removed node are refused. A worker executes no changes for
+    /// clients, so only its refusals are recorded. Otherwise it could evict real changes from the trail.
     pub(super) fn record_calls(&mut self, told: &RecordedCalls) -> Applied {
         let node = self.nodes.get(&told.node);
         let node = node.ok_or_else(|| Refusal::NoSuchNode(format!("#{}", told.node)))?;

@@ -13,15 +13,15 @@ use crate::state::bearer::BearerKind;
 use crate::state::trust::{Authority, Certificates, User};
 use crate::time::Timestamp;
 
-/// How long the certificate of a node lives. It is renewed at half of that.
+/// The lifetime of a node's certificate. It is renewed after half of that time.
 pub const NODE_CERTIFICATE_LIFE: Duration = Duration::from_secs(30 * 24 * 3600);
-/// The longest life of a user's certificate.
+/// The maximum lifetime of a user's certificate.
 pub const LONGEST_USER_LIFE: Duration = Duration::from_secs(366 * 24 * 3600);
-/// How many users a cluster may have.
+/// The maximum number of users in a cluster.
 pub const MAX_USERS: usize = 1000;
-/// The one that signs, and the one that it replaces.
+/// The signing CA, and the one that it replaces.
 const MAX_AUTHORITIES: usize = 2;
-/// A certificate of a CA is some hundred bytes.
+/// The certificate of a CA has a few hundred bytes.
 const MAX_AUTHORITY_BYTES: usize = 4096;
 
 impl State {
@@ -86,7 +86,7 @@ impl State {
                 }
                 let here = self.here();
                 let certificates = match &known {
-                    // A certificate carries its role: those of another one end.
+                    // A certificate contains its role, so a change of role revokes the earlier ones.
                     Some(user) if user.role == *role => {
                         Certificates { newest: here, ends, oldest: user.certificates.oldest }
                     }

@@ -116,7 +116,7 @@ fn check_published_ports(all: &Specs<'_>, new: &[ServiceSpec]) -> Result<(), Ref
     Ok(())
 }
 
-/// A restart can change a service's endpoints, so services that restart each other would never come to rest.
+/// A restart can change a service's endpoints, so services that restart each other would never settle.
 fn check_restart_cycles(all: &Specs<'_>, new: &[ServiceSpec]) -> Result<(), Refusal> {
     // Depth-first search. A service is `true` while it is on the path, and `false` once it is known to reach no cycle.
     let mut visited: BTreeMap<&ServiceName, bool> = BTreeMap::new();

@@ -10,7 +10,7 @@ use crate::state::slot::Placement;
 use crate::state::{State, features};
 
 impl State {
-    /// Looks again at the rollouts that depend on what hosts have. Answers whether there are any.
+    /// Re-evaluates the rollouts that depend on host requirements. Returns whether there are any.
     pub(super) fn evaluate_needs(&mut self, events: &mut Vec<Event>) -> bool {
         let depends = |service: &&Service| {
             let goes_on = service.wanted && !service.is_paused();
@@ -24,8 +24,7 @@ impl State {
         !names.is_empty()
     }
 
-    /// Ends a rollout when none of the instances that are left can be started anew: no host that could take one of them has what
-    /// it needs.
+    /// Halts a rollout if none of the remaining instances can be restarted, because no eligible host meets the requirements.
     pub(super) fn evaluate_needs_of(&mut self, name: &ServiceName, events: &mut Vec<Event>) {
         let service = self.services.get(name).filter(|s| s.wanted && !s.is_paused());
         let Some(service) = service.filter(|_| self.has_features(features::LEVEL_5_HOST_PROBES)) else {
@@ -38,15 +37,15 @@ impl State {
         let current = current.filter(|(id, p)| p.session.is_some() && self.wants(id));
         let (left, new): (Vec<_>, Vec<_>) = current.partition(|(_, p)| service.is_outdated(p));
         let Some(why) = self.lacks_all(service, &left) else { return };
-        // Where new instances run already they are not stopped for a host that lacks something.
+        // New instances that are already running are not stopped because another host lacks a requirement.
         self.halt_rollout(name, why, new.is_empty(), events);
     }
 
-    /// Why none of these instances can be started anew anywhere, if every host that could take one has looked for what it needs.
+    /// The reason why none of these instances can be restarted anywhere, once every eligible host has probed the requirements.
     fn lacks_all(&self, service: &Service, left: &[(&SlotId, &Placement)]) -> Option<String> {
         let lacking = |node: NodeId| {
             let session = self.session_of(node).filter(|session| self.has_checked(session, service))?;
-            // An image is on its way.
+            // A missing image is being pulled.
             session.lacks(&service.spec).find(|path| !matches!(path, HostPath::Image(_)))
         };
         let (slot, first) = left.first()?;

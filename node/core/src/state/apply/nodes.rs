@@ -13,7 +13,7 @@ use crate::state::trust::Certificates;
 use crate::state::{Cluster, State};
 use crate::time::Timing;
 
-/// How many nodes a cluster may have.
+/// The maximum number of nodes in a cluster.
 pub const MAX_NODES: usize = 1000;
 
 impl State {
@@ -29,7 +29,7 @@ impl State {
             timing,
             created: self.now,
         });
-        // Lower levels were never in force: a state that began with one is like a state of a version that knew none.
+        // Lower levels were never active: a state that starts with one equals that of a version without feature levels.
         self.features = Some(bootstrap.node.features.1)
             .filter(|level| *level >= features::LEVEL_3_STRICT_APPLY)
             .unwrap_or(0);
@@ -209,11 +209,11 @@ impl State {
         Err(Refusal::AwaitsFence { node: node.name.clone(), instances: held.join(", ") })
     }
 
-    /// Whether something may still run on a node without a session: adrift instances of services that are not exclusive. One
-    /// that was forgotten could become exclusive, and be placed, beside them.
+    /// Checks that a node without a session has no orphaned instances of non-exclusive services, which may still run. If they
+    /// were dropped from the state, the service could become exclusive and be placed while they run.
     ///
     /// # Errors
-    /// [`Refusal::MayStillRun`] names them.
+    /// [`Refusal::MayStillRun`] names the instances.
     pub fn check_left_behind(&self, node: &Node) -> Result<(), Refusal> {
         let held = self.fencing.holds.iter().filter(|(_, hold)| hold.node == node.id).map(|(slot, _)| slot);
         let left: Vec<String> =
@@ -224,7 +224,7 @@ impl State {
         Err(Refusal::MayStillRun { node: node.name.clone(), instances: left.join(", ") })
     }
 
-    /// An agent that does not know the rules in force would come to another state by the same log.
+    /// An agent that does not support the active feature level would derive a different state from the same log.
     fn check_description(&self, node: &NodeName, description: &NodeDescription) -> Result<(), Refusal> {
         let spoken = description.features.1;
         if self.has_features(features::LEVEL_3_STRICT_APPLY) {
@@ -236,10 +236,10 @@ impl State {
         Err(Refusal::AgentTooOld { node: node.clone(), spoken, needed: self.features })
     }
 
-    /// Whether every agent speaks this level.
+    /// Checks that every agent supports this level.
     ///
     /// # Errors
-    /// [`Refusal::AgentTooOld`] names one that doesn't.
+    /// [`Refusal::AgentTooOld`] names one that does not.
     pub fn check_spoken(&self, needed: u32) -> Result<(), Refusal> {
         let is_older = |node: &&Node| node.description.features.1.max(features::LOWEST) < needed;
         let Some(node) = self.nodes.values().find(is_older) else {
@@ -254,7 +254,7 @@ impl State {
         }
         self.check_spoken(to)?;
         if !self.has_features(features::LEVEL_3_STRICT_APPLY) {
-            // The rule is in force while it is looked who keeps to it.
+            // The rule must already be active while the affected nodes are determined.
             self.features = to;
             for (node, label, value) in self.vouch_for_labels() {
                 let name = self.name_of(node);
@@ -264,7 +264,7 @@ impl State {
             }
         }
         self.features = to;
-        // What older rules left behind.
+        // Clean up the state left by older feature levels.
         self.finish_removals(events);
         self.resolve_earlier_failures();
         let message = format!(

@@ -204,7 +204,7 @@ impl State {
         })
     }
 
-    /// P13: tells the restored sets about the instances that hosts have reported as unknown, before those are stopped.
+    /// P13: notifies the restored sets of the instances that hosts have reported as unknown, before those are stopped.
     pub(super) fn note_unrecorded_instances(&mut self) {
         if !self.has_features(features::LEVEL_14_VERIFIED_POSITIONS) {
             return;
@@ -281,7 +281,7 @@ impl State {
             .get(name)
             .and_then(|service| self.node_named(service.spec.adopted_node()?.as_str()));
         if let Some(node) = adopted.filter(|node| !set.is_initialized() && set.member_on(node.id).is_none()) {
-            // A member that is bound to another node makes room, and is removed because it is in no quorum.
+            // A member that is bound to another node gives way, and is removed because it is in no quorum.
             if set.members.values().filter(|member| !member.is_retiring).count()
                 >= context.policy.count as usize
             {

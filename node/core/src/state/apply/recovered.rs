@@ -197,7 +197,7 @@ impl State {
         Ok(me)
     }
 
-    /// Nobody knows which certificates were revoked after the source ended, so none remains valid.
+    /// It is unknown which certificates were revoked after the source ended, so none remains valid.
     fn replace_trust(&mut self, authority: &NewAuthority) -> Result<(), Refusal> {
         let id = CertificateId(self.revision.0);
         let own = Certificates::first(id, self.end_of_node_certificate());

@@ -11,7 +11,7 @@ use crate::state::image::Pins;
 use crate::state::{State, features};
 
 impl State {
-    /// Another number of instances of the same declaration.
+    /// Changes the number of instances without creating a new version of the spec.
     pub(super) fn declare_count(&mut self, spec: ServiceSpec) {
         let at = self.revision;
         if !self.has_features(features::LEVEL_4_TASK_OPTIONS) {
@@ -23,7 +23,7 @@ impl State {
         }
     }
 
-    /// Goes back to the declaration before, and from there to the one before that.
+    /// Rolls back to the previous spec. Each further call goes back one more version.
     pub(super) fn rollback_service(&mut self, name: &ServiceName, events: &mut Vec<Event>) -> Applied {
         let former = &self.existing_service(name)?.former;
         let place = former.iter().rposition(|former| !former.left);
@@ -31,7 +31,7 @@ impl State {
         self.bring_back(name, place, events)
     }
 
-    /// Goes to the kept declaration that this revision made, be it older or newer.
+    /// Rolls back to the retained spec that was created at this revision, whether it is older or newer.
     pub(super) fn rollback_to(
         &mut self,
         name: &ServiceName,
@@ -85,14 +85,14 @@ impl State {
         let mut message = format!("service {name} was rolled back to its previous version");
         if self.has_features(features::LEVEL_4_TASK_OPTIONS) {
             let service = self.existing_service_mut(name)?;
-            // The way back needs no look first.
+            // A rollback needs no approval.
             service.progress.approved = true;
             if target.made.0 > 0 {
                 service.made = target.made;
                 message = format!("service {name} was rolled back to revision {}", target.made);
             }
             if !target.left {
-                // Whatever is newer, the one that was in force just now included.
+                // Mark all newer specs as rolled back, including the one that was current until now.
                 service.former.iter_mut().skip(place).for_each(|former| former.left = true);
             }
         }

@@ -15,8 +15,7 @@ use crate::state::slot::Placement;
 use crate::state::{State, features};
 
 impl State {
-    /// Notes that the instances of a service are to be started anew: those that were placed before `from`, or all. `leaves`: it
-    /// came with another declaration.
+    /// Marks a service's instances for a restart: those placed before `from`, or all. `leaves`: a new spec caused the rollout.
     pub(super) fn begin_rollout(&mut self, name: &ServiceName, from: Option<Revision>, leaves: bool) {
         let (at, remembers) = (self.revision, self.has_features(features::LEVEL_4_TASK_OPTIONS));
         let Some(service) = self.services.get_mut(name).map(Arc::make_mut) else { return };
@@ -26,8 +25,8 @@ impl State {
         }
     }
 
-    /// When the oldest instance was placed that runs already what `spec` declares: it need not be started anew. None also where
-    /// that can't be told of a newer instance.
+    /// The placement revision of the oldest instance that already runs the tasks of `spec`, and so needs no restart. Also `None`
+    /// if the version of a newer instance is unknown.
     pub(super) fn runs_since(&self, spec: &ServiceSpec) -> Option<Revision> {
         let service =
             self.services.get(&spec.name).filter(|_| self.has_features(features::LEVEL_5_HOST_PROBES))?;
@@ -39,8 +38,8 @@ impl State {
         others.iter().all(|(placed, runs)| runs.is_some() || *placed < since).then_some(since)
     }
 
-    /// From when on instances are new enough if `spec` is the declaration that this rollout left: it may have been in the middle of a
-    /// restart.
+    /// The revision from which instances are up to date, if `spec` is the one that this rollout replaced. That spec may have been
+    /// in the middle of a restart.
     fn restart_of(&self, service: &Service, spec: &ServiceSpec) -> Revision {
         let left = service.former.iter().rfind(|former| former.spec.needs_rollout(&service.spec));
         let is_left = left.is_some_and(|left| !left.spec.needs_rollout(spec));
@@ -49,8 +48,8 @@ impl State {
         leaves.unwrap_or_default()
     }
 
-    /// An instance took the place of one of a former declaration: what it does now tells whether the rollout may go on.
-    /// So does one that comes to a vacant slot meanwhile (`None`).
+    /// Whether a new instance is on trial, so that its outcome decides whether the rollout continues. It is if it replaces an
+    /// outdated instance, or fills a vacant slot (`None`) during a rollout.
     pub(super) fn is_trial(&self, service: &ServiceName, replaced: Option<&Placement>) -> bool {
         let declared =
             self.services.get(service).filter(|_| self.has_features(features::LEVEL_4_TASK_OPTIONS));
@@ -60,8 +59,8 @@ impl State {
         })
     }
 
-    /// An instance has failed, or is not healthy. If it is a new one of a rollout that is not over, that one ends here.
-    /// Answers whether it did.
+    /// Handles a failed or unhealthy instance. If it is a new instance of an unfinished rollout, the rollout is halted. Returns
+    /// whether it was.
     pub(super) fn evaluate_rollout(
         &mut self,
         slot: &SlotId,
@@ -84,7 +83,7 @@ impl State {
         let wants_back = update.on_failure == OnUpdateFailure::Revert;
         let why = format!("{slot} on {}: {why}", self.name_of(failed.node));
         if is_paused {
-            // It may wait only because hosts lack something: a bad declaration is taken back all the same.
+            // The rollout may be paused only because hosts lack a requirement. A faulty spec is still reverted.
             let takes_back = wants_back && self.has_features(features::LEVEL_5_HOST_PROBES);
             return takes_back && self.take_back(name, Some(&why), events).is_ok();
         }
@@ -92,7 +91,7 @@ impl State {
         true
     }
 
-    /// Ends a rollout as its declaration says; `is_bad`: the new declaration can be taken back for it.
+    /// Halts a rollout according to its `on_failure`. `is_bad`: the cause justifies reverting the new spec.
     pub(super) fn halt_rollout(
         &mut self,
         name: &ServiceName,
@@ -112,7 +111,7 @@ impl State {
         }
     }
 
-    /// Whether an instance of a former declaration still runs and is to be replaced.
+    /// Whether an outdated instance still runs and must be replaced.
     pub(super) fn has_outdated(&self, service: &Service) -> bool {
         self.slots_of(&service.spec.name).any(|(id, slot)| {
             let current = slot.current().filter(|p| p.session.is_some());
@@ -138,7 +137,7 @@ impl State {
             service.progress.halt = None;
             service.progress.approved = true;
         }
-        // Where the new declaration failed it may be tried again.
+        // The new spec may be retried on the nodes where it failed.
         self.forget_failures(name);
         let message = format!("the rollout of service {name} was resumed");
         events.push(self.service_event(EventKind::RolloutResumed, name, message));
@@ -146,8 +145,8 @@ impl State {
         Ok(Effect::TOPOLOGY)
     }
 
-    /// Goes back to the declaration before, which is the newest other one that still runs somewhere, if any does. What runs it
-    /// is not touched.
+    /// Reverts to the previous spec, preferring the newest different one that still runs somewhere. Instances that run it are not
+    /// restarted.
     fn take_back(&mut self, name: &ServiceName, why: Option<&str>, events: &mut Vec<Event>) -> Applied {
         let service = self.existing_service(name)?;
         let nothing = || Refusal::NothingToRevert(name.clone());
@@ -161,7 +160,7 @@ impl State {
         let follows = self.has_features(features::LEVEL_12_FILES);
         let is_followed = |other: &Former| follows && !other.left && !other.spec.needs_rollout(&started.spec);
         let at = at.max(former.iter().rposition(is_followed)).ok_or_else(nothing)?;
-        // The count and the pinning are no part of the rollout.
+        // The count and the pinning are not part of the rollout.
         let restored = ServiceSpec {
             mode: service.spec.mode,
             pinned: service.spec.pinned,
@@ -195,7 +194,7 @@ impl State {
         Ok(Effect::TOPOLOGY)
     }
 
-    /// When the oldest instance was placed that runs the declaration of this revision.
+    /// The placement revision of the oldest instance that runs the spec created at `made`.
     fn oldest_of(&self, name: &ServiceName, made: Revision) -> Option<Revision> {
         let current = self.slots_of(name).filter_map(|(_, slot)| slot.current());
         let runs_it = current.filter(|p| made.0 > 0 && p.made == made && p.session.is_some());

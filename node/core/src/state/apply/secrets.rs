@@ -11,13 +11,13 @@ use crate::refusal::Refusal;
 use crate::state::State;
 use crate::state::secret::{Secret, SecretKey};
 
-/// How many secrets a cluster may have.
+/// The maximum number of secrets in a cluster.
 pub const MAX_SECRETS: usize = 1000;
-/// The one that is encrypted with, and the one that it replaces.
+/// The current encryption key, and the one that it replaces.
 const MAX_KEYS_THAT_COUNT: usize = 2;
 
 impl State {
-    /// A key that nobody else had fetched when its maker was lost is replaced by the next one.
+    /// A key that had not become active when its creator was lost is replaced by the next one.
     pub(super) fn offer_secret_key(&mut self, key: SecretKeyId) -> Applied {
         if self.secret_keys.iter().any(|known| known.id == key) {
             return Ok(Effect::NONE);
@@ -125,7 +125,7 @@ impl State {
         self.users_of_secret(name).map(ToString::to_string).chain(others).collect()
     }
 
-    /// A key that another one has replaced goes when nothing is encrypted with it any more.
+    /// Removes replaced keys once no secret is encrypted with them.
     pub(super) fn forget_unused_secret_keys(&mut self) {
         let Some(newest) = self.sealing_key().map(|key| key.id) else { return };
         let secrets = &self.secrets;

@@ -14,9 +14,9 @@ use crate::state::service::{
 };
 use crate::state::{State, features};
 
-/// How many services a cluster may have.
+/// The maximum number of services in a cluster.
 pub const MAX_SERVICES: usize = 5000;
-/// How many instances a replicated service may have.
+/// The maximum number of instances of a replicated service.
 pub const MAX_COUNT: u32 = 1000;
 
 /// Checks `min_ready` against the count that will be in effect, which an operator may have set with `service scale`.
@@ -37,7 +37,7 @@ impl State {
             specs.iter().map(|spec| (spec.name.clone(), self.put_service(spec, events))).collect();
         let changed = results.iter().any(|(_, declared)| *declared != Declared::Unchanged);
         let effect = if changed { Effect::TOPOLOGY } else { Effect::NONE };
-        // A list of nothing and no list are one on the wire: a snapshot must not make of one answer another.
+        // An empty list and no list have the same encoding, and a snapshot must not change a stored reply.
         let value = if results.is_empty() { ReplyValue::Nothing } else { ReplyValue::Services(results) };
         Ok(effect.with(value))
     }
@@ -56,7 +56,7 @@ impl State {
                 .map_err(|e| Refusal::InvalidService { service: spec.name.clone(), why: e.to_string() })?;
             check_min_ready(&self.with_present_count(spec))?;
             self.check_secrets(spec)?;
-            // Agents that don't know a key would keep another declaration by the same log.
+            // Agents that do not know a key would derive a different spec from the same log.
             self.check_spoken(spec.features())?;
             let Some(service) = self.services.get(&spec.name) else { continue };
             self.check_mode_change(spec)?;
@@ -78,8 +78,8 @@ impl State {
         Ok(())
     }
 
-    /// What was placed without a lease would not end with one: a service that became exclusive could run twice.
-    /// And slots of different modes mean different things. So nothing may be placed while the mode changes.
+    /// Refuses a change of mode while any instance is placed. An instance placed without a lease would not stop when one expires,
+    /// so a service that became exclusive could run twice. Slots also have a different meaning in each mode.
     pub(super) fn check_mode_change(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
         let changes =
             self.services.get(&spec.name).is_some_and(|s| s.spec.mode.as_str() != spec.mode.as_str());
@@ -109,14 +109,14 @@ impl State {
         declared
     }
 
-    /// Makes `spec` the declaration of its service; what ran under the former one is started anew if it must. `runs_since`: see
-    /// there.
+    /// Makes `spec` the current spec of its service, and starts a rollout if the change requires one. For `runs_since`, see
+    /// [`Self::runs_since`].
     pub(super) fn declare(&mut self, spec: ServiceSpec, runs_since: Option<Revision>) {
         let spec = ServiceSpec { mode: self.with_present_count(&spec).mode, ..spec };
         self.declare_replica_set(&spec);
         self.declare_volumes(&spec);
         let (at, now) = (self.revision, self.now);
-        // Agents that don't know who made a declaration keep the same state without it.
+        // Older agents do not record the revision that created a spec, and the state must match theirs.
         let keeps = |made: Revision| {
             if self.has_features(features::LEVEL_4_TASK_OPTIONS) { made } else { Revision(0) }
         };
@@ -166,13 +166,14 @@ impl State {
         if rollout {
             self.begin_rollout(&name, runs_since, true);
             self.set_fallback(&name, fallback);
-            // What failed was the former declaration: the new one is tried everywhere.
+            // The failures belong to the previous spec, so the new one may be tried on every node.
             self.forget_failures(&name);
         }
     }
 
-    /// Keeps as many former declarations as there may be. What was left for an older one goes first, and what still runs last:
-    /// it would pass for the present one. The rollout's `fallback` counts as running.
+    /// Enforces the limit on retained previous specs. Specs that were rolled back are dropped first. Specs that still run are
+    /// dropped last, because their instances would then appear to run the current one. The rollout's `fallback` counts as
+    /// running.
     fn forget_former(&mut self, name: &ServiceName, fallback: Option<Revision>) {
         let spares = self.has_features(features::LEVEL_5_HOST_PROBES);
         let placements = self.slots_of(name).filter(|_| spares).flat_map(|(_, slot)| &slot.placements);
@@ -205,7 +206,7 @@ impl State {
         Ok(Effect::TOPOLOGY)
     }
 
-    /// Drops a service that is being removed once nothing of it is left.
+    /// Drops a service that is being removed once it has no slots left.
     pub(super) fn finish_removal(&mut self, name: &ServiceName, events: &mut Vec<Event>) {
         let removing = self.services.get(name).is_some_and(|s| s.removing);
         if removing && self.slots_of(name).next().is_none() {
@@ -220,7 +221,7 @@ impl State {
         }
     }
 
-    /// The same for all of them: the last instance may have gone with its node.
+    /// Calls [`Self::finish_removal`] for all services, because a last instance may have been lost with its node.
     pub(super) fn finish_removals(&mut self, events: &mut Vec<Event>) {
         if !self.has_features(features::LEVEL_5_HOST_PROBES) {
             return;
@@ -271,7 +272,7 @@ impl State {
         let service = self.existing_service(name)?;
         let unfinished = self.unfinished_fallback(service).map(|_| service.progress.clone());
         self.begin_rollout(name, None, false);
-        // A restart in the middle of an update neither approves the canaries nor removes the way back.
+        // A restart in the middle of an update neither approves the canaries nor removes the fallback version.
         if let Some(progress) = unfinished {
             self.existing_service_mut(name)?.progress = Progress { halt: None, ..progress };
         }

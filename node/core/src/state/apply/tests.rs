@@ -51,7 +51,7 @@ impl Cluster {
         Self::speaking(nodes, features::HIGHEST)
     }
 
-    /// The same, made by agents that speak this feature level.
+    /// A cluster created by agents that support this feature level.
     fn speaking(nodes: usize, level: u32) -> Self {
         let mut cluster = Self { state: State::default(), now: Timestamp(1_000_000), nodes: Vec::new() };
         let founded = cluster.must(Command::Bootstrap(Bootstrap {
@@ -106,7 +106,7 @@ impl Cluster {
         self.must(command).reply.is_ok_and(|reply| reply.changed)
     }
 
-    /// What an accepted command tells the world.
+    /// The events of an accepted command.
     fn tells(&mut self, command: Command) -> Vec<String> {
         self.must(command).events.iter().map(told).collect()
     }
@@ -140,7 +140,7 @@ impl Cluster {
         session
     }
 
-    /// Ends a node's session, and plans nothing.
+    /// Closes a node's session with an empty plan.
     fn lose(&mut self, node: NodeId) -> Vec<String> {
         let session = self.session(node).expect("a session");
         self.tells(Command::Fenced { session, plan: Plan::default(), last_heartbeat: None })
@@ -159,7 +159,7 @@ impl Cluster {
         Target { node, session: self.session(node) }
     }
 
-    /// Carries out one plan; tells why steps were refused.
+    /// Applies one plan, and returns the reasons for refused steps.
     fn plan(&mut self, steps: Vec<(SlotId, ActionKind)>) -> Vec<String> {
         let action = |(slot, kind)| Action { slot, kind, reason: "a test wants it".to_owned() };
         let actions = steps.into_iter().map(action).collect();
@@ -172,7 +172,7 @@ impl Cluster {
         self.plan(vec![(slot.clone(), ActionKind::Assign(self.target(node)))])
     }
 
-    /// Places a slot that nothing speaks against.
+    /// Places a slot, and asserts that the step is accepted.
     fn place(&mut self, slot: &SlotId, node: NodeId) -> Placement {
         assert_eq!(self.assign(slot, node), Vec::<String>::new());
         self.current(slot)
@@ -182,14 +182,14 @@ impl Cluster {
         self.state.slots[slot].current().expect("a placement").clone()
     }
 
-    /// Where the slot's placements are, oldest first.
+    /// The nodes of the slot's placements, oldest first.
     fn homes(&self, slot: &SlotId) -> Vec<NodeId> {
         let slot = self.state.slots.get(slot);
         slot.map_or_else(Vec::new, |slot| slot.placements.iter().map(|p| p.node).collect())
     }
 }
 
-/// What was made: a node.
+/// The node that a command created.
 fn made(outcome: &Outcome) -> NodeId {
     match &outcome.reply {
         Ok(Reply { value: ReplyValue::Node(node), .. }) => *node,
@@ -205,7 +205,7 @@ fn told(event: &Event) -> String {
     format!("{} {node} {service} {instance}: {}", event.kind.as_str(), event.message)
 }
 
-/// The guard's word that a placement has ended.
+/// The guard's report that a placement has stopped.
 fn stopped(slot: &SlotId, placement: &Placement, why: StopCause) -> Stopped {
     let (node, session, generation) = (placement.node, placement.session, placement.generation);
     Stopped { slot: slot.clone(), node, session, generation, guard_boot: Some(GUARD), why }
@@ -245,7 +245,7 @@ fn spec(service: &str, mode: Mode) -> ServiceSpec {
     ServiceSpec::with_defaults(name(service), mode, vec![task])
 }
 
-/// One that needs so much of a node's 4000 thousandths.
+/// A service that needs `cpu_millis` of a node's 4000.
 fn busy(service: &str, mode: Mode, cpu_millis: u32) -> ServiceSpec {
     ServiceSpec { resources: Resources { cpu_millis, memory_mib: 0 }, ..spec(service, mode) }
 }

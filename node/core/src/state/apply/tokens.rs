@@ -6,7 +6,7 @@ use crate::event::{Event, EventKind};
 use crate::refusal::Refusal;
 use crate::state::State;
 
-/// How many tokens may be outstanding.
+/// The maximum number of outstanding tokens.
 pub const MAX_TOKENS: usize = 1000;
 
 impl State {
@@ -35,10 +35,10 @@ impl State {
         Ok(Effect::CHANGED)
     }
 
-    /// Whether a token of that hash could be used now; only applying it tells for certain.
+    /// Checks whether the token with this hash is usable now. Only `apply` decides conclusively.
     ///
     /// # Errors
-    /// Why not.
+    /// The reason why it is not usable.
     pub fn check_token(&self, hash: &[u8; 32]) -> Result<(), Refusal> {
         self.usable_token(hash).map(drop)
     }

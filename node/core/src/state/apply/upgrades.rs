@@ -75,7 +75,7 @@ impl State {
         let Some((service, upgrade)) = self.services.get(name).zip(set.upgrade.as_ref()) else { return };
         self.declare(with_installation(&service.spec, upgrade.installations().0), None);
         if let Some(service) = self.services.get_mut(name).map(Arc::make_mut) {
-            // All instances are restarted at once, and only `service upgrade` can take the change back.
+            // All instances are restarted at once, and only `service upgrade` can revert the change.
             service.progress = Progress::default();
             service.former.iter_mut().for_each(|former| former.left = true);
         }

@@ -24,7 +24,7 @@ fn a_token_is_good_until_its_time_is_over_or_it_is_used_up() {
     cluster.must(Command::SetTiming(Timing::WAN));
     assert_eq!(cluster.state.check_token(&[1; 32]), Err(Refusal::TokenExpired("short".to_owned())));
     assert_eq!(cluster.state.check_token(&[2; 32]), Ok(()));
-    // Making another one drops those whose time is over, and only them.
+    // Creating another token removes the expired ones, and only those.
     cluster.must(Command::CreateToken(grant("next", 4, 20, 1)));
     assert_eq!(cluster.state.tokens.keys().collect::<Vec<_>>(), ["long", "next", "t"]);
     cluster.must(Command::RevokeToken { id: "next".to_owned() });

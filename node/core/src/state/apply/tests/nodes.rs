@@ -59,7 +59,7 @@ fn another_address_makes_another_list_of_voters_and_another_version_does_not() {
     assert_eq!(cluster.state.addresses, cluster.state.revision);
 }
 
-/// A label that an older rule let in can still be removed, beside others of its kind.
+/// A label accepted under an older feature level can still be removed, even while other oversized labels exist.
 #[test]
 fn the_limit_of_labels_holds_from_its_level_on() {
     let mut cluster = Cluster::speaking(1, features::LEVEL_2_AGENT_NOTES);
@@ -75,7 +75,7 @@ fn the_limit_of_labels_holds_from_its_level_on() {
     assert_eq!(cluster.state.nodes[&node].labels.keys().collect::<Vec<_>>(), ["b"]);
 }
 
-/// From that level on a worker's own word brings it no secrets; what went by it until then stays where it is.
+/// From that level on, a worker's self-assigned labels attract no secrets. Placements that relied on them stay.
 #[test]
 fn what_a_worker_said_before_its_word_was_doubted_is_vouched_for() {
     let mut cluster = Cluster::speaking(3, features::LEVEL_2_AGENT_NOTES);

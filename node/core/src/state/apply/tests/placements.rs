@@ -84,7 +84,7 @@ fn a_step_that_is_refused_is_told_of_its_instance() {
     assert_eq!(told, [format!("PlanRefused - db db/1: {message}")]);
 }
 
-/// The scheduler saw room for each of them; together they have none, in one plan as in two.
+/// Each instance fits alone, but not all of them together, whether in one plan or in two.
 #[test]
 fn what_the_steps_before_took_up_is_no_longer_free() {
     let mut cluster = Cluster::new(1);
@@ -97,7 +97,7 @@ fn what_the_steps_before_took_up_is_no_longer_free() {
     let refused = cluster.plan(all);
     assert!(matches!(&refused[..], [one] if one.starts_with("n1 ")), "{refused:?}");
     assert_eq!(cluster.assign(&ids[2], node), refused, "in a plan of its own");
-    // What leaves makes room only when it is gone.
+    // A revoked instance frees its capacity only once it has stopped.
     let placement = cluster.current(&ids[0]);
     let steps = vec![revoke(&ids[0], &placement, None), assign(&cluster, &ids[2], node)];
     assert_eq!(cluster.plan(steps), refused);
@@ -106,7 +106,7 @@ fn what_the_steps_before_took_up_is_no_longer_free() {
     cluster.place(&ids[2], node);
 }
 
-/// Moves an instance, with its target's state changed while it stops; tells what came of it.
+/// Moves an instance and changes the state of its target while it stops. Returns the events and the slot's nodes.
 fn moved(target: usize, meanwhile: impl FnOnce(&mut Cluster)) -> (Vec<String>, Vec<NodeId>) {
     let mut cluster = Cluster::new(2);
     let id = slot("db", 0);
@@ -184,7 +184,7 @@ fn a_placement_that_is_to_go_already_is_told_once_and_may_get_another_target() {
     assert_eq!(events.last().map(String::as_str), Some(last));
 }
 
-/// A replica on a node that was cut off, and the one that replaced it.
+/// A replica on a partitioned node, and its replacement.
 fn replaced() -> (Cluster, SlotId, Placement, Placement) {
     let mut cluster = Cluster::new(3);
     cluster.put(spec("web", Mode::Replicated { count: 1 }));
@@ -204,7 +204,7 @@ fn a_replica_that_came_back_counts_again_and_its_replacement_goes() {
     assert_eq!(cluster.current(&id).generation, old.generation);
     let going = cluster.state.slots[&id].placement(new.generation).map(Placement::is_revoking);
     assert_eq!((going, cluster.current(&id).is_revoking()), (Some(true), false));
-    // While one of the two is left the slot is not vacant.
+    // The slot is not vacant while one of the two placements remains.
     cluster.must(Command::Stopped(stopped(&id, &new, StopCause::Revoked)));
     assert_eq!((cluster.homes(&id), cluster.state.slots[&id].vacant_since), (vec![old.node], None));
 }

@@ -11,7 +11,7 @@ fn an_exclusive_slot_is_freed_only_under_the_session_that_holds_it() {
     let id = slot("db", 0);
     let placement = cluster.place(&id, cluster.nodes[0]);
     let right = stopped(&id, &placement, StopCause::Revoked);
-    // The guards of both nodes have the same number, so only the session tells them apart.
+    // The guards of both nodes have the same number, so only the session distinguishes them.
     let session = cluster.session(cluster.nodes[1]);
     let refused = cluster.refuses(Command::Stopped(Stopped { session, ..right.clone() }));
     assert_eq!(refused, Refusal::StaleReport { slot: id, node: placement.node });

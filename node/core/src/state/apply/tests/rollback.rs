@@ -15,7 +15,7 @@ fn prioritised(priority: u32) -> ServiceSpec {
     ServiceSpec { priority, ..spec("web", Mode::Replicated { count: 2 }) }
 }
 
-/// Declares one priority after the other; tells by which revision each declaration is called.
+/// Applies a spec for each priority in turn, and returns the revision that identifies each.
 fn declare(cluster: &mut Cluster, priorities: std::ops::RangeInclusive<u32>) -> Vec<Revision> {
     let mut made = Vec::new();
     for priority in priorities {
@@ -37,7 +37,7 @@ fn a_rollback_goes_one_declaration_back_each_time_and_ends_at_the_oldest() {
         assert_eq!(in_force(&cluster), priority);
     }
     assert_eq!(cluster.refuses(back()), Refusal::NothingToRollBack(name("web")));
-    // What was left is still there, for whoever names it.
+    // A spec that was rolled back is retained, and can be selected explicitly.
     let told = cluster.tells(back_to(made[3]));
     let message = format!("service web was rolled back to revision {}", made[3]);
     assert_eq!(told, [format!("ServiceRolledBack - web -: {message}")]);

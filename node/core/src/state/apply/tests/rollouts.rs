@@ -18,7 +18,7 @@ fn two(command: &str) -> ServiceSpec {
     running(command, Mode::Replicated { count: 2 })
 }
 
-/// Which instances are to be started anew.
+/// The indices of the instances that must be restarted.
 fn outdated(cluster: &Cluster) -> Vec<u64> {
     let web = &cluster.state.services[&name("web")];
     let slots = cluster.state.slots_of(&web.spec.name);
@@ -28,7 +28,7 @@ fn outdated(cluster: &Cluster) -> Vec<u64> {
         .collect()
 }
 
-/// Two instances of one declaration; then the first one is updated to another.
+/// Two instances of one spec, of which the first is then updated to another spec.
 fn half_updated() -> Cluster {
     let mut cluster = Cluster::new(2);
     cluster.put(two("/bin/one"));
@@ -123,7 +123,7 @@ fn the_reason_of_a_pause_says_how_the_task_ended() {
     );
 }
 
-/// Tells what a host lacks, of all that is declared by now.
+/// Reports the paths that a host lacks, for all specs applied so far.
 fn look(cluster: &mut Cluster, node: NodeId, paths: &[&str]) -> Vec<String> {
     let missing = paths.iter().map(|path| HostPath::Exists((*path).to_owned())).collect();
     let (session, looked) = (cluster.session(node).expect("a session"), cluster.state.revision);
@@ -223,7 +223,7 @@ fn a_container_is_placed_once_a_host_has_looked_for_its_image() {
     assert_eq!(cluster.state.topology, before, "that is known");
 }
 
-/// Starts the next instance anew. Tells which, if there is one.
+/// Restarts the next instance, if there is one, and returns its slot.
 fn step(cluster: &mut Cluster) -> Option<SlotId> {
     let plan = scheduler::plan(&cluster.state, cluster.now);
     let id = plan.actions.first()?.slot.clone();
@@ -242,7 +242,7 @@ fn runs(cluster: &mut Cluster, id: &SlotId) {
     cluster.wait(60);
 }
 
-/// A service on each of three hosts, and an update of it that the first one can't run.
+/// A service on each of three hosts, and an update that the first host cannot run.
 fn everywhere_but_on_the_first() -> (Cluster, Vec<SlotId>) {
     let mut cluster = Cluster::new(3);
     cluster.put(running("/bin/one", Mode::Everywhere));

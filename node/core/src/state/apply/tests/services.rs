@@ -41,7 +41,7 @@ fn a_service_that_is_stopped_stays_and_one_that_is_removed_goes_with_its_last_in
     }
 }
 
-/// Otherwise it stays for good: it can neither be declared anew nor removed again.
+/// Otherwise the service would remain forever, and could be neither applied nor removed again.
 #[test]
 fn a_service_that_is_removed_goes_also_when_its_last_instance_is_lost() {
     for (mode, comes_back) in [

@@ -55,7 +55,7 @@ fn only_an_open_session_is_ended_by_its_guard() {
     assert_eq!(again, Refusal::NoSuchSession(session));
 }
 
-/// R13: what the guard still runs is bound to the new session; anything else is gone.
+/// R13: instances that the guard still runs are bound to the new session; all others are dropped.
 #[test]
 fn a_replica_is_taken_over_only_by_its_slot_and_its_generation() {
     let cases = [(0, 0, true), (1, 0, false), (0, 1, false)];

@@ -1,4 +1,4 @@
-//! Tests when a rollout's new instance counts as successful, and what is recorded about the spec that it runs.
+//! Tests when a rollout's new instance counts as successful, and the record of the spec that it runs.
 
 use super::*;
 use crate::command::Observation;
@@ -14,7 +14,7 @@ fn web(command: &str) -> ServiceSpec {
     web
 }
 
-/// An instance that has just taken the place of one of the declaration before.
+/// An instance that has just replaced one of the previous spec.
 struct Trial {
     cluster: Cluster,
     id: SlotId,
@@ -33,7 +33,7 @@ impl Trial {
         Self { cluster, id }
     }
 
-    /// After so many seconds its agent says this of it. Tells whether the rollout waits for an operator since.
+    /// Reports this state after `seconds`. Returns whether the rollout is then paused.
     fn sees(&mut self, seconds: u64, state: InstanceState, restarts: u32) -> bool {
         self.cluster.wait(seconds);
         let Placement { node, generation, .. } = self.cluster.current(&self.id);
@@ -51,7 +51,7 @@ fn a_new_instance_that_fails_before_it_has_run_for_long_enough_ends_the_rollout(
         (vec![(9, Unhealthy, 0)], true),
         (vec![(9, Running, 1)], true),
         (vec![(10, Unhealthy, 0)], false),
-        // Once it has passed, it is not judged again for its next start.
+        // Once it has passed the trial, a later restart is not evaluated again.
         (vec![(10, Running, 1), (1, Running, 2)], false),
     ];
     for (seen, ends) in cases {

@@ -24,32 +24,31 @@ pub const MAX_TEXT_BYTES: usize = 512;
 /// The most calls in one [`RecordedCalls`].
 pub const MAX_CALLS: usize = 64;
 
-/// Who caused a command.
+/// The originator of a command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Actor {
-    /// In words: `user alice`, `node n1`, `operator uid 0`, `muster`.
+    /// A display name: `user alice`, `node n1`, `operator uid 0`, `muster`.
     pub name: String,
-    /// As what it was let in.
+    /// The role under which the caller was authenticated.
     pub role: ActorRole,
-    /// From where it called; empty for what agents do by themselves.
+    /// The caller's address; empty for an agent's own actions.
     pub from: String,
-    /// The agent that it called; empty for what agents do by themselves.
+    /// The agent that received the call; empty for an agent's own actions.
     pub via: String,
 }
 
-/// As what somebody was let in.
+/// The role under which a caller was authenticated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum ActorRole {
-    /// The control plane, or the simulation: nobody called.
+    /// The control plane or the simulation; there is no caller.
     #[default]
     Muster,
     /// A node's agent.
     Node,
-    /// A user.
     User(UserRole),
     /// A process of root or of the agent's own user, on the agent's socket.
     Local,
-    /// Nobody knows: no certificate.
+    /// An unauthenticated client, without a certificate.
     Stranger,
 }
 
@@ -66,7 +65,7 @@ impl ActorRole {
         }
     }
 
-    /// The role of that name.
+    /// Parses a role name.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         let fixed = [Self::Muster, Self::Node, Self::Local, Self::Stranger].into_iter();
@@ -75,7 +74,7 @@ impl ActorRole {
 }
 
 impl Actor {
-    /// An agent, for what it does by itself.
+    /// The actor for an agent's own actions.
     #[must_use]
     pub fn agent(name: &str) -> Self {
         Self { role: ActorRole::Node, ..format!("node {name}").into() }
@@ -97,14 +96,13 @@ impl<T: Into<String>> From<T> for Actor {
     }
 }
 
-/// How a call ended.
+/// The outcome of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AuditOutcome {
-    /// It was done.
+    /// The request was applied.
     Applied,
-    /// It wished what was so already.
+    /// The requested state was already in effect.
     Unchanged,
-    /// It was refused.
     Refused,
 }
 
@@ -120,34 +118,32 @@ impl AuditOutcome {
     }
 }
 
-/// One line of the audit trail. `(revision, sequence)` names it.
+/// One record of the audit trail, identified by `(revision, sequence)`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuditRecord {
-    /// The entry that it stands in.
+    /// The log entry that contains the record.
     pub revision: Revision,
     /// Its number among the records of that entry.
     pub sequence: u32,
-    /// When: the entry's stamp, or when the first of these calls was refused.
+    /// The entry's timestamp, or the time at which the first of these calls was refused.
     pub time: Timestamp,
-    /// The state on which it was judged.
+    /// The revision against which the call was validated.
     pub before: Revision,
-    /// Who.
     pub actor: Actor,
-    /// What, in the words of the operator's command.
+    /// The operation, named like the operator's subcommand.
     pub verb: String,
-    /// Of what, with the arguments that are no secret.
+    /// The object of the operation, with its non-sensitive arguments.
     pub target: String,
-    /// How it ended.
     pub outcome: AuditOutcome,
     /// The stable code of a refusal; empty otherwise.
     pub code: String,
-    /// Why it was refused, in words.
+    /// The human-readable reason for a refusal.
     pub message: String,
-    /// How many equal calls this line stands for.
+    /// The number of identical calls that this record represents.
     pub count: u32,
 }
 
-/// See [`crate::command::Command::RecordCalls`]: what one agent answered without a command of its own in the log.
+/// See [`crate::command::Command::RecordCalls`]: the calls that one agent handled without proposing a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordedCalls {
     /// The agent that was called.
@@ -156,26 +152,26 @@ pub struct RecordedCalls {
     pub calls: Vec<RecordedCall>,
 }
 
-/// Equal calls that an agent answered without a command of their own in the log.
+/// Identical calls that an agent handled without proposing a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordedCall {
-    /// When the first one came, by the agent's clock.
+    /// The time of the first call, by the agent's clock.
     pub time: Timestamp,
-    /// What the agent knew then.
+    /// The revision of the agent's state at that time.
     pub before: Revision,
-    /// Who; [`Actor::via`] is not believed but filled in at apply.
+    /// The caller. [`Actor::via`] is not trusted; `apply` overwrites it.
     pub actor: Actor,
     /// See [`AuditRecord::verb`].
     pub verb: String,
     /// See [`AuditRecord::target`].
     pub target: String,
-    /// The code and the message of a refusal; none for what was done.
+    /// The code and the message of a refusal; `None` for a call that succeeded.
     pub refused: Option<(String, String)>,
-    /// How many there were.
+    /// The number of calls.
     pub count: u32,
 }
 
-/// The beginning of a text: whatever somebody calls himself or gets wrong, a record stays small.
+/// Truncates a text, so that a record stays small regardless of the caller's name or input.
 fn clipped(text: String, most_bytes: usize) -> String {
     const MARK: &str = "…";
     if text.len() <= most_bytes {

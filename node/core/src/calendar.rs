@@ -31,7 +31,7 @@ pub fn date_of(days: u64) -> (u64, u64, u64) {
     (era * 400 + year_of_era + u64::from(month <= 2), month, day)
 }
 
-/// The day's number since 1970-01-01. Of a date that does not exist it is that of another one.
+/// The day's number since 1970-01-01. An invalid date yields the number of another date.
 #[must_use]
 pub fn days_until(year: u64, month: u64, day: u64) -> u64 {
     let (year, month) = if month > 2 { (year, month - 3) } else { (year.saturating_sub(1), month + 9) };

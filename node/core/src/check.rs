@@ -9,12 +9,12 @@ use crate::spec::Mode;
 use crate::state::State;
 use crate::state::slot::{Placement, Slot};
 
-/// One broken invariant.
+/// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// What it is about: a slot, node or session.
+    /// The affected slot, node or session.
     pub about: String,
-    /// What does not hold.
+    /// A description of the violation.
     pub what: &'static str,
 }
 
@@ -24,7 +24,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Every invariant that does not hold; empty for a sound state.
+/// Returns all violated invariants; empty for a consistent state.
 #[must_use]
 pub fn violations(state: &State) -> Vec<Violation> {
     let mut check = Checker { state, found: Vec::new() };
@@ -130,7 +130,7 @@ impl Checker<'_> {
         let nodes = self.state.nodes.values().map(|n| (n.name.to_string(), n.id.0, n.certificates));
         let users = self.state.users.values().map(|u| (u.name.to_string(), 0, u.certificates));
         for (name, first, certificates) in nodes.chain(users) {
-            // The first node's certificate is made before the log.
+            // The first node's certificate is issued before the log exists.
             let past = certificates.newest.0 <= now.max(first) && certificates.oldest.0 <= now.max(first);
             self.demand(past, format!("the certificate of {name}"), "is newer than the state");
         }
@@ -200,7 +200,7 @@ impl Checker<'_> {
         }
     }
 
-    /// The owner of a session that is named; `Some(None)` when it is not open.
+    /// The owner of the given session, if any; `Some(None)` if that session is not open.
     fn owner(&self, session: Option<SessionId>) -> Option<Option<NodeId>> {
         session.map(|id| self.state.sessions.get(&id).map(|s| s.node))
     }

@@ -16,11 +16,11 @@ pub enum Skew {
     FromMajority(i64),
     /// No majority agrees. The most distant voter is this many milliseconds ahead of this host.
     Disputed(i64),
-    /// Too few voters answered, and none of them differs.
+    /// Too few voters responded, and none of them differs.
     Unknown,
 }
 
-/// Compares clocks. `offsets_ms` holds how far each answering voter is ahead of this host; a voter includes 0 for itself.
+/// Compares clocks. `offsets_ms` holds how far each responding voter is ahead of this host; a voter includes 0 for itself.
 #[must_use]
 pub fn compare(offsets_ms: &[i64], voters: usize) -> Skew {
     let agree = |a: i64, b: i64| u128::from(a.abs_diff(b)) <= SKEW_TOLERANCE.as_millis();

@@ -29,91 +29,93 @@ use crate::state::slot::InstanceState;
 use crate::state::voting::VotingCommand;
 use crate::time::{Timestamp, Timing};
 
-/// One write as it stands in the log.
+/// One write, as stored in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proposal {
     /// The proposing leader's wall clock. Only [`Command::CorrectClock`] makes time run backwards.
     pub stamp: Timestamp,
-    /// For applying a retry once.
+    /// Ensures that a retried request is applied only once.
     pub request: RequestId,
-    /// Who asked, for the audit trail.
+    /// The caller, for the audit trail.
     pub actor: Actor,
-    /// What to do.
     pub command: Command,
 }
 
-/// What can be written.
+/// A change to the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// First entry of a cluster: names it and adds its first node.
     Bootstrap(Bootstrap),
     /// A host joins with a token.
     AddNode(AddNode),
-    /// A node leaves for good. Refused while it has an open session or votes, and while it may still run something, unless
-    /// an operator says that its host is off.
+    /// Removes a node permanently. Refused while it has an open session or is a voter, and while it may still run instances,
+    /// unless an operator confirms that its host is off.
     RemoveNode { node: NodeId, host_is_off: bool },
-    /// An agent tells what its host has; sent at its start when it changed.
+    /// An agent describes its host. Sent at start-up if the description has changed.
     DescribeNode { node: NodeId, description: NodeDescription },
     /// An operator's change to a node.
     ChangeNode { node: NodeId, change: NodeChange },
 
     /// A voter started (R8).
     VoterUp { voter: NodeId, boot: BootId, replaces: Option<BootId> },
-    /// A guard asks for a session (R11).
+    /// A guard requests a session (R11).
     OpenSession(OpenSession),
-    /// The leader closes a session with the promises of a majority (R7), and re-places what it held.
+    /// The leader closes a session with the promises of a majority (R7), and reschedules its instances.
     CloseSession(CloseSession),
-    /// The guard that held the session proved that nothing of it is left (R4).
+    /// The guard that held the session proved that none of the session's instances is still running (R4).
     Fenced { session: SessionId, plan: Plan, last_heartbeat: Option<Timestamp> },
-    /// Takes a node back that a minority gave up by mistake (R9).
+    /// Reinstates a node whose lease expired by mistake on a minority of voters (R9).
     Reopen { session: SessionId, to: Reopens },
-    /// The leader has heard that the agent of a session's host is gone while its guard goes on, or is back. `not_replicating`: it is there,
-    /// and can't follow the log; counts from [`crate::state::features::LEVEL_5_HOST_PROBES`] on.
+    /// The leader records that the agent of a session's host is down while its guard keeps running, or that it is available
+    /// again. `not_replicating`: the agent is running but cannot replicate the log; effective from
+    /// [`crate::state::features::LEVEL_5_HOST_PROBES`] on.
     NoteAgent { session: SessionId, gone: bool, not_replicating: bool },
-    /// An agent tells what of that which tasks need is not on its host, and which is the newest declaration whose needs it has
-    /// looked for. Known from [`crate::state::features::LEVEL_4_TASK_OPTIONS`] on, and `looked` from [`crate::state::features::LEVEL_5_HOST_PROBES`] on.
+    /// An agent reports the paths that tasks require and its host lacks, and the newest service spec whose paths it has probed.
+    /// Supported from [`crate::state::features::LEVEL_4_TASK_OPTIONS`] on, and `looked` from
+    /// [`crate::state::features::LEVEL_5_HOST_PROBES`] on.
     NotePaths { node: NodeId, session: SessionId, missing: BTreeSet<HostPath>, looked: Revision },
-    /// An agent replaces its report about its own host. Known from [`crate::state::features::LEVEL_8_NODE_PROBLEMS`] on.
+    /// An agent replaces its report about its own host. Supported from [`crate::state::features::LEVEL_8_NODE_PROBLEMS`] on.
     ReportHost { node: NodeId, report: Arc<HostReport> },
-    /// Sets the cluster time back after a wall clock was ahead. Known from [`crate::state::features::LEVEL_8_CLOCK_CORRECTION`] on.
+    /// Sets the cluster time back after a wall clock was ahead. Supported from
+    /// [`crate::state::features::LEVEL_8_CLOCK_CORRECTION`] on.
     CorrectClock { to: Timestamp },
-    /// Every agent speaks this feature level: its rules hold from here on ([`crate::state::features`]).
+    /// Activates a feature level that every agent supports ([`crate::state::features`]).
     RaiseFeatures { to: u32 },
 
     /// Placements and revocations as the scheduler planned them.
     ApplyPlan(Plan),
-    /// The guard ended an instance and remembers the generation as revoked (R10). Frees the slot, and places the
-    /// target of a planned move in the same apply.
+    /// The guard stopped an instance and remembers the generation as revoked (R10). Frees the slot, and places the target of a
+    /// planned move in the same apply.
     Stopped(Stopped),
-    /// What an agent observed of an instance.
+    /// An agent reports the observed state of an instance.
     Observe(Observation),
 
-    /// Declares services; all or none.
+    /// Creates or updates services atomically.
     PutServices { services: Vec<ServiceSpec>, if_revision: Option<Revision> },
-    /// Stands in for a [`Command::PutServices`] that changes nothing. It records the request id without repeating the specs.
+    /// Replaces a [`Command::PutServices`] that changes nothing. It records the request id without repeating the specs.
     KeepServices { services: Vec<ServiceName> },
     /// Removes a service once its instances are stopped.
     RemoveService { service: ServiceName },
     /// Starts or stops a service without removing it.
     SetServiceWanted { service: ServiceName, wanted: bool },
-    /// Starts all instances of a service anew.
+    /// Restarts all instances of a service.
     RestartService { service: ServiceName },
     /// Changes the count of a replicated service.
     ScaleService { service: ServiceName, count: u32 },
-    /// Goes back to the declaration before the current one.
+    /// Rolls back to the previous service spec.
     RollbackService { service: ServiceName },
-    /// An operator decides on a rollout that waits, or takes one back.
+    /// An operator resumes or reverts a rollout.
     DecideRollout { service: ServiceName, decision: RolloutDecision },
-    /// Goes to a certain declaration that is kept: the one that revision `made` made. Only where every agent speaks
-    /// [`features::LEVEL_4_TASK_OPTIONS`](crate::state::features::LEVEL_4_TASK_OPTIONS).
+    /// Rolls back to the retained service spec that was created at revision `made`. Requires
+    /// [`features::LEVEL_4_TASK_OPTIONS`](crate::state::features::LEVEL_4_TASK_OPTIONS) on every agent.
     RollbackTo { service: ServiceName, made: Revision },
     /// Changes only the tags or digests of the images of a service.
     Image { service: ServiceName, command: ImageCommand },
     /// Sets or (`None`) removes an annotation of a service.
     AnnotateService { service: ServiceName, key: String, value: Option<String> },
-    /// An operator's wish to have an instance elsewhere: revokes it with a target.
+    /// An operator's request to move an instance. Revokes it with a target.
     MoveInstance { slot: SlotId, to: Option<NodeId> },
-    /// Forgets a service's failures, so that nodes that it failed on are eligible again.
+    /// Clears a service's failures, so that the nodes on which it failed are eligible again.
     ClearFailures { service: ServiceName },
 
     /// Adds a join token.
@@ -125,27 +127,28 @@ pub enum Command {
 
     /// The cluster's first CA, or one that replaces it; both are trusted until the old one is retired.
     AddAuthority(NewAuthority),
-    /// Ends the trust in the old CA. Refused while somebody has no certificate of the new one, unless `forced`.
+    /// Stops trusting the old CA. Refused while any holder lacks a certificate from the new CA, unless `forced`.
     RetireAuthority { forced: bool },
-    /// Notes that a certificate is issued; its id is this entry's index. The signature is made outside.
+    /// Records that a certificate is issued; its id is this entry's index. Signing happens outside the state machine.
     IssueCertificate(NewCertificate),
-    /// Ends all certificates that somebody has.
+    /// Revokes all certificates of a node or user.
     RevokeCertificates(CertificateHolder),
     /// Removes a user, with its certificates.
     RemoveUser { name: UserName },
     /// Creates a user without credentials, or changes the role of one, which revokes the user's certificates and tokens.
     PutUser { name: UserName, role: UserRole },
 
-    /// A member of Raft has made a key for secrets, which the others are to fetch. It counts once a majority has it.
+    /// A Raft member has generated a key for secrets, which the other members must fetch. It becomes active once a majority has
+    /// it.
     OfferSecretKey { key: SecretKeyId },
-    /// A member has that key on its disk.
+    /// A member has stored the key on its disk.
     HoldSecretKey { node: NodeId, key: SecretKeyId },
-    /// Makes or changes a secret.
+    /// Creates or changes a secret.
     PutSecret(PutSecret),
     /// Removes a secret. Refused while a service uses it, unless `forced`.
     RemoveSecret { name: SecretName, forced: bool },
 
-    /// An agent hands in what it answered without a command: calls that it refused, above all.
+    /// An agent submits the calls that it handled without proposing a command, mainly refused ones.
     RecordCalls(RecordedCalls),
 
     /// Sets the number of voters, or pins a node (R14).
@@ -156,7 +159,7 @@ pub enum Command {
     Backup(BackupCommand),
     /// A step of a disaster recovery (R18, R19).
     Restore(RestoreCommand),
-    /// Causes a failover on purpose.
+    /// Triggers a failover deliberately.
     Drill(DrillCommand),
     /// Configures fence devices, or records a step of a fence (R20 to R22).
     Fence(FenceCommand),
@@ -195,33 +198,31 @@ impl Command {
 /// See [`Command::DecideRollout`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RolloutDecision {
-    /// It goes on.
+    /// The rollout continues.
     Resume,
-    /// The service goes back to the declaration before.
+    /// The service is rolled back to the previous spec.
     Revert,
 }
 
 /// See [`Command::PutSecret`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PutSecret {
-    /// Its name.
     pub name: SecretName,
-    /// The key that the value is encrypted with: the newest one that counts.
+    /// The key that the value is encrypted with: the newest active one.
     pub key: SecretKeyId,
     /// The encrypted value.
     pub sealed: SealedValue,
-    /// What it is to do.
     pub how: SecretWrite,
 }
 
-/// What a [`PutSecret`] does.
+/// The kind of write that a [`PutSecret`] performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SecretWrite {
-    /// Makes it.
+    /// Creates the secret.
     Create,
-    /// Gives one that exists another value.
+    /// Changes the value of an existing secret.
     Set,
-    /// The value of this revision with another key. Does nothing when the value has changed meanwhile.
+    /// Stores the value of this revision re-encrypted with another key. Has no effect if the value has changed in the meantime.
     Reseal {
         /// See [`crate::state::secret::Secret::revision`].
         of: Revision,
@@ -233,7 +234,8 @@ impl SecretWrite {
     pub const KEEP: Self = Self::Reseal { of: Revision(0) };
 }
 
-/// An encrypted value: for members of Raft only, empty elsewhere. The log, snapshots and the state hold no other.
+/// An encrypted value. Only Raft members have it; it is empty elsewhere. The log, snapshots and the state never hold plaintext
+/// values.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct SealedValue(pub Arc<[u8]>);
 
@@ -250,11 +252,10 @@ pub struct NewAuthority {
     pub certificate: Arc<[u8]>,
     /// Signed by the CA that it replaces (DER).
     pub introduction: Option<Arc<[u8]>>,
-    /// Its key.
     pub key: AuthorityKey,
 }
 
-/// The private key of a CA (PKCS#8). Never shown; reaches members of Raft only, as any of them may have to sign.
+/// The private key of a CA (PKCS#8). Never displayed. It is sent only to Raft members, because any of them may have to sign.
 #[derive(Clone, PartialEq, Eq)]
 pub struct AuthorityKey(pub Arc<[u8]>);
 
@@ -267,25 +268,23 @@ impl std::fmt::Debug for AuthorityKey {
 /// See [`Command::IssueCertificate`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NewCertificate {
-    /// A node renews its own, or comes back with a token after it has expired.
+    /// A node renews its certificate, or rejoins with a token after the certificate has expired.
     Node {
-        /// Whose.
         node: NodeId,
-        /// The hash of the token that it showed.
+        /// The hash of the token that it presented.
         token_hash: Option<[u8; 32]>,
     },
-    /// A user, who is made if there is none of that name.
+    /// A certificate for a user, who is created if necessary.
     User {
-        /// Whose.
         name: UserName,
-        /// What it may do. Another role than before ends the older certificates.
+        /// A change of role revokes the user's older certificates.
         role: UserRole,
-        /// How long it holds.
+        /// The validity period.
         life: Duration,
     },
 }
 
-/// Somebody who has certificates.
+/// A node or user that holds certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CertificateHolder {
     /// An agent.
@@ -299,7 +298,6 @@ pub enum CertificateHolder {
 pub struct Bootstrap {
     /// The cluster's identity.
     pub cluster: ClusterId,
-    /// The cluster's name.
     pub name: String,
     /// 1 for a new cluster.
     pub incarnation: Incarnation,
@@ -307,7 +305,7 @@ pub struct Bootstrap {
     pub timing: Timing,
     /// The first node; its id is 1.
     pub node: NodeDescription,
-    /// Its name.
+    /// The name of the first node.
     pub node_name: NodeName,
 }
 
@@ -316,39 +314,38 @@ pub struct Bootstrap {
 pub struct AddNode {
     /// The new node's name; refused while another node has it.
     pub name: NodeName,
-    /// What the host has.
     pub description: NodeDescription,
-    /// The role it asks for.
+    /// The requested role.
     pub role: Role,
-    /// The hash of the token it showed.
+    /// The hash of the token that it presented.
     pub token_hash: [u8; 32],
 }
 
-/// What an agent says about its host.
+/// An agent's description of its host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeDescription {
     /// HOST:PORT of its listeners; several are redundant links.
     pub addresses: Vec<String>,
-    /// From its configuration.
+    /// The labels from the agent's configuration.
     pub labels: Labels,
-    /// What it has, or what its configuration says.
+    /// The detected or configured capacity.
     pub capacity: Resources,
     /// The agent's version.
     pub version: String,
-    /// The lowest and highest feature level it speaks.
+    /// The lowest and highest feature level that the agent supports.
     pub features: (u32, u32),
     /// The addresses at which clients reach its instances, at most one of each family. Empty below
     /// [`LEVEL_12_ENDPOINTS`](crate::state::features::LEVEL_12_ENDPOINTS), because older agents would not store them.
     pub service_addresses: Vec<IpAddr>,
 }
 
-/// What a node may become in the control plane.
+/// The part that a node may take in the control plane.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
     /// Muster decides whether it votes.
     #[default]
     Auto,
-    /// Never in Raft.
+    /// Never a Raft member.
     Worker,
     /// Votes, runs no services.
     Witness,
@@ -366,14 +363,14 @@ impl Role {
     }
 }
 
-/// What a user may do; each role includes those before it.
+/// A user's permissions. Each role includes the preceding ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum UserRole {
-    /// Looks at everything that is no secret.
+    /// Reads everything except secrets.
     Viewer,
-    /// Runs services and looks after nodes.
+    /// Also manages services and nodes.
     Operator,
-    /// Also decides who belongs: tokens, users, certificates, the cluster's settings.
+    /// Also manages access and configuration: tokens, users, certificates and the cluster's settings.
     Admin,
 }
 
@@ -391,7 +388,7 @@ impl UserRole {
         }
     }
 
-    /// The role of that name.
+    /// Parses a role name.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|role| role.as_str() == name)
@@ -401,24 +398,24 @@ impl UserRole {
 /// See [`Command::ChangeNode`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeChange {
-    /// Place nothing new there, or again.
+    /// Disables or re-enables new placements on the node.
     Cordon(bool),
-    /// Leave running what runs, touch nothing.
+    /// Leaves the node's instances running and changes nothing on it.
     Maintenance(bool),
-    /// Move everything away.
+    /// Moves all instances off the node.
     Drain(DrainOptions),
-    /// End of the drain.
+    /// Ends the drain.
     Undrain,
-    /// Sets or (`None`) removes a label; operators' labels win over the configuration's.
+    /// Sets or (`None`) removes a label. Labels set by an operator override configured ones.
     Label { key: String, value: Option<String> },
 }
 
 /// How a node is drained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DrainOptions {
-    /// After that, what could not be moved is stopped. None: it keeps running.
+    /// After the deadline, instances that could not be moved are stopped. With `None` they keep running.
     pub deadline: Option<Duration>,
-    /// At most so many instances move at once; 0: no limit.
+    /// The maximum number of instances that move concurrently; 0 means no limit.
     pub max_parallel: u32,
     /// Whether the node's instances may be stopped regardless of `min_ready`.
     pub force: bool,
@@ -427,19 +424,18 @@ pub struct DrainOptions {
 /// See [`Command::OpenSession`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OpenSession {
-    /// Whose.
     pub node: NodeId,
-    /// The guard's start.
+    /// The guard's boot id.
     pub guard_boot: BootId,
-    /// Made by the guard in memory; voters check datagrams with it.
+    /// Generated by the guard in memory; voters authenticate datagrams with it.
     pub key: SessionKey,
-    /// What the guard runs already (R13).
+    /// The instances that the guard already runs (R13).
     pub inventory: Vec<(SlotId, Generation)>,
-    /// The best that this guard can give.
+    /// The strongest enforcement that this guard supports.
     pub enforcement: Enforcement,
 }
 
-/// The secret of a session. Never shown.
+/// The secret of a session. Never displayed.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct SessionKey(pub [u8; 32]);
 
@@ -452,22 +448,22 @@ impl std::fmt::Debug for SessionKey {
 /// See [`Command::CloseSession`] and LEASES.md R7.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CloseSession {
-    /// E.
+    /// E in R7.
     pub session: SessionId,
-    /// C: the membership under which the promises were made.
+    /// C in R7: the membership under which the promises were made.
     pub membership: MembershipId,
-    /// gen.
+    /// gen in R7.
     pub reopens: Reopens,
-    /// Who promised, in which boot.
+    /// The voters that promised, each with its boot id.
     pub promises: Vec<(NodeId, BootId)>,
-    /// Where its instances go, as planned on the state with E closed.
+    /// The new placements of the session's instances, planned on the state with E closed.
     pub plan: Plan,
     /// When a majority last acked E, by the leader's wall clock. Used only in failover records.
     pub last_heartbeat: Option<Timestamp>,
 }
 
 impl CloseSession {
-    /// What R7 judges: the close without its plan.
+    /// The part that R7 validates: the command without its plan.
     #[must_use]
     pub fn proof(&self) -> crate::lease::close::CloseSession {
         crate::lease::close::CloseSession {
@@ -482,56 +478,52 @@ impl CloseSession {
 /// See [`Command::Stopped`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stopped {
-    /// The slot.
     pub slot: SlotId,
-    /// The node that ended it.
+    /// The node that stopped the instance.
     pub node: NodeId,
-    /// Under which session (exclusive slots).
+    /// The placement's session, for exclusive slots.
     pub session: Option<SessionId>,
-    /// Which placement.
+    /// Identifies the placement.
     pub generation: Generation,
-    /// The boot of the guard that ended it and remembers the generation (R10). `None`: told by an agent of feature
-    /// level 2 or lower.
+    /// The boot id of the guard that stopped the instance and remembers the generation (R10). `None` if reported by an agent of
+    /// feature level 2 or lower.
     pub guard_boot: Option<BootId>,
-    /// Why it ended.
     pub why: StopCause,
 }
 
-/// Why an instance ended.
+/// The reason why an instance stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StopCause {
-    /// As revoked.
+    /// It stopped after being revoked.
     Revoked,
-    /// As revoked, but some of it did not stop in time.
+    /// It was revoked, but some of its tasks did not stop in time.
     Killed {
-        /// What, in words.
+        /// Describes the tasks that were killed.
         message: String,
     },
-    /// It failed too often here, or could not be started.
+    /// It failed too often on this node, or could not be started.
     Failed {
-        /// In words, with the cause: exit status, signal, missing program.
+        /// Describes the cause: exit status, signal or missing program.
         message: String,
     },
-    /// The attempt of a job's run has ended by itself or at its timeout, or the host does not know how it ended (R23).
+    /// The attempt of a job's run has exited or timed out, or its result is unknown to the host (R23).
     Finished(RunResult),
 }
 
 /// See [`Command::Observe`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Observation {
-    /// The slot.
     pub slot: SlotId,
-    /// Who observed it.
+    /// The reporting node.
     pub node: NodeId,
-    /// Which placement.
+    /// Identifies the placement.
     pub generation: Generation,
-    /// Its state.
     pub state: InstanceState,
     /// Restarts on this node under this placement.
     pub restarts: u32,
-    /// In words, when there is something to say.
+    /// Optional human-readable details.
     pub message: Option<String>,
-    /// What led to the last restart, in words. Counts from [`crate::state::features::LEVEL_5_HOST_PROBES`] on.
+    /// The cause of the last restart. Effective from [`crate::state::features::LEVEL_5_HOST_PROBES`] on.
     pub restarted_for: Option<String>,
 }
 
@@ -542,11 +534,11 @@ pub struct TokenGrant {
     pub id: String,
     /// BLAKE3 of the whole token.
     pub hash: [u8; 32],
-    /// What joins with it.
+    /// The role of the nodes that join with the token.
     pub role: Role,
-    /// No use after that.
+    /// The token is rejected after this time.
     pub expires: Timestamp,
-    /// How often it can still be used.
+    /// The number of remaining uses.
     pub uses: u32,
 }
 
@@ -555,7 +547,6 @@ pub struct TokenGrant {
 pub struct ClaimRepair {
     /// The reporting node.
     pub node: NodeId,
-    /// The instance.
     pub slot: SlotId,
     /// Its placement.
     pub generation: Generation,

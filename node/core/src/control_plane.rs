@@ -25,7 +25,7 @@ use crate::state::voting::Pin;
 use crate::state::{State, features};
 use crate::time::Timestamp;
 
-/// A voter that has been lost for so long gives its vote to another node, if there is one.
+/// A voter that has been lost for this long is replaced by another node, if there is one.
 pub const REPLACE_VOTER_AFTER: Duration = Duration::from_secs(30);
 
 /// The leader's knowledge besides the replicated state.
@@ -33,11 +33,11 @@ pub const REPLACE_VOTER_AFTER: Duration = Duration::from_secs(30);
 pub struct Facts {
     /// The leader itself.
     pub leader: Option<NodeId>,
-    /// The members of Raft that answered lately.
+    /// The Raft members that responded recently.
     pub reachable: BTreeSet<NodeId>,
     /// Those of them whose log is nearly as long as the leader's.
     pub caught_up: BTreeSet<NodeId>,
-    /// Members whose name or addresses in Raft are not those of the replicated state any more.
+    /// Members whose name or addresses in Raft no longer match the replicated state.
     pub outdated: BTreeSet<NodeId>,
     /// Whether no session is overdue: each membership change restarts all ages.
     pub sessions_in_time: bool,
@@ -52,7 +52,7 @@ pub struct Facts {
 /// One step of the membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MembershipChange {
-    /// A node follows the log from now on, without a vote.
+    /// A node starts replicating the log, without a vote.
     AddStandby(NodeId),
     /// A standby or a former voter leaves Raft.
     RemoveStandby(NodeId),
@@ -69,7 +69,7 @@ pub enum Obstacle {
     OverdueSession,
     /// Each step would make the voters wait for the whole pause again.
     Paused,
-    /// The same, for a longer lease that a guard may still hold.
+    /// Like [`Self::Paused`], for a longer lease that a guard may still hold.
     UnsettledSession,
     /// A guard still needs the previous voters to vouch for the current ones.
     GuardBehind,
@@ -78,7 +78,7 @@ pub enum Obstacle {
 }
 
 impl Obstacle {
-    /// The reason in words.
+    /// A human-readable description.
     #[must_use]
     pub fn describe(self) -> &'static str {
         match self {
@@ -127,11 +127,11 @@ pub fn is_commit_too_slow(state: &State, time: Duration) -> bool {
         && state.slots.iter().any(is_at_risk)
 }
 
-/// The next step, or none when all is as it should be or has to wait.
+/// The next step; `None` if the membership is in its desired state or has to wait.
 #[must_use]
 pub fn next_change(state: &State, facts: &Facts) -> Option<MembershipChange> {
     state.cluster.as_ref()?;
-    // A leader that was lost halfway leaves a joint membership behind: it is finished first.
+    // A leader that was lost during a change leaves a joint membership, which is completed first.
     if state.membership.is_joint() {
         let voters = state.membership.configs.last().filter(|_| facts.sessions_in_time);
         return voters.cloned().map(MembershipChange::SetVoters);
@@ -149,8 +149,8 @@ pub fn next_change(state: &State, facts: &Facts) -> Option<MembershipChange> {
         .or_else(|| choice.needless_standby().map(MembershipChange::RemoveStandby))
 }
 
-/// The next step towards taking `node` out of Raft, so that it can be removed from the cluster; none when it is
-/// out already, or when the step has to wait or is unsafe.
+/// The next step towards removing `node` from Raft, so that it can be removed from the cluster. `None` if it is not a member, or
+/// if the step has to wait or is unsafe.
 #[must_use]
 pub fn removal_step(state: &State, facts: &Facts, node: NodeId) -> Option<MembershipChange> {
     if obstacle(state, facts).is_some() || state.membership.is_joint() {
@@ -169,8 +169,8 @@ pub fn is_safe_step(state: &State, facts: &Facts, new: &BTreeSet<NodeId>) -> boo
     let is_majority = |voters: &BTreeSet<NodeId>, has: &dyn Fn(NodeId) -> bool| {
         voters.iter().filter(|id| has(**id)).count() >= majority_of(voters.len())
     };
-    // A guard adopts a list only if a majority of its old list vouches for it (R3). Older agents stop answering when they
-    // lose their vote.
+    // A guard adopts a list only if a majority of its old list vouches for it (R3). Older agents stop responding when they lose
+    // their vote.
     let outgoing_vouch = state.has_features(features::LEVEL_9_VOTER_COUNT);
     let vouches = |id: NodeId| facts.reachable.contains(&id) && (outgoing_vouch || new.contains(&id));
     let changed = (new.difference(&old).count(), old.difference(new).count());
@@ -180,8 +180,8 @@ pub fn is_safe_step(state: &State, facts: &Facts, new: &BTreeSet<NodeId>) -> boo
         && is_majority(new, &|id| state.holds_secret_keys(id))
 }
 
-/// Whether a leader should hand over to another voter: it is drained, has lost its vote, or is a witness,
-/// whose link may be slow.
+/// Whether a leader should transfer leadership to another voter: it is drained, has lost its vote, or is a witness, whose link
+/// may be slow.
 #[must_use]
 pub fn should_hand_over(state: &State, leader: NodeId) -> bool {
     let has_no_vote = !state.membership.configs.is_empty() && !state.membership.contains(leader);

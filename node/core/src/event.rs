@@ -9,19 +9,18 @@ use crate::time::Timestamp;
 pub struct Event {
     /// The entry that caused it.
     pub revision: Revision,
-    /// When, by the entry's stamp.
+    /// The entry's timestamp.
     pub time: Timestamp,
-    /// What kind.
     pub kind: EventKind,
-    /// The node it is about.
+    /// The affected node.
     pub node: Option<NodeName>,
-    /// The service it is about.
+    /// The affected service.
     pub service: Option<ServiceName>,
-    /// The instance it is about.
+    /// The affected instance.
     pub instance: Option<SlotId>,
-    /// One sentence.
+    /// A one-sentence description.
     pub message: String,
-    /// Details for programs, under stable names.
+    /// Machine-readable details, under stable names.
     pub fields: Vec<(&'static str, String)>,
 }
 

@@ -63,9 +63,9 @@ number_id!(
 /// a time and numbers them from 1; client 0 stands for commands that are idempotent by themselves.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RequestId {
-    /// The client: random, chosen at its start.
+    /// Identifies the client; chosen randomly when the client starts.
     pub client: u64,
-    /// The number of its write, growing by one.
+    /// The sequence number of the write, incremented by one.
     pub seq: u64,
 }
 
@@ -74,7 +74,7 @@ impl RequestId {
     pub const KEYED: u64 = 1 << 63;
 }
 
-/// The cluster's identity: random, made by `muster init`.
+/// The cluster's identity, generated randomly by `muster init`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ClusterId(pub u128);
@@ -85,14 +85,14 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// Why a name was refused.
+/// An invalid name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "'{name}' is not a valid {what}: use 1 to 63 of the characters a-z, 0-9, '-', '.' and '_', starting with a letter \
      or digit"
 )]
 pub struct NameError {
-    /// What was to be named.
+    /// The kind of name, such as `node name`.
     pub what: &'static str,
     /// The refused name.
     pub name: String,
@@ -105,8 +105,8 @@ fn check_name(what: &'static str, name: &str) -> Result<(), NameError> {
     if starts && rest && name.len() <= 63 { Ok(()) } else { Err(NameError { what, name: name.to_owned() }) }
 }
 
-/// The text of a name. Plans compare names more than they do anything else, so its beginning is at hand as numbers, which have the
-/// order of the text.
+/// The text of a name. Comparing names is the most frequent operation in planning, so the prefix is also stored as integers that
+/// sort like the text.
 #[derive(Clone, Eq)]
 struct Name {
     beginning: (u64, u64),
@@ -117,7 +117,7 @@ impl Name {
     const BEGINNING_BYTES: usize = 16;
 
     fn new(text: &str) -> Self {
-        // No name has a zero byte, so a shorter one comes first.
+        // No name contains a zero byte, so a shorter name sorts first.
         let number = |from: usize| {
             u64::from_be_bytes(std::array::from_fn(|at| text.as_bytes().get(from + at).copied().unwrap_or(0)))
         };
@@ -237,7 +237,7 @@ name_id!(
     "secret name"
 );
 
-/// A key that secrets are encrypted with: a fingerprint of it, which tells nothing of the key.
+/// The fingerprint of a key that encrypts secrets. It reveals nothing about the key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SecretKeyId(pub [u8; 16]);
 
@@ -252,12 +252,11 @@ number_id!(
     CertificateId
 );
 
-/// One slot of a service: what is placed on a node. For `everywhere` the index is the node's id.
+/// One slot of a service, the unit of placement. For `everywhere` the index is the node's id.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SlotId {
-    /// The service.
     pub service: ServiceName,
-    /// Which of its slots, from 0.
+    /// The slot's number within the service, starting at 0.
     pub index: u64,
 }
 
@@ -316,7 +315,7 @@ impl SecretName {
 mod tests {
     use super::*;
 
-    /// Tables, snapshots and plans go by that order, and must do so in every version.
+    /// Tables, snapshots and plans depend on this order, so it must be the same in every version.
     #[test]
     fn names_have_the_order_of_their_texts() {
         let texts = (1..20).flat_map(|length| ["", "-", "z", "-z"].map(|end| "a".repeat(length) + end));

@@ -21,10 +21,10 @@ use crate::state::slot::InstanceState;
 pub use order::{Order, is_holder};
 pub use task::{Exit, TaskState};
 
-/// What should be.
+/// The desired state of an instance.
 #[derive(Clone, Copy, Debug)]
 pub struct Desired<'a> {
-    /// The declaration under which the instance was placed.
+    /// The service spec under which the instance was placed.
     pub spec: &'a ServiceSpec,
     /// Whether it should run, or be stopped and revoked.
     pub run: bool,
@@ -32,109 +32,109 @@ pub struct Desired<'a> {
     pub keeps_restarting: bool,
 }
 
-/// The next thing to do.
+/// The next action for the agent to execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Start this task. Tell [`Happened::Starting`], then [`Happened::Started`] or [`Happened::Exited`].
+    /// Start this task. Signal [`Happened::Starting`], then [`Happened::Started`] or [`Happened::Exited`].
     StartTask(usize),
-    /// Ask this task to stop; it will be killed after `grace`. Tell [`Happened::StopAsked`].
+    /// Request that this task stops; it will be killed after `grace`. Signal [`Happened::StopAsked`].
     StopTask {
-        /// Which.
+        /// The task's index.
         task: usize,
-        /// How long it has.
+        /// The time until the task is killed.
         grace: Duration,
     },
-    /// Kill this task. Tell [`Happened::KillSent`].
+    /// Kill this task. Signal [`Happened::KillSent`].
     KillTask(usize),
-    /// Tell the cluster. Tell [`Happened::Reported`] once it is on its way.
+    /// Send a report to the cluster. Signal [`Happened::Reported`] once it is being sent.
     Report(Report),
-    /// Everything is stopped as wished: the guard is to remember the generation as revoked; then `Stopped` is
-    /// reported with [`crate::command::StopCause::Revoked`]. The last action.
+    /// All tasks have stopped as requested. The guard must remember the generation as revoked; then `Stopped` is reported with
+    /// [`crate::command::StopCause::Revoked`]. This is a final action.
     Revoke,
-    /// It failed too often here and everything is stopped: the guard is to remember the generation as revoked;
-    /// then `Stopped` is reported with [`crate::command::StopCause::Failed`]. The last action.
+    /// The instance failed too often on this node and all tasks have stopped. The guard must remember the generation as revoked;
+    /// then `Stopped` is reported with [`crate::command::StopCause::Failed`]. This is a final action.
     GiveUp {
-        /// What happened, in words.
+        /// Describes the failure.
         message: String,
     },
-    /// Nothing until then, unless something happens.
+    /// Wait until this time or the next event.
     WaitUntil(Duration),
-    /// Nothing until something happens.
+    /// Wait for the next event.
     Idle,
 }
 
-/// What the cluster is told of an instance.
+/// The status of an instance, as reported to the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// Its state.
     pub state: InstanceState,
-    /// How often it was restarted here.
+    /// The number of restarts on this node.
     pub restarts: u32,
-    /// In words, when there is something to say.
+    /// Optional human-readable details.
     pub message: Option<String>,
 }
 
-/// What the agent tells an instance. Anything may be told at any time; what does not fit is ignored.
+/// An event that the agent passes to an instance. Any event is accepted at any time; one that does not match the state is
+/// ignored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Happened {
-    /// The task is being started, as asked by [`Action::StartTask`].
+    /// The task is being started, as requested by [`Action::StartTask`].
     Starting(usize),
-    /// The task runs.
+    /// The task is running.
     Started(usize),
-    /// The task's health check was judged: `true` after a success, `false` after the declared number of failures.
+    /// The result of the task's health check: `true` after a success, `false` after the configured number of failures.
     Health(usize, bool),
-    /// The task has been starting for a while, and its health check has not succeeded yet: why, in words.
+    /// The task has been starting for some time, and its health check has not succeeded yet. The text gives the reason.
     NotYet(usize, String),
-    /// The task was asked to stop, as asked by [`Action::StopTask`].
+    /// The stop request of [`Action::StopTask`] was sent.
     StopAsked(usize),
-    /// The task was killed, as asked by [`Action::KillTask`].
+    /// The task was killed, as requested by [`Action::KillTask`].
     KillSent(usize),
-    /// The task has ended, wished or not, and nothing of it is left.
+    /// The task has exited, whether requested or not, and none of its processes remains.
     Exited(usize, Exit),
-    /// The report is on its way.
+    /// The report is being sent.
     Reported(Report),
 }
 
-/// What the agent knows of one instance under one generation.
+/// The agent's view of one instance under one generation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Instance {
     tasks: Vec<TaskState>,
-    /// The failures that are being dealt with, none of which covers another. Each ends with the start of its task.
+    /// The failures being handled, none of which covers another. Each is removed when its task starts.
     failures: Vec<TaskFailure>,
-    /// When it was restarted and from which task on, oldest first; those that no window can hold any more are dropped.
+    /// The time and the first task of each restart, oldest first. Only the last [`KEPT_RESTARTS`] are kept.
     restarts: Vec<(Duration, usize)>,
-    /// How often it was restarted.
+    /// The total number of restarts.
     restart_count: u32,
-    /// When each task was first asked to stop, until a related task is started.
+    /// The time of each task's first stop request, kept until a related task is started.
     stops: BTreeMap<usize, Duration>,
-    /// What the cluster was told last.
+    /// The last report sent to the cluster.
     reported: Option<Report>,
-    /// When each task was started last.
+    /// The time of each task's last start.
     begun: BTreeMap<usize, Duration>,
-    /// What is to be said of tasks that are slow to start or ended early.
+    /// Status messages for tasks that are slow to start or exited early.
     notes: BTreeMap<usize, String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct TaskFailure {
-    /// This task is started anew, and then those that depend on it.
+    /// This task is restarted, followed by the tasks that depend on it.
     task: usize,
-    /// All other tasks are started anew, too.
+    /// All other tasks are restarted too.
     is_total: bool,
     at: Duration,
     unhealthy: bool,
-    /// The instance is given up here at once.
+    /// The instance is abandoned on this node immediately.
     leaves: bool,
     message: String,
 }
 
 impl TaskFailure {
-    /// Whether a task is started anew because of it.
+    /// Whether this failure restarts `task`.
     fn restarts(&self, task: usize, order: &Order) -> bool {
         self.is_total || task == self.task || order.depends(task, self.task)
     }
 
-    /// Whether dealing with it also deals with `other`.
+    /// Whether handling this failure also handles `other`.
     fn covers(&self, other: &Self, order: &Order, tasks: usize) -> bool {
         if self.leaves != other.leaves {
             return self.leaves;
@@ -143,19 +143,19 @@ impl TaskFailure {
     }
 }
 
-/// How many restarts are remembered; more attempts than that cannot be declared usefully.
+/// The number of restarts that are remembered; a higher number of attempts cannot usefully be configured.
 const KEPT_RESTARTS: usize = 256;
-/// Who ends with status 0 so soon has most likely left its work to a process in the background.
+/// A task that exits with status 0 within this time has most likely forked into the background.
 const AT_ONCE: Duration = Duration::from_secs(5);
 
 impl Instance {
-    /// An instance of which nothing runs yet.
+    /// An instance with all tasks stopped.
     #[must_use]
     pub fn new(tasks: usize) -> Self {
         Self::adopted(vec![TaskState::Stopped; tasks], 0)
     }
 
-    /// An instance that the guard ran while the agent was away.
+    /// An instance that the guard kept running while the agent was down.
     #[must_use]
     pub fn adopted(tasks: Vec<TaskState>, restart_count: u32) -> Self {
         Self {
@@ -170,31 +170,31 @@ impl Instance {
         }
     }
 
-    /// What is known of its tasks.
+    /// The states of the tasks.
     #[must_use]
     pub fn tasks(&self) -> &[TaskState] {
         &self.tasks
     }
 
-    /// How often it was restarted here.
+    /// The number of restarts on this node.
     #[must_use]
     pub fn restart_count(&self) -> u32 {
         self.restart_count
     }
 
-    /// The failure for which this task is to be started anew, in words.
+    /// The message of the failure for which this task will be restarted.
     #[must_use]
     pub fn failure_of(&self, task: usize) -> Option<&str> {
         self.failures.iter().find(|failure| failure.task == task).map(|failure| failure.message.as_str())
     }
 
-    /// Whether nothing of it runs.
+    /// Whether all tasks are stopped.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
         self.tasks.iter().all(|t| t.is_stopped())
     }
 
-    /// Takes note of what happened at `now`. `spec` is the declaration under which it was placed.
+    /// Records an event that occurred at `now`. `spec` is the service spec under which the instance was placed.
     pub fn on(&mut self, happened: Happened, spec: &ServiceSpec, now: Duration) {
         match happened {
             Happened::Starting(task) => self.starting(task, &Order::of(spec), now),
@@ -261,7 +261,7 @@ impl Instance {
         let is_total = failure.as_ref().is_some_and(|failure| failure.is_total);
         self.change(task, |_| TaskState::Starting);
         self.begun.insert(task, now);
-        // The tasks that ran after it have to run after it again.
+        // The tasks that ran after this one must run again after it.
         let runs_again = |other: usize| is_total || other == task || order.depends(other, task);
         self.notes.retain(|other, _| !runs_again(*other));
         for (other, state) in self.tasks.iter_mut().enumerate() {
@@ -283,7 +283,7 @@ impl Instance {
         let Some(TaskState::Running { healthy: old }) = self.tasks.get_mut(task) else { return };
         *old = Some(healthy);
         self.notes.remove(&task);
-        // One that may not be started again is only told.
+        // A task that must not be restarted is only reported as unhealthy.
         let may_restart = spec.tasks.get(task).is_none_or(|task| task.restart != Restart::Never);
         if !healthy && may_restart {
             let message = format!("task {} is unhealthy", task_name(spec, task));
@@ -294,9 +294,9 @@ impl Instance {
     fn exited(&mut self, task: usize, exit: &Exit, spec: &ServiceSpec, now: Duration) {
         let Some(old) = self.tasks.get(task).copied() else { return };
         match old {
-            // It was told already.
+            // The exit was already recorded.
             TaskState::Over { .. } => return,
-            // It was asked to: no failure. What it failed of before is already noted.
+            // A requested stop is not a failure. Any earlier failure is already recorded.
             TaskState::Stopped | TaskState::Stopping { .. } => {
                 return self.change(task, |_| TaskState::Stopped);
             }
@@ -319,8 +319,8 @@ impl Instance {
         self.failed(task, false, format!("{message}{hint}"), spec, now);
     }
 
-    /// Of overlapping failures, the one counts that reaches furthest: one for which the instance leaves, or else the one that
-    /// restarts more tasks. Failures of independent tasks are dealt with side by side.
+    /// Of overlapping failures, the one with the widest effect is kept: one that moves the instance, or else the one that
+    /// restarts more tasks. Failures of independent tasks are handled concurrently.
     fn failed(&mut self, task: usize, unhealthy: bool, message: String, spec: &ServiceSpec, now: Duration) {
         let leads_to = spec.tasks.get(task).map(|task| task.on_failure).unwrap_or_default();
         let (is_total, leaves) = (leads_to == OnTaskFailure::RestartAll, leads_to == OnTaskFailure::Move);

@@ -118,7 +118,7 @@ pub struct Quorum {
 pub enum Phase {
     /// It has none, and the members report their positions.
     Electing(Election),
-    /// A member was told to promote, and may accept writes.
+    /// A member was directed to promote, and may accept writes.
     Serving(Primary),
 }
 
@@ -199,7 +199,7 @@ pub struct Context {
     pub revision: Revision,
     /// Whether the rules of feature level 14 are active.
     pub is_level_14: bool,
-    /// The same for level 15.
+    /// Whether the rules of feature level 15 are active.
     pub is_level_15: bool,
     /// From the service spec.
     pub policy: Replication,
@@ -245,7 +245,7 @@ pub struct Host {
 pub enum Change {
     /// The primary no longer runs, and an election has begun.
     PrimaryEnded(MemberId, ElectionCause),
-    /// A member is told to promote.
+    /// A member is directed to promote.
     Promoted {
         /// The member.
         member: MemberId,

@@ -7,7 +7,7 @@ use crate::id::{NodeId, NodeName, Revision, SecretName, ServiceName, SessionId, 
 use crate::lease::close::{CloseRefusal, ReopenRefusal, VoterUpRefusal};
 use crate::time::TimingError;
 
-/// A refused command. It changed nothing.
+/// The reason why a command was refused. A refused command changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// `Bootstrap` on a cluster that exists.
@@ -16,45 +16,40 @@ pub enum Refusal {
     /// Any other command before `Bootstrap`.
     #[error("there is no cluster yet")]
     NoCluster,
-    /// No such node.
     #[error("there is no node {0}")]
     NoSuchNode(String),
-    /// No such service.
     #[error("there is no service {0}")]
     NoSuchService(ServiceName),
-    /// No such instance.
     #[error("there is no instance {0}")]
     NoSuchInstance(SlotId),
-    /// No such user.
     #[error("there is no user {0}")]
     NoSuchUser(UserName),
-    /// `AddAuthority` while there are two.
+    /// `AddAuthority` while two CAs are trusted.
     #[error("the CA is already being replaced")]
     RotationUnderWay,
-    /// `RetireAuthority` while there is one.
+    /// `RetireAuthority` while only one CA is trusted.
     #[error("the CA is not being replaced")]
     NoRotation,
-    /// `RetireAuthority` too early.
+    /// `RetireAuthority` while certificates of the old CA are still in use.
     #[error("certificates of the old CA are still in use by: {holders}")]
     OldCertificates {
-        /// Who.
+        /// The nodes and users that hold them.
         holders: String,
     },
-    /// No such token.
     #[error("there is no token {0}")]
     NoSuchToken(String),
     /// Another node has that name.
     #[error("a node named {0} is in the cluster already")]
     NodeNameTaken(NodeName),
-    /// The token is unknown: revoked, expired and dropped, or another cluster's.
+    /// The token is unknown: it was revoked, has expired and been removed, or belongs to another cluster.
     #[error(
         "the join token is not known here: it was revoked, expired some time ago, or is another cluster's"
     )]
     TokenUnknown,
-    /// The token's time is over.
+    /// The token has expired.
     #[error("the join token {0} has expired")]
     TokenExpired(String),
-    /// The token has been used as often as it may.
+    /// The token has no uses left.
     #[error("the join token {0} is used up")]
     TokenUsedUp(String),
     /// A token with that id exists.
@@ -63,15 +58,14 @@ pub enum Refusal {
     /// The node still has a session.
     #[error("node {0} is still alive; stop its agent and guard, or drain it and run 'muster leave' there")]
     NodeAlive(NodeName),
-    /// A node without a session on which something was left running.
+    /// A node without a session that may still run instances.
     #[error(
         "node {node} was cut off, not stopped: these may still run there: {instances}; if its host is off or will never \
          come back, say so with --host-is-off"
     )]
     MayStillRun {
-        /// The node.
         node: NodeName,
-        /// What was left.
+        /// The instances that may still run.
         instances: String,
     },
     /// A node whose removal would release instances that wait for its fence.
@@ -80,21 +74,19 @@ pub enum Refusal {
          starting them elsewhere can corrupt shared data"
     )]
     AwaitsFence {
-        /// The node.
         node: NodeName,
         /// The held instances.
         instances: String,
     },
-    /// An agent that does not know the rules in force.
+    /// An agent that does not support the required feature level.
     #[error(
         "the agent of node {node} speaks feature level {spoken}, and {needed} is needed; install the newer version"
     )]
     AgentTooOld {
-        /// The node.
         node: NodeName,
-        /// What its agent speaks.
+        /// The level that its agent supports.
         spoken: u32,
-        /// What is needed.
+        /// The required level.
         needed: u32,
     },
     /// The node still votes or is a standby.
@@ -106,25 +98,21 @@ pub enum Refusal {
     /// R8: `replaces` is not the voter's current boot.
     #[error("VoterUp of node {voter} was refused: {why}")]
     StaleVoterUp {
-        /// The voter.
         voter: NodeId,
-        /// Which condition failed.
+        /// The condition that failed.
         why: VoterUpRefusal,
     },
     /// R9 was not satisfied.
     #[error("session {session} was not taken back: {why}")]
     ReopenRefused {
-        /// Which.
         session: SessionId,
-        /// Which condition failed.
+        /// The condition that failed.
         why: ReopenRefusal,
     },
     /// R11: the old session is not closed yet.
     #[error("session {session} of node {node} is still open")]
     SessionOpen {
-        /// Whose.
         node: NodeId,
-        /// Which.
         session: SessionId,
     },
     /// The session is not open.
@@ -133,9 +121,8 @@ pub enum Refusal {
     /// R7 was not satisfied.
     #[error("the close of session {session} was refused: {why}")]
     CloseRefused {
-        /// Which.
         session: SessionId,
-        /// Which condition of R7 failed.
+        /// The condition of R7 that failed.
         why: CloseRefusal,
     },
     /// The plan was computed from another topology.
@@ -143,23 +130,22 @@ pub enum Refusal {
     StalePlan {
         /// The plan's base.
         base: Revision,
-        /// The state's.
+        /// The state's topology revision.
         topology: Revision,
     },
-    /// The report names a placement that is not there.
+    /// The report names a placement that does not exist.
     #[error("instance {slot} has no such placement on node {node}")]
     StaleReport {
-        /// The slot.
         slot: SlotId,
-        /// The reporter.
+        /// The reporting node.
         node: NodeId,
     },
     /// Compare-and-set failed.
     #[error("the services changed since revision {expected}: {service} is at {actual}")]
     RevisionMismatch {
-        /// What was expected.
+        /// The expected revision.
         expected: Revision,
-        /// The newest declaration among those to be changed.
+        /// The revision of the newest spec among those to be changed.
         actual: Revision,
         /// The service that changed.
         service: ServiceName,
@@ -173,7 +159,7 @@ pub enum Refusal {
     /// There is no previous version.
     #[error("service {0} has no previous version")]
     NothingToRollBack(ServiceName),
-    /// Its instances were not started anew for another declaration, or that one is not kept any more.
+    /// The service's instances were not restarted for a new spec, or the previous spec is no longer retained.
     #[error("service {0} has no rolling update to revert")]
     NothingToRevert(ServiceName),
     /// The service is being removed.
@@ -182,35 +168,32 @@ pub enum Refusal {
     /// An annotation is too large, or there are too many.
     #[error("annotation {key} of service {service} is over the limit ({limit})")]
     AnnotationLimit {
-        /// The service.
         service: ServiceName,
-        /// The annotation.
+        /// The annotation's key.
         key: String,
-        /// Which limit.
+        /// The limit that was exceeded.
         limit: &'static str,
     },
-    /// The instance cannot go there.
+    /// The node is not eligible for the instance.
     #[error("instance {slot} cannot run on node {node}: {why}")]
     NotEligible {
-        /// The instance.
         slot: SlotId,
-        /// The node.
         node: NodeName,
-        /// The first refusal of the scheduler.
+        /// The scheduler's first reason for rejecting the node.
         why: String,
     },
     /// The timing violates LEASES.md's inequality.
     #[error(transparent)]
     Timing(#[from] TimingError),
-    /// Too many of something.
+    /// A limit on the number of objects is reached.
     #[error("the limit of {limit} {what} is reached")]
     Limit {
-        /// Of what.
+        /// The kind of object.
         what: &'static str,
-        /// How many.
+        /// The maximum number.
         limit: usize,
     },
-    /// A refusal as it was told once: by another replica, or to an earlier try of the same write.
+    /// A refusal in text form, returned by another replica or stored for an earlier attempt of the same write.
     #[error("{}", .0.message)]
     Told(RefusalText),
     /// An older write of the same client was retried after a newer one.
@@ -221,48 +204,44 @@ pub enum Refusal {
         "service {0} has instances: its mode cannot change; stop it, wait until it is stopped, and apply again"
     )]
     ModeOfPlaced(ServiceName),
-    /// The service's declaration is not valid.
+    /// The service spec is invalid.
     #[error("service {service}: {why}")]
     InvalidService {
-        /// The service.
         service: ServiceName,
-        /// What is wrong, and where.
+        /// The error and its location.
         why: String,
     },
-    /// No such secret.
     #[error("there is no secret {0}")]
     NoSuchSecret(SecretName),
-    /// A service names a secret that is not there.
+    /// A service references a secret that does not exist.
     #[error("service {service} uses the secret {secret}, which does not exist")]
     UnknownSecret {
-        /// The service.
         service: ServiceName,
-        /// What it names.
+        /// The missing secret.
         secret: SecretName,
     },
     /// A secret with that name exists.
     #[error("a secret named {0} already exists")]
     SecretExists(SecretName),
-    /// Services need it to start.
+    /// Services need the secret to start.
     #[error("secret {secret} is used by: {services}")]
     SecretInUse {
-        /// The secret.
         secret: SecretName,
-        /// By whom.
+        /// The services that use it.
         services: String,
     },
-    /// The value was encrypted with a key that was replaced meanwhile.
+    /// The value was encrypted with a key that has since been replaced.
     #[error("the encryption key of the secrets has just been replaced")]
     StaleSecretKey,
-    /// `OfferSecretKey` while values of the key before are still there.
+    /// `OfferSecretKey` while values are still encrypted with the previous key.
     #[error("the secrets are already being re-encrypted with a new key")]
     SecretRotationUnderWay,
-    /// A node asks for the secrets of a task that it is not to run.
+    /// A node requests the secrets of a task that is not assigned to it.
     #[error("node {node} is not assigned this placement of {slot} and may not read its secrets")]
     NotForThisNode {
-        /// Who asks.
+        /// The requesting node.
         node: String,
-        /// For which instance.
+        /// The instance whose secrets were requested.
         slot: SlotId,
     },
     /// Every agent supports the level, but the leader has not raised it yet.
@@ -282,7 +261,6 @@ pub enum Refusal {
         /// The cause.
         why: String,
     },
-    /// No such fence device.
     #[error("there is no fence device {0}")]
     NoSuchFenceDevice(String),
     /// A step of a disaster recovery, or a change that has to wait for its end.
@@ -294,7 +272,6 @@ pub enum Refusal {
     /// A request that a promotable service cannot carry out in its present state.
     #[error("service {service}: {why}")]
     Promotion {
-        /// The service.
         service: ServiceName,
         /// The cause and the remedy.
         why: String,
@@ -302,7 +279,6 @@ pub enum Refusal {
     /// A request that a job cannot carry out in its present state, or that needs a job.
     #[error("service {service}: {why}")]
     Job {
-        /// The service.
         service: ServiceName,
         /// The cause and the remedy.
         why: String,
@@ -310,7 +286,6 @@ pub enum Refusal {
     /// A request that the volumes of a service cannot carry out in their present state.
     #[error("volumes of service {service}: {why}")]
     Volume {
-        /// The service.
         service: ServiceName,
         /// The cause and the remedy.
         why: String,
@@ -354,18 +329,17 @@ pub enum Refusal {
     },
 }
 
-/// A refusal without its typed fields: what crosses the wire and what snapshots keep.
+/// A refusal without its typed fields, as sent over the network and stored in snapshots.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RefusalText {
     /// The stable code.
     pub code: std::sync::Arc<str>,
     /// The message.
     pub message: std::sync::Arc<str>,
-    /// The class.
     pub class: RefusalClass,
 }
 
-/// How the refusal is to be understood; the shell maps it to gRPC codes and exit statuses.
+/// The category of a refusal. The shell maps it to gRPC codes and exit statuses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RefusalClass {
     /// No such item (exit 105).
@@ -394,7 +368,6 @@ impl Refusal {
         RefusalText { code: code.into(), message: self.to_string().into(), class }
     }
 
-    /// Its class.
     #[must_use]
     pub fn class(&self) -> RefusalClass {
         self.facts().1

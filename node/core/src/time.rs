@@ -7,26 +7,26 @@ use serde::{Deserialize, Serialize};
 
 use crate::lease::terms::MAX_LEASE_MS;
 
-/// Replicated wall-clock time in milliseconds since 1970 UTC. It comes from the command (the leader's
-/// clock, never running backwards) and serves people: no safety decision rests on it.
+/// Replicated wall-clock time in milliseconds since 1970 UTC. It comes from the command (the leader's clock, never running
+/// backwards) and is informational: no safety decision depends on it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Timestamp(pub u64);
 
 impl Timestamp {
-    /// The stamp `after` later, saturating.
+    /// The timestamp `after` later, saturating.
     #[must_use]
     pub fn plus(self, after: Duration) -> Self {
         Self(self.0.saturating_add(u64::try_from(after.as_millis()).unwrap_or(u64::MAX)))
     }
 
-    /// The stamp `before` earlier, saturating.
+    /// The timestamp `before` earlier, saturating.
     #[must_use]
     pub fn minus(self, before: Duration) -> Self {
         Self(self.0.saturating_sub(u64::try_from(before.as_millis()).unwrap_or(u64::MAX)))
     }
 
-    /// How long ago `earlier` was; zero when it lies in the future.
+    /// How long ago `earlier` was; zero if it is in the future.
     #[must_use]
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
@@ -64,7 +64,7 @@ impl HostInstant {
         Duration::from_nanos(boot.min(raw))
     }
 
-    /// The reading of both clocks so many milliseconds later.
+    /// The reading of both clocks `ms` milliseconds later.
     #[must_use]
     pub fn plus_ms(self, ms: u64) -> Self {
         let ns = ms.saturating_mul(1_000_000);
@@ -110,18 +110,19 @@ pub struct Timing {
 pub const RHO_DIVISOR: u64 = 100;
 /// The margin m of the closing age.
 pub const CLOSING_MARGIN_MS: u64 = 10;
-/// What one vote round and one commit may take, for the inequality of LEASES.md.
+/// The time allowed for one vote round and one commit in the inequality of LEASES.md.
 pub const VOTE_AND_COMMIT_MS: u64 = 60;
 
-/// The smallest kill budget that a host can keep. A kill was measured to take up to 9 ms, and the simulation of the protocol
-/// gives it this long.
+/// The smallest kill budget that a host can meet. A kill was measured to take up to 9 ms, and the simulation of the protocol
+/// allows it this long.
 const LEAST_KILL_BUDGET_MS: u32 = 20;
-/// The smallest period of heartbeats, the guard's and Raft's: each wakes up every host or voter, and a process may wait for
-/// a processor for so long on any host that does something else as well.
+/// The shortest heartbeat period of the guard and of Raft. Each heartbeat wakes every host or voter, and on any host with other
+/// load a process may wait this long for a CPU.
 const LEAST_HEARTBEAT_MS: u32 = 10;
-/// The smallest election timeout: a write to a disk may take so long, and is no reason for an election.
+/// The shortest election timeout. A disk write may take this long, and must not trigger an election.
 const LEAST_ELECTION_MS: u32 = 50;
-/// A lease that one lost heartbeat may end ends all day. So many periods must fit into it before the kill.
+/// The number of heartbeat periods that must fit into a lease before the kill. A lease that can expire after one lost heartbeat
+/// would expire constantly.
 const LEAST_HEARTBEATS: u32 = 3;
 /// openraft gives a heartbeat three quarters of its interval: microseconds per millisecond of the interval.
 const ROUND_TRIP_US_PER_HEARTBEAT_MS: u64 = 750;
@@ -129,11 +130,11 @@ const ROUND_TRIP_US_PER_HEARTBEAT_MS: u64 = 750;
 const CONNECT_ROUND_TRIPS: u32 = 4;
 /// The shortest limit of a connection attempt, which allows for a busy host on a fast network.
 pub const MIN_CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
-/// The time that a peer may take to answer a request from its memory.
+/// The time that a peer may take to respond to a request from memory.
 const ANSWER_TIME: Duration = Duration::from_millis(100);
 
 impl Timing {
-    /// A quiet network, and processors that nobody else gets.
+    /// A quiet network and dedicated CPUs.
     pub const FASTEST: Self = Self::profile(10, 210, 20, 10, 50, 60);
     /// A quiet LAN with dedicated cores.
     pub const FAST: Self = Self::profile(25, 400, 40, 25, 100, 150);
@@ -183,7 +184,7 @@ impl Timing {
     /// Checks LEASES.md's inequality: 2·election_max + vote + commit ≤ TTL − K − h.
     ///
     /// # Errors
-    /// [`TimingError`] names the values that clash.
+    /// [`TimingError`] names the values that conflict.
     pub fn validated(self) -> Result<Self, TimingError> {
         let positive = [self.heartbeat_ms, self.lease_ttl_ms, self.kill_budget_ms, self.raft_heartbeat_ms];
         if positive.contains(&0) {
@@ -198,22 +199,22 @@ impl Timing {
         let spare_ms = u64::from(self.lease_ttl_ms)
             .saturating_sub(u64::from(self.kill_budget_ms))
             .saturating_sub(u64::from(self.heartbeat_ms));
-        // The fast profile of the protocol has 2·150 + 60 = 360 against 400 − 40 − 25 = 335: its vote and
-        // commit take a quiet LAN's 20 ms, so the named profiles are taken as they stand. A newer one has to keep to the
-        // inequality: to older agents, which judge it as well, it has no name.
+        // The `fast` profile has 2·150 + 60 = 360 against 400 − 40 − 25 = 335, but its vote and commit take 20 ms on a quiet LAN,
+        // so the named profiles are accepted as they are. A newer profile must satisfy the inequality, because older agents also
+        // validate it and do not know its name.
         if election_ms > spare_ms && self.profile_name() == "custom" {
             return Err(TimingError::TtlTooShort { election_ms, spare_ms, ttl_ms: self.lease_ttl_ms });
         }
         Ok(self)
     }
 
-    /// Checks a timing that somebody wishes for now: [`Self::validated`], and that machines can keep it.
+    /// Checks a newly requested timing: [`Self::validated`], and that real machines can meet it.
     ///
-    /// Never to be used for what is in a log, a snapshot or a cluster's present state: those of older versions have such
-    /// values, and must be taken as they are.
+    /// Never use this for values from a log, a snapshot or a cluster's current state. Older versions allowed values that fail
+    /// this check, and they must still be accepted.
     ///
     /// # Errors
-    /// [`TimingError`] names the values that clash, or the one that is too small and the smallest that is not.
+    /// [`TimingError`] names the values that conflict, or the value that is too small and its minimum.
     pub fn feasible(self) -> Result<Self, TimingError> {
         let timing = self.validated()?;
         if timing.lease_ttl_ms > MAX_LEASE_MS {
@@ -306,7 +307,7 @@ pub enum TimingError {
     TtlTooShort {
         /// How long an election may take.
         election_ms: u64,
-        /// What the lease leaves for it.
+        /// The time that the lease leaves for it.
         spare_ms: u64,
         /// The refused time to live.
         ttl_ms: u32,
@@ -317,14 +318,14 @@ pub enum TimingError {
         /// The refused time to live.
         ttl_ms: u32,
     },
-    /// A value that no machine can keep.
+    /// A value that no machine can meet.
     #[error("{key} = {value_ms} is more than a machine can keep: the smallest value is {least_ms}")]
     TooSmall {
         /// Its name, as in `musterctl cluster set`.
         key: &'static str,
-        /// The refused value; of `raft_election_ms` the first one.
+        /// The refused value; for `raft_election_ms`, the lower bound.
         value_ms: u32,
-        /// The smallest value that is taken beside the others.
+        /// The smallest value that is accepted, given the other values.
         least_ms: u32,
     },
 }
@@ -403,7 +404,7 @@ mod tests {
         assert_eq!(refused(Timing { raft_heartbeat_ms: 9, ..slow }), ("timing.raft_heartbeat_ms", 9, 10));
         let nervous = Timing { raft_heartbeat_ms: 10, raft_election_min_ms: 20, ..slow };
         assert_eq!(refused(nervous), ("timing.raft_election_ms", 20, 50));
-        // Two heartbeats a lease.
+        // Two heartbeats per lease.
         let sparse = Timing { heartbeat_ms: 1500, ..slow };
         assert_eq!(refused(sparse), ("timing.lease_ttl_ms", 4000, 4550));
         for least in [

@@ -61,7 +61,7 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<Act> {
             ("fence add", format!("{} agent={}", device.name, device.agent))
         }
         Command::Fence(FenceCommand::RemoveDevice(name)) => ("fence remove", name.clone()),
-        // A new leader repeats an attempt with the same purpose, which is not another act.
+        // A new leader repeats an attempt with the same purpose, which is not a new operation.
         Command::Fence(FenceCommand::Begin { node, purpose, replaces, .. })
             if *purpose != FencePurpose::Automatic
                 && (replaces.is_none()

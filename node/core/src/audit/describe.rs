@@ -9,10 +9,10 @@ use crate::id::{NodeId, Revision, ServiceName};
 use crate::spec::ServiceSpec;
 use crate::state::{State, features};
 
-/// A verb and what it is about.
+/// An operation and its target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Act {
-    /// As `musterctl` has it.
+    /// The name of the `musterctl` subcommand.
     pub verb: &'static str,
     /// Names and arguments.
     pub target: String,
@@ -23,8 +23,8 @@ impl Act {
         Self { verb, target: target.into() }
     }
 
-    /// What the command does, on the state before it; none for what the cluster does by itself all the time, which
-    /// the events tell.
+    /// Describes a command, given the state before it is applied. Returns `None` for the cluster's routine internal commands,
+    /// which are covered by events.
     #[must_use]
     #[expect(clippy::too_many_lines, reason = "one arm for each command")]
     pub fn of(state: &State, actor: &Actor, command: &Command) -> Option<Self> {
@@ -46,7 +46,7 @@ impl Act {
             | Command::ApplyPlan(_)
             | Command::HoldSecretKey { .. }
             | Command::PutSecret(PutSecret { how: SecretWrite::Reseal { .. }, .. })
-            // They are records themselves.
+            // These calls are already audit records.
             | Command::RecordCalls(_) => return None,
             Command::KeepServices { services } if ends_recoveries(state, services) => return None,
             Command::Bootstrap(bootstrap) => Self::new("cluster init", bootstrap.name.clone()),

@@ -11,7 +11,7 @@ use crate::time::Timestamp;
 
 /// How many changes the state keeps: about half a megabyte in memory and in a snapshot. The history keeps more.
 pub const KEPT_CHANGES: usize = 1024;
-/// How many refusals the state keeps, beside the changes.
+/// How many refusals the state keeps, in addition to the changes.
 pub const KEPT_REFUSALS: usize = 512;
 
 /// The newest records. They survive the loss of every history.
@@ -21,11 +21,11 @@ pub struct AuditTrail {
     refusals: Ring,
 }
 
-/// Records in the order of their places.
+/// Records ordered by `(revision, sequence)`.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Ring {
     records: Vector<Arc<AuditRecord>>,
-    /// Those that were pushed out included.
+    /// Includes evicted records.
     total: u64,
 }
 
@@ -40,7 +40,7 @@ impl Ring {
 }
 
 impl AuditTrail {
-    /// How many changes and how many refusals there ever were.
+    /// The total numbers of changes and of refusals, including evicted ones.
     #[must_use]
     pub fn totals(&self) -> (u64, u64) {
         (self.changes.total, self.refusals.total)
@@ -51,7 +51,7 @@ impl AuditTrail {
         self.changes.records.iter().chain(&self.refusals.records)
     }
 
-    /// The records of one entry, if it is one of the last.
+    /// The records of one log entry, which must be among the most recent.
     #[must_use]
     pub fn of(&self, revision: Revision) -> Vec<Arc<AuditRecord>> {
         let last = |ring: &Ring| -> Vec<Arc<AuditRecord>> {
@@ -77,7 +77,7 @@ impl AuditTrail {
         ring.push(Arc::new(record), most);
     }
 
-    /// Appends what an agent tells of its calls. `via` is that agent's name, `at` the entry, `now` its time.
+    /// Appends the calls that an agent reports. `via` is the agent's name, `at` the log entry and `now` the entry's time.
     pub(crate) fn push_calls(&mut self, at: Revision, now: Timestamp, via: &str, told: &RecordedCalls) {
         for (sequence, call) in (0u32..).zip(told.calls.iter().take(MAX_CALLS)) {
             let (outcome, code, message) = match &call.refused {
@@ -89,7 +89,7 @@ impl AuditTrail {
             self.push(AuditRecord {
                 revision: at,
                 sequence,
-                // A clock that is ahead must not put a call behind what comes after it.
+                // A clock that is ahead must not order a call after later ones.
                 time: call.time.min(now),
                 before: call.before.min(at),
                 actor,
@@ -103,7 +103,7 @@ impl AuditTrail {
         }
     }
 
-    /// Puts a record of a snapshot back; false when it is not behind the last one.
+    /// Restores a record from a snapshot. Returns false if it does not follow the last record.
     pub fn restore(&mut self, record: AuditRecord) -> bool {
         let (ring, _) = self.ring_of(&record);
         let place = |record: &AuditRecord| (record.revision, record.sequence);
@@ -112,7 +112,7 @@ impl AuditTrail {
         is_new
     }
 
-    /// Sets what a snapshot says of how many there were.
+    /// Restores the totals from a snapshot.
     pub fn restore_totals(&mut self, changes: u64, refusals: u64) {
         (self.changes.total, self.refusals.total) = (changes, refusals);
     }

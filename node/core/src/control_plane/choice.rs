@@ -61,12 +61,12 @@ impl<'a> Choice<'a> {
         (is_allowed && is_safe_step(self.state, self.facts, &new)).then_some(new)
     }
 
-    /// A node that should vote and does not follow the log yet.
+    /// A node that should vote and does not replicate the log yet.
     pub(super) fn missing_standby(&self) -> Option<NodeId> {
         self.wanted.iter().copied().find(|id| !self.state.is_in_raft(*id))
     }
 
-    /// A standby that is not needed, may not vote, or is lost for good. It becomes a worker.
+    /// A standby that is not needed, may not vote, or is permanently lost. It becomes a worker.
     pub(super) fn needless_standby(&self) -> Option<NodeId> {
         let is_wanted = |id: &NodeId| {
             self.wanted.contains(id) && self.node(*id).is_some_and(|node| self.is_candidate(node))

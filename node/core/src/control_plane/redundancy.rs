@@ -13,13 +13,13 @@ pub struct Redundancy {
     pub zones: BTreeSet<String>,
     /// Those whose loss would leave no majority of voters that are up.
     pub majority_zones: BTreeSet<String>,
-    /// The same, and those whose loss would leave a majority that depends on a slow link.
+    /// The zones in `majority_zones`, and those whose loss would leave a majority that depends on a slow link.
     pub critical_zones: BTreeSet<String>,
     /// Whether every voter has a zone and the quorum survives the loss of any one of them.
     pub survives_any_zone: bool,
 }
 
-/// Judges the current voters; `is_up` says which of them count.
+/// Assesses the current voters; `is_up` selects those that count.
 #[must_use]
 pub fn redundancy(state: &State, is_up: impl Fn(NodeId) -> bool) -> Redundancy {
     let zone = |id: NodeId| state.nodes.get(&id).and_then(zone_of);

@@ -6,10 +6,10 @@ use super::{Action, Desired, Instance, Order, Report, TaskFailure, TaskState, is
 use crate::spec::{Restart, RestartPolicy, ServiceSpec};
 use crate::state::slot::InstanceState;
 
-/// A killed task that has not ended after so long is killed again.
+/// A killed task that has not exited after this time is killed again.
 pub const KILL_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-/// The next move of one task or failure. Independent tasks each have their own.
+/// The next action of one task or failure. Independent tasks each have their own.
 enum Need {
     Act(Action),
     Wait { state: InstanceState, message: Option<String>, until: Option<Duration> },
@@ -25,7 +25,7 @@ struct Step<'a> {
 }
 
 impl Instance {
-    /// The next thing to do at `now`: a forward step, one at a time.
+    /// The single next action at `now`.
     #[must_use]
     pub fn step(&self, desired: Desired<'_>, now: Duration) -> Action {
         let Desired { spec, run, keeps_restarting } = desired;
@@ -37,17 +37,17 @@ impl Instance {
         }
     }
 
-    /// All tasks are up or over.
+    /// The action once all tasks are running or have finished.
     fn rest(&self) -> Action {
         let state = if self.is_stopped() { InstanceState::Stopped } else { InstanceState::Running };
         let notes: Vec<&str> = self.notes.values().map(String::as_str).collect();
         self.report_or(state, Some(notes.join("; ")).filter(|notes| !notes.is_empty()), Action::Idle)
     }
 
-    /// Stops go before starts, and starts before waits. `None` if there are no needs.
+    /// Stops take precedence over starts, and starts over waits. `None` if there are no needs.
     fn choose(&self, needs: Vec<Need>) -> Option<Action> {
         let rank = |need: &Need| match need {
-            // A start that is refused again and again must not keep the other tasks from their turn.
+            // A start that is refused repeatedly must not starve the other tasks.
             Need::Act(Action::StartTask(task)) => (1, self.begun.get(task).copied()),
             Need::Act(_) => (0, None),
             Need::Wait { state: InstanceState::Failed | InstanceState::Unhealthy, .. } => (2, None),
@@ -68,7 +68,7 @@ impl Instance {
 }
 
 impl Step<'_> {
-    /// The end of an instance that has failed too often, or has to leave its node.
+    /// The action that abandons an instance that has failed too often, or has to leave its node.
     fn give_up(&self, keeps_restarting: bool) -> Option<Action> {
         let is_final = |failure: &&TaskFailure| {
             failure.leaves || !keeps_restarting && self.recent_restarts(failure) >= self.spec.restart.attempts
@@ -84,7 +84,7 @@ impl Step<'_> {
         })
     }
 
-    /// The needs of an instance that is to run; none once all tasks are up or over.
+    /// The needs of an instance that should run; empty once all tasks are running or have finished.
     fn run(&self) -> Vec<Need> {
         let mut needs = Vec::new();
         let mut is_held = vec![false; self.instance.tasks.len()];
@@ -95,7 +95,7 @@ impl Step<'_> {
             if is_due && self.may_start(failure.task) {
                 needs.push(Need::Act(Action::StartTask(failure.task)));
             }
-            // Its dependencies may have been stopped meanwhile. They are started when its pause is over.
+            // Its dependencies may have been stopped in the meantime. They are started when its backoff expires.
             for (task, is_held) in is_held.iter_mut().enumerate() {
                 *is_held |= failure.restarts(task, &self.order)
                     || (!is_due && self.order.depends(failure.task, task));
@@ -125,7 +125,7 @@ impl Step<'_> {
     fn bring_up(&self, task: usize) -> Vec<Need> {
         let spec = &self.spec.tasks[task];
         let (state, otherwise) = match self.instance.tasks[task] {
-            // The tasks that depend on it end first, and so does the task itself if it was being stopped.
+            // The tasks that depend on it are stopped first, and so does the task itself if it was being stopped.
             TaskState::Stopped | TaskState::Stopping { .. } => {
                 let ends = self.stop(|other| other == task || self.order.depends(other, task));
                 return if ends.is_empty() { vec![Need::Act(Action::StartTask(task))] } else { ends };
@@ -133,7 +133,8 @@ impl Step<'_> {
             TaskState::Running { .. } if spec.restart == Restart::Once => {
                 (InstanceState::Starting, Some("must finish before the other tasks start"))
             }
-            // These two are not started again. The tasks that depend on them go on, but none of those is started.
+            // In these two states the task is not restarted. The tasks that depend on it keep running, but none of them is
+            // started.
             TaskState::Running { healthy: Some(false) } if spec.restart == Restart::Never => {
                 (InstanceState::Unhealthy, Some("is unhealthy"))
             }
@@ -148,8 +149,8 @@ impl Step<'_> {
         }]
     }
 
-    /// After a failure, the failed task and those that depend on it are stopped. They are restarted at once the first time,
-    /// then after growing pauses. Returns nothing when the restart is due.
+    /// After a failure, the failed task and those that depend on it are stopped. They are restarted immediately the first time,
+    /// then with increasing backoff. Returns nothing when the restart is due.
     fn recover(&self, failure: &TaskFailure) -> Vec<Need> {
         let ends = self.stop(|task| failure.restarts(task, &self.order));
         let at = failure.at.saturating_add(pause(&self.spec.restart, self.recent_restarts(failure)));
@@ -169,7 +170,7 @@ impl Step<'_> {
         u32::try_from(recent.count()).unwrap_or(u32::MAX)
     }
 
-    /// Stops the selected tasks, each when those that depend on it have ended. Returns nothing once they are all stopped.
+    /// Stops the selected tasks, each when those that depend on it have exited. Returns nothing once they are all stopped.
     fn stop(&self, is_selected: impl Fn(usize) -> bool) -> Vec<Need> {
         let tasks = &self.instance.tasks;
         let left: Vec<usize> =
@@ -178,9 +179,9 @@ impl Step<'_> {
         left.iter().copied().filter(is_next).map(|task| self.stop_one(task)).collect()
     }
 
-    /// Whether `task` is stopped only after `other` has ended.
+    /// Whether `task` is stopped only after `other` has exited.
     fn outlasts(&self, task: usize, other: usize) -> bool {
-        // The end of a holder kills all users of mounts that were started after it, whichever mounts they use.
+        // The exit of a holder kills all users of mounts that were started after it, whichever mounts they use.
         let may_kill_it = self.spec.tasks.get(task).is_some_and(is_holder)
             && self.spec.tasks.get(other).is_some_and(|other| !other.mounts.is_empty());
         self.order.depends(other, task) || (may_kill_it && !self.order.are_related(task, other))
@@ -206,7 +207,7 @@ impl Step<'_> {
     }
 }
 
-/// How long to wait before a restart when there were `recent` ones: nothing, then doubled from the shortest on.
+/// The backoff before a restart after `recent` restarts: zero at first, then doubling from the minimum.
 fn pause(policy: &RestartPolicy, recent: u32) -> Duration {
     match recent.checked_sub(1) {
         None => Duration::ZERO,

@@ -4,52 +4,49 @@ use std::time::Duration;
 
 use crate::spec::Restart;
 
-/// What is known of a task.
+/// The known state of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TaskState {
-    /// It does not run.
     Stopped,
-    /// It is being started.
     Starting,
-    /// It runs.
     Running {
-        /// What its health check says; none: it has no check, or none was done yet.
+        /// The result of the health check; `None` if the task has no check, or none has completed yet.
         healthy: Option<bool>,
     },
-    /// It was asked to stop, or killed.
+    /// It was requested to stop, or was killed.
     Stopping {
         /// When it will be killed.
         kill_at: Duration,
-        /// When it was killed last.
+        /// When it was last killed.
         killed: Option<Duration>,
     },
-    /// It has ended and is not started again, unless a task that it depends on is.
+    /// It has exited and is not restarted, unless a task that it depends on is.
     Over {
-        /// Whether it did what it should.
+        /// Whether it succeeded.
         well: bool,
     },
 }
 
 impl TaskState {
-    /// Whether nothing of it runs.
+    /// Whether the task is not running.
     pub(super) fn is_stopped(self) -> bool {
         matches!(self, Self::Stopped | Self::Over { .. })
     }
 }
 
-/// How a task ended.
+/// How a task exited.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// With this exit status.
+    /// It exited with this status.
     Status(i32),
-    /// By this signal.
+    /// It was terminated by this signal.
     Signal(i32),
     /// It could not be started: program not found, no such user, limits.
     NotStarted(String),
 }
 
 impl Exit {
-    /// Whether a task that ended like this is over, and if so, whether it did well; none: it failed.
+    /// Returns whether the task succeeded, if this exit is final under `restart`. `None` means a failure that must be handled.
     pub(super) fn is_over(&self, restart: Restart) -> Option<bool> {
         if matches!(self, Self::NotStarted(_)) {
             return None;

@@ -21,7 +21,7 @@ pub struct Assessment<'a> {
     ended: BTreeSet<MemberId>,
     /// The members whose tasks have been restarted and do not run normally again.
     restarting: BTreeSet<MemberId>,
-    /// The members whose agents pass on no reports.
+    /// The members whose agents forward no reports.
     stale: BTreeSet<MemberId>,
     /// Whether the cluster would keep its quorum without the primary's host. An election needs it.
     pub has_voter_margin: bool,

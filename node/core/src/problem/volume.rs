@@ -311,7 +311,7 @@ impl<'a> Assessment<'a> {
         Some(self.problem(kind, None, message))
     }
 
-    /// It is advice while nothing stands in its way.
+    /// The problem is advisory unless the volumes are impaired.
     fn growth(&self, volume: &Volume, is_impaired: bool) -> Option<VolumeProblem> {
         let is_smaller = |(_, report): (NodeId, &CopyReport)| {
             report.volume(&volume.name).is_some_and(|it| (1..volume.agreed_bytes).contains(&it.device_bytes))

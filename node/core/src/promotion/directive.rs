@@ -41,7 +41,7 @@ pub struct Directive {
     pub incarnation: u64,
     /// Whether the set has had no primary since it was created or restored.
     pub awaits_first_primary: bool,
-    /// Whether a primary whose disk hangs is to end, so that another member can take over.
+    /// Whether a primary whose disk hangs must exit, so that another member can take over.
     pub may_step_down: bool,
     /// The host name or IP address of each member that has a node.
     pub peers: BTreeMap<MemberId, String>,

@@ -191,7 +191,7 @@ impl ReplicaSet {
         Some(Candidate { member, position, is_proven, may_improve })
     }
 
-    /// Whether the service has made no promise: it is declared without confirmations, and runs without them.
+    /// Whether the service guarantees no durability: it is declared without confirmations, and runs without them.
     fn is_asynchronous(&self, context: &Context) -> bool {
         context.policy.confirmed_by == 0 && self.active_quorum().confirmed_by == 0
     }

@@ -15,7 +15,8 @@ pub struct Position {
 }
 
 impl Position {
-    /// Whether the offset is known. A log that has a timeline is not empty, so offset 0 means that the server cannot tell.
+    /// Whether the offset is known. A log that has a timeline is not empty, so offset 0 means that the server cannot determine
+    /// it.
     #[must_use]
     pub fn has_offset(self) -> bool {
         self.offset > 0 || self.timeline == 0

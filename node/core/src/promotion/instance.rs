@@ -19,7 +19,7 @@ pub enum Step {
     Create,
     /// Take over the existing data.
     Adopt,
-    /// Start the server as a standby that replicates from nobody.
+    /// Start the server as a standby without an upstream server.
     Start,
     /// Stop receiving, replay the whole log, and return the position.
     Detach,

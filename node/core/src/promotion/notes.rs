@@ -51,7 +51,7 @@ pub enum Verdict {
     Proceed,
     /// The step was chosen from a position that does not count, so another step must be chosen.
     ChooseAgain,
-    /// The server may be accepting writes, so the task must end.
+    /// The server may be accepting writes, so the task must exit.
     Exit,
 }
 

@@ -126,7 +126,7 @@ impl ReplicaSet {
         Ok(change)
     }
 
-    /// Has a standby set its data aside and copy the primary's. `request` is a number that was not used before.
+    /// Makes a standby set its data aside and copy the primary's. `request` is a number that was not used before.
     ///
     /// # Errors
     /// If there is no primary, or the member is the primary.

@@ -32,7 +32,7 @@ impl Quorum {
 }
 
 impl ReplicaSet {
-    /// The quorum that the primary is told to use.
+    /// The quorum that the primary is directed to use.
     #[must_use]
     pub fn active_quorum(&self) -> &Quorum {
         self.next_quorum.as_ref().unwrap_or(&self.quorum)

@@ -30,13 +30,13 @@ pub struct Report {
     pub activity: Activity,
     /// The timeline of the directive that led to the activity.
     pub timeline: u64,
-    /// The end of its log, if the server could be asked.
+    /// The end of its log, if the server could be queried.
     pub position: Option<Position>,
     /// Primary: the number and position of the latest barrier.
     pub barrier: Option<(u64, Position)>,
     /// Primary: whether standbys can be copied or rewound from it.
     pub is_source: bool,
-    /// Primary: the connected standbys with their lag in units of the offset, if the server can tell.
+    /// Primary: the connected standbys with their lag in units of the offset, if the server reports them.
     pub standbys: Option<BTreeMap<MemberId, u64>>,
     /// The last request to copy the data again that it has carried out.
     pub reinit: u64,

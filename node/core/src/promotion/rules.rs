@@ -44,7 +44,7 @@ pub trait Rules {
     const UNVERIFIED_COPY_WAITS: bool = true;
     /// P12: a response on a timeline that no promotion has started does not count.
     const TIMELINE_MUST_BE_RECORDED: bool = true;
-    /// P13: a restored set elects nobody if a member knows of members that the backup lacks.
+    /// P13: a restored set elects no primary if a member knows of members that the backup lacks.
     const RESTORED_MEMBERS_MUST_BE_COMPLETE: bool = true;
     /// P15: only a primary that has stopped its server can prove that a rollback loses no write.
     const ROLLBACK_NEEDS_STOPPED_SERVER: bool = true;

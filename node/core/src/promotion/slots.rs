@@ -17,7 +17,7 @@ const LOST_TIME: Duration = Duration::from_secs(3600);
 /// PostgreSQL's limit for the name of a slot.
 const MAX_NAME_BYTES: usize = 63;
 
-/// The valid, permanent logical slots of a server. The value tells whether a slot has the `failover` option.
+/// The valid, permanent logical slots of a server. The value indicates whether a slot has the `failover` option.
 pub type LogicalSlots = BTreeMap<String, bool>;
 
 /// The replication slots of one instance.

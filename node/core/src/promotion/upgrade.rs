@@ -27,7 +27,7 @@ const RESPONSE_TIME: Duration = Duration::from_secs(30);
 /// The latest major upgrade of a set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Upgrade {
-    /// How far it has come.
+    /// The current stage.
     pub stage: Stage,
     /// The revision at which the stage began. A report counts only for the stage that it names.
     pub request: u64,
@@ -43,7 +43,7 @@ pub struct Upgrade {
     pub other_set: String,
     /// The timeline of the primary that the stage relies on.
     pub timeline: u64,
-    /// Whether that primary was told to stop its server, so that its task must be restarted.
+    /// Whether that primary was directed to stop its server, so that its task must be restarted.
     pub must_stop: bool,
     /// The member that converts the data, and the copy number of the result.
     pub converted: (MemberId, u64),
@@ -144,7 +144,7 @@ impl ReplicaSet {
         self.live_report(context, id)?.upgrade.as_deref().filter(|report| report.request == request)
     }
 
-    /// The same for the run that is the primary.
+    /// Like [`Self::upgrade_report`], for the run that is the primary.
     fn upgrade_report_of_primary(&self, context: &Context) -> Option<UpgradeReport> {
         self.primary_report().and(self.upgrade_report(context, self.primary()?.member)).cloned()
     }

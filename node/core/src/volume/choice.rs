@@ -25,7 +25,7 @@ struct Load {
     pending_bytes: u64,
 }
 
-/// Judges the nodes for a new copy of one set.
+/// Evaluates the nodes for a new copy of one set.
 pub(crate) struct Choice<'a> {
     state: &'a State,
     service: &'a ServiceName,

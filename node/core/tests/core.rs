@@ -1,4 +1,4 @@
-//! Property tests of the pure core: one binary, a file a subject.
+//! Property tests of the pure core: one binary, with one file per subject.
 
 #![allow(clippy::unwrap_used, reason = "tests; functions beside the tests are not exempted")]
 

@@ -1,5 +1,5 @@
-//! The service file: what operators write is read as declared, wrong keys and values are named, and what is
-//! printed reads as itself in every format.
+//! Tests the service file: valid files are parsed correctly, errors name the invalid key or value, and printed specs round-trip
+//! in every format.
 
 #[path = "service_file/drivers.rs"]
 mod drivers;
@@ -264,7 +264,7 @@ fn what_is_left_out_is_the_default_and_not_printed() {
     );
 }
 
-/// What is wrong in the text itself is refused at its line, in words.
+/// An error in the text is reported with its line and a description.
 #[test]
 fn wrong_keys_and_values_are_named_at_their_line() {
     for (from, to, message) in [
@@ -296,7 +296,7 @@ fn wrong_keys_and_values_are_named_at_their_line() {
     }
 }
 
-/// What is wrong with the meaning is refused with the path of the key and a remedy.
+/// A semantic error is reported with the path of the key and a remedy.
 #[test]
 fn contradictions_are_named_with_their_path() {
     for (from, to, message) in [
@@ -364,7 +364,7 @@ fn contradictions_are_named_with_their_path() {
 #[test]
 fn what_is_done_by_others_is_judged_and_not_refused_by_the_reader() {
     let delegating = SMALL.replace("['/bin/a']", "['/usr/bin/docker', 'run', 'redis']");
-    // What is declared already may be declared again, so that reading is not judging.
+    // An existing spec may be applied again, so parsing does not include this check.
     let judged = |text: &str| delegate::check(&read(text).unwrap()[0]).map_err(|error| error.to_string());
     let refused = judged(&delegating).unwrap_err();
     assert!(refused.contains("task.t.exec.command: 'docker run' delegates its work"), "{refused}");

@@ -1,4 +1,4 @@
-//! What is noted of agents that are gone while their guards go on.
+//! Tests the records of agents that are down while their guards keep running.
 
 use muster_core::command::Command;
 use muster_core::event::EventKind;

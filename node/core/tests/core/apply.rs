@@ -20,7 +20,7 @@ mod placement;
 #[path = "room.rs"]
 mod room;
 
-/// An operation on whatever is there: numbers pick by remainder.
+/// An operation on existing objects, which its numbers select by remainder.
 #[derive(Clone, Debug)]
 enum Op {
     Schedule,
@@ -322,7 +322,7 @@ fn forged_plan(world: &mut World, s: usize, index: u64, n: usize, session: u64, 
     assert!(world.apply(Command::ApplyPlan(stale)).reply.is_err());
 }
 
-/// Everything is healed and everything works: then every service that can be placed is placed and stays.
+/// Removes all faults, and asserts that every placeable service is then placed and stays in place.
 fn comes_to_rest(world: &mut World) {
     for id in world.state.nodes.keys().copied().collect::<Vec<_>>() {
         for change in [NodeChange::Cordon(false), NodeChange::Maintenance(false), NodeChange::Undrain] {

@@ -1,4 +1,4 @@
-//! The audit trail, as `apply` keeps it.
+//! Tests the audit trail that `apply` maintains.
 
 use muster_core::audit::{
     Actor, ActorRole, AuditOutcome, KEPT_CHANGES, KEPT_REFUSALS, MAX_CALLS, MAX_TEXT_BYTES, RecordedCall,
@@ -31,7 +31,7 @@ fn cordon(node: u64) -> Command {
     Command::ChangeNode { node: NodeId(node), change: NodeChange::Cordon(true) }
 }
 
-/// What each record says: revision, before, who, what, how, code.
+/// The verb, target, outcome and code of each record.
 fn told(state: &State) -> Vec<String> {
     let line = |record: &std::sync::Arc<muster_core::audit::AuditRecord>| {
         format!("{} {} {} {}", record.verb, record.target, record.outcome.as_str(), record.code)
@@ -155,19 +155,19 @@ fn what_an_agent_hands_in_is_bounded_and_bears_its_name() {
     assert_eq!((records[0].time, records[0].before, records[0].count), (Timestamp(5), Revision(3), 5));
     assert_eq!(records[1].time, world.now, "no clock puts a call into the future");
     assert!(records[1].target.len() <= MAX_TEXT_BYTES);
-    // What was done without a command is a change.
+    // A call that succeeded without a command is recorded as a change.
     let done = RecordedCall { refused: None, ..call("raft transfer-leader", 5) };
     let told = Command::RecordCalls(RecordedCalls { node: NodeId(1), calls: vec![done] });
     let outcome = by(&mut world, Actor::agent("n1"), RequestId::default(), told);
     assert_eq!(outcome.audit[0].outcome, AuditOutcome::Applied);
-    // A worker does nothing for others: no change is taken from it.
+    // A worker executes no changes for clients, so the changes that it reports are ignored.
     let worker = world.add_worker();
     let done = RecordedCall { refused: None, ..call("raft transfer-leader", 5) };
     let told = Command::RecordCalls(RecordedCalls { node: worker, calls: vec![done, call("drain", 5)] });
     let outcome = by(&mut world, Actor::agent("w"), RequestId::default(), told);
     assert_eq!(outcome.audit.len(), 1);
     assert_eq!((outcome.audit[0].outcome, outcome.audit[0].verb.as_str()), (AuditOutcome::Refused, "drain"));
-    // A node that has left has no say.
+    // Reports from a node that has left are refused.
     let told = Command::RecordCalls(RecordedCalls { node: NodeId(77), calls });
     let outcome = by(&mut world, Actor::agent("n77"), RequestId::default(), told);
     assert!(outcome.reply.is_err() && outcome.audit.is_empty());

@@ -16,7 +16,7 @@ use proptest::prelude::*;
 
 use super::world::World;
 
-/// All members answer and are up to date.
+/// All members respond and are up to date.
 fn facts(world: &World) -> Facts {
     let members: BTreeSet<NodeId> =
         world.state.membership.voters().into_iter().chain(world.state.standbys.iter().copied()).collect();
@@ -46,7 +46,7 @@ fn carry_out(world: &mut World, change: &MembershipChange) {
             standbys.insert(*id);
             let at = world.next();
             world.state.apply_membership(at, voters, standbys.into_iter().collect());
-            // As each standby does once it runs.
+            // Each standby sends this once it runs.
             let replaces = world.state.nodes[id].boot;
             world.must(Command::VoterUp { voter: *id, boot: BootId(world.next().0 + 5000), replaces });
         }
@@ -142,7 +142,7 @@ fn a_lost_voter_is_replaced_after_a_while() {
     assert_eq!(settle(&mut world), [], "it is a worker now");
 }
 
-/// One more node with a session, in that zone.
+/// Adds a node with a session in this zone.
 fn add_in_zone(world: &mut World, zone: &str) -> NodeId {
     let node = world.add_node();
     begin_in_zone(world, node, zone);
@@ -263,7 +263,7 @@ fn pin(world: &mut World, node: NodeId, pin: Option<Pin>) -> Result<(), String> 
         .map_err(|refusal| refusal.to_string())
 }
 
-/// The sizes through which the voters go until nothing changes.
+/// The successive numbers of voters until the membership settles.
 fn sizes(world: &mut World) -> Vec<usize> {
     let size =
         |change| if let MembershipChange::SetVoters(voters) = change { Some(voters.len()) } else { None };

@@ -165,7 +165,7 @@ fn a_published_port_belongs_to_one_service() {
         let refusal = world.put(conflicting).reply.unwrap_err().to_string();
         assert!(refusal.contains("is published by service") && refusal.contains("web"), "{refusal}");
     }
-    // One file can move a port from one service to another, and the way back is then refused.
+    // One file can move a port from one service to another, and a rollback is then refused.
     let unpublished = with_port(spec("web", Mode::Replicated { count: 1 }), 8080, None);
     world.must(Command::PutServices { services: vec![api(9000, Some(80)), unpublished], if_revision: None });
     assert!(world.apply(Command::RollbackService { service: name("web") }).reply.is_err());

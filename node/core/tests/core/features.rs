@@ -1,4 +1,4 @@
-//! The feature level in force: old logs keep their meaning, and an agent that does not know the rules stays out.
+//! Tests the active feature level: old logs keep their meaning, and an agent that does not support the level is refused.
 
 use std::collections::BTreeSet;
 
@@ -36,7 +36,7 @@ fn a_level_is_put_in_force_when_the_last_agent_speaks_it() {
     assert!(matches!(back, Err(Refusal::AgentTooOld { .. })), "{back:?}");
 }
 
-/// What an older version accepted is accepted again when its log is read.
+/// A command that an older version accepted is accepted again when its log is replayed.
 #[test]
 fn a_log_of_an_older_version_means_what_it_meant() {
     let mut world = World::with_features(3, 3, features::LEVEL_2_AGENT_NOTES);
@@ -58,8 +58,8 @@ fn a_log_of_an_older_version_means_what_it_meant() {
     assert!(world.apply(stopped(None)).reply.is_ok());
 }
 
-/// A cut-off host runs a replicated instance on. Forgotten with its node, the instance would run beside the exclusive one that
-/// the service may become.
+/// A partitioned host keeps running a replicated instance. If that instance were dropped with its node, it would run alongside
+/// the exclusive instance that the service may later have.
 #[test]
 fn a_node_that_may_still_run_something_is_removed_only_when_its_host_is_off() {
     let mut world = World::new(4, 3);
@@ -75,7 +75,7 @@ fn a_node_that_may_still_run_something_is_removed_only_when_its_host_is_off() {
     assert!(!world.state.nodes.contains_key(&lost));
 }
 
-/// What agents of this level know, as the ones do that were released with it.
+/// A cluster at the feature level of a released version, which behaves like that version's agents.
 struct Released(World);
 
 impl Released {
@@ -90,7 +90,7 @@ impl Released {
         self.0.must(Command::RaiseFeatures { to: features::HIGHEST });
     }
 
-    /// Whether an entry does what it does to an agent that reads only `known` of it.
+    /// Whether an entry has the same effect as `known`, the part of it that an older agent decodes.
     fn means(&self, entry: Command, known: Command) -> bool {
         let play = |command| {
             let mut world = World { state: self.0.state.clone(), now: self.0.now };
@@ -116,7 +116,7 @@ impl Released {
         self.0.state.services[&name("web")].is_paused()
     }
 
-    /// Two instances run; the first of them is started anew for another declaration.
+    /// Two instances run, and the first is restarted for a new spec.
     fn half_updated() -> Self {
         let mut log = Self::new();
         log.put(web("/bin/one"));
@@ -167,7 +167,7 @@ fn released_agents_read_the_same_in_what_newer_ones_say() {
     };
     assert!(log.means(seen(Some("it ended")), seen(None)));
 
-    // A plan that they take is not stale here.
+    // A plan that older agents accept must not be stale here.
     let mut log = log;
     let planned_on = log.0.state.topology;
     log.0.must(missing(&[], Revision(9)));

@@ -55,7 +55,7 @@ fn cluster() -> (World, [NodeId; 3]) {
     (world, nodes)
 }
 
-/// The same after `pdu` has passed its tests.
+/// Like [`cluster`], after `pdu` has passed its tests.
 fn tested_cluster() -> (World, [NodeId; 3]) {
     let (mut world, nodes) = cluster();
     for node in nodes {

@@ -1,4 +1,4 @@
-//! R7, R8, R10 and R11 of LEASES.md: whatever is forged is refused, and changes nothing.
+//! Tests R7, R8, R10 and R11 of LEASES.md: every forged command is refused and changes nothing.
 
 use muster_core::command::{CloseSession, Command, OpenSession, SessionKey};
 use muster_core::event::EventKind;
@@ -11,7 +11,7 @@ use proptest::prelude::*;
 
 use super::world::{GUARD, World, slot, spec};
 
-/// One thing about a sound close that is wrong.
+/// One defect that is introduced into a valid close.
 #[derive(Clone, Debug)]
 enum Forgery {
     OtherSession(u64),
@@ -61,7 +61,7 @@ fn sound(world: &World, session: SessionId, promises: usize) -> CloseSession {
     }
 }
 
-/// The forged close, unless the forgery happens to name what is true.
+/// The forged close, unless the forged value happens to be valid.
 fn forge(close: &CloseSession, world: &World, forgery: &Forgery) -> Option<CloseSession> {
     let mut forged = close.clone();
     let pick = |n: usize| n % close.promises.len();
@@ -71,7 +71,7 @@ fn forge(close: &CloseSession, world: &World, forgery: &Forgery) -> Option<Close
         Forgery::OtherReopens(count) => forged.reopens = Reopens(count),
         Forgery::TooFew(count) => forged.promises.truncate(pick(count)),
         Forgery::OldBoot { promise, boot } => forged.promises[pick(promise)].1 = BootId(boot),
-        // The last one gives way, so that the count still looks like a majority.
+        // Replace the last promise, so that the count still looks like a majority.
         Forgery::NamedTwice(promise) => {
             let twice = forged.promises[pick(promise)];
             *forged.promises.last_mut()? = twice;
@@ -101,7 +101,7 @@ proptest! {
             prop_assert_eq!(&world.state.slots, &before.slots);
             prop_assert_eq!(&world.state.sessions, &before.sessions);
         }
-        // The sound one is accepted, once, and its plan is carried out in the same apply.
+        // The valid close is accepted once, and its plan is executed in the same apply.
         let held = world.state.slots[&slot("db", 0)].placements[0].clone();
         world.must(Command::CloseSession(close.clone()));
         let now = &world.state.slots[&slot("db", 0)].placements;
@@ -169,7 +169,7 @@ fn a_second_session_is_refused_until_the_first_is_closed() {
     assert!(world.apply(open).reply.is_ok());
 }
 
-/// R10: only the guard's own report frees a slot; nobody else's, no other generation's, no other session's.
+/// R10: only the guard's own report frees a slot. A report from another guard, generation or session does not.
 #[test]
 fn only_the_holder_frees_a_slot() {
     use muster_core::command::{StopCause, Stopped};

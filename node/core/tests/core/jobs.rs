@@ -50,7 +50,7 @@ fn cluster(nodes: u64, settings: JobSpec) -> World {
     world
 }
 
-/// The tick so many minutes after the start of a [`World`].
+/// The tick `minute` minutes after the start of a [`World`].
 fn tick(minute: u64) -> Tick {
     Tick { key: 1000 + 60 * minute, at: Timestamp(1_000_000 + 60_000 * minute) }
 }
@@ -352,7 +352,7 @@ fn a_drill_does_not_kill_a_run() {
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
-    /// Fires so many ticks. A leader with an old state starts so many ticks early.
+    /// Fires a number of ticks. A leader with an outdated state starts a number of ticks early.
     Fire(u64, u64),
     Run,
     Cancel,

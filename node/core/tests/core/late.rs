@@ -1,4 +1,4 @@
-//! Plans whose state is not the last one any more.
+//! Tests plans that were computed from an outdated state.
 
 use muster_core::command::{Command, NodeChange, Observation, StopCause, Stopped};
 use muster_core::event::EventKind;
@@ -60,7 +60,7 @@ fn what_changed_is_planned_anew_and_the_rest_is_carried_out() {
     };
     let [_, to_b, to_c] = [&a, &b, &c].map(|id| target(id).unwrap());
     assert_ne!(to_b, to_c);
-    // The first service changes, and the node of the second.
+    // Change the first service, and the target node of the second.
     world.must(Command::SetServiceWanted { service: name("a"), wanted: false });
     cordon(&mut world, to_b);
     let events = world.must(Command::ApplyPlan(late)).events;
@@ -79,7 +79,7 @@ fn a_plan_of_which_nothing_holds_is_refused() {
     assert!(matches!(world.apply(Command::ApplyPlan(late)).reply, Err(Refusal::StalePlan { .. })));
 }
 
-/// An old log means what it meant.
+/// An old log keeps its meaning.
 #[test]
 fn older_rules_refuse_a_late_plan_as_a_whole() {
     for (level, is_taken) in [(features::LEVEL_5_HOST_PROBES, false), (features::LEVEL_6_DRIVERS, true)] {
@@ -111,7 +111,7 @@ fn a_rollout_stops_nothing_while_another_instance_has_ended() {
     assert!(world.apply(Command::ApplyPlan(late)).reply.is_err());
 }
 
-/// Its host starts it again, so that it is no news for those who place instances.
+/// The host restarts the instance itself, so the crash does not change a scheduler input.
 #[test]
 fn a_rollout_stops_nothing_while_another_instance_has_crashed() {
     let mut world = World::new(3, 1);
@@ -136,7 +136,7 @@ fn a_rollout_stops_nothing_while_another_instance_has_crashed() {
     assert!(world.apply(Command::ApplyPlan(late)).reply.is_err());
 }
 
-/// The one that leads stays, since its node changed; so does the one that was to follow it.
+/// The leading instance stays because its node changed, and so does the one that would have followed it.
 #[test]
 fn who_would_follow_stays_with_who_does_not_go() {
     let mut world = World::new(3, 1);
@@ -160,7 +160,7 @@ fn who_would_follow_stays_with_who_does_not_go() {
     assert!(!current(&world, &app).is_revoking());
 }
 
-/// Two nodes are full. When a third one comes nobody has to make room any more.
+/// Two nodes are full. Once a third one joins, no preemption is needed.
 #[test]
 fn room_is_made_only_as_long_as_it_is_missing() {
     let busy = |service, priority| {
@@ -176,13 +176,13 @@ fn room_is_made_only_as_long_as_it_is_missing() {
     let node = world.add_node();
     world.open(node, Vec::new()).reply.unwrap();
     assert!(world.apply(Command::ApplyPlan(late.clone())).reply.is_err());
-    // Nor when the plan comes with the loss of a host.
+    // The same holds if the plan accompanies the loss of a host.
     let session = world.state.nodes[&node].session.unwrap();
     world.must(Command::Fenced { session, plan: late, last_heartbeat: None });
     assert!(["a", "b"].iter().all(|service| !current(&world, &slot(service, 0)).is_revoking()));
 }
 
-/// The one that makes room has a place to go, which the same plan gives it in a step of its own.
+/// The preempted instance has another eligible node, to which the same plan assigns it in a separate step.
 #[test]
 fn nobody_is_moved_away_for_one_that_may_not_need_the_room_any_more() {
     let busy = |service, priority, cpu_millis| {
@@ -200,14 +200,14 @@ fn nobody_is_moved_away_for_one_that_may_not_need_the_room_any_more() {
     assert!(world.apply(Command::ApplyPlan(late)).reply.is_err());
 }
 
-/// Whether a step that is planned now is carried out after a change that does not concern it.
+/// Whether a step that is planned now is still applied after an unrelated change.
 fn is_taken_late(world: &World, id: &SlotId, kind: &ActionKind) -> bool {
     let (late, mut world) = (world.step(id, kind), world.clone());
     world.put(spec("another", Mode::Exclusive)).reply.unwrap();
     world.apply(Command::ApplyPlan(late)).reply.is_ok()
 }
 
-/// Two instances of `web` run; the first of them, and the node that has none.
+/// Runs two instances of `web`. Returns the first one's slot, and the node that has none.
 fn at_rest() -> (World, SlotId, NodeId) {
     let mut world = World::new(3, 1);
     world.put(spec("web", REPLICATED)).reply.unwrap();

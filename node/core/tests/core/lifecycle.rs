@@ -1,5 +1,5 @@
-//! The life of an instance under a fake host: whatever happens, it converges, keeps the order of its tasks, and
-//! restarts and gives up as declared.
+//! Tests the life cycle of an instance on a fake host: under any events it converges, respects the order of its tasks, and is
+//! restarted and abandoned as configured.
 
 #[path = "lifecycle/dependencies.rs"]
 mod dependencies;
@@ -18,7 +18,7 @@ fn ms(n: u64) -> Duration {
     Duration::from_millis(n)
 }
 
-/// A service of so many tasks; those in `checked` have a health check.
+/// A service with `tasks` tasks; those in the bit mask `checked` have a health check.
 fn service(tasks: usize, checked: usize) -> ServiceSpec {
     let mut spec = spec("app", Mode::Exclusive);
     let task = spec.tasks[0].clone();
@@ -43,7 +43,7 @@ fn service(tasks: usize, checked: usize) -> ServiceSpec {
     spec
 }
 
-/// The same without checks, the ends of whose tasks mean different things.
+/// A service without health checks, with one task for each restart policy.
 fn ending(restarts: &[Restart]) -> ServiceSpec {
     let mut spec = service(restarts.len(), 0);
     spec.tasks.iter_mut().zip(restarts).for_each(|(task, restart)| task.restart = *restart);
@@ -74,7 +74,7 @@ fn is_down(task: &TaskState) -> bool {
     matches!(task, TaskState::Stopped | TaskState::Over { .. })
 }
 
-/// A host that does what it is told; a stubborn task ends only when it is killed, a deaf one at the third kill.
+/// A host that executes every action. Depending on `patience`, a task exits only when it is killed, or only at the third kill.
 struct Host {
     instance: Instance,
     spec: ServiceSpec,
@@ -109,7 +109,7 @@ impl Host {
         self.instance.tasks().iter().enumerate().all(|(i, t)| is_down(t) || !depends(&self.spec, i, task))
     }
 
-    /// Carries out one action; false when there is nothing to do before something happens.
+    /// Executes one action. Returns false if there is nothing to do until the next event.
     fn turn(&mut self) -> bool {
         let action = self
             .instance
@@ -162,7 +162,7 @@ impl Host {
         true
     }
 
-    /// Until nothing is left to do; answers the last action.
+    /// Executes actions until none is left, and returns the last one.
     fn settle(&mut self) -> Action {
         for _ in 0..500 {
             if !self.turn() {
@@ -172,7 +172,7 @@ impl Host {
         panic!("it never comes to rest: {:?}", &self.log[self.log.len() - 20..]);
     }
 
-    /// Whether a task has not answered yet, or was not checked yet.
+    /// Whether a task has not started yet, or has no health check result yet.
     fn waits(&self) -> bool {
         let waits = |(task, spec): (&TaskState, &TaskSpec)| match task {
             TaskState::Starting => true,
@@ -182,7 +182,7 @@ impl Host {
         self.instance.tasks().iter().zip(&self.spec.tasks).any(waits)
     }
 
-    /// Whether something failed that is not started again.
+    /// Whether a task has failed that is not restarted.
     fn is_left(&self) -> bool {
         let is_left = |(task, spec): (&TaskState, &TaskSpec)| {
             spec.restart == Restart::Never
@@ -265,7 +265,7 @@ fn happen(host: &mut Host, event: &Event) {
                 }
             }
         }
-        // What cannot be is ignored.
+        // Impossible events are ignored.
         Event::Stray(task, 0) => host.tell(Happened::KillSent(task)),
         Event::Stray(task, 1) => host.tell(Happened::StopAsked(task)),
         Event::Stray(task, 2) => host.tell(Happened::Started(task)),
@@ -550,7 +550,7 @@ fn a_failure_leads_to_what_its_task_declares() {
         (OnTaskFailure::RestartAll, vec![0, 1, 2], Action::Idle),
         (OnTaskFailure::Move, vec![], Action::GiveUp { message }),
     ] {
-        // What runs once runs again when all begins anew.
+        // A `once` task runs again when all tasks are restarted.
         let mut spec = ending(&[Restart::Once, Restart::Always, Restart::Always]);
         spec.tasks[1].on_failure = on_failure;
         let mut host = Host::new(spec);
@@ -562,7 +562,7 @@ fn a_failure_leads_to_what_its_task_declares() {
     }
 }
 
-/// Whoever wants to leave does so, whatever else fails at the same time.
+/// A failure that moves the instance takes precedence over all simultaneous failures.
 #[test]
 fn of_several_failures_the_one_counts_that_reaches_furthest() {
     let mut spec = service(3, 0);

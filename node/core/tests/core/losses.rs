@@ -1,4 +1,4 @@
-//! What `survive` finds by planning only what was on the lost hosts is what planning everything finds.
+//! Tests that `survive`, which replans only the instances of the lost hosts, finds the same result as full replanning.
 
 use muster_core::id::NodeId;
 use muster_core::scheduler::{self, Budget, ItemAction};
@@ -9,7 +9,7 @@ use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
 use super::world::{World, name, spec};
 
-/// What is declared of a service: its mode, its importance, its size, and to which other one it has which relation.
+/// The parameters of a service: its mode, priority and size, and its relation to another service.
 type Wish = (u8, u32, u32, Option<(u8, usize)>);
 
 fn service(number: usize, (mode, priority, size, relation): Wish) -> ServiceSpec {
@@ -31,7 +31,7 @@ fn service(number: usize, (mode, priority, size, relation): Wish) -> ServiceSpec
     spec
 }
 
-/// Instances without a place, weighted by their importance, and how many are touched.
+/// The unplaced instances, weighted by priority, and the number of affected instances.
 fn damage(state: &State, lost: &[NodeId], world: &World) -> (u64, usize) {
     let items = scheduler::simulate(state, lost, world.now, &Budget::patient());
     let priority = |name| u64::from(state.services[name].spec.priority);
@@ -43,7 +43,7 @@ fn damage(state: &State, lost: &[NodeId], world: &World) -> (u64, usize) {
 fn the_worst_loss_is_the_one_that_is_worst_when_all_is_planned_anew() {
     let relation = prop::option::of((0..2u8, 0..8usize));
     let wishes = prop::collection::vec((0..5u8, 0..3u32, 1..5u32, relation), 1..9);
-    // The same worlds each time: in one of thousands the two may differ.
+    // Use a fixed seed, because the two results may differ in one case out of thousands.
     let rng = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
     let config = Config { cases: 128, failure_persistence: None, ..Config::default() };
     let found = TestRunner::new_with_rng(config, rng).run(&(4..7u64, wishes), |(nodes, wishes)| {
@@ -76,7 +76,7 @@ fn who_does_not_wait_gets_what_was_found_until_then() {
     let worst = scheduler::survive(&world.state, 1, world.now, &budget);
     assert!(!worst.complete && worst.tried > 0 && worst.tried < 5, "{worst:?}");
     assert!(budget.has_ended() && !worst.items.is_empty(), "{worst:?}");
-    // Who has gone altogether is not thought for any more.
+    // Nothing more is computed for a caller that has disconnected.
     looks.set(0);
     let gone = Budget::in_halves(&|| false, &is_early);
     let worst = scheduler::survive(&world.state, 1, world.now, &gone);

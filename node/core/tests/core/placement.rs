@@ -1,5 +1,5 @@
-//! A simulation of the scheduler: clusters in which everything happens at once, and the promises of
-//! docs/concepts/placement.md, looked for one by one.
+//! A simulation of the scheduler: it runs clusters with concurrent random events, and checks each guarantee of
+//! docs/concepts/placement.md.
 
 #[path = "placement/acts.rs"]
 mod acts;
@@ -26,7 +26,7 @@ use crate::world::World;
 use acts::{Act, acts, run};
 use scene::Scene;
 
-/// Enough to meet each fault that was ever found several times, in a few seconds.
+/// Enough to trigger each known bug several times, within a few seconds.
 const CASES: u32 = 1000;
 
 fn play(scene: Scene, all: &[Act]) -> Vec<String> {
@@ -41,8 +41,8 @@ fn play(scene: Scene, all: &[Act]) -> Vec<String> {
     scene.broken
 }
 
-/// Looks for a history that breaks a promise, from this beginning. `MUSTER_CASES` and `MUSTER_SEED` make the
-/// search longer or another one.
+/// Searches for a history that violates a guarantee, from this initial state. `MUSTER_CASES` sets the length of the search, and
+/// `MUSTER_SEED` its seed.
 fn search(begin: fn(u64) -> Scene, config: Config) -> Result<(), String> {
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u32>().ok());
     let mut seed = [0; 32];
@@ -66,8 +66,8 @@ fn every_promise_is_kept() {
     }
 }
 
-/// Under the rules before [`features::LEVEL_3_STRICT_APPLY`] apply took what two plans from the same state brought together. A simulation
-/// that does not see that sees nothing.
+/// Before [`features::LEVEL_3_STRICT_APPLY`], `apply` accepted conflicting steps of two plans from the same state. The simulation
+/// must detect that.
 #[test]
 fn promises_that_older_rules_broke_are_missed() {
     let begin = |nodes| Scene::new(World::with_features(nodes, 1, features::LEVEL_2_AGENT_NOTES));
@@ -75,7 +75,7 @@ fn promises_that_older_rules_broke_are_missed() {
     assert!(found.is_err(), "the simulation is blind");
 }
 
-/// A mutant: steps are carried out although their slots, services or nodes have changed since they were planned.
+/// A mutant: steps are applied although their slots, services or nodes have changed since they were planned.
 #[test]
 fn steps_against_what_has_changed_are_missed() {
     let begin = |nodes| Scene { is_credulous: true, ..Scene::new(World::new(nodes, 1)) };

@@ -1,4 +1,4 @@
-//! What is told of the loss of hosts when the quorum goes with them.
+//! Tests the simulation of host losses that also lose the quorum.
 
 use muster_core::command::Command;
 use muster_core::id::NodeId;
@@ -8,7 +8,7 @@ use muster_core::spec::{HostPath, Mode, OnQuorumLoss};
 
 use super::world::{World, spec};
 
-/// Of these nodes the first three vote.
+/// A cluster in which the first three nodes are voters.
 fn world(nodes: u64) -> (World, Vec<NodeId>) {
     let mut world = World::new(nodes, 3);
     world.put(spec("db", Mode::Exclusive));
@@ -36,7 +36,7 @@ fn without_a_quorum_nothing_moves_and_what_must_stop_stops_everywhere() {
     assert!(items.iter().all(|item| item.action == ItemAction::Unplaced && item.to.is_none()), "{items:?}");
     let of = |service: &str| items.iter().filter(|item| item.service.as_str() == service).count();
     assert_eq!([of("db"), of("cache"), of("web")], [1, 4, 2]);
-    // A voter and a host that doesn't vote leave a quorum.
+    // The loss of one voter and one non-voter keeps the quorum.
     let items = simulate(&world, &[nodes[0], nodes[3]]);
     assert!(items.iter().all(|item| item.service.as_str() != "db" || item.to.is_some()), "{items:?}");
 }

@@ -1,4 +1,4 @@
-//! Room that is kept for what waits, in plans that came to no rest or starved somebody.
+//! Regression tests for reserved capacity: plans that never settled, or starved an instance.
 
 use muster_core::command::Command;
 use muster_core::spec::{Mode, ServiceSpec};
@@ -12,8 +12,8 @@ fn needing(own: &str, mode: Mode, cpu_millis: u32, priority: u32) -> ServiceSpec
     spec
 }
 
-/// A node was kept for an instance, from the very service beside which it has to be: the plan sent that one back and forth
-/// without end.
+/// A node was reserved for an instance and so excluded the service to which that instance has affinity. The plan moved that
+/// service back and forth endlessly.
 #[test]
 fn it_is_not_kept_from_what_needs_it() {
     let shape = |mode, count, cpu, priority| Shape {
@@ -53,7 +53,7 @@ fn it_is_not_kept_from_what_needs_it() {
     comes_to_rest(&mut world);
 }
 
-/// A less important instance that came where something was about to leave was stopped at once.
+/// A lower-priority instance was placed on a node that another was about to leave, and was preempted immediately.
 #[test]
 fn it_is_kept_while_something_leaves() {
     let mut world = World::new(1, 1);
@@ -66,7 +66,7 @@ fn it_is_kept_while_something_leaves() {
     assert_eq!(world.state.slots.keys().map(|slot| slot.service.as_str()).collect::<Vec<_>>(), ["leaving"]);
 }
 
-/// What waits for another service took its further instances for a need, and starved.
+/// A service that waits for another one treated that service's further instances as dependencies, and starved.
 #[test]
 fn it_is_kept_from_what_runs_already() {
     let mut world = World::new(2, 1);

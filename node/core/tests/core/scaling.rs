@@ -1,4 +1,4 @@
-//! The count of an autoscaled service: who may change it, and when.
+//! Tests which commands may change the count of an autoscaled service, and when.
 
 use std::time::Duration;
 

@@ -59,7 +59,7 @@ fn a_key_counts_once_a_majority_of_the_voters_has_it() {
     let nodes: Vec<u64> = world.state.nodes.keys().map(|id| id.0).collect();
     world.must(Command::OfferSecretKey { key: FIRST });
     assert_eq!(refusal(&mut world, put(FIRST, SecretWrite::Create)), Refusal::StaleSecretKey);
-    // One who doesn't vote is no part of the majority.
+    // A non-voter does not count towards the majority.
     world.must(hold(nodes[3], FIRST));
     world.must(hold(nodes[0], FIRST));
     assert!(!world.must(hold(nodes[0], FIRST)).reply.unwrap().changed);
@@ -150,7 +150,7 @@ fn the_node_that_is_to_run_a_task_gets_its_secrets_and_no_other_node() {
         (super::world::slot("other", 0), world.state.slots[&super::world::slot("other", 0)].clone());
     let its = its.current().unwrap();
     assert_eq!(world.state.secrets_for(its.node, &other, its.generation, &task).unwrap(), []);
-    // What is to end starts nothing any more.
+    // A placement that is being revoked starts no more tasks.
     world.must(Command::SetServiceWanted { service: name("db"), wanted: false });
     world.schedule();
     assert_eq!(asked(&world, node, generation, &task), denied);
@@ -203,7 +203,7 @@ fn another_key_takes_the_values_over_one_by_one_and_then_the_old_one_is_forgotte
     world.must(third);
 }
 
-/// Whoever has root on a worker writes its configuration.
+/// Root on a worker controls its configuration.
 #[test]
 fn a_worker_does_not_bring_secrets_to_itself_by_its_own_word() {
     let mut world = world();
@@ -232,12 +232,12 @@ fn a_worker_does_not_bring_secrets_to_itself_by_its_own_word() {
     world.must(Command::ChangeNode { node: worker, change });
     world.schedule();
     assert_eq!(home(&world, "db"), Some(worker), "an operator's word counts");
-    // What holds where a label is missing can't be had by dropping it.
+    // A worker cannot meet a condition that holds for a missing label by dropping that label.
     let mut open = user_of_it("open");
     open.placement.require =
         vec![format!("node == n{worker}").parse().unwrap(), "site != public".parse().unwrap()];
     world.put(open).reply.unwrap();
-    // Nor by a service without secrets that one with secrets follows.
+    // Nor can it attract a service without secrets to which a service with secrets has affinity.
     world.put(with(spec("front", Mode::Exclusive), "team == a")).reply.unwrap();
     let mut behind = user_of_it("behind");
     behind.placement.with = vec![name("front")];
@@ -247,7 +247,7 @@ fn a_worker_does_not_bring_secrets_to_itself_by_its_own_word() {
     world.must(Command::DescribeNode { node: worker, description });
     world.schedule();
     assert_eq!((home(&world, "open"), home(&world, "front")), (None, None));
-    // It may send away what it does not want.
+    // A worker's own labels may still exclude a service.
     world.put(with(user_of_it("db"), "tired != yes")).reply.unwrap();
     let mut description = world.state.nodes[&worker].description.clone();
     description.labels.insert("tired".to_owned(), "yes".to_owned());

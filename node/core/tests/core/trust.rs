@@ -119,7 +119,7 @@ fn an_old_ca_ends_when_everybody_has_left_it() {
         world.must(for_node(id));
     }
     assert_eq!(world.state.holders_of_old_certificates(), ["user alice"]);
-    // A certificate that has expired holds nothing up.
+    // An expired certificate blocks nothing.
     world.now = world.now.plus(Duration::from_secs(3601));
     world.must(Command::RetireAuthority { forced: false });
     assert_eq!(world.state.authorities.len(), 1);

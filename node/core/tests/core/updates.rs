@@ -1,4 +1,4 @@
-//! When a rollout waits, and what it goes back to: two instances of `web` on two nodes, one step at a time.
+//! Tests when a rollout waits and which spec it reverts to, with two instances of `web` on two nodes, one step at a time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ fn version(number: u32) -> ServiceSpec {
     web
 }
 
-/// Version 1 runs, and these were declared since.
+/// Version 1 runs, and these specs were applied afterwards.
 fn world_after(declared: impl IntoIterator<Item = ServiceSpec>) -> World {
     let mut world = World::new(2, 1);
     world.put(version(1)).reply.unwrap();
@@ -41,7 +41,7 @@ fn outdated(world: &World) -> [bool; 2] {
     [0, 1].map(|index| web(world).is_outdated(&current(world, &slot("web", index))))
 }
 
-/// On the same node; that pauses nothing.
+/// Restarts an instance on its node, and asserts that the rollout is not paused.
 fn start_anew(world: &mut World, index: u64) {
     let id = slot("web", index);
     let Placement { generation, node, .. } = current(world, &id);
@@ -53,7 +53,7 @@ fn start_anew(world: &mut World, index: u64) {
     }
 }
 
-/// Its host tells this of an instance that it has restarted once.
+/// Reports this state for an instance that its host has restarted once.
 pub fn observe(world: &mut World, index: u64, state: InstanceState) -> Outcome {
     let (slot, restarted_for) = (slot("web", index), Some("it crashed".to_owned()));
     let Placement { generation, node, .. } = current(world, &slot);
@@ -89,7 +89,7 @@ fn a_waiting_canary_holds_back_new_instances_from_its_feature_level_on() {
     }
 }
 
-/// As if older agents had made version 1 and placed its instances: they note no revisions.
+/// Simulates that older agents created version 1 and placed its instances. They record no revisions.
 fn made_by_older_agents(world: &mut World) {
     Arc::make_mut(&mut world.state.services[&name("web")]).former[0].made = Revision(0);
     for index in 0..2 {
@@ -165,7 +165,7 @@ fn nothing_is_known_to_run_what_older_agents_declared() {
     assert_eq!(*web(&world).former[0].spec, version(2));
 }
 
-/// The host of that instance has looked for what `web` needs.
+/// Reports that the instance's host has probed the requirements of `web`.
 fn looked(world: &mut World, index: u64, is_missing: bool) {
     let Placement { node, session, .. } = current(world, &slot("web", index));
     let missing = web(world).spec.tasks[0].needs.iter().filter(|_| is_missing).cloned().collect();

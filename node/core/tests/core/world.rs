@@ -35,7 +35,7 @@ impl World {
         Self::with_features(nodes, voters, features::HIGHEST)
     }
 
-    /// The same, made by agents that speak this feature level.
+    /// A cluster created by agents that support this feature level.
     pub fn with_features(nodes: u64, voters: usize, level: u32) -> Self {
         let mut world = Self { state: State::default(), now: Timestamp(1_000_000) };
         world.must(Command::Bootstrap(Bootstrap {
@@ -148,8 +148,8 @@ impl World {
         self.state.apply_membership(at, vec![voters], standbys);
     }
 
-    /// Plans and applies; then there is nothing left to plan. Only what belongs with a service that moved in the
-    /// same plan may follow it in a plan of its own.
+    /// Plans and applies, and asserts that nothing is left to plan. Only a service with affinity to one that moved may follow it
+    /// in a further plan.
     pub fn schedule(&mut self) {
         let follows = self.state.services.values().any(|s| !s.spec.placement.with.is_empty());
         for round in 0.. {
@@ -167,7 +167,7 @@ impl World {
         }
     }
 
-    /// The same, and hosts do as they are told, until nothing is left to do.
+    /// Schedules and simulates the hosts' reports until nothing is left to do.
     pub fn come_to_rest(&mut self) {
         loop {
             self.schedule();
@@ -179,7 +179,7 @@ impl World {
         }
     }
 
-    /// A plan of one step, made now.
+    /// A plan of one step, based on the current state.
     pub fn step(&self, slot: &SlotId, kind: &ActionKind) -> Plan {
         Plan {
             base: self.state.topology,

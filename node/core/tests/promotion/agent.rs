@@ -1,4 +1,4 @@
-//! The agent of one host, as in `host/src/agent/replica.rs`: it passes on directives and reports, and reports exits.
+//! The agent of one host, as in `host/src/agent/replica.rs`: it forwards directives and reports, and reports exits.
 
 use std::rc::Rc;
 

@@ -38,7 +38,7 @@ pub enum Fault {
     DiscardLog,
     /// A standby is promoted outside Muster, and its runner notices.
     PromoteByHand,
-    /// The same under a runner that does not notice.
+    /// Like `PromoteByHand`, but the runner does not notice.
     UnrecordedTimeline,
     Switchover,
     /// Pauses or resumes automatic failover.

@@ -1,4 +1,4 @@
-//! The only source of chance. It is defined here, so that recorded seeds do not depend on the version of a library.
+//! The only source of randomness. It is defined here, so that recorded seeds do not depend on the version of a library.
 
 /// A 64-bit linear congruential generator, of which the high bits are used.
 pub struct Random(u64);

@@ -1,4 +1,4 @@
-//! The tables of the drivers beside `exec`: what is declared is read and printed, and what can never be is named.
+//! Tests the tables of the drivers other than `exec`: valid settings are parsed and printed, and impossible ones are reported.
 
 use super::*;
 
@@ -115,7 +115,7 @@ fn units_and_agents_that_there_can_not_be_are_named() {
     }
 }
 
-/// What Muster does itself, and what a lease could not end.
+/// Agents that duplicate a feature of Muster, or whose work would outlive a lease.
 #[test]
 fn agents_that_are_not_for_muster_are_refused_by_name() {
     let judged = |agent: &str| {

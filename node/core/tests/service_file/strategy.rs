@@ -1,4 +1,4 @@
-//! Arbitrary declarations that are valid, so that each can be printed and read again.
+//! Generates arbitrary valid specs for round-trip tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -164,7 +164,7 @@ fn update() -> impl Strategy<Value = UpdatePolicy> {
     )
 }
 
-/// What the end of a task means, and what its failure leads to.
+/// A task's `restart` and `on_failure` settings.
 fn end() -> impl Strategy<Value = (Restart, OnTaskFailure)> {
     prop_oneof![
         select(vec![Restart::Always, Restart::OnFailure, Restart::Never])

@@ -1,4 +1,4 @@
-//! What happens to a cluster, at random: numbers pick by remainder.
+//! Random events in a cluster. Numbers select objects by remainder.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::world::{name, spec};
 
 #[derive(Clone, Debug)]
 pub enum Act {
-    /// The leader makes its plan for a host's loss; the entry comes with [`Act::Close`].
+    /// The leader plans for a host's loss; [`Act::Close`] applies the entry.
     GiveUp(usize),
     Close,
     Return {
@@ -28,7 +28,7 @@ pub enum Act {
         gone: bool,
     },
     Plan,
-    /// The leader makes a plan; its entry comes with [`Act::Propose`].
+    /// The leader computes a plan; [`Act::Propose`] applies the entry.
     Think,
     Propose,
     Obey(usize),
@@ -72,7 +72,7 @@ pub struct Shape {
     /// None, one of two, or both.
     ports: u8,
     max_per_node: u32,
-    /// What it has to do with each of the other services.
+    /// Its relation to each of the other services.
     relations: [u8; SERVICES.len()],
 }
 

@@ -1,4 +1,4 @@
-//! The promises of docs/concepts/placement.md, a function each: for every new placement, and for a cluster at rest.
+//! The guarantees of docs/concepts/placement.md, one function each: for every new placement, and for a settled cluster.
 
 use muster_core::command::Role;
 use muster_core::id::{NodeId, ServiceName, SlotId};
@@ -8,7 +8,7 @@ use muster_core::state::slot::Placement;
 
 use super::sight::Sight;
 
-/// A placement that an entry of the log made.
+/// A placement that a log entry created.
 pub struct New<'a> {
     pub before: &'a State,
     pub after: Sight<'a>,
@@ -17,13 +17,13 @@ pub struct New<'a> {
 }
 
 impl New<'_> {
-    /// Whether a service lives on the same node. What moves away in the same plan is followed in the next.
+    /// Whether a service is on the same node. A service that moves away in the same plan is followed in the next one.
     fn is_beside(&self, other: &ServiceName) -> bool {
         let node = self.placement.node;
         self.after.lives(other, node) || Sight(self.before).lives(other, node)
     }
 
-    /// The first instances of a group lead; the others come to where some of it is.
+    /// The first instances of a group choose the node; the others are placed with an existing member.
     fn is_with_its_mates(&self) -> bool {
         let old = self.before.slots.get(self.slot).map_or(&[][..], |s| &s.placements);
         let left: Vec<NodeId> = old.iter().map(|p| p.node).collect();
@@ -38,7 +38,7 @@ impl New<'_> {
 
 type WhenPlaced = fn(&New<'_>) -> bool;
 
-/// What holds of an instance when it is placed. Only a restart in place is free: it brings nothing new to its node.
+/// The guarantees for an instance when it is placed. Only a restart in place is exempt, because it adds nothing to its node.
 pub const WHEN_PLACED: [(&str, WhenPlaced); 10] = [
     ("it goes where its requirements hold", |new| new.after.allows(&new.slot.service, new.placement.node)),
     ("it goes to no node that takes nothing new", |new| {
@@ -70,7 +70,7 @@ pub const WHEN_PLACED: [(&str, WhenPlaced); 10] = [
 
 type AtRest = fn(Sight<'_>) -> Option<String>;
 
-/// What holds once every stop and start was obeyed and no plan is left. What is broken may stay so only where no node could
+/// The guarantees once every stop and start has been executed and no plan is left. A violation may remain only if no node could
 /// take the instance.
 pub const AT_REST: [(&str, AtRest); 12] = [
     ("no slot is vacant while a node could take it", |sight| {
@@ -92,7 +92,7 @@ pub const AT_REST: [(&str, AtRest); 12] = [
         stuck(sight, LEADS, |slot, p| sight.is_full_of(slot, p.node))
     }),
     ("the less important make room", |sight| {
-        // Nothing is stopped for one that fails.
+        // Nothing is preempted for an instance that fails.
         let is_vacant = |slot: &SlotId| {
             sight.0.slots.get(slot).is_none_or(|s| s.placements.is_empty() && s.failures.is_empty())
         };
@@ -106,7 +106,7 @@ pub const AT_REST: [(&str, AtRest); 12] = [
     }),
     ("a drained node is empty", |sight| {
         let drained = |node: &NodeId| sight.0.nodes[node].drain.is_some();
-        // The instances of `everywhere` services end last.
+        // The instances of `everywhere` services stop last.
         let alone = |node: NodeId| {
             sight.placements().all(|(slot, p)| p.node != node || is_everywhere(sight, &slot.service))
         };
@@ -130,7 +130,7 @@ pub const AT_REST: [(&str, AtRest); 12] = [
         sight.placements().find(unwanted).map(|(slot, p)| format!("{slot} on {}", p.node))
     }),
     ("what runs is what was declared last", |sight| {
-        // One after the other: who may not be touched holds up the rest.
+        // Instances are updated in sequence, so one on a node in maintenance blocks the rest.
         let held_up = |service: &ServiceName| {
             let of_it = sight.placements().filter(|(slot, _)| slot.service == *service);
             of_it.map(|(_, p)| p.node).any(|node| sight.0.nodes[&node].maintenance)
@@ -147,7 +147,7 @@ pub const AT_REST: [(&str, AtRest); 12] = [
     }),
 ];
 
-/// All slots that should have an instance, also those that the state does not know yet.
+/// All slots that should have an instance, including those that are not in the state yet.
 fn wanted(sight: Sight<'_>) -> Vec<SlotId> {
     let slots = sight.0.services.values().flat_map(|service| {
         let indexes: Vec<u64> = match service.spec.mode {
@@ -165,7 +165,7 @@ fn is_everywhere(sight: Sight<'_>, service: &ServiceName) -> bool {
     sight.spec(service).is_some_and(|s| s.mode == Mode::Everywhere)
 }
 
-/// Whether its node has too little of something that it needs.
+/// Whether its node has too little of a resource that it needs.
 fn is_crowded(sight: Sight<'_>, slot: &SlotId, p: &Placement) -> bool {
     let needs = sight.spec(&slot.service).map(|s| s.resources).unwrap_or_default();
     let room = sight.room(p.node, None);
@@ -173,7 +173,7 @@ fn is_crowded(sight: Sight<'_>, slot: &SlotId, p: &Placement) -> bool {
     each.any(|((used, has), needs)| *has > 0 && needs > 0 && used > has)
 }
 
-/// Whether an instance that has to go takes its group along.
+/// Whether the group follows an instance that has to move.
 type Leads = bool;
 const LEADS: Leads = true;
 const STAYS_WITH_ITS_MATES: Leads = false;
@@ -183,10 +183,10 @@ fn way_out(sight: Sight<'_>, slot: &SlotId, left: &[NodeId]) -> Option<String> {
     (!open.is_empty()).then(|| format!("{slot} could go to {open:?}"))
 }
 
-/// An instance that is where it should not be although it could go elsewhere.
+/// Finds a misplaced instance that another node could take.
 fn stuck(sight: Sight<'_>, leads: Leads, wrong: impl Fn(&SlotId, &Placement) -> bool) -> Option<String> {
     let wrong = sight.settled().filter(|(slot, p)| !is_everywhere(sight, &slot.service) && wrong(slot, p));
-    // What a paused rollout has not come to stays until an operator decides.
+    // Instances that a paused rollout has not reached stay until an operator decides.
     let is_held = |slot: &SlotId, p: &Placement| {
         sight.0.services.get(&slot.service).is_some_and(|s| s.is_paused() && s.is_outdated(p))
     };

@@ -1,4 +1,4 @@
-//! Rollouts that something else gets into the way of.
+//! Tests rollouts that other events interfere with.
 
 use muster_core::command::{Command, StopCause};
 use muster_core::id::NodeId;
@@ -7,7 +7,7 @@ use muster_core::spec::Mode;
 use super::scene::Scene;
 use crate::world::{World, name, slot, spec};
 
-/// Restarts `log`, whose instance on the last node fails at that moment: that node.
+/// Restarts `log` while its instance on the last node fails. Returns that node.
 fn restart_with_a_failure(scene: &mut Scene) -> NodeId {
     let node = *scene.world.state.nodes.keys().next_back().unwrap();
     let id = slot("log", node.0);
@@ -30,7 +30,7 @@ fn an_instance_that_failed_on_a_host_that_is_lost_holds_nobody_up() {
     assert_eq!(scene.broken, [""; 0]);
 }
 
-/// Its place is taken by a service that keeps apart from it, and waits for another instance of it.
+/// A service with anti-affinity to it takes its node, and waits for another of its instances.
 #[test]
 fn an_instance_that_failed_where_another_came_holds_nobody_up() {
     let mut scene = Scene::new(World::new(4, 1));

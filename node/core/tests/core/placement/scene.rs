@@ -1,4 +1,4 @@
-//! A cluster whose log goes on between a plan and its entry, and a look at every promise after each.
+//! A cluster whose log advances between the computation of a plan and its entry. All guarantees are checked after each entry.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -16,20 +16,20 @@ use super::promises::{AT_REST, New, WHEN_PLACED};
 use super::sight::Sight;
 use crate::world::{GUARD, World};
 
-/// More turns than this for a dozen instances go round in circles.
+/// More rounds than this for a dozen instances indicate an endless loop.
 const MOST_TURNS: usize = 200;
-/// Longer than everything that a cluster at rest could still be waiting for.
+/// Longer than any timeout that a settled cluster could still be waiting for.
 const LONG: Duration = Duration::from_secs(30 * 24 * 3600);
 
 pub struct Scene {
     pub world: World,
-    /// Closes with the plans that the leader made for them, on their way through the log.
+    /// Session closes with their plans that have not been applied yet.
     pub closes: VecDeque<(SessionId, Plan)>,
-    /// A plan that the leader has made at that time, on its way as well.
+    /// A plan that has not been applied yet, with the time at which the leader computed it.
     pub thought: Option<(Timestamp, Plan)>,
-    /// The mutant: late plans pass for new ones.
+    /// The mutant: late plans are treated as current.
     pub is_credulous: bool,
-    /// What was promised and is not so.
+    /// The violated guarantees.
     pub broken: Vec<String>,
 }
 
@@ -38,7 +38,7 @@ impl Scene {
         Self { world, closes: VecDeque::new(), thought: None, is_credulous: false, broken: Vec::new() }
     }
 
-    /// Applies a command and looks at what it placed.
+    /// Applies a command and checks the resulting placements.
     pub fn apply(&mut self, command: Command) -> bool {
         let before = self.world.state.clone();
         let outcome = self.world.apply(command);
@@ -70,7 +70,7 @@ impl Scene {
         }
     }
 
-    /// Plans and applies. Whether there was anything to do.
+    /// Plans and applies. Returns whether the plan had any actions.
     pub fn plan(&mut self) -> bool {
         let plan = scheduler::plan(&self.world.state, self.world.now);
         let any = !plan.actions.is_empty();
@@ -87,7 +87,7 @@ impl Scene {
         }
     }
 
-    /// The plan's entry comes, whatever has happened meanwhile.
+    /// Applies the pending plan, regardless of the changes since it was computed.
     pub fn propose(&mut self) {
         let Some((at, mut plan)) = self.thought.take() else { return };
         if self.is_credulous {
@@ -123,7 +123,7 @@ impl Scene {
         }));
     }
 
-    /// What hosts were asked to do and have not done.
+    /// The starts and stops that hosts have not executed yet.
     pub fn orders(&self) -> Vec<(SlotId, Placement)> {
         let open = |(_, p): &(&SlotId, &Placement)| p.session.is_some() && !p.is_running();
         Sight(&self.world.state)
@@ -149,8 +149,8 @@ impl Scene {
         }));
     }
 
-    /// Everything under way comes to its end, and time goes on as long as the scheduler waits for it. Then every
-    /// promise must hold, and there is nothing to plan however long one waits.
+    /// Completes all pending operations, and advances the time for as long as the scheduler waits. Every guarantee must then
+    /// hold, and no later plan may have an action.
     pub fn come_to_rest(&mut self) {
         while !self.closes.is_empty() {
             self.close();
@@ -189,8 +189,8 @@ impl Scene {
     }
 }
 
-/// Whether an instance is to go elsewhere for its own sake. A new plan may leave it where it is because something that was
-/// declared meanwhile takes its place there.
+/// Whether an instance has its own reason to move. A new plan may leave it in place, because a service that was applied in the
+/// meantime takes its target.
 fn has_reason_to_leave(state: &State, slot: &SlotId) -> bool {
     let entry = &state.slots[slot];
     let is_drained = |p: &Placement| state.nodes.get(&p.node).is_some_and(|node| node.drain.is_some());
@@ -200,8 +200,8 @@ fn has_reason_to_leave(state: &State, slot: &SlotId) -> bool {
         || state.services.get(&slot.service).is_some_and(|s| s.spec.failback == Failback::Auto)
 }
 
-/// Whether an instance is started anew, and one fewer of its service that would have been by now: who runs and who does not yet
-/// may have changed, and with it whose turn it is.
+/// Whether an instance is restarted instead of another one of its service. The set of running instances may have changed, and
+/// with it the order of the rollout.
 fn takes_the_turn_of_another(
     state: &State,
     (slot, generation): &(SlotId, Generation),
@@ -219,7 +219,7 @@ fn takes_the_turn_of_another(
     is_outdated && running(found) <= running(expected)
 }
 
-/// What ran and is to stop, or gets another one beside it.
+/// The running instances that must stop or get a replacement.
 fn disturbed(before: &State, after: &State) -> BTreeSet<(SlotId, Generation)> {
     let running = Sight(before).placements().filter(|(_, p)| p.phase == Phase::Active);
     let disturbed = running.filter(|(id, p)| {

@@ -1,5 +1,5 @@
-//! What declarations and nodes say of a place, read from the state in the plainest way. Nothing here asks the scheduler:
-//! two answers that differ are a fault of one of the two.
+//! A naive evaluation of placement constraints, read directly from the state. It never calls the scheduler, so a difference
+//! between the two results is a bug in one of them.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +30,7 @@ impl<'a> Sight<'a> {
         self.0.slots.iter().flat_map(|(id, slot)| slot.placements.iter().map(move |p| (id, p)))
     }
 
-    /// What runs, is to go on, and may be touched.
+    /// The active, wanted placements on nodes that are not in maintenance.
     pub fn settled(self) -> impl Iterator<Item = (&'a SlotId, &'a Placement)> {
         let touchable = move |node: &NodeId| self.0.nodes.get(node).is_some_and(|n| !n.maintenance);
         self.placements().filter(move |(slot, p)| {
@@ -51,12 +51,12 @@ impl<'a> Sight<'a> {
         self.placements().any(|(slot, p)| slot.service == *service && outside(p))
     }
 
-    /// Whether anything of a service is on that node, also on its way out, or on its way there.
+    /// Whether an instance of a service is on that node, even if it is leaving, or is moving to it.
     pub fn is_near(self, service: &ServiceName, node: NodeId) -> bool {
         self.placements().any(|(s, p)| s.service == *service && (p.node == node || home(p) == Some(node)))
     }
 
-    /// Whether one of the two says that they must not share a node.
+    /// Whether either of the two services has anti-affinity to the other.
     pub fn are_apart(self, one: &ServiceName, other: &ServiceName) -> bool {
         let says = |a: &ServiceName, b| self.spec(a).is_some_and(|s| s.placement.apart.contains(b));
         says(one, other) || says(other, one)
@@ -77,13 +77,13 @@ impl<'a> Sight<'a> {
         seen
     }
 
-    /// The services that name each other with this one, directly or through others.
+    /// The services with mutual affinity to this one, directly or transitively.
     pub fn mates(self, service: &ServiceName) -> Vec<&'a ServiceName> {
         let is_mate = |other: &&ServiceName| *other != service && self.reached(other).contains(service);
         self.reached(service).into_iter().filter(is_mate).collect()
     }
 
-    /// The share of each resource that is spoken for on a node, without that of one slot; then what there is.
+    /// The reserved amount of each resource on a node, excluding one slot, and the node's capacity.
     pub fn room(self, node: NodeId, without: Option<&SlotId>) -> [(u64, u64); 2] {
         let mut used = [0, 0];
         let here = |p: &Placement| p.node == node || home(p) == Some(node);
@@ -105,7 +105,8 @@ impl<'a> Sight<'a> {
         required.iter().all(|r| r.holds(record.name.as_str(), &labels))
     }
 
-    /// Whether all are there that belong with a service. Its mates may be nowhere, or only on nodes that it leaves: they follow.
+    /// Whether all services in `with` are on the node. Members of the group may be unplaced, or only on the nodes being left,
+    /// because they follow.
     pub fn has_company(self, service: &ServiceName, node: NodeId, left: &[NodeId]) -> bool {
         let mates = self.mates(service);
         let named = self.spec(service).map_or(&[][..], |s| &s.placement.with);
@@ -113,8 +114,8 @@ impl<'a> Sight<'a> {
             && mates.iter().all(|other| self.lives(other, node) || !self.lives_outside(other, left))
     }
 
-    /// What speaks against an instance on a node when it leaves those nodes, and its mates with it. Time is left out:
-    /// failures and pauses are over.
+    /// The reasons for rejecting a node for an instance that leaves the nodes `left` with its group. Time is ignored: failures
+    /// and backoffs count as expired.
     pub fn obstacles(self, slot: &SlotId, node: NodeId, left: &[NodeId]) -> Vec<&'static str> {
         let (record, service) = (&self.0.nodes[&node], &slot.service);
         let Some(spec) = self.spec(service) else { return vec!["service"] };
@@ -144,14 +145,14 @@ impl<'a> Sight<'a> {
         judged.into_iter().filter_map(|(against, what)| against.then_some(what)).collect()
     }
 
-    /// Whether another instance that is there, or on its way there, wants one of the same ports.
+    /// Whether another instance on the node, or moving to it, uses one of the same ports.
     pub fn port_taken(self, slot: &SlotId, node: NodeId) -> bool {
         let ports = |id: &SlotId| self.spec(&id.service).map(|s| &s.ports);
         self.others_near(slot, node)
             .any(|other| ports(slot).zip(ports(other)).is_some_and(|(own, others)| !own.is_disjoint(others)))
     }
 
-    /// Whether there are as many instances of the service as a node may have, without this one.
+    /// Whether the node has the maximum number of the service's instances, excluding this one.
     pub fn is_full_of(self, slot: &SlotId, node: NodeId) -> bool {
         let most = self.spec(&slot.service).and_then(|s| s.placement.max_per_node);
         let siblings = self.others_near(slot, node).filter(|other| other.service == slot.service).count();
@@ -165,7 +166,7 @@ impl<'a> Sight<'a> {
         others.map(|(id, _)| id).filter(move |id| **id != slot)
     }
 
-    /// Whether it could go there if nothing less important were there. What others need stays.
+    /// Whether it would fit on the node without the lower-priority instances. Instances that other services depend on stay.
     pub fn would_fit_without_lesser(self, slot: &SlotId, node: NodeId) -> bool {
         let in_the_way = |why: &&str| ["room", "ports", "apart"].contains(why);
         let obstacles = self.obstacles(slot, node, &[]);
@@ -184,13 +185,13 @@ impl<'a> Sight<'a> {
         obstacles.iter().all(in_the_way) && Sight(&state).obstacles(slot, node, &[]).is_empty()
     }
 
-    /// Whether something of each of these services runs.
+    /// Whether each of these services has a running instance.
     pub fn runs_all(self, services: &[ServiceName]) -> bool {
         let runs = |name: &ServiceName| self.placements().any(|(s, p)| s.service == *name && p.is_running());
         services.iter().all(runs)
     }
 
-    /// Where an instance could go now.
+    /// The nodes that could take an instance now.
     pub fn open_nodes(self, slot: &SlotId, left: &[NodeId]) -> Vec<NodeId> {
         self.0.nodes.keys().copied().filter(|node| self.obstacles(slot, *node, left).is_empty()).collect()
     }

@@ -1,4 +1,5 @@
-//! Two hosts that are lost at once: the leader gives them up in one round, or one just before it knows of the other.
+//! Tests the simultaneous loss of two hosts: the leader closes both sessions in one round, or one just before it detects the
+//! other.
 
 use muster_core::command::{Command, DrainOptions, NodeChange};
 use muster_core::event::EventKind;
@@ -9,7 +10,7 @@ use muster_core::state::features;
 
 use crate::world::{World, name, slot, spec};
 
-/// Declares `a` and `b`, loses the hosts of both at once, and says where they are then.
+/// Applies `a` and `b`, loses both their hosts at once, and returns their new nodes.
 fn lose_both(world: &mut World, change: fn(&mut ServiceSpec)) -> [Option<NodeId>; 2] {
     for service in ["a", "b"] {
         let mut spec = spec(service, Mode::Exclusive);
@@ -35,7 +36,7 @@ fn homes(world: &World) -> [Option<NodeId>; 2] {
 }
 
 fn check(change: fn(&mut ServiceSpec)) {
-    // An old log means what it meant: both went to the same node, and the next plan mends it.
+    // An old log keeps its meaning: both are placed on the same node, and the next plan fixes that.
     let mut old = World::with_features(4, 1, features::LEVEL_2_AGENT_NOTES);
     let [a, b] = lose_both(&mut old, change);
     assert!(a.is_some() && a == b, "{a:?} {b:?}");
@@ -64,7 +65,7 @@ fn no_node_gets_more_than_it_has() {
     check(|spec| spec.resources.cpu_millis = 3000);
 }
 
-/// Gives up both sessions in one round, their entries in that order, where two empty hosts are left: each service gets one of them.
+/// Closes both sessions in one round, with their entries in `order`, while two empty hosts remain. Each service gets one of them.
 fn gets_two_new_hosts(world: &mut World, lost: [SessionId; 2], order: [usize; 2]) {
     for _ in 0..2 {
         let node = world.add_node();
@@ -81,7 +82,7 @@ fn gets_two_new_hosts(world: &mut World, lost: [SessionId; 2], order: [usize; 2]
     assert!(a.is_some() && b.is_some() && a != b, "{a:?} {b:?}");
 }
 
-/// Each would be the other's best target, and there is room for one of the two on each node that is left.
+/// Each host would be the best target for the other's service, and each remaining node fits only one of the two.
 #[test]
 fn hosts_that_are_given_up_together_take_nothing_over() {
     let mut world = World::new(2, 1);
@@ -92,11 +93,11 @@ fn hosts_that_are_given_up_together_take_nothing_over() {
     }
     world.schedule();
     let lost = homes(&world).map(|node| world.state.nodes[&node.unwrap()].session.unwrap());
-    // Their entries come in any order.
+    // Their entries may be applied in any order.
     gets_two_new_hosts(&mut world, lost, [1, 0]);
 }
 
-/// What the second host holds is not at rest, so that each plan looks at it; but it is the second plan's.
+/// The second host's instance is in the work queue of both plans, but only the second plan may place it.
 #[test]
 fn each_plan_places_what_its_own_host_held() {
     let mut world = World::new(2, 1);
@@ -113,7 +114,7 @@ fn each_plan_places_what_its_own_host_held() {
     gets_two_new_hosts(&mut world, lost, [0, 1]);
 }
 
-/// Two hosts are left: a full one, and one that has been silent for a moment. The next plan knows whether that one is lost.
+/// Two hosts remain: a full one, and one that has been unresponsive briefly. Only the next plan knows whether that one is lost.
 #[test]
 fn nobody_is_stopped_because_a_host_is_silent() {
     let mut world = World::new(3, 1);

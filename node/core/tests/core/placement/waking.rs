@@ -1,4 +1,4 @@
-//! What only time changes: somebody has to look again when it has.
+//! Tests changes that only time causes: the scheduler must wake up for them.
 
 use muster_core::command::{Command, StopCause};
 use muster_core::spec::{Mode, ServiceSpec};
@@ -6,14 +6,14 @@ use muster_core::spec::{Mode, ServiceSpec};
 use super::scene::Scene;
 use crate::world::{World, slot, spec};
 
-/// Each of them fills a host.
+/// A service whose instances each fill a host.
 fn large(service: &str, mode: Mode, priority: u32) -> Command {
     let mut spec = ServiceSpec { priority, ..spec(service, mode) };
     spec.resources.cpu_millis = 3000;
     Command::PutServices { services: vec![spec], if_revision: None }
 }
 
-/// The host on which it failed is taken by something less important; then the one to which it went is lost.
+/// A lower-priority instance takes the host on which the instance failed; then the host to which it moved is lost.
 #[test]
 fn room_is_made_where_a_lost_instance_failed_once_that_is_forgotten() {
     let mut scene = Scene::new(World::new(3, 1));

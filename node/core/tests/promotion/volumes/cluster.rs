@@ -45,7 +45,7 @@ pub struct Cluster {
     pub hosts: [Host; HOSTS],
     pub record: RecordId,
     pub placed: Option<usize>,
-    /// A command that is on its way to the leader.
+    /// A command that is in transit to the leader.
     pub delayed: Option<(usize, Change)>,
     /// Whether a task has ever written.
     pub has_data: bool,

@@ -16,7 +16,7 @@ pub enum History {
     Shared,
     /// It has started a new generation without its peer.
     Changed,
-    /// The same, after its peer had done so.
+    /// Like `Changed`, but after its peer had done so.
     ChangedLater,
 }
 

@@ -12,7 +12,7 @@ use super::record::{Change, RecordId, SPARE, node};
 pub enum Fault {
     LinkLoss,
     Reboot,
-    /// The session closes, or the service is moved. The old holder lives on for any time.
+    /// The session closes, or the service is moved. The old holder keeps running indefinitely.
     PlacementLoss,
     /// The instance is restarted under the same placement.
     Restart,

@@ -67,29 +67,28 @@ use muster_base::submit::Submit;
 pub use muster_runners::container::order::ClusterDns;
 
 const STATUS_TIME: Duration = Duration::from_secs(1);
-/// On top of the grace that the tasks get.
+/// Extra time to wait for the guard, on top of the tasks' grace period.
 const LEAVE_SLACK: Duration = Duration::from_secs(10);
 
-/// What an agent needs to know.
+/// The agent's configuration and dependencies.
 #[derive(Clone)]
 pub struct Options {
     /// This node.
     pub node: NodeId,
-    /// Its name.
+    /// This node's name.
     pub node_name: NodeName,
-    /// The cluster.
     pub cluster: ClusterId,
-    /// Its incarnation.
+    /// The cluster's incarnation.
     pub incarnation: Incarnation,
     /// Holds the logs of tasks.
     pub data_dir: PathBuf,
-    /// Whether what tasks write goes to the host's journal, too.
+    /// Whether task output also goes to the host's journal.
     pub journal: bool,
     /// This agent's DNS server, for containers.
     pub dns: Option<ClusterDns>,
-    /// The way to its guard.
+    /// The connector to this host's guard.
     pub guard: Arc<dyn GuardDoor>,
-    /// Where tasks get their secrets from.
+    /// Supplies the secrets of tasks.
     pub secrets: Arc<dyn SecretSource>,
     /// The load balancers and DNS servers, for connection draining.
     pub routers: Arc<dyn Routers>,
@@ -97,16 +96,16 @@ pub struct Options {
     pub problems: Problems,
 }
 
-/// How the agent and its guard are.
+/// The status of the agent and its guard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AgentStatus {
-    /// What the agent knows of its guard.
+    /// The agent's view of its guard.
     pub guard: GuardView,
-    /// The lease as the guard told it just now; `None`: the guard did not answer.
+    /// The lease status that the guard has just reported; `None` if the guard did not respond.
     pub lease: Option<LeaseStatus>,
 }
 
-/// Starts the agent's part. It runs until [`AgentHandle::stop`], or until `state` has no more writer.
+/// Starts the per-node part of the agent. It runs until [`AgentHandle::stop`], or until the sender of `state` is dropped.
 pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<dyn Submit>) -> AgentHandle {
     log_start(&options);
     let (guard, events, link) = GuardLink::new(Arc::clone(&options.guard));
@@ -205,7 +204,7 @@ fn driver(options: &Options, guard: GuardLink) -> UnderGuard {
     UnderGuard::new(guard, logs, Arc::clone(&options.secrets), muster).with_dns(options.dns.clone())
 }
 
-/// A handle to the agent's own part; cheap to clone.
+/// A handle to the per-node part of the agent; cheap to clone.
 #[derive(Clone)]
 pub struct AgentHandle {
     guard: GuardLink,
@@ -223,13 +222,13 @@ pub struct AgentHandle {
 }
 
 impl AgentHandle {
-    /// What the agent knows of its guard, without asking it.
+    /// The agent's cached view of its guard. Sends no request.
     #[must_use]
     pub fn guard_view(&self) -> GuardView {
         self.view.borrow().clone()
     }
 
-    /// How the agent and its guard are. Asks the guard, at most a second.
+    /// The status of the agent and its guard. Waits at most one second for the guard.
     pub async fn status(&self) -> AgentStatus {
         let lease = match self.guard.call(Request::LeaseStatus, STATUS_TIME).await {
             Ok(Reply::Lease(lease)) => Some(lease),
@@ -256,7 +255,7 @@ impl AgentHandle {
         self.unknown.borrow().clone()
     }
 
-    /// Has the guard arm and feed this hardware watchdog. Only the first call has an effect.
+    /// Asks the guard to arm and feed this hardware watchdog. Only the first call has an effect.
     pub fn use_watchdog(&self, config: WatchdogConfig) {
         if self.watchdog() == WatchdogState::Off {
             self.watchdog.send_replace(WatchdogState::Requested(config));
@@ -273,7 +272,7 @@ impl AgentHandle {
     /// permission to read other users' directories.
     ///
     /// # Errors
-    /// If the guard does not answer or is too old.
+    /// If the guard does not respond or is too old.
     pub async fn non_empty(
         &self,
         directories: impl Iterator<Item = String>,
@@ -297,25 +296,24 @@ impl AgentHandle {
         muster_base::blocking::run(move || task_logs::missing(&data_dir, &query)).await.unwrap_or_default()
     }
 
-    /// Ends the agent's part. Guard, lease and tasks go on.
+    /// Stops the per-node part of the agent. The guard, the lease and the tasks are not affected.
     pub async fn stop(&self) {
         self.stop.cancel();
         self.parts.wait().await;
     }
 
-    /// The host leaves the cluster: the guard stops all tasks within `grace`, proves to the voters that nothing
-    /// is left, and ends. The agent's part ends with it. Drain the node first, or its instances fail over
-    /// instead of moving.
+    /// The host leaves the cluster: the guard stops all tasks within `grace`, proves to the voters that nothing is left, and
+    /// exits. The per-node part of the agent stops too. Drain the node first, or its instances fail over instead of moving.
     ///
     /// # Errors
-    /// When the guard can't be reached or refuses.
+    /// If the guard is unreachable or refuses the request.
     pub async fn leave(&self, grace: Duration) -> Result<(), GuardError> {
         let grace_ms = u64::try_from(grace.as_millis()).unwrap_or(u64::MAX);
         let was_connected = self.view.borrow().boot.is_some();
         let outcome = self.guard.order(Request::StopGuard { grace_ms }, grace + LEAVE_SLACK).await;
         self.stop().await;
         match outcome {
-            // A guard that ends closes its connection.
+            // The guard closes its connection when it exits.
             Err(GuardError::Unreachable) if was_connected => Ok(()),
             outcome => outcome,
         }

@@ -27,42 +27,42 @@ use tokio::time::Instant;
 use self::door::{GuardDoor, GuardStream};
 use muster_base::clock;
 
-/// Calls that wait to be sent. Each slot has at most a few calls outstanding; more callers wait their turn.
+/// The capacity of the queue of unsent calls. Each slot has at most a few calls outstanding; further callers wait.
 const CALLS_MAX: usize = 256;
-/// Events that the agent has not looked at yet. When it is full the link stops reading, and the guard sees it.
+/// The capacity of the queue of unprocessed events. When it is full, the link stops reading, which the guard detects.
 const EVENTS_MAX: usize = 1024;
 const READ_BYTES: usize = 16 * 1024;
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
-/// How long a guard may take from its start to its first answer before another one is started.
+/// How long a guard may take from its start to its first response before another one is started.
 const GUARD_START_TIME: Duration = Duration::from_secs(2);
 const HELLO_TIME: Duration = Duration::from_secs(5);
 
-/// What the link tells, in order.
+/// The events that the link emits, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LinkEvent {
-    /// Connected. What the guard holds now; everything before is void.
+    /// Connected. The welcome has the guard's current state, and supersedes all earlier information.
     Up(Box<Welcome>),
-    /// The guard tells something.
+    /// An event from the guard.
     Event(Event),
-    /// The connection is gone. Calls that were outstanding have failed with [`GuardError::Unreachable`].
+    /// The connection is lost. Outstanding calls have failed with [`GuardError::Unreachable`].
     Down,
 }
 
-/// Why a call to the guard brought nothing.
+/// Why a call to the guard failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GuardError {
     /// The guard refused; nothing was changed.
     #[error(transparent)]
     Refused(Refusal),
-    /// There is no connection, or it broke while the call was under way: whether it was carried out is
-    /// unknown until the next [`LinkEvent::Up`].
+    /// There is no connection, or it broke during the call. Whether the call was executed is unknown until the next
+    /// [`LinkEvent::Up`].
     #[error("the guard can't be reached")]
     Unreachable,
-    /// No answer within the caller's limit.
+    /// No response within the caller's timeout.
     #[error("the guard did not respond in time")]
     TimedOut,
-    /// The guard answered with something else.
+    /// The guard sent a response of the wrong type.
     #[error("the guard's response does not match the request")]
     Unexpected,
 }
@@ -76,14 +76,14 @@ enum Call {
 #[derive(Clone)]
 pub struct GuardLink {
     calls: mpsc::Sender<Call>,
-    /// What the guard spoke when it was connected last; 0 before that.
+    /// The guard's protocol version on the last connection; 0 before the first.
     version: Arc<AtomicU32>,
     program: Arc<std::path::PathBuf>,
     run_dir: Option<Arc<std::path::Path>>,
 }
 
 impl GuardLink {
-    /// A handle, the events, and the link itself, which is to be run.
+    /// Returns a handle, the receiver of events, and the link itself, which the caller must run.
     #[must_use]
     pub fn new(door: Arc<dyn GuardDoor>) -> (Self, mpsc::Receiver<LinkEvent>, Link) {
         let (calls, incoming) = mpsc::channel(CALLS_MAX);
@@ -105,13 +105,13 @@ impl GuardLink {
         self.run_dir.as_deref()
     }
 
-    /// The protocol version that the guard spoke last.
+    /// The guard's protocol version on the last connection.
     #[must_use]
     pub fn version(&self) -> u32 {
         self.version.load(Ordering::Relaxed)
     }
 
-    /// Asks the guard and waits for the answer, at most `limit`.
+    /// Sends a request to the guard and waits at most `limit` for the response.
     ///
     /// # Errors
     /// [`GuardError`].
@@ -125,7 +125,7 @@ impl GuardLink {
         tokio::time::timeout(limit, ask).await.unwrap_or(Err(GuardError::TimedOut))
     }
 
-    /// Asks for something whose only answer is 'done'.
+    /// Sends a request whose only successful response is `Ok`.
     ///
     /// # Errors
     /// [`GuardError`].
@@ -144,10 +144,10 @@ impl GuardLink {
         }
     }
 
-    /// Drops the connection and makes a new one, whose `Up` tells what really is: for a caller that can't
-    /// go on without knowing whether its unanswered call was carried out.
+    /// Drops the connection and opens a new one, whose `Up` has the guard's actual state. For callers that cannot continue
+    /// without knowing whether an unanswered call was executed.
     pub async fn reconnect(&self) {
-        // A link that has ended needs no new connection.
+        // A link that has stopped needs no new connection.
         self.calls.send(Call::Reconnect).await.ok();
     }
 }
@@ -171,7 +171,7 @@ enum Broken {
     Stopping,
 }
 
-/// The link: owns the connection.
+/// Owns the connection to the guard.
 pub struct Link {
     door: Arc<dyn GuardDoor>,
     calls: mpsc::Receiver<Call>,
@@ -182,7 +182,7 @@ pub struct Link {
 }
 
 impl Link {
-    /// Connects again and again, until nobody listens to its events any more.
+    /// Keeps reconnecting until the receiver of its events is dropped.
     pub async fn run(mut self) {
         let mut backoff = BACKOFF_MIN;
         let mut complained = false;
@@ -228,7 +228,7 @@ impl Link {
                         return Err(Broken::Refused(why));
                     }
                     GuardFrame::Reply { outcome: Outcome::Done(_), .. } => return Err(Broken::NoWelcome),
-                    // Told before the welcome, and so part of what the welcome shows.
+                    // An event that precedes the welcome is already reflected in it.
                     GuardFrame::Event(_) => {}
                 }
             }
@@ -238,7 +238,7 @@ impl Link {
     }
 
     async fn serve(&mut self, mut connection: Connection, welcome: Welcome) -> Broken {
-        // Dropping the map answers every outstanding call with `Unreachable`.
+        // Dropping the map fails every outstanding call with `Unreachable`.
         let mut waiting: HashMap<u64, oneshot::Sender<Result<Reply, GuardError>>> = HashMap::new();
         if self.events.send(LinkEvent::Up(Box::new(welcome))).await.is_err() {
             return Broken::Stopping;
@@ -248,7 +248,7 @@ impl Link {
                 frame = connection.receive() => match frame {
                     Ok(GuardFrame::Reply { id, outcome }) => {
                         if let Some(answer) = waiting.remove(&id) {
-                            // A caller that gave up waiting has dropped its end.
+                            // A caller that timed out has dropped its receiver.
                             answer.send(result_of(outcome)).ok();
                         }
                     }
@@ -274,7 +274,7 @@ impl Link {
         }
     }
 
-    /// Waits, and lets nobody wait who asks meanwhile.
+    /// Waits for `pause`, and immediately fails all calls that arrive meanwhile.
     async fn refuse_calls_for(&mut self, pause: Duration) {
         let end = clock::monotonic() + pause;
         loop {
@@ -329,7 +329,7 @@ impl Connection {
         Ok(self.last_id)
     }
 
-    /// The next frame. Nothing is lost when the future is dropped: what was read stands in the decoder.
+    /// Returns the next frame. It is safe to cancel, because the bytes that were read stay in the decoder.
     async fn receive(&mut self) -> Result<GuardFrame, Broken> {
         loop {
             if let Some(frame) = self.decoder.next()? {

@@ -24,20 +24,20 @@ use task_log::TaskLog;
 
 /// A task's log is rotated at this size.
 pub(crate) const LOG_BYTES_MAX: u64 = 16 << 20;
-/// So many rotated files are kept.
+/// The number of rotated files that are kept.
 pub(crate) const LOG_FILES_KEPT: u32 = 4;
 /// Lines read ahead of a slow reader.
 const LINES_AHEAD_MAX: usize = 256;
-/// How long a written line may take until a follower sees it.
+/// The maximum delay until a follower sees a written line.
 const FOLLOW_PACE: Duration = Duration::from_millis(100);
 
-/// Where the logs of an instance's tasks are: `TASK.log`.
+/// The directory with the logs of an instance's tasks, each named `TASK.log`.
 #[must_use]
 pub fn log_dir(data_dir: &Path, slot: &SlotId) -> PathBuf {
     logs_of(data_dir, &slot.service).join(slot.index.to_string())
 }
 
-/// Where those of all instances of a service are: a directory each.
+/// The directory with the logs of a service, with one subdirectory for each instance.
 #[must_use]
 pub fn logs_of(data_dir: &Path, service: &ServiceName) -> PathBuf {
     data_dir.join("logs").join(service.as_str())
@@ -46,45 +46,43 @@ pub fn logs_of(data_dir: &Path, service: &ServiceName) -> PathBuf {
 /// One line of a task's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogLine {
-    /// The instance.
     pub slot: SlotId,
-    /// The task.
     pub task: TaskName,
     /// When it was written, in milliseconds since 1970, where that is known.
     pub time_ms: Option<u64>,
-    /// The line, without its end; bytes that are not UTF-8 are replaced.
+    /// The line, without its newline; bytes that are not UTF-8 are replaced.
     pub line: String,
-    /// Where it ends.
+    /// The position after the line.
     pub end: Position,
 }
 
-/// What to read.
+/// Selects the log lines to read.
 #[derive(Clone, Debug)]
 pub struct LogQuery {
-    /// Of which service.
     pub service: ServiceName,
-    /// Which instance; `None`: all of them.
+    /// The instance; `None`: all of them.
     pub index: Option<u64>,
-    /// Which task; `None`: all of them.
+    /// The task; `None`: all of them.
     pub task: Option<TaskName>,
-    /// Tasks that are gone on with behind a line, whatever else is said.
+    /// For each of these tasks, the position at which to resume. It takes precedence over `tail` and the selection of past
+    /// instances.
     pub after: BTreeMap<(u64, TaskName), Position>,
-    /// Only so many of the last lines of each task; `None`: everything that is kept.
+    /// The number of last lines to return for each task; `None`: all retained lines.
     pub tail: Option<usize>,
-    /// Only what was written since then, in milliseconds since 1970. What has no time is told.
+    /// Only lines written since this time, in milliseconds since 1970. Lines without a timestamp are always included.
     pub since_ms: u64,
-    /// Whether to go on with what is written from now on, by any instance, until it is said that this was all.
+    /// If set, new lines of any instance are followed until the token is cancelled.
     pub follow: Option<CancellationToken>,
     /// Only this attempt of a job.
     pub attempt: Option<Generation>,
 }
 
-/// Of which instances it is told what they have written so far.
+/// Selects the instances whose existing output is returned.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Past {
-    /// Of these.
+    /// These instances.
     Of(BTreeSet<u64>),
-    /// Of all that ever ran here and whose logs are kept.
+    /// All instances that ever ran here and whose logs are retained.
     All,
 }
 
@@ -97,8 +95,8 @@ impl Past {
     }
 }
 
-/// Reads logs below `data_dir`. An instance that never ran here has no lines. `past` is asked when it is settled where
-/// what follows begins, so that whatever is placed here after its answer is followed from its first line on.
+/// Reads logs below `data_dir`. An instance that never ran here has no lines. `past` is called after the starting positions for
+/// following are fixed, so that an instance that is placed here after that call is followed from its first line.
 pub fn read_logs<P: FnOnce() -> Past + Send + 'static>(
     data_dir: &Path,
     query: LogQuery,
@@ -144,7 +142,7 @@ pub(crate) fn missing(data_dir: &Path, query: &LogQuery) -> Vec<String> {
 async fn pump(mut reader: Reader, lines: &mpsc::Sender<io::Result<LogLine>>) {
     let follow = reader.query.follow.clone();
     loop {
-        // Looked at before the round, which then finds all that was written until it was said.
+        // Checked before the round, so that the round reads everything that was written before the cancellation.
         let was_all = follow.as_ref().is_none_or(CancellationToken::is_cancelled);
         let round = muster_base::blocking::run(move || {
             let read = reader.read(was_all);
@@ -178,14 +176,14 @@ async fn pump(mut reader: Reader, lines: &mpsc::Sender<io::Result<LogLine>>) {
 struct Reader {
     data_dir: PathBuf,
     query: LogQuery,
-    /// Asked in the first round.
+    /// Called in the first round.
     past: Option<Box<dyn FnOnce() -> Past + Send>>,
     tasks: BTreeMap<(SlotId, TaskName), TaskLog>,
 }
 
 impl Reader {
-    /// What can be read now, up to a limit; the flag tells whether there is more. `to_the_end`: also a last line that is not
-    /// finished.
+    /// Reads the available lines, up to a limit, and returns whether there are more. `to_the_end`: include an unterminated last
+    /// line.
     fn read(&mut self, to_the_end: bool) -> io::Result<(Vec<LogLine>, bool)> {
         match self.past.take() {
             Some(past) => self.begin(past)?,
@@ -214,7 +212,7 @@ impl Reader {
         Ok((lines, has_more))
     }
 
-    /// Everything that is here is followed from its end; then what is told of the past is opened anew.
+    /// Opens all existing logs at their end, then reopens those whose past output is requested.
     fn begin(&mut self, past: Box<dyn FnOnce() -> Past + Send>) -> io::Result<()> {
         self.open_new(|path| TaskLog::open(path, Some(0)))?;
         let past = past();
@@ -228,7 +226,7 @@ impl Reader {
             let path = log.path().to_owned();
             match query.after.get(&(slot.index, task.clone())) {
                 Some(behind) if query.attempt.is_some() => match log.compare_attempt(task, *behind)? {
-                    // The reader has gone on to a later attempt, so it has all of this one.
+                    // The client has reached a later attempt, so it already has all of this one.
                     Some(Ordering::Greater) => log.skip(),
                     Some(Ordering::Less) => *log = TaskLog::open(path, query.tail)?,
                     Some(Ordering::Equal) | None => *log = TaskLog::resume(path, *behind)?,
@@ -259,7 +257,7 @@ impl Reader {
         Ok(())
     }
 
-    /// The instances of which anything is kept here.
+    /// The instances that have logs on this host.
     fn instances(&self) -> io::Result<Vec<u64>> {
         let directory = logs_of(&self.data_dir, &self.query.service);
         let mut found = Vec::new();
@@ -271,7 +269,7 @@ impl Reader {
     }
 }
 
-/// The names in a directory; none when it is not there.
+/// The names in a directory; empty if it does not exist.
 fn names_in(directory: &Path) -> io::Result<Vec<String>> {
     let entries = match std::fs::read_dir(directory) {
         Ok(entries) => entries,

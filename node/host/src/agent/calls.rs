@@ -35,7 +35,7 @@ impl AgentHandle {
         Ok(self.guard.order(request, ORDER_TIME).await?)
     }
 
-    /// Has a task read its configuration anew.
+    /// Makes a task reload its configuration.
     ///
     /// # Errors
     /// [`CallError`].
@@ -87,7 +87,7 @@ impl AgentHandle {
         reloaded.map(|()| Delivered::Done).map_err(CallError::ReloadFailed)
     }
 
-    /// Runs a command beside a task: in its namespaces, as its user, with its environment. Without a terminal it has pipes.
+    /// Runs a command in a task's namespaces, with the task's user and environment. Without a terminal, it uses pipes.
     ///
     /// # Errors
     /// [`CallError`].

@@ -39,7 +39,7 @@ struct Shared {
     reports: watch::Sender<BTreeMap<Runner, Report>>,
 }
 
-/// Runs until the state or the list of instances has no more writer.
+/// Runs until the sender of the state or of the instance list is dropped.
 pub(super) fn watch(
     options: &Options,
     mut state: watch::Receiver<Arc<State>>,

@@ -24,7 +24,8 @@ use crate::connections::{Counts, Namespace, Sockets, Table};
 
 /// The shortest pause between two counts.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
-/// The longest one. On an overloaded host, a read is slow because it waits for a CPU, and a longer pause would only delay the stop.
+/// The longest pause between two counts. On an overloaded host, a read is slow because it waits for a CPU, and a longer pause
+/// would only delay the stop.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The pause after a count that failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -116,7 +117,7 @@ impl Drainer {
 }
 
 impl Shared {
-    /// Without a published or routed port there is none: the fixed delay of a drain has a margin for DNS servers that lag.
+    /// Returns `None` without a published or routed port: the fixed delay of a drain has a margin for DNS servers that lag.
     fn revision_to_await(&self, slot: &SlotId, subject: &Subject) -> Option<Revision> {
         let state = self.state.borrow();
         let current = state.services.get(&slot.service).map(|service| &service.spec);

@@ -34,9 +34,9 @@ const LIST_WAIT: Duration = Duration::from_millis(300);
 /// Whether a file has the content that the replicated state asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FileState {
-    /// It has, and the task has been reloaded if necessary.
+    /// The file is current, and the task has been reloaded if necessary.
     Current,
-    /// It has not yet, for this reason.
+    /// The file is not current yet, for this reason.
     Pending(String),
     /// The change failed for this reason. It is retried.
     Failed(String),

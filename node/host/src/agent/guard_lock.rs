@@ -14,7 +14,7 @@ use muster_base::blocking;
 use muster_core::id::BootId;
 
 const KERNEL_BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
-/// How long the file may take, so that a hung disk does not block the session.
+/// The timeout for accessing the file, so that a hung disk does not block the session.
 const DISK_TIMEOUT: Duration = Duration::from_secs(1);
 /// More than the length of any record.
 const MAX_RECORD_BYTES: u64 = 256;

@@ -17,36 +17,34 @@ use tokio::time::Instant;
 use crate::driver::{Driver, TaskId};
 use muster_base::clock;
 
-/// Until a task was healthy once it is tried at this pace for a while, so that it is known to be up soon after it is.
+/// The initial check interval until a task is first healthy, so that a successful start is detected quickly.
 const STARTUP_PACE: Duration = Duration::from_millis(50);
-/// In its first moments it is tried after this part of the time that it has had, and no sooner than that: the next task waits for it.
+/// Right after the start, the interval is the elapsed time divided by the first value, and at least the second value. The next
+/// task is waiting for the result.
 const EAGER: (u32, Duration) = (4, Duration::from_millis(4));
-/// The pace for commands, each of which is a process.
+/// The initial interval for command checks, each of which starts a process.
 const STARTUP_PACE_EXEC: Duration = Duration::from_millis(250);
-/// Who takes longer than this to start is in no hurry.
+/// How long the short initial interval applies. A task that starts more slowly gains little from it.
 const STARTUP_PACE_FOR: Duration = Duration::from_secs(10);
-/// A start that takes longer than this is told, with its reason.
+/// A start that takes longer than this is reported, with the reason.
 const SLOW_AFTER: Duration = Duration::from_secs(1);
 
 /// A change of a task's health.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HealthReport {
-    /// Which task.
     pub id: TaskId,
-    /// Which run of it, as given to [`HealthChecks::watch`].
+    /// The run of the task, as given to [`HealthChecks::watch`].
     pub run: u64,
-    /// What it says.
     pub verdict: Verdict,
 }
 
-/// What a task's checks come to.
+/// The combined result of a task's health checks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It is healthy.
     Healthy,
-    /// It is still starting: why it is not healthy yet.
+    /// The task is still starting, and is not healthy yet for this reason.
     NotYet(String),
-    /// It is not healthy, or was not in time, and why.
+    /// The task is unhealthy, or did not become healthy in time, for this reason.
     Unhealthy(String),
 }
 
@@ -70,19 +68,20 @@ impl Drop for Watched {
 }
 
 impl HealthChecks {
-    /// Nothing watched yet; changes go to `reports`.
+    /// Creates an empty set of watchers that sends changes to `reports`.
     #[must_use]
     pub fn new(driver: Arc<dyn Driver>, reports: mpsc::Sender<HealthReport>) -> Self {
         Self { driver, reports, watchers: HashMap::new() }
     }
 
-    /// How the health of a task is judged; none: running is healthy.
+    /// The health check of a task. With `None`, a running task counts as healthy.
     #[must_use]
     pub fn spec_of(&self, task: &TaskSpec) -> Option<HealthSpec> {
         self.driver.health(task)
     }
 
-    /// Watches this run of a task, unless it is watched so already. `was_healthy`: its start is over.
+    /// Watches this run of a task, unless it is already watched with the same spec. `was_healthy`: the task has finished
+    /// starting.
     pub fn watch(&mut self, id: &TaskId, run: u64, spec: &HealthSpec, was_healthy: bool) {
         if self.watchers.get(id).is_some_and(|w| w.run == run && w.spec == *spec) {
             return;
@@ -131,13 +130,14 @@ impl Watcher {
     }
 }
 
-/// Turns results into verdicts. Before the first success failures are part of the start, for as long as that may take.
+/// Turns check results into verdicts. Before the first success, failures are tolerated until the time allowed for the start has
+/// elapsed.
 struct Tally<'a> {
     spec: &'a HealthSpec,
     healthy: Option<bool>,
     failures: u32,
     began: Instant,
-    /// When it may be told again why the start takes so long, the pause after that, and what was told.
+    /// The earliest time of the next report about a slow start, the pause after that report, and the last reported reason.
     tell_at: Instant,
     tell_pause: Duration,
     told: Option<String>,
@@ -180,7 +180,7 @@ impl<'a> Tally<'a> {
         })
     }
 
-    /// Each word about it goes through the cluster's log, so they become rarer.
+    /// Each report is an entry in the Raft log, so the pause between reports doubles.
     fn not_yet(&mut self, why: String, now: Instant) -> Option<Verdict> {
         if now < self.tell_at || self.told.as_ref() == Some(&why) {
             return None;
@@ -286,7 +286,7 @@ pub(super) mod tests {
         assert_eq!(verdicts, [Verdict::Unhealthy("refused".to_owned())]);
     }
 
-    /// Counts the commands that check tasks; each succeeds.
+    /// A driver that counts check commands, all of which succeed.
     #[derive(Default)]
     pub struct Checks(AtomicU32);
 

@@ -25,15 +25,15 @@ use muster_base::clock;
 use muster_runners::engine::{Engine, EngineError, Kind, Sockets};
 use pull::{has, pull, resolve, said};
 
-/// An image that is there is looked for again after this time: somebody may have removed it.
+/// The interval at which a present image is checked again, because it may have been removed.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);
-/// One that is missing is looked for sooner: somebody may bring it.
+/// The shorter interval for a missing image, which may be added by other means.
 const MISS_AGAIN: Duration = Duration::from_secs(5);
 /// The pause after a failed pull doubles between these bounds, because registries count requests.
 const RETRY_MIN: Duration = Duration::from_secs(15);
 const RETRY_MAX: Duration = Duration::from_secs(900);
 
-/// How an image gets into one engine.
+/// An image that one engine needs, and how to obtain it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Wish {
     /// The tag, or the pinned reference.
@@ -57,7 +57,7 @@ impl Wish {
             && known.fetched_for < Some(self.declared)
     }
 
-    /// Adds the wish of another service for the same image and engine.
+    /// Merges in another service's request for the same image and engine.
     fn merge(&mut self, other: &Self) {
         let rank =
             |pull: &Pull| [Pull::Never, Pull::Missing, Pull::Always].iter().position(|one| one == pull);
@@ -96,7 +96,7 @@ pub(super) fn wishes(state: &State, node: NodeId) -> Wishes {
             for container in version.spec.containers() {
                 let (image, engine, declared) =
                     (version.reference(container), container.engine, service.declared);
-                // Perhaps an earlier agent has reported it.
+                // An earlier agent may already have reported the image.
                 let has_it = |session: &Session| {
                     session.looked >= declared && !session.missing.iter().any(|e| is_about(e, &image, engine))
                 };
@@ -120,11 +120,11 @@ pub(super) fn wishes(state: &State, node: NodeId) -> Wishes {
     all
 }
 
-/// What is known of them; cheap to clone.
+/// The status of this host's images; cheap to clone.
 #[derive(Clone)]
 pub(super) struct Images {
     known: Arc<Mutex<BTreeMap<String, Known>>>,
-    /// One has come, or could not be fetched.
+    /// Notified when an image has arrived or a pull has failed.
     news: Arc<Notify>,
     sockets: Sockets,
     logins: Option<Logins>,
@@ -133,11 +133,11 @@ pub(super) struct Images {
 #[derive(Clone, Debug, Default)]
 struct Known {
     image: Image,
-    /// When the engine is asked again; `None`: at once.
+    /// When to query the engine again; `None`: immediately.
     valid_until: Option<Instant>,
-    /// The newest declaration for which it was fetched.
+    /// The newest service spec for which the image was pulled.
     fetched_for: Option<Revision>,
-    /// What the tag resolved to then.
+    /// The digest that the tag resolved to at that pull.
     digest: Option<String>,
     failure: Option<Failure>,
 }
@@ -145,7 +145,7 @@ struct Known {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Image {
     There,
-    /// So many percent are.
+    /// A pull is in progress, and has reached this percentage.
     Fetched(u64),
     /// With the reason, if there is one.
     Missing(String),
@@ -180,12 +180,12 @@ impl Known {
         self.failure = Some(Failure { why, at: clock::monotonic(), pause, declared });
     }
 
-    /// The failure after which no pull may be tried yet.
+    /// The last failure, if its backoff has not expired yet.
     fn backoff(&self, wish: &Wish) -> Option<&Failure> {
         self.failure.as_ref().filter(|f| f.declared >= wish.declared && clock::monotonic() < f.at + f.pause)
     }
 
-    /// Whether what was found lately still holds.
+    /// Whether the cached result is still valid.
     fn is_settled(&self, wish: &Wish) -> bool {
         let is_valid = self.valid_until.is_some_and(|until| clock::monotonic() < until);
         match self.image {
@@ -208,7 +208,7 @@ impl Images {
         Self { logins: Logins::new(guard), ..self }
     }
 
-    /// Those that are not there, or whose digests are not pinned yet. What can be fetched is on its way from now on.
+    /// Returns the images that are absent, or whose digests are not pinned yet. Starts a pull for those that can be pulled.
     pub async fn missing(&self, wishes: &Wishes) -> BTreeSet<HostPath> {
         self.with(|known| known.retain(|key, _| wishes.contains_key(key)));
         let (mut missing, mut engines) = (BTreeSet::new(), Engines::default());
@@ -282,7 +282,7 @@ impl Images {
         }
         let digest = if wish.resolves { resolve(engine, image, &login, is_fresh).await } else { None };
         if is_fresh && was_there {
-            // The tag may have left an image that was known by its digest only through that tag.
+            // The tag may have moved away from an image that was known by its digest only through that tag.
             self.with(|all| all.values_mut().for_each(|known| known.valid_until = None));
         }
         self.edit(key, |known| {
@@ -293,12 +293,12 @@ impl Images {
     }
 }
 
-/// The engines in one round: one that does not answer is waited for once, and not for each image.
+/// Caches the engines for one round, so that an unresponsive engine causes one timeout instead of one for each image.
 #[derive(Default)]
 struct Engines(Vec<(Wanted, Result<Engine, String>)>);
 
 impl Engines {
-    /// Who has to have the image, and whether it is there; or why nobody knows.
+    /// Returns the engine that needs the image and whether it has the image, or the reason why that is unknown.
     async fn look(&mut self, sockets: Sockets, wanted: Wanted, name: &str) -> Result<(Engine, bool), String> {
         let known = self.0.iter().find(|(known, _)| *known == wanted).map(|(_, engine)| engine.clone());
         let engine = match known {

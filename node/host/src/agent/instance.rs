@@ -32,19 +32,17 @@ use crate::driver::TaskId;
 /// An instance as this host sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocalInstance {
-    /// Its slot.
     pub slot: SlotId,
-    /// Its placement.
+    /// The generation of its placement.
     pub generation: Generation,
-    /// Whether it may never run twice.
+    /// Whether it must never run on two nodes at once.
     pub is_exclusive: bool,
-    /// Its state.
     pub state: InstanceState,
     /// Restarts on this node under this placement.
     pub restarts: u32,
-    /// In words, when there is something to say.
+    /// A status message, if there is one.
     pub message: Option<String>,
-    /// The process ids of its running tasks, as far as the guard told them.
+    /// The process IDs of its running tasks, where the guard has reported them.
     pub pids: Vec<(TaskName, i32)>,
     /// Its `exec` tasks that have a sandbox.
     pub sandboxed: Vec<TaskName>,
@@ -56,37 +54,37 @@ pub struct LocalInstance {
     pub loopback_address: Option<IpAddr>,
 }
 
-/// One slot.
+/// The reconciliation state of one slot.
 pub(super) struct Instance {
     slot: SlotId,
     wanted: Wanted,
     guard_boot: Option<BootId>,
-    /// Whether `life` is in line with the guard; not while there is no connection.
+    /// Whether `life` is in sync with the guard; false while disconnected.
     is_known: bool,
     life: Option<Life>,
-    /// A step is under way.
+    /// A step is in progress.
     is_busy: bool,
-    /// No step before this: the one before was refused for now.
+    /// The earliest time of the next step, after the previous one was temporarily refused.
     retry_at: Option<Instant>,
     wake: Option<Instant>,
-    /// Since when a task waits for a path of the host.
+    /// When a task began to wait for a path on the host.
     waits_since: Option<Instant>,
-    /// What the life cycle said last, and what of it is on its way to the cluster.
+    /// The latest status from the life cycle, and the last status and stop that were reported to the cluster.
     seen: Option<Seen>,
     told: Option<Seen>,
     told_stopped: Option<Generation>,
-    /// Why the guard can't clean up after it.
+    /// The reason why the guard's clean-up fails.
     unclean: Option<String>,
     /// The latest report of its database.
     replica: Option<(Runner, promotion::Report)>,
-    /// The step that starts its database is under way.
+    /// The step that starts its database is in progress.
     is_starting_database: bool,
     /// The timeline whose primary was reported to have exited.
     told_exit: Option<u64>,
 }
 
 impl Instance {
-    /// A slot of which the guard has nothing; `guard_boot`: the guard's start while it is connected.
+    /// Creates a slot for which the guard has no tasks. `guard_boot` is the guard's boot ID while it is connected.
     pub fn new(slot: SlotId, guard_boot: Option<BootId>) -> Self {
         Self {
             slot,
@@ -108,12 +106,12 @@ impl Instance {
         }
     }
 
-    /// When it wants to be asked again, if nothing else happens before.
+    /// When to evaluate the slot again, unless an event arrives first.
     pub fn wake(&self) -> Option<Instant> {
         self.wake
     }
 
-    /// Takes in what the state wants. Tells whether that may lead to anything.
+    /// Applies the desired state. Returns whether that may require a step.
     pub fn take_state(&mut self, wanted: Wanted) -> bool {
         let recorded = |w: &Wanted| w.placed.as_ref().and_then(|p| p.recorded.clone());
         if recorded(&self.wanted) != recorded(&wanted) {
@@ -126,10 +124,10 @@ impl Instance {
         }
         let ends = |w: &Wanted| w.placed.as_ref().map(|placed| (placed.generation, placed.is_revoked));
         if ends(&self.wanted) != ends(&wanted) {
-            // What a start waits for does not hold up an end.
+            // The retry delay of a start must not delay a stop.
             self.retry_at = None;
         }
-        // What is not wanted waits for a state that is new enough to say so.
+        // An unwanted instance is stopped only once the state is recent enough, so every new state may matter to it.
         let conditions = |w: &Wanted| (w.is_paused, w.is_held, w.is_drilled);
         let may_matter = wanted.placed.is_none()
             || self.wanted.placed != wanted.placed
@@ -138,10 +136,10 @@ impl Instance {
         may_matter
     }
 
-    /// Takes in everything that a newly connected guard has of this slot.
+    /// Applies the task reports that a newly connected guard has for this slot.
     pub fn take_tasks(&mut self, boot: BootId, reports: &[TaskReport], now: Instant) {
         if self.guard_boot.replace(boot) != Some(boot) {
-            // The guard before took everything with it.
+            // All tasks of the previous guard exited with it.
             self.life = None;
             self.told_stopped = None;
         }
@@ -167,13 +165,13 @@ impl Instance {
         self.seen = None;
     }
 
-    /// The connection to the guard is gone.
+    /// Handles the loss of the connection to the guard.
     pub fn take_guard_lost(&mut self) {
         self.is_known = false;
         self.wake = None;
     }
 
-    /// Takes in an event of one of its tasks.
+    /// Handles an event about one of the slot's tasks.
     pub fn take_event(&mut self, event: &Event, view: &GuardView, now: Instant) {
         let (Event::TaskStarted { task, generation, .. } | Event::TaskExited { task, generation, .. }) =
             event
@@ -182,7 +180,7 @@ impl Instance {
         };
         let Some(life) = self.life.as_mut().filter(|life| life.generation == *generation) else { return };
         let Some(index) = life.index_of(task) else { return };
-        // Either comes only once it is cleaned up.
+        // Either event implies that the clean-up has finished.
         self.unclean = None;
         life.attempt.invalidate();
         match event {
@@ -190,7 +188,7 @@ impl Instance {
             Event::TaskExited { how, at_boottime_ns, killed, out_of_memory, .. } => {
                 let placed = self.wanted.placed.as_ref().filter(|placed| placed.generation == *generation);
                 if placed.is_some_and(|placed| placed.may_end_with_lease() && !placed.has_lease(view)) {
-                    // What ended with the lease did not fail.
+                    // A task that was killed because the lease ended has not failed.
                     life.expect_end(index, now);
                 }
                 life.ended(index, *how, killed.clone(), *at_boottime_ns, now);
@@ -200,7 +198,7 @@ impl Instance {
         }
     }
 
-    /// Takes in a change of a task's health.
+    /// Handles a change of a task's health.
     pub fn take_health(&mut self, report: &HealthReport, now: Instant) {
         let Some(life) = &mut self.life else { return };
         let Some(index) = life.index_of(&report.id.task) else { return };
@@ -222,14 +220,14 @@ impl Instance {
         }
     }
 
-    /// Takes in why the guard can't clean up after one of its tasks, or that it can. Tells whether that is news.
+    /// Records why the guard cannot clean up after one of the tasks, or clears that reason. Returns whether it changed.
     pub fn take_unclean(&mut self, why: Option<&String>) -> bool {
         let is_news = self.unclean.as_ref() != why;
         self.unclean = why.cloned();
         is_news
     }
 
-    /// What is to be seen of it: until it is cleaned up, it is ending.
+    /// The status to report. The instance counts as stopping until its clean-up has succeeded.
     fn seen(&self) -> Option<Seen> {
         let seen = self.with_role(self.seen.clone()?);
         if let Some(why) = &self.unclean {
@@ -256,7 +254,7 @@ impl Instance {
         self.wanted.is_held && is_unknown && self.life.as_ref().is_some_and(runs_freely)
     }
 
-    /// Has those of its tasks checked that are to be healthy now.
+    /// Runs health checks for the tasks that should be healthy now.
     pub fn watch_health(&self, checks: &mut HealthChecks) {
         let Some(life) = &self.life else { return };
         let is_service = |placed: &Placed| !placed.is_revoked && placed.spec.job.is_none();
@@ -278,7 +276,7 @@ impl Instance {
         self.wanted.placed.as_ref().filter(|placed| placed.generation == generation)
     }
 
-    /// What is to be told to the cluster and was not told before.
+    /// The next report for the cluster, unless it has already been sent.
     pub fn report(&mut self, node: NodeId) -> Option<Report> {
         let life = self.life.as_ref()?;
         let placed = self.placed_now()?.clone();
@@ -320,7 +318,7 @@ impl Instance {
         }))
     }
 
-    /// How it is, for `status` and the health endpoints of this host.
+    /// The instance's status, for `status` and the health endpoints of this host.
     pub fn local(&self) -> Option<LocalInstance> {
         let placed = self.wanted.placed.as_ref()?;
         let life = self.life.as_ref().filter(|life| life.generation == placed.generation);

@@ -28,28 +28,28 @@ use muster_base::clock;
 use muster_base::submit::Submit;
 use muster_runners::engine::Sockets;
 
-/// How often the host is looked at while something is missing, and while all is there. What is lost in between is found
-/// before a start all the same.
+/// The probe intervals while a path is missing, and while all are present. A path that disappears between two probes is still
+/// detected before a start.
 const LOOK_SOON: Duration = Duration::from_secs(1);
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// The number of retries that run at once. Each is a process, and the host may be overloaded.
 const CONCURRENT_RETRIES: usize = 4;
-/// The time for the guard's answer, in addition to the limit of a check.
+/// The time for the guard's response, in addition to the limit of a check.
 const LOOK_SLACK: Duration = Duration::from_secs(2);
-/// What comes and goes is told after growing pauses, which begin anew when it has been quiet for this long.
+/// Flapping paths are reported with a growing backoff, which is reset after `QUIET` without a change.
 const TELL_PAUSE_MIN: Duration = Duration::from_secs(1);
 const TELL_PAUSE_MAX: Duration = Duration::from_secs(60);
 const QUIET: Duration = Duration::from_secs(300);
-/// How far images are fetched is told this often.
+/// The interval between reports of image pull progress.
 const PROGRESS_PAUSE: Duration = Duration::from_secs(3);
-/// So many missing paths are told to the cluster at most.
+/// The maximum number of missing paths that are reported to the cluster.
 const TOLD_MAX: usize = 256;
 
-/// Looks at the paths of this host; cheap to clone.
+/// Probes the paths of this host; cheap to clone.
 #[derive(Clone)]
 pub(super) struct HostPaths {
     guard: GuardLink,
-    /// Somebody found something missing.
+    /// Notified when a check outside the periodic loop has a new result, to trigger a probe.
     found: Arc<Notify>,
     images: Images,
     vips: Arc<VipChecks>,
@@ -107,7 +107,7 @@ impl HostPaths {
                     findings.missing.extend(found.map(|(_, path)| path.clone()));
                     unchecked.retain(|path| !paths.contains(path));
                 }
-                // One that does not answer says nothing about the others.
+                // A path whose check hangs says nothing about the other paths.
                 None if paths.len() > 1 => groups.extend(paths.chunks(1)),
                 None => paths.iter().for_each(|path| self.timeouts.add(path)),
             }
@@ -147,12 +147,12 @@ impl HostPaths {
         Ok(bits)
     }
 
-    /// A bit for each one that is missing; none: there was no answer.
+    /// Returns a bit mask of the missing paths, or `None` if the probe gave no result.
     async fn look(&self, paths: &[HostPath], limit: Duration) -> Result<Option<i32>, LookError> {
         let timeout_ms = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
         let request = Request::Look { paths: paths.to_vec(), timeout_ms };
         match self.guard.call(request, limit + LOOK_SLACK).await {
-            // Any other status is that of a program that can't look.
+            // Any other exit status comes from a program that does not support probing.
             Ok(Reply::Checked { how: Some(ExitHow::Code(bits)) }) if bits >> paths.len() == 0 => {
                 Ok(Some(bits))
             }
@@ -164,7 +164,7 @@ impl HostPaths {
     }
 }
 
-/// Tells the cluster what is missing here, for as long as something is declared that needs a path or a virtual IP.
+/// Reports this host's missing paths to the cluster, for as long as a service needs a path or a virtual IP.
 pub(super) async fn watch(
     node: NodeId,
     paths: HostPaths,
@@ -201,7 +201,7 @@ async fn report_needs(
                     let (missing, looked) = wanted.report_of(findings);
                     (missing.into_iter().chain(others).take(TOLD_MAX).collect(), looked)
                 }
-                // Where nobody can look no task that needs a path is started.
+                // A host that cannot probe starts no task that needs a path.
                 Err(error @ LookError::GuardTooOld) => {
                     if wanted.declared > wanted.looked {
                         tracing::warn!("tasks that require a path cannot start on this host: {error}");
@@ -214,7 +214,7 @@ async fn report_needs(
                     (wanted.missing.clone(), wanted.looked)
                 }
             };
-            // An update waits for the answer. What only comes and goes can wait itself.
+            // An update is waiting for this result. Reports about flapping paths can be throttled.
             let is_awaited = looked > wanted.looked;
             if is_awaited || (missing != wanted.missing && manners.may_tell_of(&missing, &wanted.missing)) {
                 let command = Command::NotePaths { node, session, missing: missing.clone(), looked };
@@ -223,7 +223,7 @@ async fn report_needs(
                         wanted.missing.clone_from(&missing);
                         wanted.looked = looked;
                     }
-                    // When the session is over, it is told anew under the next one.
+                    // If the session has ended, the report is repeated under the next one.
                     Err(error) => tracing::debug!("missing paths are not reported yet: {error}"),
                 }
             }
@@ -238,22 +238,22 @@ async fn report_needs(
     }
 }
 
-/// What there is to look for.
+/// The requirements to probe.
 #[derive(Default)]
 struct Wanted {
     seen: Option<Revision>,
     needs: BTreeSet<HostPath>,
-    /// Images, and by whom and when they are to be fetched.
+    /// The images, each with its engine and pull policy.
     images: Wishes,
     /// The virtual IPs that the host must be able to serve.
     vips: Vec<VipSpec>,
-    /// The newest declaration that needs any of it.
+    /// The newest service spec that has any of these requirements.
     declared: Revision,
-    /// The session under which it is told; none while nothing is needed and nothing recorded as missing.
+    /// The session under which to report; `None` while nothing is required and nothing is recorded as missing.
     session: Option<SessionId>,
-    /// What the cluster knows to be missing.
+    /// The paths that the cluster has recorded as missing.
     missing: BTreeSet<HostPath>,
-    /// The newest declaration of which the cluster knows that its needs were looked for.
+    /// The newest service spec whose requirements the cluster has recorded as probed.
     looked: Revision,
     /// Whether the cluster stores [`HostPath::TimedOut`].
     stores_timeouts: bool,
@@ -275,7 +275,7 @@ impl Wanted {
         (missing, looked)
     }
 
-    /// Takes in a state. Tells whether there is something new to look for.
+    /// Applies a new state. Returns whether there is something new to probe.
     fn follow(&mut self, state: &State, node: NodeId) -> bool {
         self.stores_timeouts = state.has_features(features::LEVEL_14_SAFE_PLACEMENT);
         if self.seen.replace(state.topology) == Some(state.topology) {
@@ -289,7 +289,7 @@ impl Wanted {
         let all = all.chain(previous.flat_map(|version| version.spec.needs()));
         let needs: BTreeSet<HostPath> = all.map(Cow::into_owned).filter(is_path).collect();
         let (images, vips) = (images::wishes(state, node), vips::declared(state));
-        // Older agents don't note what was looked for.
+        // Older agents do not record which spec was probed.
         let declared = services().filter(|_| state.has_features(features::LEVEL_5_HOST_PROBES));
         let declared = declared.map(|service| service.declared).max().unwrap_or_default();
         let session = state.session_of(node).filter(|_| state.has_features(features::LEVEL_4_TASK_OPTIONS));
@@ -318,7 +318,7 @@ struct ReportThrottle {
 }
 
 impl ReportThrottle {
-    /// How far an image is fetched is told at a pace of its own, so that its arrival is not held up.
+    /// Image pull progress has its own rate limit, so that it does not delay the report that the image has arrived.
     fn may_tell_of(&mut self, missing: &BTreeSet<HostPath>, told: &BTreeSet<HostPath>) -> bool {
         let now = clock::monotonic();
         let is_in = |all: &BTreeSet<HostPath>, path: &HostPath| all.iter().any(|other| other.concerns(path));

@@ -39,14 +39,14 @@ use crate::guard_link::{GuardError, GuardLink, LinkEvent};
 use crate::task_logs;
 use muster_base::clock;
 
-/// Changes of health that the loop has not looked at; watchers wait when it is full.
+/// The capacity of the queue of health changes; watchers wait when it is full.
 pub(super) const HEALTH_REPORTS_MAX: usize = 256;
-/// The guard answers a revocation only when nothing of the slot runs; a task stuck in the kernel delays that.
+/// The guard responds to a revocation only when no task of the slot is running; a task stuck in the kernel delays that.
 const REVOKE_TIME: Duration = Duration::from_secs(30);
 const FORGET_TIME: Duration = Duration::from_secs(5);
 const RECORD_TIME: Duration = Duration::from_secs(5);
 
-/// What the loop works with.
+/// The state and dependencies of the loop.
 pub(super) struct Reconciler {
     pub node: NodeId,
     pub node_name: NodeName,
@@ -73,7 +73,7 @@ pub(super) struct Reconciler {
 }
 
 impl Reconciler {
-    /// Runs until the state or the link has no more writer.
+    /// Runs until the sender of the state or of the link's events is dropped.
     pub async fn run(mut self) {
         networks::remove_unused();
         let mut concerned = self.take_state();
@@ -132,7 +132,7 @@ impl Reconciler {
         }
     }
 
-    /// Compares the placements on this node with what each instance was told before.
+    /// Compares the placements on this node with each instance's previous desired state.
     fn take_state(&mut self) -> BTreeSet<SlotId> {
         let state = Arc::clone(&self.state.borrow_and_update());
         let seen = (state.topology, state.pause.is_some(), state.is_held());
@@ -200,7 +200,7 @@ impl Reconciler {
             }
             Event::LeasePhase { .. } => {
                 let changed = self.view.send_if_modified(|view| view.take(event));
-                // Instances wait for a lease; whoever waits for something else is not disturbed by a look.
+                // Instances may be waiting for a lease. Evaluating those that wait for something else is harmless.
                 if changed { self.instances.keys().cloned().collect() } else { BTreeSet::new() }
             }
             Event::ReleaseRequested { session } => {
@@ -216,7 +216,7 @@ impl Reconciler {
         }
     }
 
-    /// Lets each of these instances take its next step, and tells what changed by that.
+    /// Advances each of these instances by one step, and reports the resulting changes.
     fn advance(&mut self, concerned: &BTreeSet<SlotId>) {
         if concerned.is_empty() {
             return;
@@ -307,7 +307,7 @@ async fn perform(
                 }
             }
             if matches!(result, Err(DriverError::Busy(_))) {
-                // Something runs that this agent knows nothing of: have the guard tell everything anew.
+                // The guard runs a task that this agent does not know. Reconnecting makes the guard report all tasks again.
                 guard.reconnect().await;
             }
             StepResult::Start(task, result)
@@ -329,7 +329,7 @@ async fn perform(
             let result = guard.order(Request::Revoke { slot: slot.clone(), generation }, REVOKE_TIME).await;
             if result.is_ok() {
                 let (guard, slot) = (guard.clone(), slot.clone());
-                // Only tidies up: the guard drops the reports of tasks that ended.
+                // This is only housekeeping: the guard drops the reports of tasks that have exited.
                 tokio::spawn(
                     async move { guard.order(Request::ForgetSlot { slot }, FORGET_TIME).await.ok() },
                 );

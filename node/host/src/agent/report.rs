@@ -15,16 +15,16 @@ use tokio::sync::Notify;
 
 use muster_base::submit::{Submit, SubmitError};
 
-/// Reports under way at once: enough to tell a whole failover in a few rounds, few enough for the leader.
+/// The maximum number of reports in flight: enough to report a whole failover in a few rounds, without overloading the leader.
 const IN_FLIGHT_MAX: usize = 16;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// Something to tell the cluster about an instance.
+/// A report to the cluster about an instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Report {
-    /// How it is.
+    /// Its current status.
     Observed(Observation),
-    /// It ended here, and the guard remembers that for good.
+    /// It has stopped on this node, and the guard has recorded that permanently.
     Stopped(Stopped),
     /// It was the primary of a promotable service, and has exited.
     PrimaryExited(SlotId, Box<Command>),
@@ -75,7 +75,7 @@ impl Report {
     }
 }
 
-/// What is told first stands first: the end of an instance lets the next one begin elsewhere.
+/// In order of priority: a report that an instance has stopped lets its successor start elsewhere.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
     PrimaryExited,
@@ -87,8 +87,8 @@ type Key = (Kind, SlotId);
 
 #[derive(Default)]
 struct Entry {
-    /// The newest report, not sent yet. It replaces an older one of the same kind and slot: a placement that
-    /// is newer than a stopped one exists only once the cluster has let go of that.
+    /// The newest unsent report. It replaces an older one of the same kind and slot: a placement that is newer than a stopped one
+    /// exists only once the cluster has released the stopped one.
     queued: Option<Report>,
     under_way: bool,
 }
@@ -104,7 +104,7 @@ impl Shared {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes a report to send, of a slot that has none of its kind under way.
+    /// Takes a queued report for a slot that has no report of the same kind in flight.
     fn take(&self) -> Option<Report> {
         let mut entries = self.entries();
         let entry = entries.values_mut().find(|e| e.queued.is_some() && !e.under_way)?;
@@ -112,7 +112,7 @@ impl Shared {
         entry.queued.take()
     }
 
-    /// Ends a try; `again` is queued anew unless something newer was.
+    /// Finishes an attempt. `again` is requeued, unless a newer report is queued.
     fn finish(&self, key: &Key, again: Option<Report>) {
         let mut entries = self.entries();
         let Some(entry) = entries.get_mut(key) else { return };
@@ -124,7 +124,7 @@ impl Shared {
     }
 }
 
-/// Takes reports; cheap to clone.
+/// Queues reports; cheap to clone.
 #[derive(Clone, Default)]
 pub struct Reporter {
     shared: Arc<Shared>,
@@ -146,7 +146,7 @@ impl Reporter {
         self.shared.wake.notify_one();
     }
 
-    /// Sends reports for ever.
+    /// Sends reports. Never returns.
     pub async fn run(self, submit: Arc<dyn Submit>) {
         let mut tries = FuturesUnordered::new();
         loop {
@@ -163,13 +163,13 @@ impl Reporter {
     }
 }
 
-/// One try. Returns the report when it is to be tried again.
+/// Makes one attempt. Returns the report if it must be retried.
 async fn send(submit: &dyn Submit, report: Report) -> (Key, Option<Report>) {
     let key = report.key();
     match submit.submit(report.command()).await {
         Ok(_) => (key, None),
         Err(SubmitError::Refused(refusal)) => {
-            // Mostly a placement that is gone meanwhile (MU1020): then there is nothing left to tell.
+            // Usually the placement has been removed meanwhile (MU1020), so the report is obsolete.
             tracing::debug!(instance = %key.1, "a report was refused: {refusal}");
             (key, None)
         }
@@ -240,7 +240,7 @@ mod tests {
         assert!(shared.entries().is_empty());
     }
 
-    /// A leader that does not answer.
+    /// A leader that does not respond.
     #[derive(Default)]
     struct Silent(Mutex<usize>);
 

@@ -29,21 +29,21 @@ use muster_base::catch_up::{Behind, state_at};
 use muster_base::submit::{Submit, SubmitError};
 
 const GUARD_TIME: Duration = Duration::from_secs(5);
-/// How long to wait for the own copy of the state to show what the leader has applied. It doubles each time that it
-/// doesn't, for what comes after that is asked of the cluster again, and may be an entry of the log.
+/// How long to wait for the local state to reach the revision that the leader has applied. It doubles after each timeout, because
+/// the request is then repeated, and may add an entry to the log.
 const CATCH_UP_TIME: Duration = Duration::from_secs(5);
 const LONGEST_CATCH_UP_TIME: Duration = Duration::from_secs(160);
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
-/// After a session that never got a lease the next one is asked for at once; after more of them with pauses that double.
+/// After one session that never obtained a lease, the next is requested immediately; after several, with exponential backoff.
 const IN_VAIN_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_IN_VAIN_PAUSE: Duration = Duration::from_secs(30);
 
-/// The next thing to do for the session.
+/// The next action for the session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Step {
-    /// Nothing, until the state or the guard's view changes.
+    /// Do nothing until the state or the guard's view changes.
     Rest,
     /// Ask the cluster for a session.
     Open,
@@ -65,14 +65,14 @@ fn next_step(state: &State, node: NodeId, view: &GuardView) -> Step {
         let is_being_fenced = state.fencing.attempts.contains_key(&node);
         return if is_over && !is_newer_than_state && !is_being_fenced { Step::Open } else { Step::Rest };
     };
-    // The guard that held it is gone. It is closed by its successor's Fenced or by the voters' promises.
+    // The guard that held the session is gone. The session is closed by its successor's `Fenced` or by the voters' promises.
     let is_of_another_guard = session.guard_boot != boot;
     let is_noted = session.contact == Contact::Restarted;
     let may_help = !is_noted || session.current_terms().may_exceed_ttl();
     if is_of_another_guard && session.contact != Contact::Heard && may_help {
         return Step::NoteRestart { session: session.id, holder: session.guard_boot, is_noted };
     }
-    // Held now, or held once and ended: then it is about to be closed.
+    // The guard holds the session now, or held it until it ended, in which case it is about to be closed.
     let is_known_to_guard = view.session.is_some_and(|held| held >= session.id);
     if is_of_another_guard || is_known_to_guard {
         return Step::Rest;
@@ -83,13 +83,13 @@ fn next_step(state: &State, node: NodeId, view: &GuardView) -> Step {
     }
 }
 
-/// The guard tells its new phase a moment after it took the grant.
+/// The guard reports its new phase shortly after it has accepted the grant.
 fn with_grant(view: GuardView, granted: Option<(BootId, SessionId)>) -> GuardView {
     let own = granted.filter(|(boot, _)| view.boot == Some(*boot));
     GuardView { session: view.session.max(own.map(|(_, session)| session)), ..view }
 }
 
-/// What the guard needs to hold the session; `None` while there is no membership that could grant leases.
+/// The grant that the guard needs to hold the session; `None` while there is no membership that could grant leases.
 fn grant_of(state: &State, session: &Session) -> Option<Grant> {
     let cluster = state.cluster.as_ref()?;
     let tenure = SessionIdentity {
@@ -135,7 +135,7 @@ impl SessionBackoff {
         self.0 = self.0.saturating_add(1);
     }
 
-    /// How long to wait before the next one.
+    /// How long to wait before requesting the next session.
     fn pause(&self) -> Duration {
         let doublings = self.0.checked_sub(2);
         let pause = doublings.map(|n| IN_VAIN_PAUSE.saturating_mul(2u32.saturating_pow(n)));
@@ -154,7 +154,7 @@ pub(super) struct SessionKeeper {
 }
 
 impl SessionKeeper {
-    /// Runs until the state or the view has no more writer.
+    /// Runs until the sender of the state or of the view is dropped.
     pub(super) async fn run(mut self) {
         let (mut backoff, mut patience) = (BACKOFF_MIN, CATCH_UP_TIME);
         let mut granted: Option<(BootId, SessionId)> = None;
@@ -209,7 +209,7 @@ impl SessionKeeper {
         }
     }
 
-    /// Waits so long, or until there are other voters or they are elsewhere.
+    /// Waits for `pause`, or until the voters or their addresses change.
     async fn hold_back(&mut self, pause: Duration) {
         if !pause.is_zero() {
             tracing::warn!(
@@ -223,7 +223,7 @@ impl SessionKeeper {
         }
     }
 
-    /// Waits so long until the own copy of the state shows the session, and says how long to wait the next time.
+    /// Opens a session, and waits up to `patience` for the local state to show it. Returns the timeout for the next wait.
     async fn open(&mut self, patience: Duration) -> Result<Duration, StepError> {
         let prepared = match self.guard.call(Request::PrepareSession, GUARD_TIME).await? {
             Reply::Prepared(prepared) => prepared,
@@ -266,7 +266,7 @@ fn open_command(node: NodeId, prepared: Prepared) -> Result<OpenSession, StepErr
     })
 }
 
-/// Waits so long for a revision; the patience for the next time.
+/// Waits up to `patience` for a revision. Returns the timeout for the next wait.
 async fn catch_up(
     state: &mut watch::Receiver<Arc<State>>,
     patience: Duration,

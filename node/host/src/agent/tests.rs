@@ -29,7 +29,7 @@ struct World {
     safe: Arc<Safe>,
 }
 
-/// The way to a guard behind a socket in this directory.
+/// A connector to a guard whose socket is in this directory.
 fn door(run_dir: &std::path::Path) -> Arc<LocalGuard> {
     Arc::new(LocalGuard {
         run_dir: run_dir.to_owned(),
@@ -89,7 +89,7 @@ impl World {
     }
 }
 
-/// Waits for a condition, and fails when it doesn't come true.
+/// Waits for a condition, and panics on timeout.
 async fn until(what: &str, is_so: impl Fn() -> bool) {
     let wait = async {
         while !is_so() {
@@ -131,7 +131,7 @@ async fn a_signal_reaches_the_main_process_or_all_of_them() {
     agent.reload(id("server"), Reload::Signal("SIGUSR1".to_owned())).await.unwrap();
     assert_eq!(world.guard.signals(), [(1, false), (2, true), (10, false)]);
     assert_eq!(agent.signal(id("other"), 1, false).await, Err(CallError::NotRunning));
-    // This guard knows no commands beside tasks, as an older one.
+    // Like an older guard, this one does not support running commands alongside tasks.
     let unknown = agent.reload(id("server"), Reload::Command(vec!["true".to_owned()])).await;
     assert_eq!(unknown, Err(CallError::GuardTooOld));
     assert_eq!(left_of_calls(&world), 0, "no socket stays");
@@ -369,7 +369,7 @@ async fn an_instance_given_up_before_a_restart_of_the_agent_is_not_started_again
     assert_eq!(world.guard.starts("server"), 1);
 }
 
-/// It would run the task without what it does not know; after an upgrade in place it is asked again.
+/// The guard would ignore the settings that it does not know. After an in-place upgrade, its version is checked again.
 #[tokio::test]
 async fn a_guard_of_an_older_version_starts_nothing_that_it_does_not_heed() {
     let world = World::new();
@@ -392,7 +392,7 @@ async fn a_guard_of_an_older_version_starts_nothing_that_it_does_not_heed() {
     world.until_state(&slot("db"), InstanceState::Running).await;
 }
 
-/// The first start counts: after it this service is given up.
+/// The first start must succeed, because this service is given up after one failure.
 #[tokio::test]
 async fn a_guard_that_was_upgraded_in_place_is_asked_again_before_a_start_is_refused() {
     let world = World::new();

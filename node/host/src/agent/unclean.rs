@@ -12,14 +12,14 @@ use tokio::sync::{mpsc, watch};
 use crate::driver::under_guard;
 use crate::guard_link::GuardLink;
 
-/// An operator who looks at the status sees no older news.
+/// The polling interval, which bounds the age of the status that an operator sees.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 const ANSWER_TIME: Duration = Duration::from_secs(5);
 
-/// The slots whose clean-up fails, with the guard's words.
+/// The slots whose clean-up fails, with the guard's error message.
 pub(super) type Unclean = BTreeMap<SlotId, String>;
 
-/// Asks for as long as something names a clean-up command, and tells what changed.
+/// Polls for as long as any service has a clean-up command, and sends the changes.
 pub(super) async fn watch(
     state: watch::Receiver<Arc<State>>,
     guard: GuardLink,
@@ -31,7 +31,7 @@ pub(super) async fn watch(
         if told.is_empty() && !names_clean_up(&state.borrow()) {
             continue;
         }
-        // Without an answer nothing is known to have changed.
+        // Without a response, the last result stands.
         let Ok(Reply::Tasks(reports)) = guard.call(Request::ListTasks, ANSWER_TIME).await else { continue };
         let declared = state.borrow().clone();
         for mended in reports.iter().filter_map(|report| declared_since(&declared, report)) {
@@ -48,11 +48,11 @@ pub(super) async fn watch(
     }
 }
 
-/// The clean-up that is declared now for a task whose own one fails: that may be what an operator has just mended.
+/// The currently declared clean-up for a task whose own clean-up fails. An operator may just have fixed the command.
 fn declared_since(state: &State, report: &TaskReport) -> Option<Request> {
     report.clean_up_failure.as_ref()?;
     let service = state.services.get(&report.slot.service)?;
-    // An agent that has just started may know an older declaration than the one that the task was started by.
+    // A newly started agent may have an older spec than the one under which the task was started.
     if service.declared.0 <= report.generation.0 {
         return None;
     }
@@ -61,7 +61,7 @@ fn declared_since(state: &State, report: &TaskReport) -> Option<Request> {
     Some(Request::MendCleanUp { slot: report.slot.clone(), task: report.task.clone(), clean_up })
 }
 
-/// Whether any service does: what was placed here before may still have to be cleaned up.
+/// Whether any service has a clean-up. All services count, because an earlier placement on this node may still need one.
 fn names_clean_up(state: &State) -> bool {
     let mut tasks = state.services.values().flat_map(|service| &service.spec.tasks);
     tasks.any(|task| task.driver.clean_up().is_some() || !task.mounts.is_empty())

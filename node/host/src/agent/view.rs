@@ -6,20 +6,20 @@ use muster_guard::protocol::{Enforcement, Event, LeasePhase, Welcome};
 /// The guard, as its last welcome and the events since then show it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GuardView {
-    /// The guard's start; `None`: there is no connection.
+    /// The guard's boot ID; `None` while disconnected.
     pub boot: Option<BootId>,
     /// Version of its program; empty before the first connection.
     pub program: String,
-    /// What it can enforce; `None` before the first connection.
+    /// The guard's enforcement capabilities; `None` before the first connection.
     pub enforcement: Option<Enforcement>,
     /// The session that it holds or held last.
     pub session: Option<SessionId>,
-    /// Where that session's lease stands.
+    /// The phase of that session's lease.
     pub phase: LeasePhase,
 }
 
 impl GuardView {
-    /// As a welcome tells it.
+    /// Builds the view from a welcome.
     #[must_use]
     pub fn of(welcome: &Welcome) -> Self {
         Self {
@@ -31,7 +31,7 @@ impl GuardView {
         }
     }
 
-    /// Takes in an event about the lease; others change nothing. Tells whether it changed.
+    /// Applies a lease event, and ignores other events. Returns whether the view changed.
     pub fn take(&mut self, event: &Event) -> bool {
         let Event::LeasePhase { session, phase } = event else { return false };
         let told = (Some(*session), *phase);

@@ -1,4 +1,4 @@
-//! Has the guard arm the configured watchdog, and reports it for each session (LEASES.md R22).
+//! Asks the guard to arm the configured watchdog, and reports it for each session (LEASES.md R22).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 pub enum WatchdogState {
     /// None is configured.
     Off,
-    /// The guard has not answered yet.
+    /// The guard has not responded yet.
     Requested(WatchdogConfig),
     /// The guard feeds it.
     Armed,
@@ -64,7 +64,7 @@ impl WatchdogKeeper {
         }
     }
 
-    /// Runs until the state or the view has no more writer.
+    /// Runs until the sender of the state or of the view is dropped.
     pub(super) async fn run(mut self) {
         let mut requests = self.published.subscribe();
         let requested =
@@ -92,7 +92,7 @@ impl WatchdogKeeper {
         }
     }
 
-    /// Asks the guard and publishes the result. Without an answer the last result stands.
+    /// Sends the request to the guard and publishes the result. Without a response, the last result stands.
     async fn arm(&self, config: &WatchdogConfig) -> Option<ArmedWatchdog> {
         let failed = |reason| (WatchdogState::Failed { config: config.clone(), reason }, None);
         let (state, armed) = match self.guard.call(Request::ArmWatchdog(config.clone()), GUARD_TIME).await {

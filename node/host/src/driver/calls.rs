@@ -6,7 +6,7 @@ use muster_guard::protocol::Refusal;
 
 use crate::guard_link::GuardError;
 
-/// A guard answers at once.
+/// The guard normally responds immediately.
 pub(crate) const ORDER_TIME: Duration = Duration::from_secs(5);
 
 /// The result of a signal or reload that did not fail.
@@ -18,19 +18,19 @@ pub enum Delivered {
     Unconfirmed,
 }
 
-/// Why a task could not be called, in words for its operator.
+/// Why a call to a task failed, as a message for the operator.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// It does not run, or its guard is on its way out.
+    /// The task is not running, or its guard is shutting down.
     #[error("it is not running")]
     NotRunning,
-    /// The guard doesn't know the request.
+    /// The guard does not support the request.
     #[error(
         "the guard on that host is an older version that does not support this operation; upgrade it in \
          place there: systemctl reload muster-guard"
     )]
     GuardTooOld,
-    /// The task's init doesn't know terminals.
+    /// The task's init does not support terminals.
     #[error(
         "it was started by an older version that does not support terminals; upgrade the guard on that \
          host (systemctl reload muster-guard) and restart the service, or omit -t"
@@ -42,10 +42,10 @@ pub enum CallError {
     /// The reload has no result yet.
     #[error("no result after {0:.1?}: the task is still starting or reloading; wait longer with --timeout")]
     ReloadPending(Duration),
-    /// This host lacks what it takes.
+    /// A local failure on this host, such as an I/O error.
     #[error("{0}")]
     System(String),
-    /// Any other refusal, or no answer.
+    /// Any other refusal, or no response.
     #[error("{0}")]
     Guard(GuardError),
 }

@@ -1,4 +1,4 @@
-//! The `container` driver: a Muster process has the host's engine run the container alongside it.
+//! The `container` driver: a Muster process asks the host's engine to run the container alongside it.
 
 mod network;
 mod options;
@@ -20,18 +20,18 @@ use muster_runners::container::order::{ClusterDns, NETWORK_LABEL, Order, TASK_LA
 use muster_runners::container::release::{self, Release};
 use network::NetworkMode;
 
-/// What the program is told that runs a command in a container.
+/// The subcommand that runs a command in a container.
 const INSIDE: &str = "in-container";
-/// How long it may take beyond the command's own time.
+/// The time allowed for that subcommand in addition to the command's own timeout.
 const INSIDE_SLACK: Duration = Duration::from_secs(2);
 /// The label with a container's instance.
 const INSTANCE_LABEL: &str = "muster.instance";
 /// The first guard protocol with clean-ups.
 const CLEANS_UP: u32 = 2;
-/// Engines count processor time in billionths.
+/// Engines count in billionths of a CPU.
 const NANOS_PER_PERCENT: u64 = 10_000_000;
 
-/// What the guard is told to run; `muster`: this host's program.
+/// The task spec for the guard; `muster` is this host's program.
 pub(super) fn work(
     container: &ContainerSpec,
     order: &StartOrder,
@@ -42,7 +42,7 @@ pub(super) fn work(
     let value = |(file, name): (&String, _)| Some((file.clone(), secrets.get(name)?.as_str().to_owned()));
     let company = NetworkMode::of(&order.service, &order.id.task);
     let (instance, task) = (order.id.slot.to_string(), order.id.to_string());
-    // Those after it need its network, and go first.
+    // Later containers depend on this one's network, and are removed first.
     let leftovers = if company == NetworkMode::Host {
         format!("{NETWORK_LABEL}={instance}")
     } else {
@@ -70,7 +70,7 @@ pub(super) fn work(
     Ok(guard::TaskSpec {
         argv: vec![muster.display().to_string(), "hold-container".to_owned()],
         env: environment(order, told.into_iter().map(|(name, piece)| (name, EnvText::from(piece)))),
-        // It passes the signal on to the container's main process, as engines do.
+        // The runner forwards the signal to the container's main process, as engines do.
         kill_mode: guard::KillMode::Main,
         clean_up,
         ..guard::TaskSpec::default()
@@ -98,7 +98,7 @@ fn loan_folder(order: &StartOrder) -> String {
     format!("{}+{}", mount::way_to_host(order), order.id.task)
 }
 
-/// Its volumes and mounts as the engine finds them, and what has to be lent to the host for that.
+/// The container's volumes and mounts as the engine sees them, and the temporary bind mounts that this requires on the host.
 fn binds(container: &ContainerSpec, order: &StartOrder) -> (Vec<String>, Option<TemporaryBindMount>) {
     let mounts = &order.spec.mounts;
     let mut loan = TemporaryBindMount {
@@ -133,7 +133,7 @@ fn name_of(slot: &SlotId, task: &TaskName) -> String {
     format!("muster-{}-{}-{task}", slot.service, slot.index)
 }
 
-/// What the engine is told.
+/// The container's description for the engine.
 fn description(
     container: &ContainerSpec,
     order: &StartOrder,
@@ -142,7 +142,7 @@ fn description(
 ) -> Value {
     let texts = container.env.iter().map(|(name, text)| (name.clone(), EnvText::from(text.as_str())));
     let base = ["PATH", "LANG"];
-    // The image has its own base.
+    // The image has its own base environment.
     let env = environment(order, texts).into_iter();
     let env = env.filter(|(name, _)| !base.contains(&name.as_str()) || container.env.contains_key(name));
     let env: Vec<String> = env.map(|(name, text)| format!("{name}={}", text.as_str())).collect();
@@ -188,7 +188,7 @@ fn add_program(all: &mut Value, container: &ContainerSpec) {
     }
 }
 
-/// How the health of a task is judged: a command runs in its container.
+/// The health check of a task. A command check runs in the task's container.
 pub(super) fn health(task: &TaskSpec, muster: &Path) -> Option<HealthSpec> {
     let health = task.check()?;
     let (spec::Driver::Container(_), Check::Exec(command)) = (&task.driver, &health.check) else {
@@ -200,7 +200,7 @@ pub(super) fn health(task: &TaskSpec, muster: &Path) -> Option<HealthSpec> {
     Some(HealthSpec { check, timeout: health.timeout + INSIDE_SLACK, ..health.clone() })
 }
 
-/// Whether a check ended so because the engine did not answer: that says nothing about the container.
+/// Whether a check failed because the engine did not respond, which says nothing about the container.
 pub(super) fn says_nothing(command: &[String], how: Option<ExitHow>) -> bool {
     let is_inside = command.get(1).is_some_and(|word| word == INSIDE);
     let is_silent = |status| [NO_ENGINE, PODMAN_SILENT, DOCKER_SILENT].contains(&status);

@@ -11,7 +11,7 @@ use super::{Cause, SecretValues, StartOrder};
 use muster_runners::sandbox;
 use muster_runners::signal::signal_number;
 
-/// What the guard is told to run, but for what is the same for all drivers.
+/// The task spec for the guard, without the parts that are common to all drivers.
 pub(super) fn work(
     exec: &ExecSpec,
     order: &StartOrder,
@@ -67,7 +67,7 @@ pub(super) fn beside(argv: Vec<String>, driver: &Driver, muster: &Path) -> Vec<S
     if sandbox_of(driver).is_some() { sandbox::beside(argv, muster) } else { argv }
 }
 
-/// The guard's lowest protocol version that heeds all that is declared; 0: any.
+/// The lowest guard protocol version that supports all declared settings; 0: any.
 pub(super) fn needed_version(exec: &ExecSpec) -> u32 {
     let is_plain = exec.env_files.is_empty()
         && exec.umask.is_none()
@@ -83,10 +83,10 @@ pub(super) fn needed_version(exec: &ExecSpec) -> u32 {
     }
 }
 
-/// What is declared to undo a task's work, without its environment.
+/// The task's declared clean-up command, without its environment.
 pub(super) fn clean_up(exec: &ExecSpec) -> Option<guard::CleanUp> {
     let declared = exec.clean_up.as_ref()?;
-    // What decides about what the task sets in the kernel.
+    // The settings that determine which kernel state the task creates.
     let secrets: BTreeMap<_, _> = exec.secrets.iter().map(|(key, name)| (key, name.as_str())).collect();
     let work = serde_json::json!([exec.command, exec.user, exec.group, exec.directory, exec.env, secrets]);
     Some(guard::CleanUp {
@@ -97,7 +97,7 @@ pub(super) fn clean_up(exec: &ExecSpec) -> Option<guard::CleanUp> {
     })
 }
 
-/// What the service declares wins over the base, and Muster's own variables over both.
+/// The service's variables override the base environment, and Muster's own variables override both.
 fn variables(
     exec: &ExecSpec,
     order: &StartOrder,

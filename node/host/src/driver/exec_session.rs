@@ -31,15 +31,15 @@ pub struct ExecSession {
     pub stdin: pipe::Sender,
     /// Its standard output.
     pub stdout: pipe::Receiver,
-    /// Its standard error; in a terminal nothing comes from there.
+    /// Its standard error. Unused with a terminal.
     pub stderr: pipe::Receiver,
     /// The terminal that it runs in.
     pub screen: Option<Screen>,
-    /// Who watches over it.
+    /// The connection to the process that supervises it.
     pub watcher: Watcher,
 }
 
-/// The process that watches over a command, and hangs up with its last word.
+/// The process that supervises a command. It closes the connection after sending the outcome.
 #[derive(Debug)]
 pub struct Watcher {
     socket: UnixStream,
@@ -51,8 +51,8 @@ pub struct Watcher {
 }
 
 impl ExecSession {
-    /// Has the guard let a command in beside a task: in its namespaces, as its user, with its environment. Without a terminal
-    /// it has pipes. `run_dir` is where its watcher finds this agent.
+    /// Asks the guard to run a command in a task's namespaces, with the task's user and environment. Without a terminal, it uses
+    /// pipes. `run_dir` holds the socket through which the watcher connects to this agent.
     ///
     /// # Errors
     /// [`CallError`].
@@ -134,10 +134,10 @@ impl ExecSession {
         Ok(Self { stdin, stdout, stderr, screen: Some(screen), watcher })
     }
 
-    /// Waits for the end of a command that reads nothing; with the last line that it wrote, of the errors if there are any.
+    /// Waits for a command that takes no input to exit. Also returns its last line of standard error, or else of standard output.
     ///
     /// # Errors
-    /// As of [`Watcher::outcome`].
+    /// See [`Watcher::outcome`].
     pub async fn finish(self) -> Result<(RunOutcome, Option<String>), CallError> {
         let Self { stdin, stdout, stderr, mut watcher, .. } = self;
         drop(stdin);
@@ -157,7 +157,7 @@ async fn last_line(mut from: pipe::Receiver) -> Option<String> {
     text.lines().map(str::trim).rfind(|line| !line.is_empty()).map(str::to_owned)
 }
 
-/// Sends descriptors with one byte. Nothing else waits in a new socket, so that it takes them at once.
+/// Sends descriptors with one byte. The buffer of a new socket is empty, so this does not block.
 fn send(socket: &UnixStream, descriptors: &[impl AsRawFd]) -> io::Result<()> {
     let fds: Vec<_> = descriptors.iter().map(AsRawFd::as_raw_fd).collect();
     let control = [ControlMessage::ScmRights(&fds)];
@@ -171,10 +171,10 @@ impl Watcher {
         Self { socket, decoder: FrameDecoder::new(), early: None, container: None }
     }
 
-    /// Waits for the end of the command. May be given up and asked again.
+    /// Waits for the command to exit. It is safe to cancel.
     ///
     /// # Errors
-    /// [`CallError::NotRunning`] when it ended with its task.
+    /// [`CallError::NotRunning`] if the command was terminated together with its task.
     pub async fn outcome(&mut self) -> Result<RunOutcome, CallError> {
         if let Some(outcome) = self.early.take() {
             return Ok(outcome);
@@ -205,7 +205,7 @@ impl Door {
         let number = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
         let path = run_dir.join(format!("exec-{number:016x}"));
         let door = Self { listener: UnixListener::bind(&path)?, path };
-        // The guard is this agent's user, or root.
+        // The guard runs as this agent's user, or as root.
         std::fs::set_permissions(&door.path, std::fs::Permissions::from_mode(0o600))?;
         Ok(door)
     }
@@ -213,7 +213,7 @@ impl Door {
 
 impl Drop for Door {
     fn drop(&mut self) {
-        // Whoever was to connect has, or never will.
+        // The peer has either connected already or never will.
         let _absent = std::fs::remove_file(&self.path);
     }
 }
@@ -226,7 +226,7 @@ mod tests {
     #[tokio::test]
     async fn a_task_of_an_older_version_gets_no_terminal() {
         let (socket, mut theirs) = UnixStream::pair().unwrap();
-        // It hangs up when it does not get three descriptors.
+        // The watcher disconnects if it does not receive three descriptors.
         tokio::spawn(async move { theirs.read_u8().await });
         let terminal = Terminal { name: "xterm".to_owned(), size: Size { rows: 24, columns: 80 } };
         let watcher = Watcher::new(socket);

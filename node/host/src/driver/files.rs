@@ -1,4 +1,4 @@
-//! Renders the files of tasks, and has the guard run the program that validates and writes them.
+//! Renders the files of tasks, and asks the guard to run the program that validates and writes them.
 //!
 //! A [`Record`] holds the digests of the files that a task has loaded. A digest is cleared before its file changes and is set
 //! once the task has been reloaded, so an agent that restarts at any point repeats an unfinished change and no other.
@@ -73,7 +73,7 @@ impl TaskFiles {
         Inputs::new(state, self.node, &id.slot, files, directory)
     }
 
-    /// The record of a task, of whichever generation.
+    /// The record of a task, regardless of its generation.
     pub fn record(&self, id: &TaskId) -> Option<Record> {
         self.records.get(id)
     }

@@ -11,16 +11,16 @@ use muster_guard::protocol as guard;
 use super::StartOrder;
 use super::under_guard::environment;
 
-/// So long is waited for a device to be free before that is told.
+/// How long to wait for a device to become free before reporting a failure.
 const FREE_WITHIN: Duration = Duration::from_secs(10);
 
-/// What the guard is told to run; `muster`: this host's program.
+/// The task spec for the guard; `muster` is this host's program.
 pub(super) fn work(held: &HeldMount, order: &StartOrder, muster: &Path) -> guard::TaskSpec {
     let mount = &held.mount;
     let (words, clean_up) = commands(mount, order, muster);
     let mut argv: Vec<String> = std::iter::once(muster.display().to_string()).chain(words).collect();
     if !mount.options.is_empty() {
-        // In one word: it may begin like an option itself.
+        // A single argument, because the value may itself begin with a dash.
         argv.push(format!("--options={}", mount.options));
     }
     if mount.is_shared() {
@@ -78,12 +78,12 @@ fn owner(service: &ServiceSpec, volume: &Device) -> Option<String> {
     })
 }
 
-/// Where the first holder of an instance leaves a link to the host's mount namespace.
+/// The path at which the first holder of an instance creates a link to the host's mount namespace.
 pub(super) fn way_to_host(order: &StartOrder) -> String {
     format!("/run/muster-{}-{}.mounts", order.id.slot.service, order.id.slot.index)
 }
 
-/// A verb of Muster's own that ends the use of a file system.
+/// A clean-up that runs a `muster` subcommand to release a file system.
 pub(super) fn clean_up(order: &StartOrder, muster: &Path, verb: &str, path: &str) -> guard::CleanUp {
     guard::CleanUp {
         argv: vec![muster.display().to_string(), verb.to_owned(), path.to_owned()],

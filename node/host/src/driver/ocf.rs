@@ -10,7 +10,7 @@ use super::under_guard::environment;
 use muster_runners::ocf::MONITOR_TIMEOUT;
 use muster_runners::reload_socket;
 
-/// What the guard is told to run; `muster`: this host's program. Parameters reach an agent as variables.
+/// The task spec for the guard; `muster` is this host's program. The resource agent receives parameters as environment variables.
 pub(super) fn work(ocf: &OcfSpec, order: &StartOrder, muster: &Path) -> guard::TaskSpec {
     let interval = ocf.interval.map(|time| format!("--interval-ms={}", time.as_millis()));
     let stop = format!("--stop-ms={}", order.stop_timeout.as_millis());
@@ -24,7 +24,7 @@ pub(super) fn work(ocf: &OcfSpec, order: &StartOrder, muster: &Path) -> guard::T
     guard::TaskSpec {
         argv: argv.into_iter().chain(interval).chain([stop]).collect(),
         env: environment(order, parameters.chain([instance, reload_socket::variable(order)]).chain(timeout)),
-        // It has the agent stop the others.
+        // The runner asks the resource agent to stop the other processes.
         kill_mode: guard::KillMode::Main,
         ..guard::TaskSpec::default()
     }

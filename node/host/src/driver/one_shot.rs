@@ -1,5 +1,5 @@
-//! Runs a short-lived subcommand of `muster` as a task of the guard, for work that needs privileges which the agent lacks.
-//! The program connects to a socket, reads one JSON request, answers and exits.
+//! Runs a short-lived subcommand of `muster` as a task of the guard, for work that needs privileges which the agent lacks. The
+//! program connects to a socket, reads one JSON request, responds and exits.
 
 use std::io;
 use std::path::Path;
@@ -34,7 +34,7 @@ pub(crate) struct OneShot<'a> {
     pub subject: &'a str,
     /// The task whose instance the program joins, to see its mounts.
     pub among_mounts: Option<&'a StartOrder>,
-    /// The time limit for the answer.
+    /// The time limit for the response.
     pub limit: Duration,
 }
 
@@ -53,7 +53,7 @@ fn own_slot() -> SlotId {
 }
 
 impl OneShot<'_> {
-    /// Returns the program's answer. The inner error means that it was started, but did not answer.
+    /// Returns the program's response. The inner error means that it was started, but did not respond.
     pub async fn run<T: DeserializeOwned>(
         &self,
         request: &(impl Serialize + Sync),

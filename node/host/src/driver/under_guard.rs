@@ -1,5 +1,5 @@
-//! The code shared by all drivers. Tasks run under this host's guard, which starts, stops, kills and checks them; a
-//! driver only specifies what the guard runs.
+//! The code shared by all drivers. Tasks run under this host's guard, which starts, stops, kills and checks them; a driver only
+//! provides the task spec for the guard.
 
 pub mod reason;
 
@@ -29,29 +29,29 @@ use muster_runners::container::order::ClusterDns;
 /// A start may have to read a program from a slow disk.
 pub(super) const START_TIME: Duration = Duration::from_secs(30);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
-/// Guards of earlier protocol versions run no clean-up command.
+/// The first guard protocol version that runs clean-up commands.
 pub(super) const CLEANS_UP: u32 = 2;
-/// And these don't heed [`guard::TaskSpec::env_files`] and what came with it.
+/// The first version that supports [`guard::TaskSpec::env_files`] and the settings that were added with it.
 pub(super) const HEEDS_ALL: u32 = 3;
-/// These have no tasks that hold something for others.
+/// The first version with holder tasks, which hold a resource for other tasks.
 pub(super) const HOLDS: u32 = 4;
-/// On top of a check's own timeout.
+/// Extra time to wait for the guard, on top of a check's own timeout.
 const CHECK_SLACK: Duration = Duration::from_secs(2);
-/// `info`: nobody knows what a line means.
+/// `info`, because the severity of a line is unknown.
 const JOURNAL_PRIORITY: &str = "6";
 const BASE_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// Where the output of tasks goes.
+/// The destinations of task output.
 #[derive(Clone, Debug)]
 pub struct Logs {
-    /// Below it are the files.
+    /// The log files are stored below this directory.
     pub data_dir: PathBuf,
     /// Whether each line goes to the host's journal, too.
     pub journal: bool,
 }
 
 impl Logs {
-    /// What the guard does with the lines of a task. The journal finds them by the names that the task knows itself by.
+    /// How the guard handles a task's output. The journal fields have the same names as the task's environment variables.
     fn lines_of(&self, id: &TaskId) -> LogLines {
         let fields = [
             ("MUSTER_SERVICE", id.slot.service.to_string()),
@@ -78,7 +78,7 @@ pub struct UnderGuard {
 }
 
 impl UnderGuard {
-    /// Tasks run under this guard and get their secrets from `secrets`.
+    /// Creates a driver that runs tasks under this guard and gets their secrets from `secrets`.
     #[must_use]
     pub fn new(guard: GuardLink, logs: Logs, secrets: Arc<dyn SecretSource>, muster: PathBuf) -> Self {
         Self { guard, logs, secrets, muster, files: None, dns: None }
@@ -137,8 +137,8 @@ impl UnderGuard {
         }
     }
 
-    /// Whether the guard speaks this version. One that was upgraded in place has kept its connection: it says what it speaks
-    /// on a new one only.
+    /// Whether the guard supports this protocol version. A guard that was upgraded in place keeps its connection, and reports its
+    /// new version only on a new one.
     async fn speaks(&self, version: u32) -> bool {
         if self.guard.version() < version {
             self.guard.reconnect().await;
@@ -272,7 +272,7 @@ impl Driver for UnderGuard {
     }
 }
 
-/// What the task needs to be mounted.
+/// The mount point that a requirement refers to, if any.
 fn mount_point(need: &spec::HostPath) -> Option<String> {
     match need {
         spec::HostPath::Mounted(path) => Some(path.clone()),
@@ -286,12 +286,12 @@ fn mount_point(need: &spec::HostPath) -> Option<String> {
     }
 }
 
-/// Whether the task itself says that it is ready.
+/// Whether the task reports its own readiness.
 fn notifies(task: &spec::TaskSpec) -> bool {
     task.check().is_some_and(|health| health.check == spec::Check::Notify)
 }
 
-/// The guard's lowest protocol version that is enough for the task; 0: any.
+/// The lowest guard protocol version that supports the task; 0: any.
 pub(super) fn needed_version(task: &spec::TaskSpec) -> u32 {
     let of_driver = match &task.driver {
         spec::Driver::Exec(exec) => exec::needed_version(exec),
@@ -307,13 +307,13 @@ pub(super) fn needed_version(task: &spec::TaskSpec) -> u32 {
     of_driver.max(of_mounts).max(if notifies(task) { HEEDS_ALL } else { 0 })
 }
 
-/// What is declared to undo a task's work, without its environment.
+/// The task's declared clean-up command, without its environment.
 #[must_use]
 pub fn clean_up(driver: &spec::Driver) -> Option<guard::CleanUp> {
     driver.as_exec().and_then(exec::clean_up)
 }
 
-/// The environment of a task: a small base, what its driver adds, and Muster's own variables, the later ones before the earlier.
+/// The environment of a task: a small base, the driver's variables, and Muster's own variables. Later ones override earlier ones.
 pub(super) fn environment(
     order: &StartOrder,
     added: impl Iterator<Item = (String, EnvText)>,
@@ -339,7 +339,7 @@ pub(super) fn environment(
     env
 }
 
-/// Sorts the guard's refusals into those that say something about now and, by `other`, the rest.
+/// Converts the guard's refusals that depend on its current state, and passes the rest to `other`.
 pub(super) fn refused(error: GuardError, other: impl FnOnce(Refusal) -> DriverError) -> DriverError {
     match error {
         GuardError::Refused(refusal) => match refusal {
@@ -360,7 +360,7 @@ pub(super) fn refused(error: GuardError, other: impl FnOnce(Refusal) -> DriverEr
     }
 }
 
-/// A check runs as the task's user in the task's surroundings: only its own command can be wrong.
+/// A check runs as the task's user and in the task's environment, so only its own command can be at fault.
 fn check_cause(refusal: Refusal) -> Cause {
     match refusal {
         Refusal::CommandNotFound { path } => Cause::NoSuchProgram(path),

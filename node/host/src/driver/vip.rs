@@ -9,7 +9,7 @@ use muster_guard::protocol as guard;
 use super::StartOrder;
 use super::under_guard::environment;
 
-/// What the guard is told to run; `muster`: this host's program.
+/// The task spec for the guard; `muster` is this host's program.
 pub(super) fn work(
     vip: &VipSpec,
     order: &StartOrder,

@@ -14,15 +14,15 @@ pub trait GuardStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> GuardStream for S {}
 
-/// The way to this host's guard.
+/// The connector to this host's guard.
 pub trait GuardDoor: Debug + Send + Sync + 'static {
-    /// Connects to the guard. The errors `NotFound` and `ConnectionRefused` say that there is none.
+    /// Connects to the guard. The errors `NotFound` and `ConnectionRefused` mean that no guard is running.
     fn connect(&self) -> BoxFuture<'_, io::Result<Box<dyn GuardStream>>>;
 
-    /// Starts a guard because there is none; `false`: that is not the agent's business.
+    /// Starts a guard when none is running. Returns `false` if the agent is not responsible for that.
     ///
     /// # Errors
-    /// When it can't be started.
+    /// If the guard cannot be started.
     fn start_guard(&self) -> io::Result<bool>;
 
     /// The program that guards are started from; `None` where there are no real processes.
@@ -30,7 +30,7 @@ pub trait GuardDoor: Debug + Send + Sync + 'static {
         None
     }
 
-    /// The directory of which both know; `None` where there are no real processes.
+    /// The directory that the agent and the guard share; `None` where there are no real processes.
     fn run_dir(&self) -> Option<&Path> {
         None
     }
@@ -41,11 +41,11 @@ pub trait GuardDoor: Debug + Send + Sync + 'static {
 pub struct LocalGuard {
     /// Holds `guard.sock`.
     pub run_dir: PathBuf,
-    /// Handed to a guard that is started here.
+    /// Passed to a guard that the agent starts.
     pub data_dir: PathBuf,
     /// The binary to start a guard from.
     pub guard_exe: PathBuf,
-    /// Whether to start a guard when nobody answers. Under systemd the guard has a unit of its own.
+    /// Whether to start a guard when none is listening. Under systemd the guard has its own unit.
     pub autostart_guard: bool,
 }
 

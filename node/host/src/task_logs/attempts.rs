@@ -75,7 +75,7 @@ pub fn prune(directory: &Path) -> io::Result<()> {
         (newer >= KEPT_ATTEMPTS || (newer > 0 && bytes > KEPT_BYTES)).then_some(*generation)
     });
     let Some(last) = newest_to_delete else { return Ok(()) };
-    // The files go even if the disk is too full for the mark.
+    // The files are deleted even if the disk is too full for the marker.
     let draft = directory.join(format!("{DELETED}.new"));
     let marked = std::fs::write(&draft, last.0.to_string())
         .and_then(|()| std::fs::rename(&draft, directory.join(DELETED)));

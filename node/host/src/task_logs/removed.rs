@@ -12,13 +12,13 @@ use tokio::sync::watch;
 
 use muster_base::clock;
 
-/// How long they are kept.
+/// The retention period.
 const KEPT_FOR: Duration = Duration::from_secs(7 * 24 * 3600);
 const LOOK_EVERY: Duration = Duration::from_secs(3600);
-/// The file beside the logs that says when the service was first missed, in milliseconds since 1970.
+/// The file next to the logs that records when the service was first found to be removed, in milliseconds since 1970.
 const MARK: &str = "removed";
 
-/// Removes what is old enough, for as long as the agent runs.
+/// Deletes expired logs, for as long as the agent runs.
 pub async fn tidy(data_dir: PathBuf, states: watch::Receiver<Arc<State>>) {
     let logs = data_dir.join("logs");
     loop {
@@ -39,7 +39,7 @@ fn round(logs: &Path, state: &State, now_ms: u64) -> io::Result<()> {
     for name in super::names_in(logs)? {
         let directory = logs.join(&name);
         let Ok(service) = ServiceName::new(&name) else { continue };
-        // The guard's own log is there, too.
+        // The guard's own log file is in this directory too.
         if directory.is_dir() {
             look_at(&directory, state.services.contains_key(&service), now_ms)?;
         }
@@ -58,7 +58,7 @@ fn look_at(directory: &Path, is_declared: bool, now_ms: u64) -> io::Result<()> {
     match missed_ms {
         None if is_declared => Ok(()),
         None => std::fs::write(&mark, now_ms.to_string()),
-        // It was declared again.
+        // The service was recreated.
         Some(_) if is_declared => std::fs::remove_file(&mark),
         Some(missed_ms) if now_ms.saturating_sub(missed_ms) < kept_ms => Ok(()),
         Some(_) => std::fs::remove_dir_all(directory),

@@ -24,11 +24,11 @@ pub(super) fn position(files: &[PathBuf], lines: usize) -> io::Result<Option<(us
 enum Found {
     /// The lines begin at this offset.
     At(u64),
-    /// The file has only so many, fewer than asked for.
+    /// The file has only this many lines, fewer than requested.
     Only(usize),
 }
 
-/// Looks for the line ends backwards, block by block. An end at the very end of the file ends its last line.
+/// Searches backwards for newlines, block by block. A newline at the very end of the file terminates its last line.
 fn start_of_last(file: &mut File, lines: usize) -> io::Result<Found> {
     let length = file.metadata()?.len();
     if lines == 0 {

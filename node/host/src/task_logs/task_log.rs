@@ -11,15 +11,15 @@ use muster_core::id::{Generation, TaskName};
 
 use super::{attempts, tail};
 
-/// Read at once from one file, so that many followers share the machine.
+/// The maximum size of one read from a file, so that many followers share the machine fairly.
 const READ_BYTES_MAX: usize = 256 * 1024;
 /// A line longer than this is cut into several.
 const LINE_BYTES_MAX: usize = 64 * 1024;
 
-/// A place in a task's log: behind a line.
+/// A position in a task's log, at the end of a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Position {
-    /// Which file: it keeps its number when it is rotated away, and no later one gets it. Never 0.
+    /// Identifies the file. A file keeps its number when it is rotated, and numbers are not reused. Never 0.
     pub file: u64,
     /// In bytes.
     pub offset: u64,
@@ -31,18 +31,18 @@ pub(super) struct TaskLog {
     current: Option<Opened>,
     /// The beginning of a line whose end was not written yet.
     partial: Vec<u8>,
-    /// When the file was made with which reading began.
+    /// The creation time of the first file that was read.
     began: Option<SystemTime>,
-    /// Nothing is read.
+    /// The log is skipped, and nothing is read from it.
     is_skipped: bool,
 }
 
 struct Opened {
     file: File,
     number: u64,
-    /// When it was made, where the file system tells it.
+    /// The file's creation time, if the file system records it.
     born: Option<SystemTime>,
-    /// Where `partial` begins in it; below 0 when that began in the file before.
+    /// The offset of `partial` in this file; negative if it began in the previous file.
     begin: i64,
     /// The attempt of a job that wrote it.
     attempt: Option<Generation>,
@@ -72,7 +72,7 @@ impl TaskLog {
         Self::at(path, &files, start)
     }
 
-    /// Goes on behind a line; at the oldest line that is kept when that one is not.
+    /// Resumes after a line, or at the oldest retained line if that line is gone.
     pub fn resume(path: PathBuf, behind: Position) -> io::Result<Self> {
         let files = files(&path)?;
         let start = files.iter().position(|file| holds(file, behind)).map(|index| (index, behind.offset));
@@ -101,24 +101,23 @@ impl TaskLog {
         (self.current, self.is_skipped) = (None, true);
     }
 
-    /// When the file was made with which reading began, where the file system tells it.
+    /// The creation time of the first file that was read, if the file system records it.
     pub fn began(&self) -> Option<SystemTime> {
         self.began
     }
 
-    /// Where it is.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Hands out whole lines, up to a limit; with `to_the_end` also a last one without its end. Tells whether
-    /// there is more to read.
+    /// Passes whole lines to `line`, up to a limit; with `to_the_end`, also an unterminated last line. Returns whether there is
+    /// more to read.
     pub fn read(&mut self, to_the_end: bool, mut line: impl FnMut(&[u8], Position)) -> io::Result<bool> {
         if self.current.is_none() && !self.is_skipped {
             self.current = open_oldest(&files(&self.path)?)?;
         }
         let Some(current) = &mut self.current else { return Ok(false) };
-        // Looked up before the read: whatever the file holds after it was rotated away is all it will hold.
+        // Looked up before the read: once the file has been rotated, its content is final.
         let newer = newer_than(current, &self.path)?;
         let read = (&current.file).take(READ_BYTES_MAX as u64).read_to_end(&mut self.partial)?;
         hand_out(current, &mut self.partial, &mut line);
@@ -139,7 +138,7 @@ impl TaskLog {
     }
 }
 
-/// An inode alone is given to the next file when this one is gone: the time of its birth tells them apart.
+/// An inode number is reused after the file is deleted, so the creation time is needed to distinguish files.
 fn number_of(metadata: &Metadata) -> u64 {
     let born = metadata.created().ok().and_then(|born| born.duration_since(UNIX_EPOCH).ok());
     let born_ns = born.and_then(|born| u64::try_from(born.as_nanos()).ok()).unwrap_or(0);
@@ -167,12 +166,12 @@ fn hand_out(from: &mut Opened, partial: &mut Vec<u8>, line: &mut impl FnMut(&[u8
     from.begin = from.begin.saturating_add(i64::try_from(done).unwrap_or(0));
 }
 
-/// The file of that age: 0 is the one being written.
+/// The file with this rotation index; 0 is the one being written.
 pub(super) fn rotated(path: &Path, index: u32) -> PathBuf {
     if index == 0 { path.to_owned() } else { PathBuf::from(format!("{}.{index}", path.display())) }
 }
 
-/// The age of the oldest file that is kept.
+/// The rotation index of the oldest retained file.
 pub(super) fn oldest(path: &Path) -> u32 {
     (1..).find(|index| !rotated(path, *index).exists()).map_or(0, |missing| missing - 1)
 }
@@ -202,18 +201,18 @@ pub(super) fn open_if_there(path: &Path) -> io::Result<Option<File>> {
     }
 }
 
-/// The file that follows `file`, when `file` was rotated away.
+/// The file that follows `current`, if `current` has been rotated.
 fn newer_than(current: &Opened, path: &Path) -> io::Result<Option<Opened>> {
     let files = files(path)?;
     let is_own = |file: &PathBuf| file.metadata().is_ok_and(|found| number_of(&found) == current.number);
     let newer = match files.iter().position(is_own) {
         Some(index) => files[..index].last(),
-        // Rotated away for good while nobody looked, or removed or renamed by somebody: go on with the oldest that is
-        // left and was made later.
+        // The file was rotated out between two reads, or was removed or renamed externally. Continue with the oldest remaining
+        // file that was created later.
         None => {
             let born = |file: &Path| file.metadata().and_then(|found| found.created()).ok();
             let is_later = |file: &&PathBuf| born(file).zip(current.born).is_none_or(|(it, own)| it > own);
-            // Files that are made within one tick of the kernel's clock have the same time.
+            // Files that are created within one tick of the kernel's clock have the same time.
             files.iter().rev().find(is_later).or(files.first())
         }
     };
@@ -237,7 +236,7 @@ mod tests {
             File::create(folder.path().join(name)).unwrap();
             folder.path().join(name)
         });
-        // Not every file system knows it.
+        // Not every file system records the creation time.
         let Ok(born) = rotated(&path, 1).metadata().unwrap().created() else { return };
         for (born, next) in [(born, 0), (UNIX_EPOCH, 1)] {
             let gone = Opened { born: Some(born), ..Opened::open(&gone, 0).unwrap().unwrap() };

@@ -114,7 +114,7 @@ async fn one_task_is_read_alone_and_what_never_ran_here_says_nothing() {
     assert_eq!(read("db", "server").await, Vec::<String>::new());
 }
 
-/// The guard rotates where it must, also in the middle of a line that is not finished.
+/// The guard may rotate in the middle of an unfinished line.
 #[tokio::test]
 async fn a_line_of_two_files_ends_in_the_second_one() {
     let logs = Logs::new();
@@ -216,7 +216,7 @@ async fn a_line_without_end_is_cut() {
     assert_eq!(lines.iter().map(String::len).sum::<usize>(), 200 * 1024);
 }
 
-/// What somebody asks who follows a service from its last ten lines on.
+/// A query that follows a service, starting from its last ten lines.
 fn following() -> LogQuery {
     LogQuery {
         attempt: None,
@@ -315,7 +315,7 @@ async fn what_is_placed_between_the_first_look_and_the_answer_is_told_from_its_f
     logs.write("of a former run\n");
     let path = logs.path.clone();
     let query = following();
-    // The state that is asked does not know of the placement yet, and its task writes already.
+    // The queried state does not have the placement yet, but its task is already writing.
     let lines = read_logs(logs.dir.path(), query, move || {
         let mut file = fs::OpenOptions::new().append(true).open(&path).unwrap();
         file.write_all(b"first\n").unwrap();

@@ -2,12 +2,12 @@
 
 use muster_core::calendar::days_until;
 
-/// `2026-01-31T12:00:00.000Z` and a space; where a digit stands, any may.
+/// `2026-01-31T12:00:00.000Z` and a space. Each `0` matches any digit.
 const FORM: &[u8; 25] = b"0000-00-00T00:00:00.000Z ";
 const DAY_MS: u64 = 24 * 3600 * 1000;
 
-/// When a line was written, in milliseconds since 1970, and what the task wrote. A line without a time is that of an older
-/// guard, or the rest of one that was too long.
+/// Splits a line into its timestamp, in milliseconds since 1970, and the task's output. A line without a timestamp comes from an
+/// older guard, or is the remainder of an overlong line.
 pub(super) fn split(line: &[u8]) -> (Option<u64>, &[u8]) {
     let Some((time, text)) = line.split_first_chunk::<{ FORM.len() }>() else { return (None, line) };
     let fits = |(byte, form): (&u8, &u8)| if *form == b'0' { byte.is_ascii_digit() } else { byte == form };

@@ -16,7 +16,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// The interval at which records are examined without a change of the state, which may precede the end of a start.
 const IDLE_PAUSE: Duration = Duration::from_secs(60);
 
-/// Runs until the state has no more writer.
+/// Runs until the sender of the state is dropped.
 pub(super) async fn run(files: &Files, store: &TaskFiles) {
     let mut states = files.state.clone();
     loop {

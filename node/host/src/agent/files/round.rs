@@ -36,7 +36,7 @@ impl Round<'_> {
         indexes.iter().filter_map(|index| Some(self.changed[*index].as_ref()?.digest.clone())).collect()
     }
 
-    /// Identifies an attempt: the new content, and the commands that judge and load it.
+    /// Identifies an attempt: the new content, and the commands that validate and load it.
     pub fn key(&self, indexes: &[usize]) -> Vec<String> {
         let settings = self.wanted.files.iter().flat_map(|file| file.validate.iter().chain(&file.signal));
         self.digests(indexes).into_iter().chain(settings.cloned()).collect()

@@ -12,7 +12,7 @@ use super::FileState;
 use crate::driver::under_guard::UnderGuard;
 use crate::driver::{SecretValues, StartOrder};
 
-/// A member that lags may answer with the previous value, so changed secrets are fetched again after this time.
+/// A member that lags may return the previous value, so changed secrets are fetched again after this time.
 const CONFIRM_AFTER: Duration = Duration::from_secs(3);
 /// The interval of further fetches.
 const REFRESH_AFTER: Duration = Duration::from_secs(60);

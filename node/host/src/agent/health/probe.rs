@@ -9,15 +9,15 @@ use tokio::net::TcpStream;
 
 use crate::driver::{Driver, DriverError, TaskId};
 
-/// The status line stands at the very beginning of an answer.
+/// The status line is at the very beginning of a response.
 const HTTP_HEAD_BYTES: usize = 512;
 const HTTP_PORT: u16 = 80;
 
-/// What a try tells about the task; an error says what was tried and what came of it.
+/// The result of one attempt. An error describes the check and its outcome.
 pub(super) type Health = Result<(), String>;
 
-/// Tries once, within the declared timeout. `None`: the try says nothing about the task, because its driver
-/// can't be reached or the task does not run.
+/// Runs one attempt within the declared timeout. Returns `None` if the attempt is inconclusive, because the driver is unreachable
+/// or the task is not running.
 pub(super) async fn probe(spec: &HealthSpec, id: &TaskId, driver: &dyn Driver) -> Option<Health> {
     match &spec.check {
         Check::Tcp(address) => {
@@ -37,7 +37,7 @@ pub(super) async fn probe(spec: &HealthSpec, id: &TaskId, driver: &dyn Driver) -
     }
 }
 
-/// The URL for people: what stands before the host or behind a question mark may be a password or a token.
+/// The URL for display, without the user information and the query string, which may contain a password or a token.
 fn without_secrets(url: &str) -> String {
     let (place, query) = url.split_once('?').map_or((url, ""), |(place, _)| (place, "?…"));
     let (scheme, rest) = place.split_once("://").unwrap_or(("", place));
@@ -65,7 +65,7 @@ async fn http(url: &str) -> Result<(), String> {
     }
 }
 
-/// The status of the answer; `None` when it is not HTTP.
+/// Returns the status code of the response, or `None` if the response is not HTTP.
 async fn get(target: &HttpTarget<'_>) -> std::io::Result<Option<u16>> {
     let mut stream = TcpStream::connect((target.host, target.port)).await?;
     let request = format!(
@@ -177,7 +177,7 @@ mod tests {
             stream.write_all(first.as_bytes()).await.unwrap();
             tokio::task::yield_now().await;
             stream.write_all(rest.as_bytes()).await.unwrap();
-            // It says so much, and then holds the connection.
+            // The server sends only this much, and then keeps the connection open.
             let _closed = stream.read(&mut request).await;
         });
         format!("http://{address}/ready")

@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-/// Progress is told in such steps.
+/// Progress is reported in steps of this many percent.
 const STEP: u64 = 10;
-/// No line is longer; what goes on without an end is none.
+/// The maximum length of a line; further bytes are discarded.
 const LINE_BYTES_MAX: usize = 64 << 10;
 
-/// What was told so far.
+/// The progress that the engine has reported so far.
 #[derive(Default)]
 pub(super) struct Progress {
     line: Vec<u8>,
-    /// How many bytes of each layer have come, and how many there are.
+    /// The downloaded and the total bytes of each layer.
     layers: BTreeMap<String, (u64, u64)>,
     /// The layers that were announced and are not downloaded yet.
     pending: BTreeSet<String>,
@@ -21,7 +21,7 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    /// Takes in the next bytes; the engine's words when it has failed.
+    /// Parses the next bytes. Returns the engine's error message if the pull has failed.
     pub fn take(&mut self, bytes: &[u8]) -> Result<(), String> {
         for byte in bytes {
             if *byte == b'\n' {
@@ -31,7 +31,7 @@ impl Progress {
                 self.line.push(*byte);
             }
         }
-        // The last line may have no end.
+        // The last line may lack a newline.
         let line = self.line.clone();
         self.understand(&line)
     }
@@ -65,7 +65,8 @@ impl Progress {
         self.has_layer && self.pending.is_empty()
     }
 
-    /// In full steps; all of it is there only when the engine has ended.
+    /// The percentage, rounded down to a step. It stays below 100, because the pull is complete only when the engine has
+    /// finished.
     pub fn percent(&self) -> u64 {
         let sum = |part: fn(&(u64, u64)) -> u64| self.layers.values().map(part).fold(0, u64::saturating_add);
         let (come, all) = (sum(|layer| layer.0), sum(|layer| layer.1));

@@ -11,13 +11,13 @@ use super::progress::Progress;
 use muster_runners::engine::{Engine, EngineError, EngineRequest, Kind, escaped};
 
 pub(super) const LOOK_TIME: Duration = Duration::from_secs(5);
-/// A registry that says nothing for so long has been lost.
+/// A registry that is silent for this long is considered unreachable.
 const FETCH_SILENCE: Duration = Duration::from_secs(120);
 /// Podman reports nothing while it unpacks the layers, and cancels the pull if the caller disconnects.
 const UNPACK_SILENCE: Duration = Duration::from_secs(3600);
 /// How long a registry has to confirm the digest of an image that is present. The image is not used before that.
 const CONFIRM_TIME: Duration = Duration::from_secs(5);
-/// Of what an engine says about a failure so much is told.
+/// An engine's error message is truncated to this length.
 pub(super) const WHY_CHARS_MAX: usize = 400;
 
 /// A failure as one short line that cannot be mistaken for progress.
@@ -39,7 +39,7 @@ pub(super) async fn has(engine: Engine, name: &str) -> Result<bool, EngineError>
     }
 }
 
-/// Has the engine pull an image. `tell` receives the percentage whenever it grows.
+/// Asks the engine to pull an image. `tell` receives the percentage whenever it grows.
 pub(super) async fn pull(
     engine: Engine,
     name: &str,

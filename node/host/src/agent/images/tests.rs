@@ -17,7 +17,7 @@ use super::*;
 
 const NOWHERE: Sockets = Sockets { podman: "/nonexistent", docker: "/nonexistent" };
 
-/// Docker. It has the images that are `old`, and fetches those that are not `unknown`.
+/// A fake Docker engine. It has the images named `old`, and can pull all except those named `unknown`.
 #[derive(Default)]
 struct Docker {
     fetched: Mutex<Vec<String>>,

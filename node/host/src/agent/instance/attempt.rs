@@ -26,16 +26,16 @@ use crate::agent::view::GuardView;
 use crate::driver::DriverError;
 use crate::guard_link::GuardError;
 
-/// The guard sends no event when a mount is ready. It is asked after a tenth of the wait so far, but within these bounds.
+/// The guard sends no event when a mount is ready. It is polled after a tenth of the wait so far, but within these bounds.
 const MOUNT_POLL_SHORTEST: Duration = Duration::from_millis(20);
 const MOUNT_POLL_LONGEST: Duration = Duration::from_secs(1);
-/// How often the record is read in any case. The failure of a start is told only to the connection that asked for it.
+/// How often the record is read in any case. The failure of a start is reported only on the connection that requested it.
 const RECORD_POLL: Duration = Duration::from_secs(5);
 
 /// The agent's view of an attempt.
 #[derive(Debug, Default)]
 pub(super) struct Attempt {
-    /// The guard's last answer, or its refusal to keep a record.
+    /// The guard's last response, or its refusal to keep a record.
     record: Option<Result<AttemptRecord, Refusal>>,
     /// Whether nothing has happened since the record was requested.
     is_current: bool,
@@ -56,7 +56,7 @@ pub(super) struct Attempt {
 }
 
 impl Attempt {
-    /// Has the record read again before the next decision.
+    /// Marks the record as stale, so that it is read again before the next decision.
     pub fn invalidate(&mut self) {
         self.is_current = false;
     }
@@ -72,7 +72,7 @@ impl Instance {
     pub(super) fn advance_attempt(&mut self, now: Instant, view: &GuardView, node: &NodeName) -> Next {
         let (Some(life), Some(placed)) = (&mut self.life, &self.wanted.placed) else { return Next::Wait };
         let attempt = &mut life.attempt;
-        // Only the guard that holds the session can know what has run. Another one waits for the session to be closed.
+        // Only the guard that holds the session can know which tasks have run. Another one waits for the session to be closed.
         if attempt.cause.is_some() || placed.session.is_none() || view.session != placed.session {
             return Next::Wait;
         }
@@ -127,7 +127,7 @@ impl Instance {
             life.attempt.read_at = life.attempt.read_at.into_iter().chain([now + pause]).min();
         }
         self.wake = life.attempt.read_at;
-        // A task that waits for its host must not keep the others from their turn.
+        // A task that waits for its host must not block the others.
         let next = startable(&spec, record).into_iter().min_by_key(|task| life.tasks[*task].run);
         if let Some(task) = next {
             return self.begin_start(task, now, view, node);
@@ -165,7 +165,7 @@ impl Instance {
         Next::Wait
     }
 
-    /// Takes in the guard's answer to [`Step::Attempt`].
+    /// Handles the guard's response to [`Step::Attempt`].
     pub(super) fn take_record(&mut self, answer: Result<AttemptRecord, GuardError>, now: Instant) {
         let Some(attempt) = self.life.as_mut().map(|life| &mut life.attempt) else { return };
         match answer {
@@ -188,7 +188,7 @@ impl Instance {
         }
     }
 
-    /// Takes in the failure of a start. Whether the task may be tried again is for the guard's record to say.
+    /// Handles a failed start. The guard's record determines whether the task may be retried.
     pub(super) fn take_attempt_start_error(&mut self, task: &TaskName, error: DriverError, now: Instant) {
         let Some(life) = &mut self.life else { return };
         let Some(index) = life.index_of(task) else { return };

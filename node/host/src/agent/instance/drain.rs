@@ -130,7 +130,7 @@ fn can_serve(life: &Life) -> bool {
 }
 
 impl Instance {
-    /// Starts, continues or ends the drain of a placement that is to stop. Returns when to look again, or `None` once its tasks
+    /// Starts, continues or ends the drain of a placement that is to stop. Returns when to check again, or `None` once its tasks
     /// may be stopped. The life cycle takes no step meanwhile, so a task that exits is not restarted.
     pub(super) fn drain(&mut self, now: Instant, view: &GuardView) -> Option<Instant> {
         let limits = self.drain_limits(view);
@@ -195,7 +195,7 @@ impl Instance {
         })
     }
 
-    /// Takes in an observation of its drain.
+    /// Handles an observation of the drain.
     pub fn take_drain_progress(&mut self, progress: Progress, now: Instant) {
         if let Some(Life { drain: Drain::Waiting(wait), .. }) = &mut self.life {
             wait.take(progress, now);

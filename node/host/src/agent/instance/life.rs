@@ -15,59 +15,60 @@ use super::attempt::Attempt;
 use super::drain::Drain;
 use crate::driver::under_guard::reason;
 
-/// Who ends with status 0 so soon, and leaves itself running, has gone to the background.
+/// A task that exits with status 0 within this time, and leaves its own program running, has daemonised.
 const AT_ONCE: Duration = Duration::from_secs(5);
 /// Why a container without a check of its own is not healthy yet.
 const ENGINE_STARTS_IT: &str = "the container engine has not started it yet";
-/// So much of a process's name the kernel keeps.
+/// The kernel truncates process names to this length.
 const KERNEL_NAME_BYTES: usize = 15;
 
-/// A placement that this host runs, or still has something of.
+/// A placement that this host runs, or has not finished removing.
 #[derive(Debug)]
 pub(super) struct Life {
     pub generation: Generation,
-    /// The declaration under which it runs. Times and limits follow the newest one as long as the tasks are the same.
+    /// The service spec under which it runs. Timeouts and limits follow the newest spec as long as the tasks are unchanged.
     pub spec: Arc<ServiceSpec>,
     pub cycle: Cycle,
-    /// What the guard told of each task, in the order of `spec`.
+    /// The details of each task as reported by the guard, in the order of `spec`.
     pub tasks: Vec<Known>,
-    /// Whether it may never run twice. For an adopted placement this comes from the guard, because `spec` may be made up.
+    /// Whether it must never run on two nodes at once. For an adopted placement this comes from the guard, because `spec` may be
+    /// synthesised.
     pub is_exclusive: bool,
-    /// Whether this guard ran anything of it.
+    /// Whether the current guard has run any of its tasks.
     pub has_run: bool,
-    /// What led to its last restart.
+    /// The cause of its last restart.
     pub restarted_for: Option<String>,
-    /// Why it was given up here.
+    /// The reason why this node gave up on it.
     pub given_up: Option<String>,
-    /// The guard has ended everything of it and remembers that for good (R10).
+    /// The guard has stopped all of its tasks and has recorded the revocation permanently (R10).
     pub is_revoked: bool,
     /// The draining of its connections before a planned stop.
     pub drain: Drain,
     /// Used in place of `cycle` while it is the placement of a job.
     pub attempt: Attempt,
-    /// `spec` is made up: the guard was heard before the state that declares and places it.
+    /// `spec` is synthesised, because the guard's reports arrived before the state that declares and places the instance.
     is_leftover: bool,
-    /// Where the life cycle's clock begins.
+    /// The zero point of the life cycle's clock.
     origin: Instant,
 }
 
-/// What is known of a task beyond its state.
+/// The details of a task beyond its life cycle state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Known {
-    /// Grows with each start, so that what a health check says of an earlier run is told apart.
+    /// Incremented on each start, so that health check results of an earlier run can be ignored.
     pub run: u64,
     pub pid: Option<i32>,
-    /// When it was started last, if this agent did it.
+    /// When it was last started, if this agent started it.
     begun: Option<Instant>,
-    /// When its last run ended, by the guard's clock.
+    /// When its last run exited, by the guard's clock.
     ended_at_ns: Option<u64>,
-    /// How the run ended that was started last.
+    /// How the most recently started run exited.
     how: Option<ExitHow>,
     /// Whether the kernel killed a process of its last run for lack of memory.
     pub out_of_memory: bool,
-    /// What the health check said last, if that was not 'healthy'.
+    /// The message of the last health check, if that check failed.
     pub unhealthy: Option<String>,
-    /// What of its last run had to be killed, because it did not stop in time.
+    /// The processes of its last run that had to be killed because they did not stop in time.
     killed: Option<String>,
     /// The description of its last exit status, while the cause has still to be read from its log.
     pub unexplained: Option<String>,
@@ -76,7 +77,7 @@ pub(super) struct Known {
 }
 
 impl Life {
-    /// A placement of which nothing runs yet.
+    /// Creates a placement with no running tasks.
     pub fn new(generation: Generation, spec: Arc<ServiceSpec>, restarts: u32, now: Instant) -> Self {
         let tasks = vec![TaskState::Stopped; spec.tasks.len()];
         Self {
@@ -96,7 +97,7 @@ impl Life {
         }
     }
 
-    /// One of which the state says nothing (yet): it goes by a declaration that is enough to end it in order.
+    /// Creates a placement that is not (yet) in the state. It uses a synthesised spec that suffices for an orderly stop.
     pub fn leftover(
         service: &ServiceName,
         declared: Option<&Arc<ServiceSpec>>,
@@ -108,8 +109,8 @@ impl Life {
         Self { is_leftover: true, ..Self::adopted(reports, generation, spec, (0, false), now) }
     }
 
-    /// A placement that the guard ran before this agent looked. `was_running`: the cluster was told that all of
-    /// it runs; the health checks say when that changes.
+    /// Adopts a placement that the guard was running before this agent connected. `was_running`: the cluster has recorded all of
+    /// its tasks as running; the health checks detect when that changes.
     pub fn adopted(
         reports: &[TaskReport],
         generation: Generation,
@@ -121,7 +122,7 @@ impl Life {
             let report = reports.iter().find(|r| r.task == task.name && r.generation == generation);
             match report.map(|r| r.state) {
                 None => TaskState::Stopped,
-                // An end that nobody has seen: it is told below, as the end of a run.
+                // An exit that no agent has seen yet is applied by `compare` below, as the end of a run.
                 Some(guard::TaskState::Running { .. } | guard::TaskState::Exited { .. }) => {
                     TaskState::Running { healthy: (task.check().is_some() && was_running).then_some(true) }
                 }
@@ -141,7 +142,7 @@ impl Life {
         life
     }
 
-    /// Brings what is known in line with what a newly connected guard has.
+    /// Synchronises the task states with the reports of a newly connected guard.
     pub fn compare(&mut self, reports: &[TaskReport], now: Instant) {
         self.attempt.invalidate();
         for task in 0..self.spec.tasks.len() {
@@ -152,7 +153,7 @@ impl Life {
                 Some(guard::TaskState::Exited { at_boottime_ns, .. })
                     if known_end_ns == Some(at_boottime_ns) =>
                 {
-                    // That end is known. What was ordered since then never began.
+                    // This exit is already known, so any start that was requested since then never happened.
                     self.cancel(task, now);
                 }
                 Some(guard::TaskState::Exited { how, at_boottime_ns }) => {
@@ -167,17 +168,17 @@ impl Life {
         }
     }
 
-    /// The number of a task of this placement.
+    /// The index of a task of this placement.
     pub fn index_of(&self, name: &TaskName) -> Option<usize> {
         self.spec.tasks.iter().position(|task| task.name == *name)
     }
 
-    /// A reading of the life cycle's clock.
+    /// Converts an instant to a time on the life cycle's clock.
     pub fn at(&self, now: Instant) -> Duration {
         now.duration_since(self.origin)
     }
 
-    /// When the life cycle's clock reads this.
+    /// Converts a time on the life cycle's clock to an instant.
     pub fn instant(&self, at: Duration) -> Option<Instant> {
         self.origin.checked_add(at)
     }
@@ -187,7 +188,7 @@ impl Life {
         self.cycle.on(happened, &self.spec, at);
     }
 
-    /// A task is about to be started.
+    /// Records that a task is about to be started.
     pub fn starting(&mut self, task: usize, now: Instant) {
         self.has_run = true;
         let failure = self.cycle.failure_of(task).map(|message| self.detailed(message.to_owned()));
@@ -198,7 +199,7 @@ impl Life {
         self.on(Happened::Starting(task), now);
     }
 
-    /// Why a task is not healthy yet, for people. What it was restarted for may be in its way still.
+    /// The status message for a task that is not healthy yet. The cause of its last restart may still apply.
     pub fn not_yet(&self, task: usize, why: String) -> String {
         let declared = self.spec.tasks.get(task);
         let is_with_engine = |task: &TaskSpec| task.health.is_none() && task.driver.as_container().is_some();
@@ -209,7 +210,7 @@ impl Life {
         }
     }
 
-    /// The first running task whose failed health check the life cycle has not been told, and the check's message.
+    /// The first running task with a failed health check that has not been passed to the life cycle, and the check's message.
     pub fn deferred_failure(&self) -> Option<(usize, &str)> {
         self.tasks.iter().zip(self.cycle.tasks()).enumerate().find_map(|(task, (known, state))| {
             let is_untold = matches!(state, TaskState::Running { healthy: None | Some(true) });
@@ -217,7 +218,7 @@ impl Life {
         })
     }
 
-    /// A task runs, whether or not it is known that it was started.
+    /// Records that a task is running, even if its start was not recorded.
     pub fn started(&mut self, task: usize, pid: Option<i32>, now: Instant) {
         if self.cycle.tasks().get(task) == Some(&TaskState::Stopped) {
             self.starting(task, now);
@@ -226,7 +227,7 @@ impl Life {
         self.on(Happened::Started(task), now);
     }
 
-    /// A run of a task ended. `killed`: [`TaskReport::killed`].
+    /// Records the exit of a task. `killed`: [`TaskReport::killed`].
     pub fn ended(
         &mut self,
         task: usize,
@@ -258,8 +259,9 @@ impl Life {
         self.on(Happened::Exited(task, exit), now);
     }
 
-    /// Whether a task that is done did not end in order: among what it `left` running is its own program. One that runs once may
-    /// do that, and one that is started again has failed anyway. Others, such as an agent for keys, are no sign of it.
+    /// Whether a task that exited successfully has daemonised: the processes that it `left` running include its own program. A
+    /// task that runs once may do that, and a task that is always restarted has failed anyway. Other processes, such as a key
+    /// agent, are not a sign of it.
     fn is_in_background(&self, task: usize, left: &str, now: Instant) -> bool {
         let program = self.spec.tasks[task].driver.program();
         let own = program.and_then(|path| path.rsplit('/').next()).unwrap_or_default().as_bytes();
@@ -270,20 +272,20 @@ impl Life {
             && self.tasks[task].begun.is_some_and(|begun| now.duration_since(begun) < AT_ONCE)
     }
 
-    /// The end of a task that comes now is no failure of its own.
+    /// Marks the next exit of a task as expected, so that it does not count as a failure.
     pub fn expect_end(&mut self, task: usize, now: Instant) {
         self.on(Happened::KillSent(task), now);
     }
 
-    /// Nothing of a task runs, and it did not fail: it was never started, or was ended for good reason.
+    /// Marks a task as stopped without a failure: it was never started, or was stopped deliberately.
     pub fn cancel(&mut self, task: usize, now: Instant) {
         self.tasks[task].pid = None;
         self.expect_end(task, now);
         self.on(Happened::Exited(task, Exit::Status(0)), now);
     }
 
-    /// Takes over a newer declaration of the same tasks, or at last the one under which all of it was started. `before`:
-    /// as in [`Self::adopted`].
+    /// Switches to a newer spec with the same tasks, or replaces a synthesised spec with the one under which the tasks were
+    /// started. `before`: as in [`Self::adopted`].
     pub fn follow(&mut self, spec: &Arc<ServiceSpec>, before: (u32, bool)) {
         if self.is_leftover {
             self.learn(spec, before);
@@ -301,7 +303,7 @@ impl Life {
                 TaskState::Running { .. } => {
                     TaskState::Running { healthy: (task.check().is_some() && was_running).then_some(true) }
                 }
-                // Whether it is over is said below.
+                // Whether the task has completed is determined below.
                 TaskState::Stopped if may_be_over(task, &self.tasks[index]).is_some() => TaskState::Starting,
                 other => other,
             };
@@ -317,7 +319,7 @@ impl Life {
         }
     }
 
-    /// What did not stop in time and was killed, of the last run of each task.
+    /// Describes the processes that did not stop in time and were killed, for the last run of each task.
     pub fn killed(&self) -> Option<String> {
         let tasks = self.spec.tasks.iter().zip(&self.tasks);
         let told = tasks.filter_map(|(spec, known)| {
@@ -327,7 +329,8 @@ impl Life {
         Some(told.collect::<Vec<_>>().join("; ")).filter(|told| !told.is_empty())
     }
 
-    /// A message of the life cycle, with what the health check said where it is about health, and with the cause of a failed start.
+    /// Extends a message of the life cycle with the health check's message, if it concerns health, and with the cause of a failed
+    /// start.
     pub fn detailed(&self, mut message: String) -> String {
         for (spec, known) in self.spec.tasks.iter().zip(&self.tasks) {
             if let Some((bare, explained)) = &known.explained {
@@ -347,7 +350,8 @@ impl Life {
     }
 }
 
-/// How a task ended that may be over by its declaration: started again, one that runs once would end those after it.
+/// How a task exited, if its restart policy allows it to complete. Restarting a task that runs once would stop the tasks after
+/// it.
 fn may_be_over(task: &TaskSpec, known: &Known) -> Option<ExitHow> {
     known.how.filter(|_| task.restart != Restart::Always)
 }
@@ -359,15 +363,14 @@ fn exit_of(how: ExitHow) -> Exit {
     }
 }
 
-/// A declaration for what the guard runs although it is not wanted here: enough to end it in order.
+/// Synthesises a spec for tasks that the guard runs although they are not wanted here. It suffices for an orderly stop.
 fn leftover_spec(
     service: &ServiceName,
     declared: Option<&Arc<ServiceSpec>>,
     reports: &[TaskReport],
 ) -> Arc<ServiceSpec> {
     let known = declared.map_or(&[][..], |declared| &declared.tasks);
-    // The guard tells them as they were started. What is not declared any more may hold a file system for
-    // others.
+    // The guard reports tasks in start order. A task that is no longer declared may hold a file system for the others.
     let reported = reports.iter().map(|report| {
         let task = known.iter().find(|task| task.name == report.task).cloned();
         task.unwrap_or_else(|| TaskSpec::new(report.task.clone(), Driver::Exec(ExecSpec::default())))

@@ -28,7 +28,7 @@ impl Instance {
         })
     }
 
-    /// Takes in a report of a runner.
+    /// Handles a report from a runner.
     pub fn take_replica_report(&mut self, runner: Runner, report: Report) {
         if self.runner().as_ref() == Some(&runner) {
             self.replica = Some((runner, report));

@@ -15,21 +15,22 @@ use crate::agent::view::GuardView;
 use crate::driver::{DriverError, LookError, StartOrder, TaskId};
 use crate::guard_link::GuardError;
 
-/// A refusal that has to do with the moment is asked again after this time.
+/// The retry delay after a transient refusal.
 pub(super) const SOON: Duration = Duration::from_millis(50);
-/// How long a task waits for a path before it counts as failed: one without dependencies only in an update, which fails with it.
+/// How long a task waits for a path before it counts as failed. For a task without dependencies this applies only during an
+/// update, which then fails too.
 pub(super) const PATH_PATIENCE: Duration = Duration::from_secs(60);
-/// What the guard could not make sense of is not asked again at once.
+/// The retry delay after a request that the guard could not process.
 pub(super) const LATER: Duration = Duration::from_secs(1);
 
-/// What the loop is to do for a slot.
+/// The loop's next action for a slot.
 #[derive(Debug)]
 pub(in crate::agent) enum Next {
-    /// Nothing, until something concerns it or its wake time comes.
+    /// Do nothing until an event concerns the slot or its wake time is reached.
     Wait,
-    /// This step, of this placement.
+    /// Run this step for this placement.
     Do(Generation, Step),
-    /// Forget the slot: it is not wanted here and nothing of it is left.
+    /// Remove the slot: it is not wanted here and has no tasks left.
     Gone,
 }
 
@@ -38,13 +39,13 @@ pub(in crate::agent) enum Next {
 pub(in crate::agent) enum Step {
     /// Start a task.
     Start(Box<StartOrder>),
-    /// Stop a task, and kill it after the grace.
+    /// Stop a task, and kill it after the grace period.
     Stop { task: TaskName, grace: Duration },
     /// Kill a task.
     Kill { task: TaskName },
     /// Read from its log why a task could not start.
     Explain { task: TaskName, description: String },
-    /// End what is left of the slot up to the generation, for good (R10).
+    /// Permanently stop the slot's remaining tasks up to the generation (R10).
     Revoke,
     /// Open, read or end the guard's record of an attempt (R23).
     Attempt(AttemptOrder),
@@ -52,7 +53,7 @@ pub(in crate::agent) enum Step {
     RevokeAttempt,
 }
 
-/// What came of a step.
+/// The result of a step.
 #[derive(Debug)]
 pub(in crate::agent) enum StepResult {
     Start(TaskName, Result<(), DriverError>),
@@ -65,7 +66,7 @@ pub(in crate::agent) enum StepResult {
 }
 
 impl Instance {
-    /// The next step, if it is time for one. The caller has it done and brings the result back.
+    /// Returns the next step, if one is due. The caller runs it and passes the result back.
     pub fn next(&mut self, now: Instant, view: &GuardView, node: &NodeName) -> Next {
         self.wake = None;
         if self.is_busy || !self.is_known {
@@ -77,7 +78,7 @@ impl Instance {
         }
         if self.life.as_ref().is_some_and(|life| life.is_revoked) {
             if self.placed_now().is_some() {
-                // The cluster is told, and will take the placement away.
+                // The stop is reported to the cluster, which then removes the placement.
                 return Next::Wait;
             }
             self.life = None;
@@ -98,7 +99,7 @@ impl Instance {
             Some(placed) if placed.generation == life.generation => {
                 !placed.is_revoked && life.given_up.is_none()
             }
-            // The host runs what is newer than the state that this agent has.
+            // The host runs a placement that is newer than this agent's state.
             Some(placed) if placed.generation < life.generation => return Next::Wait,
             None if life.generation.0 > self.wanted.judged_at.0 => return Next::Wait,
             Some(_) | None => false,
@@ -153,7 +154,7 @@ impl Instance {
                     life.on(Happened::Reported(report.clone()), now);
                     let message = match report.message {
                         Some(message) => Some(life.detailed(message)),
-                        // It was stopped here to be started anew.
+                        // The task was stopped here for a restart.
                         None if report.state == InstanceState::Starting => life.killed(),
                         None => None,
                     };
@@ -201,7 +202,7 @@ impl Instance {
             return Next::Wait;
         }
         if !placed.may_start(view, life.has_run) {
-            // It is asked again when the lease or the session changes.
+            // The slot is evaluated again when the lease or the session changes.
             if let Some(seen) = &mut self.seen {
                 seen.state = InstanceState::Starting;
                 seen.message = Some("waiting for this host's lease".to_owned());
@@ -234,7 +235,7 @@ impl Instance {
         self.begin(Step::Start(Box::new(order)))
     }
 
-    /// Takes in what came of a step.
+    /// Handles the result of a step.
     pub fn take_result(&mut self, generation: Generation, result: StepResult, now: Instant) {
         (self.is_busy, self.is_starting_database) = (false, false);
         let is_attempt = self.is_attempt();
@@ -255,12 +256,12 @@ impl Instance {
             StepResult::Start(task, Err(error)) => self.take_start_error(&task, error, now),
             StepResult::Stop(_, Ok(())) => {}
             StepResult::Stop(task, Err(DriverError::NotRunning)) => {
-                // Nothing of it runs, whether or not its end was told.
+                // The task is not running, whether or not its exit was reported.
                 if let Some(index) = life.index_of(&task) {
                     life.cancel(index, now);
                 }
             }
-            // The life cycle kills what does not stop.
+            // The life cycle kills a task that does not stop.
             StepResult::Stop(task, Err(error)) => {
                 tracing::warn!(instance = %self.slot, %task, "not stopped: {error}");
             }
@@ -280,7 +281,7 @@ impl Instance {
     }
 
     fn take_start_error(&mut self, task: &TaskName, error: DriverError, now: Instant) {
-        // What it waits for is told once.
+        // The reason for a wait is logged only once, by `wait`.
         if !matches!(error, DriverError::NoSecrets(_) | DriverError::NoMembers(_) | DriverError::NoPath(_)) {
             tracing::info!(instance = %self.slot, %task, "not started: {error}");
         }
@@ -290,7 +291,7 @@ impl Instance {
         match error {
             DriverError::Cannot(problem) => {
                 let exit = Exit::NotStarted(problem.cause.to_string());
-                // A new connection may have told meanwhile that it does not run, which is no failure.
+                // A new connection may have reported meanwhile that the task is not running, which is not a failure.
                 life.on(Happened::Starting(index), now);
                 life.on(Happened::Exited(index, exit), now);
             }
@@ -312,8 +313,9 @@ impl Instance {
             }
             DriverError::NoPath(why) => {
                 let since = *self.waits_since.get_or_insert(now);
-                // An instance may go elsewhere if a task without dependencies can start there. Another task may wait for the work of another.
-                // Failing would not bring a network back, and would stop the earlier tasks.
+                // If a task without dependencies is waiting, the instance can move to a host where it can start. Other tasks may
+                // be waiting for the work of a dependency. Failing would not bring a network back, and would stop the earlier
+                // tasks.
                 let is_network = matches!(why, LookError::Missing(HostPath::Vip(_)));
                 let has_dependencies = Order::of(&life.spec).dependencies(index).next().is_some();
                 if ((has_dependencies && !is_network) || on_trial) && now - since >= PATH_PATIENCE {
@@ -331,9 +333,9 @@ impl Instance {
         }
     }
 
-    /// Tells what a start waits for, and has it tried again.
+    /// Reports why a start is waiting, and schedules a retry.
     pub(super) fn wait(&mut self, message: String, now: Instant) {
-        // The life cycle has nothing to say of a task that was not started yet.
+        // The life cycle reports no status for a task that has not been started yet.
         let restarts = self.life.as_ref().map_or(0, |life| life.cycle.restart_count());
         if self.seen.as_ref().is_none_or(|seen| seen.message.as_ref() != Some(&message)) {
             tracing::info!(instance = %self.slot, "not started: {message}");

@@ -46,7 +46,7 @@ fn slot() -> SlotId {
     SlotId { service: muster_core::id::ServiceName::new("db").unwrap(), index: 0 }
 }
 
-/// What the guard has: the task, which an agent before this one started.
+/// The guard's report of a task that an earlier agent started.
 fn running() -> TaskReport {
     TaskReport {
         slot: slot(),
@@ -85,8 +85,8 @@ fn leased() -> GuardView {
     GuardView { boot: Some(BOOT), session: Some(SESSION), phase: LeasePhase::Valid, ..GuardView::default() }
 }
 
-/// An agent that starts hears its guard at once, but the cluster later, on a worker for example; and the declaration may have
-/// changed since the old copy of the state that it has.
+/// A starting agent connects to its guard immediately, but may reach the cluster later, for example on a worker. The service spec
+/// may also be newer than the agent's stale copy of the state.
 fn guard_heard_before(the_state: Wanted) -> Instance {
     let now = Instant::now();
     let mut instance = Instance::new(slot(), None);
@@ -132,8 +132,8 @@ fn what_the_guard_runs_goes_by_its_declaration_once_that_is_known() {
     }
 }
 
-/// What hangs on a lease starts under the one that it was placed under, and no other; what does not, begins under its
-/// session and then goes on without one.
+/// A lease-bound task starts only under the lease of its placement. Any other task first starts under its session, and then
+/// continues without one.
 #[test]
 fn a_task_starts_only_under_the_lease_or_session_of_its_placement() {
     let exclusive = placed(declared("/bin/server")).placed.unwrap();
@@ -170,7 +170,7 @@ fn a_task_starts_only_under_the_lease_or_session_of_its_placement() {
     );
 }
 
-/// The cluster is told with the end what an orderly stop did not end in time.
+/// The stop report names the processes that did not exit in time.
 #[test]
 fn what_had_to_be_killed_is_told_with_the_end() {
     for (killed, why) in [
@@ -208,7 +208,7 @@ fn what_had_to_be_killed_is_told_with_the_end() {
     }
 }
 
-/// A guard that was heard before the state says of a task only that it has ended.
+/// Guard reports that arrive before the state show only that the task has exited.
 #[test]
 fn what_ran_once_is_over_also_when_its_declaration_is_learnt_later() {
     let mut spec = declared("/bin/server");
@@ -226,7 +226,7 @@ fn what_ran_once_is_over_also_when_its_declaration_is_learnt_later() {
     assert_eq!(tasks, [TaskState::Over { well: true }, TaskState::Running { healthy: Some(true) }]);
 }
 
-/// The next start of a task; it comes to this.
+/// Expects the start of a task as the next step, and completes it with `result`.
 fn starts(instance: &mut Instance, now: Instant, result: Result<(), DriverError>) -> TaskName {
     let node = NodeName::new("n1").unwrap();
     let Next::Do(PLACED_AT, Step::Start(order)) = instance.next(now, &leased(), &node) else {
@@ -236,7 +236,7 @@ fn starts(instance: &mut Instance, now: Instant, result: Result<(), DriverError>
     order.id.task
 }
 
-/// The host of the first task is chosen by its paths; what a later one needs may never come.
+/// The paths of the first task determine the host; a path that a later task needs may never appear.
 #[test]
 fn the_first_task_waits_for_its_path_for_ever_and_the_others_for_a_minute() {
     let mut spec = declared("/bin/server");
@@ -268,7 +268,7 @@ fn the_first_task_waits_for_its_path_for_ever_and_the_others_for_a_minute() {
     assert!(matches!(next, Next::Do(PLACED_AT, Step::Stop { .. })), "an end does not wait: {next:?}");
 }
 
-/// Whoever updates a service waits for the word that it can't start.
+/// The operator who updates a service is waiting to learn that it cannot start.
 #[test]
 fn an_update_fails_when_its_path_does_not_come_within_a_minute() {
     let mut update = placed(declared("/bin/server"));
@@ -286,7 +286,7 @@ fn an_update_fails_when_its_path_does_not_come_within_a_minute() {
     assert_eq!((seen.restarts, seen.restarted_for.as_deref()), (3, Some(why)));
 }
 
-/// The first restart is immediate: nothing is told between the failure and the new start.
+/// The first restart is immediate, so no report is sent between the failure and the restart.
 #[test]
 fn what_led_to_a_restart_is_told_with_it() {
     let mut instance = guard_heard_before(Wanted::default());

@@ -16,7 +16,7 @@ use crate::agent::view::GuardView;
 /// A slot in the replicated state, as far as it concerns this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::agent) struct Wanted {
-    /// The state that says so. It can't say anything about placements that are newer than itself.
+    /// The revision of the state that this was derived from. It says nothing about newer placements.
     pub judged_at: Revision,
     /// The placement on this node; `None`: nothing is wanted here.
     pub placed: Option<Placed>,
@@ -40,17 +40,17 @@ pub(in crate::agent) struct Wanted {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::agent) struct Placed {
     pub generation: Generation,
-    /// Under which session it was placed; none while it is adrift.
+    /// The session under which it was placed; `None` while it is orphaned.
     pub session: Option<SessionId>,
-    /// It is to end, and the cluster waits to be told.
+    /// It must stop, and the cluster is waiting for the report.
     pub is_revoked: bool,
-    /// It took the place of another one, which waits to be told whether it can.
+    /// It replaces another placement in an update, which is waiting to learn whether it can run.
     pub on_trial: bool,
     /// Whether it is restarted beyond `restart.attempts`, because `min_ready` keeps it on a draining node.
     pub keeps_restarting: bool,
-    /// As declared for it, with what holds its mounts.
+    /// The service spec of this placement, plus the holder tasks of its mounts.
     pub spec: Arc<ServiceSpec>,
-    /// What the state says about the instance. While it is adrift that is not this agent's to change.
+    /// The instance's status as recorded in the state. This agent must not change it while the placement is orphaned.
     pub recorded: Option<Observed>,
     /// Set if it is the primary of a promotable service.
     pub primary: Option<PrimaryRole>,
@@ -71,7 +71,7 @@ pub(in crate::agent) struct PrimaryRole {
 }
 
 impl Wanted {
-    /// What `state` says about the slot; `placement` is the one on this node.
+    /// Derives the slot's desired state from `state`; `placement` is the one on this node.
     pub fn new(state: &State, slot: &SlotId, placement: Option<&Placement>) -> Self {
         let service = state.services.get(&slot.service);
         let declared = service.map(|service| mount::with_holders(&service.spec));
@@ -124,7 +124,7 @@ impl Wanted {
 }
 
 impl Placed {
-    /// What the cluster was told last: the restarts, and whether all of it runs.
+    /// The last status that the cluster has recorded: the restart count, and whether all tasks are running.
     pub fn before(&self) -> (u32, bool) {
         self.recorded.as_ref().map_or((0, false), |r| (r.restarts, r.state == InstanceState::Running))
     }
@@ -148,12 +148,12 @@ impl Placed {
         self.hangs_on_lease() || self.spec.mode.is_promotable()
     }
 
-    /// Whether an instance that is not exclusive ends with the lease all the same (R13).
+    /// Whether a non-exclusive instance nevertheless stops when the lease expires (R13).
     pub fn stops_on_quorum_loss(&self) -> bool {
         !self.is_exclusive() && self.spec.on_quorum_loss == OnQuorumLoss::Stop
     }
 
-    /// Whether the end of the lease is its end.
+    /// Whether it is bound to the lease.
     pub fn hangs_on_lease(&self) -> bool {
         self.is_exclusive() || self.stops_on_quorum_loss()
     }
@@ -163,13 +163,13 @@ impl Placed {
         self.session.is_some() && view.valid_session() == self.session
     }
 
-    /// Whether a task of it may be started now. `has_run`: this guard ran something of it before.
+    /// Whether one of its tasks may be started now. `has_run`: this guard has already run one of them.
     pub fn may_start(&self, view: &GuardView, has_run: bool) -> bool {
         if self.hangs_on_lease() {
             return self.has_lease(view);
         }
-        // It begins under its own session only: a host that was restarted may hold an old copy of the state.
-        // What this guard has run already goes on without one (R13).
+        // The first start requires the placement's own session, because a rebooted host may have a stale copy of the state. An
+        // instance that this guard has already run continues without a session (R13).
         has_run || (self.session.is_some() && view.session == self.session)
     }
 }

@@ -23,7 +23,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 pub(super) const PROBLEM_AFTER: Duration = Duration::from_secs(10);
 /// The last known result stands for this long, which covers one whole retry. After that the path counts as unusable.
 pub(super) const UNUSABLE_AFTER: Duration = Duration::from_secs(40);
-/// A path that nobody has asked about for this long is no longer required. Required paths are asked about every 10 s or sooner.
+/// A path that has not been queried for this long is no longer required. Required paths are queried at least every 10 s.
 const FORGET_AFTER: Duration = Duration::from_secs(60);
 
 /// The paths without a result, and the limit of the next check.

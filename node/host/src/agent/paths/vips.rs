@@ -97,7 +97,8 @@ impl HostPaths {
         Err(LookError::Missing(unusable))
     }
 
-    /// Those that this host cannot serve, each with the reason. If the agent cannot tell, the holder finds out.
+    /// Returns the virtual IPs that this host cannot serve, each with the reason. If the agent cannot determine that, the holder
+    /// detects it.
     pub(super) async fn unusable_vips(&self, vips: &[VipSpec]) -> BTreeSet<HostPath> {
         self.find_unusable(vips, PROBE_VALID).await
     }
@@ -136,7 +137,7 @@ impl HostPaths {
                 }
             }
         }
-        // Side by side, because a silent gateway takes the probe's whole time.
+        // The probes run concurrently, because a silent gateway takes the probe's whole timeout.
         let probes: BTreeSet<&GatewayProbe> = probed.iter().map(|(_, _, probe)| probe).collect();
         let results = join_all(probes.iter().map(|probe| self.is_silent(probe, silence_valid))).await;
         let is_silent: BTreeMap<_, _> = probes.into_iter().zip(results).collect();
@@ -158,8 +159,8 @@ impl HostPaths {
         let begun = clock::monotonic();
         // An older guard refuses the request, which says nothing about the gateway.
         let is_silent = matches!(self.look(&[probe.to_path()], MIN_LIMIT).await, Ok(Some(1)));
-        // An answer is as old as the request. Otherwise, on a busy host, a holder that has just lost its gateway could be
-        // restarted on an answer from before the fault.
+        // A reply is dated at the time of the request. Otherwise, on a busy host, a holder that has just lost its gateway could
+        // be restarted based on a reply from before the fault.
         let at = if is_silent { clock::monotonic() } else { begun };
         self.vips.recent_probes().insert(probe.clone(), (at, is_silent));
         is_silent

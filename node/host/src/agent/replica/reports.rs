@@ -1,4 +1,4 @@
-//! Decides when a runner's reports are passed on. A failover takes a standby through several states within milliseconds, and
+//! Decides when a runner's reports are forwarded. A failover takes a standby through several states within milliseconds, and
 //! recording each of them would delay the one that the election waits for.
 
 use std::time::Duration;
@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 /// Positions and other details on which no decision depends are recorded at most this often.
 const DETAIL_INTERVAL: Duration = Duration::from_secs(2);
-/// An intermediate state is passed on only once it has lasted this long.
+/// An intermediate state is forwarded only once it has lasted this long.
 const INTERMEDIATE_TIME: Duration = Duration::from_millis(400);
 
 /// The reports of one connection.

@@ -11,7 +11,7 @@ const NODE: NodeId = NodeId(1);
 const BOOT: BootId = BootId(5);
 const NOW: Timestamp = Timestamp(1000);
 
-/// A cluster of this node, which votes; it has no session.
+/// A cluster with this node as its only voter, and no session.
 fn founded() -> State {
     let mut state = muster_fixtures::founded(NOW, NodeDescription::default());
     state.apply_membership(Revision(2), vec![[NODE].into()], [].into());
@@ -107,7 +107,7 @@ fn a_host_that_gets_no_lease_asks_for_sessions_ever_more_seldom() {
     assert_eq!(in_vain.pause(), Duration::ZERO);
 }
 
-/// Other voters may hear it.
+/// A different set of voters may be reachable.
 #[tokio::test(start_paused = true)]
 async fn a_host_without_a_lease_waits_for_its_time_or_for_other_voters() {
     for (changes_voters, waited) in [(false, 30), (true, 3)] {
@@ -136,7 +136,7 @@ async fn a_host_without_a_lease_waits_for_its_time_or_for_other_voters() {
     }
 }
 
-/// No cluster answers.
+/// A cluster that never responds.
 struct Nobody;
 
 impl Submit for Nobody {

@@ -93,7 +93,7 @@ impl Cluster {
         self.apply(Command::PutServices { services: vec![spec], if_revision: None }).unwrap();
     }
 
-    /// Makes a secret, whose value nobody here looks at.
+    /// Creates a secret whose value these tests do not use.
     pub fn make_secret(&self, name: &SecretName) {
         let key = SecretKeyId([1; 16]);
         self.apply(Command::OfferSecretKey { key }).unwrap();
@@ -161,7 +161,7 @@ pub fn slot(service: &str) -> SlotId {
     SlotId { service: ServiceName::new(service).unwrap(), index: 0 }
 }
 
-/// A service whose restarts wait for nobody.
+/// A service that restarts without delay.
 pub fn service(name: &str, mode: Mode, tasks: &[&str]) -> ServiceSpec {
     let exec = ExecSpec {
         command: vec!["/bin/server".to_owned()],

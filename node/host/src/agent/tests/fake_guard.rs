@@ -33,17 +33,17 @@ struct Inner {
     stubborn: Vec<TaskName>,
     check: Option<ExitHow>,
     missing: BTreeSet<HostPath>,
-    /// How a look ends that this path is part of.
+    /// The result of any probe that includes this path.
     strange: Option<(HostPath, Option<ExitHow>)>,
-    /// Its program's protocol version, if not this one.
+    /// The protocol version to report instead of the current one.
     version: Option<u32>,
-    /// The grace with which it was told to end.
+    /// The grace period with which it was asked to exit.
     ends_within_ms: Option<u64>,
     started: Vec<StartTask>,
     stops: Vec<TaskName>,
     /// Signals, and whether they were for all processes.
     signals: Vec<(i32, bool)>,
-    /// How long a look takes.
+    /// How long a path probe takes.
     look_time: Duration,
     looks: usize,
     hellos: usize,
@@ -94,7 +94,7 @@ impl FakeGuard {
         *self.listener.lock().unwrap() = Some(accept.abort_handle());
     }
 
-    /// The guard crashes: connections and tasks go with it. A new one starts.
+    /// Simulates a crash, which drops all connections and tasks, and starts a new guard.
     pub fn restart(&self) {
         if let Some(listener) = self.listener.lock().unwrap().take() {
             listener.abort();
@@ -106,7 +106,7 @@ impl FakeGuard {
         self.listen(boot);
     }
 
-    /// A way to it for tests on a paused clock, which does not wait for sockets.
+    /// An in-memory connector for tests on a paused clock, which does not wait for sockets.
     pub fn in_memory(&self) -> Arc<dyn GuardDoor> {
         Arc::new(InMemory(Arc::clone(&self.inner)))
     }
@@ -135,17 +135,17 @@ impl FakeGuard {
         self.inner.lock().unwrap().check = Some(how);
     }
 
-    /// What is not on the host from now on.
+    /// Sets the paths that are missing on the host.
     pub fn set_missing(&self, paths: &[HostPath]) {
         self.inner.lock().unwrap().missing = paths.iter().cloned().collect();
     }
 
-    /// To look at this path ends in that way; `None`: never.
+    /// Sets the result of probing this path; `None`: the probe times out.
     pub fn set_strange(&self, path: &HostPath, how: Option<ExitHow>) {
         self.inner.lock().unwrap().strange = Some((path.clone(), how));
     }
 
-    /// It is of another version from now on; whoever is connected hears of that with the next connection.
+    /// Changes the protocol version. A connected agent sees the change on its next connection.
     pub fn set_version(&self, version: u32) {
         self.inner.lock().unwrap().version = Some(version);
     }
@@ -158,7 +158,7 @@ impl FakeGuard {
         self.inner.lock().unwrap().exit(&(slot.clone(), TaskName::new(task).unwrap()), how);
     }
 
-    /// The lease ends: everything exclusive is killed.
+    /// Expires the lease, which kills all exclusive tasks.
     pub fn lapse(&self) {
         let mut inner = self.inner.lock().unwrap();
         inner.set_phase(LeasePhase::Killing);
@@ -172,7 +172,7 @@ impl FakeGuard {
         inner.set_phase(LeasePhase::Lapsed);
     }
 
-    /// Its processes are gone, and what they left can't be taken away.
+    /// Simulates a task whose processes have exited, but whose clean-up fails.
     pub fn leave_unclean(&self, slot: &SlotId, task: &str, why: &str) {
         let key = (slot.clone(), TaskName::new(task).unwrap());
         let mut inner = self.inner.lock().unwrap();
@@ -219,7 +219,7 @@ impl FakeGuard {
         self.inner.lock().unwrap().out.as_ref().is_some_and(|out| !out.is_closed())
     }
 
-    /// As if an agent before had started it.
+    /// Adds a task as if an earlier agent had started it.
     pub fn adopt(&self, slot: &SlotId, task: &str, generation: Generation) {
         let task = TaskName::new(task).unwrap();
         let mut inner = self.inner.lock().unwrap();

@@ -50,7 +50,7 @@ async fn a_check_that_times_out_is_retried_slowly_and_costs_no_failover_target_a
     pass(20).await;
     assert_eq!(session().missing, [path.timed_out()].into());
 
-    // The host answers again, but more slowly than the first limit allows.
+    // The host responds again, but more slowly than the first limit allows.
     world.guard.set_strange(&path, Some(ExitHow::Code(0)));
     world.guard.set_look_time(Duration::from_secs(8));
     world.cluster.place(&slot("db"));
@@ -74,7 +74,7 @@ async fn a_file_system_that_does_not_answer_is_the_only_one_that_is_reported() {
     let told = world.cluster.placement(&slot("db")).and_then(|p| p.observed.message).unwrap();
     assert!(told.ends_with("the check of /srv timed out"), "{told}");
 
-    // What is no answer says nothing about the host.
+    // An invalid probe result says nothing about the host.
     world.guard.set_strange(&there, Some(ExitHow::Code(127)));
     let waits = || {
         let told = world.cluster.placement(&slot("db")).and_then(|p| p.observed.message);

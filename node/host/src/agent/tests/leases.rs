@@ -1,4 +1,4 @@
-//! Tests of what does and does not start or stop with a session or a lease.
+//! Tests of how sessions and leases control the start and stop of tasks.
 
 use super::*;
 

@@ -21,9 +21,9 @@ use super::{Host, mark, message, report};
 const CHANGE_TIME: Duration = Duration::from_secs(300);
 /// The number of changes that follow each other without a delay: enough for a rejoin after a split brain.
 const PROMPT_CHANGES: u32 = 4;
-/// The delay after those grows by this much each time,
+/// The delay between further changes grows by this much each time.
 const DELAY_STEP: Duration = Duration::from_secs(1);
-/// up to this limit.
+/// The upper limit of that delay.
 const MAX_DELAY: Duration = Duration::from_secs(10);
 /// A running handler asks more often than this. Without one, suspended I/O would never resume or fail.
 const HANDLER_SILENCE: Duration = Duration::from_secs(20);

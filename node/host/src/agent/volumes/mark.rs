@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use super::copy::{Outcome, Views, view_after};
 use super::{Host, message};
 
-/// The interval between two marks. A younger image cannot be told from a crash.
+/// The interval between two marks. A younger image cannot be distinguished from a crash.
 const INTERVAL: Duration = Duration::from_secs(3);
 /// Each mark costs a process and an entry in the log, so a host with many copies raises one in this time.
 const INTERVAL_PER_COPY: Duration = Duration::from_millis(300);

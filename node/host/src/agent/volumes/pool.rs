@@ -1,4 +1,4 @@
-//! Has copies created, grown and deleted in this host's pool, and reports on the pool.
+//! Creates, grows and deletes copies in this host's pool through the guard, and reports on the pool.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,9 +14,9 @@ use muster_runners::volume::record::Record;
 use super::endpoint::Identity;
 use super::{Host, OBSERVATION_INTERVAL, RETRY_PAUSE, message, view};
 
-/// The interval at which the pool is inspected,
+/// The interval at which the pool is inspected.
 const INSPECTION_INTERVAL: Duration = Duration::from_secs(30);
-/// and at first while a volume waits for space or a missing program.
+/// The initial interval while a volume waits for space or a missing program.
 const WAITING_INTERVAL: Duration = Duration::from_secs(3);
 /// The time limit of one run of the program. It divides longer work itself.
 const PROVISION_TIME: Duration = Duration::from_secs(300);

@@ -1,4 +1,4 @@
-//! Answers the mount holders and DRBD's handler.
+//! Handles requests from the mount holders and DRBD's handler.
 
 use std::io;
 use std::os::unix::fs::PermissionsExt;
@@ -20,9 +20,9 @@ use tokio::task::JoinSet;
 use super::copy::HandlerCall;
 use super::{Host, RETRY_PAUSE, view};
 
-/// The time limit of a question. Its sender asks again.
+/// The time limit of a request. Its sender retries.
 const ANSWER_TIME: Duration = Duration::from_secs(8);
-/// A question consists of two names and a number.
+/// A request consists of two names and a number.
 const MAX_QUESTION_BYTES: u64 = 1024;
 /// Several for each service that can have volumes.
 const MAX_CONNECTIONS: usize = 1024;

@@ -19,7 +19,7 @@ const DNS_PORT: u16 = 53;
 pub(super) enum NetworkMode {
     /// Its own, or the one that it names.
     Alone,
-    /// Its own, which those after it share.
+    /// Its own, which later containers share.
     Host,
     /// That of this task.
     Guest(TaskName),

@@ -97,7 +97,7 @@ fn health(check: spec::Check) -> Option<spec::HealthSpec> {
     Some(spec::HealthSpec { check, interval, timeout, failures: 3, start_timeout: None })
 }
 
-/// A task that declares all that there is.
+/// A task that sets every key.
 fn with_every_key() -> ExecSpec {
     let text = |text: &str| Some(text.to_owned());
     ExecSpec {

@@ -7,30 +7,27 @@ use rustix::pty::{OpenptFlags, grantpt, ioctl_tiocgptpeer, openpt, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
 use tokio::net::unix::pipe;
 
-/// What the operator's terminal is like.
+/// The properties of the operator's terminal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Terminal {
-    /// What kind it is: the variable TERM.
+    /// The terminal type, as in the variable `TERM`.
     pub name: String,
-    /// How large it is.
     pub size: Size,
 }
 
-/// In characters.
+/// The size of a terminal, in characters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Size {
-    /// From top to bottom.
     pub rows: u16,
-    /// From left to right.
     pub columns: u16,
 }
 
-/// The operator's end.
+/// The operator's side of a pseudo-terminal.
 #[derive(Debug)]
 pub struct Screen(OwnedFd);
 
 impl Screen {
-    /// A new one, with the command's end.
+    /// Opens a pseudo-terminal, and also returns the command's side.
     pub(super) fn open(size: Size) -> io::Result<(Self, OwnedFd)> {
         let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
         let end = openpt(flags)?;
@@ -42,18 +39,18 @@ impl Screen {
         Ok((screen, theirs))
     }
 
-    /// The command hears of it by a signal.
+    /// Changes the size. The command is notified by a signal.
     ///
     /// # Errors
-    /// Those of the system.
+    /// If the system call fails.
     pub fn resize(&self, Size { rows, columns }: Size) -> io::Result<()> {
         Ok(tcsetwinsize(&self.0, Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 })?)
     }
 
-    /// What is typed goes in, what is shown comes out.
+    /// Returns the streams for writing the terminal's input and reading its output.
     pub(super) fn streams(&self) -> io::Result<(pipe::Sender, pipe::Receiver)> {
         rustix::io::ioctl_fionbio(&self.0, true)?;
-        // To the runtime it is as good as a pipe.
+        // The runtime can treat the terminal as a pipe.
         let typed = pipe::Sender::from_owned_fd_unchecked(self.0.try_clone()?)?;
         Ok((typed, pipe::Receiver::from_owned_fd_unchecked(self.0.try_clone()?)?))
     }
@@ -81,7 +78,7 @@ mod tests {
         assert_eq!((command.read(&mut bytes).unwrap(), &bytes[..2]), (2, b"a\n".as_slice()));
         command.write_all(b"b").unwrap();
         let mut seen = Vec::new();
-        // The terminal itself shows what is typed.
+        // The terminal echoes its input.
         while !seen.ends_with(b"b") {
             seen.push(shown.read_u8().await.unwrap());
         }

@@ -125,7 +125,7 @@ pub(super) fn validations(
         .collect()
 }
 
-/// Turns a container into one that runs `argv` beside the task's own, without its ports and the instance's mounts.
+/// Turns a container into one that runs `argv` alongside the task's own, without its ports and the instance's mounts.
 fn make_temporary(order: &mut StartOrder, argv: &[String]) {
     let Driver::Container(container) = &mut order.spec.driver else { return };
     (container.entrypoint, container.command, container.ports) = (argv.to_vec(), Vec::new(), Vec::new());

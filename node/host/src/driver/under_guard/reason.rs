@@ -14,9 +14,9 @@ use muster_guard::protocol::EnvText;
 use crate::driver::{SecretValues, TaskId};
 use crate::task_logs::{LogQuery, Past, read_logs};
 
-/// How the description of an exit status refers to the log. All from here on is replaced by the cause.
+/// How the description of an exit status refers to the log. Everything from here on is replaced by the cause.
 const POINTER: &str = "'musterctl service logs'";
-/// How the last line of a `muster` that failed begins.
+/// The prefix of the last line that `muster` writes when it fails.
 const ERROR: &str = "error: ";
 /// Contexts that only repeat that the start failed.
 const CONTEXTS: [&str; 6] = [

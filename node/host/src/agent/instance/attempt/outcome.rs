@@ -22,7 +22,7 @@ fn unfinished<'a>(spec: &'a ServiceSpec, record: &AttemptRecord) -> Option<&'a T
     spec.tasks.iter().find(|task| !is_holder(task) && !record.succeeded.contains(&task.name))
 }
 
-/// The result of an attempt that has ended. `is_revoked`: the cluster has asked for its end.
+/// The result of an attempt that has ended. `is_revoked`: the cluster has asked for it to stop.
 pub(super) fn of(spec: &ServiceSpec, record: &AttemptRecord, is_revoked: bool, node: &NodeName) -> StopCause {
     let not_started = |task: &TaskName, why: String| {
         RunResult::new(RunOutcome::Failed, format!("task {task} {}", Exit::NotStarted(why)))

@@ -1,4 +1,4 @@
-//! The attempt of a job, as an agent finds it that has just started.
+//! The attempt of a job, as a newly started agent finds it.
 
 use muster_core::spec::job::JobSpec;
 use muster_core::state::job::{RunOutcome, RunResult};

@@ -6,7 +6,7 @@ fn node() -> NodeName {
     NodeName::new("n1").unwrap()
 }
 
-/// What the state wanted before the guard was heard.
+/// `wanted` is the desired state from before the guard's reports arrive.
 fn taken_over(wanted: Wanted, reports: &[TaskReport], now: Instant) -> Instance {
     let mut instance = Instance::new(slot(), None);
     instance.take_state(wanted);
@@ -14,7 +14,7 @@ fn taken_over(wanted: Wanted, reports: &[TaskReport], now: Instant) -> Instance 
     instance
 }
 
-/// One that nothing ends but its host or an order.
+/// A service that is not bound to the lease.
 fn free() -> ServiceSpec {
     let (mode, on_quorum_loss) = (Mode::Replicated { count: 1 }, OnQuorumLoss::Continue);
     ServiceSpec { mode, on_quorum_loss, ..declared("/bin/server") }
@@ -45,7 +45,7 @@ fn tasks(instance: &Instance) -> &[TaskState] {
     instance.life.as_ref().unwrap().cycle.tasks()
 }
 
-/// One that was known to run is healthy until its check says otherwise; any other one has to show it first.
+/// An instance that was recorded as running is healthy until its check fails; any other must pass the check first.
 #[test]
 fn what_ran_before_is_taken_over_as_the_cluster_knows_it() {
     for (state, healthy) in [(InstanceState::Running, Some(true)), (InstanceState::Starting, None)] {
@@ -85,7 +85,7 @@ fn a_placement_is_ended_only_by_a_state_that_knows_of_it() {
     }
 }
 
-/// The guard tells everything anew with each connection, also what is known already.
+/// The guard repeats all reports on each connection, including those that the agent already has.
 #[test]
 fn an_end_is_counted_once_however_often_the_guard_is_heard() {
     let now = Instant::now();
@@ -125,7 +125,7 @@ fn what_ended_before_its_declaration_was_known_is_started_again() {
     starts(&mut instance, now, Ok(()));
 }
 
-/// R13: without a lease only what this guard has run goes on.
+/// R13: without a lease, only instances that this guard has already run may continue.
 #[test]
 fn a_new_guard_has_run_nothing() {
     let now = Instant::now();
@@ -147,7 +147,7 @@ fn what_is_newer_than_this_agent_knows_is_taken_over_too() {
     assert_eq!(instance.life.as_ref().unwrap().generation, newer);
 }
 
-/// Its task may have another name than any that is declared now.
+/// The task's name may not be in the current spec.
 #[test]
 fn what_is_not_wanted_is_stopped_in_order_also_when_nobody_declares_it_any_more() {
     let now = Instant::now();
@@ -158,7 +158,7 @@ fn what_is_not_wanted_is_stopped_in_order_also_when_nobody_declares_it_any_more(
     assert!(matches!(&next, Next::Do(PLACED_AT, Step::Stop { task, .. }) if *task == old), "{next:?}");
 }
 
-/// What hangs on a lease is killed with it; anything else that ends has failed.
+/// A lease-bound task is killed when the lease expires; any other exit is a failure.
 #[test]
 fn an_end_with_the_lease_is_no_failure() {
     let lapsed = GuardView { phase: LeasePhase::Lapsed, ..leased() };

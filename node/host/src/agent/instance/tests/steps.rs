@@ -8,7 +8,7 @@ fn next(instance: &mut Instance, now: Instant) -> Next {
     instance.next(now, &leased(), &NodeName::new("n1").unwrap())
 }
 
-/// One that is placed here, and of which nothing runs yet.
+/// An instance that is placed here and has no running tasks yet.
 fn new(wanted: Wanted) -> Instance {
     let mut instance = Instance::new(slot(), Some(BOOT));
     instance.take_state(wanted);
@@ -49,7 +49,7 @@ fn an_end_is_ordered_once_and_again_if_the_guard_refuses() {
     let again = now + Duration::from_millis(50);
     assert!(matches!(next(&mut instance, again), Next::Do(PLACED_AT, Step::Revoke)));
     instance.take_result(PLACED_AT, StepResult::Revoke(Ok(())), again);
-    // Whether it had failed here matters no more.
+    // An earlier failure on this node no longer matters.
     instance.life.as_mut().unwrap().given_up = Some("it failed".to_owned());
     let Some(Report::Stopped(stopped)) = instance.report(NodeId(1)) else { panic!("its end is told") };
     assert_eq!(stopped.why, StopCause::Revoked);
@@ -69,7 +69,7 @@ fn times_and_limits_follow_the_newest_declaration_of_the_same_tasks() {
     }
 }
 
-/// A task that hangs: why it is started anew, what of it had to be killed, and that it is well again.
+/// For a hung task, the reports give the reason for the restart, the killed processes, and the recovery.
 #[test]
 fn a_restart_tells_its_reason_and_what_had_to_be_killed() {
     let now = Instant::now();
@@ -113,7 +113,7 @@ fn a_restart_tells_its_reason_and_what_had_to_be_killed() {
     assert_eq!(says(&instance), Some((InstanceState::Running, None)));
 }
 
-/// A server may listen on the address alone.
+/// A server may bind to the virtual IP only.
 #[test]
 fn what_comes_after_an_address_is_started_once_that_is_there() {
     let now = Instant::now();
@@ -129,7 +129,7 @@ fn what_comes_after_an_address_is_started_once_that_is_there() {
     assert_eq!(starts(&mut instance, now, Ok(())).as_str(), "server");
 }
 
-/// Whether a guard is too old for a task is asked over a new connection, which tells first that nothing runs.
+/// The guard's version is checked over a new connection, whose welcome first reports that no task is running.
 #[test]
 fn what_can_not_be_started_has_failed_also_when_the_guard_was_heard_anew_meanwhile() {
     let now = Instant::now();
@@ -147,7 +147,7 @@ fn what_can_not_be_started_has_failed_also_when_the_guard_was_heard_anew_meanwhi
     assert_eq!(instance.life.as_ref().unwrap().cycle.restart_count(), 3);
 }
 
-/// Its status says that it is done, but what it left running was to go on.
+/// The exit status indicates success, but the process that the task left behind was meant to keep running.
 #[test]
 fn a_program_that_went_to_the_background_has_not_ended_in_order() {
     let over = TaskState::Over { well: true };
@@ -183,7 +183,7 @@ fn a_program_that_went_to_the_background_has_not_ended_in_order() {
     }
 }
 
-/// The first of several tasks runs on while the others are stopped; a check that fails then is no failure.
+/// The first of several tasks keeps running while the others are stopped; a failed check during that time is ignored.
 #[tokio::test(start_paused = true)]
 async fn what_is_to_end_is_checked_no_more() {
     for is_revoked in [false, true] {

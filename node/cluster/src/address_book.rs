@@ -18,10 +18,10 @@ pub struct AddressBook {
     found: Arc<Mutex<BTreeMap<NodeId, Found>>>,
 }
 
-/// An agent is somewhere else than the state says.
+/// The discovered addresses of an agent, which differ from those in the state.
 struct Found {
     addresses: Vec<String>,
-    /// What the state said then. Once it says something else, it knows better.
+    /// The addresses in the state at the time of discovery. Once they change, the state takes precedence again.
     instead_of: Vec<String>,
 }
 
@@ -32,7 +32,7 @@ impl From<watch::Receiver<Arc<State>>> for AddressBook {
 }
 
 impl AddressBook {
-    /// The addresses of a node, each HOST:PORT, in the order in which they are to be tried; none of an unknown one.
+    /// The addresses of a node, each HOST:PORT, in the order in which to try them; empty for an unknown node.
     #[must_use]
     pub fn of(&self, node: NodeId) -> Vec<String> {
         let told = self.told(node);
@@ -42,7 +42,7 @@ impl AddressBook {
         found.addresses.iter().chain(others).cloned().collect()
     }
 
-    /// The node is there: it answered, or another member knows it better.
+    /// Records addresses at which the node responded, or that another member has reported for it.
     pub fn found(&self, node: NodeId, addresses: &[String]) {
         let instead_of = self.told(node);
         let mut found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
@@ -57,7 +57,7 @@ impl AddressBook {
         found.insert(node, new);
     }
 
-    /// The cluster's timing. Until this node has received it, the most patient profile is assumed.
+    /// The cluster's timing. Until this node has received it, the profile with the longest timeouts is assumed.
     pub(crate) fn timing(&self) -> Timing {
         self.state.borrow().cluster.as_ref().map_or(Timing::WAN, |cluster| cluster.timing)
     }

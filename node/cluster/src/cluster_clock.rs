@@ -96,11 +96,11 @@ mod tests {
         assert_eq!(clock.at(wall, Revision(0), wall, start), wall);
         assert_eq!(clock.at(ahead, Revision(0), wall, start), ahead);
         assert_eq!(clock.at(ahead, Revision(0), wall, after(10)), Timestamp(2 * HOUR + 9_000));
-        // What is applied meanwhile carries on from there.
+        // Entries that are applied meanwhile continue from that time.
         let applied = clock.at(ahead, Revision(0), wall, after(10));
         assert_eq!(clock.at(applied, Revision(0), wall, after(10)), applied);
         assert_eq!(clock.at(applied, Revision(0), wall, after(20)), Timestamp(2 * HOUR + 18_000));
-        // Somebody who has not seen that yet.
+        // A caller that has not seen those entries yet.
         assert_eq!(clock.at(wall, Revision(0), wall, after(20)), Timestamp(2 * HOUR + 18_000));
         // The wall clock has caught up.
         assert_eq!(clock.at(applied, Revision(0), Timestamp(3 * HOUR), after(30)), Timestamp(3 * HOUR));

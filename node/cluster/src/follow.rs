@@ -28,62 +28,62 @@ use crate::peers::{MAX_MESSAGE_BYTES, Peers};
 use crate::raft::RaftHandle;
 use crate::replica::NodeReplica;
 
-/// A stream that says nothing for this part of a lease's TTL is dead.
+/// A stream that is silent for the lease TTL divided by this number is considered dead.
 const SILENCES_IN_TTL: u32 = 2;
-/// Whoever is followed speaks so often in a TTL: two words may come late before its silence counts.
+/// The number of messages that the source sends in each TTL, so that two can be late before it counts as silent.
 const WORDS_IN_TTL: u32 = 5;
-/// Between two tries to find somebody to follow.
+/// The pause between two attempts to find a source.
 const PAUSE: Duration = Duration::from_millis(50);
-/// The same after everybody was tried in vain: without a quorum there is nothing to hear.
+/// The pause after all sources have been tried without success: without a quorum there are no new entries.
 const LONG_PAUSE: Duration = Duration::from_millis(500);
-/// A member of Raft to which nothing has happened for so long asks whether it still is one.
+/// A Raft member that has received nothing for this long checks whether it is still a member.
 const ASK_AFTER: Duration = Duration::from_secs(2);
-/// The same while a leader shows that it still replicates to this node: it may be one that a majority has left.
+/// The same interval while a leader is still replicating to this node, because that leader may have lost its majority.
 const ASK_ALL_THE_SAME: Duration = Duration::from_secs(30);
-/// How long asking somebody may take.
+/// The timeout of a request to another agent.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How often whoever is followed speaks at least.
+/// The maximum interval between two messages from the source.
 #[must_use]
 pub fn speaks_every(timing: &Timing) -> Duration {
     timing.ttl() / WORDS_IN_TTL
 }
 
-/// How long it may be silent.
+/// How long the source may be silent.
 fn silence(state: &State) -> Duration {
     state.cluster.as_ref().map_or(Timing::LAN, |cluster| cluster.timing).ttl() / SILENCES_IN_TTL
 }
 
-/// What keeps a node's state going while it is outside Raft.
+/// Keeps a node's state up to date while the node is outside Raft.
 pub struct Follower {
     /// This node.
     pub me: NodeId,
-    /// What it says of itself.
+    /// This node's identity in requests.
     pub sender: v1::Sender,
     /// The other agents.
     pub peers: Peers,
-    /// Takes note of where they are found.
+    /// Records the discovered addresses of the other agents.
     pub address_book: AddressBook,
-    /// Where to ask before the state names any member.
+    /// The addresses to try until the state has members.
     pub seeds: Vec<String>,
-    /// Where the operator says that others are: the state may be older than their addresses.
+    /// Addresses of other agents that the operator has supplied, because those in the state may be outdated.
     pub told: Vec<String>,
-    /// Tells whether a leader replicates to this node.
+    /// Shows whether a leader replicates to this node.
     pub raft: RaftHandle,
     /// Records the leader that the followed agent names.
     pub leader_view: LeaderView,
-    /// What is kept.
+    /// The replica to which entries are applied.
     pub replica: NodeReplica,
-    /// The state that it shows.
+    /// The state that the replica publishes.
     pub state: watch::Receiver<Arc<State>>,
-    /// Tells whether it follows somebody who is in touch with the cluster.
+    /// Publishes whether this node follows a source that is in contact with the cluster.
     pub is_in_touch: watch::Sender<bool>,
 }
 
 impl Follower {
     /// Follows whenever this node is neither voter nor standby.
     pub async fn run(mut self, stop: CancellationToken) {
-        // Not all nodes follow the same one.
+        // Spreads the nodes over different sources.
         let mut turn = usize::try_from(self.me.0).unwrap_or_default();
         let mut in_vain = 0;
         loop {
@@ -111,7 +111,7 @@ impl Follower {
                     ended = self.follow_one(address, taken_out_at) => {
                         tracing::debug!(address, why = ended.why, "stopped following the log");
                         in_vain = if ended.was_heard { 0 } else { in_vain + 1 };
-                        // Who leaves one for the next has not lost touch before that one is silent as well.
+                        // A node that switches sources has lost contact only if the next source is silent too.
                         self.is_in_touch.send_replace(ended.was_heard);
                     }
                 }
@@ -124,7 +124,8 @@ impl Follower {
         }
     }
 
-    /// Who answered is there, and may know better than this node where the others are.
+    /// Records the address of the agent that responded, and the other members' addresses, which it may know better than this
+    /// node.
     fn learn(&self, address: &str, view: &v1::RaftView) {
         let state = self.state.borrow().clone();
         if let Some(node) = state.node_named(&view.node).filter(|node| node.id != self.me) {
@@ -136,8 +137,8 @@ impl Follower {
         }
     }
 
-    /// Follows one agent until the stream ends, or until this node is in Raft by a membership not before
-    /// `since`; says why it ended.
+    /// Follows one agent until the stream ends, or until a membership no older than `since` includes this node. Returns the
+    /// reason.
     async fn follow_one(&mut self, address: &str, since: MembershipId) -> Ended {
         let Self { me, sender, peers, leader_view, replica, is_in_touch, .. } = self;
         let mut was_heard = false;
@@ -174,7 +175,7 @@ impl Follower {
     }
 }
 
-/// Until it is time to ask whether this node, to which nothing happens, is still in Raft.
+/// Waits until this node has received nothing for long enough to check whether it is still in Raft.
 async fn is_left_alone(raft: &RaftHandle) {
     let asks_all_the_same = tokio::time::sleep(ASK_ALL_THE_SAME);
     let is_left = async {
@@ -189,14 +190,14 @@ async fn is_left_alone(raft: &RaftHandle) {
     }
 }
 
-/// How following somebody ended.
+/// The result of following one source.
 struct Ended {
     why: String,
-    /// Whether the other one was in touch with the cluster.
+    /// Whether the source was in contact with the cluster.
     was_heard: bool,
 }
 
-/// Whom another node knows to be in Raft; `None`: it didn't answer.
+/// Another node's view of the Raft membership; `None` if it did not respond.
 async fn raft_view(peers: &Peers, address: &str) -> Option<v1::RaftView> {
     let mut cluster = ClusterClient::new(peers.dial(address).ok()?);
     let asked = cluster.get_raft(v1::GetRaftRequest { stale: true });
@@ -248,7 +249,7 @@ fn apply(entry: v1::FollowEntry, replica: &mut NodeReplica) -> Result<(), String
     match entry.content {
         Some(v1::follow_entry::Content::Proposal(bytes)) => {
             if let Err(unknown) = replica.apply_encoded(entry.revision, &bytes) {
-                // The rule for Raft members holds here too: never skipped.
+                // As on Raft members, an entry that cannot be applied is never skipped.
                 tracing::error!(revision = entry.revision, error = %unknown, "the agent is stopping");
                 std::process::exit(1);
             }

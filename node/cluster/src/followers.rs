@@ -5,11 +5,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use muster_core::id::NodeId;
 
-/// The nodes that follow here, and by how many streams; cheap to clone.
+/// The nodes that follow this node, each with its number of streams; cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Followers(Arc<Mutex<BTreeMap<NodeId, usize>>>);
 
-/// Counts a stream for as long as it lives.
+/// Counts a stream until it is dropped.
 #[derive(Debug)]
 pub struct Following {
     all: Followers,
@@ -17,14 +17,14 @@ pub struct Following {
 }
 
 impl Followers {
-    /// One more stream to this node.
+    /// Registers a stream for `node`.
     #[must_use]
     pub fn begin(&self, node: NodeId) -> Following {
         self.change(node, |streams| streams + 1);
         Following { all: self.clone(), node }
     }
 
-    /// Those that follow now.
+    /// The current followers.
     #[must_use]
     pub fn now(&self) -> BTreeSet<NodeId> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()

@@ -16,13 +16,13 @@ use tokio::sync::watch;
 
 use crate::raft::RaftHandle;
 
-/// A member that knows of no leader looks so often for a new one before it asks the others: whoever led last may be the first
-/// of them, and does not answer any more.
+/// The number of attempts for which a member without a leader waits for a new one before it tries the other members. The first of
+/// them may be the previous leader, which no longer responds.
 const PATIENT_TURNS: usize = 8;
-/// How often a call that is under way looks whether the leader is heard again.
+/// How often a call in progress checks whether contact with a leader has resumed.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// What a node knows of the leadership.
+/// A node's view of the leadership.
 #[derive(Clone)]
 pub struct LeaderView {
     me: NodeId,
@@ -33,7 +33,7 @@ pub struct LeaderView {
 }
 
 impl LeaderView {
-    /// As this node's Raft and its copy of the state say.
+    /// Creates a view that is based on this node's Raft and its copy of the state.
     #[must_use]
     pub fn new(me: NodeId, raft: RaftHandle, state: watch::Receiver<Arc<State>>) -> Self {
         Self { me, raft, state, hint: Arc::default() }
@@ -55,8 +55,9 @@ impl LeaderView {
         self.raft.leader().map(NodeId).filter(|_| self.is_told())
     }
 
-    /// Whom a call for the leader goes to at its `turn`-th try, from 0: the leader, if this node knows it; nobody, while one may
-    /// be being elected. A node that hears of none asks the members one after the other, for any of them may lead by now.
+    /// The target of attempt number `turn` (from 0) of a call to the leader: the leader if it is known, or `None` while an
+    /// election may be in progress. A node without contact to a leader tries the members in turn, because any of them may be the
+    /// leader by now.
     #[must_use]
     pub fn whom_to_ask(&self, turn: usize) -> Option<NodeId> {
         let (leader, hears_one) = (self.leader(), self.raft.hears_a_leader());
@@ -70,8 +71,8 @@ impl LeaderView {
         guess(&state, self.me, self.hint(), turn).or(leader)
     }
 
-    /// Waits until it is known that another node than that one leads; for ever on a node outside Raft, and when Raft has
-    /// stopped. Whom a node without touch names says nothing.
+    /// Waits until a node other than `asked` is known to be the leader. Never returns on a node outside Raft, or once Raft has
+    /// stopped. The leader that Raft names is ignored while this node has no contact.
     pub async fn deposed(&self, asked: NodeId) {
         let mut leadership = self.raft.leadership();
         loop {
@@ -79,7 +80,7 @@ impl LeaderView {
             if is_another && self.is_told() && self.is_in_touch() {
                 return;
             }
-            // That a leader is heard again is no change of the leadership.
+            // Renewed contact with a leader is not reported as a leadership change, so poll for it.
             if let Ok(None) = tokio::time::timeout(LOOK_EVERY, leadership.changed()).await {
                 std::future::pending::<()>().await;
             }
@@ -92,12 +93,12 @@ impl LeaderView {
 
     fn is_told(&self) -> bool {
         let state = self.state.borrow();
-        // The first node of a cluster leads before its state says anything of members.
+        // The first node of a cluster is the leader before its state has any members.
         state.is_in_raft(self.me) || state.membership.configs.is_empty()
     }
 }
 
-/// Whether a member that knows of no leader is to hear of the next one soon. `heard_one`: there was one a moment ago.
+/// Whether a member without a leader can expect a new one soon. `heard_one`: it had contact with a leader very recently.
 fn awaits_election(state: &State, me: NodeId, heard_one: bool, turn: usize) -> bool {
     state.is_in_raft(me) && (heard_one || turn < PATIENT_TURNS)
 }
@@ -111,7 +112,7 @@ fn guess(state: &State, me: NodeId, hint: Option<NodeId>, turn: usize) -> Option
     }
 }
 
-/// One at each turn.
+/// Selects a different member on each turn.
 fn one_of_the_others(state: &State, me: NodeId, turn: usize) -> Option<NodeId> {
     let others = state.members_besides(me);
     others.get(turn % others.len().max(1)).copied()

@@ -20,8 +20,8 @@ use muster_auth::dial::Dial;
 /// The largest message that an agent accepts from another, in bytes.
 pub const MAX_MESSAGE_BYTES: usize = 8 << 20;
 
-/// The largest answer of the operator's API, in bytes. `musterctl` takes no larger one, and versions that know of no pages ask
-/// for all at once.
+/// The largest response of the operator API, in bytes. `musterctl` accepts no larger one, and versions without pagination request
+/// everything at once.
 pub const MAX_ANSWER_BYTES: usize = 64 << 20;
 
 /// Why a peer can't be called.
@@ -35,7 +35,7 @@ pub enum PeerError {
     BadAddress(String),
 }
 
-/// Channels to other agents, made on first use and kept.
+/// Channels to other agents, created on first use and cached.
 #[derive(Clone)]
 pub struct Peers {
     address_book: AddressBook,
@@ -47,13 +47,12 @@ struct Connected {
     addresses: Vec<String>,
     /// Which of the addresses is in use; failures move on to the next.
     turn: usize,
-    /// The limit that the channel was made with. A change of the timing replaces the channel.
+    /// The timeout that the channel was created with. A change of the timing replaces the channel.
     connect_timeout: Duration,
     channel: Channel,
 }
 
 impl Peers {
-    /// No channels yet.
     #[must_use]
     pub fn new(address_book: impl Into<AddressBook>, dialer: Arc<dyn Dial>) -> Self {
         Self { address_book: address_book.into(), dialer, channels: Arc::default() }
@@ -86,8 +85,8 @@ impl Peers {
         Ok(operators_api(self.channel(node)?))
     }
 
-    /// The same on a connection of its own, for streams that somebody reads as slowly as he likes: on the shared one, what
-    /// he leaves lying would hold up everything else that the two agents say.
+    /// Like [`Self::cluster`], but on a dedicated connection, for streams that a client may read slowly. On the shared
+    /// connection, unread data would block all other traffic between the two agents.
     ///
     /// # Errors
     /// [`PeerError`] when its address isn't known.
@@ -98,7 +97,7 @@ impl Peers {
         Ok(operators_api(self.dial_node(node, address)?))
     }
 
-    /// A client of another agent's door for hosts that join, to pass one's wish on.
+    /// A client of another agent's join service, for forwarding a join request.
     ///
     /// # Errors
     /// [`PeerError`] when its address isn't known.
@@ -112,7 +111,7 @@ impl Peers {
         self.address_book.timing().call_timeout()
     }
 
-    /// Tells that a call failed: the next one tries the node's next address.
+    /// Records that a call failed, so that the next one tries the node's next address.
     pub fn failed(&self, node: NodeId) {
         let mut channels = lock(&self.channels);
         if let Some(old) = channels.get(&node).filter(|c| c.addresses.len() > 1) {
@@ -145,7 +144,7 @@ impl Peers {
     }
 
     fn dial_node(&self, node: NodeId, address: &str) -> Result<Channel, PeerError> {
-        // A channel's tasks stay where it was made, and all later calls share it.
+        // A channel's tasks stay on the runtime where it was created, and all later calls share it.
         let general = muster_base::raft_thread::general();
         let _there = general.enter();
         Ok(self.dialer.dial(&self.settings(address)?, address, Expected::Node(node)))
@@ -176,7 +175,7 @@ pub fn settings(address: &str) -> Result<Endpoint, PeerError> {
         .keep_alive_timeout(Duration::from_secs(2)))
 }
 
-/// Who speaks: stands first in every message between agents.
+/// The sender's identity, which is the first field of every message between agents.
 #[must_use]
 pub fn sender(state: &State, me: NodeId) -> v1::Sender {
     let (cluster, incarnation) = state.cluster.as_ref().map_or((0, 0), |c| (c.id.0, c.incarnation.0));

@@ -24,13 +24,13 @@ use muster_base::clock;
 use muster_base::request_ids::{HeldRequestId, RequestIds};
 use muster_base::submit::{Submit, SubmitError};
 
-/// How long a write is tried by default.
+/// The default time limit for retrying a write.
 pub const SUBMIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Between two tries: long enough not to be a burden, short against an election.
+/// The pause between two attempts: long enough to add little load, and short compared with an election.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// How long one forwarded try may take.
+/// The timeout of one forwarded attempt.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(3);
-/// The same for a node that doesn't know the leader: it asks one member after the other, and a frozen one must not hold up a
+/// The same timeout on a node that does not know the leader. It tries the members in turn, and a frozen one must not delay a
 /// planned move.
 const VOTER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The field number of `Proposal.stamp_ms`, as a varint field's tag.
@@ -44,21 +44,20 @@ pub struct Proposer {
     leader_view: LeaderView,
     peers: Peers,
     state: watch::Receiver<Arc<State>>,
-    /// This agent as a client: its commands are idempotent by themselves, so they carry no number.
+    /// This agent as a client. Its commands are inherently idempotent, so they carry no sequence number.
     actor: Actor,
     request_ids: RequestIds,
-    /// Stamps what this node proposes as the leader.
+    /// Timestamps the commands that this node proposes as the leader.
     time: Arc<ClusterClock>,
 }
 
-/// What one try came to.
+/// The result of one attempt.
 enum Try {
     Done(Result<Reply, Refusal>),
     Again(String),
 }
 
 impl Proposer {
-    /// A proposer of this node.
     #[must_use]
     pub fn new(
         me: NodeId,
@@ -80,7 +79,7 @@ impl Proposer {
         }
     }
 
-    /// The cluster's time after what `state` has seen; every write is stamped with it.
+    /// The cluster time, given `state`. Every write is stamped with it.
     #[must_use]
     pub fn now(&self, state: &State) -> Timestamp {
         self.time.now(state)
@@ -92,12 +91,12 @@ impl Proposer {
         &self.time
     }
 
-    /// Submits a command for somebody, with a request id of theirs; without one it gets one of this agent's, so that
-    /// what is tried again here is applied once.
+    /// Submits a command on behalf of a caller, with the caller's request id. Without one, this agent assigns an id, so that a
+    /// command that is retried here is applied only once.
     ///
     /// # Errors
-    /// [`SubmitError::Refused`] when the cluster refused it, [`SubmitError::Unavailable`] when no leader took it
-    /// in time; in that case it may or may not be applied later, and can be retried with the same request id.
+    /// [`SubmitError::Refused`] when the cluster refused it, [`SubmitError::Unavailable`] when no leader accepted it in time; in
+    /// that case it may or may not be applied later, and can be retried with the same request id.
     pub async fn submit_for(
         &self,
         actor: &Actor,
@@ -131,10 +130,10 @@ impl Proposer {
         }
     }
 
-    /// Proposes here, once; for a command that another agent forwarded.
+    /// Makes one local attempt to propose a command that another agent has forwarded.
     ///
     /// # Errors
-    /// When this node is not the leader, or Raft could not take it.
+    /// When this node is not the leader, or Raft could not accept it.
     pub async fn propose_here(&self, encoded: &Bytes) -> Result<Result<Reply, Refusal>, ProposeError> {
         let stamp = self.now(&self.state.borrow());
         let applied = self.raft.propose(stamped(encoded, stamp)).await?;
@@ -164,12 +163,12 @@ impl Proposer {
         };
         let knows_the_leader = self.leader_view.leader() == Some(node) && self.raft.hears_a_leader();
         let limit = if knows_the_leader { FORWARD_TIMEOUT } else { VOTER_TIMEOUT };
-        // Borrowed for itself: whoever borrows twice, and is met by a writer in between, waits for ever.
+        // A separate statement releases the borrow at once: two overlapping borrows deadlock if a writer arrives between them.
         let sender = sender(&self.state.borrow(), self.me);
         let request = v1::ForwardRequest { sender: Some(sender), proposal: encoded.clone() };
         let answer = tokio::select! {
             answer = tokio::time::timeout(limit, client.forward(request)) => answer,
-            // The one that was asked may be gone for good; its successor is asked the same again.
+            // The contacted node may be gone permanently, so the request is repeated on its successor.
             () = self.leader_view.deposed(node) => {
                 self.peers.failed(node);
                 return Try::Again(format!("node #{node} is no longer the leader"));

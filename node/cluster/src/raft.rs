@@ -67,29 +67,28 @@ use muster_storage::snapshot::Snapshots;
 
 /// The largest command: a batch holds at least one, and must fit a message between peers.
 pub const MAX_COMMAND_BYTES: usize = 4 << 20;
-/// Where the log is, under [`Options::directory`].
+/// The directory of the log, under [`Options::directory`].
 pub const LOG_DIRECTORY: &str = "log";
-/// Where the snapshots are, under [`Options::directory`].
+/// The directory of the snapshots, under [`Options::directory`].
 const SNAPSHOT_DIRECTORY: &str = "snapshots";
-/// A snapshot is written every so many entries.
+/// The number of entries between two snapshots.
 pub const SNAPSHOT_EVERY: u64 = 10_000;
-/// The same when so many bytes of commands were applied since the last one.
+/// A snapshot is also written once this many bytes of commands have been applied since the last one.
 pub const SNAPSHOT_BYTES: u64 = 64 << 20;
-/// How far the log reaches back beyond the newest snapshot, in snapshots: for followers that lag, and so that
-/// log and older snapshot still make up the state when the newest snapshot is damaged.
+/// How much log is retained before the newest snapshot, in snapshot intervals. It serves lagging followers, and lets the state be
+/// rebuilt from the older snapshot if the newest one is damaged.
 const KEEP_SNAPSHOTS: u64 = 2;
-/// The log is shortened in steps of at least this many entries: a purge costs a sync.
+/// The log is purged in steps of at least this many entries: a purge costs a sync.
 const PURGE_BATCH: u64 = 1_000;
 /// The most entries in one message to a peer.
 const MAX_PAYLOAD_ENTRIES: u64 = 1_024;
-/// How long a peer may take nothing of a snapshot before the transfer is given up. openraft hands three
-/// quarters of it to the network.
+/// How long a snapshot transfer may stall before it is aborted. openraft passes three quarters of this time to the network layer.
 const SNAPSHOT_STALL_MS: u64 = 30_000;
 /// The pauses between attempts to replicate to an unreachable peer. Services are moved to a peer as soon as its agent is back, and
 /// stay down until it has their assignments, so the pause must remain short.
 const BACKOFF: &str = "50ms 100ms 100ms 100ms";
 
-/// What [`start`] needs.
+/// The parameters of [`start`].
 pub struct Options {
     /// This node.
     pub id: u64,
@@ -101,21 +100,21 @@ pub struct Options {
     pub directory: PathBuf,
     /// Encrypts the snapshots on the disk.
     pub storage_key: Arc<SealingKey>,
-    /// How peers are reached.
+    /// Opens connections to peers.
     pub dialer: Arc<dyn Dial>,
-    /// Where they are now; of a peer that it doesn't know, what the list of members says counts.
+    /// Looks up the current addresses of a peer. For a peer that it does not know, the addresses in the membership apply.
     pub locate: Locate,
-    /// The lease's part of the log (LEASES.md R2b).
+    /// Notifies the lease voter of membership entries in the log (LEASES.md R2b).
     pub gate: Arc<dyn VoterGate>,
     /// The application, in its initial state.
     pub replica: Box<dyn Replica>,
-    /// A snapshot is written every so many entries; see [`SNAPSHOT_EVERY`].
+    /// The number of entries between two snapshots; see [`SNAPSHOT_EVERY`].
     pub snapshot_every: u64,
-    /// The same after so many bytes; see [`SNAPSHOT_BYTES`].
+    /// The number of command bytes between two snapshots; see [`SNAPSHOT_BYTES`].
     pub snapshot_bytes: u64,
 }
 
-/// Why Raft could not be started. Nothing has been changed then.
+/// Why Raft could not be started. Nothing has been changed in that case.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The log can't be opened.
@@ -130,26 +129,23 @@ pub enum StartError {
     /// The entries of the log can't be read.
     #[error("the log cannot be read")]
     Read(#[source] std::io::Error),
-    /// The timing is not one that Raft can work with.
+    /// The timing is invalid for Raft.
     #[error("invalid timing: {detail}")]
     Timing {
-        /// What is wrong.
         detail: String,
     },
-    /// The state can't be restored: a command of the log that this version doesn't know, a store that
-    /// contradicts itself.
+    /// The state cannot be restored: the log has a command that this version does not know, or the store is inconsistent.
     #[error("the state cannot be restored: {detail}")]
     Restore {
-        /// What is wrong.
         detail: String,
     },
 }
 
-/// Opens the stores, restores the state up to the last entry known to be committed, and starts Raft.
-/// Peers are answered once the returned service is mounted on the agent's server.
+/// Opens the stores, restores the state up to the last entry known to be committed, and starts Raft. Peers are served once the
+/// returned service is mounted on the agent's server.
 ///
 /// # Errors
-/// [`StartError`]; each names what to do.
+/// [`StartError`]; each message names the remedy.
 pub async fn start(options: Options) -> Result<(RaftHandle, RaftService), StartError> {
     let directory = options.directory.join(LOG_DIRECTORY);
     let log = file_work(move || Log::open(&directory).map_err(StartError::from)).await?;
@@ -245,9 +241,8 @@ fn config(options: &Options) -> Result<Config, StartError> {
     let config = Config {
         cluster_name: format!("{:032x}", options.group.cluster_id),
         heartbeat_interval: heartbeat_ms,
-        // A follower that has just answered an append needs no heartbeat; an idle one gets every one of them.
-        // Where the election follows the heartbeat closely, every one is sent: one that was passed over goes out up to half
-        // a heartbeat late.
+        // A follower that has just responded to an append needs no heartbeat; an idle follower gets all of them. If the election
+        // timeout is close to the heartbeat interval, none is skipped, because a skipped one is sent up to half an interval late.
         heartbeat_min_interval: Some(if heartbeat_ms * 7 / 4 < election_min_ms {
             heartbeat_ms / 2
         } else {
@@ -261,8 +256,8 @@ fn config(options: &Options) -> Result<Config, StartError> {
         max_in_snapshot_log_to_keep: options.snapshot_every * KEEP_SNAPSHOTS,
         replication_lag_threshold: options.snapshot_every * (KEEP_SNAPSHOTS + 1),
         purge_batch_size: PURGE_BATCH.min(options.snapshot_every),
-        // The leader's disk and the followers' work at the same time (Ongaro's thesis, section 10.2.1): the leader counts
-        // itself only once its own write is on the disk.
+        // The leader and the followers write to disk in parallel (Ongaro's thesis, section 10.2.1). The leader counts itself only
+        // once its own write is durable.
         broadcast_submitted_on_append: Some(true),
         enable_pre_vote: Some(true),
         // A restarted leader would otherwise campaign immediately, without a pre-vote, and could disrupt the election of

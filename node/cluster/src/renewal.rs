@@ -23,28 +23,27 @@ use muster_auth::store::{Store, StoreError};
 use muster_base::catch_up::{Behind, state_at};
 use muster_base::submit::{Submit, SubmitError};
 
-/// Between two tries.
+/// The pause between two attempts.
 const RETRY: Duration = Duration::from_secs(5);
-/// Between two looks at changes of the state.
+/// The minimum interval between two checks that state changes cause.
 const PAUSE: Duration = Duration::from_millis(500);
-/// How often the time that is left is looked at.
+/// How often the remaining lifetime is checked.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
 /// How long another agent may take to sign; it commits an entry.
 const ASK_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long this node's copy of the state may take to know of the new certificate: each further try is an entry of the log.
+/// How long to wait for the local state to include the new certificate. Each further attempt adds an entry to the log.
 const CATCH_UP_TIME: Duration = Duration::from_secs(600);
 
-/// What renewing needs.
+/// The dependencies of the renewal loop.
 pub struct Renewal {
     /// This node.
     pub me: NodeId,
     /// The credentials in use.
     pub live: ReloadableCredentials,
-    /// Where they are kept.
+    /// Stores the credentials on disk.
     pub store: Store,
     /// The state as applied.
     pub state: watch::Receiver<Arc<State>>,
-    /// Writes.
     pub proposer: Proposer,
     /// The other agents.
     pub peers: Peers,
@@ -88,7 +87,7 @@ impl Renewal {
         }
     }
 
-    /// Does what is due; how long to wait at most before the next look.
+    /// Performs any renewal that is due. Returns the maximum time until the next check.
     async fn look_after(&mut self, last_request: &mut Option<names::Request>) -> Duration {
         let state = self.state.borrow_and_update().clone();
         if let Err(error) = self.follow_trust(&state) {
@@ -123,7 +122,7 @@ impl Renewal {
         LOOK_EVERY
     }
 
-    /// Trusts whom the state trusts.
+    /// Updates the trusted CAs from the state.
     fn follow_trust(&self, state: &State) -> Result<(), RenewError> {
         let Some(next) = trusting(state, &self.live.credentials())? else { return Ok(()) };
         self.store.save(&next)?;
@@ -143,7 +142,7 @@ impl Renewal {
         self.take(key, issued)
     }
 
-    /// As a member of Raft: the entry by the leader, the signature by this node.
+    /// Renews on a Raft member: the leader commits the entry, and this node signs the certificate.
     async fn sign_here(&mut self, request: &[u8]) -> Result<Issued, RenewError> {
         let command = Command::IssueCertificate(NewCertificate::Node { node: self.me, token_hash: None });
         let revision = self.proposer.submit(command).await?.revision;
@@ -189,10 +188,10 @@ impl Renewal {
     }
 }
 
-/// The credentials as they are amid the CAs of this state; none when they are so already.
+/// Returns the credentials updated with the CAs of this state, or `None` if they are up to date.
 fn trusting(state: &State, credentials: &Credentials) -> Result<Option<Credentials>, RenewError> {
-    // After a restart the state may be older than the credentials, and must not take their trust back: the CA
-    // that signed them may be one that this state has not heard of yet.
+    // After a restart, the state may be older than the credentials, and must not roll back their trusted CAs: it may not have the
+    // CA that signed them yet.
     if state.revision.0 < credentials.identity().certificate.0 {
         return Ok(None);
     }
@@ -204,8 +203,8 @@ fn trusting(state: &State, credentials: &Credentials) -> Result<Option<Credentia
     Ok(Some(credentials.amid(trust, above)?))
 }
 
-/// Without a quorum, as after a long time in which the whole cluster was off: a member of Raft holds the CA's key,
-/// and extends the certificate that it has.
+/// Renews without a quorum, for example after the whole cluster was off for a long time. A Raft member holds the CA's key, and
+/// extends its current certificate.
 fn sign_alone(
     state: &State,
     me: NodeId,
@@ -217,7 +216,8 @@ fn sign_alone(
     Ok((key, issued))
 }
 
-/// At half of its life, when another CA signs, or if it was issued while a clock was ahead.
+/// Renewal is due at half of the lifetime, when the signing CA has changed, or if the certificate was issued while a clock was
+/// ahead.
 fn is_due(state: &State, identity: &muster_tls::Identity, now: Timestamp) -> bool {
     let replaced =
         state.signing_authority().is_some_and(|a| a.id > identity.certificate && state.authorities.len() > 1);
@@ -226,7 +226,7 @@ fn is_due(state: &State, identity: &muster_tls::Identity, now: Timestamp) -> boo
     replaced || is_from_the_future || identity.half_life() <= now
 }
 
-/// In the last quarter of its life.
+/// Whether the certificate is in the last quarter of its lifetime.
 fn is_urgent(identity: &muster_tls::Identity, now: Timestamp) -> bool {
     let half = identity.half_life().0;
     let three_quarters = half + identity.ends.0.saturating_sub(half) / 2;

@@ -27,15 +27,15 @@ use muster_storage::snapshot::{RecordReader, RecordWriter, SnapshotError};
 /// How many batches of events a slow watcher may be behind before it has to read the history again.
 const EVENT_QUEUE: usize = 1024;
 
-/// What the replica tells the rest of the agent.
+/// The channels through which the replica publishes to the rest of the agent.
 #[derive(Clone)]
 pub struct Published {
     /// The state after each batch.
     pub state: watch::Receiver<Arc<State>>,
-    /// The same state, but nobody is woken for observations: they are most of all entries, and give an agent
-    /// nothing to do on its own host.
+    /// The same state, but observations do not wake the receivers. They make up most entries, and require no action from an agent
+    /// on its own host.
     pub structural_changes: watch::Receiver<Arc<State>>,
-    /// The last revision that changed the topology or what is observed; told after the state that holds it.
+    /// The last revision that changed the topology or an observation. It is published after the state that includes it.
     pub to_control: watch::Receiver<Revision>,
     /// The events of each entry that had some.
     pub events: broadcast::Sender<Arc<Vec<Event>>>,
@@ -49,7 +49,7 @@ pub struct NodeReplica {
     publish: watch::Sender<Arc<State>>,
     publish_calmly: watch::Sender<Arc<State>>,
     tell_controller: watch::Sender<Revision>,
-    /// The first and the last of the newest entries in a row that wake nobody there.
+    /// The first and the last index of the latest run of entries that do not wake the receivers of `publish_calmly`.
     quiet: (u64, u64),
     events: broadcast::Sender<Arc<Vec<Event>>>,
     entries: Entries,
@@ -58,7 +58,7 @@ pub struct NodeReplica {
 }
 
 impl NodeReplica {
-    /// An empty replica, and what it publishes.
+    /// Creates an empty replica and the channels on which it publishes.
     #[must_use]
     pub fn new(lease_voter: LeaseVoter, history: History) -> (Self, Published) {
         let (publish, state) = watch::channel(Arc::default());
@@ -114,7 +114,7 @@ impl NodeReplica {
     /// Applies an encoded proposal.
     ///
     /// # Errors
-    /// When it can't be decoded: the agent must stop then.
+    /// If it cannot be decoded. The agent must then stop.
     pub fn apply_encoded(&mut self, index: u64, payload: &Bytes) -> Result<Outcome, FatalApply> {
         let proposal = muster_wire::decode_proposal(payload).map_err(|error| FatalApply {
             detail: format!("{error}; install the version of Muster that the other agents run"),
@@ -157,14 +157,14 @@ impl NodeReplica {
         self.state = state;
         self.lease_voter.snapshot_installed(&self.state);
         self.entries.clear();
-        // What was applied elsewhere went past this history.
+        // Entries that the snapshot covers were not applied here, so the history lacks their audit records.
         let mut records: Vec<_> = self.state.audit.records().collect();
         records.sort_by_key(|record| (record.revision, record.sequence));
         records.into_iter().for_each(|record| self.history.append_audit(record));
         self.publish_state();
     }
 
-    /// Publishes the state, unless what is published is newer.
+    /// Publishes the state, unless the published state is newer.
     pub fn publish_state(&mut self) {
         let state = Arc::new(self.state.clone());
         self.publish.send_if_modified(|published| {
@@ -195,11 +195,11 @@ impl NodeReplica {
             self.history.append(history_event(sequence, event));
         }
         let events = Arc::new(events);
-        // Without a watcher there is nobody to tell.
+        // Sending fails only if there are no watchers.
         let _watchers = self.events.send(events);
     }
 
-    /// LEASES.md R2: what the voter's half must know is told before anything of the next entry is applied.
+    /// LEASES.md R2: the lease voter is notified of an entry before any part of the next entry is applied.
     fn tell_acks(&self, proposal: &Proposal, accepted: bool) {
         self.lease_voter.applied(|entry| {
             if accepted {
@@ -328,7 +328,7 @@ struct FrozenState(State);
 
 impl Frozen for FrozenState {
     fn write(self: Box<Self>, records: &mut RecordWriter) -> Result<(), SnapshotError> {
-        // Snapshots of Raft stay among its members, which may all become voters: they hold the keys.
+        // Raft snapshots include the session keys, because they stay among Raft members, all of which may become voters.
         muster_wire::write_state(&self.0, SessionKeys::Include, |record| {
             records.record(&record.encode_to_vec())
         })

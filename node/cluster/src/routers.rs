@@ -1,9 +1,9 @@
 //! Waits until the load balancers and DNS servers of all nodes have seen a revision.
 //!
 //! A node that drains connections calls `AwaitRouting` on one voter, the coordinator. The coordinator calls every other live
-//! node, and these answer only for themselves. One round of calls serves all requests that are waiting when it begins.
+//! node, and these respond only for themselves. One round of calls serves all requests that are waiting when it begins.
 //!
-//! Each node derives the coordinator from its own state. While two nodes disagree, a drain may get the answer of a single node.
+//! Each node derives the coordinator from its own state. While two nodes disagree, a drain may get the response of a single node.
 //! It then relies on the fixed delay that follows, as it does after a timeout.
 
 use std::collections::BTreeMap;
@@ -33,7 +33,7 @@ const CALLS_MAX: usize = 128;
 /// The pause before a coordinator that failed is called again.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// Returns the node that answers for all nodes: the live voter with the lowest ID.
+/// Returns the node that responds on behalf of all nodes: the live voter with the lowest ID.
 #[must_use]
 pub fn coordinator(state: &State) -> Option<NodeId> {
     state.membership.voters().into_iter().find(|voter| is_live(state, *voter))
@@ -122,7 +122,7 @@ impl PeerRouters {
         Self { me, state, peers, rounds: Rounds::default() }
     }
 
-    /// Calls until a coordinator has answered. The newest topology covers all instances that are leaving this node.
+    /// Calls until a coordinator has responded. The newest topology covers all instances that are leaving this node.
     async fn ask_coordinator(&self, at_least: Revision) -> Revision {
         loop {
             let state = Arc::clone(&self.state.borrow());

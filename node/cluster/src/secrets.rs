@@ -36,18 +36,16 @@ const PLACE: &[u8] = b"muster secret 1";
 /// Why a value can't be read here.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SecretError {
-    /// The cluster has not been made.
+    /// The cluster has not been created yet.
     #[error("there is no cluster yet")]
     NoCluster,
     /// This node has not fetched the key yet.
     #[error("this node does not have the key {0} yet")]
     NoKey(SecretKeyId),
-    /// The encryption.
+    /// Encryption or decryption failed.
     #[error("secret {name}: {source}")]
     Seal {
-        /// Which.
         name: SecretName,
-        /// Why.
         source: SealError,
     },
 }
@@ -61,7 +59,7 @@ impl From<SecretError> for ApiError {
     }
 }
 
-/// What an encrypted value belongs to: moved under another name, key or cluster it can't be decrypted.
+/// The associated data of an encrypted value, so that it cannot be decrypted under another name, key or cluster.
 fn place(cluster: ClusterId, key: SecretKeyId, name: &SecretName) -> Vec<u8> {
     [PLACE, &cluster.0.to_be_bytes(), &key.0, name.as_str().as_bytes()].concat()
 }

@@ -10,11 +10,11 @@ use tokio::time::Instant;
 use super::status::{RaftStatus, Role};
 use muster_base::clock;
 
-/// A leader is believed in for so many of the longest election timeouts, and one heartbeat, after its last sign of
-/// life: where there is a quorum another one has been elected by then.
+/// A leader is trusted for this many maximum election timeouts, plus one heartbeat, after its last contact. If there is a quorum,
+/// a new leader has been elected by then.
 const SILENT_ELECTIONS: u32 = 2;
 
-/// When this node last answered its leader.
+/// When this node last responded to its leader.
 pub(crate) struct Contact {
     patience: Duration,
     heard_at: Mutex<Option<Instant>>,
@@ -27,18 +27,18 @@ impl Contact {
         Self { patience: election * SILENT_ELECTIONS + heartbeat, heard_at: Mutex::new(None) }
     }
 
-    /// The leader sent something, and this node accepted that it leads.
+    /// Records a message from a node that this node accepts as its leader.
     pub(super) fn heard(&self) {
         *self.heard_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(clock::monotonic());
     }
 
-    /// When a leader last sent something.
+    /// When the last message from a leader arrived.
     pub(super) fn heard_at(&self) -> Option<Instant> {
         *self.heard_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the leader that `status` names has shown lately that it leads: to this node, or, if this is the
-    /// node, by the answers of a quorum.
+    /// Whether the leader in `status` has recently proved its leadership: by a message to this node or, if this node is the
+    /// leader, by responses from a quorum.
     pub(super) fn confirms(&self, status: &RaftStatus) -> bool {
         match status.role {
             Role::Leader if status.is_only_voter() => true,
@@ -47,7 +47,7 @@ impl Contact {
         }
     }
 
-    /// The age of the evidence that [`Self::confirms`] judges.
+    /// The age of the evidence that [`Self::confirms`] evaluates.
     pub(super) fn age(&self, status: &RaftStatus) -> Option<Duration> {
         match status.role {
             Role::Leader if status.is_only_voter() => Some(Duration::ZERO),
@@ -58,7 +58,7 @@ impl Contact {
         }
     }
 
-    /// Whether a leader has sent something lately.
+    /// Whether a message from a leader has arrived recently.
     pub(super) fn is_fresh(&self) -> bool {
         self.heard_at().is_some_and(|at| clock::monotonic().saturating_duration_since(at) <= self.patience)
     }

@@ -8,7 +8,7 @@ use super::types::TypeConfig;
 /// Why a proposal was not applied, or not known to be.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Another node leads.
+    /// Another node is the leader.
     #[error("this node is not the leader")]
     NotLeader {
         /// The leader, when one is known.
@@ -20,13 +20,11 @@ pub enum ProposeError {
     /// The command is larger than [`MAX_COMMAND_BYTES`].
     #[error("the command has {bytes} bytes, more than the {MAX_COMMAND_BYTES} allowed")]
     TooLarge {
-        /// Its size.
         bytes: usize,
     },
-    /// Raft has stopped on this node; the agent must end.
+    /// Raft has stopped on this node; the agent must exit.
     #[error("Raft has stopped: {reason}")]
     Fatal {
-        /// Why.
         reason: String,
     },
     /// No quorum within the time. The command may still be applied.
@@ -37,7 +35,7 @@ pub enum ProposeError {
 /// Why a linearizable read is not possible here and now.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// Another node leads.
+    /// Another node is the leader.
     #[error("this node is not the leader")]
     NotLeader {
         /// The leader, when one is known.
@@ -49,7 +47,6 @@ pub enum ReadError {
     /// Raft has stopped on this node.
     #[error("Raft has stopped: {reason}")]
     Fatal {
-        /// Why.
         reason: String,
     },
 }
@@ -60,23 +57,21 @@ pub enum ChangeError {
     /// The proposal failed.
     #[error(transparent)]
     Propose(#[from] ProposeError),
-    /// A change is under way already, or the leader's term has only begun: repeat it later.
+    /// Another change is in progress, or the leader's term has only just begun. Retry later.
     #[error("the membership cannot be changed right now: {detail}")]
     Busy {
-        /// What is under way.
         detail: String,
     },
     /// The change itself is impossible or unsafe.
     #[error("refused: {detail}")]
     Refused {
-        /// Why.
         detail: String,
     },
 }
 
 /// Why openraft refused a proposal.
 pub(super) enum Refusal {
-    /// The leader could not take it yet; nothing was appended.
+    /// The leader could not accept it yet; nothing was appended.
     NotYet,
     /// Everything else.
     Other(ProposeError),

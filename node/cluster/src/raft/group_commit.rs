@@ -15,17 +15,18 @@ use tokio::sync::{mpsc, oneshot};
 use super::handle::OpenRaft;
 use super::types::{Applied, Payload, TypeConfig};
 
-/// So many proposals wait in the queue, and go in one group; others wait for a place there.
+/// The capacity of the queue, and the maximum size of a group. Further proposals wait for space in the queue.
 const GROUP_MAX: usize = 1024;
-/// So long a group waits at most for the one before it. Over a long way or a slow disk several are under way at once.
+/// The longest time that a group waits for the previous one. With a slow link or disk, several groups are in flight at once.
 const PATIENCE: Duration = Duration::from_millis(3);
-/// The same behind a group of [`MANY`], whose round takes longer.
+/// The same limit after a group of at least [`MANY`], whose round takes longer.
 const PATIENCE_WITH_MANY: Duration = Duration::from_millis(10);
-/// Writers that were answered together come back together. If there were at least so many, the next group waits for them.
+/// Writers that got their responses together tend to write again together. If there were at least this many, the next group waits
+/// for them.
 const MANY: usize = 4;
-/// It goes as soon as it has so many: while its round is under way, the rest make the next one.
+/// The group is submitted as soon as it has this many proposals. The rest form the next group while its round is in flight.
 const ENOUGH: usize = 32;
-/// So long after their answers they are waited for.
+/// How long to wait for those writers after their responses.
 const LINGER: Duration = Duration::from_millis(2);
 
 type Written = Result<Applied, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;
@@ -36,7 +37,7 @@ type Waiting = (Payload, oneshot::Sender<Written>);
 pub(super) struct GroupCommit(mpsc::Sender<Waiting>);
 
 impl GroupCommit {
-    /// It, and the work that must run for it.
+    /// Returns the handle, and the future that the caller must run for it.
     pub(super) fn new(raft: OpenRaft) -> (Self, impl Future<Output = ()>) {
         let (queue, waiting) = mpsc::channel(GROUP_MAX);
         (Self(queue), gather(raft, waiting))
@@ -59,7 +60,7 @@ async fn gather(raft: OpenRaft, mut waiting: mpsc::Receiver<Waiting>) {
         let all = group.drain(..).chain(std::iter::from_fn(|| waiting.try_recv().ok()));
         let (commands, answers): (Vec<_>, Vec<_>) = all.take(GROUP_MAX).unzip();
         let writers = answers.len();
-        // Who is not answered takes it that Raft has stopped.
+        // Writers that get no response conclude that Raft has stopped.
         let Ok(outcomes) = raft.client_write_many(commands, WriteOption::default()).await else { return };
         let mut telling = Box::pin(tell(outcomes, answers));
         let is_awaited = async {
@@ -74,7 +75,8 @@ async fn gather(raft: OpenRaft, mut waiting: mpsc::Receiver<Waiting>) {
     }
 }
 
-/// Lets the writers that were just answered join the next group. Otherwise the first of them would get a round for itself.
+/// Lets the writers that have just got their responses join the next group. Otherwise the first of them would get a round for
+/// itself.
 async fn linger<T>(answered: usize, group: &mut Vec<T>, waiting: &mut mpsc::Receiver<T>) {
     let expected = (answered + group.len() + waiting.len()).min(ENOUGH);
     if expected >= MANY {
@@ -84,14 +86,14 @@ async fn linger<T>(answered: usize, group: &mut Vec<T>, waiting: &mut mpsc::Rece
     }
 }
 
-/// Hands each outcome to who waits for it.
+/// Sends each outcome to its proposer.
 async fn tell(
     mut outcomes: impl Stream<Item = Result<WriteResult<TypeConfig>, Fatal<TypeConfig>>> + Unpin,
     answers: Vec<oneshot::Sender<Written>>,
 ) {
     for answer in answers {
         let Some(Ok(outcome)) = outcomes.next().await else { return };
-        // Who asked may have given up.
+        // The proposer may have timed out.
         drop(answer.send(outcome.map(|written| written.response).map_err(RaftError::APIError)));
     }
 }
@@ -102,7 +104,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_many_writers_are_waited_for_and_not_for_long() {
-        // So many were answered, and are back after 1 ms; the group's size, and how long it waited.
+        // The writers that got a response, those that return after 1 ms, and the expected group size and wait.
         for (answered, back, expected) in [(3, 3, (0, 0)), (4, 4, (4, 1)), (9, 8, (8, 2)), (99, 32, (32, 1))]
         {
             let ((queue, mut waiting), mut group) = (mpsc::channel(GROUP_MAX), Vec::new());

@@ -36,7 +36,7 @@ type ServerMetrics = openraft::type_config::alias::WatchReceiverOf<TypeConfig, R
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long one entry of a membership change may take.
 pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long to wait before a proposal is repeated that a new leader could not take yet.
+/// The pause before retrying a proposal that a new leader could not accept yet.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(5);
 
 /// Raft on this node. Cheap to clone.
@@ -51,11 +51,11 @@ pub struct RaftHandle {
     rollback: Rollback,
     pub(super) election_max: Duration,
     pub(super) heartbeat: Duration,
-    /// Names successors until one leads.
+    /// The task that names successors until one of them is the leader.
     pub(super) hand_over: Arc<Mutex<Option<AbortOnDropHandle<()>>>>,
     /// The end and the duration of the latest [`Self::measure_commit`].
     measured: Arc<Mutex<Option<(Instant, Duration)>>>,
-    /// They end with the last handle: a task must not keep Raft alive.
+    /// Aborted when the last handle is dropped, because a task must not keep Raft alive.
     _tasks: Arc<[AbortOnDropHandle<()>; 5]>,
 }
 
@@ -115,7 +115,7 @@ impl RaftHandle {
             return Err(ProposeError::TooLarge { bytes: command.len() });
         }
         let attempts = async {
-            // A new leader takes nothing until a quorum has answered it once: that is worth a short wait.
+            // A new leader accepts no proposals until a quorum has responded once, so wait briefly.
             let give_up = Instant::now() + self.election_max;
             loop {
                 match self.proposals.write(command.clone()).await {
@@ -137,7 +137,7 @@ impl RaftHandle {
     pub async fn measure_commit(&self, next_voters: &BTreeSet<u64>) -> Duration {
         let begin = Instant::now();
         let commit = async {
-            // A refusal is also met by the change that follows.
+            // If this write is refused, the change that follows is refused too.
             let written = Some(self.raft.write_blank().await.ok()?.log_id);
             let is_stored = |metrics: &openraft::RaftMetrics<TypeConfig>| {
                 let Some(matched) = &metrics.replication else { return true };
@@ -160,14 +160,14 @@ impl RaftHandle {
         (end.elapsed() < 2 * PROPOSE_TIMEOUT).then_some(time)
     }
 
-    /// Returns once this node's state holds everything that was acknowledged anywhere before the call: it
-    /// asks a quorum whether this node still leads (ReadIndex), never a clock.
+    /// Returns once this node's state includes everything that was acknowledged anywhere before the call. It confirms the
+    /// leadership with a quorum (ReadIndex), and never relies on a clock.
     ///
     /// # Errors
     /// [`ReadError`].
     pub async fn read_barrier(&self) -> Result<(), ReadError> {
         let at = Instant::now();
-        // Each round needs new answers, and only so many are of requests from before.
+        // The loop terminates: each round needs new responses, and only a finite number of them belong to earlier requests.
         loop {
             let since = Sent { term: self.read_index().await?, at };
             let membership = Arc::clone(&self.raft.server_metrics().borrow_watched().membership_config);
@@ -177,7 +177,7 @@ impl RaftHandle {
         }
     }
 
-    /// One round of openraft's; the term in which this node leads.
+    /// Runs one ReadIndex round of openraft, and returns the term in which this node is the leader.
     async fn read_index(&self) -> Result<u64, ReadError> {
         match self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
             Ok(read) => Ok(position(read.log_id()).term),
@@ -189,7 +189,7 @@ impl RaftHandle {
         }
     }
 
-    /// Makes a new cluster with this node as its only voter, and returns when it leads.
+    /// Creates a new cluster with this node as its only voter, and returns once it is the leader.
     ///
     /// # Errors
     /// [`ChangeError::Refused`] when this node belongs to a cluster already.
@@ -214,7 +214,7 @@ impl RaftHandle {
                     return Err(ProposeError::Fatal { reason }.into());
                 }
             }
-            // Its first entries are applied: only then can members be added.
+            // Members can be added only after the first entries are applied.
             self.read_barrier().await.map_err(|error| ChangeError::Busy { detail: error.to_string() })
         };
         tokio::time::timeout(CHANGE_TIMEOUT, leads).await.unwrap_or(Err(ProposeError::TimedOut.into()))
@@ -232,8 +232,8 @@ impl RaftHandle {
         u32::try_from(self.heartbeat.as_millis()).unwrap_or(u32::MAX)
     }
 
-    /// Waits until this node has applied everything that it may have shown before it was restarted. Until
-    /// then its local state may be older than what it has already told.
+    /// Waits until this node has applied everything that it may have exposed before its restart. Until then, its local state may
+    /// be older than responses that it has already sent.
     pub async fn recovered(&self) {
         // An error means that Raft has stopped, which `stopped` reports.
         drop(self.raft.wait_for_recovery(None).await);
@@ -251,7 +251,7 @@ impl RaftHandle {
         status
     }
 
-    /// While this node recovers from a rollback of its disk (LEASES.md R27): the voters that it has not heard.
+    /// While this node recovers from a rollback of its disk (LEASES.md R27): the voters that it has not heard from.
     #[must_use]
     pub fn awaited_after_rollback(&self) -> Option<BTreeSet<u64>> {
         self.rollback.awaited()
@@ -263,14 +263,14 @@ impl RaftHandle {
         self.raft.data_metrics().borrow_watched().last_log.as_ref().map_or(0, |last| position(last).term)
     }
 
-    /// Who leads, as far as this node ever heard: it may be gone. Unlike [`Self::status`] it copies nothing and takes no lock of the log, so
-    /// that every write may ask.
+    /// The last leader that this node knew of, which may be gone. Unlike [`Self::status`], it copies nothing and does not lock
+    /// the log, so every write can call it.
     #[must_use]
     pub fn leader(&self) -> Option<u64> {
         self.raft.server_metrics().borrow_watched().current_leader
     }
 
-    /// Whether the leader has sent something lately, and so knows where this node is.
+    /// Whether the leader has recently sent a message, and therefore knows this node's address.
     #[must_use]
     pub fn hears_a_leader(&self) -> bool {
         self.contact.is_fresh()
@@ -283,15 +283,15 @@ impl RaftHandle {
         self.contact.age(&self.status())
     }
 
-    /// Watches who leads. It wakes only when that changes, not at each heartbeat, and so names the last known
-    /// leader even when nothing is heard of it any more; [`Self::status`] doesn't.
+    /// Watches the leadership. It wakes only on a change, not on each heartbeat. Unlike [`Self::status`], it therefore names the
+    /// last known leader even after contact is lost.
     #[must_use]
     pub fn leadership(&self) -> LeadershipWatch {
         LeadershipWatch::of(&self.raft)
     }
 
-    /// Waits until Raft stops, and says why. Unless the agent is ending anyway it must end now: after a
-    /// write error this node may not vote, nor go on without its log.
+    /// Waits until Raft stops, and returns the reason. The agent must then exit, if it is not doing so already: after a write
+    /// error, this node must neither vote nor continue without its log.
     pub async fn stopped(&self) -> String {
         let mut metrics = self.raft.server_metrics();
         while metrics.changed().await.is_ok() {}
@@ -310,8 +310,8 @@ impl RaftHandle {
         }
     }
 
-    /// A cluster of one voter needs no one's consent: it need not wait for its election timeout. openraft
-    /// starts that election itself unless this node last voted for another one.
+    /// The only voter of a cluster needs no other votes, so it need not wait for its election timeout. openraft starts that
+    /// election itself unless this node last voted for another node.
     pub(super) async fn lead_if_alone(&self) {
         let voted_for = self.raft.with_raft_state(|state| state.vote_ref().leader_id().voted_for).await;
         let would_wait = voted_for.is_ok_and(|node| node != self.id);
@@ -321,7 +321,7 @@ impl RaftHandle {
     }
 }
 
-/// Watches who leads.
+/// Watches the leadership.
 pub struct LeadershipWatch {
     metrics: ServerMetrics,
     /// The metrics at the last reported change, without the time of the last contact with the leader.
@@ -333,7 +333,7 @@ impl LeadershipWatch {
         Self { metrics: raft.server_metrics(), reported: None }
     }
 
-    /// Who leads now, as this node knows it.
+    /// The current leadership, as known to this node.
     #[must_use]
     pub fn now(&self) -> Leadership {
         let metrics = self.metrics.borrow_watched();

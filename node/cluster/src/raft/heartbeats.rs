@@ -16,7 +16,7 @@ use super::handle::OpenRaft;
 use super::rollback::Rollback;
 use super::{LeadershipWatch, Role};
 
-/// Sends heartbeats every `period` whenever this node leads. Ends when Raft has stopped.
+/// Sends heartbeats every `period` whenever this node is the leader. Returns when Raft has stopped.
 pub(super) async fn send_while_leading(
     raft: OpenRaft,
     mut leadership: LeadershipWatch,
@@ -35,7 +35,7 @@ pub(super) async fn send_while_leading(
     }
 }
 
-/// Until this node no longer leads; false: Raft has stopped.
+/// Runs until this node is no longer the leader. Returns false if Raft has stopped.
 async fn lead(
     raft: &OpenRaft,
     leadership: &mut LeadershipWatch,
@@ -63,7 +63,7 @@ async fn lead(
     }
 }
 
-/// Ends with the ticks on again, however that comes about.
+/// Re-enables the ticks when it is dropped.
 struct WithoutTicks<'a>(&'a OpenRaft);
 
 impl<'a> WithoutTicks<'a> {

@@ -13,26 +13,25 @@ use super::handle::{OpenRaft, RaftHandle};
 use super::status::{RaftStatus, Role};
 use muster_base::clock;
 
-/// A successor has answered a heartbeat that is no older than so many of them.
+/// A successor must have responded within this many heartbeat intervals.
 const HEARD_HEARTBEATS: u32 = 2;
-/// How many heartbeats a successor may take to ask for votes.
+/// The number of heartbeat intervals within which a successor must request votes.
 const TAKE_OVER_HEARTBEATS: u32 = 2;
-/// It may take so long in any case: it syncs its log and its vote first, and two that ask at once hold each other up.
+/// The minimum for that time: the successor syncs its log and its vote first, and two simultaneous candidates block each other.
 const TAKE_OVER_MIN: Duration = Duration::from_millis(100);
 
-/// How often is looked who has answered.
+/// The interval at which responses are checked.
 const ANSWER_LOOK: Duration = Duration::from_millis(5);
 
-/// Why the leadership was not offered to anybody. This node goes on leading.
+/// Why the leadership transfer was not started. This node remains the leader.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
-    /// This node does not lead.
     #[error("this node is not the leader")]
     NotLeader {
         /// The leader, when one is known.
         leader: Option<u64>,
     },
-    /// The successor is no voter, or has not answered lately.
+    /// The successor is not a voter, or has not responded recently.
     #[error("node {0} is not a responding voter")]
     Silent(u64),
     /// Raft has stopped on this node.
@@ -41,14 +40,14 @@ pub enum TransferError {
 }
 
 impl RaftHandle {
-    /// The other voters that answered just now, those with the longest logs first: any of them can take over.
+    /// The other voters that have just responded, those with the longest logs first. Any of them can take over.
     #[must_use]
     pub fn successors(&self) -> Vec<u64> {
         successors(&self.status(), self.heartbeat * HEARD_HEARTBEATS)
     }
 
-    /// The same of those that answer from now on: one that was stopped just before looks alive for a while. More are waited
-    /// for until `suits` likes somebody among them. None when this node does not lead any more.
+    /// Like [`Self::successors`], but counts only responses from now on, because a voter that has just stopped still looks alive
+    /// for a while. Waits up to `limit` for more, until `suits` accepts the list. Empty if this node is no longer the leader.
     pub async fn answering(&self, limit: Duration, suits: impl Fn(&[u64]) -> bool) -> Vec<u64> {
         let asked = clock::monotonic();
         loop {
@@ -66,8 +65,8 @@ impl RaftHandle {
         }
     }
 
-    /// Hands the leadership over to a voter, or to another one should that one not take it in time. Returns when it was
-    /// asked for; see [`Self::leadership`] for the outcome.
+    /// Transfers the leadership to a voter, or to another one if that voter does not take over in time. Returns once the transfer
+    /// has been requested; see [`Self::leadership`] for the outcome.
     ///
     /// # Errors
     /// [`TransferError`].
@@ -84,7 +83,7 @@ impl RaftHandle {
         asked.map_err(|fatal| TransferError::Fatal(fatal.to_string()))?;
         let patience = (self.heartbeat * TAKE_OVER_HEARTBEATS).max(TAKE_OVER_MIN);
         let naming = tokio::spawn(name_in_turn(self.raft.clone(), leadership, now.term, turn, patience));
-        // The newest wish counts.
+        // The newest request replaces any earlier one.
         let mut hand_over = self.hand_over.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         *hand_over = Some(AbortOnDropHandle::new(naming));
         Ok(())
@@ -99,7 +98,7 @@ fn successors(status: &RaftStatus, heard_within: Duration) -> Vec<u64> {
     found
 }
 
-/// The first of `turn` has been named: names the others, one after the other, until this leadership is over.
+/// The first voter in `turn` has already been named. Names the others in turn, until this node is no longer the leader.
 async fn name_in_turn(
     raft: OpenRaft,
     mut leadership: LeadershipWatch,
@@ -123,7 +122,7 @@ async fn name_in_turn(
         if raft.trigger().transfer_leader(*next).await.is_err() {
             return;
         }
-        // Each naming begins an election anew: a slow one has to come to its end.
+        // Each new successor restarts the election, and a slow election must be able to finish.
         patience *= 2;
     }
 }

@@ -20,19 +20,19 @@ use muster_storage::log::{Completion, EntryLog, StoredVote};
 /// The most content that one append to a follower carries, so that messages stay far below their limit.
 const REPLICATION_BATCH_BYTES: usize = 1 << 20;
 
-/// More entries are read only for somebody who catches up, and perhaps from the disk: that is done off Raft's thread.
+/// Longer reads serve only a node that is catching up, and may go to the disk, so they run off Raft's thread.
 const SHORT_READ: u64 = 512;
 
-/// The part of the voter's lease duty that depends on the log (LEASES.md R2b): a voter may not acknowledge
-/// a heartbeat while its log holds a membership entry that it has not applied.
+/// The part of the lease voter's duty that depends on the log (LEASES.md R2b): a voter must not acknowledge a heartbeat while its
+/// log holds a membership entry that it has not applied.
 ///
-/// The gate is closed while the highest index told here is above the index of the applied membership, which
-/// the replica tells by its own ways. The log tells an index without knowing whether it has been applied.
+/// The gate is closed while the highest index reported here is above the index of the applied membership, which the replica
+/// reports separately. The log reports an index without knowing whether it has been applied.
 pub trait VoterGate: Send + Sync + 'static {
     /// A membership entry is about to be written at `index`: called *before* it goes to the disk.
     fn appended_membership(&self, index: u64);
-    /// The log was opened, or entries were removed from its end: the highest membership entry that it
-    /// still holds is this one. The removal is on the disk already.
+    /// The log was opened or truncated, and this is the highest membership entry that it still holds. The truncation is already
+    /// durable.
     fn truncated(&self, last_unapplied_membership: Option<u64>);
 }
 
@@ -47,7 +47,7 @@ pub(crate) struct LogStore {
 }
 
 impl LogStore {
-    /// Takes an opened log, finds its membership entries and tells the gate.
+    /// Takes an opened log, finds its membership entries and reports them to the gate.
     pub(crate) fn new(
         log: Arc<dyn EntryLog>,
         gate: Arc<dyn VoterGate>,
@@ -198,8 +198,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
         let (done, written) = awaited();
         self.log.truncate_after(last_log_id.as_ref().map(position), done)?;
-        // Durable first: were the gate opened and the host then lost its power, the entry would be back,
-        // and could be counted, although heartbeats were acknowledged after it had been appended.
+        // The truncation must be durable first. If the gate opened and the host then lost power, the entry would reappear and
+        // could be counted, although heartbeats were acknowledged after it had been appended.
         written.await?;
         let last_membership = {
             let mut memberships = self.memberships();

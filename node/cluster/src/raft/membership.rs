@@ -39,7 +39,7 @@ impl RaftHandle {
     /// Changes a member's name or addresses.
     ///
     /// # Errors
-    /// [`ChangeError`]; a node that is no member is refused.
+    /// [`ChangeError`]; a node that is not a member is refused.
     pub async fn update_peer(&self, id: u64, peer: Peer) -> Result<(), ChangeError> {
         if !self.status().peers.contains_key(&id) {
             return Err(ChangeError::Refused { detail: format!("node {id} is not a member") });

@@ -46,7 +46,7 @@ const ORIGIN_KEY: &str = "muster-origin-bin";
 /// is unreachable.
 const CONNECT_ATTEMPTS: usize = 2;
 
-/// Which Raft group a node belongs to: peers of another one are refused.
+/// The Raft group of a node. Peers from another group are refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Group {
     /// The cluster's identity.
@@ -62,12 +62,12 @@ impl Group {
     }
 }
 
-/// Makes clients to peers. Clones share their connections.
+/// Creates clients for peers. Clones share their connections.
 #[derive(Clone)]
 pub(crate) struct Network {
     pub(super) id: u64,
     pub(super) group: Group,
-    /// How long an answer to an append may take before its stream is given up.
+    /// How long to wait for the response to an append before its stream is abandoned.
     append_patience: Duration,
     /// How long to wait after a failed connection before openraft may try again.
     reconnect_pause: Duration,
@@ -132,7 +132,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// Talks to one peer.
+/// The client for one peer.
 pub(crate) struct Client {
     id: u64,
     target: u64,
@@ -146,12 +146,12 @@ pub(crate) struct Client {
     rollback: Rollback,
     /// Whether this client sends heartbeats and nothing else.
     beats: bool,
-    /// The stream that carries them.
+    /// The stream that carries the heartbeats.
     line: Option<heartbeat::Line>,
 }
 
 impl Client {
-    /// A client on the address that is used now, with the address's number.
+    /// A client for the address that is currently in use, and the number of that address.
     fn client(&self) -> Result<(usize, RaftClient<Channel>), Unreachable<TypeConfig>> {
         let (number, channel) = self
             .link

@@ -31,7 +31,7 @@ impl Preconnect {
         Self { id, network, contact, silence: Duration::from_millis(timing.raft_election_min_ms.into()) }
     }
 
-    /// Connects once in each silence of the leader, while this node is a follower. Ends when Raft has stopped.
+    /// Connects once in each silence of the leader, while this node is a follower. Returns when Raft has stopped.
     pub(super) async fn run(self, raft: OpenRaft, mut leadership: LeadershipWatch) {
         let mut connected_after = None;
         loop {

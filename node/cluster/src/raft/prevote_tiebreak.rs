@@ -18,7 +18,7 @@ use muster_base::clock;
 
 type Answer = Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>>;
 
-/// Who goes first: the one with the later term, then with the longer log, then with the higher id.
+/// The priority of a candidate: the later term wins, then the longer log, then the higher id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rank {
     term: u64,
@@ -27,7 +27,7 @@ pub(super) struct Rank {
 }
 
 impl Rank {
-    /// That of the node which asks this.
+    /// The rank of the node that sent this request.
     pub(super) fn of(node: u64, request: &VoteRequest<TypeConfig>) -> Self {
         Self { term: request.vote.leader_id().term, last_log: request.last_log_id, node }
     }
@@ -36,25 +36,25 @@ impl Rank {
 /// This node's position in the current pre-vote round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum TiebreakDecision {
-    /// It has asked for pre-votes.
+    /// It has requested pre-votes.
     Asks(Rank),
-    /// It has got one, which among more than three voters is not enough.
+    /// It has received a pre-vote, which is not yet a majority with more than three voters.
     Stands(Rank),
-    /// It has given one, and leaves this round to the other.
+    /// It has granted a pre-vote, and leaves this round to the other candidate.
     GaveWay,
 }
 
 #[derive(Default)]
 struct Memory {
     stance: Option<(TiebreakDecision, Instant)>,
-    /// The last term for which a pre-vote was held back, and when that began.
+    /// The last term for which a pre-vote was withheld, and when that began.
     held_back: Option<(u64, Instant)>,
 }
 
 /// This node's recent pre-vote activity. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct PrevoteTiebreak {
-    /// So long a stance holds: half of the shortest election timeout, so that it is over before the next round.
+    /// How long a decision is valid: half of the shortest election timeout, so that it expires before the next round.
     holds: Duration,
     memory: Arc<Mutex<Memory>>,
 }
@@ -64,7 +64,8 @@ impl PrevoteTiebreak {
         Self { holds: Duration::from_millis(timing.raft_election_min_ms.into()) / 2, memory: Arc::default() }
     }
 
-    /// Asks a voter for its pre-vote by `call`. It does not count if this node gives way before or meanwhile.
+    /// Requests a pre-vote from a voter through `call`. The pre-vote does not count if this node yields before or during the
+    /// call.
     pub(super) async fn ask(&self, own: Rank, call: impl Future<Output = Answer>) -> Answer {
         if !self.may_ask(own) {
             return Err(Unreachable::from_string("this node has just yielded to another candidate").into());
@@ -88,12 +89,12 @@ impl PrevoteTiebreak {
         })
     }
 
-    /// Whether a pre-vote may be given that Raft would give.
+    /// Whether to grant a pre-vote that Raft would grant.
     pub(super) fn may_grant(&self, rival: Rank) -> bool {
         self.change(rival.term, |stance| match stance {
-            // The rival gives way when this node's question arrives. It may never: then the rival has to win.
+            // The rival yields when this node's request arrives. If the request never arrives, the rival must be able to win.
             Some(TiebreakDecision::Asks(own)) if own > rival => stance,
-            // A higher id is no reason to step back any more. A longer log is: its holder would refuse this node.
+            // A higher id is no longer a reason to yield. A longer log is, because that rival would refuse this node.
             Some(TiebreakDecision::Stands(own))
                 if (own.term, own.last_log) >= (rival.term, rival.last_log) =>
             {
@@ -103,7 +104,7 @@ impl PrevoteTiebreak {
         })
     }
 
-    /// Takes the stance that follows from the one that holds. False: none does, and the pre-vote is held back.
+    /// Replaces the current decision with the result of `next`. Returns false if there is none, and the pre-vote is withheld.
     fn change(
         &self,
         term: u64,
@@ -117,7 +118,8 @@ impl PrevoteTiebreak {
             memory.stance = Some((stance, now));
             return true;
         }
-        // Only in one round for each term: who was preferred then has not won, and perhaps reaches nobody.
+        // Withhold only for one round in each term. After that, the preferred node has not won, and may be unable to reach any
+        // voter.
         let (_, since) = memory.held_back.filter(|(of, _)| *of == term).unwrap_or((term, now));
         memory.held_back = Some((term, since));
         !is_recent(since)
@@ -136,7 +138,8 @@ mod tests {
         Rank { term, last_log: Some(log_id(Position { term: 1, index })), node }
     }
 
-    /// Each takes three steps: it asks, is answered, and hears the answer. A bit of `order` says whose turn it is.
+    /// Each node takes three steps: it sends a request, the peer responds, and it receives the response. Each bit of `order`
+    /// selects the node that takes the next step.
     fn who_stands(ranks: [Rank; 2], order: u8) -> [bool; 2] {
         let nodes = [(); 2].map(|()| PrevoteTiebreak::new(&Timing::LAN));
         let (mut steps, mut goes_on) = ([0; 2], [true; 2]);

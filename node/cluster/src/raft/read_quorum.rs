@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::types::TypeConfig;
 use muster_base::clock;
 
-/// When a request left, and under which leadership.
+/// When a request was sent, and in which term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Sent {
     pub(super) term: u64,
@@ -33,7 +33,7 @@ impl Sent {
 pub(super) struct ReadQuorum(Arc<Mutex<BTreeMap<u64, Sent>>>);
 
 impl ReadQuorum {
-    /// A peer has answered. One whose log differs follows all the same.
+    /// Records a peer's response. A peer whose log differs still acknowledges the leadership.
     pub(super) fn note(&self, peer: u64, sent: Sent, answer: &AppendResult<TypeConfig>) {
         if !matches!(answer, Err(AppendError::HigherVote(_))) {
             let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -41,7 +41,7 @@ impl ReadQuorum {
         }
     }
 
-    /// Whether a majority of each set of voters has answered what this node sent since then, in that very term.
+    /// Whether a majority of each voter set has responded to a request that this node sent at or after `since`, in the same term.
     pub(super) fn by_a_quorum(&self, me: u64, voters: &[BTreeSet<u64>], since: Sent) -> bool {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let confirms = |id: &&u64| {

@@ -8,21 +8,21 @@ use super::types::{Membership, Peer, Reply, StoredMembership, position};
 use muster_storage::Position;
 use muster_storage::snapshot::{RecordReader, RecordWriter, SnapshotError};
 
-/// A command that this agent can't apply, most likely because a later version wrote it. The agent stops:
-/// were it skipped, this node's state would differ from the others' from then on.
+/// A command that this agent cannot apply, most likely because a later version wrote it. The agent stops, because skipping the
+/// command would make this node's state diverge from the others'.
 #[derive(Debug, thiserror::Error)]
 #[error("{detail}")]
 pub struct FatalApply {
-    /// What is wrong, and what to do.
+    /// The cause and the remedy.
     pub detail: String,
 }
 
 /// The membership that is in force at some point of the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MembershipView {
-    /// Where it was set; nothing while the node belongs to no cluster.
+    /// The position of its entry; `None` while the node belongs to no cluster.
     pub at: Option<Position>,
-    /// The voters: one set, or two while a change is under way (both halves must agree then).
+    /// The voters: one set, or two during a joint change, when both must agree.
     pub configs: Vec<BTreeSet<u64>>,
     /// All members, learners included.
     pub peers: BTreeMap<u64, Peer>,
@@ -44,10 +44,10 @@ impl MembershipView {
 
 /// The replicated application. All calls come one after the other, in the order of the log.
 pub trait Replica: Send + Sync + 'static {
-    /// Applies a command. A bad command is a reply; an error ends the agent.
+    /// Applies a command. A rejected command yields a reply; an error terminates the agent.
     ///
     /// # Errors
-    /// [`FatalApply`] when the command can't be understood.
+    /// [`FatalApply`] when the command cannot be decoded.
     fn apply(&mut self, at: Position, payload: Bytes) -> Result<Option<Reply>, FatalApply>;
 
     /// A membership has been committed and is in force from here on.
@@ -56,18 +56,18 @@ pub trait Replica: Send + Sync + 'static {
     /// A new leader has begun its term.
     fn apply_blank(&mut self, at: Position);
 
-    /// A batch has been applied: called before the proposers of its commands get their replies, so that they
-    /// see their own writes in what is published here.
+    /// Called after a batch has been applied, and before its proposers get their replies, so that they see their own writes in
+    /// the published state.
     fn publish(&mut self);
 
     /// A view of the state that later calls don't change. Called between applies, so it must be cheap.
     fn freeze(&self) -> Box<dyn Frozen>;
 
-    /// Replaces the whole state by that of a snapshot taken at `at`, and publishes it. Called on a thread
-    /// that may block. On an error the old state may be kept or not: the agent ends.
+    /// Replaces the whole state by that of a snapshot taken at `at`, and publishes it. Called on a thread that may block. After
+    /// an error the state is unspecified, and the agent exits.
     ///
     /// # Errors
-    /// [`SnapshotError::Record`] when a record can't be understood, or the reader's own error.
+    /// [`SnapshotError::Record`] when a record cannot be decoded, or the reader's own error.
     fn install(
         &mut self,
         at: Position,
@@ -76,7 +76,7 @@ pub trait Replica: Send + Sync + 'static {
     ) -> Result<(), SnapshotError>;
 }
 
-/// A frozen state that writes itself down.
+/// A frozen state that can be serialised.
 pub trait Frozen: Send + Sync {
     /// Writes the records of a snapshot. Called on a thread that may block.
     ///

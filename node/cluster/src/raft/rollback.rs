@@ -1,7 +1,7 @@
 //! Detects that this node's disk has returned to an earlier time, and holds the state of its [`Recovery`] (LEASES.md R27).
 //!
 //! The leader records the term and the last committed entry that each member has stored, and sends these bounds to all members.
-//! Every call tells the called node its own bound. A node that has less than its bound was rolled back.
+//! Every call carries the called node's own bound. A node that has less than its bound was rolled back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -34,7 +34,7 @@ pub(crate) struct Rollback {
 
 #[derive(Default)]
 struct Inner {
-    /// The most that this process has found on the disk or passed to it.
+    /// The highest term and entry that this process has read from the disk or written to it.
     own: Stored,
     /// The voters in its log.
     voters: Vec<BTreeSet<u64>>,

@@ -21,28 +21,28 @@ struct Inner {
 }
 
 impl SnapshotTrigger {
-    /// Wants a snapshot after so many bytes.
+    /// Requests a snapshot after `most` bytes.
     pub(super) fn new(most: u64) -> Self {
         Self(Arc::new(Inner { most, bytes: AtomicU64::new(0), is_too_much: Notify::new() }))
     }
 
-    /// A command was applied.
+    /// Counts an applied command.
     pub(super) fn add(&self, bytes: usize) {
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
         if self.0.bytes.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes) >= self.0.most {
-            // Counted anew even if none can be taken: the next one is tried as much later.
+            // The count is reset even if no snapshot can be taken, so the next attempt follows after the same number of bytes.
             self.saved();
             self.0.is_too_much.notify_one();
         }
     }
 
-    /// A snapshot is taken.
+    /// Resets the count when a snapshot is taken.
     pub(super) fn saved(&self) {
         self.0.bytes.store(0, Ordering::Relaxed);
     }
 
-    /// Has snapshots taken, and the log shortened to the one before the newest: openraft would keep as many entries behind it
-    /// as usual, however large they are. Log and older snapshot still make up the state when the newest one is damaged.
+    /// Triggers snapshots, and purges the log up to the second newest one. openraft would retain the usual number of entries,
+    /// however large they are. The state can still be rebuilt from the log and the older snapshot if the newest one is damaged.
     pub(super) async fn keep_small(self, raft: OpenRaft) {
         let (mut newest, mut before) = (None, None);
         loop {

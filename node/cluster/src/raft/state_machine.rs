@@ -44,7 +44,7 @@ pub(crate) struct StateMachine {
 }
 
 impl StateMachine {
-    /// Begins empty: openraft installs the current snapshot and replays the log.
+    /// Starts empty: openraft installs the current snapshot and replays the log.
     pub(crate) fn new(
         replica: Box<dyn Replica>,
         snapshots: Arc<Snapshots>,
@@ -122,7 +122,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
             let applied = self.apply_entry(entry.log_id, entry.payload).await?;
-            // Who catches up applies thousands in a row.
+            // Yield regularly: a node that is catching up applies thousands of entries in a row.
             tokio::task::consume_budget().await;
             if let Some(responder) = responder {
                 replies.push((responder, applied));
@@ -165,7 +165,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let snapshots = Arc::clone(&self.snapshots);
         let file = Arc::clone(&snapshot);
         let install = move || -> Result<Box<dyn Replica>, SnapshotError> {
-            // Its name first: the log is shortened to this snapshot as soon as this call returns.
+            // Give the file its final name first, because the log is purged up to this snapshot as soon as this call returns.
             snapshots.keep(&file)?;
             replica.install(at, &membership, &mut file.records()?)?;
             Ok(replica)
@@ -183,7 +183,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-/// Writes one snapshot down.
+/// Writes one snapshot.
 pub(crate) struct Builder {
     frozen: Option<Box<dyn Frozen>>,
     applied: Option<LogId>,

@@ -9,25 +9,22 @@ use openraft::{Instant, RaftMetrics, ServerState};
 use super::types::{Peer, TypeConfig, position};
 use muster_storage::Position;
 
-/// A member that has answered the leader within this time is up.
+/// A member that has responded to the leader within this time is up.
 const UP_WITHIN: Duration = Duration::from_secs(1);
-/// One that is so many entries behind the leader may take a vote over.
+/// A member that is at most this many entries behind the leader may become a voter.
 const CAUGHT_UP_ENTRIES: u64 = 64;
-/// So many entries may be committed but not applied on a node whose state counts as current.
+/// This many entries may be committed but not applied on a node whose state counts as current.
 const MAX_UNAPPLIED: u64 = 64;
 
-/// What this node is in the Raft group right now.
+/// This node's current role in the Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Follows without a vote.
+    /// Receives the log, but does not vote.
     Learner,
-    /// Follows.
     Follower,
-    /// Asks for votes.
     Candidate,
-    /// Leads.
     Leader,
-    /// Has stopped.
+    /// Raft has stopped.
     Stopped,
 }
 
@@ -43,14 +40,13 @@ impl Role {
     }
 }
 
-/// Who leads, as this node knows it.
+/// The leadership, as known to this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leadership {
-    /// The term.
     pub term: u64,
     /// The leader, when one is known.
     pub leader: Option<u64>,
-    /// What this node is.
+    /// This node's role.
     pub role: Role,
 }
 
@@ -59,11 +55,10 @@ pub struct Leadership {
 pub struct RaftStatus {
     /// This node.
     pub id: u64,
-    /// The term.
     pub term: u64,
-    /// What this node is.
+    /// This node's role.
     pub role: Role,
-    /// The leader, when one is known and has been heard of lately; on the leader itself, while a quorum answers.
+    /// The leader, if it is known and has been heard from recently. The leader itself reports this only while a quorum responds.
     pub leader: Option<u64>,
     /// The last entry of this node's log.
     pub last_log_index: Option<u64>,
@@ -79,17 +74,17 @@ pub struct RaftStatus {
     pub membership_at: Option<Position>,
     /// Whether that entry is known to be committed.
     pub membership_committed: bool,
-    /// The voters: one set, or the two halves of a change under way.
+    /// The voters: one set, or two during a joint change.
     pub voters: Vec<BTreeSet<u64>>,
     /// The members without a vote.
     pub learners: BTreeSet<u64>,
     /// All members with their addresses.
     pub peers: BTreeMap<u64, Peer>,
-    /// On the leader: how long ago a quorum last answered.
+    /// On the leader: how long ago a quorum last responded.
     pub since_quorum_ack: Option<Duration>,
     /// On the leader: the last entry known to be on each follower's disk.
     pub matched: BTreeMap<u64, Option<u64>>,
-    /// On the leader: how long ago each follower last answered; none when it never has.
+    /// On the leader: how long ago each follower last responded; `None` if it never has.
     pub since_ack: BTreeMap<u64, Option<Duration>>,
     /// Bytes that were cut off the log's end at start, because a crash had left them half-written.
     pub torn_tail_bytes: u64,
@@ -107,14 +102,14 @@ impl RaftStatus {
         Some(committed.saturating_sub(applied)).filter(|count| *count > MAX_UNAPPLIED)
     }
 
-    /// On the leader: the members that are up, itself among them.
+    /// On the leader: the members that are up, including itself.
     #[must_use]
     pub fn up(&self) -> BTreeSet<NodeId> {
         let is_up = |id: &u64| *id == self.id || self.has_answered(*id, UP_WITHIN);
         self.peers.keys().copied().filter(is_up).map(NodeId).collect()
     }
 
-    /// Those of them whose logs are nearly as long as its own.
+    /// On the leader: the members that are up and whose logs are nearly as long as its own.
     #[must_use]
     pub fn caught_up(&self) -> BTreeSet<NodeId> {
         let last = self.last_log_index.unwrap_or_default();
@@ -125,7 +120,7 @@ impl RaftStatus {
             .collect()
     }
 
-    /// On the leader: whether another node has answered within a time.
+    /// On the leader: whether another node has responded within the given time.
     pub(super) fn has_answered(&self, id: u64, within: Duration) -> bool {
         self.since_ack.get(&id).copied().flatten().is_some_and(|age| age <= within)
     }

@@ -24,7 +24,7 @@ pub(crate) type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
 pub(crate) type Membership = openraft::Membership<u64, Peer>;
 pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
 
-/// An encoded command. The proposer encodes it once; nothing between it and the replica looks inside.
+/// An encoded command. The proposer encodes it once; nothing between it and the replica decodes it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Payload(pub Bytes);
 
@@ -40,10 +40,10 @@ impl fmt::Display for Payload {
     }
 }
 
-/// What a replica answers to a command; only the node where it was proposed has someone to hand it to.
+/// A replica's reply to a command. It has a recipient only on the node where the command was proposed.
 pub type Reply = Arc<dyn Any + Send + Sync>;
 
-/// The outcome of a proposal: where it was applied, and the replica's answer.
+/// The outcome of a proposal: where it was applied, and the replica's reply.
 #[derive(Clone, Default)]
 pub struct Applied {
     /// The index of the log entry.
@@ -58,7 +58,7 @@ impl Applied {
         Self { index: at.index, term: at.term, reply }
     }
 
-    /// The replica's answer, if it has that type.
+    /// The replica's reply, if it has that type.
     #[must_use]
     pub fn reply<T: Any + Send + Sync>(&self) -> Option<Arc<T>> {
         self.reply.clone().and_then(|reply| reply.downcast().ok())
@@ -74,7 +74,7 @@ impl fmt::Debug for Applied {
 /// A member of the Raft group as its peers see it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Peer {
-    /// The node's name, for people.
+    /// The node's name, for display.
     pub name: String,
     /// HOST:PORT, in the order in which they are tried; several are redundant links.
     pub addresses: Vec<String>,

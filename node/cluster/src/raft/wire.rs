@@ -120,7 +120,7 @@ pub(crate) fn entry_from_disk(at: Position, content: Bytes) -> Result<Entry, Wir
     Ok(Entry { log_id: log_id(at), payload: payload_from_wire(entry.payload)? })
 }
 
-/// Whether the log's record holds a membership, and none of the two other things.
+/// Whether a log record holds a membership, rather than a command or a blank entry.
 pub(crate) fn is_membership_on_disk(content: Bytes) -> Result<bool, WireError> {
     let entry = v1::RaftEntry::decode(content)?;
     Ok(matches!(entry.payload, Some(v1::raft_entry::Payload::Membership(_))))
@@ -155,7 +155,7 @@ pub(crate) fn append_from_wire(
     })
 }
 
-/// The answer to one append: how far the logs agree, or why not.
+/// The response to one append: the position up to which the logs match, or the reason for the rejection.
 pub(crate) type AppendOutcome = Result<Option<LogId>, AppendError<TypeConfig>>;
 
 pub(crate) fn append_outcome_to_wire(outcome: AppendOutcome) -> v1::AppendResponse {

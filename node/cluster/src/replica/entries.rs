@@ -7,14 +7,14 @@ use muster_core::id::Revision;
 use muster_proto::v1::FollowEntry;
 use muster_proto::v1::follow_entry::Content;
 
-/// How many entries are kept; who is further behind gets a snapshot.
+/// The number of entries that are kept. A follower that is further behind gets a snapshot.
 const KEPT_ENTRIES: usize = 4096;
-/// How many bytes their commands may have together; the newest entry is kept, however large it is.
+/// The maximum total size of their commands. The newest entry is kept, however large it is.
 const KEPT_BYTES: usize = 32 << 20;
-/// How many entries are handed out at once, so that whoever applies the next one does not wait for long.
+/// The maximum number of entries returned at once, so that the lock does not delay the next apply for long.
 const HANDED_OUT: usize = 256;
 
-/// The last entries, in order and without a hole.
+/// The most recent entries, in order and without gaps.
 #[derive(Clone, Default)]
 pub struct Entries(Arc<Mutex<Kept>>);
 
@@ -25,24 +25,23 @@ struct Kept {
 }
 
 impl Entries {
-    /// The next entries after a revision, in order; none when there are no newer ones, and `None` when some of them are not
-    /// kept any more.
+    /// The next entries after a revision, in order. Empty if there are no newer ones; `None` if some of them are no longer kept.
     #[must_use]
     pub fn after(&self, revision: Revision) -> Option<Vec<FollowEntry>> {
         let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let first = kept.entries.front()?.revision;
-        // There is no hole, so that each has its place.
+        // There are no gaps, so the revision determines the index.
         let known = usize::try_from((revision.0 + 1).checked_sub(first)?).unwrap_or(usize::MAX);
         Some(kept.entries.range(known.min(kept.entries.len())..).take(HANDED_OUT).cloned().collect())
     }
 
-    /// Keeps an entry behind the last one. While a node changes between Raft and following, two replicas apply
-    /// the same entries, each at its own pace: what the other one kept already is passed over.
+    /// Appends an entry. While a node switches between Raft and following, two replicas apply the same entries, each at its own
+    /// pace, so an entry that the other replica has already appended is skipped.
     pub(super) fn push(&self, revision: u64, content: Content) {
         let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match kept.entries.back().map(|last| last.revision) {
             Some(last) if revision <= last => return,
-            // A follower must never be handed a sequence with a hole.
+            // A follower must never receive a sequence with a gap.
             Some(last) if revision > last + 1 => *kept = Kept::default(),
             Some(_) | None => {}
         }
@@ -60,7 +59,7 @@ impl Entries {
     }
 }
 
-/// What is large in an entry, if anything is.
+/// The size of an entry's command; 0 if it has none.
 fn bytes(entry: &FollowEntry) -> usize {
     if let Some(Content::Proposal(proposal)) = &entry.content { proposal.len() } else { 0 }
 }

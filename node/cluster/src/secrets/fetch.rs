@@ -17,10 +17,10 @@ use super::{Keyring, open};
 use crate::peers::{Peers, sender};
 use muster_base::task::{NoSecrets, SecretSource, SecretValues, StartOrder};
 
-/// How long a member may take to answer: it may have to catch up with the placement.
+/// How long a member may take to respond: it may have to catch up with the placement.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The source of a whole agent.
+/// The agent's source of secrets.
 pub struct Fetcher {
     /// This node.
     pub me: NodeId,
@@ -65,7 +65,8 @@ impl Fetcher {
         Ok(values)
     }
 
-    /// The members one after the other; `why` is what stood against it so far. Silence never hides a reason.
+    /// Tries the members in turn. `why` is the reason for the failure so far; an unresponsive member never replaces a known
+    /// reason.
     async fn ask_members(
         &self,
         state: &State,
@@ -106,7 +107,7 @@ fn values_of(reply: v1::GetSecretsReply) -> Result<SecretValues, NoSecrets> {
     Ok(values)
 }
 
-/// A variable of an environment is a text; it was judged when the secret was made.
+/// An environment variable must be text. The value was validated when the secret was created.
 fn text(name: &SecretName, value: Zeroizing<Vec<u8>>) -> Result<muster_guard::protocol::EnvText, NoSecrets> {
     match std::str::from_utf8(&value) {
         Ok(text) => Ok(text.into()),

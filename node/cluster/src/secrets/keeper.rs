@@ -19,9 +19,9 @@ use crate::raft::RaftHandle;
 use muster_base::submit::{Submit, SubmitError};
 use muster_storage::seal::SealingKey;
 
-/// Between two tries.
+/// The pause between two attempts.
 const RETRY: Duration = Duration::from_millis(500);
-/// How long another member may take to answer.
+/// How long another member may take to respond.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Keeps the keyring in line with the state.
@@ -32,15 +32,14 @@ pub struct Keeper {
     pub keyring: Keyring,
     /// The state as applied.
     pub state: watch::Receiver<Arc<State>>,
-    /// Who leads.
+    /// Identifies the leader.
     pub raft: RaftHandle,
-    /// Writes.
     pub proposer: Proposer,
     /// The other members.
     pub peers: Peers,
 }
 
-/// Why something is not done yet.
+/// Why a maintenance round failed.
 #[derive(Debug, thiserror::Error)]
 enum KeepError {
     #[error(transparent)]
@@ -61,7 +60,7 @@ impl Keeper {
             let state = self.state.borrow_and_update().clone();
             let failed = self.look_after(&state).await.err();
             if let Some(error) = &failed {
-                // A member that is down for a while is no news each time.
+                // Log each error only once, because a member may be down for a while.
                 let text = error.to_string();
                 if text != told {
                     tracing::warn!(%error, "the encryption keys for secrets are not up to date yet");
@@ -70,7 +69,7 @@ impl Keeper {
             }
             tokio::select! {
                 () = stop.cancelled() => return,
-                // What failed asks all members again: not at the pace of the log.
+                // A retry contacts all members again, so it must not run on every state change.
                 () = tokio::time::sleep(RETRY), if failed.is_some() => {}
                 changed = self.state.changed(), if failed.is_none() => if changed.is_err() { return },
             }
@@ -81,10 +80,10 @@ impl Keeper {
         if !state.is_in_raft(self.me) || state.cluster.is_none() {
             return Ok(());
         }
-        // First, so that no key that is in use can be taken for one that was never offered.
+        // This comes first, so that a key that is in use cannot be mistaken for one that was never offered.
         let named: Vec<SecretKeyId> = state.secret_keys.iter().map(|key| key.id).collect();
         self.keyring.follow(&named)?;
-        // A key that is lost for good must not keep this node from the others.
+        // A permanently lost key must not prevent this node from fetching the others.
         let missing = self.fetch_all(state).await.err();
         let held = |key: &&SecretKey| self.keyring.get(key.id).is_some() && !key.holders.contains(&self.me);
         for key in state.secret_keys.iter().filter(held) {
@@ -96,7 +95,7 @@ impl Keeper {
         missing.map_or(Ok(()), Err)
     }
 
-    /// Asks for every key that this node lacks; the first failure is told after all were tried.
+    /// Fetches every key that this node lacks. Returns the first error after all keys have been tried.
     async fn fetch_all(&self, state: &State) -> Result<(), KeepError> {
         let mut failed = Ok(());
         for key in &state.secret_keys {
@@ -107,7 +106,7 @@ impl Keeper {
         failed
     }
 
-    /// Asks one member after the other, those first that said that they have it.
+    /// Tries the members in turn, starting with those that have reported holding the key.
     async fn fetch(&self, state: &State, key: &SecretKey) -> Result<(), KeepError> {
         let members = state.members_besides(self.me);
         let others = members.iter().filter(|id| !key.holders.contains(*id));
@@ -138,8 +137,8 @@ impl Keeper {
         genuine.ok_or_else(|| format!("{} returned a different key", state.name_of(member)))
     }
 
-    /// Encrypts with the newest key what an older one still holds. Each entry does nothing if the value has changed
-    /// meanwhile, so that two leaders do no harm.
+    /// Re-encrypts with the newest key all values that still use an older one. Each entry has no effect if the value has changed
+    /// meanwhile, so two leaders do no harm.
     async fn reseal(&self, state: &State) -> Result<(), KeepError> {
         let Some(newest) = state.sealing_key().map(|key| key.id) else { return Ok(()) };
         let Some(key) = self.keyring.get(newest) else { return Ok(()) };
@@ -147,7 +146,7 @@ impl Keeper {
         for (name, secret) in state.secrets.iter().filter(|(_, secret)| secret.key != newest) {
             let value = match open(state, &self.keyring, name, secret) {
                 Ok(value) => value,
-                // The others are worth it; this one has to be set anew.
+                // Continue with the other secrets. This one has to be set again.
                 Err(error) => {
                     unreadable = unreadable.and(Err(error.into()));
                     continue;

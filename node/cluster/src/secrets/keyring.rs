@@ -18,22 +18,21 @@ const FILE: &str = "secrets";
 /// Why the keyring can't be used.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyringError {
-    /// The system refused a file operation.
+    /// A file operation failed.
     #[error(transparent)]
     File(#[from] FileError),
-    /// It holds something else.
+    /// The file's content is invalid.
     #[error(
         "{} is damaged at line {line}: restore this file, or remove it if other members of the control \
          plane are running, because they have the same keys",
         path.display()
     )]
     Damaged {
-        /// The file.
         path: PathBuf,
-        /// Which line.
+        /// The number of the invalid line.
         line: usize,
     },
-    /// A new key can't be made.
+    /// A new key cannot be generated.
     #[error(transparent)]
     Seal(#[from] SealError),
 }
@@ -49,7 +48,7 @@ pub struct Keyring {
 #[derive(Clone)]
 struct Entry {
     key: Arc<SealingKey>,
-    /// The state has named it: once it names it no longer, it is of no use.
+    /// The state has referenced this key, so it is obsolete once the state no longer does.
     was_named: bool,
 }
 
@@ -86,13 +85,12 @@ impl Keyring {
         &self.turn
     }
 
-    /// A key.
     #[must_use]
     pub fn get(&self, id: SecretKeyId) -> Option<Arc<SealingKey>> {
         self.lock().get(&id).map(|entry| Arc::clone(&entry.key))
     }
 
-    /// Makes a key, which is on the disk when this returns. `named` are the keys that the state names.
+    /// Generates a key, which is on the disk when this returns. `named` are the keys that the state references.
     ///
     /// # Errors
     /// [`KeyringError`].
@@ -100,14 +98,14 @@ impl Keyring {
         let key = SealingKey::generate()?;
         let id = SecretKeyId(key.fingerprint());
         let mut keys = self.lock();
-        // One that was made before and never offered to the others.
+        // Drop any key that was generated earlier and never offered to the others.
         keys.retain(|id, entry| entry.was_named || named.contains(id));
         keys.insert(id, Entry { key: Arc::new(key), was_named: false });
         self.write(&keys)?;
         Ok(id)
     }
 
-    /// Takes over a key that another member gave.
+    /// Stores a key that was received from another member.
     ///
     /// # Errors
     /// [`KeyringError`].
@@ -118,8 +116,8 @@ impl Keyring {
         self.write(&keys)
     }
 
-    /// Forgets the keys that the state has named and names no longer. A key that it has not named yet is one that was
-    /// just made, or the state is older than the file.
+    /// Deletes the keys that the state once referenced and no longer does. A key that it has never referenced is kept: it was
+    /// just generated, or the state is older than the file.
     ///
     /// # Errors
     /// [`KeyringError`].
@@ -188,7 +186,7 @@ mod tests {
     fn a_key_in_use_outlives_a_new_one_made_right_after_a_restart() {
         let directory = tempfile::tempdir().unwrap();
         let used = Keyring::open(directory.path()).unwrap().make(&[]).unwrap();
-        // Nobody has compared the file with the state yet.
+        // The file has not been compared with the state yet.
         let keyring = Keyring::open(directory.path()).unwrap();
         keyring.make(&[used]).unwrap();
         assert!(keyring.get(used).is_some());

@@ -23,10 +23,10 @@ use crate::raft::wire;
 
 type Answer = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
-/// The longest wait for an answer from a peer that is alive.
+/// The longest wait for a response from a peer that is alive.
 const MAX_SYNC_TIME: Duration = Duration::from_secs(30);
 
-/// The requests that wait for their answers, the oldest first.
+/// The requests that await their responses, oldest first.
 #[derive(Default)]
 struct InFlight {
     waiting: Mutex<VecDeque<Sent>>,
@@ -49,7 +49,7 @@ impl InFlight {
     }
 }
 
-/// Opens the stream and passes the requests on.
+/// Opens the stream and forwards the requests.
 pub(super) async fn stream<'s, S>(
     client: &'s Client,
     input: S,
@@ -68,7 +68,7 @@ where
     let requests = requests
         .map(move |request| v1::AppendRequest { stored: rollback.bounds_since(&mut sent), ..request });
     // The transport keeps polling the requests of an abandoned call. They end with it, so that it sends no entries whose
-    // acknowledgements nobody reads.
+    // acknowledgements would never be read.
     let (open, abandoned) = oneshot::channel::<()>();
     let requests = requests.take_until(abandoned).inspect(move |request| counted.sent(request));
     let opening = rpc.append(client.request(requests));
@@ -80,7 +80,7 @@ where
             let answers = futures::stream::unfold(Some(answers), |answers| async move {
                 let mut answers = answers?;
                 let answer = answers.next().await?;
-                // openraft ends the session at the first answer that is not a success.
+                // openraft ends the session at the first response that is not a success.
                 let rest = matches!(answer, Ok(Ok(_))).then_some(answers);
                 Some((answer, rest))
             });
@@ -113,13 +113,13 @@ pub(super) async fn once(
     }
 }
 
-/// The answers of a peer, in the order of the requests.
+/// The responses of a peer, in the order of the requests.
 struct Answers<'s> {
     client: &'s Client,
     number: usize,
     in_flight: Arc<InFlight>,
     incoming: Streaming<v1::AppendResponse>,
-    /// Ends the requests when it is dropped.
+    /// Dropping it ends the request stream.
     _open: oneshot::Sender<()>,
 }
 
@@ -158,8 +158,8 @@ impl Answers<'_> {
         }
     }
 
-    /// A slow disk delays the answer, but not those to heartbeats. A new stream would only wait for the same sync again, so the
-    /// wait lasts for as long as the peer answers them.
+    /// A slow disk delays the response to an append, but not the responses to heartbeats. A new stream would only wait for the
+    /// same sync again, so the wait lasts for as long as the peer responds to heartbeats.
     async fn await_answer(&mut self) -> Result<Result<Option<v1::AppendResponse>, Status>, Duration> {
         let (patience, mut waited) = (self.client.append_patience, Duration::ZERO);
         loop {

@@ -18,7 +18,7 @@ use crate::raft::wire;
 
 type Answer = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
-/// One request is under way at a time.
+/// One request is in flight at a time.
 const REQUESTS_QUEUED: usize = 1;
 
 /// The open stream.
@@ -28,7 +28,7 @@ pub(super) struct Line {
     answers: Streaming<v1::AppendResponse>,
 }
 
-/// Sends the only request of `input` and returns its answer as a stream.
+/// Sends the only request of `input` and returns its response as a stream.
 pub(super) async fn beat<'s, S>(
     client: &mut Client,
     mut input: S,
@@ -42,8 +42,8 @@ where
         v1::AppendRequest { stored: client.rollback.bounds_since(&mut 0), ..wire::append_to_wire(request) };
     let sent = Sent::now(&message);
     let limit = option.soft_ttl();
-    // Taken out for the time of the call: when openraft gives the call up, the line goes with it, and no late
-    // answer is taken for that of a later heartbeat.
+    // The stream is taken out for the duration of the call. If openraft abandons the call, the stream is dropped with it, so a
+    // late response cannot be mistaken for that of a later heartbeat.
     let kept = client.line.take().filter(|line| client.link.is_current(line.number));
     let (line, response) = match kept {
         Some(line) => {
@@ -61,7 +61,7 @@ where
     if let Ok(answer) = &outcome {
         client.read_quorum.note(client.target, sent, answer);
     }
-    // The peer ends the stream after an answer that is not a success.
+    // The peer ends the stream after a response that is not a success.
     if matches!(outcome, Ok(Ok(_))) {
         client.line = Some(line);
         client.link.note_answer();
@@ -69,7 +69,7 @@ where
     Ok(Box::pin(futures::stream::once(std::future::ready(outcome))))
 }
 
-/// The same on a new stream.
+/// Sends the heartbeat on a new stream.
 async fn fresh(
     client: &Client,
     message: v1::AppendRequest,

@@ -15,11 +15,11 @@ use tonic::transport::{Channel, Endpoint};
 use crate::raft::types::Peer;
 use muster_auth::dial::Dial;
 
-/// A connection without any traffic is probed this often, to notice a host that vanished without a word.
+/// An idle connection is probed at this interval, to detect a host that has disappeared without closing it.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// How long the answer to such a probe may take.
+/// The timeout of such a probe.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The window of a stream: what may be under way to a peer that is busy with its disk.
+/// The flow control window of a stream: the data that may be in flight to a peer that is busy with its disk.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 /// The window of a connection: a snapshot must not keep the log's stream waiting.
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
@@ -28,16 +28,14 @@ const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 #[derive(Debug, thiserror::Error)]
 #[error("'{address}' is not a usable address (HOST:PORT): {detail}")]
 pub struct DialError {
-    /// The address.
     pub address: String,
-    /// What is wrong.
     pub detail: String,
 }
 
 /// The settings that every connection between peers has.
 ///
 /// # Errors
-/// [`DialError`] when the address can't be one.
+/// [`DialError`] if the address is invalid.
 pub fn endpoint(address: &str, connect_timeout: Duration) -> Result<Endpoint, DialError> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|error| DialError { address: address.to_owned(), detail: error.to_string() })?;
@@ -51,10 +49,10 @@ pub fn endpoint(address: &str, connect_timeout: Duration) -> Result<Endpoint, Di
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES))
 }
 
-/// Tells where a peer is now, each address as HOST:PORT; nothing of a peer that it doesn't know.
+/// Returns a peer's current addresses, each as HOST:PORT; empty for an unknown peer.
 pub type Locate = Arc<dyn Fn(u64) -> Vec<String> + Send + Sync>;
 
-/// What the links to all peers are made with.
+/// The shared settings for creating links to peers.
 struct Maker {
     dialer: Arc<dyn Dial>,
     locate: Locate,
@@ -70,13 +68,13 @@ pub(super) struct Link {
 
 #[derive(Default)]
 struct Lines {
-    /// As Raft's list of members has them: they count until a better source knows the peer.
+    /// The addresses in Raft's membership. They apply until a better source knows the peer.
     listed: Vec<String>,
-    /// Those that the channels were made for, the unusable ones included.
+    /// The addresses that the channels were created for, including unusable ones.
     addresses: Vec<String>,
     channels: Vec<(String, Channel)>,
     current: usize,
-    /// Grows with each change of the channel in use.
+    /// Incremented whenever the channel in use changes.
     number: usize,
     /// When the peer last answered a heartbeat.
     answered: Option<Instant>,
@@ -98,7 +96,7 @@ impl Link {
         lines.channels.get(lines.current).map(|(_, channel)| (lines.number, channel.clone()))
     }
 
-    /// The peer has other addresses now. What is connected to one that stays goes on.
+    /// Switches to the peer's new addresses. Channels to addresses that remain are kept.
     fn follow(&self, lines: &mut Lines, addresses: Vec<String>) {
         let mut old = std::mem::take(&mut lines.channels);
         let used = old.get(lines.current).map(|(address, _)| address.clone());
@@ -142,7 +140,7 @@ impl Link {
         lines.number == number && lines.answered.is_some_and(|at| at.elapsed() <= within)
     }
 
-    /// The channel with that number has failed: the next address is tried from now on.
+    /// Records that the channel with that number has failed, so that the next address is tried.
     pub(super) fn failed(&self, number: usize) {
         let mut lines = self.lock();
         // Several calls that fail together must not skip an address.

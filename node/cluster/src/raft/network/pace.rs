@@ -14,22 +14,22 @@ use tokio::time::{Instant, sleep, timeout};
 
 use muster_base::clock;
 
-/// Each entry counts as so much load, which passes as time does: it builds up from 250 entries a second on.
+/// The load that each entry adds. Load drains in real time, so it accumulates above 250 entries a second.
 const LOAD_OF_ENTRY: Duration = Duration::from_millis(4);
-/// With more load a stream is busy. The entries of a move or a failover are too few for that.
+/// Above this load a stream is busy. The entries of a move or a failover are too few to reach it.
 const BUSY: Duration = Duration::from_millis(500);
-/// So it is quiet again a quarter of a second after the last write.
+/// The cap on the load, so that a stream stops being busy a quarter of a second after the last write.
 const MOST_LOAD: Duration = Duration::from_millis(750);
-/// So long a commit waits for the next entries.
+/// How long the announcement of a commit waits for the next entries.
 const COMMIT_WAITS: Duration = Duration::from_millis(3);
-/// Between two appends to a follower that the commits don't wait for.
+/// The pause between two appends to a follower that commits do not wait for.
 const REST: Duration = Duration::from_millis(10);
 
-/// Held by the follower that rests. Two that were each late once would otherwise stop all commits.
+/// Held by the follower that is pausing. Otherwise, two followers that were each late once would stall all commits.
 pub(super) type Resting = Arc<Mutex<()>>;
 
-/// The requests to one follower; `matched` says up to which index it has acknowledged. openraft makes a request when it is asked for
-/// one, of all that is there by then.
+/// Paces the requests to one follower; `matched` returns the last index that it has acknowledged. openraft builds each request
+/// when the stream is polled, from all entries that exist by then.
 pub(super) fn paced(
     requests: impl Stream<Item = AppendRequest> + Unpin,
     matched: impl Fn() -> u64,
@@ -63,14 +63,14 @@ impl<S: Stream<Item = AppendRequest> + Unpin, M: Fn() -> u64> Pace<S, M> {
         }
         let mut request = self.requests.next().await?;
         let reaches = request.previous.map_or(0, |previous| previous.index) + request.entries.len() as u64;
-        // Who is still short of the commit after this catches up, and the next commit may need it.
+        // A follower that is still behind the commit after this request is catching up, and the next commit may need it.
         self.is_spare =
             request.committed.is_some_and(|at| (self.matched)() < at.index && at.index <= reaches);
         if request.entries.is_empty()
             && self.is_busy()
             && let Ok(Some(next)) = timeout(COMMIT_WAITS, self.requests.next()).await
         {
-            // It begins at the same place of the log, and its commit is no older.
+            // The next request starts at the same log position, and its commit is not older.
             request = next;
         }
         let (now, entries) = (clock::monotonic(), u32::try_from(request.entries.len()).unwrap_or(u32::MAX));
@@ -87,7 +87,7 @@ mod tests {
 
     const COMMITTED: u64 = 150;
 
-    /// Requests of so many entries each, every one after a pause; those that are sent, each with its time in ms.
+    /// Paces requests of the given sizes, each produced after a pause. Returns those that are sent, each with its time in ms.
     async fn sent(sizes: &[usize], pause_ms: u64, matched: u64, resting: &Resting) -> Vec<(usize, u128)> {
         let made = futures::stream::iter(sizes.to_vec()).then(|size| async move {
             sleep(Duration::from_millis(pause_ms)).await;

@@ -60,8 +60,8 @@ impl RaftService {
             .max_encoding_message_size(MAX_MESSAGE_BYTES)
     }
 
-    /// Refuses peers of another cluster or incarnation, calls that are meant for another node, and nodes that speak as
-    /// another one. Who speaks.
+    /// Rejects peers of another cluster or incarnation, calls that are meant for another node, and nodes that impersonate
+    /// another. Returns the sender's id.
     fn check<T>(&self, request: &Request<T>) -> Result<u64, Status> {
         let refuse = |reason: String| Err(Status::failed_precondition(reason));
         let Some(value) = request.metadata().get_bin(ORIGIN_KEY).and_then(|value| value.to_bytes().ok())
@@ -167,7 +167,7 @@ impl RaftRpc for RaftService {
         request: Request<Streaming<v1::AppendRequest>>,
     ) -> Result<Response<Answers>, Status> {
         let from = self.check(&request)?;
-        // openraft takes a stream that can't fail: what ended it is handed over here.
+        // openraft requires an infallible stream, so the error that ends it is passed through this cell.
         let ended = Arc::new(OnceLock::new());
         let (problem, rollback) = (Arc::clone(&ended), self.rollback.clone());
         let requests = request.into_inner().map(move |message| {
@@ -186,7 +186,7 @@ impl RaftRpc for RaftService {
         let (contact, rollback) = (Arc::clone(&self.contact), self.rollback.clone());
         let answers = self.raft.clone().stream_append(requests).map(move |answer| match answer {
             Ok(outcome) => {
-                // To a sender that has been superseded the answer is a higher vote.
+                // A sender that has been superseded gets a higher vote in response.
                 if !matches!(outcome, Err(AppendError::HigherVote(_))) {
                     contact.heard();
                 }
@@ -255,13 +255,13 @@ impl RaftRpc for RaftService {
     }
 }
 
-/// A candidate asks for itself, and a leader leads by its own vote.
+/// A candidate requests votes only for itself, and a leader sends only its own vote.
 fn check_vote(from: u64, vote: Option<&v1::RaftVote>) -> Result<(), Status> {
     match vote {
         Some(vote) if vote.node != from => {
             Err(Status::permission_denied(format!("node {from} sent the vote of node {}", vote.node)))
         }
-        // What is missing is told by name when it is decoded.
+        // Decoding reports a missing field by name.
         Some(_) | None => Ok(()),
     }
 }

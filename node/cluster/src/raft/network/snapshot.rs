@@ -18,12 +18,12 @@ use crate::raft::wire;
 use muster_base::blocking;
 use muster_storage::snapshot::SnapshotFile;
 
-/// How much of the file a message carries: small enough to let other messages pass in between.
+/// The part of the file that one message carries. It is small enough to let other messages through in between.
 const PART_BYTES: usize = 256 << 10;
 /// How many messages wait for the network; the file is read no faster than it is sent.
 const PARTS_QUEUED: usize = 4;
 
-/// Streams the file. Gives up when the peer takes nothing more for the option's time.
+/// Streams the file. Fails if the peer accepts no more data within the option's timeout.
 pub(super) async fn send(
     client: &Client,
     vote: Vote,
@@ -67,10 +67,10 @@ pub(super) async fn send(
     if outcome.is_err() {
         client.link.failed(number);
     }
-    // The queue is closed by now, so the reader is at its end, or fails at its next part.
+    // The queue is closed by now, so the reader has finished, or fails on its next part.
     match reader.await {
         Ok(Ok(())) => outcome,
-        // The file's own trouble explains the peer's answer, not the other way round.
+        // A read error is the cause of the peer's response, so it takes precedence.
         Ok(Err(error)) => Err(StreamingError::Unreachable(Unreachable::from_string(format!(
             "the snapshot cannot be read: {error}"
         )))),
@@ -78,7 +78,7 @@ pub(super) async fn send(
     }
 }
 
-/// Reads the file part by part. No thread is held while the peer takes its time.
+/// Reads the file part by part. No thread is blocked while the peer is slow.
 async fn read_parts(
     vote: Vote,
     file: Arc<SnapshotFile>,
@@ -91,7 +91,7 @@ async fn read_parts(
     let mut offset = 0;
     while let Some(part) = next.take() {
         if parts.send(v1::SnapshotPart { part: Some(part) }).await.is_err() {
-            // The call has ended; it knows why.
+            // The call has ended, and reports the reason itself.
             return Ok(());
         }
         progress.fetch_add(1, Ordering::Relaxed);

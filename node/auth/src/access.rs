@@ -2,20 +2,20 @@
 
 use Needs::{Admin, Anybody, Local, Member, Node, Operator, OwnNode, Viewer, Voter};
 
-/// The least that a caller must be.
+/// The minimum privilege that a caller must have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needs {
     /// Nothing, not even a certificate.
     Anybody,
     /// A user of any role, or a node.
     Viewer,
-    /// An operator; or a node, for the caller that it passes on.
+    /// An operator, or a node that forwards a caller's request.
     Operator,
-    /// As `Operator`; a worker also acts on itself.
+    /// Like `Operator`, but a worker may also act on itself.
     OwnNode,
-    /// An admin; or a node that may be a member of Raft, for the caller that it passes on.
+    /// An admin, or a potential Raft member that forwards a caller's request.
     Admin,
-    /// A node, which speaks for itself.
+    /// A node that acts on its own behalf.
     Node,
     /// A node that may be a member of Raft.
     Member,
@@ -133,8 +133,8 @@ pub const SCOPED: &[&str] = &[
     "/muster.v1.Cluster/ActOnJob",
 ];
 
-/// Those that need more than looking but change nothing: a refused one is in the audit trail only when the caller may
-/// not make it at all.
+/// Methods that need more than the viewer role but change nothing. A refusal is audited only if the caller may not use the method
+/// at all.
 const READS: &[&str] = &[
     "/muster.v1.Cluster/Logs",
     "/muster.v1.Cluster/ReadAudit",
@@ -145,7 +145,7 @@ const READS: &[&str] = &[
     "/muster.v1.Cluster/ListBearerTokens",
     "/muster.v1.Cluster/ListHooks",
 ];
-/// Others of which every refusal is recorded: they make somebody a member, hand out what is secret, or let a node write.
+/// Further methods for which every refusal is audited: they grant membership, return secrets, or let a node write.
 const DELICATE: &[&str] = &[
     "/muster.v1.NodeLink/Forward",
     "/muster.v1.Joining/Join",
@@ -155,7 +155,7 @@ const DELICATE: &[&str] = &[
     "/muster.v1.NodeLink/GetSecrets",
     "/muster.v1.NodeLink/GetSecretKey",
 ];
-/// Changes that are no command, so that a successful one is recorded too.
+/// Changes that write no command to the log, so successful calls are recorded too.
 const WITHOUT_COMMAND: &[&str] = &[
     "/muster.v1.Cluster/SaveSnapshot",
     "/muster.v1.Cluster/TransferLeader",
@@ -166,7 +166,7 @@ const WITHOUT_COMMAND: &[&str] = &[
     "/muster.v1.Cluster/ExecInTerminal",
 ];
 
-/// Whether every refusal of this is in the audit trail, not only that of a caller who may not make the call at all.
+/// Whether every refusal of this method is audited, not only that of a caller who may not use it at all.
 #[must_use]
 pub fn is_recorded(path: &str) -> bool {
     DELICATE.contains(&path)
@@ -179,7 +179,7 @@ pub fn is_without_command(path: &str) -> bool {
     WITHOUT_COMMAND.contains(&path)
 }
 
-/// What a method is called in the audit trail while its message is not read.
+/// The method's name in the audit trail, if the request message has not been read.
 #[must_use]
 pub fn verb_of(path: &str) -> &str {
     let method = path.rsplit('/').next().unwrap_or(path);
@@ -243,14 +243,14 @@ pub fn verb_of(path: &str) -> &str {
     }
 }
 
-/// What a method needs; none when there is no such method.
+/// The privilege that a method requires; `None` for an unknown method.
 #[must_use]
 pub fn needs(path: &str) -> Option<Needs> {
     METHODS.iter().find(|(method, _)| *method == path).map(|(_, needs)| *needs)
 }
 
 impl Needs {
-    /// In words.
+    /// A description for error messages.
     #[must_use]
     pub fn in_words(self) -> &'static str {
         match self {
@@ -308,7 +308,7 @@ mod tests {
         assert!(is_without_command("/muster.v1.Cluster/TransferLeader"));
         assert!(!is_without_command("/muster.v1.Cluster/Apply"));
         assert_eq!(verb_of("/muster.v1.Cluster/CreateToken"), "token create");
-        // Whatever stands in the trail does so by the words that an operator types.
+        // Every audited method has a name that matches the operator's command.
         for (path, _) in METHODS {
             let is_told = is_recorded(path) || READS.contains(path);
             assert!(!is_told || verb_of(path) != *path, "{path} has no name");

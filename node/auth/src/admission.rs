@@ -13,7 +13,7 @@ use muster_core::time::Timestamp;
 use super::principal::Principal;
 use crate::api_error::ApiError;
 
-/// Judges a caller.
+/// Checks whether a caller is still admitted.
 ///
 /// # Errors
 /// [`ApiError::NotAdmitted`], [`ApiError::NodeRemoved`], or [`ApiError::NotHeardYet`] when the certificate is newer than
@@ -71,8 +71,8 @@ fn admit_node(
     Ok(())
 }
 
-/// Whether a node may be a member of Raft. Members hold the CA's key, so they are trusted with what they pass on;
-/// a worker is not. A node that this state has not heard of yet may be one.
+/// Whether a node may be a Raft member. Members hold the CA's key, so the requests that they forward are trusted; those of a
+/// worker are not. A node that is not in this state yet may be a member.
 #[must_use]
 pub fn may_be_member(state: &State, id: NodeId) -> bool {
     state.nodes.get(&id).is_none_or(|node| node.role != Role::Worker)
@@ -144,7 +144,7 @@ mod tests {
         assert_eq!(admit(&State::default(), &node(3, 3), NOW), Ok(()));
         assert!(log.refusal(&node(2, 2), NOW).contains("removed"), "no entry added node 2");
         assert!(log.refusal(&node(3, 3), LATER).contains("expired"));
-        // Its connection was made with a certificate that ended since; it has renewed it in time.
+        // The connection's certificate has since expired, but the node renewed it in time.
         assert_eq!(admit(&log.0, &node(3, 3), NOW.plus(Duration::from_secs(2))), Ok(()));
         log.write(Command::RevokeCertificates(CertificateHolder::Node(NodeId(3))));
         assert!(log.refusal(&node(3, 3), NOW).contains("revoked"));

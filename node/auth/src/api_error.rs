@@ -12,12 +12,12 @@ use tonic::{Code, Status};
 pub const CODE_KEY: &str = "muster-code";
 /// The metadata key of the remedy: printable ASCII.
 pub const HINT_KEY: &str = "muster-hint";
-/// The metadata key of the exit status that a command should end with.
+/// The metadata key of the exit status that a command should exit with.
 pub const EXIT_KEY: &str = "muster-exit";
 /// The metadata key under which an agent that is not the leader names the one that is, by its node id.
 pub const LEADER_KEY: &str = "muster-leader";
 
-/// The metadata key of a refusal that stands in the log, so that nobody records it again.
+/// The metadata key that marks a refusal as already recorded in the log, so that it is not recorded again.
 pub const JUDGED_KEY: &str = "muster-judged";
 
 /// The metadata key that distinguishes causes which share a stable code.
@@ -30,13 +30,13 @@ const NODE_REMOVED_TEXT: &str = "it was removed from the cluster";
 const NO_LEADER: &str = "MU2001";
 const NO_QUORUM: &str = "MU2002";
 
-/// Why a call was not answered, beyond what the replicated state refuses.
+/// Why an API call failed, including refusals by the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApiError {
     /// The replicated state refuses it, or would.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// The replicated state has refused it: that stands in the log.
+    /// The replicated state has refused it, and the refusal is recorded in the log.
     #[error(transparent)]
     Judged(Refusal),
     /// There is no leader yet; an election takes less than a second.
@@ -45,20 +45,20 @@ pub enum ApiError {
     /// Fewer than a majority of voters can be reached from here.
     #[error("no quorum: {reachable} of {voters} voters reachable from {from}")]
     NoQuorum {
-        /// Voters that answered, this node included if it is one.
+        /// Voters that responded, this node included if it is one.
         reachable: usize,
         /// All voters.
         voters: usize,
-        /// The node that says so.
+        /// The node that reports the error.
         from: String,
     },
-    /// A message that can't be right.
+    /// The request is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// The declaration needs what every agent knows by now, and the cluster is about to go by.
+    /// The service spec needs a feature that all agents now support, but whose feature level is not active yet.
     #[error("service {0} needs a feature that is not active yet: the last agent has just been upgraded")]
     NotInForce(String),
-    /// A declaration that can't be one of a service.
+    /// The service spec is invalid.
     #[error("{0}")]
     BadDeclaration(String),
     /// No node is in that zone.
@@ -78,9 +78,7 @@ pub enum ApiError {
     /// A service has several instances and the call names none.
     #[error("service {service} has {instances} instances: specify one of them")]
     WhichInstance {
-        /// The service.
         service: String,
-        /// How many.
         instances: usize,
     },
     /// A voter can't be taken out of the control plane safely now.
@@ -88,34 +86,32 @@ pub enum ApiError {
     UnsafeRemoval {
         /// The voter.
         node: String,
-        /// What stands against it.
         why: String,
     },
-    /// Nobody can take the leadership over.
+    /// No voter can take over the leadership.
     #[error("cannot transfer the leadership: {0}")]
     NoSuccessor(String),
-    /// A host asks to be let in under the name of a node that is lost: most likely the same host, installed anew.
+    /// A host tries to join under the name of a lost node. It is most likely the same host, reinstalled.
     #[error("a node named {0} is in the cluster already and is lost")]
     NameOfLostNode(String),
-    /// A move needs an instance that runs.
+    /// A move needs a running instance.
     #[error("instance {0} is not running on a live node")]
     NothingToMove(String),
-    /// An instance is to go anywhere else, and no other node can take it.
+    /// An instance is to be moved to any other node, but none can take it.
     #[error("no other node can take instance {0}")]
     NowhereToGo(String),
-    /// What runs could not be asked for something.
+    /// A call to a running task failed.
     #[error("{0}")]
     NotCalled(String),
-    /// Only from this host itself.
+    /// The operation is allowed only from this host.
     #[error("{0} is accepted on the local socket only")]
     LocalOnly(&'static str),
     /// Too many streams are open.
     #[error("this agent has reached its limit of {limit} open streams")]
     TooManyStreams {
-        /// The limit.
         limit: usize,
     },
-    /// One such question after the other.
+    /// Dry runs are processed one at a time.
     #[error("this agent is busy with another dry run")]
     Busy,
     /// This agent's copy of the state is old, and may stay so for a while.
@@ -124,12 +120,10 @@ pub enum ApiError {
     /// It took longer than the caller or this agent allows.
     #[error("timed out waiting for {0}")]
     TimedOut(String),
-    /// Another agent could not be asked.
+    /// Another agent could not be reached.
     #[error("node {node} could not be reached: {why}")]
     Unreachable {
-        /// Whom.
         node: String,
-        /// Why.
         why: String,
     },
     /// The caller may not do this.
@@ -137,54 +131,50 @@ pub enum ApiError {
     NotAllowed {
         /// The caller.
         who: String,
-        /// What is needed.
+        /// The required privilege.
         needs: &'static str,
     },
-    /// The caller's certificate does not count any more.
+    /// The caller's certificate is no longer accepted.
     #[error("access denied for {who}: {why}")]
     NotAdmitted {
         /// The caller.
         who: String,
-        /// What is known against it.
         why: String,
     },
     /// The caller is a node that was removed from the cluster. It shares the code of [`Self::NotAdmitted`].
     #[error("access denied for node #{0}: {NODE_REMOVED_TEXT}")]
     NodeRemoved(NodeId),
-    /// The caller's certificate is younger than this agent's state.
+    /// The caller's certificate is newer than this agent's state.
     #[error("the certificate of {0} has not been replicated to this agent yet, try again")]
     NotHeardYet(String),
-    /// A node says something that only another one may say.
+    /// A node sent a request that only another node may send.
     #[error("node {who} cannot act on behalf of {whom}")]
     SpeaksForAnother {
-        /// Who speaks.
+        /// The calling node.
         who: String,
-        /// For whom.
+        /// The node on whose behalf it tried to act.
         whom: String,
     },
-    /// A worker is not trusted with its callers' wishes.
+    /// A worker is not trusted to forward its callers' changes.
     #[error("node {0} is a worker and does not forward changes: use an agent that is not a worker")]
     WorkerPassesNothingOn(String),
-    /// Users and agents have listeners of their own.
+    /// Users and agents have separate listeners.
     #[error("{0} is not served on this address")]
     WrongDoor(String),
-    /// Too many hosts ask to be let in.
+    /// Too many hosts are trying to join.
     #[error("too many concurrent join requests, try again")]
     TooManyJoins,
-    /// A caller has too many calls under way.
+    /// A caller has too many calls in progress.
     #[error("{who} has reached the limit of {limit} concurrent requests on this agent")]
     TooManyCalls {
         /// The caller.
         who: String,
-        /// The limit.
         limit: usize,
     },
-    /// A host can't come back as the node that it says it was.
+    /// A host cannot rejoin as the node that it claims to have been.
     #[error("this host cannot rejoin as node {name}: {why}")]
     NotReturned {
-        /// The name.
         name: String,
-        /// Why not.
         why: String,
     },
     /// An HTTP request has no valid credentials.
@@ -196,10 +186,9 @@ pub enum ApiError {
     /// An HTTP request may have been sent by a web page.
     #[error("the request was refused as a possible cross-site request: {0}")]
     CrossSite(&'static str),
-    /// The agent has no room for another authenticated connection.
+    /// The agent has reached its limit of authenticated connections.
     #[error("this agent has reached its limit of {limit} connections")]
     TooManyConnections {
-        /// The limit.
         limit: usize,
     },
     /// No dashboard listener is configured.
@@ -208,12 +197,12 @@ pub enum ApiError {
     /// This agent can't read or write secrets now.
     #[error("{0}")]
     NoSecretKey(String),
-    /// This agent can't go on.
+    /// An internal error in this agent.
     #[error("{0}")]
     Internal(String),
 }
 
-/// What is told about one kind of error.
+/// The properties that are reported for one kind of error.
 pub struct Facts {
     /// The stable error code.
     pub code: String,
@@ -274,7 +263,7 @@ impl ApiError {
     /// The error's code, gRPC status, exit status and hint.
     pub fn facts(&self) -> Facts {
         let (grpc, exit) = match self {
-            // An agent has an identity, so its cluster is only a moment away.
+            // An agent that has an identity will have its cluster shortly.
             Self::Refused(Refusal::NoCluster) => (Code::Unavailable, 75),
             Self::Refused(refusal) | Self::Judged(refusal) => of_class(refusal.class()),
             Self::NoLeader(_)
@@ -370,7 +359,7 @@ impl From<muster_wire::DecodeError> for ApiError {
 }
 
 impl ApiError {
-    /// A service that can't be read.
+    /// The error for a service spec that cannot be decoded.
     pub fn of_declaration(error: &muster_wire::DecodeError) -> Self {
         Self::BadDeclaration(with_causes(error))
     }
@@ -387,7 +376,7 @@ fn with_causes(error: &muster_wire::DecodeError) -> String {
     text
 }
 
-/// Metadata is printable ASCII; what is not is replaced, never dropped with the rest.
+/// Metadata must be printable ASCII. Other characters are replaced, so that the value is never dropped.
 fn ascii(text: &str) -> Result<AsciiMetadataValue, tonic::metadata::errors::InvalidMetadataValue> {
     let printable = |c: char| if c == ' ' || c.is_ascii_graphic() { c } else { '?' };
     MetadataValue::try_from(text.chars().map(printable).collect::<String>())
@@ -408,12 +397,12 @@ pub fn is_node_removed(status: &Status) -> bool {
     }
 }
 
-/// Whether an agent of Muster said this, rather than the transport on the way to it.
+/// Whether the status comes from a Muster agent, rather than from the transport.
 pub fn is_ours(status: &Status) -> bool {
     status.metadata().contains_key(CODE_KEY)
 }
 
-/// Whether nobody could be found who leads and has a quorum.
+/// Whether no leader with a quorum could be found.
 pub fn is_without_leader(status: &Status) -> bool {
     let code = status.metadata().get(CODE_KEY);
     [NO_LEADER, NO_QUORUM].into_iter().any(|none| code.is_some_and(|code| code == none))

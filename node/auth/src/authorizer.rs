@@ -32,15 +32,15 @@ use super::rejections::Rejections;
 use crate::api_error::{ApiError, CODE_KEY, JUDGED_KEY};
 use muster_base::clock;
 
-/// How many calls a user may have under way on one agent; what is more waits for nobody and is refused.
+/// The maximum number of concurrent calls of a user on one agent. Further calls are refused, not queued.
 const CALLS_OF_A_USER: usize = 1024;
-/// How many calls all strangers together may have under way: each is a try to join.
+/// The maximum number of concurrent calls of all unauthenticated clients together. Each is an attempt to join.
 const CALLS_OF_STRANGERS: usize = 16;
-/// How the methods of Raft begin; they have no places to hold, as only other agents call them.
+/// The path prefix of the Raft methods. They need no permit, because only other agents call them.
 pub const RAFT: &str = "/muster.v1.Raft/";
-/// The services whose calls agents pass on for others; in all else a node acts for itself.
+/// The services whose calls agents forward for other callers. In all other services a node acts for itself.
 const FOR_CALLERS: [&str; 2] = ["/muster.v1.Cluster/", "/muster.v1.Joining/"];
-/// The header of an answer that is nothing but a status.
+/// The header of a response that consists only of a status.
 const GRPC_STATUS: &str = "grpc-status";
 
 /// Authorizes calls from the access table, the replicated state and this node's identity. Cheap to clone.
@@ -50,7 +50,7 @@ pub struct Authorizer {
     state: watch::Receiver<Arc<State>>,
     rejections: Rejections,
     recorder: Recorder,
-    /// The user that the agent runs as: it may do to itself what it likes.
+    /// The user that the agent runs as, which has full access.
     own_uid: u32,
     /// By the name of the caller, so that all certificates and tokens of a user share one limit.
     places: Arc<Mutex<HashMap<String, Arc<Semaphore>>>>,
@@ -58,7 +58,6 @@ pub struct Authorizer {
 }
 
 impl Authorizer {
-    /// The authorizer of this node.
     #[must_use]
     pub fn new(
         me: NodeId,
@@ -90,7 +89,7 @@ impl Authorizer {
         Connection::new(stream, Caller { uid, ..Caller::new(self.process_of(uid)) })
     }
 
-    /// A process of this host, by its user.
+    /// The principal of a local process, based on its user.
     fn process_of(&self, uid: Option<u32>) -> Principal {
         match uid.filter(|uid| *uid == 0 || *uid == self.own_uid) {
             Some(uid) => Principal::Local { uid },
@@ -98,7 +97,7 @@ impl Authorizer {
         }
     }
 
-    /// What goes with the call for the audit trail.
+    /// Creates the note that accompanies the call for the audit trail.
     fn note(&self, caller: &Caller, is_passed_on: bool) -> CallNote {
         let state = self.state.borrow();
         let (own, peer) = (state.name_of(self.me), caller.principal.node().map(|node| state.name_of(node)));
@@ -119,11 +118,11 @@ impl Authorizer {
         self.recorder.take(AnsweredCall { actor, verb, target, refused, before });
     }
 
-    /// A handler has answered: what it refused is recorded, unless that stands in the log already.
+    /// Called with a handler's response. Records a refusal, unless it is already in the log.
     fn answered<B>(&self, note: &CallNote, path: &str, response: &Response<B>) {
         let text = |key: &str| response.headers().get(key).and_then(|value| value.to_str().ok());
         let Some(code) = text(CODE_KEY) else {
-            // A status without our code is the transport's; a good answer has its status behind it.
+            // A status without our code comes from the transport. A successful response has its status in the trailers.
             if access::is_without_command(path) && text(GRPC_STATUS).is_none() {
                 self.record(note, path, None);
             }
@@ -193,7 +192,7 @@ impl Authorizer {
         if allowed { Ok(()) } else { Err(not_allowed()) }
     }
 
-    /// A place among the calls of this caller; other agents are bound by their connections.
+    /// Acquires a permit for one of this caller's concurrent calls. Other agents are limited by their connections instead.
     fn place(&self, principal: &Principal) -> Result<Option<OwnedSemaphorePermit>, ApiError> {
         let limit = match principal {
             Principal::Local { .. } | Principal::Node { .. } => return Ok(None),
@@ -201,7 +200,7 @@ impl Authorizer {
             Principal::Stranger => CALLS_OF_STRANGERS,
         };
         let mut places = self.places.lock().unwrap_or_else(PoisonError::into_inner);
-        // Nobody is remembered who calls no more.
+        // Remove the entries of callers without calls in progress.
         places.retain(|_, places| Arc::strong_count(places) > 1);
         let places = places.entry(principal.to_string()).or_insert_with(|| Arc::new(Semaphore::new(limit)));
         let place = Arc::clone(places).try_acquire_owned();
@@ -213,7 +212,7 @@ fn out_of_scope() -> ApiError {
     Refusal::OutOfScope("this operation".to_owned()).into()
 }
 
-/// Whether somebody was refused, rather than not served for the moment.
+/// Whether the status is a refusal, rather than a temporary failure.
 fn is_refusal(code: Code) -> bool {
     !matches!(
         code,
@@ -221,7 +220,7 @@ fn is_refusal(code: Code) -> bool {
     )
 }
 
-/// Whether a node was let in as a worker.
+/// Whether a node joined as a worker.
 fn is_worker(state: &State, id: NodeId) -> bool {
     state.nodes.get(&id).is_some_and(|node| node.role == Role::Worker)
 }
@@ -262,7 +261,7 @@ where
         let judged =
             self.authorizer.authorize(&caller, &path).and_then(|()| self.authorizer.place(&caller.principal));
         match judged {
-            // Raft calls all the time, as itself: there is nothing to note.
+            // Raft calls are frequent and made on the node's own behalf, so they need no note.
             Ok(_) if path.starts_with(RAFT) => {
                 request.extensions_mut().insert(caller);
                 Box::pin(self.inner.call(request))

@@ -3,14 +3,13 @@
 use muster_tls::{Expected, ReloadableCredentials, SecureConnector, channel};
 use tonic::transport::{Channel, Endpoint};
 
-/// Makes connections to agents. The returned channel connects when it is first used, and again whenever the connection
-/// was lost.
+/// Opens connections to agents. The returned channel connects when it is first used, and again whenever the connection was lost.
 pub trait Dial: Send + Sync + 'static {
-    /// A channel with these settings to HOST:PORT, where `expected` should answer.
+    /// A channel with these settings to HOST:PORT, where `expected` should be listening.
     fn dial(&self, settings: &Endpoint, address: &str, expected: Expected) -> Channel;
 }
 
-/// With TLS, and the credentials that are in use at the time of each connection.
+/// Connects with TLS, using the credentials that are current at the time of each connection.
 #[derive(Clone, Debug)]
 pub struct SecureDial(pub ReloadableCredentials);
 

@@ -21,7 +21,7 @@ pub enum IssueError {
     /// This node is not a member of Raft, or has not heard of a CA yet.
     #[error("this node does not have the key of the cluster's CA")]
     NoKey,
-    /// The request or the CA.
+    /// The certificate request or the CA is invalid.
     #[error("invalid certificate request: {0}")]
     Certificate(#[from] CertificateError),
 }
@@ -35,12 +35,12 @@ impl From<IssueError> for ApiError {
     }
 }
 
-/// A signed certificate with what its holder needs besides.
+/// A signed certificate, with the chain and the CAs that its holder needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Issued {
     /// The certificate, then those of the CAs above it.
     pub chain: Vec<Certificate>,
-    /// Whom to trust.
+    /// The trusted CAs.
     pub trust: Trust,
 }
 
@@ -56,13 +56,13 @@ pub fn trust_of(state: &State) -> Result<Option<Trust>, CertificateError> {
     Ok(Some(Trust::new(cluster.id, authorities.collect::<Result<_, _>>()?)))
 }
 
-/// What is shown above a certificate: the introduction of a new CA for who knows only the old one, and all CAs for
-/// who knows only a pin.
+/// The chain presented after a certificate: the cross-signed certificate of a new CA, for peers that trust only the old one, and
+/// all CAs, for peers that have only a pin.
 ///
 /// # Errors
 /// When a certificate of the state can't be read.
 pub fn shown_above(state: &State) -> Result<Vec<Certificate>, CertificateError> {
-    // Once the old CA is gone there is nobody left to be introduced to.
+    // Once the old CA is gone, no peer needs the cross-signed certificate.
     let rotating = state.authorities.len() > 1;
     let introduction = state.signing_authority().and_then(|a| a.introduction.as_ref()).filter(|_| rotating);
     let all = state.authorities.iter().map(|authority| &authority.certificate);
@@ -96,14 +96,14 @@ pub fn issue(
     issue_from(state, request, subject, certificate, begins(state), ends)
 }
 
-/// From when a certificate holds that is signed now. The cluster's time is ahead after a leader whose wall clock was; nobody
-/// may have to wait for it to come.
+/// The start of validity for a certificate that is signed now. The cluster time can be ahead after a leader whose wall clock was
+/// ahead, and the certificate must be usable immediately.
 #[must_use]
 pub fn begins(state: &State) -> Timestamp {
     state.now.min(clock::wall_now())
 }
 
-/// Signs with the newest CA for exactly this time.
+/// Signs with the newest CA, for exactly this validity period.
 ///
 /// # Errors
 /// [`IssueError`].
@@ -128,7 +128,7 @@ pub fn issue_from(
     Ok(Issued { chain, trust })
 }
 
-/// As a message.
+/// Converts to the protobuf message.
 #[must_use]
 pub fn issued_to_proto(issued: &Issued) -> v1::IssuedCertificate {
     let der = |certificate: &Certificate| certificate.der().to_vec().into();
@@ -138,7 +138,7 @@ pub fn issued_to_proto(issued: &Issued) -> v1::IssuedCertificate {
     }
 }
 
-/// Of a message.
+/// Converts from the protobuf message.
 ///
 /// # Errors
 /// When it holds no readable certificates.
@@ -175,7 +175,8 @@ mod tests {
         assert_eq!(host_names(&state, NodeId(1)), BTreeSet::new());
     }
 
-    /// Who knows only the old CA finds the way to the new one by that, and who knows only a pin by the CAs.
+    /// A peer that trusts only the old CA verifies the new one by the cross-signed certificate; a peer with only a pin uses the
+    /// CAs.
     #[test]
     fn a_new_ca_is_introduced_for_as_long_as_the_old_one_is_trusted() {
         let (old, new) = (muster_fixtures::authority(), muster_fixtures::authority());

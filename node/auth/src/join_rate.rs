@@ -8,12 +8,12 @@ use tokio::time::Instant;
 use crate::api_error::ApiError;
 use muster_base::clock;
 
-/// A rack of hosts that is installed at once.
+/// Enough for a rack of hosts that are installed at once.
 const JOIN_BURST: u32 = 64;
-/// How soon one more try is allowed. A token has 160 bits: nobody guesses one at this rate.
+/// The interval at which one more attempt is allowed. A token has 160 bits, so it cannot be guessed at this rate.
 const JOIN_PERIOD: Duration = Duration::from_millis(250);
 
-/// How many tries to join an agent takes from strangers: in a burst, and then one each period.
+/// Limits the join attempts of unauthenticated clients to a burst, and then one in each period.
 #[derive(Clone, Debug, Default)]
 pub struct JoinRate(Arc<Mutex<Bucket>>);
 
@@ -24,7 +24,7 @@ struct Bucket {
 }
 
 impl JoinRate {
-    /// Takes one try.
+    /// Consumes one attempt.
     ///
     /// # Errors
     /// [`ApiError::TooManyJoins`].
@@ -49,7 +49,7 @@ impl JoinRate {
 mod tests {
     use super::*;
 
-    /// One of which all tries are taken.
+    /// A limiter with no attempts left.
     fn taken() -> JoinRate {
         let rate = JoinRate::default();
         for _ in 0..JOIN_BURST {

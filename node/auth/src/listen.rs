@@ -27,20 +27,20 @@ use crate::api_error::ApiError;
 use muster_base::clock;
 use muster_base::raft_thread;
 
-/// How many connections of nodes and users an agent keeps: a thousand nodes and many operators.
+/// The maximum number of connections from nodes and users: enough for a thousand nodes and many operators.
 const MAX_CONNECTIONS: usize = 4096;
-/// How many connections may be shaking hands or be a stranger's, in all and from one address. Who floods the agent
-/// from one address takes its own places only.
+/// The maximum number of connections that are in the handshake or unauthenticated. There is also a limit for each address, so
+/// that a flood from one address uses up only that address's share.
 const MAX_STRANGERS: usize = 256;
 /// See [`MAX_STRANGERS`].
 const MAX_STRANGERS_OF_ADDRESS: usize = 64;
-/// Connections that have shaken hands and wait for the server.
+/// The capacity of the queue of connections that have completed the handshake and wait for the server.
 const READY_QUEUE: usize = 64;
-/// How often certificates are looked at that end while their connection stands, however busy the cluster is.
+/// How often the certificates of open connections are checked for expiry, regardless of the cluster's activity.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Between two looks at changes of the state.
+/// The minimum interval between two checks that state changes cause.
 const LOOK_PAUSE: Duration = Duration::from_millis(100);
-/// After an error of the listener itself, such as too many open files.
+/// The pause after an error of the listener itself, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The state that all listeners share.
@@ -62,14 +62,14 @@ pub struct UnauthenticatedClients {
     connections: u64,
 }
 
-/// An open connection, which can be ended.
+/// An open connection, which can be closed through its token.
 struct Open {
     principal: Principal,
     end: CancellationToken,
 }
 
 impl Acceptor {
-    /// With the credentials in use.
+    /// Creates an acceptor that uses the current credentials.
     #[must_use]
     pub fn new(
         live: ReloadableCredentials,
@@ -86,7 +86,7 @@ impl Acceptor {
         }
     }
 
-    /// Takes connections from these listeners until `stop`; those that are let in come out.
+    /// Accepts connections from these listeners until `stop`, and yields those that are admitted.
     #[must_use]
     pub fn open(&self, listeners: Vec<(TcpListener, ListenerKind)>, stop: &CancellationToken) -> Incoming {
         let (ready, secured) = mpsc::channel(READY_QUEUE);
@@ -138,7 +138,7 @@ impl Acceptor {
         }
     }
 
-    /// Shakes hands, and finds out who it is.
+    /// Performs the TLS handshake, and identifies the peer.
     async fn secure(
         &self,
         tcp: TcpStream,
@@ -177,7 +177,7 @@ impl Acceptor {
         ))
     }
 
-    /// Puts a connection on the list, for as long as what comes back is kept.
+    /// Registers a connection until the returned value is dropped.
     fn enter(&self, principal: &Principal) -> Leave {
         let number = {
             let mut strangers = lock(&self.strangers);
@@ -190,7 +190,7 @@ impl Acceptor {
         Leave { open: Arc::clone(&self.open), number, end }
     }
 
-    /// Ends connections, and with them their streams, whose holders the state admits no longer.
+    /// Closes the connections, and thus the streams, of peers that the state no longer admits.
     async fn end_the_unadmitted(self) {
         let mut states = self.state.clone();
         loop {
@@ -226,7 +226,7 @@ pub struct UnauthenticatedPermit {
 }
 
 impl UnauthenticatedPermit {
-    /// None when all are taken.
+    /// Returns `None` if a limit is reached.
     pub fn take(strangers: &Arc<Mutex<UnauthenticatedClients>>, address: IpAddr) -> Option<Self> {
         let mut counts = lock(strangers);
         let of_address = counts.by_address.get(&address).copied().unwrap_or_default();
@@ -252,7 +252,7 @@ impl Drop for UnauthenticatedPermit {
     }
 }
 
-/// Takes a connection off the list.
+/// Unregisters a connection when it is dropped.
 struct Leave {
     open: Arc<Mutex<HashMap<u64, Open>>>,
     number: u64,
@@ -266,17 +266,17 @@ impl Drop for Leave {
     }
 }
 
-/// A connection of somebody who is known, or who may only ask to join.
+/// A connection from an authenticated peer, or from one that may only request to join.
 struct Secured {
     stream: TlsStream<TcpStream>,
     ended: Pin<Box<WaitForCancellationFutureOwned>>,
     _leave: Leave,
-    /// Its place among the authenticated connections, if it has a certificate.
+    /// Its permit among the authenticated connections, if it has a certificate.
     _place: Option<OwnedSemaphorePermit>,
 }
 
 impl Secured {
-    /// Fails once the agent has ended the connection. Writes check too, because a peer may have stopped reading.
+    /// Fails once the agent has closed the connection. Writes check too, because a peer may have stopped reading.
     fn check_open(&mut self, context: &mut Context<'_>) -> std::io::Result<()> {
         match self.ended.as_mut().poll(context) {
             Poll::Ready(()) => Err(std::io::ErrorKind::ConnectionAborted.into()),
@@ -370,7 +370,7 @@ mod tests {
         assert_eq!(lock(&acceptor.open).len(), 2);
     }
 
-    /// The entrance of node 1, which is not open yet, with what it takes to get in.
+    /// The acceptor of node 1, not yet open, with everything that is needed to connect to it.
     async fn listening() -> (muster_tls::Authority, ReloadableCredentials, TcpListener, String, Acceptor) {
         let now = clock::wall_now();
         let authority = muster_tls::Authority::generate(ClusterId(1), now).unwrap();
@@ -393,7 +393,7 @@ mod tests {
         let mut reader =
             SecureConnector::new(live, &address, Expected::Node(NodeId(1))).connect().await.unwrap();
         let mut writer = incoming.next().await.unwrap().unwrap();
-        // Until the socket is full, and the rest lies with TLS.
+        // Write until the socket is full and the rest is buffered in the TLS layer.
         let written =
             std::iter::from_fn(|| writer.write(&[7; 1 << 16]).now_or_never()).map(Result::unwrap).sum();
         let mut all = vec![0; written];

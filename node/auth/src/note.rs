@@ -6,38 +6,36 @@ use std::sync::{Arc, Mutex, PoisonError};
 use muster_core::audit::Actor;
 use muster_proto::outcome;
 
-/// Goes with a call from the authorizer to its handler. Cheap to clone.
+/// Accompanies a call from the authorizer to its handler. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct CallNote {
-    /// Who is at the other end of the connection.
+    /// The peer of the connection.
     pub actor: Actor,
-    /// The agent that the caller called: this one, or the one that passes the call on.
+    /// The agent that the caller called: this one, or the one that forwards the call.
     pub via: String,
-    /// Another agent passes the call on that is believed who its caller is, and that will record how the call ended: a
-    /// member of Raft.
+    /// The call was forwarded by a Raft member, which is trusted to identify the caller, and which records the outcome.
     pub is_vouched_for: bool,
     summary: Arc<Mutex<Option<CallSummary>>>,
     may_be_applied: Arc<AtomicBool>,
 }
 
-/// What a call asks for.
+/// The operation that a call requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CallSummary {
-    /// As `musterctl` has it.
+    /// The operation's name in `musterctl`.
     pub verb: &'static str,
     /// Names and arguments, no secrets.
     pub target: String,
 }
 
 impl CallSummary {
-    /// With that target.
     pub fn new(verb: &'static str, target: impl Into<String>) -> Self {
         Self { verb, target: target.into() }
     }
 }
 
 impl CallNote {
-    /// A note of a call that begins.
+    /// Creates the note of a new call.
     #[must_use]
     pub fn new(actor: Actor, via: String, is_vouched_for: bool) -> Self {
         Self { actor, via, is_vouched_for, summary: Arc::default(), may_be_applied: Arc::default() }
@@ -57,12 +55,12 @@ impl CallNote {
         (!self.is_vouched_for).then_some(outcome::NOT_APPLIED)
     }
 
-    /// The handler has read what is asked for.
+    /// Stores the summary, once the handler has read the request.
     pub fn summarize(&self, summary: CallSummary) {
         *self.summary.lock().unwrap_or_else(PoisonError::into_inner) = Some(summary);
     }
 
-    /// What the handler has read.
+    /// The summary that the handler has stored.
     #[must_use]
     pub fn summary(&self) -> Option<CallSummary> {
         self.summary.lock().unwrap_or_else(PoisonError::into_inner).clone()

@@ -15,37 +15,36 @@ use muster_tls::{Identity, Subject};
 
 use crate::listen::ConnectionHandle;
 
-/// The metadata key that marks a call as passed on by an agent: it is not passed on again.
+/// The metadata key that marks a call as forwarded by an agent, so that it is not forwarded again.
 pub const FORWARDED_KEY: &str = "muster-forwarded";
 
-/// Who calls.
+/// The identity of a caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Principal {
-    /// A process of this host that may do everything: root's, or one of the agent's own user.
+    /// A local process with full access, running as root or as the agent's own user.
     Local {
         /// Its user.
         uid: u32,
     },
     /// Another agent.
     Node {
-        /// Which node.
         id: NodeId,
-        /// The certificate that it showed.
+        /// The certificate that it presented.
         certificate: CertificateId,
-        /// Until when that holds.
+        /// The certificate's expiry time.
         ends: Timestamp,
     },
     /// A person or program.
     User {
         /// Its name.
         name: UserName,
-        /// What the certificate says that it may do.
+        /// The role that the certificate grants.
         role: UserRole,
-        /// The certificate that it showed.
+        /// The certificate that it presented.
         certificate: CertificateId,
-        /// Until when that holds.
+        /// The certificate's expiry time.
         ends: Timestamp,
-        /// For how long it was issued.
+        /// The certificate's lifetime.
         life: Duration,
     },
     /// A person or program with a bearer token or a dashboard login.
@@ -63,12 +62,12 @@ pub enum Principal {
         /// The expiration time of the token.
         ends: Timestamp,
     },
-    /// Nobody knows: no certificate, or a foreign process of this host.
+    /// An unauthenticated client: one without a certificate, or a local process of another user.
     Stranger,
 }
 
 impl Principal {
-    /// Of a verified certificate, or of none.
+    /// The principal for a verified certificate, or for a connection without one.
     #[must_use]
     pub fn of(identity: Option<Identity>) -> Self {
         let Some(identity) = identity else { return Self::Stranger };
@@ -80,7 +79,7 @@ impl Principal {
         }
     }
 
-    /// As what it is let in, for the audit trail.
+    /// The caller's role, for the audit trail.
     #[must_use]
     pub fn role(&self) -> ActorRole {
         match self {
@@ -107,7 +106,7 @@ impl Principal {
         }
     }
 
-    /// The node that speaks, if one does.
+    /// The calling node, if the caller is a node.
     #[must_use]
     pub fn node(&self) -> Option<NodeId> {
         match self {
@@ -134,16 +133,15 @@ impl fmt::Display for Principal {
     }
 }
 
-/// What is known of a connection; every call on it carries this.
+/// The properties of a connection, attached to every call on it.
 #[derive(Clone, Debug)]
 pub struct Caller {
-    /// Who.
     pub principal: Principal,
-    /// From where; none for this host's own socket.
+    /// The remote address; `None` on the local socket.
     pub remote: Option<IpAddr>,
-    /// The user of the process, on this host's own socket.
+    /// The user of the process, on the local socket.
     pub uid: Option<u32>,
-    /// Through which listener.
+    /// The listener that accepted the connection.
     pub listener_kind: ListenerKind,
     /// The connection, for requests that authenticate with a bearer token.
     pub connection: ConnectionHandle,
@@ -157,7 +155,7 @@ impl Caller {
         Self { principal, remote: None, uid: None, listener_kind: ListenerKind::Any, connection }
     }
 
-    /// From where, in words.
+    /// Describes the origin of the connection.
     #[must_use]
     pub fn from(&self) -> String {
         match (self.remote, self.uid) {

@@ -4,7 +4,7 @@
 //!   Authorizer ──call──▶ Recorder: aggregates calls ──RecordCalls, a few a minute──▶ log ──▶ audit trail
 //! ```
 //!
-//! The constants below bound the memory and the log entries that a flood of calls can use, whoever sends it and however
+//! The constants below bound the memory and the log entries that a flood of calls can use, regardless of its sender and of how
 //! the calls vary. Calls that are not recorded individually are recorded as a count.
 
 mod buffer;
@@ -22,27 +22,27 @@ use buffer::AuditBuffer;
 use muster_base::clock;
 use muster_base::submit::{Submit, SubmitError};
 
-/// How long calls are collected before they are handed in: one entry for what comes together.
+/// How long calls are collected before they are submitted, so that a burst becomes one entry.
 const COLLECT: Duration = Duration::from_millis(500);
-/// Between two entries of one agent.
+/// The minimum interval between two entries from one agent.
 const PAUSE: Duration = Duration::from_secs(5);
 
-/// A call that was answered without a command of its own.
+/// A completed call that wrote no command of its own.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AnsweredCall {
-    /// Who called.
+    /// The caller.
     pub actor: Actor,
-    /// What, in the operator's words.
+    /// The operation, as the operator would name it.
     pub verb: String,
-    /// Of what; empty when the call was refused unread.
+    /// The object of the operation; empty if the call was refused before it was read.
     pub target: String,
     /// The code and the message of a refusal.
     pub refused: Option<(String, String)>,
-    /// The state that this agent had.
+    /// The revision of this agent's state at the time.
     pub before: Revision,
 }
 
-/// Takes calls from everywhere, hands them in from one task. Cheap to clone.
+/// Collects calls from any task, and submits them from a single one. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Recorder {
     buffer: Arc<Mutex<AuditBuffer>>,
@@ -50,19 +50,19 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Takes a call. Never waits.
+    /// Adds a call. Never blocks.
     pub fn take(&self, call: AnsweredCall) {
         self.lock().take(clock::wall_now(), call);
         self.came.notify_one();
     }
 
-    /// How many calls were told as a number only since the start.
+    /// The number of calls since the start that were recorded only as a count.
     #[must_use]
     pub fn summed(&self) -> u64 {
         self.lock().summed()
     }
 
-    /// Hands in what comes, until `stop`. What is not handed in by then is lost.
+    /// Submits the collected calls until `stop`. Calls that have not been submitted by then are lost.
     pub async fn run(self, me: NodeId, proposer: Arc<dyn Submit>, stop: CancellationToken) {
         tokio::select! {
             () = stop.cancelled() => {}
@@ -108,7 +108,7 @@ mod tests {
 
     use super::*;
 
-    /// Notes when it was told, and is not there the first time.
+    /// Records the time of each submission, and is unavailable the first time.
     #[derive(Clone, Default)]
     struct Cluster(Arc<Mutex<Vec<Instant>>>);
 

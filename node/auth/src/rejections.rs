@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use muster_base::clock;
 
-/// How many refused connections are told in full in each [`PERIOD`]; the others are counted.
+/// The number of refused connections that are logged in each [`PERIOD`]. The rest are only counted.
 const TOLD: u32 = 20;
 /// See [`TOLD`].
 const PERIOD: Duration = Duration::from_secs(10);
@@ -40,7 +40,7 @@ struct Streak {
     count: u32,
 }
 
-/// What was refused since the start, by a short reason.
+/// The number of refusals since the start, by a short reason.
 #[derive(Clone, Debug, Default)]
 pub struct Rejections(Arc<Mutex<Counts>>);
 
@@ -110,7 +110,7 @@ impl Rejections {
         }
     }
 
-    /// Counts one; whether it may be told.
+    /// Counts a refusal, and returns whether it may be logged.
     fn count(&self, reason: &'static str) -> bool {
         let now = clock::monotonic();
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -132,7 +132,7 @@ impl Rejections {
         false
     }
 
-    /// How many there were, by reason.
+    /// The number of refusals, by reason.
     #[must_use]
     pub fn counts(&self) -> BTreeMap<&'static str, u64> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).by_reason.clone()

@@ -17,40 +17,38 @@ const NODE: &str = "node.pem";
 const TRUSTED: &str = "trusted.pem";
 const AUTHORITY: &str = "authority.pem";
 
-/// Why the credentials can't be kept or read.
+/// Why the credentials cannot be stored or read.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The system refused a file operation.
+    /// A file operation failed.
     #[error(transparent)]
     File(#[from] FileError),
-    /// There are none.
+    /// The credentials are missing.
     #[error(
         "{} is missing: this node cannot authenticate. Restore this file, or move the data directory \
          away and join as a new node",
         .0.display()
     )]
     Missing(PathBuf),
-    /// They can't be used.
+    /// The credentials are unusable.
     #[error(
         "{}: {source}. Restore this file, or move the data directory away and join as a new node",
         path.display()
     )]
     Unusable {
-        /// Which file.
         path: PathBuf,
-        /// What is wrong.
         source: CertificateError,
     },
 }
 
-/// The directory.
+/// The directory with the credentials.
 #[derive(Clone, Debug)]
 pub struct Store {
     directory: PathBuf,
 }
 
 impl Store {
-    /// Below a data directory.
+    /// Creates a store below a data directory.
     #[must_use]
     pub fn new(data_dir: &Path) -> Self {
         Self { directory: data_dir.join(DIRECTORY) }
@@ -66,7 +64,7 @@ impl Store {
         self.directory.join(name)
     }
 
-    /// Keeps credentials.
+    /// Saves the credentials.
     ///
     /// # Errors
     /// [`StoreError::File`]; the old ones are then still in place.
@@ -76,7 +74,7 @@ impl Store {
         Ok(())
     }
 
-    /// Keeps whom to trust.
+    /// Saves the trusted CAs.
     ///
     /// # Errors
     /// [`StoreError::File`].
@@ -89,14 +87,14 @@ impl Store {
     /// Reads the credentials.
     ///
     /// # Errors
-    /// [`StoreError`]; a certificate that has expired is no error here.
+    /// [`StoreError`]. An expired certificate is not an error here.
     pub fn load(&self) -> Result<Credentials, StoreError> {
         let (own, trusted) = (self.read(NODE)?, self.read(TRUSTED)?);
         let unusable = |source| StoreError::Unusable { path: self.path(NODE), source };
         Credentials::from_pem(&own, &trusted).map_err(unusable)
     }
 
-    /// Keeps a new cluster's CA until the cluster is made.
+    /// Saves a new cluster's CA until the cluster is created.
     ///
     /// # Errors
     /// [`StoreError::File`].
@@ -109,7 +107,7 @@ impl Store {
         Ok(())
     }
 
-    /// The new cluster's CA; none when the cluster has it already.
+    /// The new cluster's CA; `None` once it has moved into the replicated state.
     ///
     /// # Errors
     /// When it can't be read.
@@ -126,7 +124,7 @@ impl Store {
         read().map(Some).map_err(|e| self.unusable_authority(e))
     }
 
-    /// The replicated state has the CA now.
+    /// Deletes the CA's file, once the replicated state has the CA.
     ///
     /// # Errors
     /// [`StoreError::File`].

@@ -3,7 +3,7 @@
 
 use muster_tls::Pin;
 
-/// What every token of this kind begins with.
+/// The prefix of every token of this kind.
 const KIND: &str = "muster1";
 /// Easy to read aloud: no 0, 1, l, o.
 const ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
@@ -11,17 +11,17 @@ const ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
 /// A new token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token {
-    /// The public half.
+    /// The public part.
     pub id: String,
-    /// The whole; shown once.
+    /// The complete token, which is shown only once.
     pub text: String,
 }
 
 impl Token {
-    /// A token with 160 bits of chance, for the cluster whose CA has that pin.
+    /// Generates a token with 160 bits of entropy, for the cluster whose CA has this pin.
     ///
     /// # Errors
-    /// When the system has no randomness to give.
+    /// If the system's random number generator fails.
     pub fn generate(pin: Pin) -> Result<Self, getrandom::Error> {
         let mut bytes = [0u8; 40];
         getrandom::fill(&mut bytes)?;
@@ -30,14 +30,14 @@ impl Token {
         Ok(Self { id: id.to_owned(), text: format!("{KIND}.{id}.{secret}.{pin}") })
     }
 
-    /// What is stored of it.
+    /// The hash that is stored instead of the token.
     #[must_use]
     pub fn hash(&self) -> [u8; 32] {
         hash(&self.text)
     }
 }
 
-/// What is stored of a token.
+/// The hash that is stored instead of a token.
 #[must_use]
 pub fn hash(text: &str) -> [u8; 32] {
     *blake3::hash(text.trim().as_bytes()).as_bytes()
@@ -49,7 +49,7 @@ pub fn is_well_formed(text: &str) -> bool {
     pin(text).is_some()
 }
 
-/// The pin of a token; none when the text is no token.
+/// The pin of a token; `None` if the text is not a token.
 #[must_use]
 pub fn pin(text: &str) -> Option<Pin> {
     let parts: Vec<&str> = text.trim().split('.').collect();

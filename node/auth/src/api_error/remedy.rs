@@ -199,7 +199,7 @@ pub fn of_code(code: &str) -> &'static str {
     REMEDIES.iter().find(|(known, _)| *known == code).map_or("", |(_, remedy)| remedy)
 }
 
-/// The remedy for a refusal, with its names filled in where that saves a look.
+/// The remedy for a refusal, with its names filled in where that saves a lookup.
 pub(super) fn of_refusal(refusal: &Refusal) -> String {
     match refusal {
         Refusal::NodeAlive(name) => format!(

@@ -15,7 +15,7 @@ use muster_base::submit::{Submit, SubmitError};
 
 const ME: NodeId = NodeId(1);
 
-/// A cluster of this node with the admin `root`; the authorizer, and the admin.
+/// Creates a cluster of this node with the admin `root`. Returns the authorizer and the admin.
 fn authorizer(role: Role) -> (Authorizer, Principal) {
     gate_for(role, UserRole::Admin)
 }
@@ -101,7 +101,7 @@ fn every_kind_of_caller_may_call_what_it_is_meant_to_and_nothing_else() {
     let (by_operator, operator) = gate_for(Role::Auto, UserRole::Operator);
     let (by_viewer, viewer) = gate_for(Role::Auto, UserRole::Viewer);
     let (worker, viewer_there) = gate_for(Role::Worker, UserRole::Viewer);
-    // Its state has not heard of that node yet.
+    // The state does not have that node yet.
     let unheard = node(NodeId(9));
     let cases = [
         (&member, &Principal::Local { uid: 0 }, "xxxxx---x"),
@@ -141,7 +141,7 @@ fn root_on_a_worker_looks_and_acts_on_that_node_only() {
     assert_eq!(judged(&worker, &root, ListenerKind::Any, "/muster.v1.NodeLink/Leave"), Ok(()));
     let (member, _) = authorizer(Role::Auto);
     assert_eq!(judged(&member, &root, ListenerKind::Any, "/muster.v1.Cluster/Apply"), Ok(()));
-    // Not even root speaks as an agent.
+    // Not even root may act as an agent.
     assert!(judged(&member, &root, ListenerKind::Any, "/muster.v1.NodeLink/Forward").is_err());
 }
 
@@ -173,7 +173,7 @@ fn on_the_local_socket_only_root_and_the_agent_s_own_user_are_somebody() {
     }
 }
 
-/// What the audit trail is told: who, what, and the code of a refusal.
+/// An audit record: the caller, the operation, and the code of a refusal.
 type Told = (String, String, Option<String>);
 
 #[derive(Clone, Default)]
@@ -188,7 +188,7 @@ impl Submit for Trail {
     }
 }
 
-/// One call after the other, each with its answer; what the trail has of them in the end.
+/// Runs the calls in order, each with its response, and returns the resulting audit records.
 async fn trail_of(
     authorizer: &Authorizer,
     calls: Vec<(&Principal, bool, &'static str, Result<(), Status>)>,
@@ -227,14 +227,14 @@ async fn the_audit_trail_is_told_what_is_not_in_the_log_already_and_once() {
         (&user, false, SIGNAL, Ok(())),
         (&user, false, APPLY, refused()),
         (&member, false, APPLY, refused()),
-        // The log has these, or nothing was refused to anybody.
+        // These are already in the log, or are not refusals.
         (&user, false, "/muster.v1.Cluster/Drain", Ok(())),
         (&user, false, "/muster.v1.Cluster/Move", Err(ApiError::Judged(Refusal::NoCluster).into())),
         (&user, false, "/muster.v1.Cluster/Annotate", Err(ApiError::NotHeardYet("it".to_owned()).into())),
         (&user, false, "/muster.v1.Cluster/Reload", Err(Status::internal("a broken message"))),
-        // To look is no change.
+        // Reads are not changes.
         (&user, false, "/muster.v1.Cluster/Explain", refused()),
-        // The agent that was called tells it.
+        // The agent that the user called records it.
         (&member, true, "/muster.v1.Cluster/Rebalance", refused()),
     ];
     let told = |who: &str, verb: &str, code: Option<&str>| {

@@ -21,7 +21,7 @@ struct Anonymous {
     /// The number of authenticated requests in progress.
     requests: watch::Sender<usize>,
     place: Mutex<Place>,
-    /// The places of authenticated connections.
+    /// The permits of authenticated connections.
     places: Arc<Semaphore>,
 }
 

@@ -9,26 +9,26 @@ use tokio::time::Instant;
 
 use super::AnsweredCall;
 
-/// How many different calls of one caller wait by themselves; the others are summed up in one line.
+/// The number of different calls of one caller that are buffered individually. The rest are aggregated into one line.
 const WAITING_OF_ONE: usize = 8;
-/// How many lines wait in all; the callers that find no place are summed up in one line.
+/// The total number of buffered lines. Callers beyond it are aggregated into one line.
 const WAITING: usize = 128;
-/// How many lines of one caller are recorded in a minute. All strangers together are one caller.
+/// The number of lines of one caller that are recorded in a minute. All unauthenticated clients count as one caller.
 const LINES_OF_ONE: u32 = 10;
-/// How many lines are recorded in a minute: with a few hundred bytes each, nothing that a disk notices.
+/// The total number of lines that are recorded in a minute. At a few hundred bytes each, the disk load is negligible.
 const LINES: u32 = 60;
-/// The minute of [`LINES`].
+/// The window of [`LINES`].
 const WINDOW: Duration = Duration::from_secs(60);
-/// How long the same call of the same caller is only counted after it was recorded; it doubles each time.
+/// After a call is recorded, repetitions by the same caller are only counted for this time. It doubles each time.
 const FIRST_REST: Duration = Duration::from_secs(60);
-/// The longest of them.
+/// The upper limit of that time.
 const LONGEST_REST: Duration = Duration::from_secs(3600);
-/// How many recorded calls are remembered for that.
+/// The number of recorded calls that are remembered for that purpose.
 const RESTING: usize = 256;
-/// The verb of a line that stands for different calls.
+/// The operation name of a line that aggregates different calls.
 const SEVERAL: &str = "several";
 
-/// What makes calls equal.
+/// The fields by which calls are aggregated.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
     who: Who,
@@ -38,7 +38,7 @@ struct Key {
     code: String,
 }
 
-/// Whose limits count. Callers with a certificate come before strangers.
+/// The caller whose limits apply. Authenticated callers take precedence over unauthenticated ones.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Who {
     is_stranger: bool,
@@ -99,7 +99,7 @@ impl AuditBuffer {
         self.summed
     }
 
-    /// Takes a call, in its own line or, where there is no room, in one that only counts.
+    /// Adds a call to its own line or, if the buffer is full, to a line that only counts calls.
     pub(super) fn take(&mut self, now: Timestamp, call: AnsweredCall) {
         let (key, call) = self.line_of(call);
         let waiting = self.waiting.entry(key).or_insert(Waiting { call, first: now, count: 0 });
@@ -127,13 +127,13 @@ impl AuditBuffer {
         (own, call)
     }
 
-    /// What may be recorded now, and is taken away.
+    /// Removes and returns the lines that may be recorded now.
     pub(super) fn due(&mut self, now: Instant) -> Vec<Due> {
         if self.window_began.is_none_or(|began| now.duration_since(began) >= WINDOW) {
             self.window_began = Some(now);
             self.lines.clear();
         }
-        // A caller that was quiet for as long again as it had to rest begins anew.
+        // The backoff is reset once a caller has been quiet for as long again after its last one expired.
         self.resting.retain(|_, rest| rest.until + rest.rest > now);
         let mut total: u32 = self.lines.values().sum();
         let mut due = Vec::new();
@@ -150,7 +150,7 @@ impl AuditBuffer {
                 due.push(Due { key, waiting });
             }
         }
-        // Whoever has nothing recorded in this minute needs no place.
+        // A caller with no recorded lines in this minute needs no entry.
         self.lines.retain(|_, lines| *lines > 0);
         due
     }
@@ -162,7 +162,7 @@ impl AuditBuffer {
         }
     }
 
-    /// What could not be handed in waits on.
+    /// Returns lines that could not be submitted to the buffer.
     pub(super) fn put_back(&mut self, due: Vec<Due>) {
         for Due { key, waiting } in due {
             self.resting.remove(&key);
@@ -179,7 +179,7 @@ impl AuditBuffer {
     }
 }
 
-/// A line that stands for different calls of one caller.
+/// A line that aggregates different calls of one caller.
 fn several(call: AnsweredCall) -> AnsweredCall {
     let refused =
         call.refused.map(|_| (String::new(), "too many different calls to record individually".to_owned()));

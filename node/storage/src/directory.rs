@@ -23,9 +23,9 @@ use serde::{Deserialize, Serialize};
 use super::FileError;
 use super::{durable, switch};
 
-/// The version of the lay-out that this agent reads and writes.
+/// The version of the layout that this agent reads and writes.
 pub const FORMAT: u32 = 1;
-/// The agent warns, and writes no snapshots, with less than this free: the log needs room to go on.
+/// With less free space than this, the agent warns and writes no snapshots, to leave space for the log.
 pub const HEADROOM_BYTES: u64 = 256 << 20;
 
 const LOCK_FILE: &str = "agent.lock";
@@ -40,32 +40,31 @@ const MACHINE_ID_FILES: [&str; 2] = ["/etc/machine-id", "/var/lib/dbus/machine-i
 pub struct Identity {
     /// The cluster's identity, 32 hexadecimal digits.
     pub cluster_id: String,
-    /// The cluster's name, for people.
+    /// The cluster's name, for display.
     pub cluster_name: String,
     /// The node's identity.
     pub node_id: u64,
     /// The node's name.
     pub node_name: String,
-    /// The cluster's incarnation: a restore or recovery makes a higher one.
+    /// The cluster's incarnation: a restore or recovery increases it.
     pub incarnation: u64,
-    /// The host's machine-id when the directory was made; empty when the host has none.
+    /// The host's machine-id when the directory was created; empty when the host has none.
     pub machine_id: String,
 }
 
 /// Why a data directory can't be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DirectoryError {
-    /// The system refused a file operation.
+    /// A file operation failed.
     #[error(transparent)]
     File(#[from] FileError),
-    /// Another agent runs on it.
+    /// Another agent is using it.
     #[error(
         "another agent is using {}, so this host is already a node (see 'musterctl status'): stop that agent first, \
          or give a second agent its own data_dir",
         path.display()
     )]
     InUse {
-        /// The directory.
         path: PathBuf,
     },
     /// A later version wrote it.
@@ -75,20 +74,17 @@ pub enum DirectoryError {
         path.display()
     )]
     NewerFormat {
-        /// The directory.
         path: PathBuf,
         /// Its format.
         found: u32,
     },
-    /// A file can't be understood.
+    /// A file cannot be parsed.
     #[error("{} is damaged ({detail}): restore this file, or move the directory away and join again as a new node", path.display())]
     Damaged {
-        /// The file.
         path: PathBuf,
-        /// What is wrong.
         detail: String,
     },
-    /// The directory was made on another host.
+    /// The directory was created on another host.
     #[error(
         "{} belongs to node '{node}' on the host with machine-id {recorded}, but this host has {actual}: \
          it looks like a copy of a disk image. Two hosts with the same identity could both run an \
@@ -97,7 +93,6 @@ pub enum DirectoryError {
         path.display()
     )]
     ForeignHost {
-        /// The directory.
         path: PathBuf,
         /// The node that it belongs to.
         node: String,
@@ -112,7 +107,6 @@ pub enum DirectoryError {
         path.display()
     )]
     Taken {
-        /// The directory.
         path: PathBuf,
         /// Its node.
         node: String,
@@ -134,7 +128,8 @@ impl DataDirectory {
     /// Opens or creates the directory, takes its lock, and checks format and identity against this host.
     ///
     /// # Errors
-    /// [`DirectoryError`]; nothing has been changed then, but for a new directory and its lock file.
+    /// [`DirectoryError`]. Nothing has been changed in that case, except that the directory and its lock file may have been
+    /// created.
     pub fn open(path: &Path) -> Result<Self, DirectoryError> {
         Self::open_on(path, &machine_id())
     }
@@ -177,19 +172,19 @@ impl DataDirectory {
         &self.machine_id
     }
 
-    /// Where the Raft log and the snapshots are.
+    /// The directory of the Raft log and the snapshots.
     #[must_use]
     pub fn raft(&self) -> PathBuf {
         self.path.join("raft")
     }
 
-    /// Where the history is.
+    /// The directory of the history.
     #[must_use]
     pub fn history(&self) -> PathBuf {
         self.path.join("history")
     }
 
-    /// Gives the directory its identity, for good.
+    /// Gives the directory its permanent identity.
     ///
     /// # Errors
     /// [`DirectoryError::Taken`] when it has one, or [`DirectoryError::File`].
@@ -201,7 +196,7 @@ impl DataDirectory {
                 cluster: owner.cluster_name.clone(),
             });
         }
-        // A log without an identity is that of a node that has left; it must not be taken for the new one's.
+        // A log without an identity belongs to a node that has left, and must not be mistaken for the new node's.
         let old = self.raft();
         if old.exists() {
             let aside = self.path.join(format!("raft.left-{}", identity.node_id));
@@ -257,17 +252,17 @@ impl Identity {
     }
 }
 
-/// The free space of the file system, for users without special rights.
+/// The free space of the file system that is available to unprivileged users.
 ///
 /// # Errors
-/// [`FileError`] when it can't be asked.
+/// [`FileError`] if the file system cannot be queried.
 pub fn free_bytes(path: &Path) -> Result<u64, FileError> {
     let stat = nix::sys::statvfs::statvfs(path)
         .map_err(|errno| FileError::of("measure the free space of", path)(errno.into()))?;
     Ok(stat.blocks_available().saturating_mul(stat.fragment_size()))
 }
 
-/// Sets the identity of a node that has left aside; the directory can be claimed for a new one after that.
+/// Moves aside the identity of a node that has left, so that the directory can be claimed for a new one.
 ///
 /// # Errors
 /// When the file can't be renamed.
@@ -277,8 +272,8 @@ pub fn retire(directory: &Path) -> io::Result<PathBuf> {
     Ok(retired)
 }
 
-/// Whether less than [`HEADROOM_BYTES`] are free. A file system that can't be asked counts as roomy: this
-/// only warns and defers.
+/// Whether less than [`HEADROOM_BYTES`] are free. Returns false if the file system cannot be queried, because the result only
+/// causes warnings and deferrals.
 #[must_use]
 pub fn is_short_of_space(path: &Path) -> bool {
     free_bytes(path).is_ok_and(|free| free < HEADROOM_BYTES)
@@ -291,8 +286,8 @@ pub fn machine_id() -> String {
     MACHINE_ID_FILES.into_iter().find_map(read).map(|id| id.trim().to_owned()).unwrap_or_default()
 }
 
-/// The directory holds keys: who made it with other permissions, as a package or a careless copy does, gets them taken
-/// back. What is in it can be reached by nobody else then, whatever its own permissions are.
+/// The directory holds keys, so any group and world permissions, as a package or a careless copy may set them, are removed. Other
+/// users then cannot reach its contents, whatever permissions those have.
 fn keep_others_out(path: &Path) -> Result<(), FileError> {
     let metadata = fs::metadata(path).map_err(FileError::of("read the metadata of", path))?;
     let mode = metadata.permissions().mode() & 0o7777;
@@ -331,7 +326,7 @@ fn check_format(path: &Path) -> Result<bool, DirectoryError> {
     let text = match fs::read_to_string(&file) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            // The format is written before anything else: without it there must be nothing else.
+            // The format file is written first, so without it the directory must hold no other data.
             if path.join(IDENTITY_FILE).exists() || path.join("raft").exists() {
                 return Err(DirectoryError::Damaged { path: file, detail: "it is missing".into() });
             }
@@ -346,7 +341,7 @@ fn check_format(path: &Path) -> Result<bool, DirectoryError> {
     }
 }
 
-/// The identity in a data directory, whoever uses that; `None` when there is none.
+/// Reads the identity in a data directory, even if another process is using it; `None` if there is none.
 ///
 /// # Errors
 /// When it can't be read, or is damaged.
@@ -366,7 +361,7 @@ fn read_identity(path: &Path) -> Result<Option<Identity>, DirectoryError> {
 }
 
 fn check_host(path: &Path, identity: &Identity, machine_id: &str) -> Result<(), DirectoryError> {
-    // A host without a machine-id (some containers) can't be told from another one.
+    // A host without a machine-id (some containers) can't be distinguished from another one.
     if identity.machine_id.is_empty() || machine_id.is_empty() || identity.machine_id == machine_id {
         return Ok(());
     }

@@ -52,7 +52,7 @@ pub fn create_file(path: &Path) -> Result<File, FileError> {
         .map_err(FileError::of("create", path))
 }
 
-/// Replaces the file's content: readers and power cuts see the old or the new one, nothing between.
+/// Atomically replaces the file's content, both for readers and across a power failure.
 ///
 /// # Errors
 /// [`FileError`] names the step that failed; the old content is then still in place.
@@ -60,7 +60,7 @@ pub fn replace_file(path: &Path, content: &[u8]) -> Result<(), FileError> {
     let mut partial = path.as_os_str().to_owned();
     partial.push(".partial");
     let partial = Path::new(&partial);
-    // A leftover of an earlier attempt that a crash ended.
+    // Remove the leftover of an earlier attempt that a crash interrupted.
     remove_if_present(partial)?;
     let mut file = create_file(partial)?;
     file.write_all(content).map_err(FileError::of("write", partial))?;
@@ -77,7 +77,7 @@ pub fn rename(from: &Path, to: &Path) -> Result<(), FileError> {
     sync_directory(to.parent().unwrap_or(to))
 }
 
-/// Removes a file; that it does not exist is no error.
+/// Removes a file. A missing file is not an error.
 ///
 /// # Errors
 /// [`FileError`] when it exists and can't be removed.

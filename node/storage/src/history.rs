@@ -1,8 +1,8 @@
 //! The history behind `events`, `audit` and `service history`: derived data, written by a dedicated thread.
 //!
-//! The history may be lost. Nothing waits for it, and its failure affects nothing else. When the writer cannot keep up,
-//! events are dropped and counted. When the store is missing, empty or unreadable, or panics, it is moved aside and a
-//! new one is started. Every such loss is recorded as a [`Gap`], so that readers can be told.
+//! The history may be lost. Nothing waits for it, and its failure affects nothing else. When the writer cannot keep up, events
+//! are dropped and counted. When the store is missing, empty or unreadable, or panics, it is moved aside and a new one is
+//! started. Every such loss is recorded as a [`Gap`], so that readers can be informed.
 //!
 //! **Architecture invariant:** sled appears only here. Its thread is the only one on which a panic is not fatal.
 
@@ -33,17 +33,17 @@ use muster_base::clock;
 const THREAD_NAME: &str = "muster-history";
 /// How sled names its own threads.
 const SLED_THREAD_NAMES: [&str; 2] = ["sled-io-", "log flusher"];
-/// How many events are kept; the oldest go first.
+/// The number of events that are kept; the oldest are deleted first.
 pub const KEPT_EVENTS: u64 = 100_000;
-/// How many events wait for the writer: some seconds' worth in a bad hour, at about 1 KiB each.
+/// The capacity of the writer's queue: a few seconds of events at peak load, at about 1 KiB each.
 const QUEUE_EVENTS: usize = 4_096;
 /// The number of events in a [`Page`]. It limits how long a reader delays the writer.
 pub const PAGE_EVENTS: usize = 500;
-/// How many lines of the audit trail wait for the writer, at about 300 bytes each.
+/// The maximum number of audit lines that wait for the writer, at about 300 bytes each.
 const WAITING_LINES: usize = 8_192;
-/// With so many waiting, the writer does not let them wait longer.
+/// Once this many lines are waiting, the writer stores them without further delay.
 const MANY_LINES: usize = 1_024;
-/// How long lines wait for more, so that a write costs no wake-up of another thread.
+/// How long lines are batched, so that a write does not have to wake another thread.
 const LINES_WAIT: Duration = Duration::from_millis(250);
 
 /// One event. `(revision, sequence)` identifies it: replaying the log writes the same events again.
@@ -53,15 +53,15 @@ pub struct Event {
     pub revision: u64,
     /// Its number among the events of that command.
     pub sequence: u32,
-    /// When it happened, in milliseconds since 1970 UTC, as the command says.
+    /// When it happened, in milliseconds since 1970 UTC, from the command's timestamp.
     pub time_ms: u64,
-    /// What kind of event it is.
+    /// The type of event.
     pub kind: String,
     /// The node that it is about.
     pub node: Option<String>,
     /// The service that it is about.
     pub service: Option<String>,
-    /// What else there is to say.
+    /// Further details, which depend on the type.
     pub detail: serde_json::Value,
 }
 
@@ -77,7 +77,7 @@ pub struct Page {
     pub gaps: Vec<Gap>,
 }
 
-/// What to read.
+/// Selects the events to read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Query {
     /// Only events after this revision.
@@ -88,12 +88,12 @@ pub struct Query {
     pub services: Vec<String>,
     /// Only events about one of these nodes; empty: all.
     pub nodes: Vec<String>,
-    /// Only the newest so many; all when 0.
+    /// The maximum number of events, counted from the newest; 0: no limit.
     pub limit: usize,
 }
 
 impl Query {
-    /// Whether an event is about whom is asked for.
+    /// Whether an event matches the requested services and nodes.
     fn wants(&self, event: &Event) -> bool {
         let is_one_of = |names: &[String], name: &Option<String>| {
             names.is_empty() || name.as_ref().is_some_and(|name| names.contains(name))
@@ -102,27 +102,27 @@ impl Query {
     }
 }
 
-/// Whether a panic on this thread is the history's own affair: a panic on any other thread ends the agent.
+/// Whether the history recovers from a panic on this thread. A panic on any other thread terminates the agent.
 #[must_use]
 pub fn survives_panics(thread_name: &str) -> bool {
     thread_name == THREAD_NAME || SLED_THREAD_NAMES.iter().any(|name| thread_name.starts_with(name))
 }
 
-/// What to read of the audit trail.
+/// Selects the audit records to read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AuditQuery {
-    /// Only records behind this revision and number.
+    /// Only records after this revision and number.
     pub after: (u64, u32),
     /// Only records at or after this time, in milliseconds since 1970 UTC.
     pub since_ms: Option<u64>,
-    /// At most so many.
+    /// The maximum number of records.
     pub limit: usize,
     /// The newest ones instead of the oldest.
     pub latest: bool,
 }
 
 impl AuditQuery {
-    /// Whether a record is asked for.
+    /// Whether a record matches the query.
     #[must_use]
     pub fn wants(&self, record: &AuditRecord) -> bool {
         (record.revision, record.sequence) > self.after
@@ -132,7 +132,7 @@ impl AuditQuery {
 
 enum Request {
     Append(Event),
-    /// There are lines of the audit trail, the first one or many.
+    /// Audit lines are waiting: either the first one, or `MANY_LINES` of them.
     LinesWait,
     QueryAudit(AuditQuery, oneshot::Sender<(Vec<AuditRecord>, u64)>),
     Query(Query, oneshot::Sender<Vec<Event>>),
@@ -161,8 +161,7 @@ struct Inner {
 }
 
 impl History {
-    /// Opens the history in that directory, or begins a new one. Returns at once; the store is opened on its
-    /// own thread.
+    /// Opens the history in that directory, or creates a new one. Returns at once; the store is opened on its own thread.
     #[must_use]
     pub fn open(directory: &Path) -> Self {
         Self::open_keeping(directory, KEPT_EVENTS)
@@ -205,7 +204,7 @@ impl History {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Takes an event. Never waits: when the queue is full the event is dropped and counted.
+    /// Appends an event. Never blocks: if the queue is full, the event is dropped and counted.
     pub fn append(&self, event: Event) {
         let revision = event.revision;
         if self.inner.requests.try_send(Request::Append(event)).is_err() {
@@ -248,7 +247,7 @@ impl History {
         }
     }
 
-    /// The matching events, oldest first; empty when no history can be kept, and none when it has too much to do to be asked.
+    /// The matching events, oldest first. Empty if no history can be kept; `None` if the history is overloaded.
     pub async fn query(&self, query: Query) -> Option<Vec<Event>> {
         let (reply, events) = oneshot::channel();
         match self.inner.requests.try_send(Request::Query(query, reply)) {
@@ -258,7 +257,7 @@ impl History {
         }
     }
 
-    /// Takes a line of the audit trail. Never waits: the newest lines are in the replicated state anyway.
+    /// Appends a line to the audit trail. Never blocks, because the newest lines are also in the replicated state.
     pub fn append_audit(&self, line: &Arc<Line>) {
         let waiting = {
             let mut lines = self.inner.waiting.lock().unwrap_or_else(PoisonError::into_inner);
@@ -294,7 +293,7 @@ impl History {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        // With a full queue the writer sees the closed channel after it has worked the queue off.
+        // If the queue is full, the writer sees the closed channel after it has drained the queue.
         drop(self.requests.try_send(Request::Stop));
         if let Some(writer) = self.writer.take() {
             let (gone, _) = sync_channel(1);
@@ -310,7 +309,7 @@ struct Writer {
     directory: PathBuf,
     kept_events: u64,
     waiting: Waiting,
-    /// Until when the waiting lines wait for more.
+    /// The time at which the waiting lines are stored.
     lines_due: Option<Instant>,
     dropped: Arc<AtomicU64>,
     losses: Losses,
@@ -344,12 +343,12 @@ impl Writer {
                 Request::QueryAudit(query, reply) => {
                     self.keep_lines();
                     let found = self.with_store(|store| store.audit.query(&query)).unwrap_or_default();
-                    // Whoever asked may have gone.
+                    // The reader may have gone.
                     drop(reply.send(found));
                 }
                 Request::Query(query, reply) => {
                     let events = self.with_store(|store| store.query(&query)).unwrap_or_default();
-                    // Whoever asked may have gone.
+                    // The reader may have gone.
                     drop(reply.send(events));
                 }
                 Request::Stop => break,
@@ -378,7 +377,7 @@ impl Writer {
         Some(Page { events, gaps: gaps::after(self.coverage.gaps().chain(expired), cursor) })
     }
 
-    /// The next request; keeps lines that have waited long enough. None when nobody is left who could ask.
+    /// Returns the next request, and stores lines that have waited long enough. Returns `None` once all senders are dropped.
     fn next(&mut self, queue: &Receiver<Request>) -> Option<Request> {
         loop {
             let waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner).len();
@@ -409,7 +408,7 @@ impl Writer {
         }
     }
 
-    /// Does something with the store; a store that fails is set aside, and the next call has a new one.
+    /// Runs an operation on the store. A store that fails is moved aside, and the next call gets a new one.
     fn with_store<T>(&mut self, work: impl FnOnce(&mut Store) -> Result<T, store::StoreError>) -> Option<T> {
         let mut store = self.store.take()?;
         match store::survive(|| work(&mut store)) {

@@ -20,13 +20,13 @@ const STORAGE: &str = "storage";
 /// Why the key of this node's storage can't be used.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    /// The system refused a file operation.
+    /// A file operation failed.
     #[error(transparent)]
     File(#[from] FileError),
-    /// A new key can't be made.
+    /// A new key cannot be generated.
     #[error(transparent)]
     Seal(#[from] SealError),
-    /// The file holds something else.
+    /// The file's content is invalid.
     #[error("{} is damaged: restore this file, or move the data directory away and join again as a new node", .0.display())]
     Damaged(PathBuf),
 }
@@ -37,12 +37,12 @@ pub fn directory(data_dir: &Path) -> PathBuf {
     data_dir.join(DIRECTORY)
 }
 
-/// Makes the directory of a file of keys.
+/// Creates the directory of a key file.
 pub fn create_directory(file: &Path) -> Result<(), FileError> {
     durable::create_directory(file.parent().unwrap_or(file))
 }
 
-/// The key of this node's storage, which is made when there is none.
+/// Returns the key of this node's storage, and generates one if there is none.
 ///
 /// # Errors
 /// [`KeyError`].
@@ -67,7 +67,7 @@ pub fn storage_key(data_dir: &Path) -> Result<SealingKey, KeyError> {
 
 /// Appends the key to `text` as hexadecimal digits.
 pub fn write_hex(text: &mut String, key: &SealingKey) {
-    // All at once: a string that grows leaves copies of itself in memory.
+    // Reserve once, because a string that grows leaves copies of the key in memory.
     text.reserve(2 * KEY_BYTES + 1);
     for byte in key.bytes() {
         write!(text, "{byte:02x}").expect("a string takes everything");

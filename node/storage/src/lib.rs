@@ -47,21 +47,20 @@ impl std::fmt::Display for Position {
     }
 }
 
-/// A file or directory operation that failed, with what it was meant to do.
+/// A failed file or directory operation, with its action and path.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {action} {}", path.display())]
 pub struct FileError {
     /// The verb: "read", "sync", "rename to".
     pub action: &'static str,
-    /// What it was done to.
+    /// The file or directory.
     pub path: PathBuf,
-    /// The system's answer.
     #[source]
     pub source: std::io::Error,
 }
 
 impl FileError {
-    /// For `map_err`: wraps the system's answer.
+    /// For `map_err`: wraps the I/O error.
     pub fn of(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(std::io::Error) -> Self {
         let path = path.into();
         move |source| Self { action, path, source }

@@ -27,19 +27,18 @@ use super::{FileError, Position};
 
 type RaftLog = raft_log::RaftLog<LogTypes>;
 
-/// Why the log could not be opened. None of these loses anything: the files are left as they are.
+/// Why the log could not be opened. No data is lost in any of these cases: the files are left unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The directory can't be made or listed.
+    /// The directory cannot be created or listed.
     #[error(transparent)]
     File(#[from] FileError),
     /// Another process has the log open.
     #[error("the log in {} is in use by another process", directory.display())]
     InUse {
-        /// Where the log is.
         directory: PathBuf,
     },
-    /// The files don't hold what was once written to them.
+    /// The files are corrupt.
     #[error(
         "the log in {} is damaged: {detail}. Nothing was changed. This node may have acknowledged entries that \
          it can no longer read, so it must not vote with this log: remove the node from the cluster, move its \
@@ -47,37 +46,34 @@ pub enum OpenError {
         directory.display()
     )]
     Damaged {
-        /// Where the log is.
         directory: PathBuf,
-        /// What is wrong, with file and offset where known.
+        /// The damage, with the file and offset if they are known.
         detail: String,
     },
-    /// The system refused to read or write.
+    /// An I/O error.
     #[error("the log in {} cannot be opened", directory.display())]
     Io {
-        /// Where the log is.
         directory: PathBuf,
-        /// The system's answer.
         #[source]
         source: io::Error,
     },
 }
 
-/// What the log holds, besides the entries.
+/// The log's metadata.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogState {
-    /// The last entry that was purged; the first one held follows it.
+    /// The last entry that was purged; the first retained entry follows it.
     pub purged: Option<Position>,
-    /// The last entry; the purged one when none is held.
+    /// The last entry; the purged one if the log is empty.
     pub last: Option<Position>,
-    /// The last committed entry that was noted. It may lag behind what was known before a crash.
+    /// The last recorded committed entry. It may lag behind the one that was known before a crash.
     pub committed: Option<Position>,
     /// This node's vote.
     pub vote: Option<StoredVote>,
 }
 
-/// Called once with the outcome of a write, when it is on the disk or has failed. If the writer thread
-/// dies with the call still queued, dropping it reports the failure, so nobody waits for ever.
+/// Called once with the outcome of a write, when it is on the disk or has failed. If the writer thread dies with the call still
+/// queued, dropping it reports the failure, so no caller waits for ever.
 pub struct Completion(Option<Box<dyn FnOnce(io::Result<()>) + Send>>);
 
 impl Completion {
@@ -108,16 +104,16 @@ impl raft_log::Callback for Completion {
     }
 }
 
-/// A log as Raft uses it. [`Log`] keeps it on the disk of this host; a simulation keeps it on a disk that loses, when
-/// its host crashes, what was not synced.
+/// The log interface that Raft uses. [`Log`] stores it on this host's disk; a simulation stores it on a disk that loses unsynced
+/// data when its host crashes.
 ///
 /// Methods take `&self`; the order of the calls is the order on the disk.
 pub trait EntryLog: Send + Sync + 'static {
-    /// How many bytes of a half-written record were cut off at the end when the log was opened; 0 after
-    /// an orderly stop. For `status`: it tells of a crash or a power cut, not of a loss.
+    /// The number of bytes of a half-written record that were truncated when the log was opened; 0 after an orderly stop. It is
+    /// shown in `status`, and indicates a crash or a power failure, not a loss of data.
     fn torn_tail_bytes(&self) -> u64;
 
-    /// What the log holds.
+    /// The log's metadata.
     ///
     /// # Errors
     /// When it is closed.
@@ -133,14 +129,14 @@ pub trait EntryLog: Send + Sync + 'static {
         done: Completion,
     ) -> io::Result<()>;
 
-    /// Notes the vote; it is on the disk when `done` is called, and no sooner may it be answered.
+    /// Records the vote. It is on the disk when `done` is called, and the response must not be sent before that.
     ///
     /// # Errors
-    /// When the vote is older than the one noted, or after a failed write.
+    /// When the vote is older than the one recorded, or after a failed write.
     fn save_vote(&self, vote: StoredVote, done: Completion) -> io::Result<()>;
 
-    /// Notes the committed position. It reaches the disk with the next synced write: losing it costs a
-    /// restarted node nothing but the wait for the leader to tell it again.
+    /// Records the committed position. It reaches the disk with the next synced write. If it is lost, a restarted node only has
+    /// to wait for the leader to send it again.
     ///
     /// # Errors
     /// After a failed write.
@@ -149,10 +145,10 @@ pub trait EntryLog: Send + Sync + 'static {
     /// Removes all entries after `keep`; on the disk when `done` is called.
     ///
     /// # Errors
-    /// When `keep` isn't held, or after a failed write.
+    /// When `keep` is not in the log, or after a failed write.
     fn truncate_after(&self, keep: Option<Position>, done: Completion) -> io::Result<()>;
 
-    /// Forgets all entries up to and including `upto`; disk space comes back file by file.
+    /// Purges all entries up to and including `upto`. Disk space is freed one file at a time.
     ///
     /// # Errors
     /// After a failed write.
@@ -165,16 +161,16 @@ pub trait EntryLog: Send + Sync + 'static {
     /// When an entry can't be read back.
     fn read(&self, range: Range<u64>, max_bytes: usize) -> io::Result<Vec<(Position, Bytes)>>;
 
-    /// The bytes that the log takes on the disk; 0 once it is closed.
+    /// The size of the log on the disk, in bytes; 0 once it is closed.
     fn disk_bytes(&self) -> u64;
 
-    /// Syncs and closes the log, and gives its lock back. Blocks. Later calls fail.
+    /// Syncs and closes the log, and releases its lock. Blocks. Later calls fail.
     fn close(&self);
 }
 
 /// The log on this host's disk.
 pub struct Log {
-    /// Nothing once it is closed.
+    /// `None` once it is closed.
     inner: RwLock<Option<RaftLog>>,
     failed: Arc<AtomicBool>,
     torn_tail_bytes: u64,
@@ -182,12 +178,11 @@ pub struct Log {
 }
 
 impl Log {
-    /// Opens or creates the log in that directory and brings everything in it onto the disk.
-    /// Blocks; call it outside of the async runtime's threads.
+    /// Opens or creates the log in that directory and syncs all of its content. Blocks; call it outside of the async runtime's
+    /// threads.
     ///
     /// # Errors
-    /// [`OpenError`]; damage is never repaired silently, except for a torn tail, which no one can have
-    /// counted on.
+    /// [`OpenError`]. Damage is never repaired silently, except for a torn tail, which cannot have been acknowledged.
     pub fn open(directory: &Path) -> Result<Self, OpenError> {
         let (inner, torn_tail_bytes) = open::open(directory)?;
         Ok(Self { inner: RwLock::new(Some(inner)), failed: Arc::default(), torn_tail_bytes, reserve: None })
@@ -208,13 +203,13 @@ impl Log {
         }
     }
 
-    /// Whether a write has failed; the log then takes no more, and the agent must end.
+    /// Whether a write has failed. The log then accepts no more writes, and the agent must exit.
     #[must_use]
     pub fn has_failed(&self) -> bool {
         self.failed.load(Ordering::Acquire)
     }
 
-    /// Adds to a completion that a failure is remembered.
+    /// Wraps a completion so that a failure is remembered.
     fn watched(&self, done: Completion) -> Completion {
         let failed = Arc::clone(&self.failed);
         Completion::new(move |outcome| {
@@ -284,8 +279,8 @@ impl EntryLog for Log {
         let mut guard = self.write_guard()?;
         let inner = guard.as_mut().ok_or_else(closed)?;
         let state = inner.log_state();
-        // The library treats both as errors, and openraft every error as fatal. Both are harmless: a
-        // snapshot may be ahead of the log, and two notes may be reordered.
+        // The library treats both as errors, and openraft every error as fatal. Both are harmless: a snapshot may be ahead of the
+        // log, and two updates may be reordered.
         let backwards = state.committed().is_some_and(|noted| *noted >= committed);
         let beyond = state.last().is_none_or(|last| *last < committed);
         if backwards || beyond {
@@ -317,7 +312,7 @@ impl EntryLog for Log {
         self.make_room(0);
         let purged = inner.purge(upto);
         self.checked(purged)?;
-        // Synced: only then may the library remove the files that the purge made useless.
+        // Sync, because only then may the library remove the files that the purge made obsolete.
         let flushed = inner.flush(true, None);
         self.checked(flushed)
     }
@@ -348,7 +343,7 @@ impl EntryLog for Log {
 
     fn close(&self) {
         let inner = self.inner.write().unwrap_or_else(PoisonError::into_inner).take();
-        // Waits for the writer's thread, which syncs what it still has.
+        // Waits for the writer thread, which syncs its pending writes.
         drop(inner);
     }
 }

@@ -10,13 +10,11 @@
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use zeroize::Zeroizing;
 
-/// Bytes of a key.
 pub const KEY_BYTES: usize = 32;
-/// Bytes of a salt.
 pub const SALT_BYTES: usize = 32;
-/// What a chunk grows by.
+/// The size of the authentication tag that is added to each chunk.
 pub const TAG_BYTES: usize = 16;
-/// What a message grows by.
+/// The number of bytes that encryption adds to a message.
 pub const OVERHEAD_BYTES: usize = SALT_BYTES + TAG_BYTES;
 
 const FINGERPRINT_CONTEXT: &str = "muster 2026-11 fingerprint of a key";
@@ -24,13 +22,13 @@ const FINGERPRINT_CONTEXT: &str = "muster 2026-11 fingerprint of a key";
 /// Why something can't be encrypted or decrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SealError {
-    /// The system has no randomness.
+    /// The system's random number generator failed.
     #[error("cannot get random bytes from the system: {0}")]
     Random(getrandom::Error),
     /// The content is too large for one message.
     #[error("it is too large to be encrypted")]
     TooLarge,
-    /// Another key, another place, or changed bytes: which of them can't be told.
+    /// Authentication failed: the key or the context is wrong, or the bytes were modified. These causes are indistinguishable.
     #[error("it can't be decrypted: it was modified, or encrypted with another key or for another context")]
     NotGenuine,
 }
@@ -45,7 +43,7 @@ impl std::fmt::Debug for SealingKey {
 }
 
 impl SealingKey {
-    /// A new one.
+    /// Generates a key.
     ///
     /// # Errors
     /// [`SealError::Random`].
@@ -55,19 +53,19 @@ impl SealingKey {
         Ok(Self(bytes))
     }
 
-    /// The key of these bytes, if they are as many as a key has.
+    /// Creates a key from these bytes, if their length is correct.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         bytes.try_into().ok().map(|bytes| Self(Zeroizing::new(bytes)))
     }
 
-    /// Its bytes, for the one file that holds it and for another member.
+    /// The key's bytes, only for its key file and for transfer to another member.
     #[must_use]
     pub fn bytes(&self) -> &[u8; KEY_BYTES] {
         &self.0
     }
 
-    /// By which it is told from others; nothing of the key can be learned from it.
+    /// Identifies the key without revealing anything about it.
     #[must_use]
     pub fn fingerprint(&self) -> [u8; 16] {
         let derived = Zeroizing::new(blake3::derive_key(FINGERPRINT_CONTEXT, self.0.as_slice()));
@@ -76,7 +74,7 @@ impl SealingKey {
         fingerprint
     }
 
-    /// Encrypts a message. It can be decrypted only for the same place, which is told by `bound_to`.
+    /// Encrypts a message. It can be decrypted only with the same associated data, `bound_to`.
     ///
     /// # Errors
     /// [`SealError::Random`], [`SealError::TooLarge`].
@@ -106,7 +104,7 @@ impl SealingKey {
         Ok(content)
     }
 
-    /// The cipher of a new file, and the salt that stands at its beginning.
+    /// The cipher of a new file, and the salt that is stored at the start of the file.
     ///
     /// # Errors
     /// [`SealError::Random`].
@@ -125,7 +123,7 @@ impl SealingKey {
     }
 }
 
-/// Encrypts the chunks of one file: each is bound to its place, and the last one to being the last.
+/// Encrypts the chunks of one file. Each is bound to its position, and the last one is marked as last.
 pub struct ChunkCipher(LessSafeKey);
 
 impl std::fmt::Debug for ChunkCipher {
@@ -135,7 +133,7 @@ impl std::fmt::Debug for ChunkCipher {
 }
 
 impl ChunkCipher {
-    /// Encrypts a chunk where it is, and adds its tag. Each place is to be used once.
+    /// Encrypts a chunk in place, and appends its tag. Each position must be used only once.
     ///
     /// # Errors
     /// [`SealError::TooLarge`].
@@ -144,7 +142,7 @@ impl ChunkCipher {
         sealed.map_err(|_| SealError::TooLarge)
     }
 
-    /// Decrypts a chunk where it is, and takes its tag away.
+    /// Decrypts a chunk in place, and removes its tag.
     ///
     /// # Errors
     /// [`SealError::NotGenuine`].

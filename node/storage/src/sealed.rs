@@ -18,7 +18,7 @@ use crate::seal::{ChunkCipher, SALT_BYTES, SealError, SealingKey, TAG_BYTES};
 const MAGIC: &[u8; 8] = b"MUSTSEA1";
 const HEADER: usize = MAGIC.len() + SALT_BYTES;
 const HEADER_BYTES: u64 = HEADER as u64;
-/// Content of a chunk: what is read at once, and little beside a snapshot.
+/// The plaintext size of a chunk, which is the unit of reading. It is small compared with a snapshot.
 const CHUNK_BYTES: usize = 64 << 10;
 const CHUNK_ON_DISK: u64 = (CHUNK_BYTES + TAG_BYTES) as u64;
 
@@ -30,7 +30,7 @@ fn refused(error: SealError) -> io::Error {
     io::Error::new(kind, error)
 }
 
-/// Writes such a file.
+/// Writes an encrypted file.
 #[derive(Debug)]
 pub struct SealedWriter {
     file: File,
@@ -40,10 +40,10 @@ pub struct SealedWriter {
 }
 
 impl SealedWriter {
-    /// Begins a file that is empty.
+    /// Starts writing to an empty file.
     ///
     /// # Errors
-    /// When it can't be written, or the system has no randomness.
+    /// When it can't be written, or the system's random number generator fails.
     pub fn new(mut file: File, key: &SealingKey) -> io::Result<Self> {
         let (salt, cipher) = key.new_cipher().map_err(refused)?;
         file.write_all(MAGIC)?;
@@ -71,7 +71,7 @@ impl SealedWriter {
 
 impl Write for SealedWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        // A full chunk waits: it may be the last one.
+        // A full chunk is not written until more data arrives, because it may be the last one.
         if self.chunk.len() == CHUNK_BYTES {
             self.put(false)?;
         }
@@ -85,11 +85,11 @@ impl Write for SealedWriter {
     }
 }
 
-/// Reads such a file, or a plain one.
+/// Reads an encrypted file, or a plaintext one.
 #[derive(Debug)]
 pub struct SealedReader {
     file: File,
-    /// None: it is plain.
+    /// `None` for a plaintext file.
     cipher: Option<ChunkCipher>,
     chunks: u64,
     content_bytes: u64,
@@ -99,7 +99,7 @@ impl SealedReader {
     /// Opens it for reading by any number of readers.
     ///
     /// # Errors
-    /// When it can't be read; [`io::ErrorKind::InvalidData`] when it is not whole.
+    /// When it can't be read; [`io::ErrorKind::InvalidData`] when it is incomplete.
     pub fn new(file: File, key: &SealingKey) -> io::Result<Arc<Self>> {
         let size = file.metadata()?.len();
         let mut header = [0; HEADER];
@@ -123,16 +123,16 @@ impl SealedReader {
         Ok(Arc::new(Self { file, cipher, chunks, content_bytes: body - tags }))
     }
 
-    /// How many bytes the content has.
+    /// The size of the plaintext.
     #[must_use]
     pub fn content_bytes(&self) -> u64 {
         self.content_bytes
     }
 
-    /// Reads content from `offset` on, as far as one chunk reaches; 0 at the end.
+    /// Reads plaintext from `offset` up to the end of that chunk at most. Returns 0 at the end of the file.
     ///
     /// # Errors
-    /// When it can't be read; [`io::ErrorKind::InvalidData`] when it is not what was written.
+    /// When it can't be read; [`io::ErrorKind::InvalidData`] when it is corrupt.
     pub fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let Some(cipher) = &self.cipher else { return self.file.read_at(buffer, offset) };
         if offset >= self.content_bytes || buffer.is_empty() {
@@ -147,10 +147,10 @@ impl SealedReader {
         Ok(length)
     }
 
-    /// Whether the last chunk is there and is the last one, which an empty content does not show by itself.
+    /// Checks that the last chunk exists and is marked as last. Reading an empty file would not verify that.
     ///
     /// # Errors
-    /// As of [`Self::read_at`].
+    /// As [`Self::read_at`].
     pub fn check_end(&self) -> io::Result<()> {
         match &self.cipher {
             Some(cipher) => self.chunk(cipher, self.chunks - 1).map(drop),
@@ -226,7 +226,7 @@ mod tests {
         };
         let header = HEADER;
         let chunk = CHUNK_BYTES + TAG_BYTES;
-        // Whole chunks fewer, or exchanged.
+        // Whole chunks are missing or swapped.
         refused(&whole[..header + 2 * chunk]);
         refused(&whole[..header + chunk]);
         refused(&whole[..header]);

@@ -15,14 +15,14 @@ use crate::{FileError, durable};
 
 const FILE: &str = "seed.json";
 
-/// The first contact.
+/// The data needed to start Raft and to contact the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seed {
     /// The cluster's timing when it was last seen: Raft starts with it.
     pub timing: Timing,
     /// Addresses of other agents, voters first.
     pub peers: Vec<String>,
-    /// Set by `muster init`: this node makes the cluster when it starts for the first time.
+    /// Set by `muster init`: this node creates the cluster on its first start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bootstrap: Option<FirstToken>,
 }
@@ -30,13 +30,13 @@ pub struct Seed {
 /// The join token that `muster init` printed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FirstToken {
-    /// Its public half.
+    /// Its public part.
     pub id: String,
     /// BLAKE3 of the whole token, in hexadecimal digits.
     pub hash: String,
-    /// No use after that, in milliseconds since 1970.
+    /// The expiry time, in milliseconds since 1970.
     pub expires_ms: u64,
-    /// How often it can be used.
+    /// The number of times that it can be used.
     pub uses: u32,
 }
 
@@ -44,7 +44,7 @@ impl Seed {
     /// Reads it; `None` when there is none.
     ///
     /// # Errors
-    /// When it can't be read or understood.
+    /// When it can't be read or parsed.
     pub fn read(data_dir: &Path) -> Result<Option<Self>, std::io::Error> {
         match std::fs::read(data_dir.join(FILE)) {
             Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(std::io::Error::other),
@@ -71,8 +71,8 @@ impl Seed {
         Some(Self { timing, peers, bootstrap: None })
     }
 
-    /// What stands in the file when the state says this: what `muster init` left to be done stays until the cluster
-    /// knows its first token, or a crash in between would leave a cluster that nobody can join with it.
+    /// The seed for this state. The pending bootstrap of `muster init` is kept until the state has the first token; otherwise a
+    /// crash in between would leave a cluster that cannot be joined with that token.
     fn renewed(state: &State, me: NodeId, undone: &mut Option<FirstToken>) -> Option<Self> {
         if undone.as_ref().is_some_and(|token| state.tokens.contains_key(&token.id)) {
             *undone = None;
@@ -82,7 +82,7 @@ impl Seed {
     }
 }
 
-/// Keeps the file in step with the state. `undone` is what `muster init` left to be done, if this node is the first.
+/// Keeps the file in sync with the state. `undone` is the pending bootstrap of `muster init`, if this node is the first.
 pub async fn keep(
     data_dir: std::path::PathBuf,
     me: NodeId,

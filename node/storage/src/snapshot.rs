@@ -32,15 +32,13 @@ const PARTIAL_EXTENSION: &str = "partial";
 /// Why a snapshot can't be written, read or used.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// The system refused a file operation.
+    /// A file operation failed.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The content is not what was written.
+    /// The content is corrupt.
     #[error("the snapshot {} is damaged: {detail}", path.display())]
     Damaged {
-        /// The file.
         path: PathBuf,
-        /// What is wrong.
         detail: String,
     },
     /// A later version of Muster wrote it.
@@ -50,7 +48,6 @@ pub enum SnapshotError {
         path.display()
     )]
     NewerFormat {
-        /// The file.
         path: PathBuf,
         /// Its format.
         format: u32,
@@ -62,7 +59,7 @@ pub enum SnapshotError {
          directory away and join it again; the other nodes have the complete state"
     )]
     Lost {
-        /// What is wrong with the newest snapshot.
+        /// The damage to the newest snapshot.
         damage: String,
         /// The last purged entry of the log.
         log_begins_after: Position,
@@ -70,7 +67,6 @@ pub enum SnapshotError {
     /// The part of the program that owns a record could not encode or decode it.
     #[error("a record of the snapshot is invalid: {detail}")]
     Record {
-        /// What is wrong.
         detail: String,
     },
 }
@@ -84,10 +80,10 @@ pub struct Snapshots {
 }
 
 impl Snapshots {
-    /// Opens or creates the directory and removes what a crash left half-written.
+    /// Opens or creates the directory, and removes the partial files that a crash has left.
     ///
     /// # Errors
-    /// [`FileError`] when the directory can't be made or listed.
+    /// [`FileError`] when the directory can't be created or listed.
     pub fn open(directory: &Path, key: Arc<SealingKey>) -> Result<Self, FileError> {
         durable::create_directory(directory)?;
         let store = Self { directory: directory.to_owned(), key, partials: AtomicU64::new(0) };
@@ -99,9 +95,9 @@ impl Snapshots {
 
     /// The newest snapshot that this node may start from, verified to the last byte.
     ///
-    /// When the newest one is damaged, an older one (or none) does as well if the log still holds every
-    /// entry after it: replaying them gives the same state, because a snapshot holds nothing but applied
-    /// entries. `log_begins_after` is the last purged entry of the log.
+    /// When the newest one is damaged, an older one (or none) is sufficient if the log still holds every entry after it:
+    /// replaying them gives the same state, because a snapshot holds nothing but applied entries. `log_begins_after` is the last
+    /// purged entry of the log.
     ///
     /// # Errors
     /// [`SnapshotError::Lost`] when the log does not reach back far enough,
@@ -144,7 +140,7 @@ impl Snapshots {
     /// Begins a snapshot of this node's own state.
     ///
     /// # Errors
-    /// [`FileError`] when the file can't be made.
+    /// [`FileError`] when the file can't be created.
     pub fn begin(&self, header: &v1::SnapshotHeader) -> Result<RecordWriter, SnapshotError> {
         RecordWriter::create(&self.next_partial(), header, &self.key)
     }
@@ -152,7 +148,7 @@ impl Snapshots {
     /// Begins to receive a snapshot from the leader.
     ///
     /// # Errors
-    /// [`FileError`] when the file can't be made.
+    /// [`FileError`] when the file can't be created.
     pub fn receive(&self) -> Result<Incoming, FileError> {
         let path = self.next_partial();
         let file = durable::create_file(&path)?;
@@ -160,8 +156,8 @@ impl Snapshots {
         Ok(Incoming { path, file: Some(file), key: Arc::clone(&self.key) })
     }
 
-    /// Gives a complete, synced snapshot its name, and removes those that are older than the newest
-    /// [`KEPT`]. A snapshot that has its name already stays as it is.
+    /// Gives a complete, synced snapshot its final name, and removes all but the newest [`KEPT`] snapshots. A snapshot that
+    /// already has its name is not changed.
     ///
     /// # Errors
     /// [`FileError`] when the rename fails.
@@ -197,7 +193,7 @@ impl Snapshots {
     }
 }
 
-/// A snapshot that is coming in from the leader. Dropping it removes what has come.
+/// A snapshot that is being received from the leader. Dropping it removes the partial file.
 #[derive(Debug)]
 pub struct Incoming {
     path: PathBuf,
@@ -215,10 +211,10 @@ impl Incoming {
         io::Write::write_all(file, bytes).map_err(FileError::of("write", &self.path))
     }
 
-    /// Syncs the file and verifies all of it. It still has no name: see [`Snapshots::keep`].
+    /// Syncs the file and verifies all of it. It does not have its final name yet: see [`Snapshots::keep`].
     ///
     /// # Errors
-    /// [`SnapshotError::Damaged`] when it is not complete and whole.
+    /// [`SnapshotError::Damaged`] when it is incomplete or corrupt.
     pub fn finish(mut self) -> Result<SnapshotFile, SnapshotError> {
         let file = self.file.take().expect("the file is there until `finish` takes it");
         file.finish().map_err(FileError::of("write", &self.path))?;

@@ -1,4 +1,4 @@
-//! The mark in a data directory whose cluster was replaced by a disaster recovery. No agent starts with it.
+//! The marker in a data directory whose cluster was replaced by a disaster recovery. No agent starts with it.
 
 use std::path::Path;
 
@@ -21,7 +21,7 @@ pub struct Superseded {
 }
 
 impl Superseded {
-    /// Reads the mark of a data directory, if it has one.
+    /// Reads the marker of a data directory, if it has one.
     ///
     /// # Errors
     /// If the file exists and cannot be read.

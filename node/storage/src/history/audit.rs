@@ -11,19 +11,20 @@ use super::AuditQuery;
 use super::store::StoreError;
 
 const TREE: &str = "audit-blocks";
-/// How many lines are kept; the oldest go first. At some hundred bytes each, a few tens of megabytes at most.
+/// The number of lines that are kept; the oldest are deleted first. At a few hundred bytes each, that is tens of megabytes at
+/// most.
 const KEPT: u64 = 100_000;
 /// How large a block may get before the next one is begun: sled fails with values of 64 KiB.
 const BLOCK_BYTES: usize = 32 << 10;
 
-/// The place of a line: revision and number.
+/// The position of a line: its revision and sequence number.
 type Place = (u64, u32);
 
-/// The tree: a block's first place and how many lines it has, big-endian -> its lines, each behind its length.
+/// The tree maps a block's first position and its line count, big-endian, to its lines, each prefixed by its length.
 pub(super) struct Audit {
     tree: sled::Tree,
     count: u64,
-    /// The place of the newest line.
+    /// The position of the newest line.
     last: Option<Place>,
 }
 
@@ -40,7 +41,8 @@ impl Audit {
         Ok(Self { tree, count, last })
     }
 
-    /// Keeps lines, which are in order. A line that is not behind the newest one is there already: the log is replayed.
+    /// Stores lines, which are in order. A line that is not after the newest one is already stored, and comes from a replay of
+    /// the log.
     pub(super) fn append(&mut self, lines: impl IntoIterator<Item = AuditRecord>) -> Result<(), StoreError> {
         let mut block = Block::default();
         for line in lines {
@@ -71,7 +73,7 @@ impl Audit {
 
     /// The matching lines, oldest first, and how many there are in all.
     pub(super) fn query(&self, query: &AuditQuery) -> Result<(Vec<AuditRecord>, u64), StoreError> {
-        // The first line that is asked for may stand in the block before.
+        // The first requested line may be in the preceding block.
         let after = block_key(query.after, u32::MAX);
         let begin = self.tree.range(..=after).keys().next_back().transpose()?;
         let mut blocks = self.tree.range(begin.unwrap_or_default()..).values();

@@ -17,9 +17,9 @@ const CACHE_BYTES: u64 = 1 << 20;
 /// sled syncs by itself this often; a power cut may take the last events, which are derived anyway.
 /// Never `flush_async`: with eight tasks it deadlocks.
 const FLUSH_EVERY_MS: u64 = 2_000;
-/// How many broken stores are kept for someone to look at; the next one replaces the last of them.
+/// The number of broken stores that are kept for inspection. A further one replaces the last of them.
 const BROKEN_KEPT: u32 = 3;
-/// A locked store is waited for for five seconds. Events queue up meanwhile.
+/// The wait for a locked store lasts five seconds. Events queue up meanwhile.
 const LOCK_ATTEMPTS: u32 = 250;
 const LOCK_RETRY: Duration = Duration::from_millis(20);
 
@@ -32,7 +32,7 @@ const NODES_TREE: &str = "by-node";
 /// The key of the [`Coverage`] in the default tree.
 const COVERAGE_KEY: &str = "coverage";
 
-/// Why the store can't go on. It is then set aside.
+/// Why the store has failed. It is then moved aside.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum StoreError {
     #[error(transparent)]
@@ -55,7 +55,7 @@ impl StoreError {
         matches!(self, Self::Sled(sled::Error::Io(error)) if error.to_string().starts_with("could not acquire lock"))
     }
 
-    /// Whether the store itself is sound, but has no room.
+    /// Whether the store itself is intact, but the disk is full.
     pub(super) fn is_no_space(&self) -> bool {
         matches!(self, Self::Sled(sled::Error::Io(error)) if error.kind() == io::ErrorKind::StorageFull)
     }
@@ -74,7 +74,7 @@ pub(super) struct Store {
 }
 
 impl Store {
-    /// Opens the store; one that can't be opened is set aside. None when a new one can't be made either.
+    /// Opens the store. One that cannot be opened is moved aside. Returns `None` if a new one cannot be created either.
     pub(super) fn open(directory: &Path, kept: u64) -> Option<Self> {
         for _ in 0..2 {
             match Self::open_when_unlocked(directory, kept) {
@@ -125,7 +125,7 @@ impl Store {
         Ok(Self { database, events, by_service, by_node, audit, count, kept })
     }
 
-    /// Keeps the event; false when it is too large to be kept.
+    /// Stores the event. Returns false if it is too large.
     pub(super) fn append(&mut self, event: &Event) -> Result<bool, StoreError> {
         let key = event_key(event.revision, event.sequence);
         let value = serde_json::to_vec(event)?;
@@ -160,7 +160,7 @@ impl Store {
         let first = event_key(query.after_revision.map_or(0, |revision| revision.saturating_add(1)), 0);
         let limit = if query.limit == 0 { usize::MAX } else { query.limit };
         let mut events = Vec::new();
-        // From the newest back, so that a limit costs no more than itself; whether there may be more.
+        // Events are read newest first, so that the cost is proportional to the limit. Returns whether more may match.
         let mut take = |value: &[u8]| -> Result<bool, StoreError> {
             let event: Event = serde_json::from_slice(value)?;
             // The cluster's time never runs backwards.
@@ -224,7 +224,7 @@ impl Store {
         Ok(())
     }
 
-    /// Lets go of a store that has failed, without the panic that closing it may cause.
+    /// Drops a failed store, and catches the panic that closing it may cause.
     pub(super) fn abandon(self) {
         if let Err(error) = survive(|| {
             drop(self);
@@ -237,15 +237,15 @@ impl Store {
 
 impl Drop for Store {
     fn drop(&mut self) {
-        // What is lost here is derived; and sled may panic on a failing disk, which must not end the agent.
+        // Any data that is lost here is derived. sled may panic on a failing disk, which must not terminate the agent.
         if let Err(error) = survive(|| Ok(self.database.flush()?)) {
             tracing::debug!(%error, "the history was not flushed");
         }
     }
 }
 
-/// Builds the index of nodes anew unless it knows the newest event about a node. An older version keeps no such index, and may
-/// have run in between. The newest event comes last, so that an agent that is killed here begins anew.
+/// Rebuilds the node index unless it has the newest event about a node. An older version does not maintain this index, and may
+/// have run in between. The newest event is indexed last, so that an agent that is killed here rebuilds the index again.
 fn index_nodes(events: &sled::Tree, by_node: &Subjects) -> Result<(), StoreError> {
     let about_a_node = |found: sled::Result<(sled::IVec, sled::IVec)>| -> Result<_, StoreError> {
         let (key, value) = found?;
@@ -267,7 +267,7 @@ fn index_nodes(events: &sled::Tree, by_node: &Subjects) -> Result<(), StoreError
 }
 
 pub(super) const KEY_BYTES: usize = 12;
-/// An event's place: (revision, sequence), big-endian.
+/// An event's position: (revision, sequence), big-endian.
 pub(super) type Key = [u8; KEY_BYTES];
 
 pub(super) fn event_key(revision: u64, sequence: u32) -> Key {
@@ -290,7 +290,7 @@ pub(super) fn survive<T>(work: impl FnOnce() -> Result<T, StoreError>) -> Result
     })
 }
 
-/// Renames a broken store, so that it can be looked at and a new one can be begun.
+/// Renames a broken store, so that it can be inspected and a new one can be created.
 pub(super) fn set_aside(directory: &Path) {
     let name = |number| {
         let mut name = directory.as_os_str().to_owned();

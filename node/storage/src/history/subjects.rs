@@ -2,7 +2,7 @@
 
 use super::store::{KEY_BYTES, Key, StoreError, event_key, parse_key};
 
-/// More names than this are not worth an index: then all events are read.
+/// With more names than this, the index is not used and all events are read.
 pub(super) const MOST_NAMES: usize = 32;
 
 /// (name, 0, revision, sequence) -> nothing
@@ -11,7 +11,7 @@ pub(super) struct Subjects(sled::Tree);
 /// Keys of the index, the newest first.
 type Keys = Box<dyn Iterator<Item = sled::Result<sled::IVec>>>;
 
-/// The places of the events about one name: the next one, and those before it.
+/// The positions of the events about one name: the next one, and the older ones.
 struct Places {
     next: Key,
     rest: Keys,
@@ -40,8 +40,8 @@ impl Subjects {
         Ok(())
     }
 
-    /// The places of all events about one of these names, from `first` on, the newest first. An event has one subject of a
-    /// kind, so that none is there twice.
+    /// The positions of all events about any of these names, from `first` on, newest first. An event has only one subject of each
+    /// kind, so there are no duplicates.
     pub(super) fn newest_first(
         &self,
         names: &[String],
@@ -78,7 +78,7 @@ impl Places {
 
 fn key_of(name: &str, event: Key) -> Vec<u8> {
     let mut key = name.as_bytes().to_vec();
-    // Names have no zero byte, so no name is the beginning of another one's keys.
+    // Names contain no zero byte, so one name's prefix never matches the keys of another.
     key.push(0);
     key.extend_from_slice(&event);
     key

@@ -13,10 +13,10 @@ use codeq::{Decode, Encode};
 use super::Completion;
 use crate::Position;
 
-/// The largest entry: commands are limited far below, see `raft::MAX_COMMAND_BYTES`.
+/// The largest entry. The limit for commands is far lower; see `raft::MAX_COMMAND_BYTES`.
 const MAX_ENTRY_BYTES: usize = 64 << 20;
 
-/// The vote of this node: for whom in which term, and whether a quorum has made that node the leader.
+/// This node's vote: the candidate, the term, and whether a quorum has elected that candidate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StoredVote {
     /// The term.
@@ -80,7 +80,7 @@ impl Decode for Position {
 
 impl Encode for StoredVote {
     fn encode<W: io::Write>(&self, mut w: W) -> io::Result<usize> {
-        // The lowest bit carries `committed`, to keep the size that the module's comment asks for.
+        // The lowest bit carries `committed`, to keep the size that the module's comment requires.
         let term = self.term << 1 | u64::from(self.committed);
         Ok(term.encode(&mut w)? + self.node.encode(&mut w)?)
     }
@@ -110,8 +110,8 @@ impl Decode for EntryBytes {
     fn decode<R: io::Read>(mut r: R) -> io::Result<Self> {
         let (length, guard) = (u32::decode(&mut r)?, u32::decode(&mut r)?);
         let length_bytes = length as usize;
-        // A flipped bit in the length would otherwise read beyond the file's end, which looks like a
-        // torn tail: everything from here on would be cut off without a word.
+        // A flipped bit in the length would otherwise read beyond the file's end, which looks like a torn tail: everything from
+        // here on would be silently truncated.
         if guard != !length || length_bytes > MAX_ENTRY_BYTES {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "the length of an entry is damaged"));
         }

@@ -17,15 +17,15 @@ use crate::{FileError, Position};
 
 type RaftLog = raft_log::RaftLog<LogTypes>;
 
-/// Space comes back a file at a time, so files are kept small.
+/// Space is freed one file at a time, so files are kept small.
 const CHUNK_MAX_BYTES: usize = 16 << 20;
 /// Bounds the index of a file; about 256 bytes an entry for a full file.
 const CHUNK_MAX_RECORDS: usize = 65_536;
 /// Read-ahead while the log is replayed at open.
 const READ_BUFFER_BYTES: usize = 1 << 20;
-/// How long the writer gathers what is to be synced at once. Zero would turn group commit off, and 1 ms, the library's
-/// default, costs a single writer a factor of five. Writes that come during a sync wait in the queue anyway and are
-/// gathered without waiting.
+/// How long the writer batches writes before a sync. Zero would turn group commit off, and 1 ms, the library's default, slows a
+/// single writer by a factor of five. Writes that arrive during a sync wait in the queue anyway, and are batched without this
+/// delay.
 const FLUSH_BATCH_WAIT: Duration = Duration::from_micros(2);
 /// Entries kept in memory, for replication to followers that are not far behind.
 const CACHE_MAX_ITEMS: usize = 20_000;
@@ -34,7 +34,7 @@ const CACHE_MAX_BYTES: usize = 16 << 20;
 /// The kernel rounds short waits up by this; its default of 50 µs would triple the batch wait above.
 const TIMER_SLACK_NS: u64 = 1_000;
 
-/// Opens the log and syncs it. Also returns the bytes of a torn tail that were cut off.
+/// Opens the log and syncs it. Also returns the bytes of a torn tail that were truncated.
 pub(super) fn open(directory: &Path) -> Result<(RaftLog, u64), OpenError> {
     durable::create_directory(directory)?;
     let before = chunk_sizes(directory)?;
@@ -85,7 +85,7 @@ fn config(directory: &Path) -> Result<raft_log::Config, OpenError> {
     Ok(config)
 }
 
-/// Opens the log; a panic of the library (a closed file cut to nothing causes one) is damage too.
+/// Opens the log. A panic in the library, which a closed file that was truncated to zero causes, also counts as damage.
 fn open_catching_panics(directory: &Path) -> Result<RaftLog, OpenError> {
     let config = Arc::new(config(directory)?);
     let opened = with_short_timer_slack(|| catch_unwind(AssertUnwindSafe(|| RaftLog::open(config))));
@@ -95,7 +95,7 @@ fn open_catching_panics(directory: &Path) -> Result<RaftLog, OpenError> {
         Ok(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => {
             Err(OpenError::InUse { directory: directory.to_owned() })
         }
-        // What the system refused is not damage: a full disk, a missing permission, an I/O error.
+        // An operating system error, such as a full disk, a missing permission or an I/O error, is not damage.
         Ok(Err(source)) if source.raw_os_error().is_some() => {
             Err(OpenError::Io { directory: directory.to_owned(), source })
         }
@@ -123,8 +123,7 @@ fn chunk_sizes(directory: &Path) -> Result<BTreeMap<String, u64>, FileError> {
     Ok(sizes)
 }
 
-/// The entries held must begin right after the purged one: when the first file is missing, the library
-/// opens the rest without a word.
+/// The retained entries must begin right after the purged one. If the first file is missing, the library silently opens the rest.
 fn check_no_hole(log: &RaftLog) -> Result<(), String> {
     let state = log.log_state();
     let purged: Option<Position> = state.purged().copied();
@@ -148,7 +147,7 @@ fn with_short_timer_slack<T>(open: impl FnOnce() -> T) -> T {
     let shortened = nix::sys::prctl::set_timerslack(TIMER_SLACK_NS);
     let opened = open();
     if let (Ok(usual_ns), Ok(())) = (usual_ns, shortened) {
-        // Only speed is at stake: if the value can't be put back, this thread wakes a little early.
+        // This affects only performance: if the value cannot be restored, this thread wakes slightly early.
         if nix::sys::prctl::set_timerslack(u64::from(usual_ns.unsigned_abs())).is_err() {
             tracing::debug!("cannot restore the timer slack of this thread");
         }

@@ -27,7 +27,7 @@ use crate::sealed::{SealedReader, SealedWriter};
 use crate::{FileError, Position};
 
 const MAGIC: &[u8; 8] = b"MUSTSNAP";
-/// Stands where a record's length would: no record is that long.
+/// Takes the place of a record's length. No record is that long.
 const TRAILER_MARK: u32 = u32::MAX;
 /// The largest record; a replica splits its tables into far smaller ones.
 const MAX_RECORD_BYTES: u32 = 64 << 20;
@@ -89,7 +89,7 @@ impl SnapshotFile {
     /// [`SnapshotError`] when the file can't be read.
     pub fn records(&self) -> Result<RecordReader, SnapshotError> {
         let mut reader = RecordReader::new(Arc::clone(&self.file), &self.path())?;
-        // The header is not the replica's.
+        // Skip the header, which is not one of the replica's records.
         reader.next()?;
         Ok(reader)
     }
@@ -111,7 +111,7 @@ impl SnapshotFile {
         Ok(part.into())
     }
 
-    /// Marks the file as one that is removed when it is dropped without having got a name.
+    /// Marks the file to be removed on drop, unless it has been given its final name by then.
     pub(super) fn unnamed(self) -> Self {
         self.named.store(false, Ordering::Release);
         self
@@ -183,7 +183,7 @@ impl RecordWriter {
         Ok(())
     }
 
-    /// Writes the trailer and syncs. The file still has no name: see [`super::Snapshots::keep`].
+    /// Writes the trailer and syncs. The file does not have its final name yet: see [`super::Snapshots::keep`].
     ///
     /// # Errors
     /// [`SnapshotError::File`] when the disk is full or fails.
@@ -194,7 +194,7 @@ impl RecordWriter {
         self.put(&count)?;
         self.put(&checksum)?;
         self.file.finish().map_err(FileError::of("write", &self.path))?;
-        // Reading it back costs little beside the writing, and finds bad memory before anyone relies on it.
+        // Reading it back costs little compared with writing it, and detects memory corruption before the snapshot is relied on.
         SnapshotFile::open(&self.path, &self.key).map(SnapshotFile::unnamed)
     }
 
@@ -292,7 +292,7 @@ impl RecordReader {
     }
 }
 
-/// What can't be decrypted is damage; the rest is the system's.
+/// A decryption failure is damage; any other error is an I/O error.
 fn unreadable(path: &Path, error: io::Error) -> SnapshotError {
     match error.kind() {
         io::ErrorKind::InvalidData => damaged(path, &error.to_string()),

@@ -41,19 +41,19 @@ use self::shared_port::SharedPort;
 use crate::handles::Handles;
 use crate::ops::{OpResult, Operations, ResponseStream};
 
-/// The largest message of an operator, in bytes: a few thousand services.
+/// The largest request of an operator, in bytes: enough for a few thousand services.
 const MAX_OPERATOR_MESSAGE_BYTES: usize = 4 << 20;
-/// The largest message of a host that asks to join, in bytes: it has no certificate yet.
+/// The largest join request, in bytes. It is small because the host has no certificate yet.
 const MAX_JOIN_MESSAGE_BYTES: usize = 64 << 10;
 /// The largest list of headers, in bytes.
 const MAX_HEADER_BYTES: u32 = 16 << 10;
-/// How many calls one connection may have under way: a follower passes all of its clients' writes on over one.
+/// The maximum number of concurrent calls on one connection. A follower forwards all of its clients' writes over a single one.
 const CALLS_PER_CONNECTION: u32 = 1024;
-/// How long a client may be silent before it is asked whether it is still there.
+/// The idle time after which a client is sent a keepalive ping.
 const KEEPALIVE: Duration = Duration::from_secs(10);
-/// How long it may take to say so.
+/// The timeout for the response to that ping.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long calls under way may take to end when the agent stops.
+/// How long calls in progress may take to finish when the agent stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of a gRPC method.
@@ -211,7 +211,7 @@ fn joining_service(adapter: &Adapter) -> JoiningServer<Adapter> {
 }
 
 fn cluster_service(adapter: &Adapter) -> ClusterServer<Adapter> {
-    // Answers are larger than questions.
+    // Responses can be larger than requests.
     ClusterServer::new(adapter.clone())
         .max_decoding_message_size(MAX_OPERATOR_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_ANSWER_BYTES)

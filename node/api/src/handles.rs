@@ -39,37 +39,35 @@ pub struct Handles {
     pub dashboard_urls: Arc<[String]>,
     /// State, events and entries as they are applied.
     pub published: Published,
-    /// Whether this node, while it is outside Raft, follows somebody who is in touch with the cluster.
+    /// Whether this node, while it is outside Raft, follows an agent that is in contact with the cluster.
     pub is_in_touch: watch::Receiver<bool>,
     /// The nodes outside Raft that follow this one.
     pub followers: Followers,
-    /// Writes.
     pub proposer: Proposer,
-    /// Who leads, as far as this node may rely on it.
+    /// The leader, to the extent that this node can rely on it.
     pub leader_view: LeaderView,
     /// Raft: leadership, barriers, membership.
     pub raft: RaftHandle,
     /// Channels to the other agents.
     pub peers: Peers,
-    /// The voter's half of the leases.
+    /// The voter side of the leases.
     pub lease_voter: LeaseVoter,
     /// The history of events.
     pub history: History,
-    /// What the detector sees while this node leads.
+    /// The detector's view of the sessions, while this node is the leader.
     pub healths: watch::Receiver<Healths>,
     /// While this node leads: the members whose log does not advance.
     pub stalled: watch::Receiver<BTreeSet<NodeId>>,
     /// This host's current report, which the state may not have yet.
     pub report: watch::Receiver<Arc<HostReport>>,
-    /// Sessions whose guards proved that nothing is left of them; the controller closes them.
+    /// Sessions whose guards have proved that none of their tasks is left; the controller closes them.
     pub fenced: mpsc::Sender<SessionId>,
-    /// The agent's own part: instances, guard, logs.
+    /// The per-node part of the agent: instances, guard, logs.
     pub agent: AgentHandle,
-    /// What `status` should warn of, found at start.
+    /// Warnings for `status` that were found at start-up.
     pub warnings: Arc<[String]>,
-    /// Who may call what.
     pub authorizer: Authorizer,
-    /// How many hosts may ask to join at once.
+    /// The rate limit for join requests.
     pub joins: JoinRate,
     /// This node's credentials; none in a simulation without TLS.
     pub live: Option<ReloadableCredentials>,
@@ -89,9 +87,9 @@ pub struct Handles {
     pub dns: crate::dns_status::DnsStatus,
     /// The problems that the agent's components report about themselves.
     pub problems: muster_base::problems::Problems,
-    /// What was refused at the door.
+    /// The counts of refused connections and calls.
     pub rejections: Rejections,
-    /// What is refused and goes to the audit trail.
+    /// Records refused calls in the audit trail.
     pub recorder: Recorder,
     /// Set when a verified notice says that a recovered cluster has replaced this node's. The agent then stops.
     pub superseded: watch::Sender<Option<VerifiedNotice>>,

@@ -24,7 +24,7 @@ use crate::handles::Handles;
 use muster_auth::listen::{UnauthenticatedClients, UnauthenticatedPermit};
 use muster_auth::rejections::Rejections;
 
-/// What `/` answers.
+/// The response to `/`.
 const INDEX: &str = "\
 Muster agent
 
@@ -39,17 +39,17 @@ Muster agent
 
 /// How long a request's header may take, and how long a connection may be idle: a scrape comes in one packet.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The largest header, in bytes; no less is possible.
+/// The largest header, in bytes. The HTTP library allows no lower limit.
 const MAX_HEADER_BYTES: usize = 8 << 10;
-/// How long a connection is kept for further requests. Whoever stays longer comes anew.
+/// The maximum lifetime of a keep-alive connection. After that, the client must reconnect.
 const CONNECTION_LIVES: Duration = Duration::from_secs(60);
-/// How long the last answer may take to be read then.
+/// How long the client then has to read the last response.
 const LAST_ANSWER: Duration = Duration::from_secs(10);
-/// After an error of the listener itself, such as too many open files.
+/// The pause after an error of the listener itself, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Serves until `shutdown`. Nobody here is known, so that connections are limited as those of strangers are.
-/// `details`: whether they are told where agents listen, what hosts are labelled with and why something failed.
+/// Serves until `shutdown`. Clients are not authenticated, so the limits for unauthenticated connections apply. `details`:
+/// whether responses include agent addresses, host labels and failure reasons.
 pub async fn serve(
     handles: Handles,
     listeners: Vec<TcpListener>,
@@ -68,7 +68,7 @@ pub async fn serve(
     servers.shutdown().await;
 }
 
-/// What the listeners share.
+/// The state that the listeners share.
 #[derive(Clone)]
 struct Acceptor {
     router: Router,
@@ -96,7 +96,7 @@ impl Acceptor {
             tokio::spawn(async move {
                 let _permit = permit;
                 tokio::select! {
-                    // Keep-alive connections of probes would hold up the end of the agent.
+                    // Keep-alive connections of probes would delay the agent's shutdown.
                     () = shutdown.cancelled() => {}
                     () = serve_one(tcp, router) => {}
                 }

@@ -74,8 +74,8 @@ use crate::subprocess::Threads;
 
 /// How many streams (watch, logs) this agent serves at once; each holds a task and a small queue.
 const MAX_STREAMS: usize = 1024;
-/// How many nodes outside Raft may follow this agent at once. Places of their own: else whoever may watch could keep
-/// every worker from the state by watching often enough.
+/// The maximum number of nodes outside Raft that follow this agent at once. The limit is separate, because otherwise any viewer
+/// could cut all workers off from the state by opening enough watch streams.
 const MAX_FOLLOWERS: usize = 1024;
 
 /// The response of a streaming operation.
@@ -155,7 +155,7 @@ impl Operations {
         let stop = self.stop.clone();
         tokio::spawn(async move {
             let _permit = permit;
-            // Whichever is first.
+            // The stream ends with the first of these.
             tokio::select! {
                 () = stop.cancelled() => {}
                 () = out.closed() => {}

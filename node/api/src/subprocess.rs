@@ -18,7 +18,7 @@ pub use self::threads::Threads;
 
 /// The output that is kept of each stream. The rest is read and discarded.
 const MAX_OUTPUT_BYTES: u64 = 64 * 1024;
-/// Shorter arguments and parts of a URL are not taken for credentials, because they occur in any text.
+/// Shorter arguments and parts of a URL are not treated as credentials, because they occur in any text.
 const MIN_CREDENTIAL_BYTES: usize = 8;
 /// The end of the output that is quoted in a failure.
 const MAX_QUOTED_BYTES: usize = 400;

@@ -5,7 +5,7 @@
 pub struct TraceStatus {
     /// Traces that the endpoint accepted.
     pub exported: u64,
-    /// Traces that were given up.
+    /// Traces that were discarded without being exported.
     pub dropped: u64,
     /// Failed requests, each of which may concern several traces.
     pub failures: u64,

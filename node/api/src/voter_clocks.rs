@@ -21,7 +21,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The remaining voters are not awaited once they could advance the result by no more than this.
 const PRECISION: Duration = Duration::from_millis(250);
 
-/// Returns the current majority time, or `None` if no majority of the voters answers.
+/// Returns the current majority time, or `None` if no majority of the voters responds.
 pub async fn read(handles: &Handles) -> Option<VoterClocks> {
     let membership = handles.published.state.borrow().membership.clone();
     let mut calls: FuturesUnordered<_> =
@@ -30,7 +30,7 @@ pub async fn read(handles: &Handles) -> Option<VoterClocks> {
     while let Some(answer) = calls.next().await {
         answers.extend(answer);
         let now = clock::monotonic();
-        // A voter read its clock before the answer arrived, so this never overestimates it.
+        // A voter read its clock before the response arrived, so this never overestimates it.
         let clocks: BTreeMap<_, _> =
             answers.iter().map(|(voter, time, arrived)| (*voter, time.plus(now - *arrived))).collect();
         result = VoterClocks::of(&membership, &clocks);
@@ -41,7 +41,7 @@ pub async fn read(handles: &Handles) -> Option<VoterClocks> {
     result
 }
 
-/// Returns the majority time if the voters that do not answer cannot change it by much.
+/// Returns the majority time if the voters that do not respond cannot change it by much.
 ///
 /// # Errors
 /// The cause and the remedy.

@@ -1,4 +1,4 @@
-//! Answers a request whose handler panics with an error.
+//! Returns an error for a request whose handler panics.
 
 use std::task::{Context, Poll};
 

@@ -69,7 +69,7 @@ mod tests {
         assert_eq!((parse_timeout(""), parse_timeout("S"), parse_timeout("5x")), (None, None, None));
     }
 
-    /// As the gate hands it on: a call of node n2.
+    /// A call from node n2, as the authorizer passes it on.
     fn from_node(mut request: Request<()>) -> Request<()> {
         let principal = Principal::Node {
             id: NodeId(2),

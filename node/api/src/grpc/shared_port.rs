@@ -68,7 +68,7 @@ impl SharedPort {
         None
     }
 
-    /// Puts the HTTP service beside a gRPC service.
+    /// Combines the HTTP service with a gRPC service.
     pub fn beside<S>(&self, grpc: S) -> ByContentType<S> {
         ByContentType { grpc, http: self.http.clone() }
     }

@@ -42,7 +42,7 @@ fn is_outside_raft(state: &State, caller: &Caller) -> bool {
     caller.principal.node().is_none_or(|id| state.nodes.contains_key(&id) && !state.is_in_raft(id))
 }
 
-/// A service whose calls are answered off Raft's thread, except Raft's own.
+/// A service whose calls are handled off Raft's thread, except Raft's own.
 #[derive(Clone)]
 pub(super) struct Offload<S>(pub S);
 

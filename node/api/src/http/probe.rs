@@ -40,7 +40,7 @@ fn not_ready_reason(
     };
     let in_raft = state.membership.contains(me) || state.standbys.contains(&me);
     if !in_raft {
-        // A worker follows by a stream; what it has is what it was told.
+        // A worker follows by a stream, so its state is only as current as its source.
         return (!is_in_touch)
             .then(|| "this node cannot follow any agent that is in contact with a leader".to_owned());
     }

@@ -9,7 +9,7 @@ use super::forward::CallKind;
 use super::{CallContext, OpResult, Operations};
 use muster_storage::history::AuditQuery;
 
-/// The most records in one answer: half a megabyte.
+/// The maximum number of records in one response: about half a megabyte.
 const PAGE: usize = 1000;
 
 impl Operations {
@@ -26,8 +26,8 @@ impl Operations {
         .await
     }
 
-    /// A page of the audit trail. The newest records come from the replicated state, so that they are there on every
-    /// agent and whatever happened to its history; the older ones from the history of this agent.
+    /// A page of the audit trail. The newest records come from the replicated state, so that every agent has them even if its
+    /// history is lost. Older ones come from this agent's history.
     async fn audit_page(&self, state: &State, request: &v1::ReadAuditRequest) -> v1::ReadAuditReply {
         let limit = match usize::try_from(request.limit) {
             Ok(0) | Err(_) => PAGE,
@@ -36,7 +36,7 @@ impl Operations {
         let query = AuditQuery {
             after: (request.after_revision, request.after_sequence),
             since_ms: request.since_ms,
-            // One more than asked for tells whether there are more.
+            // One extra record shows whether there are more.
             limit: limit + 1,
             latest: request.latest,
         };
@@ -63,7 +63,7 @@ impl Operations {
     }
 }
 
-/// A record's place in the trail.
+/// A record's position in the trail.
 fn place(record: &v1::AuditRecord) -> (u64, u32) {
     (record.revision, record.sequence)
 }

@@ -123,7 +123,7 @@ impl Operations {
         }
     }
 
-    /// Fills in the recipients, and checks what `apply` cannot.
+    /// Fills in the recipients, and performs the checks that `apply` cannot.
     fn checked_schedule(
         &self,
         state: &State,

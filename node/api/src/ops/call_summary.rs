@@ -4,13 +4,13 @@ use muster_proto::v1;
 
 use muster_auth::note::CallSummary;
 
-/// A message that asks for a change.
+/// A request for a change.
 pub(super) trait Summarize {
-    /// What it asks for; none when it only asks what would happen.
+    /// Describes the requested change; `None` for a dry run.
     fn summary(&self) -> Option<CallSummary>;
 }
 
-/// Messages that always ask for the same.
+/// Implements the trait for requests that always have the same operation.
 macro_rules! summaries {
     ($($message:ident($it:ident) => $verb:expr, $target:expr;)*) => { $(
         impl Summarize for v1::$message {

@@ -21,9 +21,9 @@ use muster_auth::api_error::ApiError;
 use muster_auth::issue::{self, issued_to_proto};
 use muster_auth::principal::Principal;
 
-/// So long before a CA ends it is told.
+/// How long before a CA expires a warning is shown.
 const CA_WARNING: Duration = Duration::from_secs(180 * 24 * 3600);
-/// How long a user's certificate holds when the caller does not say.
+/// The default lifetime of a user's certificate.
 const DEFAULT_USER_LIFE: Duration = Duration::from_secs(90 * 24 * 3600);
 
 impl Operations {
@@ -76,7 +76,7 @@ impl Operations {
         .await
     }
 
-    /// The caller's own next certificate; it lives as long as the one that the caller shows, which an admin granted.
+    /// Issues the caller's next certificate. It has the same lifetime as the presented one, which an admin granted.
     async fn renew_certificate_on_leader(
         &self,
         context: &CallContext,
@@ -85,11 +85,11 @@ impl Operations {
         let name = user_name(&request.name)?;
         let role = muster_wire::user_role_from_proto(request.role)?;
         let life = match request.life_ms {
-            // An older agent passes the call on and does not say it: no longer than what the user has.
+            // An older agent forwards the call without the lifetime. Use the time that the user has left.
             0 => self.time_left(&name),
             life => Duration::from_millis(life),
         };
-        // The agent that was called may not have heard yet that the user is out.
+        // The contacted agent may not have learnt yet that the user was removed or revoked.
         let newest = |state: &State| state.users.get(&name).map(|user| user.certificates.newest);
         let shown = match request.certificate {
             0 => newest(&self.state()).ok_or_else(|| Refusal::NoSuchUser(name.clone()))?,
@@ -114,7 +114,7 @@ impl Operations {
         ends.since(state.now).min(DEFAULT_USER_LIFE)
     }
 
-    /// Whose certificate is renewed: the caller's. An agent that passes the call on has filled it in.
+    /// Fills in the holder of the certificate to renew, which is the caller. An agent that forwards the call has already done so.
     fn for_caller(
         &self,
         context: &CallContext,
@@ -150,14 +150,14 @@ impl Operations {
         request: &[u8],
     ) -> Result<v1::IssuedUser, ApiError> {
         let command = NewCertificate::User { name: name.clone(), role, life };
-        // Not the caller's request id: the answer to a retry would name a certificate that nobody signed.
+        // The caller's request id is not used, because the response to a retry would name a certificate that was never signed.
         let reply = self.submit(context, convert::own_request()?, Command::IssueCertificate(command)).await?;
         let state = self.state_at(context, reply.revision).await?;
         if !state.users.contains_key(&name) {
             return Err(Refusal::NoSuchUser(name).into());
         }
         let id = CertificateId(reply.revision.0);
-        // By the clock that it begins by, so that no renewal lives longer than the one before it.
+        // Count from the start of validity, so that no renewed certificate has a longer lifetime than its predecessor.
         let begins = issue::begins(&state);
         let ends = begins.plus(life.min(LONGEST_USER_LIFE));
         let subject = Subject::User { name, role };
@@ -288,7 +288,7 @@ impl Operations {
     }
 }
 
-/// A CA that replaces the one of this state, introduced by it.
+/// Creates a CA to replace the one of this state, cross-signed by it.
 fn next_authority(state: &State, now: Timestamp) -> Result<NewAuthority, ApiError> {
     let old = state.signing_authority().filter(|old| !old.key.0.is_empty());
     let (old, cluster) = old.zip(state.cluster.as_ref()).ok_or(issue::IssueError::NoKey)?;
@@ -309,7 +309,7 @@ pub(super) fn user_name(name: &str) -> Result<UserName, ApiError> {
     UserName::new(name).map_err(|error| ApiError::Invalid(error.to_string()))
 }
 
-/// What an operator should know in time: certificates that were not renewed, a CA near its end, one being replaced.
+/// Early warnings: certificates that were not renewed, a CA that expires soon, and a CA rotation in progress.
 pub(super) fn warnings(state: &State, now: Timestamp) -> Vec<String> {
     let mut warnings = Vec::new();
     let days = |ends: Timestamp| ends.since(now).as_secs() / (24 * 3600);
@@ -347,7 +347,7 @@ pub(super) fn warnings(state: &State, now: Timestamp) -> Vec<String> {
     warnings
 }
 
-/// All CAs, and everybody with a certificate.
+/// All CAs, and all holders of certificates.
 fn list(state: &State) -> v1::ListCertificatesReply {
     let authorities = state.authorities.iter().map(|authority| {
         let read = Certificate::from_der(&authority.certificate).ok();

@@ -12,11 +12,11 @@ use muster_core::state::State;
 
 use super::call_summary::Summarize;
 
-/// How long a call is tried when the caller does not say.
+/// The timeout of a call whose caller specifies none.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The longest time that a call is tried.
+/// The maximum timeout of a call.
 const LONGEST_TIMEOUT: Duration = Duration::from_secs(600);
-/// What is kept of the caller's time for the answer's way back.
+/// The part of the caller's timeout that is reserved for delivering the response.
 const RESERVE: Duration = Duration::from_millis(100);
 
 /// Everything that an operation needs to know about a call, apart from its request.
@@ -53,26 +53,26 @@ impl CallContext {
         }
     }
 
-    /// Notes what a write requests, so that the audit trail can describe it if it is rejected.
+    /// Records the requested change, so that the audit trail can describe it if it is rejected.
     pub(super) fn summarize(&self, request: &impl Summarize) {
         if let Some(summary) = request.summary() {
             self.note.summarize(summary);
         }
     }
 
-    /// The same caller, for a step that may take no longer than that.
+    /// The same context, with a timeout of at most `limit`.
     pub fn within(&self, limit: Duration) -> Self {
         Self { timeout: self.timeout.min(limit), ..self.clone() }
     }
 
-    /// The node that speaks.
+    /// The calling node.
     pub fn node(&self) -> Result<NodeId, ApiError> {
         let not_allowed =
             || ApiError::NotAllowed { who: self.principal.to_string(), needs: "the certificate of a node" };
         self.principal.node().ok_or_else(not_allowed)
     }
 
-    /// Refuses a node that speaks as another one.
+    /// Refuses a node that acts on behalf of another.
     pub fn check_is(&self, node: NodeId) -> Result<(), ApiError> {
         let speaker = self.node()?;
         if speaker == node {
@@ -81,7 +81,7 @@ impl CallContext {
         Err(ApiError::SpeaksForAnother { who: format!("node #{speaker}"), whom: format!("node #{node}") })
     }
 
-    /// Refuses a worker that acts on another node than its own.
+    /// Refuses a worker that acts on a node other than its own.
     pub fn check_may_touch(&self, state: &State, node: NodeId) -> Result<(), ApiError> {
         match self.principal.node() {
             Some(speaker) if speaker != node && !may_be_member(state, speaker) => {
@@ -92,7 +92,7 @@ impl CallContext {
         }
     }
 
-    /// Refuses a worker that would speak as an operator: what it says of itself stands in its `agent.toml`.
+    /// Refuses a worker that would act as an operator. A worker describes itself in its `agent.toml`.
     pub fn check_is_no_worker(&self, state: &State) -> Result<(), ApiError> {
         match self.principal.node() {
             Some(speaker) if !may_be_member(state, speaker) => {
@@ -102,7 +102,7 @@ impl CallContext {
         }
     }
 
-    /// Whether nothing is known of the caller.
+    /// Whether the caller is unauthenticated.
     pub fn is_stranger(&self) -> bool {
         self.principal == Principal::Stranger
     }

@@ -10,17 +10,17 @@ use muster_proto::v1;
 
 use muster_auth::api_error::ApiError;
 
-/// The request id of a write; without one a write that the caller repeats is another write, which is their choice.
+/// The request id of a write. If the caller supplies none, a repeated write counts as a new write.
 pub(super) fn request_id(request: Option<v1::RequestId>) -> RequestId {
     request.map(muster_wire::request_from_proto).unwrap_or_default()
 }
 
-/// A service's name.
+/// Parses a service name.
 pub(super) fn service_name(name: &str) -> Result<ServiceName, ApiError> {
     ServiceName::new(name).map_err(|error| ApiError::Invalid(error.to_string()))
 }
 
-/// A node's name.
+/// Parses a node name.
 pub(super) fn node_name(name: &str) -> Result<NodeName, ApiError> {
     NodeName::new(name).map_err(|error| ApiError::Invalid(error.to_string()))
 }
@@ -30,12 +30,12 @@ pub(super) fn node<'a>(state: &'a State, name: &str) -> Result<&'a Node, ApiErro
     state.node_named(name).ok_or_else(|| Refusal::NoSuchNode(name.to_owned()).into())
 }
 
-/// The node that a caller may have left open.
+/// Looks up a node whose name the caller may have omitted.
 pub(super) fn optional_node<'a>(state: &'a State, name: &str) -> Result<Option<&'a Node>, ApiError> {
     if name.is_empty() { Ok(None) } else { node(state, name).map(Some) }
 }
 
-/// The slot that a caller means; the index may be left out when there is only one.
+/// Resolves the requested slot. The index may be omitted if the service has only one.
 pub(super) fn slot(state: &State, service: &str, index: Option<u64>) -> Result<SlotId, ApiError> {
     let name = service_name(service)?;
     if !state.services.contains_key(&name) {
@@ -58,18 +58,18 @@ pub(super) fn slot(state: &State, service: &str, index: Option<u64>) -> Result<S
     }
 }
 
-/// The same, but a promotable service stands for its primary.
+/// Like `slot`, but a promotable service without an index resolves to its primary.
 pub(super) fn slot_or_primary(state: &State, service: &str, index: Option<u64>) -> Result<SlotId, ApiError> {
     let primary = state.replica_sets.get(&service_name(service)?).and_then(|set| set.primary());
     slot(state, service, index.or(primary.map(|primary| primary.member)))
 }
 
-/// A field that must be there.
+/// Returns a required field.
 pub(super) fn required<T>(value: Option<T>, field: &str) -> Result<T, ApiError> {
     value.ok_or_else(|| ApiError::Invalid(format!("{field} is missing")))
 }
 
-/// A request id of this agent's own.
+/// Generates a request id for this agent.
 pub(super) fn own_request() -> Result<RequestId, ApiError> {
     let client = getrandom::u64().map_err(|error| ApiError::Internal(error.to_string()))?;
     Ok(RequestId { client: client.max(1), seq: 1 })

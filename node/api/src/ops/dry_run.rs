@@ -16,13 +16,14 @@ use muster_auth::api_error::ApiError;
 use muster_base::blocking;
 use muster_base::clock;
 
-/// How long a question waits for the one before it: longer than that one may take. Another agent may be free.
+/// How long a dry run waits for the previous one, which is longer than that one may take. Another agent may be free.
 const TURN_WAIT: Duration = Duration::from_secs(12);
-/// How long one question is thought about, however long its caller waits.
+/// The time limit of one dry run, regardless of the caller's timeout.
 pub(super) const MAX_DRY_RUN_TIME: Duration = Duration::from_secs(10);
 
 impl Operations {
-    /// Answers from this agent's own copy, which first learns all that was acknowledged before the call, unless `stale`.
+    /// Runs on this agent's copy of the state. Unless `stale`, it first waits for everything that was acknowledged before the
+    /// call.
     pub(super) async fn dry_run<T: Send + 'static>(
         &self,
         context: &CallContext,
@@ -38,7 +39,7 @@ impl Operations {
         Ok(self.dry_run_on(context, state, context.timeout.saturating_sub(begun.elapsed()), dry_run).await?)
     }
 
-    /// The same from a state that is at hand.
+    /// Runs on the given state.
     pub(super) async fn dry_run_on<T: Send + 'static>(
         &self,
         context: &CallContext,
@@ -51,10 +52,10 @@ impl Operations {
     }
 }
 
-/// Lets one question be thought about at a time.
+/// Runs one dry run at a time.
 pub(super) struct DryRunQueue {
     turn: Arc<Semaphore>,
-    /// The place of each caller who has a question: one may wait for the turn, and the caller's others for that one.
+    /// One permit for each caller. Only one of a caller's requests waits for the turn; its other requests wait for that one.
     places: Mutex<BTreeMap<String, Arc<Semaphore>>>,
 }
 
@@ -67,12 +68,12 @@ impl Default for DryRunQueue {
 impl DryRunQueue {
     fn place_of(&self, who: &str) -> Arc<Semaphore> {
         let mut places = self.places.lock().unwrap_or_else(PoisonError::into_inner);
-        // A place that nobody has or waits for is held here alone.
+        // Remove the permits that no request holds or waits for.
         places.retain(|_, place| Arc::strong_count(place) > 1);
         Arc::clone(places.entry(who.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(1))))
     }
 
-    /// Thinks until it is done, most of the time is over, or nobody waits for the answer any more.
+    /// Runs until it has finished, most of the timeout has elapsed, or the caller has gone.
     async fn run<T: Send + 'static>(
         &self,
         who: &str,
@@ -82,16 +83,16 @@ impl DryRunQueue {
         let ends = clock::monotonic() + timeout;
         let (place, turn) = (self.place_of(who), Arc::clone(&self.turn));
         let turn = async move {
-            // Dropped before the turn is: whoever else waits for that is before this caller's next question.
+            // The permit is dropped before the turn, so other waiting callers come before this caller's next request.
             let place = place.acquire_owned().await;
             (place, turn.acquire_owned().await)
         };
         let turn = tokio::time::timeout(TURN_WAIT.min(timeout / 2), turn).await;
         let turn = turn.map_err(|_| ApiError::Busy)?;
         let begins = clock::monotonic();
-        // The rest of the time is for the step that is under way then, and for the answer.
+        // The remaining time is for the step that is in progress at the deadline, and for the response.
         let lasts = (ends.saturating_duration_since(begins) * 3 / 4).min(MAX_DRY_RUN_TIME);
-        // It goes with this call, which is dropped when its caller has gone.
+        // Dropped with this call, which is dropped when its caller has gone.
         let asked = Arc::new(());
         let is_asked = Arc::downgrade(&asked);
         let running = blocking::run(move || {
@@ -117,7 +118,7 @@ mod tests {
 
     const PATIENCE: Duration = Duration::from_secs(60);
 
-    /// A question that is thought about until it is not awaited any more; says so when it begins and when it ends.
+    /// A dry run that continues until it is no longer awaited, and reports its start and its end.
     fn endless(told: mpsc::SyncSender<&'static str>) -> impl FnOnce(&Budget<'_>) -> Result<(), ApiError> {
         move |budget| {
             told.send("begins").unwrap();
@@ -138,7 +139,7 @@ mod tests {
         assert_eq!(hears.recv(), Ok("begins"));
         let hasty = dry_runs.run("bob", Duration::from_millis(20), |_| Ok(())).await;
         assert_eq!(hasty, Err(ApiError::Busy));
-        // Its caller goes, and the next one has its turn.
+        // The first caller disconnects, and the next one gets its turn.
         first.abort();
         assert_eq!(dry_runs.run("bob", PATIENCE, |budget| Ok(budget.lasts())).await, Ok(true));
         assert_eq!(hears.recv(), Ok("ends"));
@@ -160,7 +161,7 @@ mod tests {
                 Ok(())
             })
         };
-        // Polled in this order: the first thought lasts until the others wait.
+        // Polled in this order: the first dry run lasts until the others are waiting.
         let all = async { all_wait.send(()).unwrap() };
         let answers = tokio::join!(ask("ann", Some(waits)), ask("ann", None), ask("bob", None), all);
         assert_eq!(answers, (Ok(()), Ok(()), Ok(()), ()));

@@ -14,7 +14,7 @@ use muster_view::state::FileState;
 
 use super::{CallContext, OpResult, Operations, convert};
 
-/// How long another host may take to answer. The listing does not wait longer for a host that is gone.
+/// How long another host may take to respond. The listing does not wait longer for a host that is gone.
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Operations {

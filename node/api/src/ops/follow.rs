@@ -17,7 +17,7 @@ use muster_cluster::follow;
 use muster_cluster::raft::RaftHandle;
 use muster_cluster::replica::Published;
 
-/// How many items wait for a slow follower; the entries behind them are kept by the replica.
+/// The number of items buffered for a slow follower. The replica keeps the entries that follow them.
 const ITEMS_AHEAD: usize = 256;
 
 /// The follower has gone, or can't be served.
@@ -57,13 +57,13 @@ impl Feed {
             let newest = states.borrow_and_update().revision;
             self.send_up_to(newest).await?;
             if clock::monotonic() >= keepalive_at {
-                // Who is cut off has nothing new for as long as that lasts: its followers are better off elsewhere.
-                // An election is no such case: they might go to the very host that it is about.
+                // A node that is cut off receives no new entries, so its followers should switch to another source. An election
+                // does not count, because they might switch to the very host whose failure caused it.
                 if self.raft.status().leader.is_none() && !self.raft.hears_a_leader() {
                     let why = OpError::Interrupted("the followed agent has no contact with a leader");
                     return self.out.send(Err(why)).await.map_err(|_| Closed);
                 }
-                // Also between entries: only this says that they are not the past of one who is cut off.
+                // Also sent between entries, because only this shows that they do not come from a node that is cut off.
                 self.send(Item::Alive(newest.0)).await?;
                 keepalive_at = clock::monotonic() + self.speaks_every();
             }
@@ -73,14 +73,14 @@ impl Feed {
         }
     }
 
-    /// How often a follower hears something at least.
+    /// The maximum interval between two messages to a follower.
     fn speaks_every(&self) -> Duration {
         let state = self.published.state.borrow();
         follow::speaks_every(&state.cluster.as_ref().map_or(Timing::LAN, |cluster| cluster.timing))
     }
 
-    /// No further, though there may be more by then: nothing that is published is older than what was told, and in between
-    /// the follower hears that its leader is heard.
+    /// Returns once `newest` has been sent, although there may be newer entries by then. The published state is then never older
+    /// than the entries that were sent, and keepalives are still sent in between.
     async fn send_up_to(&mut self, newest: Revision) -> Result<(), Closed> {
         while self.last_sent < newest {
             let last_sent = Some(self.last_sent).filter(|last_sent| *last_sent > Revision(0));

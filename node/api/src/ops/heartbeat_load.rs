@@ -3,10 +3,11 @@
 use muster_core::state::State;
 use muster_core::time::Timing;
 
-/// By extrapolation from docs/reference/benchmarks.md, this many a second take about three quarters of the thread that answers them.
+/// By extrapolation from docs/reference/benchmarks.md, this many heartbeats a second use about three quarters of the thread that
+/// handles them.
 const ANSWERED_MAX: u64 = 40_000;
 
-/// What to tell operators if all nodes had this timing.
+/// The warning for operators, assuming that all nodes have this timing.
 pub(super) fn warning(state: &State, timing: &Timing) -> Option<String> {
     let links = state.voter_list().voters.iter().map(|voter| voter.addresses.len()).max().unwrap_or(1);
     of(state.nodes.len() as u64, links as u64, timing)

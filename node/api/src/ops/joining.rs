@@ -20,7 +20,7 @@ use muster_auth::issue::{self, issued_to_proto};
 use muster_auth::token;
 use muster_base::loopback::{are_loopback, has_others_elsewhere};
 
-/// What a returning host signs: its certificate request and its token.
+/// The message that a returning host signs: its certificate request and its token.
 #[must_use]
 pub fn proven(request: &[u8], token: &str) -> Vec<u8> {
     [request, b"\0", token.trim().as_bytes()].concat()
@@ -48,7 +48,7 @@ impl Operations {
         })
     }
 
-    /// On the leader: lets the host in, once for each request.
+    /// On the leader: admits the host, once for each request.
     async fn join_on_leader(
         &self,
         context: &CallContext,
@@ -64,8 +64,8 @@ impl Operations {
             None => Command::AddNode(self.entry_of_new_node(&request, hash)?),
             Some(returning) => self.entry_of_returning_node(&request, returning, hash)?,
         };
-        // Before anything is written: a stranger without a good token leaves no trace in the log. A retry of a join
-        // that has been applied meets a token that may be used up, so it is only judged at apply.
+        // Checked before anything is written, so that a client without a valid token adds nothing to the log. The retry of a join
+        // that has been applied may find its token used up, so it is validated only at apply.
         let id = request_of(&request);
         if !self.state().clients.knows(id) {
             self.state().check_token(&hash)?;
@@ -100,7 +100,7 @@ impl Operations {
         Ok(AddNode { name, description, role, token_hash })
     }
 
-    /// A token alone must not make anybody a node that exists: the host proves that it has held that node's key.
+    /// A token alone must not let a host become an existing node: the host must prove that it holds that node's key.
     fn entry_of_returning_node(
         &self,
         request: &v1::JoinRequest,
@@ -114,7 +114,7 @@ impl Operations {
         let node = node.ok_or_else(|| refused("it is no longer part of the cluster"))?;
         let old = Certificate::from_der(&returning.certificate).map_err(unusable)?;
         let trust = issue::trust_of(&state).map_err(unusable)?.ok_or(Refusal::NoCluster)?;
-        // It has expired, that is why it is here; everything else about it must hold.
+        // The host is rejoining because its certificate has expired. Everything else about the certificate must be valid.
         let while_it_held = Timestamp(old.ends().0.saturating_sub(1000));
         let identity = trust.verify(old.der(), &[], while_it_held, Usage::Client).map_err(unusable)?;
         if identity.subject != Subject::Node(node.id) {
@@ -128,7 +128,7 @@ impl Operations {
         Ok(Command::IssueCertificate(NewCertificate::Node { node: node.id, token_hash: Some(token_hash) }))
     }
 
-    /// The name of a host that is lost is most likely this very host, installed anew.
+    /// A host that uses the name of a lost node is most likely that same host, reinstalled.
     fn name_taken(&self, name: &str, error: ApiError) -> ApiError {
         let Ok(name) = NodeName::new(name) else { return error };
         let is_taken = error.code() == Refusal::NodeNameTaken(name.clone()).code();
@@ -140,7 +140,7 @@ impl Operations {
     }
 }
 
-/// The answer: who it is, whom to ask, and its certificate.
+/// The response: the node's identity, its peers, and its certificate.
 fn join_reply(state: &State, request: &v1::JoinRequest, reply: &Reply) -> Result<v1::JoinReply, ApiError> {
     // The entry issued the certificate. After a disaster recovery the node can be older than the entry.
     let certificate = CertificateId(reply.revision.0);
@@ -153,7 +153,7 @@ fn join_reply(state: &State, request: &v1::JoinRequest, reply: &Reply) -> Result
     let node = state.nodes.get(&id).ok_or_else(|| Refusal::NoSuchNode(format!("#{id}")))?;
     let ends = node.certificates.ends;
     let subject = Subject::Node(id);
-    // Without a CA (only a simulation has none) there is nothing to sign with, and nobody asks for it.
+    // Without a CA, which happens only in simulations, no certificate can be signed and none is needed.
     let issued = match state.signing_authority() {
         Some(_) => Some(issue::issue(state, &request.certificate_request, subject, certificate, ends)?),
         None => None,
@@ -170,8 +170,8 @@ fn join_reply(state: &State, request: &v1::JoinRequest, reply: &Reply) -> Result
     })
 }
 
-/// The request's identity is made of all that is in it, the secret included: nobody gets the answer to a join who did not
-/// ask in just the same words.
+/// The request id is derived from the whole request, including the secret, so that only an identical request gets the response to
+/// a join.
 fn request_of(request: &v1::JoinRequest) -> RequestId {
     use prost::Message;
     let bytes = v1::JoinRequest { request: None, ..request.clone() }.encode_to_vec();
@@ -181,7 +181,7 @@ fn request_of(request: &v1::JoinRequest) -> RequestId {
     RequestId { client: u64::from_le_bytes(client).max(1), seq: 1 }
 }
 
-/// Whom a new node may ask.
+/// The peers that a new node can contact.
 fn peers_for(state: &State, joined: NodeId) -> Vec<v1::Peer> {
     let nodes = state.members_besides(joined).into_iter().filter_map(|id| state.nodes.get(&id));
     nodes

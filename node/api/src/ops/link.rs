@@ -23,7 +23,7 @@ use muster_cluster::raft::{ProposeError, Role};
 
 /// The longest that a voter waits for a session's age before it refuses a promise.
 const LONGEST_PROMISE_WAIT: Duration = Duration::from_millis(200);
-/// How long what still runs on a host that leaves may take to stop; the host has been drained before.
+/// The grace period for the remaining tasks of a host that leaves. The host has already been drained.
 const LEAVE_GRACE: Duration = Duration::from_secs(30);
 
 impl Operations {
@@ -54,7 +54,7 @@ impl Operations {
         }
     }
 
-    /// Reports how long ago this voter last heard each session.
+    /// Reports how long ago this voter last heard from each session.
     pub(crate) fn lease_ages(
         &self,
         context: &CallContext,
@@ -185,7 +185,7 @@ impl Operations {
         Ok(v1::LeaveReply {})
     }
 
-    /// An agent of this cluster speaks. Not of another one, and not of this one before a recovery.
+    /// Checks that the sender is an agent of this cluster, and not of another cluster or of this one before a recovery.
     pub(super) fn check_sender(
         &self,
         context: &CallContext,
@@ -213,7 +213,7 @@ impl Operations {
         Ok(())
     }
 
-    /// [`Operations::check_sender`], and the node has not left.
+    /// Like [`Operations::check_sender`], and also checks that the node has not left.
     fn check_member(&self, context: &CallContext, sender: Option<&v1::Sender>) -> Result<(), ApiError> {
         self.check_sender(context, sender)?;
         let node = sender.map(|s| NodeId(s.node)).unwrap_or_default();

@@ -14,7 +14,7 @@ use super::bearer::bearer_view;
 use super::{CallContext, OpResult, Operations, convert};
 
 impl Operations {
-    /// Creates a login code for the dashboard. The login has at most the caller's role, and ends no later than the caller's
+    /// Creates a login code for the dashboard. The login has at most the caller's role, and expires no later than the caller's
     /// certificate.
     pub(crate) async fn create_login(
         &self,
@@ -55,7 +55,7 @@ impl Operations {
     }
 }
 
-/// Returns the owner, the highest role and the latest end of a login that `principal` creates.
+/// Returns the owner, the highest role and the latest expiry time of a login that `principal` creates.
 fn owner_of(principal: &Principal) -> Result<(BearerOwner, UserRole, Timestamp), ApiError> {
     match principal {
         Principal::User { name, role, ends, .. } => Ok((BearerOwner::User(name.clone()), *role, *ends)),

@@ -33,25 +33,25 @@ use muster_auth::api_error::ApiError;
 use muster_base::catch_up::state_at;
 use muster_host::task_logs::{LogQuery, Past, Position};
 
-/// How many lines wait for a slow reader.
+/// The number of lines buffered for a slow reader.
 const LINES_AHEAD: usize = 256;
-/// How long another agent may take to begin, and the leader to answer.
+/// The timeout for another agent to start its stream, and for the leader to respond.
 const ASK_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long this node may take to apply what the leader has: one that has just started needs a heartbeat or two.
+/// How long this node may take to catch up with the leader. A node that has just started needs a heartbeat or two.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
-/// A host that could not be followed is tried again this often.
+/// The retry interval for a host that could not be followed.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
-/// How long a host may be silent that is to tell what a service wrote last that is forgotten already.
+/// How long to wait for a silent host to send the last lines of a removed service.
 const LAST_LINES: Duration = Duration::from_secs(2);
 /// How long a host may be silent while it sends the past lines of an attempt.
 const SILENCE_LIMIT: Duration = Duration::from_secs(15);
-/// How long whoever follows may take to hear that the agent stops.
+/// How long a following reader may take to receive the notice that the agent is stopping.
 const SHUTDOWN_NOTICE_TIMEOUT: Duration = Duration::from_millis(500);
 
 type Lines = ResponseSender<v1::LogLine>;
 
 impl Operations {
-    /// The logs of a service's instances, from all hosts that have or had them last, merged as they come.
+    /// The logs of a service's instances, from all hosts that run them or ran them last, merged in order of arrival.
     pub(crate) async fn logs(
         &self,
         context: &CallContext,
@@ -65,7 +65,8 @@ impl Operations {
             tracing::info!(%service, "this node has not caught up; reading logs using its local state");
         }
         let state = self.state();
-        // Another agent that has told a part asks for the rest, also of a service that was removed meanwhile.
+        // Another agent that has relayed a part of the output may request the rest, even if the service has been removed
+        // meanwhile.
         let goes_on = request.local_only && (!request.after.is_empty() || request.generation != 0);
         if !state.services.contains_key(&service) && !goes_on {
             return Err(Refusal::NoSuchService(service).into());
@@ -103,8 +104,8 @@ impl Operations {
         Ok(Box::pin(ReceiverStream::new(lines)))
     }
 
-    /// Waits until this node's state holds what the leader knows, and says which revision that is. Without a leader, or far
-    /// behind it, what is known here of the service must do.
+    /// Waits until this node's state has caught up with the leader, and returns that revision. Without a leader, or if this node
+    /// is far behind, the local state of the service is used.
     pub(super) async fn catch_up_for(&self, context: &CallContext, service: &ServiceName) -> OpResult<u64> {
         let (obstacle, revision) = match self.newest_revision(&context.within(ASK_TIMEOUT)).await {
             Ok(revision) if self.has_applied(revision).await => return Ok(revision),
@@ -122,18 +123,18 @@ impl Operations {
         Ok(revision)
     }
 
-    /// Waits until this node has applied a revision; whether it has in time.
+    /// Waits until this node has applied a revision. Returns false on timeout.
     pub(super) async fn has_applied(&self, revision: u64) -> bool {
         let mut states = self.handles.published.state.clone();
         state_at(&mut states, APPLY_TIMEOUT, Revision(revision)).await.is_ok()
     }
 }
 
-/// Where a service's output may be.
+/// The hosts that may have a service's output.
 struct Hosts {
-    /// Where its instances are now, and where those without a place failed last.
+    /// The hosts of its current instances, and those on which its unplaced instances last failed.
     placed: BTreeSet<NodeId>,
-    /// Where others may have been: whoever can be asked, which is this host, and those with a session.
+    /// The hosts that may have earlier output and can be queried: this host, and those with a session.
     askable: BTreeSet<NodeId>,
 }
 
@@ -168,7 +169,7 @@ struct Reader {
     task: Option<TaskName>,
     out: Lines,
     positions: Arc<Mutex<LogPositions>>,
-    /// The service is: each host tells what is left, and ends.
+    /// Cancelled when the service is removed. Each host then sends its remaining lines and finishes.
     removed: CancellationToken,
 }
 
@@ -190,8 +191,8 @@ impl Reader {
         if self.request.run != 0 {
             return self.read_run(states).await;
         }
-        // Of a stopped service there is nothing but its past. This is not asked again: who follows is not told amid a
-        // failover, when nothing is placed, what was written long ago.
+        // A stopped service has only past output, so all hosts are read. This is decided only once, so that a following reader
+        // does not get old output during a failover, when no instance is placed.
         let begins = self.request.after.is_empty() && !self.request.local_only;
         let state = states.borrow().clone();
         let Hosts { placed, .. } = Hosts::of(&state, self.handles.me, &self.service, self.request.index);
@@ -199,7 +200,7 @@ impl Reader {
         if self.request.follow { self.follow(&mut states).await } else { self.read(&state).await }
     }
 
-    /// Reads what there is.
+    /// Reads the existing output.
     async fn read(self, state: &State) {
         let mut sources = JoinSet::new();
         for node in self.wanted(state) {
@@ -207,16 +208,16 @@ impl Reader {
         }
         let mut failed = None;
         while let Some(ended) = sources.join_next().await {
-            // A source that panicked has ended the process.
+            // A panic in a source would have terminated the process.
             failed = failed.or(ended.ok().and_then(|(_, result)| result.err()));
         }
-        // What the other hosts had has been told; only now is it said which could not be asked.
+        // Report an unreachable host only after the output of the other hosts has been sent.
         if let Some(error) = failed {
             let _gone = self.out.send(Err(error.into())).await;
         }
     }
 
-    /// Goes on until the service is forgotten.
+    /// Follows the output until the service is removed.
     async fn follow(mut self, states: &mut watch::Receiver<Arc<State>>) {
         let mut sources = JoinSet::new();
         let (mut begun, mut complained) = (BTreeSet::new(), BTreeSet::new());
@@ -233,7 +234,7 @@ impl Reader {
             if is_removed {
                 return self.end(sources, &state).await;
             }
-            // Who comes later, or again, may have written more meanwhile than was asked for of the past.
+            // A host that connects later, or reconnects, may have written more lines meanwhile than the requested tail.
             self.request.tail = self.tail().map_or(0, |tail| tail.max(TAIL_LINES));
             tokio::select! {
                 Some(Ok((node, result))) = sources.join_next() => {
@@ -247,7 +248,7 @@ impl Reader {
         }
     }
 
-    /// Hears all sources to their ends, and once more those that could not be read just now.
+    /// Reads all sources to the end, and retries once each source that fails.
     async fn end(&self, mut sources: JoinSet<Ended>, state: &State) {
         let mut again = BTreeSet::new();
         while let Some(ended) = sources.join_next().await {
@@ -259,7 +260,8 @@ impl Reader {
         }
     }
 
-    /// The agent stops: who follows goes on elsewhere; an end without a word is that of the service.
+    /// Notifies a following reader that the agent is stopping, so that it continues on another agent. A stream that ends without
+    /// an error means that the service is gone.
     async fn send_shutdown_notice(&self) {
         let send_shutdown_notice = ApiError::Unreachable {
             node: self.handles.name.to_string(),
@@ -278,7 +280,7 @@ impl Reader {
         if asks_all { placed.union(&askable).copied().collect() } else { placed }
     }
 
-    /// Begins to read from a host, or goes on with it.
+    /// Starts or resumes reading from a host.
     fn begin(&self, sources: &mut JoinSet<Ended>, node: NodeId, state: &State) {
         let mut reader = self.clone();
         let name = state.name_of(node);
@@ -295,7 +297,7 @@ impl Reader {
         });
     }
 
-    /// Whose past is told of this host.
+    /// The instances whose past output this host returns.
     fn past_here(&self) -> Past {
         let state = self.handles.published.state.borrow().clone();
         let me = self.handles.me;
@@ -317,7 +319,7 @@ impl Reader {
         self.positions.lock().unwrap_or_else(PoisonError::into_inner).of_node(node)
     }
 
-    /// Hands a line on; whether anybody still listens.
+    /// Forwards a line. Returns false if the reader has gone.
     async fn send(&self, line: v1::LogLine) -> bool {
         let Ok(permit) = self.out.reserve().await else { return false };
         if self.request.follow || self.request.generation != 0 {
@@ -327,7 +329,8 @@ impl Reader {
         true
     }
 
-    /// How many lines of the past are told. Since a time means all since then, and an attempt means all of its lines.
+    /// The number of past lines to return. By default, a start time selects all lines since then, and an attempt all of its
+    /// lines.
     fn tail(&self) -> Option<u32> {
         match self.request.tail {
             0 if self.request.since_ms == 0 && self.request.generation == 0 => Some(TAIL_LINES),
@@ -412,10 +415,10 @@ impl Reader {
     }
 }
 
-/// Which instance's which task goes on where; nothing when that can't be read.
+/// Converts a resume position to its instance index, task and file position; `None` if it cannot be parsed.
 fn position_here(at: &v1::LogPosition) -> Option<((u64, TaskName), Position)> {
     let index = at.instance.rsplit_once('/')?.1.parse().ok()?;
-    // An agent that does not tell positions leaves them out.
+    // An agent that does not support positions omits them.
     let is_known = at.file != 0;
     is_known
         .then_some(((index, TaskName::new(&at.task).ok()?), Position { file: at.file, offset: at.offset }))

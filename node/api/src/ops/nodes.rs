@@ -114,7 +114,7 @@ impl Operations {
         .await
     }
 
-    /// Begins a drain, and answers what it will move and what stands against it.
+    /// Starts a drain, and returns the moves that it will make and any obstacles.
     async fn drain_on_leader(
         &self,
         context: &CallContext,
@@ -132,7 +132,8 @@ impl Operations {
         };
         let command = Command::ChangeNode { node, change: NodeChange::Drain(options) };
         let reply = self.submit(context, convert::request_id(request.request), command).await?;
-        // Whoever empties a host needs no forecast for it: that is made from the state before, while things move.
+        // The drain does not depend on the forecast, which is computed from the previous state while instances are already
+        // moving.
         let name = request.node.clone();
         let plan = move |state: &State, now, budget: &Budget<'_>| {
             plans::drain(state, now, &name, options.force, budget)
@@ -156,7 +157,7 @@ impl Operations {
         .await
     }
 
-    /// Hands the leadership over and waits until somebody else has it.
+    /// Transfers the leadership, and waits until another node has it.
     async fn transfer_leader_on_leader(
         &self,
         context: &CallContext,
@@ -205,7 +206,7 @@ impl Operations {
     }
 }
 
-/// Who takes over: the wanted node if it can, or else the first of those that can and are not being drained.
+/// Chooses the successor: the requested node if it is eligible, or else the first eligible node that is not being drained.
 fn successor(state: &State, ready: &[u64], wanted: Option<NodeId>) -> Result<NodeId, ApiError> {
     if let Some(wanted) = wanted {
         let name = state.name_of(wanted);

@@ -17,7 +17,7 @@ const NODES_NAMED: usize = 4;
 /// A longer reason, such as one with installation instructions, is not repeated for the next node.
 const MAX_REPEATED_BYTES: usize = 120;
 
-/// For each service that should run and has an instance without a place: why, in one line.
+/// A one-line reason for each service that should run and has an unplaced instance.
 pub(super) fn unplaced(state: &State, now: Timestamp) -> BTreeMap<ServiceName, String> {
     let nothing_planned = Plan { base: state.topology, actions: Vec::new() };
     let budget = Budget::patient();
@@ -39,7 +39,7 @@ fn relevant(state: &State, service: &ServiceName, mut verdicts: Vec<NodeVerdict>
     verdicts
 }
 
-/// A reason, and the first thing that speaks against each of a few nodes.
+/// A reason, followed by the first objection to each of a few nodes.
 fn with_nodes(reason: &str, verdicts: &[NodeVerdict]) -> String {
     let mut previous = None;
     let told = verdicts.iter().filter_map(|verdict| {
@@ -77,7 +77,7 @@ pub(super) fn destination(
     }
 }
 
-/// The instance, and what speaks against a few nodes.
+/// Describes the instance, and the objections to a few nodes.
 fn with_refusals(state: &State, slot: &SlotId, now: Timestamp) -> String {
     let items = scheduler::explain_service(state, &slot.service, Some(slot), now, &Budget::patient());
     let verdicts = items.into_iter().flatten().flat_map(|item| item.refusals);
@@ -85,7 +85,7 @@ fn with_refusals(state: &State, slot: &SlotId, now: Timestamp) -> String {
     with_nodes(&slot.to_string(), &relevant(state, &slot.service, refused))
 }
 
-/// Lines as the API answers them.
+/// Converts plan items to the API response.
 pub(super) fn reply(state: &State, items: &[Item], summary: String, budget: &Budget<'_>) -> v1::PlanReply {
     let incomplete = incomplete_reason(budget);
     let lacks = if incomplete.is_empty() { String::new() } else { format!("; incomplete: {incomplete}") };
@@ -100,7 +100,7 @@ pub(super) fn reply(state: &State, items: &[Item], summary: String, budget: &Bud
     }
 }
 
-/// Why an answer is not complete; empty: it is.
+/// Why a plan is incomplete; empty if it is complete.
 fn incomplete_reason(budget: &Budget<'_>) -> String {
     match budget.left_out() {
         _ if budget.has_ended() => format!(

@@ -26,7 +26,7 @@ use muster_auth::api_error::ApiError;
 /// The label whose values are lost together by `simulate --lose-zone`.
 const ZONE: &str = "zone";
 
-/// What applying these declarations would do. Steps that are to be done anyway are not its doing.
+/// The effect of applying these service specs, excluding the steps that are already pending.
 pub(super) fn apply(
     state: &State,
     now: Timestamp,
@@ -39,12 +39,12 @@ pub(super) fn apply(
     let mut items = scheduler::plan_for_services(state, &specs, now, budget)?;
     let anyway = scheduler::items_of_plan(state, &scheduler::plan(state, now), now, &budget.beside());
     if !budget.lasts() {
-        // What is to be done anyway is not known to its end, so any step may be one of those.
+        // The list of pending steps is incomplete, so any step may be one of them.
         items.retain(|item| item.instance.is_none());
     }
     let mut steps: BTreeMap<_, Vec<&Item>> = BTreeMap::new();
     anyway.iter().for_each(|item| steps.entry(&item.instance).or_default().push(item));
-    // What the nodes say may have been left out of one of them.
+    // The nodes' verdicts are not compared, because one of the plans may omit them.
     let told = |item: &Item| (item.action, item.node.clone(), item.to.clone(), item.reason.clone());
     let is_planned =
         |item: &Item| steps.get(&item.instance).into_iter().flatten().any(|step| told(step) == told(item));
@@ -80,7 +80,7 @@ fn check_revision(state: &State, specs: &[ServiceSpec], expected: Option<Revisio
     }
 }
 
-/// What draining a node would do.
+/// The effect of draining a node.
 pub(super) fn drain(
     state: &State,
     now: Timestamp,
@@ -114,12 +114,12 @@ pub(super) fn drain(
         summary.push_str(&format!("; while {} is off: {effects}", node.name));
     }
     let mut answer = reply(state, &items, summary, budget);
-    // What can't be moved is no change, but a drain with it is not done either.
+    // An instance that cannot be moved is not a change, but it keeps the drain from finishing.
     answer.changes |= stuck + needed + awaited > 0;
     Ok(answer)
 }
 
-/// Where the instances of a service are, why there, and why not elsewhere.
+/// Explains the placement of a service's instances, and why other nodes were not chosen.
 fn explain(
     state: &State,
     now: Timestamp,
@@ -148,7 +148,7 @@ fn explain(
     Ok(reply(state, &items, summary, budget))
 }
 
-/// What losing nodes would do: those that are named, or the worst of all combinations of so many.
+/// The effect of losing nodes: the named ones, or the worst combination of a given number.
 fn simulate(
     state: &State,
     now: Timestamp,
@@ -260,7 +260,7 @@ fn lost_nodes(state: &State, request: &v1::SimulateRequest) -> Result<Vec<NodeId
     Ok(lost)
 }
 
-/// The instance of this slot is not moved after all.
+/// Marks the instance of this slot as not moved after all.
 fn stays(answer: &mut v1::PlanReply, slot: &SlotId, refusal: &Refusal) {
     let (slot, keep) = (slot.to_string(), ItemAction::Keep.as_str());
     for item in answer.items.iter_mut().filter(|item| item.instance == slot) {
@@ -271,7 +271,7 @@ fn stays(answer: &mut v1::PlanReply, slot: &SlotId, refusal: &Refusal) {
     answer.changes = answer.items.iter().any(|item| item.action != keep);
 }
 
-/// The moves of a plan, as wishes.
+/// The moves of a plan, each as a slot and its target node.
 fn moves(plan: &Plan) -> Vec<(SlotId, NodeId)> {
     let target = |kind: &ActionKind| match kind {
         ActionKind::Assign(target) | ActionKind::Revoke { target: Some(target), .. } => Some(target.node),
@@ -282,7 +282,7 @@ fn moves(plan: &Plan) -> Vec<(SlotId, NodeId)> {
     plan.actions.iter().filter_map(|action| Some((action.slot.clone(), target(&action.kind)?))).collect()
 }
 
-/// Which instances would go to clearly better nodes.
+/// Plans the moves of instances to clearly better nodes.
 fn rebalance(state: &State, now: Timestamp, budget: &Budget<'_>) -> (v1::PlanReply, Plan) {
     let plan = scheduler::rebalance(state, now, budget);
     let items = scheduler::items_of_plan(state, &plan, now, &budget.beside());
@@ -328,9 +328,8 @@ impl Operations {
             .await
     }
 
-    /// Moves instances to clearly better nodes. Each move is a wish of its own, judged when its turn comes: one
-    /// that can't come true any more stands against no other, and nothing depends on the state from which all were
-    /// computed.
+    /// Moves instances to clearly better nodes. Each move is a separate request that is validated when its turn comes. A move
+    /// that has become impossible does not block the others, and none depends on the state from which all were computed.
     async fn rebalance_on_leader(
         &self,
         context: &CallContext,
@@ -340,7 +339,7 @@ impl Operations {
         let (mut answer, plan) = self.dry_run_on(context, state, context.timeout, plan).await?;
         for (slot, node) in moves(&plan) {
             let command = Command::MoveInstance { slot: slot.clone(), to: Some(node) };
-            // A wish that is there already changes nothing, so that a retry needs no request id.
+            // Repeating a move that is already requested changes nothing, so a retry needs no request id.
             match self.submit(context, RequestId::default(), command).await {
                 Ok(reply) => answer.revision = reply.revision.0,
                 Err(ApiError::Judged(refusal)) => {
@@ -362,7 +361,7 @@ mod tests {
     use super::*;
     use muster_fixtures::service;
 
-    /// One node; the services that are named run on it.
+    /// One node, which runs the named services.
     fn state(services: &[&str]) -> State {
         let mut state = muster_fixtures::founded(Timestamp(0), NodeDescription::default());
         muster_fixtures::open_session(&mut state);
@@ -451,7 +450,8 @@ mod tests {
         let drained = drain(&state, Timestamp(0), "n1", false, &Budget::new(&|| false)).unwrap();
         assert!(drained.cut_short && !drained.changes, "{drained:?}");
 
-        // Something waits for a node already: a file that changes nothing is not to blame, however little time there is.
+        // Instances are already waiting for a node. A file that changes nothing must not be reported as the cause, however short
+        // the time limit.
         let mut waiting = muster_fixtures::founded(Timestamp(0), NodeDescription::default());
         let services = vec![service("db"), service("web")];
         muster_fixtures::write(

@@ -158,7 +158,7 @@ fn prepare(state: &State, service: &ServiceName, request: PromotionRequest) -> R
     })
 }
 
-/// Describes what a promotion gives up; `None` if it provably loses nothing.
+/// Describes the writes that a promotion loses; `None` if it provably loses nothing.
 fn loss_warnings(state: &State, service: &ServiceName, node: NodeId) -> Option<Vec<String>> {
     let (set, context) = state.replica_set(service, state.now)?;
     let (Phase::Electing(election), Some(id)) = (&set.phase, set.member_on(node)) else { return None };

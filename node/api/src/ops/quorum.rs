@@ -16,7 +16,7 @@ use muster_base::clock;
 /// How long the result of a probe is reused.
 const PROBE_VALID: Duration = Duration::from_millis(400);
 
-/// What was found last.
+/// The result of the last probe.
 pub(super) struct VoterProbe {
     at: Instant,
     membership: MembershipId,
@@ -30,7 +30,7 @@ impl VoterProbe {
 }
 
 impl Operations {
-    /// Tells an election from a lost quorum: asks all voters whether they are there.
+    /// Distinguishes an election from a lost quorum by probing all voters.
     pub(super) async fn no_leader_error(&self) -> ApiError {
         let state = self.state();
         let reachable = self.reachable_voters(&state).await;
@@ -52,8 +52,8 @@ impl Operations {
         }
     }
 
-    /// The voters that answer, this node included. All who want to know at the same time ask once: without a quorum that
-    /// is every write that waits.
+    /// The voters that respond, including this node. Concurrent callers share one probe, because without a quorum every waiting
+    /// write calls this.
     pub(super) async fn reachable_voters(&self, state: &State) -> Vec<NodeId> {
         let mut last = self.voter_probe.lock().await;
         let membership = state.membership.id;
@@ -75,8 +75,8 @@ impl Operations {
     }
 }
 
-/// How many voters may still fail before the quorum is lost; negative when it is lost already. In a joint
-/// membership the weaker half counts.
+/// How many voters may still fail before the quorum is lost; negative when it is lost already. In a joint membership the weaker
+/// voter set counts.
 pub(super) fn margin(state: &State, alive: impl Fn(NodeId) -> bool) -> i32 {
     let of = |voters: &std::collections::BTreeSet<NodeId>| {
         let up = voters.iter().filter(|voter| alive(**voter)).count();

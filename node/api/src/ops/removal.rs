@@ -23,7 +23,7 @@ use muster_auth::api_error::ApiError;
 use muster_base::clock;
 use muster_cluster::raft::{ChangeError, ProposeError};
 
-/// Between two tries of a change while another one is under way.
+/// The pause between two attempts at a change while another change is in progress.
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
 
 impl Operations {
@@ -92,7 +92,7 @@ impl Operations {
         Ok(super::submit::act_reply(&reply, format!("node {name} was removed")))
     }
 
-    /// Whether a node could be removed once nothing of it runs. Changes nothing: one that leaves asks before it ends
+    /// Checks whether a node could be removed once it runs nothing. It changes nothing: a leaving node calls it before it stops
     /// anything.
     pub(super) fn may_be_removed(&self, id: NodeId) -> Result<v1::ActReply, ApiError> {
         let state = self.state();
@@ -110,8 +110,8 @@ impl Operations {
         Ok(v1::ActReply { revision: state.revision.0, message, ..v1::ActReply::default() })
     }
 
-    /// What the leader knows besides the state. A session that is overdue stands against any change: each makes
-    /// all ages begin anew (LEASES.md R6, R7). The removed node has none.
+    /// The leader's knowledge beyond the state. An overdue session blocks any change, because each change resets all ages
+    /// (LEASES.md R6, R7). The node that is being removed has no session.
     pub(super) fn facts(&self, state: &State) -> Facts {
         let (raft, healths) = (self.handles.raft.status(), self.handles.healths.borrow().clone());
         let adopted = |id| {
@@ -151,7 +151,8 @@ impl Operations {
         }
     }
 
-    /// Waits until the applied members differ from those of `old`; a change that was not possible yet shows nothing.
+    /// Waits briefly for the applied members to differ from those of `old`. They do not change if the change was not possible
+    /// yet.
     async fn wait_for_members(&self, old: &State) {
         let mut states = self.handles.published.state.clone();
         tokio::time::timeout(BUSY_PAUSE, states.wait_for(|new| differ(old, new))).await.ok();
@@ -162,17 +163,17 @@ fn is_settling(state: &State, facts: &Facts) -> bool {
     matches!(obstacle(state, facts), Some(Obstacle::GuardBehind | Obstacle::SlowCommits))
 }
 
-/// Whether a change of the members is not worth another turn in the time that is `left`.
+/// Whether a membership change should not be retried in the time that is `left`.
 fn is_final(error: &ChangeError, old: &State, new: &State, left: Duration) -> bool {
     match error {
         ChangeError::Busy { .. } => left <= BUSY_PAUSE,
-        // The controller looks after the members too, and may have been first.
+        // The controller also manages the members, and may have made the change first.
         ChangeError::Refused { .. } => !differ(old, new),
         ChangeError::Propose(_) => true,
     }
 }
 
-/// Whether the members, or who is alive, changed.
+/// Whether the membership or the liveness of any node has changed.
 fn differ(old: &State, new: &State) -> bool {
     new.membership != old.membership || new.standbys != old.standbys || new.nodes != old.nodes
 }
@@ -183,7 +184,7 @@ fn check_gone(state: &State, node: &Node, host_is_off: bool) -> Result<(), Refus
     if node.session.is_some() {
         return Err(Refusal::NodeAlive(node.name.clone()));
     }
-    // Before it is taken out of the control plane, not after.
+    // Checked before the node is taken out of the control plane, not after.
     state.check_no_holds(node)?;
     if host_is_off {
         return Ok(());

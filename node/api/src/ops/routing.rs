@@ -1,4 +1,4 @@
-//! Tells another node when the load balancers and DNS servers have seen a revision; see [`muster_cluster::routers`].
+//! Notifies another node when the load balancers and DNS servers have seen a revision; see [`muster_cluster::routers`].
 
 use std::time::Duration;
 

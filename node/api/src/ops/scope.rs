@@ -117,7 +117,7 @@ fn other_operation() -> Refusal {
     Refusal::OutOfScope("this operation".to_owned())
 }
 
-/// Checks a list in which no name stands for all services.
+/// Checks a list of service names. An empty list means all services.
 fn restrict_names(names: &mut Vec<String>, scope: &TokenScope) -> Result<(), Refusal> {
     if names.is_empty() {
         names.extend(scope.services.iter().map(ToString::to_string));

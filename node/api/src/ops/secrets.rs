@@ -17,9 +17,9 @@ use super::{CallContext, OpResult, Operations, convert, routes};
 use muster_auth::api_error::ApiError;
 use muster_cluster::secrets::{self, MAX_VALUE_BYTES, SecretError};
 
-/// How long a value waits for a rotation of the key. Beside a slower one it may be refused, and is to be sent again.
+/// How long a write waits for a key rotation. If the rotation takes longer, the write may be refused and must be sent again.
 const ROTATION_WAIT: Duration = Duration::from_secs(2);
-/// How long a member waits for the entry that placed the instance, before another one is asked.
+/// How long a member waits for the entry that placed the instance, before another one is tried.
 const CATCH_UP: Duration = Duration::from_millis(1500);
 
 /// All secrets, without their values.
@@ -72,7 +72,7 @@ impl Operations {
         .await
     }
 
-    /// On the leader: encrypts the value, and nothing but that is proposed.
+    /// On the leader: encrypts the value. Only the ciphertext is proposed.
     async fn put_secret_on_leader(
         &self,
         context: &CallContext,
@@ -161,7 +161,7 @@ impl Operations {
         .await
     }
 
-    /// On the leader: makes another key, and waits until all values are encrypted with it.
+    /// On the leader: generates a new key, and waits until all values are encrypted with it.
     async fn rotate_secret_key_on_leader(
         &self,
         context: &CallContext,
@@ -180,7 +180,7 @@ impl Operations {
         Ok(v1::ActReply { revision, changed, message, ..Default::default() })
     }
 
-    /// Two callers at once get one key: the later one finds it made.
+    /// Concurrent callers share one key: the later caller finds that it already exists.
     async fn make_first_key(&self, context: &CallContext) -> Result<(), ApiError> {
         let _turn = self.handles.keyring.turn().write().await;
         let counts = |state: &State| state.sealing_key().is_some();
@@ -191,8 +191,8 @@ impl Operations {
         Ok(())
     }
 
-    /// Makes a key here and tells the others that there is one to be fetched; the newest one that was offered, which is
-    /// another one when this is a retry. One at a time: making a key forgets the one before that nobody heard of.
+    /// Generates a key, and offers it to the other members. Returns the newest offered key, which is a different one if this is a
+    /// retry. Calls must not overlap, because generating a key discards any earlier key that has not been offered.
     async fn offer_key(
         &self,
         context: &CallContext,
@@ -208,7 +208,7 @@ impl Operations {
         Ok(state.secret_keys.last().map_or(key, |newest| newest.id))
     }
 
-    /// What a node needs to start a task: judged by the replicated state, in one place.
+    /// Returns the secrets that a node needs to start a task. The replicated state alone decides on access.
     pub(super) async fn secrets_for(
         &self,
         context: &CallContext,
@@ -234,7 +234,7 @@ impl Operations {
         Ok(v1::GetSecretsReply { secrets: found })
     }
 
-    /// A key, for another member.
+    /// Returns a key to another member.
     pub(super) fn secret_key_for(
         &self,
         context: &CallContext,
@@ -252,7 +252,7 @@ impl Operations {
     }
 }
 
-/// What can be the value of a variable in an environment.
+/// Checks that the value can be used as an environment variable.
 fn check_value(name: &SecretName, value: &[u8]) -> Result<(), ApiError> {
     let wrong = |what: &str| Err(ApiError::Invalid(format!("the value of secret {name} {what}")));
     if value.is_empty() {

@@ -58,7 +58,7 @@ impl Operations {
     async fn shorten_if_unchanged(&self, context: &CallContext, command: &Command) -> Option<Command> {
         let Command::PutServices { services, .. } = command else { return None };
         let is_known = |state: &State| services.iter().all(|spec| state.has_spec(spec));
-        // Only what looks so here is worth asking the leader.
+        // Contact the leader only if the specs appear unchanged in the local state.
         if !self.state().has_features(features::LEVEL_8_KEEP_SERVICES) || !is_known(&self.state()) {
             return None;
         }
@@ -66,7 +66,7 @@ impl Operations {
         let state = self.state_at_or_lagging(context, newest).await.ok()?;
         let now = self.handles.proposer.now(&state);
         let (request, actor, command) = (RequestId::default(), context.actor.clone(), command.clone());
-        // Judged as it would be, on a copy.
+        // Validate the command by applying it to a copy of the state.
         let outcome = State::clone(&state)
             .apply(Revision(state.revision.0 + 1), &Proposal { stamp: now, request, actor, command });
         let keep =
@@ -210,9 +210,8 @@ impl Operations {
         .await
     }
 
-    /// A move or failover, on the leader's newest state: checked by the scheduler first, so that a wish that can't
-    /// come true is refused with its reason. Neither touches a session: what a lost host held is free only after
-    /// LEASES.md R7.
+    /// A move or failover, on the leader's newest state. The scheduler checks it first, so that an impossible request is refused
+    /// with its reason. Neither affects a session: the instances of a lost host are released only under LEASES.md R7.
     async fn move_instance_on_leader(
         &self,
         context: &CallContext,
@@ -342,7 +341,7 @@ fn rollout_decision(wire: i32) -> (RolloutDecision, &'static str) {
     }
 }
 
-/// The declarations of a request, checked as `apply` will check them, so that a bad one costs no log entry.
+/// The service specs of a request, validated as `apply` will validate them, so that an invalid one costs no log entry.
 pub(super) fn specs(state: &State, messages: Vec<v1::ServiceSpec>) -> Result<Vec<ServiceSpec>, ApiError> {
     if messages.is_empty() {
         return Err(ApiError::BadDeclaration("no service is declared".to_owned()));
@@ -356,7 +355,7 @@ pub(super) fn specs(state: &State, messages: Vec<v1::ServiceSpec>) -> Result<Vec
             Refusal::InvalidService { service, why }
         };
         validate::check(&spec).map_err(invalid)?;
-        // What an older version accepted stays declared, and can be changed until all agents know the way out.
+        // A spec that an older version accepted stays valid, and can be changed until all agents support the alternative.
         let is_new = !state.has_spec(&spec);
         if is_new && state.has_features(features::LEVEL_3_STRICT_APPLY) {
             delegate::check(&spec).map_err(invalid)?;
@@ -375,7 +374,7 @@ pub(super) fn specs(state: &State, messages: Vec<v1::ServiceSpec>) -> Result<Vec
     Ok(specs)
 }
 
-/// An older replica would pass over a key that it does not know, and come to another state.
+/// An older replica would ignore a key that it does not know, and its state would diverge.
 fn check_features(state: &State, spec: &ServiceSpec) -> Result<(), ApiError> {
     let needed = spec.features();
     if needed <= features::LOWEST || state.has_features(needed) {
@@ -417,7 +416,7 @@ fn check_addresses(state: &State, spec: &ServiceSpec) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// What can be right but looks like a mistake: labels that no node has, services that nobody declared.
+/// Warnings about valid settings that look like mistakes: labels that no node has, and references to undeclared services.
 pub(super) fn warnings(state: &State, specs: &[ServiceSpec]) -> Vec<String> {
     let mut known: BTreeSet<String> = BTreeSet::from([NODE_LABEL.to_owned()]);
     for node in state.nodes.values() {

@@ -80,7 +80,7 @@ impl Operations {
             live_status.warnings.extend(misplaced(&state));
             v1::ClusterStatus { leader_contact_ms, ..View::new(&state, &live_status).cluster(&page) }
         };
-        // It fails only while the agent ends.
+        // This fails only while the agent is stopping.
         blocking::run(look).await.unwrap_or_default()
     }
 
@@ -100,7 +100,7 @@ impl Operations {
         let live_status = self.live_status(&state, request.stale).await;
         let page = Page::of(request.paged, &request.after);
         let look = move || View::new(&state, &live_status).declared(&names, &page, request.with_kept);
-        // It fails only while the agent ends.
+        // This fails only while the agent is stopping.
         Ok(blocking::run(look).await.unwrap_or_default())
     }
 
@@ -113,7 +113,7 @@ impl Operations {
         }
     }
 
-    /// What this node sees besides the replicated state.
+    /// This node's live status, which is not part of the replicated state.
     pub(super) async fn live_status(&self, state: &State, stale: bool) -> LiveStatus {
         let raft = self.handles.raft.status();
         let leader = raft.leader.map(NodeId);
@@ -168,12 +168,12 @@ impl Operations {
     }
 }
 
-/// How many broken invariants are named; one is enough to be told, and many say the same.
+/// The number of broken invariants that are listed. One is enough as a warning, and more would be repetitive.
 const NAMED_VIOLATIONS: usize = 3;
 /// How many misplaced instances are named.
 const NAMED_MISPLACED: usize = 3;
 
-/// What has to stay where it should not be, for want of another place.
+/// Describes the instances that stay on an unsuitable node because no other can take them.
 fn misplaced(state: &State) -> Vec<String> {
     let found = scheduler::misplaced(state);
     let more = found.len().saturating_sub(NAMED_MISPLACED);
@@ -186,7 +186,7 @@ fn misplaced(state: &State) -> Vec<String> {
     named.chain(rest).collect()
 }
 
-/// What should never be true of the state, and is: a fault of Muster.
+/// Describes the invariants that the state violates. Each indicates a bug in Muster.
 fn broken_invariants(state: &State) -> Vec<String> {
     let found = check::violations(state);
     let named = found.iter().take(NAMED_VIOLATIONS);

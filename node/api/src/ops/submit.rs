@@ -33,7 +33,7 @@ impl Operations {
         let submitted = self.handles.proposer.submit_for(&context.actor, request, command, context.timeout);
         let outcome = tokio::select! {
             outcome = submitted => outcome,
-            // Under its request id it is applied once, however often it is tried, here or elsewhere.
+            // The request id ensures that it is applied once, however often it is retried, on this agent or another.
             lost = self.quorum_is_lost() => return Err(lost),
         };
         match outcome {
@@ -50,15 +50,16 @@ impl Operations {
         }
     }
 
-    /// Waits for the entry that makes the cluster: what comes before it is refused, and stays so under its request id.
+    /// Waits for the entry that creates the cluster. An earlier write would be refused, and so would its retries under the same
+    /// request id.
     async fn wait_for_bootstrap(&self, context: &CallContext) -> Result<(), ApiError> {
         let mut states = self.handles.published.state.clone();
         let made = state_when(&mut states, LEADER_WAIT.min(context.timeout), |state| state.cluster.is_some());
         made.await.map(drop).map_err(|_| Refusal::NoCluster.into())
     }
 
-    /// Returns once this agent has known no leader for a while and reaches no majority. A leader that was cut off would
-    /// hold on to a write until its caller gives up; another agent may take it at once.
+    /// Returns once this agent has had no leader for a while and cannot reach a majority. A leader that was cut off would hold a
+    /// write until its caller times out, while another agent could accept it immediately.
     async fn quorum_is_lost(&self) -> ApiError {
         loop {
             tokio::time::sleep(LEADER_WAIT).await;
@@ -72,7 +73,7 @@ impl Operations {
         }
     }
 
-    /// The state that knows the entry of a write. An answer may be here before this node has published it.
+    /// Waits for the state that includes the entry of a write. The response may arrive before this node has published that state.
     pub(super) async fn state_at(
         &self,
         context: &CallContext,
@@ -81,7 +82,8 @@ impl Operations {
         self.state_when(context, "this agent to catch up", |state| state.revision >= revision).await
     }
 
-    /// The same for whoever can do without this agent: one that lags behind says so soon, and another one is asked.
+    /// Like [`Self::state_at`], for callers that can use another agent: an agent that lags fails early, so that another one is
+    /// tried.
     pub(super) async fn state_at_or_lagging(
         &self,
         context: &CallContext,
@@ -93,7 +95,7 @@ impl Operations {
         catch_up::state_at(&mut states, patience, revision).await.map_err(lags_behind)
     }
 
-    /// The state as soon as something is true of it; `what` says that in an error.
+    /// Waits until the state meets a condition. `what` describes the condition in an error.
     pub(super) async fn state_when(
         &self,
         context: &CallContext,
@@ -107,7 +109,7 @@ impl Operations {
         })
     }
 
-    /// [`Self::submit`] for writes that answer only whether something changed.
+    /// [`Self::submit`] for writes that report only whether something changed.
     pub(super) async fn act(
         &self,
         context: &CallContext,
@@ -124,7 +126,7 @@ impl Operations {
     }
 }
 
-/// The answer to an act.
+/// Builds the response to an operation.
 pub(super) fn act_reply(reply: &Reply, message: String) -> v1::ActReply {
     v1::ActReply { revision: reply.revision.0, changed: reply.changed, message, ..Default::default() }
 }

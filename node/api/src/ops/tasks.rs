@@ -26,7 +26,7 @@ use muster_auth::api_error::ApiError;
 use muster_host::driver::TaskId;
 use muster_host::driver::calls::Delivered;
 
-/// Whom a call is meant for.
+/// Selects the tasks that a call addresses.
 #[derive(Clone, Debug)]
 struct TaskSelector {
     service: ServiceName,
@@ -52,7 +52,7 @@ impl TaskSelector {
         self.tasks.as_ref().is_none_or(|tasks| tasks.contains(task))
     }
 
-    /// Whether it is a task of the service itself. Others hold a file system for these.
+    /// Whether the service itself declares the task, as opposed to a task that holds a file system for it.
     fn declares(&self, state: &State, task: &TaskName) -> bool {
         let service = state.services.get(&self.service);
         service.is_some_and(|service| service.spec.tasks.iter().any(|known| known.name == *task))
@@ -69,7 +69,7 @@ impl TaskSelector {
         tasks.filter(is_target).collect()
     }
 
-    /// Refuses what was never declared.
+    /// Refuses a service, task or instance that does not exist.
     fn check(&self, state: &State) -> Result<(), ApiError> {
         if !state.services.contains_key(&self.service) {
             return Err(Refusal::NoSuchService(self.service.clone()).into());
@@ -85,7 +85,7 @@ impl TaskSelector {
         }
     }
 
-    /// The hosts that run it.
+    /// The hosts that run the selected instances.
     fn hosts(&self, state: &State) -> BTreeSet<NodeId> {
         let slots = state.slots_of(&self.service).filter(|(slot, _)| self.matches_slot(slot));
         slots.flat_map(|(_, slot)| &slot.placements).map(|placement| placement.node).collect()
@@ -93,7 +93,7 @@ impl TaskSelector {
 }
 
 impl Operations {
-    /// What the leader knows of a service by now, and whether there is what is meant.
+    /// Catches up with the leader, and checks that the selected objects exist.
     async fn find(&self, context: &CallContext, selector: &TaskSelector) -> OpResult<Arc<State>> {
         self.catch_up_for(context, &selector.service).await?;
         let state = self.state();
@@ -129,7 +129,7 @@ impl Operations {
         Ok(v1::CallReply { tasks })
     }
 
-    /// Calls each task on this host that is meant and runs.
+    /// Calls each selected task that is running on this host.
     async fn call_local<F, Fut>(&self, selector: &TaskSelector, call: F) -> v1::CallReply
     where
         F: Fn(TaskId) -> Fut,
@@ -148,7 +148,7 @@ impl Operations {
         v1::CallReply { tasks: join_all(calls).await }
     }
 
-    /// What is meant and runs on this host.
+    /// The selected tasks that are running on this host.
     fn local_tasks(&self, selector: &TaskSelector) -> Vec<TaskId> {
         let state = self.state();
         let instances = self.handles.agent.local_instances();
@@ -161,7 +161,7 @@ impl Operations {
     }
 }
 
-/// What was meant on a host that did not answer.
+/// The results for the selected tasks on a host that did not respond.
 fn unanswered(state: &State, node: NodeId, selector: &TaskSelector, why: &str) -> Vec<v1::CalledTask> {
     let is_there = |slot: &SlotId| {
         state

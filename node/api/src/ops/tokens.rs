@@ -15,9 +15,9 @@ use super::{CallContext, OpResult, Operations};
 use muster_auth::api_error::ApiError;
 use muster_auth::token::Token;
 
-/// How long a token can be used when the caller does not say.
+/// The default lifetime of a token.
 const DEFAULT_TTL: Duration = Duration::from_secs(3600);
-/// The longest time that a token can be used.
+/// The maximum lifetime of a token.
 const LONGEST_TTL: Duration = Duration::from_secs(30 * 24 * 3600);
 /// The most hosts that may join with one token.
 const MAX_USES: u32 = 1000;
@@ -62,8 +62,8 @@ impl Operations {
             expires,
             uses: request.uses.max(1),
         };
-        // Not the caller's request id: the answer to a retry would name a token whose secret is lost. A token
-        // that nobody got expires by itself.
+        // The caller's request id is not used, because the response to a retry would name a token whose secret is lost. A token
+        // that was never delivered simply expires.
         let request = super::convert::own_request()?;
         self.submit(context, request, Command::CreateToken(grant)).await?;
         Ok(v1::CreateTokenReply {
@@ -92,7 +92,7 @@ fn list(state: &State) -> v1::ListTokensReply {
     v1::ListTokensReply { tokens: state.tokens.values().map(token_view).collect() }
 }
 
-/// The addresses of all voters: whoever joins asks one after the other. Names stand first: they outlive addresses.
+/// The addresses of all voters, which a joining host tries in turn. Host names come first, because they outlive IP addresses.
 pub(super) fn join_addresses(state: &State) -> Vec<String> {
     let voters = state.membership.voters();
     let nodes = voters.iter().filter_map(|id| state.nodes.get(id));

@@ -41,23 +41,23 @@ use super::quorum::{margin, margin_over_fast_links};
 use crate::autoscaler_status::AutoscalerStatus;
 use crate::supplied_certificates::Supplied;
 
-/// What is not in the replicated state.
+/// The status information that is not in the replicated state.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LiveStatus {
-    /// Who answers.
+    /// The name of the responding node.
     pub answered_by: String,
     /// Raft's term.
     pub term: u64,
     /// The leader.
     pub leader: Option<NodeId>,
-    /// Voters that are up: on the leader those that answered it within the last second, on a node without a
-    /// leader those that answered a probe, elsewhere those with a session.
+    /// The voters that are up. On the leader, those that responded within the last second; on a node without a leader, those that
+    /// responded to a probe; elsewhere, those with a session.
     pub voters_alive: BTreeSet<NodeId>,
     /// On the leader: the members whose log does not advance.
     pub stalled: BTreeSet<NodeId>,
-    /// The answering node and its current report, which may be newer than the one in the state.
+    /// The responding node and its current report, which may be newer than the one in the state.
     pub own_report: Option<(NodeId, Arc<HostReport>)>,
-    /// What the leader's detector sees; empty elsewhere.
+    /// The session health from the leader's detector; empty on other nodes.
     pub healths: BTreeMap<SessionId, SessionHealth>,
     /// On the leader: the inputs from which the controller derives membership changes.
     pub facts: Option<Facts>,
@@ -69,31 +69,31 @@ pub(super) struct LiveStatus {
     pub leader_contact: Option<std::time::Duration>,
     /// The scheduler's time.
     pub now: Timestamp,
-    /// Answered from the local copy.
+    /// Whether the response comes from the local copy of the state.
     pub stale: bool,
-    /// What the operator should know.
+    /// Warnings for the operator.
     pub warnings: Vec<String>,
 }
 
-/// What is counted once for all nodes.
+/// The load of a node, computed for all nodes in one pass.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Load {
     instances: u32,
     used: Resources,
 }
 
-/// A state prepared for showing.
+/// A state prepared for display.
 pub(super) struct View<'a> {
     state: &'a State,
     live_status: &'a LiveStatus,
     load: BTreeMap<NodeId, Load>,
     labels: BTreeMap<NodeId, Labels>,
-    /// No leader, and too few voters answer to find one.
+    /// There is no leader, and too few voters respond to elect one.
     lacks_quorum: bool,
 }
 
 impl<'a> View<'a> {
-    /// Counts what is needed more than once.
+    /// Precomputes the values that are needed more than once.
     pub fn new(state: &'a State, live_status: &'a LiveStatus) -> Self {
         let mut load: BTreeMap<NodeId, Load> = BTreeMap::new();
         for (id, slot) in &state.slots {
@@ -111,7 +111,7 @@ impl<'a> View<'a> {
         Self { state, live_status, load, labels, lacks_quorum }
     }
 
-    /// A page of `status`; the first one has all but the services that do not fit.
+    /// A page of `status`. The first page has everything except the services that do not fit.
     pub fn cluster(&self, page: &Page) -> v1::ClusterStatus {
         let (state, live_status) = (self.state, self.live_status);
         let (services, next) = self.services(page);

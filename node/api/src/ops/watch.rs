@@ -17,7 +17,7 @@ use tokio::sync::{broadcast, watch};
 use super::{CallContext, OpError, OpResult, Operations, ResponseSender, ResponseStream};
 use crate::handles::Handles;
 
-/// How many events wait for a slow reader; behind that it falls back on the history.
+/// The number of events buffered for a slow reader. Beyond that, it falls back on the history.
 const EVENTS_AHEAD: usize = 256;
 /// How many past events are sent when the caller gives neither a limit nor a cursor.
 const DEFAULT_LIMIT: usize = 1000;
@@ -55,23 +55,23 @@ impl Operations {
 struct Watcher {
     handles: Handles,
     request: v1::WatchRequest,
-    /// Only those about one of these; empty: all.
+    /// Only events about one of these services; empty: all.
     services: Vec<String>,
-    /// The same.
+    /// Only events about one of these nodes; empty: all.
     nodes: Vec<String>,
     /// The position of the last event that was sent or filtered out.
     cursor: Cursor,
     out: ResponseSender<v1::Event>,
 }
 
-/// The reader has gone, or was told that nothing more comes from here.
+/// The reader has gone, or has been notified that the stream has ended.
 struct Closed;
 
 impl Watcher {
     async fn run(mut self, applied: u64, live: Live, skips: watch::Receiver<()>) {
         if self.send_past().await.is_ok() && self.request.follow {
             self.cursor = self.cursor.max((applied, u32::MAX));
-            // It ends when the reader goes.
+            // This returns when the reader disconnects.
             let _gone = self.send_live(live, skips).await;
         }
     }
@@ -189,7 +189,7 @@ impl Watcher {
     }
 }
 
-/// An event as the history keeps it.
+/// Converts an event from the history.
 fn past_event(event: history::Event) -> v1::Event {
     let detail = |key: &str| event.detail.get(key).and_then(|v| v.as_str()).unwrap_or("").to_owned();
     let fields = event.detail.get("fields").and_then(|fields| fields.as_object()).into_iter().flatten();

@@ -13,10 +13,10 @@ use tonic::body::Body;
 
 use muster_base::raft_thread::elsewhere;
 
-/// So many frames of an answer wait for its connection: a message and the status behind it.
+/// The number of response frames that are buffered for the connection: one message and the status after it.
 const FRAMES_AHEAD: usize = 2;
 
-/// The same answer, encoded off Raft's thread: tonic does that only when the connection asks for the next frame.
+/// Returns the same body, encoded off Raft's thread. tonic encodes only when the connection polls for the next frame.
 pub(super) fn encode_offloaded(mut body: Body) -> Body {
     let Some(general) = elsewhere().filter(|_| !body.is_end_stream()) else {
         return body;

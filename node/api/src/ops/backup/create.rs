@@ -1,4 +1,4 @@
-//! Makes an encrypted backup of a state, for `snapshot save` and for the schedule.
+//! Creates an encrypted backup of a state, for `snapshot save` and for the schedule.
 
 use muster_auth::api_error::ApiError;
 use muster_backup::{Backup, Checksum, Recipients, WriteError};
@@ -23,7 +23,7 @@ pub struct Created {
     pub saved: SavedBackup,
 }
 
-/// Makes a backup of a state that the caller has read after a read barrier.
+/// Creates a backup of a state that the caller has read after a read barrier.
 ///
 /// # Errors
 /// If a secret cannot be decrypted on this node, or the state is too large.

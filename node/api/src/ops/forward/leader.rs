@@ -22,17 +22,16 @@ use tonic::metadata::MetadataValue;
 use super::Forwardable;
 use crate::ops::{CallContext, OpError, OpResult, Operations};
 
-/// An act that itself changes the leader is answered within this time; a leader that is gone never answers.
+/// An operation that itself changes the leader responds within this time. A leader that is gone never responds.
 const ACT_GRACE: Duration = Duration::from_millis(1500);
-/// How long a call waits for a leader: longer than an election, short enough for somebody who looks at a
-/// broken cluster.
+/// How long a call waits for a leader: longer than an election, but short enough for an operator who inspects a broken cluster.
 pub(in crate::ops) const LEADER_WAIT: Duration = Duration::from_millis(1500);
 /// How long a leader may take to hear from a quorum.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Between two tries.
+/// The pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(25);
 
-/// Whether a call changes anything, which decides what happens when the leader changes during the call.
+/// Whether a call changes anything. This determines how a leader change during the call is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::ops) enum CallKind {
     /// The call changes nothing, and is retried as soon as the contacted node loses the leadership.
@@ -170,7 +169,7 @@ impl Operations {
         }
     }
 
-    /// A barrier: whoever has applied this revision knows all that was acknowledged before the call.
+    /// A read barrier: a state with this revision includes everything that was acknowledged before the call.
     pub(in crate::ops) async fn newest_revision(&self, context: &CallContext) -> OpResult<u64> {
         let request = v1::GetRaftRequest { stale: false };
         Ok(match self.route(context, CallKind::Read { stale: false }, &request).await? {
@@ -217,7 +216,7 @@ fn explain_unknown_method(status: Status, leader: &str, version: &str) -> Status
     status
 }
 
-/// Waits until the answer of a leader is not worth waiting for.
+/// Returns when a leader's response is no longer worth waiting for.
 async fn given_up(deposed: impl Future<Output = ()>, kind: CallKind) {
     deposed.await;
     if kind == CallKind::Write {
@@ -225,7 +224,7 @@ async fn given_up(deposed: impl Future<Output = ()>, kind: CallKind) {
     }
 }
 
-/// Asks a node, and whom that one names as the leader. `failed` is told who could not be reached.
+/// Calls a node, and then the node that it names as the leader. `failed` is called for a node that could not be reached.
 async fn try_peer<A, F, Fut>(
     me: NodeId,
     mut node: NodeId,
@@ -273,7 +272,7 @@ mod tests {
     async fn a_call_goes_on_once_to_who_is_named_and_only_who_is_silent_has_failed() {
         let names = |leader| Err(ApiError::NotLeader { me: String::new(), leader }.into());
         let (refuses, is_gone) = (|| Err(ApiError::TooManyJoins.into()), || Err(Status::unavailable("")));
-        // What node 2 and anybody else answer; who is asked, what comes of it, and who has failed.
+        // The responses of node 2 and of any other node. Expected: the nodes called, the outcome, and the node that failed.
         for (first, second, expected) in [
             (Ok(()), is_gone(), (vec![2], "done", None)),
             (refuses(), Ok(()), (vec![2], "failed", None)),

@@ -21,14 +21,14 @@ use crate::ops::{CallContext, Operations};
 use muster_auth::admission::may_be_member;
 use muster_auth::api_error::ApiError;
 
-/// Whose words a command is.
+/// The party on whose behalf a command is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Origin {
-    /// This node's own.
+    /// This node itself.
     Node(NodeId),
-    /// A user's, or a host's that joins.
+    /// A user, or a joining host.
     Caller,
-    /// The leader's.
+    /// The leader.
     Leader,
 }
 
@@ -59,7 +59,7 @@ fn origin(command: &Command) -> Origin {
         Command::Ingress(IngressCommand::FailOrder { .. }) | Command::PutIngressSecret(_) => Origin::Caller,
         Command::Ingress(_) => Origin::Leader,
         Command::Volume(command) => origin_of_volume(command),
-        // A member of Raft asks for another node too, when that one has asked it.
+        // A Raft member also requests certificates on behalf of other nodes.
         Command::IssueCertificate(NewCertificate::Node { .. } | NewCertificate::User { .. })
         | Command::AddNode(_)
         | Command::RemoveNode { .. }
@@ -137,7 +137,7 @@ fn origin_of_promotion(command: &PromotionCommand) -> Origin {
 }
 
 impl Operations {
-    /// Whether a node may pass this command on. For its own ones, who is on record as the actor.
+    /// Checks that a node may forward this command. For the node's own commands, returns the actor to record.
     pub(super) fn check_proposal(
         &self,
         context: &CallContext,
@@ -157,7 +157,8 @@ impl Operations {
     }
 }
 
-/// Whether a node tells what the state says already: a node whose copy of the state is old would fill the log with it.
+/// Whether a command only repeats information that the state already has. A node with a stale state would fill the log with such
+/// commands.
 pub(super) fn is_redundant(state: &State, command: &Command) -> bool {
     match command {
         Command::DescribeNode { node, description } => {

@@ -9,7 +9,7 @@ use muster_proto::v1;
 
 use crate::ops::{CallContext, Operations};
 
-/// How long a member waits for the caller's revision, before another one is asked.
+/// How long a member waits for the caller's revision, before another one is tried.
 const CATCH_UP: Duration = Duration::from_millis(1500);
 
 impl Operations {

@@ -25,26 +25,27 @@ use muster_host::driver::exec_session::ExecSession;
 use muster_host::driver::exec_session::terminal::{Screen, Size, Terminal};
 use muster_host::driver::{TaskId, current_task};
 
-/// How long a caller may take to say what to run, and another agent to begin with it.
+/// The timeout for a caller to send the command, and for another agent to start it.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest command with its arguments, in bytes.
 const MAX_COMMAND_BYTES: usize = 64 * 1024;
-/// How much of the output one message has, in bytes, and how many messages wait for a slow caller; then the command waits.
+/// The output in one message, in bytes, and the number of messages buffered for a slow caller. When they are full, the command
+/// blocks.
 const CHUNK_BYTES: usize = 16 * 1024;
 const CHUNKS_AHEAD: usize = 16;
-/// How long the output of a command that has ended is waited for: another process may have been given its end.
+/// How long to wait for output after the command has exited. Another process may have inherited its end of the pipe.
 const LAST_OUTPUT: Duration = Duration::from_secs(1);
-/// What a shell adds to the number of the signal that ended a command.
+/// As in shells, the exit status of a killed command is this plus the signal number.
 const BY_SIGNAL: i32 = 128;
-/// The longest name of a kind of terminal, in bytes.
+/// The longest terminal type, in bytes.
 const MAX_TERM_BYTES: usize = 64;
 
-/// What is typed, and how large the terminal is meanwhile.
+/// The caller's input, and changes of the terminal size.
 type InputStream = BoxStream<'static, Input>;
 type OutputSender = ResponseSender<v1::ExecOutput>;
 
 impl Operations {
-    /// Runs a command beside a task, wherever that runs.
+    /// Runs a command alongside a task, on whichever host that runs.
     pub(crate) async fn exec(
         &self,
         context: &CallContext,
@@ -87,7 +88,7 @@ impl Operations {
         self.exec_remote(context, &state, node, there, input_stream).await
     }
 
-    /// Has the agent of another host run it.
+    /// Forwards the command to the agent of another host.
     async fn exec_remote(
         &self,
         context: &CallContext,
@@ -108,7 +109,7 @@ impl Operations {
         Ok(Box::pin(outputs))
     }
 
-    /// Runs it beside a task of this host.
+    /// Runs the command alongside a task of this host.
     async fn exec_local(
         &self,
         id: TaskId,
@@ -128,7 +129,7 @@ impl Operations {
             (false, None) => Err(CallError::NotRunning),
         };
         let session = session.map_err(refused)?;
-        // When the stream ends, what is dropped with it ends the command.
+        // When the stream ends, the session is dropped, which kills the command.
         let relay = |out| async move { relay_io(session, input_stream, &out, &what).await };
         Ok(self.stream(permit, CHUNKS_AHEAD, relay))
     }
@@ -201,13 +202,13 @@ fn size(size: v1::TerminalSize) -> Size {
     Size { rows: fitting(size.rows), columns: fitting(size.columns) }
 }
 
-/// What comes behind the order, until the caller ends it.
+/// The input that follows the order, until the caller closes the stream.
 fn input_stream(input: BoxStream<'static, OpResult<v1::ExecInput>>) -> InputStream {
     let inputs = input.take_while(|message| std::future::ready(message.is_ok()));
     inputs.filter_map(|message| async move { message.ok()?.input }).boxed()
 }
 
-/// What another agent is sent: the order, then what is typed.
+/// The messages for another agent: the order, then the input.
 fn inputs(order: v1::ExecOrder, mut input_stream: InputStream) -> ReceiverStream<v1::ExecInput> {
     let (out, inputs) = mpsc::channel(CHUNKS_AHEAD);
     tokio::spawn(async move {
@@ -229,7 +230,7 @@ fn inputs(order: v1::ExecOrder, mut input_stream: InputStream) -> ReceiverStream
     ReceiverStream::new(inputs)
 }
 
-/// Hands on what the command reads and writes, and at last how it ended.
+/// Relays the command's input and output, and finally its exit status.
 async fn relay_io(session: ExecSession, input_stream: InputStream, out: &OutputSender, what: &str) {
     let ExecSession { stdin, stdout, stderr, screen, mut watcher } = session;
     let ended = async {
@@ -263,7 +264,7 @@ async fn relay_io(session: ExecSession, input_stream: InputStream, out: &OutputS
     let _gone = out.send(last.map(|status| output(Output::End(v1::ExecEnd { status })))).await;
 }
 
-/// As a shell tells it.
+/// The exit status as a shell reports it.
 fn status_of(how: ExitHow) -> i32 {
     match how {
         ExitHow::Code(status) => status,
@@ -275,7 +276,7 @@ fn output(output: Output) -> v1::ExecOutput {
     v1::ExecOutput { output: Some(output) }
 }
 
-/// Writes what comes to the command, as long as it reads; never done, because the end of the command is another matter.
+/// Writes the input to the command for as long as it reads. Never returns, because the command's exit is handled separately.
 async fn write_input(
     mut stdin: pipe::Sender,
     screen: Option<Screen>,
@@ -295,7 +296,7 @@ async fn write_input(
     std::future::pending().await
 }
 
-/// Hands on what the command writes, to its end.
+/// Relays the command's output until end of file.
 async fn send_output(mut from: impl AsyncRead + Unpin, out: &OutputSender, kind: fn(Bytes) -> Output) {
     let mut chunk = vec![0; CHUNK_BYTES];
     while let Ok(count @ 1..) = from.read(&mut chunk).await {

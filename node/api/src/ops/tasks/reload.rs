@@ -76,14 +76,14 @@ impl Operations {
     }
 }
 
-/// The tasks of a service that say how.
+/// The tasks of a service that declare a reload action.
 fn declared(state: &State, service: &ServiceName) -> BTreeMap<TaskName, Driver> {
     let tasks = state.services.get(service).into_iter().flat_map(|service| &service.spec.tasks);
     let tasks = tasks.filter(|task| task.driver.reload().is_some());
     tasks.map(|task| (task.name.clone(), task.driver.clone())).collect()
 }
 
-/// Whether this host's unit does not say how it is reloaded.
+/// Whether this host's unit has no reload command.
 fn lacks_reload_command(driver: &Driver) -> bool {
     let Driver::Unit(unit) = driver else { return false };
     let work = load::find(unit.name()).map(|found| RunPlan::read(&found, values::of_this_host()));

@@ -9,7 +9,7 @@ use muster_auth::api_error::ApiError;
 use muster_host::driver::calls::Delivered;
 use muster_runners::signal::signal_number;
 
-/// The main process of a database task is Muster's runner. It passes HUP on; any signal not listed would kill it unexpectedly.
+/// The main process of a database task is Muster's runner. It forwards HUP; any signal not listed would kill it unexpectedly.
 const DATABASE_SIGNALS: [&str; 7] = ["HUP", "INT", "QUIT", "TERM", "KILL", "STOP", "CONT"];
 
 impl Operations {

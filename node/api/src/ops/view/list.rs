@@ -14,7 +14,7 @@ use muster_view::state::{HasState, ServiceState};
 use super::{Page, View, count};
 use crate::ops::planner;
 
-/// When more services than this lack a place, they point to `explain`.
+/// If more services than this are unplaced, their status refers to `explain` instead of giving a reason.
 const EXPLAINED_MAX: usize = 20;
 
 /// A service with its name.
@@ -35,7 +35,7 @@ impl View<'_> {
         (services, next)
     }
 
-    /// A page of these services, or of all when none is named, with their declarations.
+    /// A page of these services, or of all when none is named, with their specs.
     pub(crate) fn declared(
         &self,
         names: &[ServiceName],
@@ -52,14 +52,14 @@ impl View<'_> {
         v1::ListServicesReply { services, revision: self.state.revision.0, next }
     }
 
-    /// All services whose names are behind this one.
+    /// All services whose names sort after this one.
     fn behind(&self, name: &str) -> impl Iterator<Item = Named<'_>> {
         let after = ServiceName::new(name).map_or(Bound::Unbounded, Bound::Excluded);
         self.state.services.range((after, Bound::Unbounded)).map(|(name, service)| Named(name, service))
     }
 
-    /// Fills in why instances have no place. The scheduler is asked once for all, and only when something lacks a
-    /// place; when that is so for many services, the cause is not to be found in each of them.
+    /// Fills in why instances are unplaced. The scheduler is queried once for all services, and only if an instance is unplaced.
+    /// If many services are affected, the cause is not specific to each of them.
     pub(super) fn explain_missing(&self, mut services: Vec<&mut v1::ServiceStatus>) {
         let lacks = |s: &v1::ServiceStatus| {
             s.state() == ServiceState::Unplaced
@@ -93,7 +93,7 @@ impl View<'_> {
         })
     }
 
-    /// The same with its declaration.
+    /// The status of a service, with its spec.
     fn view(&self, name: &ServiceName, service: &Service, with_kept: bool) -> v1::ServiceView {
         v1::ServiceView {
             spec: Some(muster_wire::spec_to_proto(&service.spec)),
@@ -109,7 +109,7 @@ impl View<'_> {
     }
 }
 
-/// The former declarations in the order in which they were made.
+/// The previous specs, in the order in which they were created.
 fn kept(service: &Service) -> Vec<v1::KeptDeclaration> {
     let mut former: Vec<&Former> = service.former.iter().collect();
     former.sort_by_key(|former| former.made);

@@ -14,12 +14,12 @@ use muster_view::state::{AgentState, NodeRole, NodeState};
 
 use super::{View, leases};
 
-/// An agent is shown as down when its guard has been reporting so for this many heartbeats: whoever restarts one wants to see
-/// it. The leader counts on it a little longer, so that a restart moves nothing (`controller/agents.rs`).
+/// An agent is shown as down once its guard has reported that for this many heartbeats, so that an operator who restarts it can
+/// see that. The leader waits slightly longer, so that a restart moves nothing (`controller/agents.rs`).
 const AGENT_DOWN_HEARTBEATS: u32 = 3;
 
 impl View<'_> {
-    /// One node.
+    /// The status of one node.
     pub(super) fn node(&self, node: &Node) -> v1::NodeStatus {
         let state = self.state;
         let session = node.session.and_then(|id| state.sessions.get(&id));
@@ -75,7 +75,7 @@ impl View<'_> {
         })
     }
 
-    /// Without a quorum the leases say nothing about a voter; whether it answers does.
+    /// Without a quorum, leases say nothing about a voter, so its state depends on whether it responds.
     fn state_of(&self, node: &Node, health: Option<&SessionHealth>) -> NodeState {
         if !self.lacks_quorum || node.session.is_none() || !self.state.membership.contains(node.id) {
             let is_overdue = self.state.session_of(node.id).is_some_and(|it| it.contact != Contact::Heard);
@@ -87,7 +87,7 @@ impl View<'_> {
         }
     }
 
-    /// What the node is in the control plane now.
+    /// The node's current role in the control plane.
     fn role(&self, node: &Node) -> NodeRole {
         let votes = self.state.membership.contains(node.id);
         match node.role {
@@ -127,7 +127,7 @@ fn agent_of(session: &Session, health: Option<&SessionHealth>) -> AgentState {
         * AGENT_DOWN_HEARTBEATS;
     match health {
         _ if session.agent_gone.is_some() => AgentState::Down,
-        // What an overdue session's agent does is not known.
+        // The state of an overdue session's agent is unknown.
         Some(health) if health.overdue || health.lease_age.is_none() => AgentState::Undetermined,
         Some(health) => match health.agent {
             AgentHeard::Absent(time) if time > limit => AgentState::Down,
@@ -138,7 +138,7 @@ fn agent_of(session: &Session, health: Option<&SessionHealth>) -> AgentState {
     }
 }
 
-/// What was left of a lease; nothing while its age is not known.
+/// The remaining time of a lease; `None` while its age is unknown.
 fn left_ms(health: &SessionHealth, left: Duration) -> Option<i64> {
     health.lease_age?;
     i64::try_from(left.as_millis()).ok()

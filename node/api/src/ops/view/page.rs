@@ -2,20 +2,20 @@
 
 use prost::Message;
 
-/// About how many bytes the services of a page have; one more may be any size.
+/// The approximate size of the services in a page, in bytes. The last service may exceed it by any amount.
 const PAGE_BYTES: usize = 4 << 20;
 
-/// Which part is asked for.
+/// The requested page.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Page {
-    /// Behind this one; empty: from the beginning.
+    /// The page starts after this name; empty: at the beginning.
     pub after: String,
-    /// How many bytes; `None`: all that there is.
+    /// The size limit in bytes; `None`: unlimited.
     bytes: Option<usize>,
 }
 
 impl Page {
-    /// Whoever does not know of pages gets everything.
+    /// A client that does not support pagination gets everything.
     pub fn of(is_paged: bool, after: &str) -> Self {
         Self { after: after.to_owned(), bytes: is_paged.then_some(PAGE_BYTES) }
     }
@@ -25,7 +25,8 @@ impl Page {
         Self { after: after.to_owned(), bytes: Some(bytes) }
     }
 
-    /// Takes from a list, each with its name, until the page is full; the name behind which it goes on, if it does.
+    /// Takes named items from a list until the page is full. Also returns the name after which the next page starts, if there is
+    /// one.
     pub(super) fn fill<N: ToString, M: Message>(
         &self,
         all: impl Iterator<Item = N>,

@@ -9,7 +9,7 @@ use muster_view::state::RaftState;
 
 use muster_cluster::raft::{RaftStatus, Role};
 
-/// What this node knows of Raft.
+/// This node's view of Raft.
 pub(crate) fn raft_view(state: &State, status: &RaftStatus, me: NodeId) -> v1::RaftView {
     let index = |at: Option<muster_cluster::raft::Position>| at.map_or(0, |at| at.index);
     let voters: BTreeSet<u64> = status.voters.iter().flatten().copied().collect();

@@ -21,7 +21,7 @@ use super::View;
 use super::problems::cluster_problem;
 
 impl<'a> View<'a> {
-    /// Assesses a promotable service, taking into account what only this node knows about the agents.
+    /// Assesses a promotable service, including this node's live information about the agents.
     pub(super) fn assess(&self, service: &Service) -> Option<Assessment<'a>> {
         let assessment = Assessment::of(self.state, &service.spec.name, self.live_status.now)?;
         let is_silent = |node| self.lacks_quorum || self.is_agent_down(node) || self.outlasts_lease(node);

@@ -20,12 +20,12 @@ use muster_view::state::{
 
 use super::{View, count, endpoints};
 
-/// A program that can't run, or goes to the background, has mostly ended by then.
+/// A program that cannot run, or that daemonises, has usually exited by this time.
 const SETTLED_AFTER: Duration = Duration::from_secs(2);
 const HOST_SILENT: &str = "its host is not responding";
 
 impl View<'_> {
-    /// One service, without the reason why it has no place.
+    /// The status of one service, without the reason why it is unplaced.
     pub(super) fn service(&self, name: &ServiceName, service: &Service) -> v1::ServiceStatus {
         let slots: Vec<_> = self.state.slots_of(name).collect();
         let wanted = if service.wanted { self.wanted(service) } else { 0 };
@@ -142,7 +142,7 @@ impl View<'_> {
         })
     }
 
-    /// Why an instance does not run any more although the log says so: nobody can write there what became of it.
+    /// Why an instance no longer runs although the state says that it does, because the change cannot be written to the log.
     fn is_over(&self, service: &Service, placement: &Placement) -> Option<&'static str> {
         let node = placement.node;
         let answers = !self.state.membership.contains(node) || self.live_status.voters_alive.contains(&node);
@@ -200,8 +200,7 @@ impl View<'_> {
         })
     }
 
-    /// How many instances there should be. `everywhere` counts the nodes that satisfy its requirements and are
-    /// there.
+    /// The desired number of instances. `everywhere` counts the live nodes that satisfy its requirements.
     fn wanted(&self, service: &Service) -> usize {
         match service.spec.mode {
             Mode::Exclusive => 1,
@@ -221,7 +220,7 @@ impl View<'_> {
         }
     }
 
-    /// The placements of a slot, the one that counts last; a slot without one shows its last failure.
+    /// The placements of a slot, with the current one last. A slot without a placement shows its last failure.
     fn instances(&self, service: &Service, id: &SlotId, slot: &Slot) -> Vec<v1::InstanceStatus> {
         let newest = slot.current().map(|p| p.generation);
         let is_over = |p: &Placement| self.is_over(service, p);
@@ -240,7 +239,7 @@ impl View<'_> {
             reason: p.reason.clone(),
             superseded: newest != Some(p.generation),
             outdated: service.is_outdated(p),
-            // Nothing takes the place of an instance of `everywhere` on a host that is gone.
+            // An instance of `everywhere` on a lost host is not replaced.
             unwanted: !wants || (is_everywhere(self.state, id) && p.is_orphaned()),
             settling: p.is_running() && self.is_settling(service, p),
         };
@@ -263,14 +262,14 @@ impl View<'_> {
         }]
     }
 
-    /// Whether it may still turn out that a program ends at once: only a health check shows sooner that it does not.
+    /// Whether a program may still exit right after its start. Only a health check rules that out sooner.
     fn is_settling(&self, service: &Service, placement: &Placement) -> bool {
         let is_checked = |task: &TaskSpec| task.check().is_some() || task.restart == Restart::Once;
         !service.spec.tasks.iter().all(is_checked)
             && self.live_status.now.since(placement.observed.since) < SETTLED_AFTER
     }
 
-    /// What is to be said of a service that does not run as wished: removal first, then the newest failure.
+    /// The reason why a service is not in its desired state: its removal first, then the newest failure.
     fn reason(&self, service: &Service, slots: &[(&SlotId, &Slot)]) -> String {
         if service.removing {
             return "it is being removed".to_owned();
@@ -331,7 +330,7 @@ impl Tally {
     fn state(&self) -> ServiceState {
         match (self.is_wanted, self.left) {
             (false, false) => ServiceState::Stopped,
-            // It is on its way out.
+            // The service is being stopped.
             (false, true) => ServiceState::Degraded,
             (true, _) if self.is_crashing && self.healthy == 0 => ServiceState::Crashing,
             (true, false) => ServiceState::Unplaced,
@@ -365,7 +364,7 @@ fn message(service: &Service, placement: &Placement) -> String {
     placement.observed.message.clone().or_else(draining).unwrap_or_default()
 }
 
-/// Whether an outdated instance still runs beside its replacement.
+/// Whether an outdated instance still runs alongside its replacement.
 fn has_predecessor(service: &Service, slot: &Slot) -> bool {
     let mut older = slot.placements.iter().rev().skip(1);
     older.any(|p| {
@@ -406,13 +405,13 @@ fn is_everywhere(state: &State, slot: &SlotId) -> bool {
     state.services.get(&slot.service).is_some_and(|service| service.spec.mode == Mode::Everywhere)
 }
 
-/// Whether it runs, healthy or not; one that is about to be moved still does.
+/// Whether it is running, healthy or not. An instance that is about to be moved still counts.
 fn runs(placement: &Placement) -> bool {
     matches!(placement.observed.state, InstanceState::Running | InstanceState::Unhealthy)
         && !matches!(placement.phase, Phase::Orphaned { .. })
 }
 
-/// Whether all its tasks have ended in order and are not started again.
+/// Whether all its tasks have exited normally and are not restarted.
 fn has_ended(placement: &Placement) -> bool {
     placement.observed.state == InstanceState::Stopped && matches!(placement.phase, Phase::Active)
 }
@@ -426,7 +425,7 @@ fn is_in_trouble(placement: &Placement) -> bool {
     matches!(placement.observed.state, InstanceState::Unhealthy | InstanceState::Failed | InstanceState::Lost)
 }
 
-/// What its agent said last, unless an operator or the plan has said something since.
+/// The state that its agent last reported, unless an operator or a plan has changed the placement since.
 fn shown_state(placement: &Placement) -> ShownState {
     match (placement.phase, placement.observed.state) {
         (Phase::Orphaned { .. }, _) => ShownState::Lost,

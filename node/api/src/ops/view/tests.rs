@@ -31,7 +31,7 @@ mod details;
 mod pages;
 mod routes;
 
-/// A state and the log that makes it.
+/// A state, built by applying log entries.
 struct Log {
     state: State,
 }
@@ -120,7 +120,7 @@ impl Log {
         View::new(&self.state, &self.live_status()).cluster(&Page::default())
     }
 
-    /// What a leader sees when all is well.
+    /// The live status of a leader in a healthy cluster.
     fn live_status(&self) -> LiveStatus {
         let health = |node| SessionHealth {
             node,
@@ -262,7 +262,7 @@ fn what_was_just_started_is_settling() {
     log.report("db/0", InstanceState::Running);
     let settling = |log: &Log| service(&log.status(), "db").instances[0].settling;
     assert!(settling(&log));
-    // A second each.
+    // Each entry advances the time by one second.
     for _ in 0..2 {
         log.write(Command::SetTiming(Timing::LAN));
     }
@@ -368,7 +368,7 @@ fn without_a_quorum_nothing_dead_is_listed_as_running() {
         let status = View::new(&log.state, live_status).cluster(&Page::default());
         ["db", "web"].map(|name| service(&status, name)).map(|s| (s.state.clone(), s.running))
     };
-    // A new leader has heard of nobody yet.
+    // A new leader has not heard from any node yet.
     let mut live_status = log.live_status();
     live_status.voters_alive = [NodeId(1)].into();
     assert_eq!(seen(&live_status), [("running".to_owned(), 1), ("running".to_owned(), 3)]);
@@ -397,7 +397,7 @@ fn what_nobody_wants_any_more_is_marked() {
     assert_eq!(unwanted("all").len(), 1, "the one on the host that is gone");
 }
 
-/// `service apply` waits for what this says.
+/// `service apply` waits on this status.
 #[test]
 fn a_rollout_tells_how_far_it_has_come() {
     let mut log = Log::of_three();
@@ -434,7 +434,7 @@ fn a_rollout_tells_how_far_it_has_come() {
     assert_eq!(told(&log), ("running".to_owned(), 1, 1));
     log.report("web/0", InstanceState::Running);
     assert_eq!(told(&log), ("running".to_owned(), 1, 1), "it has not run for long enough");
-    // A second each.
+    // Each entry advances the time by one second.
     for _ in 0..5 {
         log.write(Command::SetTiming(Timing::LAN));
     }

@@ -3,7 +3,6 @@
 use muster_core::command::TokenGrant;
 use muster_proto::v1;
 
-/// One token.
 pub(crate) fn token_view(grant: &TokenGrant) -> v1::TokenView {
     v1::TokenView {
         id: grant.id.clone(),

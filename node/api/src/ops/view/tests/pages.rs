@@ -5,7 +5,7 @@ use prost::Message;
 use super::*;
 use muster_cluster::peers::MAX_MESSAGE_BYTES;
 
-/// A cluster as large as one may be: each node and service is a copy of the first.
+/// A cluster of the maximum size, in which each node and service is a copy of the first.
 fn largest(services: usize) -> Log {
     let mut log = Log::of_three();
     log.declare("service-00000", Mode::Exclusive);

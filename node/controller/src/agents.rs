@@ -21,24 +21,24 @@ use super::{Controller, Leading, PROPOSAL_REPEAT, Proposed};
 use muster_base::clock;
 use muster_cluster::session_health::Healths;
 
-/// An agent that has been gone for so long may have its services moved away.
+/// The services of a host whose agent has been absent for this long may be moved away.
 const AGENT_GRACE: Duration = Duration::from_secs(60);
-/// An agent that has been gone for so long is not counted on. One that is merely restarted is back before.
+/// An agent that has been absent for this long counts as gone. A mere restart takes less time.
 const AGENT_MISSED: Duration = Duration::from_secs(1);
 
-/// A member of Raft that has not answered the leader for so long is not counted on to follow the log.
+/// A Raft member that has not responded to the leader for this long is assumed not to follow the log.
 const OUT_OF_REACH: Duration = Duration::from_secs(2);
-/// How often the leader looks who answers.
+/// How often the leader checks which members respond.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// How the agent of a session's host is.
+/// The state of the agent on a session's host.
 type Note = (SessionId, Agent);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Agent {
     There,
     Gone,
-    /// It is there, and can't follow the log.
+    /// The agent is running, but cannot follow the log.
     NotReplicating,
 }
 
@@ -48,7 +48,7 @@ impl Controller {
         let due = if state.pause.is_some() { BTreeSet::new() } else { to_release(state, healths) };
         leading.released = self.releasable(&mut leading.replaceable, state, due);
         let at = clock::monotonic();
-        // One that comes back has its time to find the others.
+        // An agent that has just returned gets time to find the other nodes.
         let is_there = |node: NodeId| {
             let health = state.session_of(node).and_then(|session| healths.get(&session.id));
             health.is_some_and(|health| matches!(health.agent, AgentHeard::Present))
@@ -79,7 +79,7 @@ impl Controller {
     }
 }
 
-/// The members of Raft that do not answer the leader, and since when.
+/// The Raft members that do not respond to the leader, and since when.
 #[derive(Debug, Default)]
 pub(super) struct OutOfReach {
     looked: Option<Instant>,
@@ -87,19 +87,19 @@ pub(super) struct OutOfReach {
 }
 
 impl OutOfReach {
-    /// Looks again from time to time; `since_ack` says how long ago each one answered, if it ever did.
+    /// Updates the list periodically. `since_ack` returns how long ago each member responded, if it ever did.
     fn look(&mut self, at: Instant, since_ack: impl FnOnce() -> BTreeMap<u64, Option<Duration>>) {
         if self.looked.is_some_and(|last| at - last < LOOK_EVERY) {
             return;
         }
         self.looked = Some(at);
         let silent = since_ack().into_iter().filter(|(_, age)| age.is_none_or(|age| age >= LOOK_EVERY * 2));
-        // One that never answered this leader is silent since it was first asked.
+        // A member that has never responded to this leader counts as silent since the first check.
         let since = |id: &NodeId| self.since.get(id).copied().unwrap_or(at);
         self.since = silent.map(|(id, _)| NodeId(id)).map(|id| (id, since(&id))).collect();
     }
 
-    /// Those that have not answered, for however short a time.
+    /// The members that are not responding, however briefly.
     fn silent(&self) -> BTreeSet<NodeId> {
         self.since.keys().copied().collect()
     }
@@ -110,12 +110,12 @@ impl OutOfReach {
     }
 }
 
-/// What was noted lately and may not be applied yet.
+/// The notes that were proposed recently and may not be applied yet.
 #[derive(Debug, Default)]
 pub(super) struct Noted(BTreeMap<Note, Instant>);
 
 impl Noted {
-    /// What of these notes is to be proposed now. Each is proposed again after a pause, until it is applied.
+    /// Returns the notes to propose now. Each is proposed again after a pause, until it is applied.
     fn now_due(&mut self, at: Instant, notes: Vec<Note>) -> Vec<Note> {
         self.0.retain(|_, proposed| at - *proposed < PROPOSAL_REPEAT);
         notes.into_iter().filter(|note| self.is_due(at, *note)).collect()
@@ -132,9 +132,9 @@ impl Noted {
     }
 }
 
-/// Of which sessions it is not in the state yet that their hosts' agents are gone, or are back. It is back when a
-/// heartbeat says so: a short absence may only be what a voter knows that was restarted itself. The `not_replicating` ones are there
-/// and hear nothing of the log.
+/// The sessions whose agent is gone or has returned, where the state does not record that yet. An agent has returned only when a
+/// heartbeat says so, because a short absence may just mean that the reporting voter was itself restarted. The `not_replicating`
+/// agents are running, but do not receive the log.
 fn to_note(
     state: &State,
     healths: &BTreeMap<SessionId, SessionHealth>,
@@ -142,14 +142,14 @@ fn to_note(
     silent: &BTreeSet<NodeId>,
 ) -> Vec<Note> {
     let is_understood = state.spoken_features() >= features::LEVEL_2_AGENT_NOTES;
-    // Until then the state does not tell the two apart.
+    // Below that feature level, the state does not distinguish the two.
     let deaf_is =
         if state.has_features(features::LEVEL_5_HOST_PROBES) { Agent::NotReplicating } else { Agent::Gone };
     let news = state.sessions.values().filter_map(|session| {
         let health = healths.get(&session.id).filter(|health| is_heard(health))?;
         let agent = match health.agent {
             AgentHeard::Present if not_replicating.contains(&session.node) => deaf_is,
-            // A new leader has heard of nobody yet: what the one before noted stands until the node answers.
+            // A new leader has not heard from any node yet. The previous leader's note stands until the node responds.
             AgentHeard::Present if session.agent_gone.is_some() && silent.contains(&session.node) => {
                 return None;
             }
@@ -157,7 +157,7 @@ fn to_note(
             AgentHeard::Absent(time) if time >= AGENT_MISSED => Agent::Gone,
             AgentHeard::Absent(_) | AgentHeard::Nothing => return None,
         };
-        // What was noted is taken back in any case: an agent that does not know the command has met it already.
+        // An existing note is always withdrawn, because an agent that does not know the command has already encountered it.
         (agent != noted(session) && (is_understood || agent == Agent::There)).then_some((session.id, agent))
     });
     news.collect()
@@ -171,14 +171,14 @@ fn noted(session: &Session) -> Agent {
     }
 }
 
-/// Whether a majority has heard of the host's guard lately.
+/// Whether a majority has recently heard from the host's guard.
 fn is_heard(health: &SessionHealth) -> bool {
     health.lease_age.is_some() && !health.overdue
 }
 
-/// The sessions whose hosts are asked to let go: their agents have been gone for long, and another host, with an
-/// agent, can take over. When more than half of all hosts are without an agent or lost, it is a bad rollout or
-/// the network: everything is left running (LEASES.md, 'Agent gone').
+/// The sessions that their hosts are asked to release: their agents have been gone for a long time, and another host with an
+/// agent can take over. If more than half of all hosts are lost or have no agent, the cause is a bad rollout or the network, and
+/// everything is left running (LEASES.md, 'Agent gone').
 fn to_release(state: &State, healths: &BTreeMap<SessionId, SessionHealth>) -> BTreeSet<SessionId> {
     let health = |node: &Node| node.session.and_then(|session| healths.get(&session));
     let is_noted =
@@ -198,7 +198,7 @@ fn to_release(state: &State, healths: &BTreeMap<SessionId, SessionHealth>) -> BT
     known().filter(is_due).filter_map(|node| node.session).collect()
 }
 
-/// Whether the host's guard and agent are known to be there.
+/// Whether the host's guard and agent are known to be running.
 fn has_agent(health: &SessionHealth) -> bool {
     is_heard(health)
         && match health.agent {
@@ -219,7 +219,7 @@ pub(super) mod tests {
 
     use super::*;
 
-    /// Nodes 1.. whose agents have been absent for so many seconds; none: the node is lost.
+    /// Nodes 1.. whose agents have been absent for the given number of seconds; `None`: the node is lost.
     pub fn cluster(absent_s: &[Option<u64>]) -> (State, BTreeMap<SessionId, SessionHealth>) {
         let (mut state, mut healths) = (State::default(), BTreeMap::new());
         for (number, absent_s) in (1..).zip(absent_s) {
@@ -390,7 +390,7 @@ pub(super) mod tests {
         let (start, mut noted) = (clock::monotonic(), Noted::default());
         let mut due = |ms, note| !noted.now_due(start + Duration::from_millis(ms), vec![note]).is_empty();
         assert!(due(0, gone));
-        // The agent is back at once, and what was proposed first is not applied, however often it is looked at.
+        // The agent returns immediately, and the first proposal is never applied, however often the check runs.
         assert_eq!(
             [200, 250, 300, 350, 400, 450, 499].map(|ms| due(ms, back)),
             [true, false, false, false, false, false, false]

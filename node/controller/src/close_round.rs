@@ -22,7 +22,7 @@ use muster_cluster::session_health::Healths;
 /// How long a voter may wait for a session's age to reach W before it refuses.
 const PROMISE_WAIT_MS: u32 = 60;
 
-/// What a voter answered.
+/// A voter's response.
 pub(super) enum VoterAnswer {
     Ages { at: HostInstant, reports: AgeReports, followers: Vec<NodeId>, election_max_ms: Option<u32> },
     Promised(Promise),
@@ -31,7 +31,7 @@ pub(super) enum VoterAnswer {
 
 impl Controller {
     pub(super) fn run_detector(&self, leading: &mut Leading, state: &Arc<State>) {
-        // The own voter answers at once, so a few turns settle everything that needs no other voter.
+        // The local voter responds immediately, so a few turns settle everything that needs no other voter.
         for _turn in 0..4 {
             let requests = leading.detector.poll(clock::host_now());
             if requests.is_empty() {
@@ -44,11 +44,11 @@ impl Controller {
         self.publish_healths(leading, state);
     }
 
-    /// Does what the detector wishes; a close needs a plan first.
+    /// Executes a request of the detector. A close needs a plan first.
     fn carry_out(&self, leading: &mut Leading, state: &Arc<State>, request: Request) -> Option<Loss> {
         match request {
             Request::AskAges { voters } => {
-                // Those that have no vote are asked for their followers only.
+                // Non-voters are queried only for their followers.
                 let standbys = state.standbys.iter().copied().filter(|standby| !voters.contains(standby));
                 for member in voters.iter().copied().chain(standbys) {
                     self.ask_ages(leading, state, member);
@@ -86,7 +86,7 @@ impl Controller {
                     let mut reply = reply.into_inner();
                     let followers = std::mem::take(&mut reply.followers).into_iter().map(NodeId).collect();
                     reply.ages.retain(|_| has_vote);
-                    // The ages were read before now, so they are taken for a little younger than they are.
+                    // The ages were read earlier than now, so they are slightly underestimated.
                     let (at, reports) = (clock::host_now(), age_reports(&reply));
                     let answer = VoterAnswer::Ages {
                         at,
@@ -130,7 +130,7 @@ impl Controller {
         });
     }
 
-    /// A guard proved that nothing of its session is left (R4, R7).
+    /// Handles a guard's proof that no task of its session is left (R4, R7).
     pub(super) fn fenced(&self, leading: &mut Leading, state: &Arc<State>, session: SessionId) {
         let (at, what) = (clock::monotonic(), Proposed::Fenced(session));
         let is_open = state.sessions.contains_key(&session);
@@ -145,7 +145,7 @@ impl Controller {
         }
     }
 
-    /// Passes a guard's proof on to the leader; the guard repeats it until it is answered.
+    /// Forwards a guard's proof to the leader. The guard repeats it until it gets a response.
     pub(super) fn relay_fenced(&self, session: SessionId) {
         let Some(leader) = self.raft.leader().map(NodeId).filter(|l| *l != self.me) else { return };
         let Ok(mut link) = self.peers.link(leader) else { return };
@@ -202,7 +202,7 @@ fn promise_answer(voter: NodeId, request: CloseRequest, reply: &v1::PromiseClose
             boot: BootId(boot),
         });
     }
-    // Only how long to wait is of use here; the other refusals end by themselves and are asked again.
+    // Only the wait time is useful here. The other refusals are transient, and the request is repeated.
     let refusal = match reply.wait_us {
         Some(wait_us) => Refusal::TooYoung { wait: Duration::from_micros(wait_us) },
         None => Refusal::NotUp,

@@ -19,34 +19,35 @@ use super::{Controller, Leading, PROPOSAL_REPEAT, Proposed};
 use muster_base::blocking;
 use muster_base::clock;
 
-/// Rounds that may wait while plans are made for those before them. What finds no room is given up again.
+/// The number of rounds that may wait while earlier ones are planned. If the queue is full, the loss is reported again later.
 const ROUNDS: usize = 1024;
 
 /// Why a session is closed.
 pub(super) enum Loss {
-    /// A majority of voters has given it up.
+    /// A majority of voters has promised never to acknowledge it again.
     GivenUp(close::CloseSession),
-    /// Its guard proved that nothing of it is left (R4).
+    /// Its guard has proved that none of its tasks is left (R4).
     Fenced(SessionId),
 }
 
 /// A loss, and when a majority last acked its session.
 type DatedLoss = (Loss, Option<Timestamp>);
 
-/// What is given up at once, and the hosts that may be given up a moment later.
+/// The sessions that are lost together, and the silent ones that may be lost shortly afterwards.
 pub(super) struct Round {
     losses: Vec<DatedLoss>,
     silent: BTreeSet<SessionId>,
 }
 
-/// Where rounds wait for their plans, for as long as one leadership lasts.
+/// The queue of rounds that wait for their plans. It lasts for one leadership.
 pub(super) struct Failovers {
     rounds: mpsc::Sender<Round>,
     _planning: AbortOnDropHandle<()>,
 }
 
 impl Controller {
-    /// Has plans made for what these sessions held, beside this loop; each is closed as soon as its plan is there.
+    /// Plans the failover of these sessions' instances outside the control loop. Each session is closed as soon as its plan is
+    /// ready.
     pub(super) fn fail_over(leading: &Leading, losses: Vec<Loss>) {
         if losses.is_empty() {
             return;
@@ -70,7 +71,8 @@ impl Controller {
         Failovers { rounds, _planning: AbortOnDropHandle::new(planning) }
     }
 
-    /// A zone is not given up at one moment: what comes while a plan is made is planned together, on what came of that plan.
+    /// The hosts of a zone are not all lost at the same instant. Losses that arrive while a plan is computed are planned
+    /// together, on the state that results from that plan.
     async fn plan_failovers(self, mut waiting: mpsc::Receiver<Round>) {
         while let Some(Round { losses, mut silent }) = waiting.recv().await {
             let by_session = |losses: Vec<DatedLoss>| losses.into_iter().map(|loss| (loss.0.session(), loss));
@@ -85,7 +87,7 @@ impl Controller {
 
     async fn close_all(&self, mut losses: BTreeMap<SessionId, DatedLoss>, mut silent: BTreeSet<SessionId>) {
         let state = Arc::clone(&self.state.borrow());
-        // Some were given up again while their plan was made.
+        // Some sessions were reported as lost again while their plan was computed.
         losses.retain(|session, _| state.sessions.contains_key(session));
         if losses.is_empty() {
             return;
@@ -107,7 +109,7 @@ impl Controller {
             let (what, command) = loss.close_with(plan, last_heartbeat);
             proposals.push(self.propose(what, command));
         }
-        // Nobody waits longer for entries that may never come.
+        // Do not wait longer for entries that may never be applied.
         let _outcomes = tokio::time::timeout(PROPOSAL_REPEAT, join_all(proposals)).await;
     }
 }

@@ -9,43 +9,43 @@ use muster_core::state::{State, features};
 use muster_core::time::Timing;
 use tokio::time::Instant;
 
-/// On top of a lease's TTL, in which a node finds another member when the one that it follows is lost.
+/// Added to the lease TTL, within which a node finds another member when its source is lost.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Members are asked at least so often in a TTL: one answer may be lost.
+/// Members are queried at least this many times in each TTL, so one response may be lost.
 const WORDS_IN_TTL: u32 = 2;
 
-/// What this leader has heard of the nodes outside Raft.
+/// This leader's information about the nodes outside Raft.
 #[derive(Debug, Default)]
 pub(super) struct Followed(BTreeMap<NodeId, Word>);
 
-/// When a node was last said to follow; until then, when it was first looked for.
+/// When a node was last reported as following; before the first report, when it was first checked.
 #[derive(Clone, Copy, Debug)]
 struct Word {
     at: Instant,
     follows: bool,
 }
 
-/// A node that is not said to follow anybody now.
+/// A node that no member currently reports as a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Missed {
     pub node: NodeId,
-    /// That has been so for too long to count on it.
+    /// This has lasted too long for the node to count as following the log.
     pub is_not_replicating: bool,
 }
 
 impl Followed {
-    /// A member said who follows there.
+    /// Records the followers that a member has reported.
     pub fn heard(&mut self, at: Instant, followers: impl IntoIterator<Item = NodeId>) {
         self.0.extend(followers.into_iter().map(|node| (node, Word { at, follows: true })));
     }
 
-    /// Which nodes outside Raft follow nobody, of those whose agents are there.
+    /// The nodes outside Raft whose agents are running, but which follow no member.
     pub fn missed(&mut self, at: Instant, state: &State, is_there: impl Fn(NodeId) -> bool) -> Vec<Missed> {
-        // Older agents don't say who follows them.
+        // Older agents do not report their followers.
         if !state.has_features(features::LEVEL_5_HOST_PROBES) {
             return Vec::new();
         }
-        // Sessions keep the timing with which they were opened, and members are asked as seldom as those allow.
+        // Sessions keep the timing with which they were opened, and members are queried as rarely as those timings allow.
         let declared = state.cluster.as_ref().map_or(Timing::LAN, |cluster| cluster.timing).ttl();
         let ttl = state.sessions.values().map(|session| session.timing.ttl()).fold(declared, Duration::max);
         let is_outside = |node: &NodeId| is_there(*node) && !state.is_in_raft(*node);

@@ -58,42 +58,40 @@ use muster_cluster::session_health::Healths;
 use planner::{Planner, Thought};
 use throttle::Throttle;
 
-/// Answers of voters and outcomes of proposals that wait for the controller: a few for each session and voter.
+/// The capacity of the controller's queue of voter responses and proposal outcomes: a few for each session and voter.
 const NEWS_QUEUE: usize = 4096;
-/// How often at least the controller looks at everything, for what only time changes.
+/// The maximum interval between two full evaluations, which detect changes that are caused by time alone.
 const LONGEST_WAIT: Duration = Duration::from_millis(500);
-/// What is not applied yet is not proposed again sooner than this.
+/// The minimum time before a command that is not applied yet is proposed again.
 const PROPOSAL_REPEAT: Duration = Duration::from_millis(300);
 
-/// What the controller needs.
+/// The controller's dependencies.
 pub struct Options {
     /// This node.
     pub me: NodeId,
-    /// Raft.
     pub raft: RaftHandle,
-    /// Writes of the leader.
+    /// Proposes the leader's commands.
     pub proposer: Proposer,
     /// The other voters.
     pub peers: Peers,
     /// The nodes outside Raft that follow this one.
     pub followers: Followers,
-    /// This node's own half as a voter.
+    /// This node's voter side of the leases.
     pub lease_voter: LeaseVoter,
     /// The state as applied.
     pub state: watch::Receiver<Arc<State>>,
-    /// The last revision that it has to look at.
+    /// The last revision that is relevant to the controller.
     pub to_control: watch::Receiver<Revision>,
-    /// Sessions that were proven to be over.
+    /// The sessions that their guards have proved to be fenced.
     pub fenced: mpsc::Receiver<SessionId>,
-    /// Where the health of all sessions is told.
+    /// Publishes the health of all sessions.
     pub healths: watch::Sender<Healths>,
     /// Publishes the members whose log does not advance.
     pub stalled: watch::Sender<BTreeSet<NodeId>>,
-    /// Makes the plans.
     pub planner: Arc<dyn Planner>,
 }
 
-/// Something that came back to the controller.
+/// The result of a background operation of the controller.
 enum News {
     Voter(VoterAnswer),
     Proposed { what: Proposed, outcome: Result<Reply, Refusal> },
@@ -103,7 +101,7 @@ enum News {
     Thought(Thought),
 }
 
-/// What was proposed.
+/// Identifies a proposal.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Proposed {
     Close(SessionId),
@@ -137,12 +135,12 @@ struct Controller {
     pending: Arc<Mutex<BTreeSet<(Proposed, Bytes)>>>,
 }
 
-/// What lives as long as one leadership.
+/// The state of one leadership.
 struct Leading {
     detector: Detector,
     failovers: failover::Failovers,
     synced: Option<Revision>,
-    /// The plan that is being made; whoever drops this gives it up.
+    /// The plan that is being computed. Dropping it abandons the plan.
     thinking: Option<AbortOnDropHandle<()>>,
     plan_in_flight: bool,
     planned_for: Option<(Revision, Revision)>,
@@ -164,7 +162,7 @@ struct Leading {
     progress: progress::LogProgress,
     /// The longest election timeout that each other member uses.
     election_timeouts: BTreeMap<NodeId, u32>,
-    /// Why nothing could be proposed lately: told once, not with every try.
+    /// The latest reason why proposals fail. It is logged once, not on every attempt.
     obstacle: Option<String>,
 }
 
@@ -220,7 +218,7 @@ async fn follow_leadership(options: Options, stop: CancellationToken) {
         tokio::select! {
             () = stop.cancelled() => return,
             changed = leadership.changed() => if changed.is_none() { return },
-            // Not the leader: a guard's proof goes to the one who is.
+            // This node is not the leader, so it forwards a guard's proof.
             Some(session) = fenced.recv() => controller.relay_fenced(session),
         }
     }
@@ -240,7 +238,7 @@ impl Controller {
             let view = Arc::clone(&self.state.borrow());
             self.act(&mut leading, &view);
             let wait = self.next_wakeup(&leading, &view);
-            // A turn looks at every session: it is not taken for each annotation, token or secret.
+            // An evaluation examines every session, so it does not run for each annotation, token or secret.
             let matters = |changed: &Revision| *changed > view.revision;
             tokio::select! {
                 changed = leadership.changed() => match changed {
@@ -260,7 +258,7 @@ impl Controller {
         }
     }
 
-    /// Everything that may have to be done now. Safe to run at any time.
+    /// Performs all actions that are due. Safe to run at any time.
     fn act(&self, leading: &mut Leading, state: &Arc<State>) {
         leading.sync(state);
         self.run_detector(leading, state);
@@ -270,7 +268,7 @@ impl Controller {
         self.stop_awaiting_hosts(leading, state);
         self.advance_replica_sets(leading, state);
         if self.hands_over(leading, state) {
-            // Its successor plans; unless there is none, and it goes on itself.
+            // The successor does the planning. If there is none, this node resumes it.
             if leading.thinking.take().is_some() {
                 leading.planned_for = None;
             }
@@ -298,11 +296,11 @@ impl Controller {
                 leading.obstacle = None;
                 match outcome {
                     Ok(_) => tracing::debug!(?what, "applied"),
-                    // Another leader's or an earlier try's entry came first, or the state moved on.
+                    // An entry of another leader or of an earlier attempt came first, or the state has changed.
                     Err(refusal) => {
                         tracing::debug!(?what, code = refusal.code(), %refusal, "proposal rejected by the state machine");
                         if matches!(refusal, Refusal::StalePlan { .. }) {
-                            // Nobody has judged its steps: they may be the same in the next one.
+                            // The plan's steps were never validated, so the next plan may repeat them.
                             leading.last_plan = None;
                         }
                     }
@@ -383,7 +381,7 @@ impl Leading {
         }
     }
 
-    /// Feeds the detector with what was applied since the last time.
+    /// Feeds the detector with the changes that were applied since the last call.
     fn sync(&mut self, state: &State) {
         if let Some(cluster) = &state.cluster {
             self.detector.timing_applied(cluster.timing);
@@ -412,7 +410,7 @@ impl Leading {
         match what {
             Proposed::Plan => self.plan_in_flight = false,
             Proposed::Fenced(_) => self.proposed.forget(what),
-            // Asked for again at its own pace.
+            // These are retried on their own schedules.
             Proposed::Close(_)
             | Proposed::Reopen(_)
             | Proposed::Agent(_)

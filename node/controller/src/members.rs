@@ -15,13 +15,13 @@ use super::{Controller, Leading, News};
 use muster_base::clock;
 use muster_cluster::raft::{Peer, RaftHandle};
 
-/// How often the membership is looked at.
+/// How often the membership is checked.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// The delay before commits are measured again after they were too slow for a change.
 const SLOW_COMMIT_PAUSE: Duration = Duration::from_secs(1);
-/// A hand-over that nobody took is tried again after this time.
+/// A leadership transfer that no voter has accepted is retried after this time.
 const HAND_OVER_AGAIN: Duration = Duration::from_secs(2);
-/// How long a hand-over may take before the drain goes on under the old leader.
+/// How long a leadership transfer may take before the drain continues under the old leader.
 const HAND_OVER_TIME: Duration = Duration::from_millis(400);
 
 impl Controller {
@@ -76,8 +76,8 @@ impl Controller {
         }
     }
 
-    /// Hands the leadership over if this node should not lead. Returns true while the transfer is in progress, so that a
-    /// drain moves nothing before it.
+    /// Transfers the leadership if this node should not lead. Returns true while the transfer is in progress, so that a drain
+    /// moves nothing before it.
     pub(super) fn hands_over(&self, leading: &mut Leading, state: &State) -> bool {
         if !should_hand_over(state, self.me) {
             return false;

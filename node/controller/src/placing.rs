@@ -14,8 +14,8 @@ use super::planner::Thought;
 use super::{Controller, Leading, News, Proposed};
 use muster_base::clock;
 
-/// The same steps are not proposed again sooner than this: should apply refuse what the scheduler wishes, the log
-/// must not fill with it.
+/// The minimum time before the same steps are proposed again, so that the log does not fill up if `apply` refuses the scheduler's
+/// plan.
 const SAME_PLAN_PAUSE: Duration = Duration::from_millis(500);
 
 impl Controller {
@@ -36,11 +36,11 @@ impl Controller {
         })));
     }
 
-    /// A plan was made.
+    /// Handles a finished plan.
     pub(super) fn act_on(&self, leading: &mut Leading, state: &State, thought: Thought) {
         let Thought { plan, wakeup } = thought;
         if leading.thinking.take().is_none() {
-            // Nobody waits for it any more.
+            // The plan has been abandoned.
             return;
         }
         leading.replan_at = wakeup;
@@ -48,7 +48,7 @@ impl Controller {
             return;
         }
         if plan.base != state.topology && !state.has_features(features::LEVEL_6_DRIVERS) {
-            // By the older rules it would be refused as a whole.
+            // Below that feature level, a stale plan would be refused as a whole.
             leading.planned_for = None;
             return;
         }
@@ -58,14 +58,14 @@ impl Controller {
         }
         tracing::debug!(base = %plan.base, steps = plan.actions.len(), "proposing a plan");
         leading.plan_in_flight = true;
-        // What is left out of it is planned on the newest state when the answer is here.
+        // Any steps that are skipped are planned again on the newest state, once the outcome is known.
         leading.planned_for = None;
         self.propose(Proposed::Plan, Command::ApplyPlan(plan));
     }
 }
 
 impl Leading {
-    /// How long the same steps as last time have to wait; remembers them otherwise.
+    /// Returns the remaining wait if these are the same steps as last time. Otherwise remembers them.
     fn repeated_too_soon(&mut self, actions: &[Action]) -> Option<Duration> {
         let at = clock::monotonic();
         if let Some((last, proposed)) = &self.last_plan

@@ -15,27 +15,28 @@ use tokio::time::timeout;
 
 use muster_base::blocking;
 
-/// A plan that takes so many seconds is told, and one that takes so many more hangs. The largest clusters need a few.
+/// A plan that takes `SLOW_SECONDS` is logged, and one that takes `LONGEST_SECONDS` counts as hung. The largest clusters need a
+/// few seconds.
 const SLOW_SECONDS: u32 = 10;
 const LONGEST_SECONDS: u32 = 120;
 
-/// Thinks about states.
+/// Computes plans.
 pub trait Planner: Send + Sync {
-    /// What is to be done in this state; nothing when the agent ends before that is known.
+    /// Computes the plan for this state. Returns `None` if the agent stops first.
     fn think(&self, state: Arc<State>, now: Timestamp) -> BoxFuture<'static, Option<Thought>>;
 }
 
-/// What came of it.
+/// The result of planning.
 #[derive(Clone, Debug)]
 pub struct Thought {
-    /// What is to be done now.
+    /// The actions to take now.
     pub plan: Plan,
-    /// When time alone will change that.
+    /// When the passing of time alone will change the plan.
     pub wakeup: Option<Timestamp>,
 }
 
 impl Thought {
-    /// Thinks, here and now.
+    /// Computes the plan on the current thread.
     #[must_use]
     pub fn about(state: &State, now: Timestamp) -> Self {
         Self { plan: scheduler::plan(state, now), wakeup: scheduler::next_wakeup(state, now) }
@@ -68,7 +69,8 @@ impl Planner for BackgroundPlanner {
     }
 }
 
-/// Waits for a plan. One that hangs ends the process, as a panic would: another host leads then, and the guard keeps the services.
+/// Waits for a plan. A hung plan terminates the process, as a panic would. Another host then becomes the leader, and the guard
+/// keeps the services running.
 pub(super) async fn until_it_ends<T>(thinking: impl Future<Output = T>) -> T {
     if let Some(thought) = patiently(thinking).await {
         return thought;
@@ -77,7 +79,8 @@ pub(super) async fn until_it_ends<T>(thinking: impl Future<Output = T>) -> T {
     std::process::abort();
 }
 
-/// None if it hangs. Seconds are counted one by one, so that a process that was stopped for hours has lost but one of them.
+/// Returns `None` if the plan hangs. Seconds are counted one by one, so that a process that was suspended for hours loses only
+/// one of them.
 async fn patiently<T>(thinking: impl Future<Output = T>) -> Option<T> {
     let mut thinking = pin!(thinking);
     for second in 1..=LONGEST_SECONDS {

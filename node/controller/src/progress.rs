@@ -1,4 +1,4 @@
-//! Detects members of Raft that answer the leader but do not store new log entries, for example because a disk is hung.
+//! Detects members of Raft that respond to the leader but do not store new log entries, for example because a disk is hung.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -17,7 +17,7 @@ impl<T> Default for Throttle<T> {
 }
 
 impl<T: Ord> Throttle<T> {
-    /// Whether it was not begun within `pause`. If so, it is now.
+    /// Whether the action was not started within `pause`. If so, it is recorded as started now.
     pub fn is_due(&mut self, at: Instant, what: T, pause: Duration) -> bool {
         if self.age(at, &what).is_some_and(|age| age < pause) {
             return false;
@@ -26,7 +26,7 @@ impl<T: Ord> Throttle<T> {
         true
     }
 
-    /// How long ago it was begun.
+    /// How long ago the action was started.
     pub fn age(&self, at: Instant, what: &T) -> Option<Duration> {
         self.0.get(what).map(|begun| at.saturating_duration_since(*begun))
     }
@@ -35,7 +35,7 @@ impl<T: Ord> Throttle<T> {
         self.0.insert(what, at);
     }
 
-    /// It may be begun again at once.
+    /// Allows the action to be started again immediately.
     pub fn forget(&mut self, what: &T) {
         self.0.remove(what);
     }

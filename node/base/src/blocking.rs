@@ -7,11 +7,11 @@ use crate::{raft_thread, request_panic};
 
 /// Runs `work` away from the threads that serve the network, and waits for its outcome.
 ///
-/// An agent on a single thread has no such threads to spare: whoever chose it wants one thing done after the other, as
-/// a simulation does, whose runs must be alike. There the work is done in place.
+/// A single-threaded runtime has no spare threads, and is chosen for sequential execution, as in a simulation whose runs must be
+/// deterministic. There the work runs inline.
 ///
 /// # Errors
-/// When the work panicked, or the runtime is ending.
+/// If the work panicked, or the runtime is shutting down.
 pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
     let general = raft_thread::general();
     if general.runtime_flavor() == RuntimeFlavor::CurrentThread {

@@ -7,16 +7,16 @@ use muster_core::id::Revision;
 use muster_core::state::State;
 use tokio::sync::watch;
 
-/// Why it has not.
+/// Why the state has not caught up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Behind {
-    /// There was no more time.
+    /// The wait timed out.
     Late,
-    /// The agent stops: nobody writes it any more.
+    /// The agent is stopping, and the state is no longer updated.
     Stopping,
 }
 
-/// The state as soon as something is true of it.
+/// Waits until the state meets a condition, and returns it.
 ///
 /// # Errors
 /// [`Behind`].
@@ -32,7 +32,7 @@ pub async fn state_when(
     }
 }
 
-/// The state that knows an entry of the log, whose answer may be here before this node has applied it.
+/// Waits for the state that includes a log entry. The response to a write may arrive before this node has applied it.
 ///
 /// # Errors
 /// [`Behind`].

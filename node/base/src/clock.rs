@@ -24,7 +24,7 @@ fn read_ns(clock: ClockId) -> u64 {
     seconds.saturating_mul(1_000_000_000).saturating_add(nanos)
 }
 
-/// The wall clock, for stamps and people.
+/// The wall clock, for timestamps and display.
 #[must_use]
 #[allow(clippy::disallowed_methods, reason = "this is the one module that reads the wall clock")]
 pub fn wall_now() -> Timestamp {

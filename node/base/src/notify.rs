@@ -3,22 +3,22 @@
 
 use std::time::Duration;
 
-/// The agent listens (not: it has quorum), or the address is there.
+/// Reports that the agent is listening, which does not imply a quorum, or that the virtual IP is configured.
 pub fn ready() {
     tell("READY=1");
 }
 
-/// The agent ends.
+/// Reports that the agent is stopping.
 pub fn stopping() {
     tell("STOPPING=1");
 }
 
-/// The agent's runtime turns; sent twice in each watchdog period.
+/// Reports that the agent's runtime is responsive. It is sent twice in each watchdog period.
 pub fn alive() {
     tell("WATCHDOG=1");
 }
 
-/// How often [`alive`] must be told; `None` without a watchdog.
+/// How often [`alive`] must be called; `None` without a watchdog.
 #[must_use]
 pub fn watchdog_period() -> Option<Duration> {
     let micros = std::env::var("WATCHDOG_USEC").ok()?.parse::<u64>().ok()?;

@@ -7,7 +7,7 @@ use muster_core::time::Timestamp;
 
 use crate::clock;
 
-/// Its name.
+/// The name of the file.
 pub const NAME: &str = "paused-until";
 /// The environment variable that has its path.
 pub const VARIABLE: &str = "MUSTER_PAUSE_FILE";
@@ -22,7 +22,7 @@ pub fn write(path: &Path, until: Option<Timestamp>) -> io::Result<()> {
     std::fs::rename(temporary, path)
 }
 
-/// Whether the recorded pause lasts. It ends by itself, also if the agent is down.
+/// Whether the recorded pause is still in effect. It expires even if the agent is down.
 #[must_use]
 pub fn is_paused(path: &Path) -> bool {
     let until = std::fs::read_to_string(path).ok().and_then(|text| text.parse().ok());

@@ -16,7 +16,7 @@ thread_local! {
     static GENERAL: OnceCell<Handle> = const { OnceCell::new() };
 }
 
-/// Ends, with all its tasks, when it is dropped.
+/// Dropping it stops the thread and all its tasks.
 pub struct RaftThread {
     /// The runtime that runs on the thread.
     pub runtime: Handle,
@@ -25,7 +25,7 @@ pub struct RaftThread {
 }
 
 impl RaftThread {
-    /// Starts it beside the current runtime.
+    /// Starts the thread alongside the current runtime.
     pub async fn start() -> std::io::Result<Self> {
         let (general, stop) = (Handle::current(), CancellationToken::new());
         let (started, runtime) = tokio::sync::oneshot::channel();
@@ -53,7 +53,7 @@ impl Drop for RaftThread {
     }
 }
 
-/// Where work goes that must leave this thread; `None` unless it is Raft's.
+/// The runtime for work that must leave this thread; `None` unless this is Raft's thread.
 #[must_use]
 pub fn elsewhere() -> Option<Handle> {
     GENERAL.with(|known| known.get().cloned())
@@ -64,7 +64,7 @@ pub fn general() -> Handle {
     elsewhere().unwrap_or_else(Handle::current)
 }
 
-/// Does something off Raft's thread; anywhere else it is done in place.
+/// Runs a future off Raft's thread. On any other thread, it runs inline.
 pub async fn offload<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
     match elsewhere() {
         Some(general) => on(&general, work).await,
@@ -72,12 +72,12 @@ pub async fn offload<T: Send + 'static>(work: impl Future<Output = T> + Send + '
     }
 }
 
-/// Does something on that runtime, and gives it up when nobody waits for it any more.
+/// Runs a future on that runtime, and aborts it if the caller is dropped.
 pub async fn on<T: Send + 'static>(runtime: &Handle, work: impl Future<Output = T> + Send + 'static) -> T {
     match AbortOnDropHandle::new(runtime.spawn(work)).await.map_err(|error| error.try_into_panic()) {
         Ok(outcome) => outcome,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
-        // The agent ends, and the caller with it.
+        // The agent is stopping, and the caller will be dropped with it.
         Err(Err(_)) => std::future::pending().await,
     }
 }

@@ -11,11 +11,11 @@ use muster_core::id::RequestId;
 /// The request ids of an agent.
 #[derive(Clone, Debug, Default)]
 pub struct RequestIds {
-    /// The next id of every client that is not in use. As many as writes were ever under way at once.
+    /// The next id of every client that is not in use. Its length is at most the peak number of concurrent writes.
     free: Arc<Mutex<Vec<RequestId>>>,
 }
 
-/// The id of one write, for as long as it is under way.
+/// The id of one write, held while the write is in progress.
 #[derive(Debug)]
 pub struct HeldRequestId {
     id: RequestId,
@@ -23,7 +23,8 @@ pub struct HeldRequestId {
 }
 
 impl RequestIds {
-    /// An id that no other write has. Without a source of randomness it is none, and a retry may be applied twice.
+    /// Returns an id that no other write has. If the random number generator fails, the id is empty, and a retry may be applied
+    /// twice.
     #[must_use]
     pub fn take(&self) -> HeldRequestId {
         let free = self.free.lock().unwrap_or_else(PoisonError::into_inner).pop();
@@ -33,7 +34,6 @@ impl RequestIds {
 }
 
 impl HeldRequestId {
-    /// It.
     #[must_use]
     pub fn id(&self) -> RequestId {
         self.id
@@ -41,7 +41,7 @@ impl HeldRequestId {
 }
 
 impl Drop for HeldRequestId {
-    /// Whatever became of the write: with the next number applied, a late copy of it is refused.
+    /// Whatever the outcome of the write, a late copy of it is refused once the next sequence number has been applied.
     fn drop(&mut self) {
         let next = RequestId { seq: self.id.seq + 1, ..self.id };
         self.ids.free.lock().unwrap_or_else(PoisonError::into_inner).push(next);

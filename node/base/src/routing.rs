@@ -14,7 +14,7 @@ pub trait Routers: Send + Sync {
     fn await_revision(&self, revision: Revision) -> BoxFuture<'_, ()>;
 }
 
-/// For an agent without a cluster around it.
+/// For an agent that runs without a cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct NoRouters;
 

@@ -5,10 +5,10 @@ use muster_core::command::Command;
 use muster_core::refusal::Refusal;
 use muster_core::state::apply::Reply;
 
-/// Takes commands to the leader and brings back its answer.
+/// Delivers commands to the leader and returns its response.
 ///
-/// A command that the leader may or may not have seen is retried under the same request id, so that it is
-/// applied once; whoever submits need not care.
+/// A command that the leader may or may not have received is retried under the same request id, so that it is applied once.
+/// Callers need not handle this.
 pub trait Submit: Send + Sync {
     /// Proposes the command and waits until it was applied or refused.
     fn submit(&self, command: Command) -> BoxFuture<'_, Result<Reply, SubmitError>>;
@@ -17,7 +17,7 @@ pub trait Submit: Send + Sync {
 /// Why a command was not applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SubmitError {
-    /// The replicated state refuses it. A retry of the same command gets the same answer.
+    /// The replicated state refuses it. A retry of the same command gets the same result.
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// There is no leader, or it can't be reached. Whether the command was applied is unknown.

@@ -10,7 +10,7 @@ use muster_core::spec::{ServiceSpec, TaskSpec};
 use muster_core::time::Timestamp;
 use muster_guard::protocol::{Binding, EnvText};
 
-/// Which task of which instance.
+/// Identifies a task of an instance.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TaskId {
     /// The instance's slot.
@@ -28,7 +28,6 @@ impl std::fmt::Display for TaskId {
 /// An order to start a task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StartOrder {
-    /// Which.
     pub id: TaskId,
     /// The placement.
     pub generation: Generation,
@@ -38,15 +37,15 @@ pub struct StartOrder {
     pub session: SessionId,
     /// The task sees it as `MUSTER_NODE`.
     pub node: NodeName,
-    /// How it hangs on the lease.
+    /// How the task is bound to the lease.
     pub binding: Binding,
-    /// Whether a task that is not exclusive is killed too when the lease ends.
+    /// Whether a task that is not exclusive is killed too when the lease expires.
     pub stop_on_quorum_loss: bool,
     /// How long an orderly stop may take, when the guard itself has to stop the task.
     pub stop_timeout: Duration,
-    /// As declared.
+    /// The task's spec.
     pub spec: TaskSpec,
-    /// What it is part of.
+    /// The service that the task belongs to.
     pub service: Arc<ServiceSpec>,
     /// Set for the task of a job.
     pub run: Option<RunContext>,
@@ -66,13 +65,13 @@ pub struct RunContext {
 /// The values of secrets by their names; wiped from memory when they are dropped.
 pub type SecretValues = BTreeMap<SecretName, EnvText>;
 
-/// Why the secrets that a task names can't be had now, in words without any of them.
+/// Why a task's secrets are not available now. The message contains no secret values.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct NoSecrets(pub String);
 
-/// Where the values come from that a task names.
+/// Supplies the values of the secrets that a task references.
 pub trait SecretSource: Send + Sync {
-    /// The values for this start, of which none is kept.
+    /// Fetches the values for this start. None of them is cached.
     fn fetch<'a>(&'a self, order: &'a StartOrder) -> BoxFuture<'a, Result<SecretValues, NoSecrets>>;
 }

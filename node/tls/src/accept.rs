@@ -13,15 +13,14 @@ use crate::read_ahead::read_ahead;
 use crate::reloadable::ReloadableCredentials;
 use crate::trust::Usage;
 
-/// How long a handshake may take. It is two round trips; whoever is slower only holds a place.
+/// The timeout of a handshake. It needs two round trips; a slower peer only occupies a connection slot.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A connection whose other side is known.
+/// A connection that has completed its handshake.
 #[derive(Debug)]
 pub struct Accepted<T> {
-    /// What is said.
     pub stream: TlsStream<T>,
-    /// Who says it; none without a certificate.
+    /// The peer's identity; `None` without a certificate.
     pub identity: Option<Identity>,
 }
 
@@ -31,13 +30,13 @@ pub enum Refused {
     /// The handshake took too long.
     #[error("the handshake took longer than {} s", HANDSHAKE_TIMEOUT.as_secs())]
     TooSlow,
-    /// The other side went away, or the network did.
+    /// The peer disconnected, or the network failed.
     #[error("the connection was lost: {0}")]
     Lost(#[source] std::io::Error),
-    /// It does not speak TLS, or not this version.
+    /// The peer does not support TLS, or not this version.
     #[error("the peer did not complete a TLS 1.3 handshake: {0}")]
     Protocol(#[source] rustls::Error),
-    /// Its certificate.
+    /// The peer's certificate was rejected.
     #[error("the peer's certificate was rejected: {0}")]
     Certificate(#[source] CertificateError),
 }
@@ -75,7 +74,7 @@ impl Refused {
     }
 }
 
-/// Takes connections with the credentials in use.
+/// Accepts connections with the current credentials.
 #[derive(Clone, Debug)]
 pub struct Acceptor {
     live: ReloadableCredentials,
@@ -83,19 +82,18 @@ pub struct Acceptor {
 }
 
 impl Acceptor {
-    /// With these credentials.
     #[must_use]
     pub fn new(live: ReloadableCredentials) -> Self {
         Self { live, limit: HANDSHAKE_TIMEOUT }
     }
 
-    /// With another limit of time, for tests.
+    /// Sets another handshake timeout, for tests.
     #[must_use]
     pub fn within(self, limit: Duration) -> Self {
         Self { limit, ..self }
     }
 
-    /// Shakes hands.
+    /// Performs the TLS handshake.
     ///
     /// # Errors
     /// [`Refused`]; the connection is closed then.
@@ -111,7 +109,7 @@ impl Acceptor {
         let Some((leaf, others)) = stream.get_ref().1.peer_certificates().and_then(<[_]>::split_first) else {
             return Ok(Accepted { stream, identity: None });
         };
-        // Once more: when a session is resumed, TLS takes the certificate of the first time for granted.
+        // Verify again, because TLS does not check the original certificate when a session is resumed.
         let identity = credentials.trust().verify(leaf, others, now, Usage::Client);
         let identity = Some(identity.map_err(Refused::Certificate)?);
         Ok(Accepted { stream, identity })

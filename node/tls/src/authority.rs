@@ -18,11 +18,11 @@ use crate::host_name::HostName;
 use crate::identity::{Identity, Subject};
 use crate::request::{KeyPair, NOTICE_CONTEXT, Proof};
 
-/// How long a CA lives. It can be replaced at any time by one command.
+/// The lifetime of a CA. It can be replaced at any time by one command.
 pub const CA_LIFE: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
-/// How far clocks may differ at least, and at most: certificates hold from before they are made, by as much as they hold
-/// after it within these limits. A clock that is an hour off must keep nobody out, and one in the past proves nothing here:
-/// which certificate is the newer one is told by its number.
+/// The minimum and maximum tolerance for clock skew. Certificates are backdated by their lifetime, within these limits. A clock
+/// that is an hour off must not lock any node or user out. Backdating is harmless, because the serial number decides which
+/// certificate is newer.
 const CLOCK_TOLERANCE: std::ops::RangeInclusive<Duration> =
     Duration::from_secs(300)..=Duration::from_secs(24 * 3600);
 
@@ -34,10 +34,10 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// A new CA that signs itself.
+    /// Generates a self-signed CA.
     ///
     /// # Errors
-    /// When the system has no randomness to give.
+    /// If the system's random number generator fails.
     pub fn generate(cluster: ClusterId, now: Timestamp) -> Result<Self, CertificateError> {
         let key = KeyPair::generate()?;
         let params = ca_params(cluster, &key, now)?;
@@ -46,10 +46,10 @@ impl Authority {
         Ok(Self { key, certificate })
     }
 
-    /// Puts a CA together again.
+    /// Loads a CA from its key and certificate.
     ///
     /// # Errors
-    /// When they can't be read, or don't belong together.
+    /// If they cannot be parsed, or do not match.
     pub fn from_der(key: &[u8], certificate: &[u8]) -> Result<Self, CertificateError> {
         let (key, certificate) = (KeyPair::from_der(key)?, Certificate::from_der(certificate)?);
         if key.belongs_to(&certificate) {
@@ -71,7 +71,7 @@ impl Authority {
         self.key.to_der()
     }
 
-    /// This CA's key, vouched for by an older CA: who trusts only that one still accepts what this one signs.
+    /// Cross-signs this CA's key with an older CA, so that a peer that trusts only the older one accepts this one's certificates.
     ///
     /// # Errors
     /// When the older one can't sign.
@@ -88,8 +88,8 @@ impl Authority {
         Certificate::from_der(signed.der())
     }
 
-    /// Signs a certificate for whoever made the request (PKCS#10, DER). Of the request only its key is used, after
-    /// its signature has proven the possession of it.
+    /// Signs a certificate for a request (PKCS#10, DER). Only the request's public key is used, after its signature has proved
+    /// possession of the private key.
     ///
     /// # Errors
     /// When the request can't be read, or is for another kind of key.
@@ -186,7 +186,7 @@ fn name(common: &str, cluster: ClusterId) -> DistinguishedName {
     name
 }
 
-/// For how long a certificate was issued that holds for `total`: the tolerance for clocks that are behind comes on top.
+/// The lifetime for which a certificate was issued, given its `total` validity, which also includes the tolerance for clock skew.
 pub(crate) fn issued_life(total: Duration) -> Duration {
     let (least, most) = (*CLOCK_TOLERANCE.start(), *CLOCK_TOLERANCE.end());
     if total <= least * 2 {

@@ -9,7 +9,7 @@ use crate::error::CertificateError;
 use crate::identity::{Identity, Subject};
 use crate::pin::Pin;
 
-/// A readable certificate.
+/// A parsed certificate.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Certificate {
     der: CertificateDer<'static>,
@@ -67,13 +67,13 @@ impl Certificate {
         &self.der
     }
 
-    /// Until when it holds.
+    /// The end of its validity.
     #[must_use]
     pub fn ends(&self) -> Timestamp {
         self.ends
     }
 
-    /// Since when it holds.
+    /// The start of its validity.
     #[must_use]
     pub fn begins(&self) -> Timestamp {
         self.begins
@@ -91,7 +91,7 @@ impl Certificate {
         &self.public_key
     }
 
-    /// What it says of its holder.
+    /// The identity of its holder.
     ///
     /// # Errors
     /// [`CertificateError::Nameless`] when it is not a node's or user's.
@@ -99,7 +99,7 @@ impl Certificate {
         let parsed = webpki::EndEntityCert::try_from(&self.der)?;
         let mut names = parsed.valid_uri_names();
         let name: Option<(ClusterId, Subject)> = names.next().and_then(Subject::from_uri);
-        // Two names would make it two holders.
+        // A certificate with two names would have two holders.
         let (cluster, subject) = name.filter(|_| names.next().is_none()).ok_or(CertificateError::Nameless)?;
         let certificate = self.serial.map(CertificateId).ok_or(CertificateError::Nameless)?;
         Ok(Identity { cluster, subject, certificate, begins: self.begins, ends: self.ends })

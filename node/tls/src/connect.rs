@@ -24,19 +24,19 @@ use crate::identity::Subject;
 use crate::read_ahead::read_ahead;
 use crate::reloadable::{Pinned, ReloadableCredentials};
 
-/// Connecting and shaking hands takes no longer than this, whatever the channel allows.
+/// The limit for connecting and the handshake together, regardless of the channel's settings.
 const LONGEST: Duration = Duration::from_secs(5);
 
-/// A connection to a certain node is over when what was sent on it stays unacknowledged, or unread, for so long. TCP by itself
-/// would wait, after a cut of some seconds, for as long again before it tries whether the cable is back; a new
-/// connection is made within moments.
+/// A connection to a specific node is closed when sent data stays unacknowledged or unread for this long. After an outage of a
+/// few seconds, TCP alone would wait as long again before it retransmits, whereas a new connection is established almost
+/// immediately.
 const UNACKNOWLEDGED_MAX_MS: u32 = 2000;
 
-/// Names that are looked up at once. Each holds a thread for as long as the name server keeps it waiting, and the files of an
-/// agent need threads, too.
+/// Limits concurrent name lookups. Each occupies a thread until the name server responds, and the agent's file I/O needs threads
+/// too.
 static LOOKUPS: Semaphore = Semaphore::const_new(16);
 
-/// Who should answer.
+/// The peer that is expected at an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expected {
     /// This node and no other.
@@ -62,13 +62,13 @@ pub struct SecureConnector {
 }
 
 impl SecureConnector {
-    /// To HOST:PORT, with credentials.
+    /// Creates a connector to HOST:PORT that uses credentials.
     #[must_use]
     pub fn new(live: ReloadableCredentials, address: &str, expected: Expected) -> Self {
         Self { source: Source::Reloadable(live), address: address.into(), expected, reach_timeout: LONGEST }
     }
 
-    /// To HOST:PORT, knowing a pin only.
+    /// Creates a connector to HOST:PORT that has only a pin.
     #[must_use]
     pub fn pinned(pinned: &Pinned, address: &str) -> Self {
         let source = Source::Fixed(Arc::clone(&pinned.client));
@@ -119,7 +119,7 @@ impl SecureConnector {
     }
 }
 
-/// What HOST:PORT leads to at this moment. A lookup goes on, and keeps its place, when nobody waits for it any more.
+/// Resolves HOST:PORT. A lookup continues, and keeps its permit, even if its caller has gone.
 async fn resolve(address: &str) -> std::io::Result<Vec<SocketAddr>> {
     if let Ok(known) = address.parse() {
         return Ok(vec![known]);
@@ -133,7 +133,7 @@ async fn resolve(address: &str) -> std::io::Result<Vec<SocketAddr>> {
     lookup.await?
 }
 
-/// Certificates don't hold addresses; the name only keeps the sessions of different agents apart.
+/// Addresses in certificates are not verified; the name only keeps the TLS sessions of different agents apart.
 fn server_name(address: &str) -> Result<ServerName<'static>, ConnectError> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
@@ -141,7 +141,7 @@ fn server_name(address: &str) -> Result<ServerName<'static>, ConnectError> {
     ServerName::try_from(host).map_err(unusable)
 }
 
-/// What TLS met, in words. A peer that does not speak TLS answers with something unreadable.
+/// Converts a TLS error. A peer that does not support TLS sends an invalid message.
 fn tls_error(error: &std::io::Error) -> ConnectError {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match inner {

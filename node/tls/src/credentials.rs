@@ -27,11 +27,11 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// Puts them together. `chain` begins with the key's own certificate; the CAs follow, so that somebody who
-    /// knows only a pin, or only an older CA, can find the way.
+    /// Combines the parts. `chain` begins with the key's own certificate. The CAs follow, so that a peer with only a pin, or only
+    /// an older CA, can verify it.
     ///
     /// # Errors
-    /// When they don't belong together, or the certificate is not a node's or user's of the trusted cluster.
+    /// When they do not match, or the certificate is not a node's or user's of the trusted cluster.
     pub fn new(key: KeyPair, chain: Vec<Certificate>, trust: Trust) -> Result<Self, CertificateError> {
         let own = chain.first().ok_or_else(|| CertificateError::unreadable("certificate", "none found"))?;
         let identity = own.identity()?;
@@ -44,7 +44,7 @@ impl Credentials {
         Ok(Self { key, chain, trust, identity })
     }
 
-    /// Reads key and chain of one PEM text and the CAs of another.
+    /// Reads the key and the chain from one PEM text, and the CAs from another.
     ///
     /// # Errors
     /// As [`Self::new`], and when they can't be read.
@@ -62,7 +62,7 @@ impl Credentials {
         std::iter::once(self.key.to_pem()).chain(chain).collect()
     }
 
-    /// All that `musterctl` needs, as a context file: where agents are, and these credentials.
+    /// Formats a `musterctl` context file with the agents' addresses and these credentials.
     #[must_use]
     pub fn to_context(&self, endpoints: &[String]) -> String {
         let (own, trusted) = (self.to_pem(), self.trust.to_pem());
@@ -71,7 +71,7 @@ impl Credentials {
         )
     }
 
-    /// The same with other trusted CAs.
+    /// Returns a copy with other trusted CAs.
     ///
     /// # Errors
     /// As [`Self::new`].
@@ -79,7 +79,7 @@ impl Credentials {
         Self::new(KeyPair::from_der(&self.key.to_der())?, self.chain.clone(), trust)
     }
 
-    /// The same with other trusted CAs, and other certificates above the own one.
+    /// Returns a copy with other trusted CAs, and with other certificates after its own in the chain.
     ///
     /// # Errors
     /// As [`Self::new`].
@@ -88,7 +88,7 @@ impl Credentials {
         Self::new(KeyPair::from_der(&self.key.to_der())?, chain, trust)
     }
 
-    /// Whose they are.
+    /// The identity of their holder.
     #[must_use]
     pub fn identity(&self) -> &Identity {
         &self.identity
@@ -100,13 +100,13 @@ impl Credentials {
         &self.key
     }
 
-    /// The certificate and those above it.
+    /// The certificate, followed by its CAs.
     #[must_use]
     pub fn chain(&self) -> &[Certificate] {
         &self.chain
     }
 
-    /// Whom they trust.
+    /// The trusted CAs.
     #[must_use]
     pub fn trust(&self) -> &Trust {
         &self.trust

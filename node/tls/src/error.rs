@@ -3,15 +3,14 @@
 /// Why a certificate, key or request can't be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateError {
-    /// It can't be read.
+    /// It cannot be parsed.
     #[error("invalid {what}: {detail}")]
     Unreadable {
-        /// What it should be.
+        /// The expected kind of object.
         what: &'static str,
-        /// What is wrong.
         detail: String,
     },
-    /// It does not say whose it is, in Muster's way.
+    /// It has no Muster identity.
     #[error("the certificate does not identify a Muster node or user")]
     Nameless,
     /// It belongs to another cluster.
@@ -20,22 +19,20 @@ pub enum CertificateError {
     /// No trusted authority signed it.
     #[error("the certificate was not signed by this cluster's CA")]
     Untrusted,
-    /// Its time is over.
     #[error("the certificate has expired")]
     Expired,
-    /// Its time has not come: a clock is wrong, most likely.
+    /// It is not valid yet, most likely because a clock is wrong.
     #[error("the certificate is not valid yet; compare the clocks of both hosts")]
     NotYetValid,
-    /// It was made for something else.
+    /// It was issued for another purpose.
     #[error("the certificate cannot be used for this purpose: {0}")]
     Unusable(String),
-    /// A key and a certificate don't belong together.
     #[error("the private key does not match the certificate")]
     KeyMismatch,
     /// A proof of possession is wrong.
     #[error("the signature does not prove possession of the private key")]
     NoProof,
-    /// Making it failed.
+    /// Creating it failed.
     #[error("cannot create the certificate or key: {0}")]
     NotMade(String),
 }
@@ -80,7 +77,7 @@ impl From<webpki::Error> for CertificateError {
     }
 }
 
-/// As TLS tells it to the other side.
+/// Converts to the TLS error that is reported to the peer.
 impl From<&CertificateError> for rustls::Error {
     fn from(error: &CertificateError) -> Self {
         use rustls::CertificateError as Told;
@@ -98,10 +95,10 @@ impl From<&CertificateError> for rustls::Error {
     }
 }
 
-/// Why a connection was not made.
+/// Why a connection failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// The network.
+    /// A network error.
     #[error("{}", words(.0))]
     Network(#[source] std::io::Error),
     /// The server's certificate was not signed by a trusted CA.
@@ -113,15 +110,13 @@ pub enum ConnectError {
     /// Any other TLS failure.
     #[error("{0}")]
     Tls(String),
-    /// Somebody else than expected answers there.
+    /// The peer at that address is not the expected one.
     #[error("the address belongs to {found}, not {expected}")]
     SomebodyElse {
-        /// Who was expected.
         expected: String,
-        /// Who answers.
         found: String,
     },
-    /// The other side's certificate.
+    /// The peer's certificate was rejected.
     #[error("the remote agent's certificate was rejected: {0}")]
     Certificate(#[from] CertificateError),
     /// It took too long.
@@ -129,7 +124,7 @@ pub enum ConnectError {
     TooSlow,
 }
 
-/// An error of the system without its number.
+/// An operating system error without its number.
 fn words(error: &std::io::Error) -> String {
     let text = error.to_string();
     match text.split_once(" (os error") {

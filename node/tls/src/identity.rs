@@ -15,13 +15,12 @@ use muster_core::time::Timestamp;
 /// The holder of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Subject {
-    /// An agent. It speaks for its own node only.
+    /// An agent, which acts only for its own node.
     Node(NodeId),
     /// A person or program.
     User {
         /// Its name.
         name: UserName,
-        /// What it may do.
         role: UserRole,
     },
 }
@@ -36,7 +35,7 @@ impl fmt::Display for Subject {
 }
 
 impl Subject {
-    /// The name that stands in the certificate.
+    /// The URI that the certificate contains.
     #[must_use]
     pub fn uri(&self, cluster: ClusterId) -> String {
         match self {
@@ -45,7 +44,7 @@ impl Subject {
         }
     }
 
-    /// Reads what [`Self::uri`] wrote; nothing else is accepted.
+    /// Parses the output of [`Self::uri`]; nothing else is accepted.
     #[must_use]
     pub fn from_uri(uri: &str) -> Option<(ClusterId, Self)> {
         let mut parts = uri.strip_prefix("muster://")?.split('/');
@@ -59,34 +58,35 @@ impl Subject {
             }
             _ => return None,
         };
-        // One spelling only: what is compared elsewhere must not depend on leading zeros or case.
+        // Accept only the canonical spelling, so that comparisons elsewhere do not depend on leading zeros or case.
         (subject.uri(cluster) == uri).then_some((cluster, subject))
     }
 }
 
-/// What a verified certificate says.
+/// The identity in a verified certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// The cluster that it belongs to.
     pub cluster: ClusterId,
-    /// Whose it is.
+    /// Its holder.
     pub subject: Subject,
-    /// Which one: the log index of the entry that issued it.
+    /// Its serial number: the log index of the entry that issued it.
     pub certificate: CertificateId,
-    /// From when it holds.
+    /// The start of its validity.
     pub begins: Timestamp,
-    /// Until when it holds.
+    /// The end of its validity.
     pub ends: Timestamp,
 }
 
 impl Identity {
-    /// For how long it was issued. Of a certificate that was read; one that is to be made has no tolerance yet.
+    /// The lifetime for which it was issued. Valid only for a parsed certificate; one that is not signed yet has no skew
+    /// tolerance.
     #[must_use]
     pub fn issued_life(&self) -> Duration {
         crate::authority::issued_life(self.ends.since(self.begins))
     }
 
-    /// When it should be replaced: at half of its life.
+    /// When it should be renewed: at half of its lifetime.
     #[must_use]
     pub fn half_life(&self) -> Timestamp {
         Timestamp(self.begins.0 + self.ends.0.saturating_sub(self.begins.0) / 2)

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// How many bytes of the hash a pin keeps: 128 bits are far beyond finding another key with the same pin.
+/// The length of a pin. With 128 bits, finding another key with the same pin is infeasible.
 const BYTES: usize = 16;
 
 /// The first half of BLAKE3 of a CA's public key (its SubjectPublicKeyInfo).

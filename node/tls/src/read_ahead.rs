@@ -2,11 +2,11 @@
 
 use tokio::io::{AsyncRead, BufReader};
 
-/// In bytes: a record of TLS. rustls by itself asks for 4 KiB, which is five calls of the kernel for what 64 clients
-/// write at once.
+/// The size of a TLS record, in bytes. rustls alone reads 4 KiB at a time, which takes five system calls for the data that 64
+/// clients write at once.
 const READ_AHEAD_BYTES: usize = 16 << 10;
 
-/// The same connection, read a record at a time.
+/// Wraps a connection so that it is read one record at a time.
 pub(crate) fn read_ahead<T: AsyncRead>(io: T) -> BufReader<T> {
     BufReader::with_capacity(READ_AHEAD_BYTES, io)
 }

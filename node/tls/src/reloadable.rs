@@ -30,7 +30,7 @@ impl Current {
 }
 
 impl ReloadableCredentials {
-    /// The first ones.
+    /// Creates the initial credentials.
     ///
     /// # Errors
     /// When TLS can't use them.
@@ -38,7 +38,7 @@ impl ReloadableCredentials {
         Current::new(credentials).map(|current| Self(Arc::new(RwLock::new(current))))
     }
 
-    /// Replaces them.
+    /// Replaces the credentials.
     ///
     /// # Errors
     /// When TLS can't use them; the old ones stay in use.
@@ -52,7 +52,7 @@ impl ReloadableCredentials {
         self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Those in use now.
+    /// The current credentials.
     #[must_use]
     pub fn credentials(&self) -> Arc<Credentials> {
         self.current().credentials
@@ -68,7 +68,7 @@ impl ReloadableCredentials {
     }
 }
 
-/// Connects without a certificate of its own to agents whose CA has a pin: how a host asks to join.
+/// Connects without a client certificate to agents whose CA matches a pin. Joining hosts use it.
 #[derive(Clone, Debug)]
 pub struct Pinned {
     pub(crate) client: Arc<ClientConfig>,

@@ -7,7 +7,7 @@ use crate::certificate::Certificate;
 use crate::error::CertificateError;
 use crate::trust::pem_of;
 
-/// What a proof of possession signs stands after this, so that no other signature can be taken for one.
+/// The prefix of a signed proof of possession, so that no other signature can be mistaken for one.
 const PROOF_CONTEXT: &[u8] = b"muster: this host is the one that held this key\0";
 /// The prefix of a signed notice, for the same reason.
 pub(crate) const NOTICE_CONTEXT: &[u8] = b"muster: a recovered cluster supersedes this one\0";
@@ -26,10 +26,10 @@ impl std::fmt::Debug for KeyPair {
 pub struct Proof(pub Vec<u8>);
 
 impl KeyPair {
-    /// A new key.
+    /// Generates a key.
     ///
     /// # Errors
-    /// When the system has no randomness to give.
+    /// If the system's random number generator fails.
     pub fn generate() -> Result<Self, CertificateError> {
         rcgen::KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map(Self).map_err(CertificateError::not_made)
     }
@@ -77,7 +77,7 @@ impl KeyPair {
         self.0.public_key_raw() == certificate.public_key()
     }
 
-    /// A request for a certificate (PKCS#10, DER). It names nobody: the CA decides for whom it signs.
+    /// Creates a certificate request (PKCS#10, DER). It has no subject, because the CA decides on the identity.
     ///
     /// # Errors
     /// When it can't be signed.
@@ -86,7 +86,7 @@ impl KeyPair {
         request.map(|request| request.der().to_vec()).map_err(CertificateError::not_made)
     }
 
-    /// Proves to whoever knows this key's certificate that a message comes from its holder.
+    /// Signs a message, to prove to a peer with this key's certificate that it comes from the key's holder.
     ///
     /// # Errors
     /// When it can't be signed.

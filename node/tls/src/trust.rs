@@ -9,12 +9,12 @@ use crate::error::CertificateError;
 use crate::identity::{Identity, Subject};
 use crate::request::{NOTICE_CONTEXT, Proof};
 
-/// Which side of a connection shows a certificate.
+/// Which side of a connection presents a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Usage {
-    /// The one that connects.
+    /// The side that connects.
     Client,
-    /// The one that was connected to.
+    /// The side that accepts the connection.
     Server,
 }
 
@@ -53,7 +53,7 @@ impl Trust {
         &self.authorities
     }
 
-    /// Judges a chain: signed by a trusted CA, valid now, fit for the purpose, of this cluster.
+    /// Verifies a chain: it must be signed by a trusted CA, currently valid, fit for the purpose, and of this cluster.
     ///
     /// A node's certificate is accepted before its start date. Only the CA can set that date, so a date in the future
     /// means that a clock is or was wrong, and refusing it would cost the quorum (decision 38).

@@ -14,7 +14,7 @@ use crate::identity::{Identity, Subject};
 use crate::pin::Pin;
 use crate::trust::{Trust, Usage};
 
-/// The cryptography: ring, made once.
+/// The cryptography provider, ring. It is created once.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
     Arc::clone(PROVIDER.get_or_init(|| Arc::new(rustls::crypto::ring::default_provider())))
@@ -28,7 +28,7 @@ fn stamp(now: UnixTime) -> Timestamp {
     Timestamp(now.as_secs().saturating_mul(1000))
 }
 
-/// Accepts clients with a certificate of this cluster, and clients without one: they may ask to join, no more.
+/// Accepts clients with a certificate of this cluster, and clients without one, which may only request to join.
 #[derive(Debug)]
 pub(crate) struct Clients(pub(crate) Trust);
 
@@ -38,7 +38,7 @@ impl ClientCertVerifier for Clients {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        // Who belongs here has one certificate and needs no hint; strangers need not know our names.
+        // A legitimate client has one certificate and needs no hint. Other clients need not learn the names of the CAs.
         &[]
     }
 
@@ -75,19 +75,19 @@ impl ClientCertVerifier for Clients {
     }
 }
 
-/// How a server is known.
+/// How a server is verified.
 #[derive(Debug)]
 pub(crate) enum Servers {
     /// By the trusted CAs.
     Trusted(Trust),
-    /// By a pin alone: the server shows its CA, and the pin tells whether it is the right one.
+    /// By a pin alone: the server presents its CA, which must match the pin.
     Pinned(Pin),
     /// Not at all: any node of any cluster is accepted.
     Unverified,
 }
 
 impl Servers {
-    /// Judges a server's chain. Its name and address say nothing: it is the node in the certificate that counts.
+    /// Verifies a server's chain. Its name and address are ignored; only the node in the certificate counts.
     pub(crate) fn verify(
         &self,
         leaf: &CertificateDer<'_>,

@@ -142,8 +142,8 @@ pub struct WatchedStream {
 }
 
 impl WatchedStream {
-    /// Passes on the result of a write. A server closes the connection right after its alert, so a write can fail while the
-    /// alert is still unread; it is read first. The wait is short, because a closed socket is always readable.
+    /// Returns the result of a write. A server closes the connection right after its alert, so a write can fail while the alert
+    /// is still unread; it is read first. The wait is short, because a closed socket is always readable.
     fn written<T>(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

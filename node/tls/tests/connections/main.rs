@@ -1,4 +1,4 @@
-//! Connections over real sockets on loopback: who is let in, and how everybody else is refused.
+//! Connections over real loopback sockets: which peers are accepted, and how the others are refused.
 
 #![allow(clippy::unwrap_used, reason = "a step that fails fails the test")]
 

@@ -1,4 +1,4 @@
-//! Who is refused, and why.
+//! Refused connections, and the reasons.
 
 use muster_core::id::{ClusterId, NodeId};
 use muster_core::time::Timestamp;
@@ -11,7 +11,7 @@ async fn server(scene: &Scene) -> Server {
     scene.serve(&scene.credentials(node(1), 1)).await
 }
 
-/// Connects with these credentials; why the server refused them.
+/// Connects with these credentials, and returns why the server refused them.
 async fn refusal(server: &Server, credentials: Credentials) -> CertificateError {
     let client = ReloadableCredentials::new(credentials).unwrap();
     server.connect(client, Expected::AnyNode).await.expect_err("it should be refused");
@@ -26,7 +26,7 @@ async fn a_certificate_out_of_its_time() {
     let scene = Scene::new();
     let server = server(&scene).await;
     let yesterday = Timestamp(now().0 - 86_400_000);
-    // It holds from a day before it begins.
+    // A certificate is backdated by one day.
     let after_tomorrow = now().plus(2 * DAY);
     let old = scene.credentials_between(node(2), 2, Timestamp(0), yesterday);
     assert_eq!(refusal(&server, old).await, CertificateError::Expired);
@@ -46,7 +46,7 @@ async fn a_certificate_of_another_ca() {
     let server = server(&scene).await;
     let forged = impostor.credentials(node(2), 2).trusting(scene.trust()).unwrap();
     assert_eq!(refusal(&server, forged).await, CertificateError::Untrusted);
-    // And the other way round: whoever answers in the place of an agent.
+    // The reverse case: an impostor that responds in place of an agent.
     let impostors = impostor.serve(&impostor.credentials(node(1), 1)).await;
     let client = scene.live(node(2), 2);
     let error = impostors.connect(client, Expected::AnyNode).await.unwrap_err().to_string();
@@ -122,7 +122,7 @@ async fn tls_1_2_and_plain_http_and_garbage() {
         let refused = server.next().await.unwrap_err();
         assert!(matches!(refused, Refused::Protocol(_)), "{what}: {refused}");
         let mut answer = Vec::new();
-        // An alert at most; then the end, or a reset because of what was not read.
+        // At most an alert, followed by end of file, or by a reset because of unread data.
         let _ended = stream.read_to_end(&mut answer).await;
         assert!(answer.len() <= 7, "{what}: {answer:?}");
     }

@@ -1,4 +1,4 @@
-//! New certificates and new CAs, while connections stand.
+//! Certificate renewal and CA rotation while connections are open.
 
 use muster_core::id::NodeId;
 use muster_tls::{
@@ -41,7 +41,7 @@ async fn a_session_is_resumed_without_forgetting_who_it_is() {
     }
 }
 
-/// Credentials signed by a CA, with the CAs to show and those to trust.
+/// Credentials signed by a CA, with the CAs to present and those to trust.
 fn signed(
     by: &Authority,
     scene: &Scene,
@@ -65,11 +65,11 @@ async fn while_the_ca_is_replaced_old_and_new_know_each_other() {
     let new = Authority::generate(scene.cluster, now()).unwrap();
     let introduced = new.introduced_by(old, scene.cluster, now()).unwrap();
     let (old_ca, new_ca) = (old.certificate(), new.certificate());
-    // Has not heard of the new CA yet.
+    // Does not know the new CA yet.
     let behind = || signed(old, &scene, node(1), &[old_ca], &[old_ca]);
-    // Has heard of it, and has a certificate of it.
+    // Knows the new CA, and has a certificate from it.
     let ahead = || signed(&new, &scene, node(1), &[&introduced, old_ca], &[old_ca, new_ca]);
-    // The old one is gone for it.
+    // No longer trusts the old CA.
     let done = || signed(&new, &scene, node(1), &[new_ca], &[new_ca]);
     for (server, client, fits) in [
         (behind(), ahead(), true),

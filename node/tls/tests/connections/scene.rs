@@ -1,4 +1,4 @@
-//! A cluster's CA, and a listener that tells whom it let in.
+//! A cluster's CA, and a listener that reports the peers that it accepts.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -15,7 +15,7 @@ use tokio::sync::{Mutex, mpsc};
 pub const DAY: Duration = Duration::from_secs(24 * 3600);
 /// A test that hangs has failed.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// A peer that says nothing is given up after this in the tests.
+/// The handshake timeout in these tests.
 pub const HANDSHAKE: Duration = Duration::from_millis(300);
 
 #[expect(clippy::disallowed_methods, reason = "certificates are judged by the real clock")]
@@ -47,7 +47,7 @@ impl Scene {
         Trust::new(self.cluster, vec![self.authority.certificate().clone()])
     }
 
-    /// Credentials that hold from yesterday until tomorrow.
+    /// Credentials that are valid from yesterday until tomorrow.
     pub fn credentials(&self, subject: Subject, serial: u64) -> Credentials {
         self.credentials_between(subject, serial, Timestamp(now().0 - 86_400_000), now().plus(DAY))
     }
@@ -78,7 +78,7 @@ impl Scene {
 
 type Told = Result<Option<Identity>, Refused>;
 
-/// Lets everybody in who may come in, and echoes what they say.
+/// Accepts all valid peers, and echoes their data.
 pub struct Server {
     pub address: String,
     pub live: ReloadableCredentials,
@@ -107,7 +107,7 @@ impl Server {
                         Ok(accepted) => {
                             tell.send(Ok(accepted.identity)).await.unwrap();
                             let (mut read, mut write) = tokio::io::split(accepted.stream);
-                            // The client ends it.
+                            // The client closes the connection.
                             let _ended = tokio::io::copy(&mut read, &mut write).await;
                         }
                         Err(refused) => tell.send(Err(refused)).await.unwrap(),
@@ -118,13 +118,13 @@ impl Server {
         Self { address, live, told: Mutex::new(told), task }
     }
 
-    /// What became of the next connection.
+    /// The outcome of the next connection.
     pub async fn next(&self) -> Told {
         let mut told = self.told.lock().await;
         tokio::time::timeout(PATIENCE, told.recv()).await.expect("a connection in time").unwrap()
     }
 
-    /// Connects and hears its own word again: with TLS 1.3 a refused client only finds out when it reads.
+    /// Connects and reads an echo, because with TLS 1.3 a client learns of a refusal only when it reads.
     pub async fn connect(
         &self,
         client: ReloadableCredentials,

@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use super::DEFAULT_PORT;
 
-/// Where an agent can be reached.
+/// The address of an agent.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Address(String);
@@ -16,7 +16,7 @@ impl Address {
     /// Reads HOST:PORT, HOST, an IP address with or without a port.
     ///
     /// # Errors
-    /// A sentence that says what is accepted.
+    /// A message that states the accepted forms.
     pub fn parse(text: &str) -> Result<Self, String> {
         let wrong = || format!("'{text}' is not an address; write HOST:PORT, IP:PORT or [IPV6]:PORT");
         if let Ok(ip) = text.parse::<IpAddr>() {
@@ -32,7 +32,7 @@ impl Address {
             let legal = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
             !label.is_empty() && label.len() < 64 && label.chars().all(legal)
         };
-        // What ends in a number is meant to be an IP address.
+        // A host that ends in a number is meant to be an IP address.
         let last = host.trim_end_matches('.').rsplit('.').next().unwrap_or_default();
         let is_name = host.len() < 254 && host.trim_end_matches('.').split('.').all(is_label);
         if !is_name || last.chars().all(|c| c.is_ascii_digit()) {
@@ -47,7 +47,7 @@ impl Address {
         &self.0
     }
 
-    /// The address itself, if it is no name.
+    /// The socket address, unless the host is a name.
     #[must_use]
     pub fn ip(&self) -> Option<SocketAddr> {
         self.0.parse().ok()

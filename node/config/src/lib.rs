@@ -36,7 +36,7 @@ pub use traces::Traces;
 use ui::UiSection;
 pub use volumes::VolumesSection;
 
-/// Where the configuration is looked for.
+/// The default configuration file.
 pub const DEFAULT_PATH: &str = "/etc/muster/agent.toml";
 /// The timing of a new cluster.
 const DEFAULT_PROFILE: &str = "lan";
@@ -49,7 +49,7 @@ pub const DEFAULT_PORT: u16 = 7420;
 pub struct Config {
     /// This host.
     pub node: NodeSection,
-    /// Users, if they have listeners of their own.
+    /// Separate listeners for users.
     pub admin: AdminSection,
     /// Metrics and health.
     pub http: HttpSection,
@@ -61,7 +61,7 @@ pub struct Config {
     pub ingress: ingress::IngressSection,
     /// The DNS server.
     pub dns: dns::DnsSection,
-    /// Used by `init` only; afterwards timing is the cluster's.
+    /// Used by `init` only; afterwards the cluster's timing applies.
     pub timing: TimingSection,
     /// The guard.
     pub guard: GuardSection,
@@ -71,7 +71,7 @@ pub struct Config {
     pub traces: Traces,
     /// The storage for replicated volumes.
     pub volumes: VolumesSection,
-    /// Where it was read.
+    /// The source of each value.
     #[serde(skip)]
     origin: Origin,
 }
@@ -82,20 +82,20 @@ pub struct Config {
 pub struct NodeSection {
     /// Default: the host's name.
     pub name: Option<String>,
-    /// Where state is kept.
+    /// The directory for persistent state.
     pub data_dir: PathBuf,
-    /// Sockets and what may vanish at a reboot.
+    /// The directory for sockets and other files that need not survive a reboot.
     pub run_dir: PathBuf,
     /// gRPC (TCP) and heartbeats (UDP).
     #[serde(deserialize_with = "parse::one_or_more")]
     pub listen: Vec<SocketAddr>,
-    /// What others use, names or IP addresses; default: `listen`.
+    /// The names or IP addresses at which other nodes reach this one; default: `listen`.
     #[serde(deserialize_with = "parse::one_or_more")]
     pub advertise: Vec<Address>,
     /// The addresses at which clients reach this host's instances, at most one per family; default: the agent's first.
     #[serde(deserialize_with = "parse::one_or_more")]
     pub service_address: Vec<IpAddr>,
-    /// Where other agents are, should the cluster's own knowledge be outdated.
+    /// The addresses of other agents, in case those in the replicated state are outdated.
     #[serde(deserialize_with = "parse::one_or_more")]
     pub peers: Vec<Address>,
     /// auto, worker or witness.
@@ -123,7 +123,7 @@ impl Default for NodeSection {
     }
 }
 
-/// A role as it stands in the file.
+/// A role as it is written in the file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RoleName {
@@ -160,7 +160,7 @@ pub struct CapacitySection {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct AdminSection {
-    /// Where users are served, and they alone. Empty: on the addresses of `[node]`, with the other agents.
+    /// The addresses that serve only users. Empty: users share the addresses of `[node]` with the other agents.
     #[serde(deserialize_with = "parse::one_or_more")]
     pub listen: Vec<SocketAddr>,
 }
@@ -172,7 +172,7 @@ pub struct HttpSection {
     /// Empty: no HTTP.
     #[serde(deserialize_with = "parse::one_or_more")]
     pub listen: Vec<SocketAddr>,
-    /// Whether `/v1/status` tells addresses, labels and messages too.
+    /// Whether `/v1/status` also includes addresses, labels and messages.
     pub details: bool,
 }
 
@@ -208,7 +208,7 @@ pub struct LogSection {
     pub level: String,
     /// text or json.
     pub format: LogFormat,
-    /// Whether what tasks write goes to the host's journal, too.
+    /// Whether task output also goes to the host's journal.
     pub tasks_in_journal: bool,
 }
 
@@ -218,45 +218,41 @@ impl Default for LogSection {
     }
 }
 
-/// How log lines look.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable.
     #[default]
     Text,
-    /// For machines.
+    /// Machine-readable.
     Json,
 }
 
 /// Why a configuration is refused (exit 78).
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// It can't be read.
+    /// The file cannot be read.
     #[error("cannot read {}", path.display())]
     Read {
-        /// The file.
         path: PathBuf,
-        /// Why.
         #[source]
         source: std::io::Error,
     },
-    /// It isn't what is expected there.
+    /// The file or a variable cannot be parsed.
     #[error("{place}: {problem}{hint}")]
     Parse {
         /// File and line, or the variable.
         place: String,
-        /// What is wrong.
         problem: String,
-        /// The nearest known key, if one is near.
+        /// The closest known key, if there is a similar one.
         hint: String,
     },
-    /// What only the whole configuration shows to be wrong, with its place.
+    /// An error found by validating the whole configuration, with its location.
     #[error("{place}: {error}")]
     At {
         /// File and line, or the variable.
         place: String,
-        /// What is wrong.
         error: Box<ConfigError>,
     },
     /// A value can't be used.
@@ -266,10 +262,10 @@ pub enum ConfigError {
         key: &'static str,
         /// Its value.
         value: String,
-        /// What is wrong, and the remedy.
+        /// The cause and the remedy.
         problem: String,
     },
-    /// The name of the node.
+    /// The node's name is invalid.
     #[error("node.name: {0}")]
     Name(#[from] NameError),
     /// The timing violates LEASES.md's inequality.
@@ -278,7 +274,7 @@ pub enum ConfigError {
 }
 
 impl ConfigError {
-    /// The key that it is about.
+    /// The key that the error concerns.
     fn key(&self) -> Option<&'static str> {
         match self {
             Self::Value { key, .. } => Some(key),
@@ -302,7 +298,7 @@ impl Config {
         Ok(NodeName::new(&name)?)
     }
 
-    /// What others use to reach this agent, as it is written.
+    /// The addresses at which other nodes reach this agent, as configured.
     ///
     /// # Errors
     /// When a wildcard address would be advertised.
@@ -321,7 +317,7 @@ impl Config {
         }
     }
 
-    /// The same with what names lead to.
+    /// Like [`Self::advertised`], in a form that can resolve the names.
     ///
     /// # Errors
     /// As [`Self::advertised`].
@@ -329,7 +325,7 @@ impl Config {
         Ok(OwnAddresses { told: self.advertised()?, listen: self.node.listen.clone() })
     }
 
-    /// That others can't reach this host where it says to be.
+    /// The error for advertised addresses that other hosts cannot reach.
     #[must_use]
     pub fn nobody_reaches(&self, remedy: &str) -> ConfigError {
         let key = if self.node.advertise.is_empty() { "node.listen" } else { "node.advertise" };
@@ -361,7 +357,7 @@ impl Config {
         Ok(timing.validated()?)
     }
 
-    /// The timing of a cluster that is to be made: one that machines can keep.
+    /// The timing for a new cluster, which must be feasible on real machines.
     ///
     /// # Errors
     /// As [`Self::timing`], and a value that is too small.
@@ -369,7 +365,7 @@ impl Config {
         self.timing()?.feasible().map_err(|error| self.placed(error.into()))
     }
 
-    /// What to tell the operator whose configuration asks for another timing than the cluster has.
+    /// The warning for a configuration whose timing differs from the cluster's.
     #[must_use]
     pub fn timing_in_vain(&self, cluster: &Timing) -> Option<String> {
         let own =
@@ -381,10 +377,10 @@ impl Config {
         ))
     }
 
-    /// Checks what only the whole file can tell.
+    /// Performs the checks that need the whole configuration.
     ///
     /// # Errors
-    /// The first thing that is wrong, with its place.
+    /// The first error, with its location.
     pub fn check(&self) -> Result<(), ConfigError> {
         self.validate().map_err(|error| self.placed(error))
     }
@@ -457,7 +453,7 @@ impl Config {
         kept
     }
 
-    /// What the host has: configured, or measured.
+    /// The host's capacity: configured, or measured.
     #[must_use]
     pub fn capacity(&self) -> muster_core::spec::Resources {
         let cores = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);

@@ -8,9 +8,9 @@ use muster_text::{Node, Value};
 #[derive(Clone, Debug, Default)]
 pub struct Origin {
     path: PathBuf,
-    /// What the file says; none when it says nothing.
+    /// The parsed file; `None` if it sets nothing.
     file: Option<Node>,
-    /// The key that each one sets, and its name.
+    /// For each variable, the key that it sets and its name.
     variables: Vec<(String, String)>,
 }
 
@@ -24,8 +24,8 @@ impl Origin {
         self.variables.push((keys.join("."), name.to_owned()));
     }
 
-    /// Where `SECTION.KEY`, or something of `SECTION`, was set: the variable, or the file with its line. `None` when
-    /// nothing was read.
+    /// Where `SECTION.KEY`, or any key of `SECTION`, was set: the variable, or the file with its line. `None` when nothing was
+    /// read.
     pub(super) fn of(&self, key: &str) -> Option<String> {
         let is_meant = |set: &str| set == key || set.starts_with(&format!("{key}."));
         if let Some((_, name)) = self.variables.iter().find(|(set, _)| is_meant(set)) {

@@ -14,13 +14,13 @@ use super::ConfigError;
 use super::address::Address;
 use muster_base::loopback::{is_loopback, is_loopback_ip};
 
-/// How often names are resolved to see whether they lead elsewhere now. Until the others are told, no guard's heartbeats
-/// arrive here.
+/// How often names are resolved again to detect changed addresses. Until the other nodes learn of a change, no heartbeats arrive
+/// here.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// The same while a name leads nowhere.
+/// The same interval while a name cannot be resolved.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
-/// What the configuration says of them.
+/// The configured addresses of this host.
 #[derive(Clone, Debug)]
 pub struct OwnAddresses {
     pub(super) told: Vec<Address>,
@@ -28,7 +28,7 @@ pub struct OwnAddresses {
 }
 
 impl OwnAddresses {
-    /// What others are told, each HOST:PORT: IP addresses first.
+    /// The addresses to advertise, each HOST:PORT, with IP addresses first.
     ///
     /// # Errors
     /// A name that can't be resolved.
@@ -66,11 +66,11 @@ impl OwnAddresses {
         }
     }
 
-    /// Of what a name leads to, what others can use. Many a host has its own name on the loopback interface; what it
-    /// listens on says more then.
+    /// Selects the resolved addresses that other hosts can use. Many hosts resolve their own name to a loopback address; the
+    /// listening addresses are then more useful.
     fn usable(&self, resolved: BTreeSet<SocketAddr>) -> Vec<SocketAddr> {
         let serves = |found: &&SocketAddr| {
-            // A socket on [::] takes both families.
+            // A socket on [::] accepts both families.
             let is_any = |listen: &SocketAddr| listen.is_ipv6() && listen.ip().is_unspecified();
             self.listen.iter().any(|listen| listen.is_ipv4() == found.is_ipv4() || is_any(listen))
         };
@@ -100,14 +100,14 @@ impl OwnAddresses {
         }
     }
 
-    /// Waits until they are others than those; for ever if no name is among them.
+    /// Waits until the addresses differ from `old`. Never returns if none of them is a name.
     pub async fn changed(&self, old: &[String]) {
         if self.told.iter().all(|address| address.ip().is_some()) {
             std::future::pending::<()>().await;
         }
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
-            // A name server that is away for a while changes nothing.
+            // A temporary failure of the name server changes nothing.
             if self.now().await.is_ok_and(|now| now != old) {
                 return;
             }
@@ -115,7 +115,7 @@ impl OwnAddresses {
     }
 }
 
-/// The one address of this host that others may reach; none where there are several to choose from.
+/// The only address of this host that other hosts may be able to reach; `None` if there are several.
 #[must_use]
 pub fn only_address_of_host() -> Option<IpAddr> {
     let interfaces = nix::ifaddrs::getifaddrs().ok()?;

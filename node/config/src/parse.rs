@@ -12,7 +12,7 @@ use serde::de::{self, Deserialize, Deserializer, IntoDeserializer};
 
 use super::{Config, ConfigError, DEFAULT_PATH, Origin};
 
-/// What every variable begins with.
+/// The prefix of every variable.
 const PREFIX: &str = "MUSTER_";
 /// Sections that variables may set.
 const SECTIONS: [&str; 12] = [
@@ -38,7 +38,7 @@ const LISTS: [&str; 10] = [
 /// Reads the configuration. Without `path` the default file is read if it exists.
 ///
 /// # Errors
-/// [`ConfigError`] with the place.
+/// [`ConfigError`] with the location.
 pub fn load(path: Option<&Path>, variables: &[(String, String)]) -> Result<Config, ConfigError> {
     let chosen = path.unwrap_or(Path::new(DEFAULT_PATH));
     let bytes = match std::fs::read(chosen) {
@@ -50,13 +50,13 @@ pub fn load(path: Option<&Path>, variables: &[(String, String)]) -> Result<Confi
     read(chosen, &text, variables)
 }
 
-/// [`load`] with the file's text at hand; `path` is what errors call it.
+/// Like [`load`], given the file's text. `path` is used only in errors.
 ///
 /// # Errors
 /// As [`load`].
 pub fn read(path: &Path, text: &str, variables: &[(String, String)]) -> Result<Config, ConfigError> {
     let mut document = muster_text::parse_toml(text).map_err(|wrong| file_error(path, &wrong))?;
-    // The file alone first: only what stands in it has a line to name.
+    // Read the file alone first, because only its values have line numbers.
     let mut config: Config = document.read().map_err(|wrong| file_error(path, &wrong))?;
     let mut origin = Origin::new(path, document.root.clone());
     for (name, value) in variables {
@@ -70,7 +70,7 @@ pub fn read(path: &Path, text: &str, variables: &[(String, String)]) -> Result<C
         if let Some(keys) = keys_of(name) {
             document.root.set(&keys, value_of(&keys, value));
             origin.add_variable(&keys, name);
-            // One after the other, so that the message names the right one.
+            // Apply the variables one at a time, so that an error names the right one.
             config = document.read().map_err(|wrong| refused(name.clone(), said(&wrong), hint(&wrong)))?;
         }
     }
@@ -83,7 +83,7 @@ fn keys_of(name: &str) -> Option<Vec<String>> {
     (keys.len() > 1 && SECTIONS.contains(&keys[0].as_str())).then_some(keys)
 }
 
-/// `MUSTER_NODE_DATA_DIR` → `MUSTER_NODE__DATA_DIR`; none for what is right, or has nothing to do with the configuration.
+/// `MUSTER_NODE_DATA_DIR` → `MUSTER_NODE__DATA_DIR`; `None` for a name that is correct or unrelated to the configuration.
 fn misspelt(name: &str) -> Option<String> {
     let (section, rest) = name.strip_prefix(PREFIX)?.split_once('_')?;
     let is_one = |known: &[&str], word: &str| known.contains(&word.to_lowercase().as_str());
@@ -97,7 +97,7 @@ fn misspelt(name: &str) -> Option<String> {
     Some(format!("{PREFIX}{section}__{key}"))
 }
 
-/// A variable's text as a value: lists have commas.
+/// Converts a variable's text to a value. Lists are separated by commas.
 fn value_of(keys: &[String], text: &str) -> Value {
     let is_label = keys.get(1).is_some_and(|table| table == "labels");
     let is_list = !is_label && keys.last().is_some_and(|key| LISTS.contains(&key.as_str()));
@@ -141,7 +141,7 @@ fn file_error(path: &Path, wrong: &ParseError) -> ConfigError {
     refused(format!("{}:{}", path.display(), wrong.line), said(wrong), hint(wrong))
 }
 
-/// The library's words for a wrong address don't say what a right one is.
+/// The library's message for an invalid address does not state the accepted form.
 fn said(wrong: &ParseError) -> String {
     wrong
         .to_string()

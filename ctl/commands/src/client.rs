@@ -44,46 +44,45 @@ pub type Grpc = ClusterClient<Transport>;
 /// once, and not for each gRPC method.
 type Attempt<'a> = dyn Fn(Grpc, Duration) -> LocalBoxFuture<'a, Result<(), Status>> + 'a;
 
-/// An agent that accepts slowly is left for the next one on the first round through the endpoints; later
-/// rounds give it longer.
+/// The first round through the endpoints skips an agent that is slow to accept; later rounds allow more time.
 const CONNECT_FIRST: Duration = Duration::from_millis(300);
 const CONNECT_LATER: Duration = Duration::from_secs(2);
 /// The reason given for an agent that has not accepted the connection within these limits.
 const CONNECT_TIMED_OUT: &str = "connection timed out";
-/// The waits between two rounds double from the first to the longest.
+/// The delay between two rounds doubles from the first value up to the longest.
 const PAUSE_FIRST: Duration = Duration::from_millis(25);
 const PAUSE_LONGEST: Duration = Duration::from_millis(400);
-/// A try that had less time than this tells nothing by being cut off: what was said before it counts.
+/// A timeout of an attempt that had less time than this is not meaningful, so the previous error is reported.
 const FAIR_TRY: Duration = PAUSE_LONGEST;
-/// An agent that answers no ping for this long is given up: its host may be frozen or cut off.
+/// The connection is dropped if a ping gets no response in time: the agent's host may be frozen or partitioned.
 const PING_EVERY: Duration = Duration::from_secs(1);
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
-/// A worker passes no changes on; another agent does.
+/// The error code of a worker, which does not forward writes; another agent does.
 const WORKER_CODE: &str = "MU2034";
-/// The status of a large cluster is more than tonic's default of 4 MiB.
+/// The status of a large cluster exceeds tonic's default limit of 4 MiB.
 const MAX_MESSAGE_BYTES: usize = 64 * 1024 * 1024;
 
-/// How far this command's last write got; says what a Ctrl-C means.
+/// The progress of this command's last write, which determines the effect of Ctrl-C.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteState {
-    /// Nothing was sent that changes anything.
+    /// No write has been sent.
     None,
     /// Sent, and not known to be applied or refused.
     Sent,
-    /// A command runs beside a task, and ends with this one.
+    /// A command is running in a task's environment, and terminates when this process does.
     Exec,
-    /// Acknowledged: it stays, whatever happens to this command.
+    /// Acknowledged: the write persists even if this command is interrupted.
     Acknowledged,
-    /// The terminal is an editor's, and so is a Ctrl-C.
+    /// An editor has the terminal and handles Ctrl-C.
     Editing,
 }
 
 /// The connection to the cluster.
 pub struct Client {
     endpoints: Vec<Endpoint>,
-    /// Shown to agents on other hosts.
+    /// The credentials presented to agents on other hosts.
     live: Option<ReloadableCredentials>,
-    /// Which of `endpoints` is tried next.
+    /// The index in `endpoints` of the next one to try.
     next: usize,
     connected: Option<Grpc>,
     /// Replaces the network, in an agent that calls itself.
@@ -92,9 +91,9 @@ pub struct Client {
     filter: Option<fn(Transport) -> Transport>,
     /// Records why the current connection ended.
     disconnect: DisconnectWatch,
-    /// Whether an agent has ever answered: then losing it means waiting, not giving up.
+    /// Whether an agent has ever responded. If so, a lost connection is retried instead of failing the command.
     answered: bool,
-    /// Whether an agent that is not there yet is worth waiting for.
+    /// Whether to wait for an agent that has not started yet.
     patient: bool,
     /// Whether an attempt of the current call may have been carried out.
     in_doubt: bool,
@@ -109,8 +108,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client of these agents (at least one) whose calls end `limit` from now. Connects when first used; without
-    /// credentials only to agents of this host.
+    /// Creates a client for these agents (at least one) whose calls time out `limit` from now. It connects on first use; without
+    /// credentials, only to agents on this host.
     pub fn new(
         endpoints: Vec<Endpoint>,
         live: Option<ReloadableCredentials>,
@@ -140,7 +139,7 @@ impl Client {
         }
     }
 
-    /// The same once more, for what goes on beside: it may turn to another agent by itself.
+    /// Returns a copy for concurrent calls, which can fail over to another agent independently.
     pub fn another(&self) -> Self {
         Self {
             endpoints: self.endpoints.clone(),
@@ -156,38 +155,38 @@ impl Client {
         }
     }
 
-    /// Leaves Ctrl-C to an editor, or takes it back.
+    /// Sets whether an editor handles Ctrl-C.
     pub fn set_editing(&self, editing: bool) {
         self.writes.set(if editing { WriteState::Editing } else { WriteState::None });
     }
 
-    /// How long the command may take, from its start.
+    /// The timeout of the command, counted from its start.
     pub fn limit(&self) -> Duration {
         self.limit
     }
 
-    /// When the command's time is over.
+    /// The time at which the command times out.
     pub fn deadline(&self) -> Instant {
         self.deadline
     }
 
-    /// Gives the command another limit, counted from now.
+    /// Sets a new timeout, counted from now.
     pub fn set_limit(&mut self, limit: Duration) {
         self.limit = limit;
         self.deadline = Instant::now() + limit;
     }
 
-    /// From now on, waits for an agent to come up too.
+    /// Makes later calls wait for an agent to start.
     pub fn be_patient(&mut self) {
         self.patient = true;
     }
 
-    /// Whether the cluster may still answer, because an agent has, or because that is what is waited for.
+    /// Whether a response can still be expected: an agent has responded before, or the command waits for one to start.
     pub fn is_worth_waiting(&self) -> bool {
         self.answered || self.patient
     }
 
-    /// Whether an act of this command was acknowledged.
+    /// Whether a write of this command was acknowledged.
     pub fn has_acted(&self) -> bool {
         self.writes.get() == WriteState::Acknowledged
     }
@@ -207,7 +206,7 @@ impl Client {
         std::mem::replace(&mut self.idempotency, idempotency)
     }
 
-    /// The id of the next write. Retries of one write share it.
+    /// The ID of the next write. Retries of one write share it.
     fn next_request(&mut self, message: &impl prost::Message) -> Option<RequestId> {
         if let Some(idempotency) = &mut self.idempotency {
             return Some(idempotency.next_id(|| message.encode_to_vec()));
@@ -216,7 +215,7 @@ impl Client {
         Some(self.request)
     }
 
-    /// Makes a write and remembers how far it got.
+    /// Sends a write and records its progress.
     async fn write<Req, Rep, F, Fut>(&mut self, request: Req, rpc: F) -> Result<Rep, Failure>
     where
         Req: Clone,
@@ -226,7 +225,7 @@ impl Client {
         self.write_or_plan(false, request, rpc).await
     }
 
-    /// The same for a request that has its own field `dry_run`.
+    /// Like `write`, for a request that has its own field `dry_run`.
     async fn write_or_plan<Req, Rep, F, Fut>(
         &mut self,
         dry_run: bool,
@@ -285,7 +284,7 @@ impl Client {
                     Err(Try::CutShort) => return Err(round.told_last().unwrap_or_else(|| self.no_answer())),
                     Err(Try::Again(why)) => why,
                 },
-                // The deadline has interrupted the connection, so the agent's last answer still applies.
+                // The deadline has interrupted the connection, so the agent's last response still applies.
                 Err(_) if Instant::now() >= self.deadline && round.was_told() => {
                     return Err(round.told_last().unwrap_or_else(|| self.no_answer()));
                 }
@@ -296,7 +295,7 @@ impl Client {
             self.next = (self.next + 1) % self.endpoints.len();
             let round_is_over = round.add(endpoint, failed);
             if round_is_over {
-                // Only a retry can tell the result of a write whose response was lost.
+                // Only a retry can determine the result of a write whose response was lost.
                 let needs_result = self.in_doubt && self.writes.get() == WriteState::Sent;
                 let may_answer = round.worth_waiting() || round.has_skipped_slow_agent();
                 if round.is_unsupported_everywhere()
@@ -315,7 +314,7 @@ impl Client {
         }
     }
 
-    /// An agent could not be reached, or does not let this user in.
+    /// Classifies a connection failure: the agent was unreachable, or it rejected this user.
     fn unreachable(&self, why: String) -> Again {
         let own = self.live.as_ref().map(|live| live.credentials().identity().ends.0);
         let explain = |(cause, expires_ms)| rejection::reason(cause, expires_ms, crate::clock::wall_ms());
@@ -352,10 +351,10 @@ impl Client {
     }
 
     async fn try_once(&mut self, grpc: Grpc, attempt: &Attempt<'_>) -> Result<(), Try> {
-        // The agent should not go on for a client that has left.
+        // The agent should stop processing the request once the client has given up.
         let timeout = self.deadline.saturating_duration_since(Instant::now()) + PAUSE_LONGEST;
         let is_fair = Instant::now() + FAIR_TRY <= self.deadline;
-        // An agent that calls itself has this version, and a scoped token may not ask it for its level.
+        // An agent that calls itself has this version, and a scoped token may not query its feature level.
         let has_conditions =
             self.conditions.is_some() && self.writes.get() == WriteState::Sent && self.in_process.is_none();
         let calls = async move {
@@ -410,10 +409,10 @@ impl Client {
     }
 }
 
-/// What one try led to.
+/// The result of one attempt.
 enum Try {
     Again(Again),
-    /// The caller's time was over before the agent could be expected to answer.
+    /// The caller's timeout expired before a response could be expected.
     CutShort,
     Final(Failure),
 }
@@ -423,7 +422,7 @@ fn random_client() -> u64 {
     getrandom::u64().unwrap_or(1).max(1)
 }
 
-/// Connects: encrypted, and with both sides known, to other hosts; as it is to the socket of this one.
+/// Connects with mutual TLS to other hosts, and without encryption to the local socket.
 fn connect_to<'a>(
     endpoint: &'a Endpoint,
     live: Option<&ReloadableCredentials>,
@@ -451,7 +450,7 @@ fn connect_to<'a>(
     })
 }
 
-/// The last cause of an error: 'connection refused', not 'transport error'.
+/// The root cause of an error: 'connection refused', not 'transport error'.
 fn innermost(error: &dyn Error) -> String {
     let mut error = error;
     while let Some(source) = error.source() {
@@ -464,7 +463,7 @@ fn innermost(error: &dyn Error) -> String {
     }
 }
 
-/// The library for TLS names a page of its manual for programmers.
+/// Removes the link to developer documentation that the TLS library appends to its errors.
 fn without_manual(text: &str) -> &str {
     text.split_once(": https://").map_or(text, |(text, _)| text)
 }
@@ -473,7 +472,7 @@ fn metadata<'a>(status: &'a Status, key: &str) -> Option<&'a str> {
     status.metadata().get(key).and_then(|value| value.to_str().ok()).filter(|value| !value.is_empty())
 }
 
-/// Whether the status was made here because the connection failed, not sent by an agent.
+/// Whether the status was generated locally by a connection failure, and not sent by an agent.
 fn is_transport(status: &Status) -> bool {
     let lost = matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Cancelled | Code::Internal);
     lost && metadata(status, "muster-code").is_none()

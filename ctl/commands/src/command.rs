@@ -151,13 +151,13 @@ fn only_in_program() -> Failure {
     Failure::Usage("this subcommand is available only in the musterctl program".to_owned())
 }
 
-/// Each name once, in the order in which they were typed.
+/// Removes duplicate names, keeping their order.
 fn each_once(names: &[String]) -> Vec<String> {
     let mut seen = BTreeSet::new();
     names.iter().filter(|name| seen.insert(name.as_str())).cloned().collect()
 }
 
-/// Of `NAME [NAME…] LAST`, the names and the last one; `what` that says.
+/// Splits `NAME [NAME…] LAST` into the names and the last argument, which `what` describes in the error.
 fn names_and_last<'a>(typed: &'a [String], what: &str) -> Result<(&'a [String], &'a str), Failure> {
     match typed.split_last() {
         Some((last, names @ [_, ..])) => Ok((names, last)),
@@ -165,7 +165,7 @@ fn names_and_last<'a>(typed: &'a [String], what: &str) -> Result<(&'a [String], 
     }
 }
 
-/// Names in a sentence.
+/// Joins names for use in a sentence.
 fn listed(names: &[String]) -> String {
     match names {
         [] => String::new(),
@@ -174,10 +174,10 @@ fn listed(names: &[String]) -> String {
     }
 }
 
-/// What changes a label or note: its key, and its value unless it is removed.
+/// A change to a label or annotation: its key, and its value unless it is removed.
 type Assignment = (String, Option<String>);
 
-/// Of `NAME [NAME…] KEY=VALUE|KEY-…`, what follows the first name: more names, and what is to change.
+/// Splits `NAME [NAME…] KEY=VALUE|KEY-…` into the names and the assignments.
 fn assignments(first: &str, rest: &[String]) -> Result<(Vec<String>, Vec<Assignment>), Failure> {
     let more = rest.iter().take_while(|text| !text.contains('=') && !text.ends_with('-')).count();
     let (names, changes) = rest.split_at(more);

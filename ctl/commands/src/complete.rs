@@ -15,12 +15,12 @@ use crate::client::{Client, WriteState};
 use crate::context::{self, Endpoint, Environment};
 use crate::local;
 
-/// Names a shell when it is the shell that asks.
+/// Holds the name of the shell when a shell requests completions.
 pub const VARIABLE: &str = "MUSTERCTL_COMPLETE";
-/// Who presses TAB waits no longer.
+/// The timeout for a completion.
 const PATIENCE: Duration = Duration::from_millis(700);
 
-/// Answers a shell and ends; returns where none asks.
+/// If a shell requests completions, prints them and exits. Otherwise returns.
 pub fn answer_a_shell() {
     CompleteEnv::with_factory(Cli::command).var(VARIABLE).complete();
 }
@@ -69,7 +69,7 @@ pub fn nodes() -> Vec<CompletionCandidate> {
     names(|status| status.nodes.iter().map(|node| node.name.clone()).collect())
 }
 
-/// What `wait` waits for.
+/// The arguments that `wait` accepts.
 pub fn awaited() -> Vec<CompletionCandidate> {
     names(|status| {
         let services = status.services.iter().map(|service| format!("service/{}", service.name));
@@ -83,9 +83,9 @@ fn names(of: impl Fn(&pb::ClusterStatus) -> Vec<String>) -> Vec<CompletionCandid
     names.into_iter().map(CompletionCandidate::new).collect()
 }
 
-/// Without an answer nothing is offered: a TAB is no place for errors.
+/// Returns `None` on any failure, because completion must not print errors.
 fn status() -> Option<pb::ClusterStatus> {
-    // The shell's words come behind the first `--`.
+    // The command line being completed follows the first `--`.
     let typed: Vec<String> = local::arguments().into_iter().skip_while(|word| word != "--").collect();
     let endpoints: Vec<Endpoint> =
         values(&typed, "--endpoint").iter().filter_map(|text| Endpoint::parse(text).ok()).collect();
@@ -103,7 +103,7 @@ fn status() -> Option<pb::ClusterStatus> {
     })
 }
 
-/// The values of an option, behind it or after its `=`.
+/// The values of an option, given as the next word or after `=`.
 fn values(typed: &[String], option: &str) -> Vec<String> {
     let behind = typed.iter().zip(typed.iter().skip(1)).filter(|(word, _)| *word == option);
     let behind = behind.map(|(_, value)| value.clone());

@@ -17,13 +17,13 @@ use crate::local;
 
 pub mod configured;
 
-/// How long [`nobody_listens`] waits for an agent to take a connection.
+/// How long [`nobody_listens`] waits for an agent to accept a connection.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The port of agents.
 pub const DEFAULT_PORT: u16 = 7420;
 /// The local agent's socket.
 pub const LOCAL_SOCKET: &str = "/run/muster/api.sock";
-/// Below the home directory.
+/// Relative to the home directory.
 const CONFIG_PATH: &str = ".config/muster/config.toml";
 
 /// One agent's address.
@@ -45,10 +45,10 @@ impl fmt::Display for Endpoint {
 }
 
 impl Endpoint {
-    /// Reads `HOST`, `HOST:PORT`, `[IPV6]:PORT`, `unix:PATH` or an absolute path.
+    /// Parses `HOST`, `HOST:PORT`, `[IPV6]:PORT`, `unix:PATH` or an absolute path.
     ///
     /// # Errors
-    /// A sentence that says what is accepted.
+    /// A message that lists the accepted forms.
     pub fn parse(text: &str) -> Result<Self, String> {
         let wrong =
             || format!("'{text}' is not an endpoint; write HOST, HOST:PORT, [IPV6]:PORT or unix:PATH");
@@ -75,63 +75,53 @@ impl Endpoint {
     }
 }
 
-/// Why it is not known where the agents are.
+/// An error in resolving the context.
 #[derive(Debug, thiserror::Error)]
 pub enum ContextError {
     /// The file cannot be read.
     #[error("{}: {source}", path.display())]
     Read {
-        /// Which.
         path: PathBuf,
-        /// Why.
         source: std::io::Error,
     },
-    /// The file is wrong.
+    /// The file has a syntax error.
     #[error("{}:{line}: {message}", path.display())]
     Syntax {
-        /// Which.
         path: PathBuf,
         /// The line, from 1.
         line: usize,
-        /// What is wrong.
         message: String,
     },
-    /// An endpoint in it is wrong.
+    /// The file has an invalid endpoint.
     #[error("{}: endpoints: {message}", path.display())]
     Endpoint {
-        /// Which file.
         path: PathBuf,
-        /// What is wrong.
         message: String,
     },
     /// A file without endpoints.
     #[error("{}: 'endpoints' is empty", path.display())]
     Empty {
-        /// Which.
         path: PathBuf,
     },
-    /// The key or certificates in it are wrong.
+    /// The file has an invalid key or certificate.
     #[error("{}: {message}", path.display())]
     Credentials {
-        /// Which file.
         path: PathBuf,
-        /// What is wrong.
         message: String,
     },
     /// No context of that name.
     #[error("there is no context '{name}' in {}{}", path.display(), .nearest.as_ref().map(|n| format!("; did you mean '{n}'?")).unwrap_or_default())]
     Unknown {
-        /// The name.
         name: String,
         /// The user's configuration.
         path: PathBuf,
-        /// What was probably meant.
+        /// The most similar existing name.
         nearest: Option<String>,
     },
 }
 
 impl ContextError {
-    /// What to do about it.
+    /// The suggested remedy.
     pub fn hint(&self) -> &'static str {
         match self {
             Self::Read { .. } => "specify an existing file or context, or use --endpoint HOST:PORT",
@@ -149,7 +139,7 @@ impl ContextError {
 /// No suggestion is made for a longer name, because the cost of the comparison grows with its length.
 const MAX_SUGGESTED_NAME_BYTES: usize = 255;
 
-/// The name that was probably meant.
+/// The known name that is most similar to `name`.
 pub fn nearest_name<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<String> {
     if name.len() > MAX_SUGGESTED_NAME_BYTES {
         return None;
@@ -161,7 +151,7 @@ pub fn nearest_name<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Opt
     nearest_known_key(name, &known).map(str::to_owned)
 }
 
-/// What the process was given by its environment.
+/// The environment variables that select the context.
 #[derive(Clone, Debug, Default)]
 pub struct Environment {
     /// `MUSTER_CONTEXT`.
@@ -171,7 +161,7 @@ pub struct Environment {
 }
 
 impl Environment {
-    /// Reads the process's own.
+    /// Reads them from the environment of this process.
     pub fn read() -> Self {
         let context = local::variable("MUSTER_CONTEXT");
         Self { context, home: local::variable_os("HOME").map(PathBuf::from) }
@@ -192,12 +182,12 @@ struct ContextFile {
     trusted: Option<String>,
 }
 
-/// Where the agents are, and who asks.
+/// The agents' addresses and the caller's credentials.
 #[derive(Debug)]
 pub struct Target {
     /// Never empty.
     pub endpoints: Vec<Endpoint>,
-    /// What is shown to agents on other hosts.
+    /// The credentials presented to agents on other hosts.
     pub credentials: Option<Credentials>,
     /// The file that they came from, if it holds this context alone.
     pub file: Option<PathBuf>,
@@ -208,18 +198,18 @@ impl Target {
         Self { endpoints, credentials: None, file: None }
     }
 
-    /// Whether an agent is called that wants a certificate, and there is none.
+    /// Returns an endpoint that requires a certificate, if the context has none.
     pub fn lacks_credentials(&self) -> Option<&Endpoint> {
         let is_remote = |endpoint: &&Endpoint| matches!(endpoint, Endpoint::Tcp(_));
         self.endpoints.iter().find(is_remote).filter(|_| self.credentials.is_none())
     }
 }
 
-/// Without a certificate an agent on another host has nothing to say, but one that isn't there is another mistake.
+/// Returns an error if no endpoint accepts a connection, which is a different mistake from a missing certificate.
 pub async fn nobody_listens(endpoints: &[Endpoint]) -> Option<Failure> {
     let mut tried = Vec::new();
     for endpoint in endpoints {
-        // A socket of this host needs no certificate, so it is not why one is missed.
+        // A local socket needs no certificate, so it is not the reason why one is required.
         let Endpoint::Tcp(address) = endpoint else { return None };
         let why = match tokio::time::timeout(LOOK_TIMEOUT, TcpStream::connect(address)).await {
             Ok(Ok(_)) => return None,
@@ -239,7 +229,7 @@ struct UserConfig {
     contexts: BTreeMap<String, NamedContext>,
 }
 
-/// A context of the user's configuration: written there, or a file of its own.
+/// A context in the user's configuration: defined inline, or in a separate file.
 #[derive(Clone, Default, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table: { file = \"NAME.toml\" }")]
 struct NamedContext {
@@ -249,10 +239,10 @@ struct NamedContext {
     trusted: Option<String>,
 }
 
-/// Finds out where the agents are, and who asks.
+/// Resolves the agents' addresses and the caller's credentials.
 ///
 /// # Errors
-/// [`ContextError`] when a named context or file is missing or wrong.
+/// [`ContextError`] if a named context or file is missing or invalid.
 pub fn target(
     given: &[Endpoint],
     context: Option<&str>,
@@ -280,7 +270,7 @@ fn found(context: Option<&str>, environment: &Environment) -> Result<Target, Con
     Ok(Target::without_credentials(vec![Endpoint::Unix(PathBuf::from(LOCAL_SOCKET))]))
 }
 
-/// A context by name; what looks like a path, or names a file that exists, is a file.
+/// Looks up a context by name. A name that looks like a path, or that names an existing file, is read as a file.
 fn named(name: &str, config_path: &Path) -> Result<Target, ContextError> {
     let path = Path::new(name);
     if name.contains('/') || path.extension().is_some_and(|e| e == "toml") || local::is_file(path) {
@@ -306,7 +296,7 @@ fn of_config(config: &UserConfig, name: &str, path: &Path) -> Result<Target, Con
     })?;
     let NamedContext { file, endpoints, credentials, trusted } = found.clone();
     match file {
-        // Beside the configuration, unless the path is absolute.
+        // A relative path is resolved against the directory of the configuration file.
         Some(file) => of_file(&path.parent().unwrap_or(path).join(file)),
         None => checked(&ContextFile { endpoints, credentials, trusted }, path),
     }

@@ -6,26 +6,25 @@ use std::path::{Path, PathBuf};
 use crate::failure::Failure;
 use crate::local;
 
-/// What is tried without VISUAL and EDITOR: the system's choice first.
+/// The editors that are tried if `VISUAL` and `EDITOR` are unset, starting with the system's default.
 const EDITORS: [&str; 5] = ["sensible-editor", "editor", "nano", "vim", "vi"];
 
-/// A file of its own for the editor; removed at the end unless it is kept.
+/// A temporary file for the editor; removed on drop unless it is kept.
 struct Draft(PathBuf);
 
-/// What the operator made of a text.
+/// The result of editing a text.
 pub struct Edited {
-    /// What the file holds now, in the editor's encoding.
+    /// The new contents of the file, in the editor's encoding.
     pub bytes: Vec<u8>,
     draft: Draft,
 }
 
 impl Edited {
-    /// Where it stands.
     pub fn path(&self) -> &Path {
         &self.draft.0
     }
 
-    /// Leaves the file there, and says where: the operator's work is not lost because of a mistake in it.
+    /// Keeps the file and returns its path, so that a mistake in it does not cost the operator's edits.
     pub fn keep(self) -> PathBuf {
         let path = self.draft.0.clone();
         std::mem::forget(self.draft);
@@ -35,14 +34,14 @@ impl Edited {
 
 impl Drop for Draft {
     fn drop(&mut self) {
-        // It may be gone already; a draft left behind does no harm.
+        // The file may already be removed; a leftover draft is harmless.
         if let Err(error) = local::remove_file(&self.0) {
             drop(error);
         }
     }
 }
 
-/// The text as the operator left it. Beforehand it stands in a new file that only this user can read.
+/// Writes the text to a new file that only this user can read, opens it in the editor, and returns the result.
 ///
 /// # Errors
 /// When there is no editor, or it fails.
@@ -54,7 +53,7 @@ pub fn edit(name: &str, text: &str) -> Result<Edited, Failure> {
     Ok(Edited { bytes, draft })
 }
 
-/// The user's own editor, else one that hosts have: sudo drops the variables.
+/// The user's own editor, or else a commonly installed one, because sudo drops the variables.
 fn editor() -> Result<String, Failure> {
     let wished = ["VISUAL", "EDITOR"].into_iter().filter_map(local::variable);
     if let Some(editor) = wished.into_iter().find(|editor| !editor.trim().is_empty()) {

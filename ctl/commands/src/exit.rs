@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-/// How the command ended.
+/// The exit status of the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
     /// Done, or nothing to do.
@@ -11,7 +11,7 @@ pub enum Exit {
     Failed,
     /// `plan`: there are changes; `check`: something needs attention.
     Attention,
-    /// Wrong usage.
+    /// A usage error.
     Usage,
     /// No agent could be reached.
     NoAgent,
@@ -19,7 +19,7 @@ pub enum Exit {
     TryAgain,
     /// Not allowed.
     Denied,
-    /// A file or configuration is wrong.
+    /// A file or configuration is invalid.
     BadFile,
     /// No such item.
     NotFound,
@@ -31,14 +31,14 @@ pub enum Exit {
     Exists,
     /// Timed out.
     TimedOut,
-    /// Ctrl-C: the waiting ended, the act goes on.
+    /// Ctrl-C: the wait was interrupted, and the operation continues.
     Interrupted,
-    /// That of the command that was run beside a task, or of the run of a job.
+    /// The exit status of the command of `service exec`, or of a job's run.
     OfCommand(u8),
 }
 
 impl Exit {
-    /// All of the command's own.
+    /// All statuses except `OfCommand`.
     pub const ALL: [Self; 14] = [
         Self::Done,
         Self::Failed,
@@ -56,7 +56,7 @@ impl Exit {
         Self::Interrupted,
     ];
 
-    /// The number that the process ends with.
+    /// The numeric exit status.
     pub fn code(self) -> u8 {
         match self {
             Self::Done => 0,
@@ -77,7 +77,7 @@ impl Exit {
         }
     }
 
-    /// The status that an agent names in `muster-exit`; one that this version does not know is a failure.
+    /// The status that an agent specifies in `muster-exit`; one that this version does not know is a failure.
     pub fn from_agent(text: &str) -> Self {
         let code = text.trim().parse::<u8>().ok();
         Self::ALL

@@ -29,19 +29,18 @@ impl WriteOutcome {
     }
 }
 
-/// Why a command did not do what was asked.
+/// The reason why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// An agent answered with an error.
+    /// An agent returned an error.
     #[error("{message}")]
     Remote {
         /// The stable code.
         code: String,
-        /// What happened.
         message: String,
-        /// What to do about it.
+        /// The suggested remedy.
         hint: Option<String>,
-        /// The status that the agent wants.
+        /// The exit status that the agent specifies.
         exit: Exit,
     },
     /// No agent could be reached.
@@ -50,51 +49,48 @@ pub enum Failure {
         /// Each endpoint and why it failed.
         tried: Vec<(String, String)>,
     },
-    /// An agent on another host wants a certificate.
+    /// An agent on another host requires a certificate.
     #[error("{endpoint} requires a client certificate, but none is configured")]
     NoCertificate {
-        /// Where.
         endpoint: String,
     },
     /// An agent does not accept the certificate.
     #[error("{endpoint}: {why}")]
     Rejected {
-        /// Where.
         endpoint: String,
-        /// What is wrong with it.
         why: String,
     },
-    /// The time was over.
+    /// The timeout expired.
     #[error("timed out after {}, still waiting for {}", time_format::limit(time_format::as_ms(*.limit)), .waiting_for.join("; "))]
     TimedOut {
-        /// How long was waited.
+        /// The timeout.
         limit: Duration,
-        /// What for.
+        /// The conditions that were not met.
         waiting_for: Vec<String>,
-        /// Whether an act was taken that goes on without us.
+        /// Whether an operation was started that continues after this command exits.
         goes_on: bool,
     },
-    /// What was waited for cannot happen any more.
+    /// The awaited condition can no longer be met.
     #[error("{message}")]
     Ended {
-        /// What happened instead.
+        /// The actual outcome.
         message: String,
-        /// What to do about it.
+        /// The suggested remedy.
         hint: Option<String>,
     },
     /// Ctrl-C.
     #[error("interrupted: {0}")]
     Interrupted(&'static str),
-    /// A dangerous act without `--yes`.
+    /// A dangerous operation without `--yes`.
     #[error("{act}; confirmation is required")]
     Unconfirmed {
-        /// What would happen.
+        /// A description of the operation.
         act: String,
     },
-    /// The operator said no.
+    /// The operator declined the confirmation.
     #[error("nothing was changed: the operation was not confirmed")]
     Declined,
-    /// A service file is wrong.
+    /// A service file is invalid.
     #[error(transparent)]
     File(#[from] FileError),
     /// A file of another program cannot be imported.
@@ -105,43 +101,40 @@ pub enum Failure {
         /// The remedy.
         hint: &'static str,
     },
-    /// Where to go could not be found out.
+    /// The context could not be resolved.
     #[error(transparent)]
     Context(#[from] ContextError),
-    /// Wrong usage that the parser of arguments cannot see.
+    /// A usage error that the argument parser cannot detect.
     #[error("{0}")]
     Usage(String),
-    /// Nothing of that name.
+    /// No object has that name.
     #[error("there is no {what} {name}{}", nearest_text(.nearest))]
     NoSuch {
-        /// Of what.
+        /// The kind of object.
         what: &'static str,
-        /// The name.
         name: String,
-        /// A name that is much like it.
+        /// The most similar existing name.
         nearest: Option<String>,
     },
     /// The cluster has lost its quorum.
     #[error("{0}")]
     NoQuorum(String),
-    /// An answer that this version cannot read.
+    /// A response that this version cannot read.
     #[error("cannot read the agent's response: {0}")]
     Unreadable(String),
     /// The editor failed.
     #[error("{0}")]
     Editor(String),
-    /// What was edited was not taken; the text is not lost.
+    /// The edited text was rejected, and is kept in a file.
     #[error("{failure}")]
     Edited {
-        /// Why.
         failure: Box<Failure>,
-        /// Where the text is.
+        /// The path of that file.
         kept: std::path::PathBuf,
     },
     /// The command failed after a write that was or may have been applied. It has the code and exit status of its cause.
     #[error("{failure}{}", outcome_text(.failure, *.outcome))]
     AfterWrite {
-        /// The cause.
         failure: Box<Failure>,
         /// The effect of the write.
         outcome: WriteOutcome,
@@ -154,12 +147,11 @@ pub enum Failure {
         /// The exit status.
         exit: Exit,
     },
-    /// Reading or writing here failed.
+    /// A local read or write failed.
     #[error("{doing}: {source}")]
     Io {
-        /// What was being done.
+        /// The operation that failed.
         doing: &'static str,
-        /// Why it failed.
         source: std::io::Error,
     },
 }
@@ -185,7 +177,7 @@ fn nearest_text(nearest: &Option<String>) -> String {
 }
 
 impl Failure {
-    /// The status to end with.
+    /// The exit status.
     pub fn exit(&self) -> Exit {
         match self {
             Self::Remote { exit, .. } | Self::Backup { exit, .. } => *exit,
@@ -236,7 +228,7 @@ impl Failure {
         }
     }
 
-    /// What to do about it.
+    /// The suggested remedy.
     pub fn hint(&self) -> Option<String> {
         match self {
             Self::Remote { hint, .. } | Self::Ended { hint, .. } => hint.clone(),
@@ -301,7 +293,7 @@ impl Failure {
         }
     }
 
-    /// Whether the cluster could not answer just now: no leader, no quorum, no agent, no time.
+    /// Whether the cluster is temporarily unavailable: no leader, no quorum, no reachable agent, or a timeout.
     pub fn is_unanswered(&self) -> bool {
         matches!(self.exit(), Exit::NoAgent | Exit::TryAgain | Exit::NoQuorum | Exit::TimedOut)
     }

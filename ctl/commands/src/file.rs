@@ -21,63 +21,56 @@ mod task_files;
 
 /// The name that stands for stdin.
 const STDIN: &str = "-";
-/// What it is called in messages.
+/// The name of stdin in messages.
 const STDIN_NAME: &str = "stdin";
-/// More than this is no service file.
+/// The maximum size of a service file.
 const MAX_BYTES: u64 = 16 * 1024 * 1024;
 
-/// What is wrong with a service file.
+/// An error in a service file.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error("{file}: {source}")]
     Read {
-        /// Which.
         file: String,
-        /// Why.
         source: std::io::Error,
     },
-    /// It is no TOML, JSON or YAML, or has a wrong key or value.
+    /// The file is not valid TOML, JSON or YAML, or has an invalid key or value.
     #[error("{file}:{}: {}", .wrong.line, told(.wrong))]
     Syntax {
-        /// Which file.
         file: String,
-        /// What is wrong, and where.
+        /// The error and its position.
         wrong: ParseError,
     },
-    /// A declaration makes no sense.
+    /// A service spec is invalid.
     #[error("{file}:{line}: service {service}: {}: {}", error.path, error.problem)]
     Spec {
-        /// Which file.
         file: String,
         /// The line, from 1.
         line: usize,
-        /// The service, or its place in the file.
+        /// The service's name, or its position in the file.
         service: String,
-        /// What is wrong.
         error: SpecError,
     },
-    /// The same service twice.
+    /// A service is defined twice.
     #[error("{file}:{line}: service {service} is defined twice, first at {first}")]
     Duplicate {
         /// The second file.
         file: String,
         /// The line, from 1.
         line: usize,
-        /// The service.
         service: String,
         /// FILE:LINE of the first.
         first: String,
     },
-    /// No services in it.
+    /// The file has no services.
     #[error("{file}:1: service: the file defines no service")]
     Empty {
-        /// Which.
         file: String,
     },
 }
 
-/// In the same words as what is wrong with a declaration.
+/// Formats a parse error like an error in a service spec.
 fn told(wrong: &ParseError) -> String {
     match wrong.path.as_slice() {
         [_, service] => format!("service {service}: {}", wrong.problem),
@@ -87,12 +80,12 @@ fn told(wrong: &ParseError) -> String {
 }
 
 impl FileError {
-    /// The status to end with: a file that is wrong, or is not there.
+    /// The exit status for an invalid or missing file.
     pub fn exit(&self) -> Exit {
         Exit::BadFile
     }
 
-    /// What to do about it.
+    /// The suggested remedy.
     pub fn hint(&self) -> &'static str {
         match self {
             Self::Read { .. } => "specify an existing file, or '-' for stdin",
@@ -105,27 +98,25 @@ impl FileError {
     }
 }
 
-/// A service, and where it stands.
+/// A service spec and its position in a file.
 #[derive(Debug)]
 pub struct Declared {
-    /// The file.
     pub file: String,
     /// The line where it begins.
     line: usize,
-    /// The declaration.
     pub spec: ServiceSpec,
-    /// Why it must not or can't run as it is declared, and where that stands.
+    /// The reason why the service must not or cannot run as specified, with the line.
     objection: Option<(usize, SpecError)>,
 }
 
 impl Declared {
-    /// Why a cluster does not take it that has not got it already.
+    /// The error with which a cluster rejects this spec, unless it already has it.
     pub fn objection(&self) -> Option<FileError> {
         let (line, error) = self.objection.clone()?;
         Some(self.wrong(line, error))
     }
 
-    /// What somebody else finds wrong with it.
+    /// Adds the position of this service to an error that was found elsewhere.
     pub fn refused(&self, error: SpecError) -> FileError {
         self.wrong(self.line, error)
     }
@@ -138,7 +129,7 @@ impl Declared {
 /// Reads all services of these files.
 ///
 /// # Errors
-/// The first thing that is wrong.
+/// The first error found.
 pub fn load(files: &[String]) -> Result<Vec<Declared>, FileError> {
     let files = &folder::expanded(files)?;
     let mut all: Vec<Declared> = Vec::new();
@@ -178,7 +169,7 @@ fn read(file: &str) -> std::io::Result<Vec<u8>> {
 /// Reads one file's services, in whatever encoding it was saved.
 ///
 /// # Errors
-/// The first thing that is wrong.
+/// The first error found.
 pub fn parse_bytes(file: &str, bytes: &[u8]) -> Result<Vec<Declared>, FileError> {
     parse(file, &decode(file, bytes)?)
 }
@@ -190,7 +181,7 @@ fn decode(file: &str, bytes: &[u8]) -> Result<String, FileError> {
 /// Reads one file's services. The `source` of a task's file is relative to the working directory.
 ///
 /// # Errors
-/// The first thing that is wrong.
+/// The first error found.
 pub fn parse(file: &str, text: &str) -> Result<Vec<Declared>, FileError> {
     parse_in(Path::new(""), file, text)
 }
@@ -215,7 +206,7 @@ fn parse_in(directory: &Path, file: &str, text: &str) -> Result<Vec<Declared>, F
     if all.is_empty() { Err(FileError::Empty { file: file.to_owned() }) } else { Ok(all) }
 }
 
-/// The service at that place of a file, which stands in `node`.
+/// Converts `node`, the service at index `at` in a file.
 fn declared(
     directory: &Path,
     file: &str,

@@ -11,10 +11,10 @@ use muster_unit_ocf::unit::{RunPlan, Unsupported};
 
 use crate::local;
 
-/// What of it could not run here.
+/// Checks that the service could run on this host.
 ///
 /// # Errors
-/// The first task of which this host knows that.
+/// The error of the first task that is known to be unable to run here.
 pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
     spec.tasks.iter().try_for_each(|task| {
         if let Driver::Ocf(ocf) = &task.driver {

@@ -32,16 +32,16 @@ pub enum Format {
     Name,
 }
 
-/// What a table is drawn for.
+/// The properties of the output that affect how a table is drawn.
 #[derive(Clone, Copy, Debug)]
 pub struct Screen {
-    /// Whether all columns are wanted, however wide.
+    /// Whether to show all columns, regardless of the width.
     pub wide: bool,
     /// The width at which text wraps; `None` in a pipe and for wide tables.
     pub width: Option<usize>,
-    /// Whether colours are wanted.
+    /// Whether to use colours.
     pub colour: bool,
-    /// The present, for relative times.
+    /// The current time, for relative times.
     pub now_ms: u64,
 }
 
@@ -60,19 +60,19 @@ pub fn terminal_width() -> Option<usize> {
 
 /// Something that can be printed in every format.
 pub trait View: Serialize {
-    /// For people; ends with a line break unless empty.
+    /// Human-readable text; ends with a line break unless empty.
     fn table(&self, screen: &Screen) -> String;
-    /// The names of the things in it.
+    /// The names of the objects in the view.
     fn names(&self) -> Vec<String>;
 }
 
-/// Prints.
+/// Prints output in the selected format.
 #[derive(Clone, Copy, Debug)]
 pub struct Printer {
     format: Format,
     quiet: bool,
     colour: bool,
-    /// Whether the command continues when the reader of stdout has gone.
+    /// Whether the command continues after the reader of stdout has closed the pipe.
     outlasts_reader: bool,
 }
 
@@ -89,22 +89,22 @@ impl Printer {
         Self { outlasts_reader: true, ..self }
     }
 
-    /// Whether output is for programs.
+    /// Whether the output is machine-readable.
     pub fn is_structured(&self) -> bool {
         matches!(self.format, Format::Json | Format::Yaml)
     }
 
-    /// Whether progress may be drawn: a terminal, a person, and not asked to be quiet.
+    /// Whether progress may be drawn: stderr is a terminal, the output is human-readable, and `-q` is not set.
     pub fn draws_progress(&self) -> bool {
         !self.quiet && !self.is_structured() && io::stderr().is_terminal()
     }
 
-    /// Whether a question can be asked.
+    /// Whether the user can be prompted.
     pub fn can_ask(&self) -> bool {
         !self.is_structured() && io::stdin().is_terminal() && io::stderr().is_terminal()
     }
 
-    /// For what is drawn and not printed.
+    /// The screen properties, for callers that draw the output themselves.
     pub fn screen(&self) -> Screen {
         let wide = self.format == Format::Wide;
         let width = if wide { None } else { terminal_width() };
@@ -125,7 +125,8 @@ impl Printer {
         self.put(&text)
     }
 
-    /// Prints what people read as a file of this text. Whoever reads it as one gets exactly that; a terminal does not obey it.
+    /// Prints a view whose human-readable form is the file `text`. A pipe or file receives the exact text; on a terminal, control
+    /// characters are escaped.
     ///
     /// # Errors
     /// When stdout cannot be written to.
@@ -152,7 +153,7 @@ impl Printer {
         self.put(&text)
     }
 
-    /// Prints the outcome of an act; with `-q` people are spared it.
+    /// Prints the outcome of an operation. `-q` suppresses the human-readable form.
     ///
     /// # Errors
     /// When stdout cannot be written to.
@@ -168,27 +169,27 @@ impl Printer {
         match console::write(text.as_bytes()) {
             Ok(()) => Ok(()),
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe && self.outlasts_reader => Ok(()),
-            // The reader has seen enough ('| head'): that is no failure.
+            // The reader has closed the pipe ('| head'), which is not a failure.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => std::process::exit(0),
             Err(source) => Err(Failure::Io { doing: "writing to stdout", source }),
         }
     }
 
-    /// Tells people something beside the data.
+    /// Prints a note on stderr, unless the output is quiet or machine-readable.
     pub fn note(&self, text: &str) {
         if !self.quiet && !self.is_structured() {
             tell(&format!("{text}\n"));
         }
     }
 
-    /// Tells people something that they should not miss.
+    /// Prints a warning on stderr, even with `-q`, unless the output is machine-readable.
     pub fn warn(&self, text: &str) {
         if !self.is_structured() {
             tell(&format!("warning: {}\n", plain::one_line(text)));
         }
     }
 
-    /// Prints an error, as JSON if the data would be.
+    /// Prints an error, as JSON if that is the output format.
     pub fn error(&self, failure: &Failure) {
         let (message, code, hint) = (failure.to_string(), failure.code(), failure.hint());
         tell(&if self.format == Format::Json {
@@ -214,12 +215,12 @@ pub fn error_text(message: &str, code: &str, hint: Option<&str>, as_json: bool) 
         return error_json(message, code, hint, None);
     }
     let hint = hint.map(|hint| format!("hint: {}\n", plain::one_line(hint))).unwrap_or_default();
-    // What users wrote may be part of the message: only ours begins a line.
+    // The message may contain user input. Indent its continuation lines, so that they cannot pass for separate messages.
     let message = message.trim_end().replace('\n', "\n  ");
     format!("error: {message} [{code}]\n{hint}")
 }
 
-/// Writes to stderr; when that is closed there is nobody to tell.
+/// Writes to stderr. Errors are ignored, because they cannot be reported.
 pub fn tell(text: &str) {
     if !console::is_captured()
         && let Err(error) = io::stderr().lock().write_all(plain::page(text).as_bytes())
@@ -253,7 +254,7 @@ mod tests {
     use crate::file::parse_bytes;
     use crate::render::service::Exported;
 
-    /// With many of the characters that mean something to one format or another.
+    /// Generates text with many characters that are special in one of the formats.
     fn text() -> impl Strategy<Value = String> {
         let special: Vec<char> =
             "\n\r\t \u{b}\u{1b}\u{7f}\u{85}\u{a0}\u{2028}\u{2029}\u{feff}\"'\\:#-|>&*!%@`{}[],?=~a1"

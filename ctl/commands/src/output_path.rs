@@ -8,27 +8,26 @@ use std::path::{Path, PathBuf};
 
 use crate::local;
 
-/// As many links as the kernel follows.
+/// The kernel's limit on following symlinks.
 const MAX_LINKS: usize = 40;
 
-/// The end of the path.
+/// The resolved destination of the path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OutputPath {
-    /// Where data goes anyway: `-`, `/dev/stdout`.
+    /// Standard output: `-` or `/dev/stdout`.
     Stdout,
-    /// A device, a pipe or an open file: what is written there comes after what is there already.
+    /// A device, a pipe or an open file. Output is appended.
     Stream(PathBuf),
-    /// A file, or the place for one.
+    /// A regular file, which may not exist yet.
     File {
-        /// Behind all links.
+        /// With all symlinks resolved.
         path: PathBuf,
-        /// Whether there is one.
         exists: bool,
     },
 }
 
 impl OutputPath {
-    /// Finds out where the path leads. For an HTTP client, that is always the response.
+    /// Resolves the path. For an HTTP client, the destination is always the response.
     pub fn of(path: &Path) -> Self {
         if crate::console::is_captured() {
             return Self::Stdout;
@@ -45,11 +44,11 @@ impl OutputPath {
         Self::File { path: end, exists: found.is_some() }
     }
 
-    /// Writes a secret there. A file is its user's alone from its first byte on, and never half-written in the place of an
-    /// older one; without `replaces` there must be none.
+    /// Writes a secret. A file is readable only by its owner from its creation, and replaces an older one atomically. Without
+    /// `replaces`, it must not exist.
     ///
     /// # Errors
-    /// What the system says. Not for [`Self::Stdout`], which has a printer.
+    /// Any I/O error. Not intended for [`Self::Stdout`], which goes through the printer.
     pub fn write_secret(&self, text: &str, replaces: bool) -> std::io::Result<()> {
         let mut options = OpenOptions::new();
         match self {
@@ -66,7 +65,7 @@ impl OutputPath {
                 let mut file = local::open_with(&options, partial)?;
                 let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
                 written.and_then(|()| local::rename(partial, path)).inspect_err(|_| {
-                    // Its own error would hide why it is there.
+                    // An error in removing the partial file would hide the original error.
                     let _left = local::remove_file(partial);
                 })
             }
@@ -80,7 +79,7 @@ fn is_stdout(found: &Metadata) -> bool {
     stdout.is_ok_and(|stdout| (stdout.dev(), stdout.ino()) == (found.dev(), found.ino()))
 }
 
-/// What stands behind all links, be it there or not. What `/proc` names is open already, and no place.
+/// Resolves all symlinks, whether or not the target exists. A link in `/proc` refers to an open file, and is not followed.
 fn followed(path: &Path) -> PathBuf {
     let mut path = path.to_owned();
     for _ in 0..MAX_LINKS {

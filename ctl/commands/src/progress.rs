@@ -7,7 +7,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 /// How often the line is redrawn.
 const TICK: Duration = Duration::from_millis(100);
-/// Longer lists are summed up.
+/// Longer lists are summarised.
 const SHOWN: usize = 3;
 
 /// The changing line.
@@ -29,7 +29,7 @@ impl Progress {
         Self { bar }
     }
 
-    /// Shows what is still missing.
+    /// Shows the conditions that are not met yet.
     pub fn show(&self, waiting_for: &[String]) {
         let mut text = waiting_for.iter().take(SHOWN).cloned().collect::<Vec<_>>().join("; ");
         if waiting_for.len() > SHOWN {

@@ -12,35 +12,32 @@ use crate::context::nearest_name;
 use crate::failure::Failure;
 use crate::output::{self, Printer};
 
-/// How long a command tries and waits, unless told otherwise.
+/// The default timeout of a command, including retries and waiting.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What a verb works with.
+/// The context of a subcommand.
 pub struct Run {
-    /// The cluster.
     pub client: Client,
-    /// The printer.
     pub out: Printer,
-    /// Whose certificate is shown; none on the agent's own host.
+    /// The certificate that is presented; none on the agent's own host.
     pub own: Option<OwnCertificate>,
-    /// Whether reads may be answered from one agent's own copy.
+    /// Whether reads may be served from one agent's own copy of the state.
     pub stale: bool,
-    /// The operator's own time limit.
+    /// The timeout that the operator has specified.
     pub timeout: Option<Duration>,
-    /// Whether the operator has agreed to dangerous acts beforehand.
+    /// Whether the operator has confirmed dangerous operations in advance.
     pub yes: bool,
 }
 
 /// The user's own certificate.
 pub struct OwnCertificate {
-    /// The context file that holds it, if it holds that alone.
+    /// The context file that contains it, if the file has only this context.
     pub file: Option<std::path::PathBuf>,
-    /// What it says.
     pub identity: muster_tls::Identity,
 }
 
 impl Run {
-    /// Says in time that the certificate ends.
+    /// Warns in advance that the certificate will expire.
     pub fn note_expiry(&self) {
         let Some(own) = &self.own else { return };
         let (now, ends) = (crate::clock::wall_ms(), own.identity.ends.0);
@@ -56,12 +53,13 @@ impl Run {
         self.client.get_status(self.stale).await
     }
 
-    /// Gives waiting another default limit; the operator's own one stands.
+    /// Sets another default timeout. A timeout specified by the operator takes precedence.
     pub fn wait_at_most(&mut self, limit: Duration) {
         self.client.set_limit(self.timeout.unwrap_or(limit));
     }
 
-    /// One of many instances is done: the default limit counts from here; the operator's own one stands.
+    /// Restarts the default timeout after one of many instances has completed. A timeout specified by the operator is not
+    /// restarted.
     pub fn has_progressed(&mut self) {
         if self.timeout.is_none() && self.client.has_acted() {
             self.client.set_limit(self.client.limit());
@@ -73,12 +71,12 @@ impl Run {
         detach || self.client.is_dry_run()
     }
 
-    /// Prints what an act did.
+    /// Prints the outcome of an operation.
     pub fn acted(&self, reply: pb::ActReply, subject: &str, message: &str) -> Result<(), Failure> {
         self.told(vec![Outcome::new(reply, subject, message)])
     }
 
-    /// Prints what was done to one thing, or to several: only then it is a list.
+    /// Prints the outcomes for one or several objects. Only several are printed as a list.
     pub fn told(&self, outcomes: Vec<Outcome>) -> Result<(), Failure> {
         outcomes.iter().flat_map(|outcome| &outcome.warnings).for_each(|warning| self.out.warn(warning));
         if self.client.is_dry_run() {
@@ -93,7 +91,7 @@ impl Run {
         }
     }
 
-    /// Goes on only if the operator confirms: by `--yes`, or at the terminal.
+    /// Fails unless the operator confirms, with `--yes` or at the terminal.
     pub fn confirm(&self, act: String) -> Result<(), Failure> {
         if self.yes || self.client.is_dry_run() {
             return Ok(());

@@ -4,13 +4,13 @@ use std::io::{self, IsTerminal};
 
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcsetattr};
 
-/// Its own mode comes back when this is dropped.
+/// The previous mode is restored when this is dropped.
 pub struct Mode {
     own: Termios,
 }
 
 impl Mode {
-    /// `None` where stdin is no terminal.
+    /// Returns `None` if stdin is not a terminal.
     pub fn change(change: impl FnOnce(&mut Termios)) -> Option<Self> {
         let own =
             Some(io::stdin()).filter(IsTerminal::is_terminal).and_then(|stdin| tcgetattr(stdin).ok())?;
@@ -22,7 +22,7 @@ impl Mode {
 
 impl Drop for Mode {
     fn drop(&mut self) {
-        // Nothing can be done about a terminal that is gone.
+        // The terminal may have been closed; the error cannot be handled.
         let _restored = tcsetattr(io::stdin(), OptionalActions::Now, &self.own);
     }
 }

@@ -11,7 +11,7 @@ pub fn iso(time_ms: u64) -> String {
     UtcTime(time_ms).to_string()
 }
 
-/// Reads ISO 8601 in UTC: a date, or a date and a time with `Z`, with or without fractions of a second.
+/// Parses ISO 8601 in UTC: a date, or a date and a time with `Z`, with or without fractions of a second.
 pub fn parse_iso(text: &str) -> Option<u64> {
     let text = text.strip_suffix('Z').unwrap_or(text);
     let (date, time) = text.split_once(['T', ' ']).unwrap_or((text, "00:00:00"));
@@ -33,7 +33,7 @@ pub fn parse_iso(text: &str) -> Option<u64> {
         .then_some(days * MS_PER_DAY + hour * 3_600_000 + minute * 60_000 + second * 1000 + ms)
 }
 
-/// How long ago, or how long until, as people say it: `3 s ago`, `in 5 min`.
+/// A human-readable relative time: `3 s ago`, `in 5 min`.
 pub fn relative(time_ms: u64, now_ms: u64) -> String {
     if time_ms > now_ms.saturating_add(999) {
         format!("in {}", span(time_ms - now_ms))
@@ -55,7 +55,7 @@ pub fn span(ms: u64) -> String {
     }
 }
 
-/// A limit that somebody set: seconds with their tenths, where [`span`] would leave them out.
+/// Formats a configured limit: with tenths of a second where [`span`] would omit them.
 #[must_use]
 pub fn limit(ms: u64) -> String {
     match (ms / 1000, ms % 1000 / 100) {
@@ -64,10 +64,10 @@ pub fn limit(ms: u64) -> String {
     }
 }
 
-/// A duration as it is typed: numbers with units, such as `500ms`, `30s`, `1h30m`, `2d`.
+/// Parses a duration: numbers with units, such as `500ms`, `30s`, `1h30m`, `2d`.
 ///
 /// # Errors
-/// A sentence that says what is accepted.
+/// A message that lists the accepted forms.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let wrong = || format!("'{text}' is not a duration; use a unit, such as 500ms, 30s, 15m, 1h30m or 2d");
     let mut rest = text.trim();

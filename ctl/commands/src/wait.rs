@@ -19,23 +19,23 @@ pub mod routes;
 pub mod service;
 pub mod volume;
 
-/// So many looks come fast, for acts that take a moment; then slower ones.
+/// The number of initial fast polls, for short operations. Later polls are slower.
 const FAST_LOOKS: u32 = 20;
 const FAST: Duration = Duration::from_millis(100);
 const SLOW: Duration = Duration::from_millis(250);
 
-/// What one look at the status says.
+/// The result of evaluating a condition against one status.
 pub enum Verdict {
-    /// It is so.
+    /// The condition is met.
     Done,
-    /// Not yet; what is missing.
+    /// The condition is not met yet, for these reasons.
     Waiting(Vec<String>),
-    /// It cannot become so any more.
+    /// The condition can no longer be met.
     Over(Failure),
 }
 
 impl Verdict {
-    /// Several as one: what any of them lacks is missing, and what can't become so ends the waiting.
+    /// Combines verdicts: collects the unmet conditions of all, and fails if any of them can no longer be met.
     pub fn all(verdicts: impl IntoIterator<Item = Self>) -> Self {
         let mut missing = Vec::new();
         for verdict in verdicts {
@@ -53,7 +53,7 @@ fn pause_after(look: u32) -> Duration {
     if look < FAST_LOOKS { FAST } else { SLOW }
 }
 
-/// Less is missing than ever. What comes and goes is no progress: it would be waited for without an end.
+/// Whether fewer conditions are unmet than ever before. Flapping is not progress, or the wait would never time out.
 fn is_progress(fewest: &mut usize, missing: usize) -> bool {
     missing < std::mem::replace(fewest, missing.min(*fewest))
 }
@@ -61,10 +61,10 @@ fn is_progress(fewest: &mut usize, missing: usize) -> bool {
 /// A request that times out sooner than this is no evidence that the cluster does not respond.
 const SLOW_RESPONSE: Duration = Duration::from_secs(1);
 
-/// Looks until `evaluate` is satisfied.
+/// Polls until `evaluate` is satisfied.
 ///
 /// # Errors
-/// The failure from `evaluate`, or [`Failure::TimedOut`] with what was missing last.
+/// The failure from `evaluate`, or [`Failure::TimedOut`] with the conditions that were last unmet.
 pub async fn until(
     run: &mut Run,
     mut evaluate: impl FnMut(&pb::ClusterStatus, Instant) -> Verdict,
@@ -97,7 +97,7 @@ pub async fn until(
                 if failure.exit() == Exit::TimedOut
                     && lacked_last.is_some()
                     && began.elapsed() < SLOW_RESPONSE => {}
-            // A lost quorum or leader may come back while there is time.
+            // A lost quorum or leader may recover before the deadline.
             Err(failure) if failure.is_unanswered() && run.client.is_worth_waiting() => {
                 let why = match failure.exit() {
                     Exit::TimedOut => "the cluster to respond".to_owned(),

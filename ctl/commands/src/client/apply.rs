@@ -36,7 +36,7 @@ pub(super) async fn feature_level(grpc: &mut Grpc) -> Result<u32, Status> {
     if level > 0 {
         return Ok(level);
     }
-    // Neither release of 0.1.0 reports its level. Only the second has this method; its answer does not matter.
+    // Neither release of 0.1.0 reports its level. Only the second has this method; its response does not matter.
     match grpc.list_processes(pb::ListProcessesRequest { local_only: true, ..Default::default() }).await {
         Err(status) if status.code() == Code::Unimplemented => Ok(features::LEVEL_2_AGENT_NOTES),
         Err(status) if super::is_transport(&status) => Err(status),

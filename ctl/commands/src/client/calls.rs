@@ -5,7 +5,7 @@ use muster_proto::v1 as pb;
 use super::{Client, Grpc};
 use crate::failure::Failure;
 
-/// Both kinds differ only in that writes carry a request id and are remembered for Ctrl-C.
+/// Reads and writes differ only in that writes carry a request ID and are tracked for Ctrl-C.
 macro_rules! reads {
     ($($(#[$doc:meta])* $name:ident($request:ident) -> $reply:ident;)*) => { impl Client { $(
         $(#[$doc])*
@@ -146,7 +146,7 @@ writes! {
 }
 
 impl Client {
-    /// The whole cluster at a glance; `stale`: as the asked agent knows it.
+    /// Returns the status of the whole cluster; with `stale`, from the contacted agent's own copy of the state.
     pub async fn get_status(&mut self, stale: bool) -> Result<pb::ClusterStatus, Failure> {
         let mut request = pb::GetStatusRequest { stale, paged: true, after: String::new() };
         let rpc = |mut grpc: Grpc, request| async move { grpc.get_status(request).await };
@@ -154,14 +154,14 @@ impl Client {
         while !all.next.is_empty() {
             request.after = std::mem::take(&mut all.next);
             let page = self.call(request.clone(), rpc).await?;
-            // An agent of an older version, which another one may be, begins anew each time.
+            // After a failover, the agent may be of an older version, which returns the list from the start each time.
             all.services.extend(page.services.into_iter().filter(|service| service.name > request.after));
             all.next = page.next;
         }
         Ok(all)
     }
 
-    /// Services with their declarations; the revision is that of the first page, for who declares them anew.
+    /// Returns services with their specs. The revision is that of the first page, for callers that apply the specs again.
     pub async fn list_services(
         &mut self,
         request: pb::ListServicesRequest,
@@ -180,7 +180,7 @@ impl Client {
         Ok(all)
     }
 
-    /// The caller's own next certificate; another one does no harm, so it needs no request id.
+    /// Renews the caller's own certificate. An extra certificate is harmless, so no request ID is needed.
     pub async fn renew_certificate(
         &mut self,
         request: pb::RenewCertificateRequest,
@@ -188,29 +188,29 @@ impl Client {
         self.write(request, |mut grpc, request| async move { grpc.renew_certificate(request).await }).await
     }
 
-    /// Ends a pause.
+    /// Resumes a paused cluster.
     pub async fn resume(&mut self) -> Result<pb::ActReply, Failure> {
         let request = pb::ResumeRequest { request: self.next_request(&()) };
         self.write(request, |mut grpc, request| async move { grpc.resume(request).await }).await
     }
 
-    /// Encrypts all secrets with another key.
+    /// Re-encrypts all secrets with a new key.
     pub async fn rotate_secret_key(&mut self) -> Result<pb::ActReply, Failure> {
         let request = pb::RotateSecretKeyRequest { request: self.next_request(&()) };
         self.write(request, |mut grpc, request| async move { grpc.rotate_secret_key(request).await }).await
     }
 
-    /// Sends a signal to tasks. It carries no request id: one that is sent again when a connection broke says the same.
+    /// Sends a signal to tasks. The request has no ID: a retry after a broken connection sends the same signal again.
     pub async fn signal(&mut self, request: pb::SignalRequest) -> Result<pb::CallReply, Failure> {
         self.write(request, |mut grpc, request| async move { grpc.signal(request).await }).await
     }
 
-    /// Has tasks read their configuration anew; to do it twice does no harm, so it needs no request id.
+    /// Makes tasks reload their configuration. Repeating that is harmless, so no request ID is needed.
     pub async fn reload(&mut self, request: pb::ReloadRequest) -> Result<pb::CallReply, Failure> {
         self.write(request, |mut grpc, request| async move { grpc.reload(request).await }).await
     }
 
-    /// Hands the leadership over; to do it twice does no harm, so it needs no request id.
+    /// Transfers the leadership. Repeating that is harmless, so no request ID is needed.
     pub async fn transfer_leader(&mut self, request: pb::HandOverRequest) -> Result<pb::ActReply, Failure> {
         self.write(request, |mut grpc, request| async move { grpc.transfer_leader(request).await }).await
     }

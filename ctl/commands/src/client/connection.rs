@@ -46,7 +46,7 @@ impl Service<Request<Body>> for Transport {
     }
 }
 
-/// A way to the cluster, with the identity of one caller.
+/// A connection to the cluster, with the identity of one caller.
 #[derive(Clone)]
 pub enum Connection {
     /// Over the network or a Unix socket. A client changes to another agent when one fails.
@@ -63,7 +63,7 @@ pub enum Connection {
 }
 
 impl Client {
-    /// Creates a client whose calls end `limit` from now.
+    /// Creates a client whose calls time out `limit` from now.
     #[must_use]
     pub fn with_connection(connection: &Connection, limit: Duration) -> Self {
         let writes = Rc::new(Cell::new(WriteState::None));

@@ -10,30 +10,30 @@ use tonic::{Request, Status, Streaming};
 use super::{Client, WriteState, innermost, is_transport, told};
 use crate::failure::Failure;
 
-/// How many pieces of input wait for a slow command.
+/// The number of input messages that are queued for a slow command.
 const INPUTS_AHEAD: usize = 16;
 
-/// A command under way; it ends when this is dropped.
+/// A running command; dropping this value terminates it.
 pub struct ExecSession {
-    /// Its standard input, which ends when this is dropped.
+    /// Its standard input, which is closed when this is dropped.
     pub input: Option<mpsc::Sender<pb::ExecInput>>,
     outputs: Streaming<pb::ExecOutput>,
 }
 
 impl Client {
-    /// Runs a command beside a task.
+    /// Runs a command in a task's environment.
     ///
     /// # Errors
-    /// As of any call.
+    /// As for any call.
     pub async fn exec(&mut self, order: pb::ExecOrder) -> Result<ExecSession, Failure> {
         let in_terminal = order.terminal.is_some();
         let begun = self.call(order, |mut grpc, request| async move {
             let (metadata, extensions, order) = request.into_parts();
             let (input, inputs) = mpsc::channel(INPUTS_AHEAD);
-            // There is room for the first.
+            // The channel has capacity for the first message.
             let _sent = input.try_send(pb::ExecInput { input: Some(Input::Order(order)) });
             let mut request = Request::from_parts(metadata, extensions, ReceiverStream::new(inputs));
-            // The command may take longer than its beginning.
+            // The timeout applies only to starting the command, which may run for longer.
             request.metadata_mut().remove("grpc-timeout");
             let begun =
                 if in_terminal { grpc.exec_in_terminal(request).await } else { grpc.exec(request).await };
@@ -46,7 +46,7 @@ impl Client {
     }
 }
 
-/// A command that may have begun is not tried at another agent.
+/// Prevents a retry on another agent if the command may have started.
 fn not_twice(status: Status) -> Status {
     if is_transport(&status) {
         let why = innermost(&status);
@@ -58,15 +58,15 @@ fn not_twice(status: Status) -> Status {
 }
 
 impl ExecSession {
-    /// What the command writes next, and at last how it ended.
+    /// Returns the command's next output, and finally its exit status.
     ///
     /// # Errors
-    /// What the agent says, or that the connection was lost: the command has ended then.
+    /// The agent's error, or a lost connection; the command has terminated in both cases.
     pub async fn next(&mut self) -> Result<Output, Failure> {
         loop {
             match self.outputs.message().await {
                 Ok(Some(pb::ExecOutput { output: Some(output) })) => return Ok(output),
-                // A newer agent may tell what this version does not know.
+                // A newer agent may send a kind of output that this version does not know.
                 Ok(Some(pb::ExecOutput { output: None })) => {}
                 Ok(None) => return Err(lost("the agent is shutting down")),
                 Err(status) if is_transport(&status) => return Err(lost(&innermost(&status))),

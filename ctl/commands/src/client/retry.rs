@@ -5,17 +5,17 @@ use std::time::Duration;
 use super::{CONNECT_TIMED_OUT, PAUSE_FIRST, PAUSE_LONGEST};
 use crate::failure::Failure;
 
-/// Why another try is worth it.
+/// The reason for a retry.
 pub(super) enum Again {
-    /// Nobody there.
+    /// The agent is unreachable.
     Unreachable(String),
-    /// An agent asks for patience.
+    /// The agent returned a temporary error.
     Told(Failure),
-    /// Another agent may do what this one will never do.
+    /// This agent will never serve the request, but another one may.
     Elsewhere(Failure),
-    /// The agent is there, but not for this user.
+    /// The agent is reachable, but rejects this user.
     Rejected(Failure),
-    /// This agent reaches no majority; one on the other side of the cut may.
+    /// This agent cannot reach a majority; one on the other side of the partition may.
     CutOff(Failure),
 }
 
@@ -26,7 +26,7 @@ pub(super) struct RetryRound {
     endpoints: usize,
     unreachable: Vec<(String, String)>,
     told: Option<Failure>,
-    /// What the last agent that asked for patience said, in the rounds before.
+    /// The last temporary error of the previous rounds.
     told_before: Option<Failure>,
     elsewhere: Option<Failure>,
     cut_off: Option<Failure>,
@@ -50,7 +50,7 @@ impl RetryRound {
         }
     }
 
-    /// Why some agent asked for patience, if one did in this round or the one before.
+    /// The temporary error of this round or the previous one, if any.
     pub(super) fn told_last(self) -> Option<Failure> {
         self.told.or(self.told_before)
     }
@@ -60,7 +60,7 @@ impl RetryRound {
         self.told.is_some() || self.told_before.is_some()
     }
 
-    /// Notes a failed try; whether all endpoints have been tried, so that it is time for a pause.
+    /// Records a failed attempt. Returns whether all endpoints have been tried, so that a pause is due.
     pub(super) fn add(&mut self, endpoint: String, why: Again) -> bool {
         self.tries += 1;
         match why {
@@ -73,7 +73,7 @@ impl RetryRound {
         self.tries >= self.endpoints
     }
 
-    /// Whether somebody answered.
+    /// Whether an agent returned a temporary error in this round.
     pub(super) fn worth_waiting(&self) -> bool {
         self.told.is_some()
     }
@@ -88,17 +88,17 @@ impl RetryRound {
         self.skips_slow_agents() && self.unreachable.iter().any(|(_, why)| why == CONNECT_TIMED_OUT)
     }
 
-    /// Whether all that answered will never do it.
+    /// Whether all agents were reached and none of them will ever serve the request.
     pub(super) fn is_unsupported_everywhere(&self) -> bool {
         self.elsewhere.is_some() && self.told.is_none() && self.unreachable.is_empty()
     }
 
-    /// Whether nobody that answered reaches a majority or expects to soon.
+    /// Whether no responding agent can reach a majority or expects to do so soon.
     pub(super) fn has_no_quorum(&self) -> bool {
         self.cut_off.is_some() && self.told.is_none()
     }
 
-    /// Whether nobody else answered than agents that don't let this user in: waiting changes nothing.
+    /// Whether the only agents that responded reject this user, so that waiting is pointless.
     pub(super) fn is_rejected(&self) -> bool {
         self.rejected.is_some()
             && self.told.is_none()

@@ -21,7 +21,7 @@ impl Client {
     /// Downloads a backup into memory, and starts again with a new one if the transfer breaks off.
     ///
     /// # Errors
-    /// As of any call.
+    /// As for any call.
     pub async fn download_snapshot(&mut self, request: pb::SaveSnapshotRequest) -> Result<Download, Failure> {
         self.call(request, |mut grpc, request| async move {
             let chunks = grpc.save_snapshot(request).await?.into_inner();

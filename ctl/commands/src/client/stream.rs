@@ -12,11 +12,11 @@ use crate::failure::Failure;
 pub struct EventStream {
     request: pb::WatchRequest,
     stream: Streaming<pb::Event>,
-    /// Revision and place of the last event that was handed out.
+    /// The revision and sequence number of the last event that was returned.
     last: Option<(u64, u32)>,
 }
 
-/// The output of tasks; who follows goes on at another agent when the connection is lost.
+/// The output of tasks. With `follow`, it resumes on another agent when the connection is lost.
 pub struct LogStream {
     request: pb::LogsRequest,
     stream: Streaming<pb::LogLine>,
@@ -27,7 +27,7 @@ impl Client {
     /// Opens a stream of events.
     ///
     /// # Errors
-    /// As of any call.
+    /// As for any call.
     pub async fn watch(&mut self, request: pb::WatchRequest) -> Result<EventStream, Failure> {
         let stream = self.open_watch(&request).await?;
         Ok(EventStream { request, stream, last: None })
@@ -35,7 +35,7 @@ impl Client {
 
     async fn open_watch(&mut self, request: &pb::WatchRequest) -> Result<Streaming<pb::Event>, Failure> {
         self.call(request.clone(), |mut grpc, mut request| async move {
-            // A stream lives longer than the time limit of its opening.
+            // The timeout applies only to opening the stream.
             request.metadata_mut().remove("grpc-timeout");
             grpc.watch(request).await
         })
@@ -45,7 +45,7 @@ impl Client {
     /// Opens a stream of the output of tasks, which continues an earlier one if `request.after` is not empty.
     ///
     /// # Errors
-    /// As of any call.
+    /// As for any call.
     pub async fn logs(&mut self, mut request: pb::LogsRequest) -> Result<LogStream, Failure> {
         if !request.after.is_empty() {
             widen_tail(&mut request);
@@ -89,10 +89,10 @@ impl Client {
 }
 
 impl LogStream {
-    /// The next line; none when the stream is over.
+    /// Returns the next line, or `None` at the end of the stream.
     ///
     /// # Errors
-    /// What the agent says, or that the connection was lost.
+    /// The agent's error, or a lost connection.
     pub async fn next(&mut self, client: &mut Client) -> Result<Option<pb::LogLine>, Failure> {
         loop {
             match self.stream.message().await {
@@ -122,16 +122,16 @@ impl LogStream {
 }
 
 impl EventStream {
-    /// The next event; none when the stream is over.
+    /// Returns the next event, or `None` at the end of the stream.
     ///
     /// # Errors
-    /// What the agent says, or that no agent could be reached again within the time limit.
+    /// The agent's error, or no agent could be reached again within the timeout.
     pub async fn next(&mut self, client: &mut Client) -> Result<Option<pb::Event>, Failure> {
         loop {
             match self.stream.message().await {
                 Ok(Some(event)) => {
                     let at = (event.revision, event.seq);
-                    // After a resumption the last revision comes again as a whole.
+                    // After resuming, all events of the last revision are sent again.
                     if self.last.is_some_and(|last| at <= last) {
                         continue;
                     }
@@ -172,7 +172,7 @@ fn widen_tail(request: &mut pb::LogsRequest) {
     }
 }
 
-/// Whether another agent may be able to go on.
+/// Whether another agent may be able to resume the stream.
 fn is_broken_off(status: &tonic::Status) -> bool {
     is_transport(status) || told(status).is_unanswered()
 }

@@ -33,9 +33,9 @@ use crate::wait::Verdict;
 use crate::wait::service::{Running, gone};
 use crate::{clock, console, editor, file, host_check, wait};
 
-/// What agents answer to a declaration that can't be.
+/// The agents' error code for an invalid service spec.
 const INVALID_SERVICE: &str = "MU1031";
-/// Long enough for a pending signal to be seen.
+/// Long enough for a pending signal to be handled.
 const AFTER_EDITOR: Duration = Duration::from_millis(10);
 /// The number of ticks that are printed for a scheduled job.
 const SHOWN_TICKS: usize = 3;
@@ -44,20 +44,20 @@ const PORT_REPORT_TIME: Duration = Duration::from_secs(1);
 /// The interval at which the status is read during that time.
 const PORT_REPORT_POLL: Duration = Duration::from_millis(200);
 
-/// How services are declared.
+/// The options of `apply`.
 pub struct ApplyOptions {
-    /// Only if nobody changed them after this revision.
+    /// Apply only if the services have not changed after this revision.
     pub if_revision: Option<u64>,
     /// The services that the files may change and remove.
     pub scope: ScopeArgs,
-    /// Whether not to wait until they run.
+    /// Whether to return without waiting until the services run.
     pub detach: bool,
 }
 
-/// Declares the services of these files, and waits until they run.
+/// Applies the services in these files, and waits until they run.
 ///
 /// # Errors
-/// What is wrong in a file, or why a service does not run.
+/// If a file is invalid, or a service does not run.
 pub async fn apply(run: &mut Run, files: &[String], mut options: ApplyOptions) -> Result<Exit, Failure> {
     let services = load(files).await?;
     let mut survey = Survey::of(run, &services, &options.scope).await?;
@@ -83,7 +83,7 @@ async fn load(files: &[String]) -> Result<Vec<Declared>, Failure> {
 /// Shows the changes that `apply` would make, and the drift of the services.
 ///
 /// # Errors
-/// What is wrong in a file.
+/// If a file is invalid.
 pub async fn plan(
     run: &mut Run,
     files: &[String],
@@ -123,11 +123,10 @@ pub async fn plan(
     Ok(if plan.changes || (fail_on_drift && !plan.drift.is_empty()) { Exit::Attention } else { Exit::Done })
 }
 
-/// Lets the operator change declarations in an editor, shows what that does, and declares them unless somebody else
-/// has changed them meanwhile.
+/// Opens service specs in an editor, shows the resulting changes, and applies them unless the specs were changed concurrently.
 ///
 /// # Errors
-/// What is wrong in the edited file, or why a service does not run.
+/// If the edited file is invalid, or a service does not run.
 pub async fn edit(run: &mut Run, args: &WaitingArgs) -> Result<Exit, Failure> {
     let names = each_once(&args.services);
     let (views, revision) = fetch_all(run, &names).await?;
@@ -136,7 +135,7 @@ pub async fn edit(run: &mut Run, args: &WaitingArgs) -> Result<Exit, Failure> {
     let draft = to_file(&before)?;
     run.client.set_editing(true);
     let edited = editor::edit(names.first().map_or("services", String::as_str), &draft);
-    // A Ctrl-C that was meant for the editor is noticed, and dropped, in this pause.
+    // A Ctrl-C that was meant for the editor is received and discarded during this pause.
     sleep(AFTER_EDITOR).await;
     run.client.set_editing(false);
     let edited = edited?;
@@ -169,7 +168,7 @@ async fn declare_edited(
         }
         return Ok(Exit::Done);
     }
-    // Editing took the operator's time, not the command's.
+    // The time spent in the editor does not count towards the timeout.
     run.wait_at_most(super::TIMEOUT);
     for Declared { spec, .. } in services.iter().filter(|declared| declared.spec.scale.is_some()) {
         if before.iter().any(|old| old.name == spec.name && old.mode != spec.mode && is_replicated(old)) {
@@ -188,7 +187,7 @@ fn is_replicated(spec: &ServiceSpec) -> bool {
     matches!(spec.mode, Mode::Replicated { .. })
 }
 
-/// What an agent finds wrong in a declaration, with file and line where they are known.
+/// Adds the file and line, if they are known, to an agent's error about an invalid spec.
 fn with_place(failure: Failure, services: &[Declared]) -> Failure {
     if !matches!(&failure, Failure::Remote { code, .. } if code == INVALID_SERVICE) {
         return failure;
@@ -300,7 +299,7 @@ async fn problems(
         && problems.iter().all(|it| it.kind != kind::BALANCER)
     {
         sleep(PORT_REPORT_POLL).await;
-        // The services are running, so a failure to read the status is not one of the command.
+        // The services are running, so a failure to read the status does not fail the command.
         let Ok(status) = run.client.get_status(false).await else { break };
         problems = own(&status);
     }
@@ -332,7 +331,7 @@ async fn until_files_are_current(
     wait::files::until_current(run, specs.into_iter(), applied.revision).await
 }
 
-/// Says when each job will run. Those that are stopped get a note of their own.
+/// Prints when each job will run. Stopped jobs get a separate note.
 fn note_jobs(run: &Run, services: &[Declared], applied: &Applied) {
     let statuses = applied.services.iter().filter_map(|service| service.status.as_ref());
     let stopped: BTreeSet<&str> =

@@ -12,25 +12,25 @@ use crate::clock;
 use crate::exit::Exit;
 use crate::failure::Failure;
 
-/// So many past records, where nothing is said.
+/// The default number of past records.
 const LAST: u32 = 100;
 const LAST_BEFORE_FOLLOWING: u32 = 10;
-/// The most that an agent answers at once.
+/// The maximum number of records in one response.
 const PAGE: u32 = 1000;
-/// Between two looks for new records.
+/// The polling interval for new records.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Prints the audit trail.
 ///
 /// # Errors
-/// As of any call; a `--since` that cannot be read is wrong usage.
+/// As for any call; an invalid `--since` is a usage error.
 pub async fn audit(run: &mut Run, args: AuditArgs) -> Result<Exit, Failure> {
     let mut request = pb::ReadAuditRequest { stale: run.stale, ..Default::default() };
     let limit = match &args.since {
         Some(since) => {
             let (revision, since_ms) = parse_since(since, clock::wall_ms())?;
             (request.after_revision, request.since_ms) = (revision, since_ms);
-            // Whatever stands in that revision is not behind it.
+            // Skip all records of that revision.
             request.after_sequence = if revision > 0 { u32::MAX } else { 0 };
             args.limit.unwrap_or(u32::MAX)
         }
@@ -49,17 +49,17 @@ pub async fn audit(run: &mut Run, args: AuditArgs) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// Goes on for ever with what comes behind the last record.
+/// Prints new records indefinitely.
 async fn follow(run: &mut Run, mut request: pb::ReadAuditRequest) -> Result<Exit, Failure> {
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
-        // Each look has the time of a whole command: only following may take for ever.
+        // Each poll gets the full timeout; only following as a whole is unlimited.
         run.client.set_limit(run.client.limit());
         print(run, &mut request, u32::MAX).await?;
     }
 }
 
-/// Prints page after page, at most `limit` records, and leaves the request behind the last one.
+/// Prints at most `limit` records, page by page, and advances the request past the last one.
 async fn print(run: &mut Run, request: &mut pb::ReadAuditRequest, limit: u32) -> Result<u32, Failure> {
     let mut printed = 0;
     loop {
@@ -73,7 +73,7 @@ async fn print(run: &mut Run, request: &mut pb::ReadAuditRequest, limit: u32) ->
             run.out.show_item(&Record::from(record))?;
             printed += 1;
         }
-        // What came before the newest ones was not asked for.
+        // Records older than the newest ones were not requested.
         let is_last = !page.more || request.latest || printed >= limit;
         request.latest = false;
         if is_last {

@@ -17,7 +17,7 @@ const RELOADED: &str = "reloaded";
 /// Sends a signal to tasks.
 ///
 /// # Errors
-/// As of any call.
+/// As for any call.
 pub async fn signal(run: &mut Run, args: SignalArgs) -> Result<Exit, Failure> {
     let (names, signal) = names_and_last(&args.names, "the signal, as in 'signal web HUP'")?;
     let mut tasks = Vec::new();
@@ -32,10 +32,10 @@ pub async fn signal(run: &mut Run, args: SignalArgs) -> Result<Exit, Failure> {
     told(run, tasks, SIGNALLED)
 }
 
-/// Has tasks read their configuration anew.
+/// Makes tasks reload their configuration.
 ///
 /// # Errors
-/// As of any call.
+/// As for any call.
 pub async fn reload(run: &mut Run, args: ReloadArgs) -> Result<Exit, Failure> {
     let mut tasks = Vec::new();
     for (Instance { service, index }, task) in
@@ -50,7 +50,7 @@ pub async fn reload(run: &mut Run, args: ReloadArgs) -> Result<Exit, Failure> {
     told(run, tasks, RELOADED)
 }
 
-/// Each instance or service, with the task that is meant; empty: the default ones.
+/// Returns each instance or service with the selected task; an empty task name selects the default tasks.
 async fn targets(
     run: &mut Run,
     names: &[String],
@@ -63,7 +63,7 @@ async fn targets(
     Ok(instances.into_iter().map(|instance| (instance, task.clone())).collect())
 }
 
-/// Says what was done before a call failed.
+/// Prints the results that were obtained before a call failed.
 fn told_before(
     run: &Run,
     tasks: Vec<pb::CalledTask>,
@@ -76,7 +76,7 @@ fn told_before(
     Ok(failure)
 }
 
-/// Says what came of a call; a task that could not be called is a failure.
+/// Prints the results of a call. Fails if a task could not be called.
 fn told(run: &Run, tasks: Vec<pb::CalledTask>, done: &'static str) -> Result<Exit, Failure> {
     for task in tasks.iter().filter(|task| task.unconfirmed) {
         run.out.warn(&format!(

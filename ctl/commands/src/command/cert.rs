@@ -16,15 +16,15 @@ use crate::cli::cert::CertVerb;
 use crate::exit::Exit;
 use crate::failure::Failure;
 
-/// Between two looks at who has renewed.
+/// The polling interval for the nodes' renewals.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// How long the nodes may take: each renews within seconds once it hears of the new CA.
+/// How long the nodes may take: each renews within seconds of learning of the new CA.
 const ROTATE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Runs a verb on certificates.
+/// Runs a `cert` subcommand.
 ///
 /// # Errors
-/// As of any call.
+/// As for any call.
 pub async fn cert(run: &mut Run, verb: CertVerb) -> Result<Exit, Failure> {
     match verb {
         CertVerb::Show => {
@@ -98,7 +98,7 @@ fn holder_of(text: &str) -> Result<Holder, Failure> {
     }
 }
 
-/// Begins, waits until all nodes have renewed, and ends the old CA unless users stay behind.
+/// Starts the rotation, waits until all nodes have renewed, and retires the old CA unless users still depend on it.
 async fn rotate(run: &mut Run, detach: bool) -> Result<(), Failure> {
     let begun = run.client.rotate_authority(pb::RotateAuthorityRequest::default()).await?;
     run.out.note(&begun.message);

@@ -25,10 +25,10 @@ const KEYS: [&str; 7] = [
     "timing.raft_election_ms",
 ];
 
-/// Runs a verb on the cluster itself.
+/// Runs a `cluster` subcommand.
 ///
 /// # Errors
-/// As of any call; wrong keys and values are wrong usage.
+/// As for any call; invalid keys and values are usage errors.
 pub async fn cluster(run: &mut Run, verb: ClusterVerb) -> Result<Exit, Failure> {
     match verb {
         ClusterVerb::Show => {

@@ -11,10 +11,10 @@ use crate::output::Printer;
 /// The command's name, by which the shell finds it too.
 const NAME: &str = "musterctl";
 
-/// zsh reads an installed script at the first TAB, which wants an answer, too.
+/// zsh loads an installed script at the first TAB, which must be completed too.
 const FIRST_TAB: &str = "[[ $funcstack[1] != _musterctl ]] || _clap_dynamic_completer_musterctl\n";
 
-/// Prints the script of a shell, which asks this command at each TAB.
+/// Prints the completion script of a shell, which calls this command at each TAB.
 ///
 /// # Errors
 /// When stdout cannot be written to.

@@ -11,7 +11,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::{clock, output, time_format};
 
-/// So many past events, where nothing is said.
+/// The default number of past events.
 const LAST: u32 = 100;
 const LAST_BEFORE_FOLLOWING: u32 = 10;
 /// The default limit for events since a time.
@@ -22,7 +22,7 @@ const SEARCHED: u32 = 100_000;
 /// Prints events.
 ///
 /// # Errors
-/// As of any call; a `--since` that cannot be read is wrong usage.
+/// As for any call; an invalid `--since` is a usage error.
 pub async fn events(run: &mut Run, args: EventsArgs) -> Result<Exit, Failure> {
     if print(run, Selection::new(&args)?).await? == 0 {
         run.out.note("no matching events");
@@ -120,9 +120,9 @@ fn since(request: pb::WatchRequest, args: &EventsArgs) -> Result<(pb::WatchReque
     Ok((request, Window { truncated_at, ..Window::default() }))
 }
 
-/// Asks for events about one of these services, on one of these nodes; none: about all.
+/// Requests the events about one of these services, on one of these nodes. An empty list matches all.
 fn about(services: Vec<String>, nodes: Vec<String>) -> pb::WatchRequest {
-    // Agents of earlier versions know how to look for one alone.
+    // Older agents can filter by only one name.
     let one_or_more = |names: Vec<String>| match <[String; 1]>::try_from(names) {
         Ok([only]) => (Some(only), Vec::new()),
         Err(all) => (None, all),
@@ -163,7 +163,7 @@ async fn print(run: &mut Run, selection: Selection) -> Result<u64, Failure> {
     Ok(printed)
 }
 
-/// The next event. Only following may take for ever.
+/// Returns the next event. There is a timeout unless the stream is followed.
 pub(super) async fn next(
     run: &mut Run,
     stream: &mut crate::client::EventStream,
@@ -177,7 +177,7 @@ pub(super) async fn next(
     tokio::time::timeout_at(deadline, stream.next(&mut run.client)).await.map_err(late)?
 }
 
-/// A revision, a time, or how long ago.
+/// Parses a revision, a timestamp, or a duration before now.
 pub(super) fn parse_since(text: &str, now_ms: u64) -> Result<(u64, Option<u64>), Failure> {
     if let Ok(revision) = text.parse::<u64>() {
         return Ok((revision, None));

@@ -16,13 +16,13 @@ use screen::{Change, Screen};
 
 mod screen;
 
-/// How much of the input one message has, in bytes.
+/// The maximum amount of input in one message, in bytes.
 const CHUNK_BYTES: usize = 16 * 1024;
 
-/// Runs a command beside a task, with this one's input and output, and ends as it does.
+/// Runs a command in a task's environment with this process's input and output, and exits with its status.
 ///
 /// # Errors
-/// As of any call; when a terminal is wanted and there is none.
+/// As for any call, or if a terminal is requested and there is none.
 pub async fn exec(run: &mut Run, args: ExecArgs) -> Result<Exit, Failure> {
     let Instance { service, index } = Instance::parse(&args.instance)?;
     let task = args.task.unwrap_or_default();
@@ -31,14 +31,14 @@ pub async fn exec(run: &mut Run, args: ExecArgs) -> Result<Exit, Failure> {
     let (command, on_host) = (args.command, args.on_host);
     let order = pb::ExecOrder { service, index, task, command, local_only: false, terminal, on_host };
     let mut session = run.client.exec(order).await?;
-    // Until here a Ctrl-C is for this command.
+    // Up to here, Ctrl-C interrupts this process.
     let screen = in_terminal.then(Screen::take).transpose();
     let mut screen = screen.map_err(|source| Failure::Io { doing: "configuring the terminal", source })?;
     let input = session.input.take();
-    // The size is told for as long as the command runs, also when nothing more is typed.
+    // Size changes are sent for as long as the command runs, even after the input has ended.
     let mut sizes = Sizes { inputs: input.clone().filter(|_| in_terminal), untold: None };
     if let Some(input) = input {
-        // A thread that nobody waits for: it may never read anything.
+        // The thread is not joined, because its read may block forever.
         std::thread::spawn(move || send_input(&input));
     }
     loop {
@@ -73,14 +73,15 @@ async fn next_change(screen: &mut Option<Screen>) -> Change {
     }
 }
 
-/// How large the terminal has become, on its way to the command.
+/// A change of the terminal size that has yet to be sent to the command.
 struct Sizes {
     inputs: Option<mpsc::Sender<pb::ExecInput>>,
     untold: Option<pb::TerminalSize>,
 }
 
 impl Sizes {
-    /// Ends once the newest size is told. A command that reads nothing leaves no room for it, and is to be seen all the same.
+    /// Completes once the latest size has been sent. A command that reads no input leaves the queue full, and its output must
+    /// still be shown.
     async fn tell(&mut self) {
         if let (Some(inputs), Some(size)) = (&self.inputs, self.untold)
             && let Ok(room) = inputs.reserve().await
@@ -93,15 +94,15 @@ impl Sizes {
     }
 }
 
-/// What is said next does not belong to what the command has drawn.
+/// Starts a new line, to separate the next message from the command's output.
 fn begin_a_line() {
     if let Err(error) = io::stderr().write_all(b"\r\n") {
-        // Nobody is there to be told.
+        // There is nowhere to report the error.
         drop(error);
     }
 }
 
-/// False when the reader has seen enough (`| head`): that is no failure.
+/// Returns false if the reader has closed the pipe (`| head`), which is not a failure.
 fn write(mut out: impl Write, bytes: &[u8], doing: &'static str) -> Result<bool, Failure> {
     match out.write_all(bytes).and_then(|()| out.flush()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
@@ -109,7 +110,7 @@ fn write(mut out: impl Write, bytes: &[u8], doing: &'static str) -> Result<bool,
     }
 }
 
-/// Until the input ends, or the command has.
+/// Forwards stdin until it ends or the command exits.
 fn send_input(input: &mpsc::Sender<pb::ExecInput>) {
     let mut chunk = vec![0; CHUNK_BYTES];
     while let Ok(count @ 1..) = io::stdin().lock().read(&mut chunk) {

@@ -19,7 +19,7 @@ use crate::time_format;
 /// Runs a subcommand of `fence`.
 ///
 /// # Errors
-/// As of any call.
+/// As for any call.
 pub async fn fence(run: &mut Run, verb: FenceVerb) -> Result<Exit, Failure> {
     let request = pb::GetFencingRequest { stale: run.stale };
     match verb {

@@ -13,14 +13,14 @@ use crate::client::Client;
 use crate::exit::Exit;
 use crate::failure::Failure;
 
-/// The events that declare something, and that change a count alone.
+/// The kinds of events for an applied spec, and for a change of the count alone.
 const APPLIED: &str = "ServiceApplied";
 const SCALED: &str = "ServiceScaled";
 
-/// Prints what happened to services.
+/// Prints the history of services.
 ///
 /// # Errors
-/// As of any call.
+/// As for any call.
 pub async fn history(run: &mut Run, services: &[String], limit: u32) -> Result<Exit, Failure> {
     let services = each_once(services);
     let mut all: Vec<(u64, u32, Event)> = Vec::new();
@@ -57,7 +57,7 @@ async fn events_of(run: &mut Run, service: &str, limit: u32) -> Result<Vec<pb::E
 /// The versions of a service's spec that the cluster keeps, oldest first, each with the revision that created it.
 ///
 /// # Errors
-/// As of any call.
+/// As for any call.
 pub async fn versions(
     client: &mut Client,
     service: &str,
@@ -87,7 +87,7 @@ async fn declared(run: &mut Run, service: &str, events: &[pb::Event]) -> BTreeMa
         let [(_, before), (made, after)] = pair else { continue };
         let end = kept.get(at + 2).map_or(u64::MAX, |(next, _)| *next);
         let mut found = changes(before, after);
-        // The count is kept as it was in the end: what a scale did is told by its own event.
+        // A kept version has its final count; a scaling operation is shown by its own event.
         found.retain(|change| change.key != "count" || !was_scaled(*made, end));
         if *made > 0 {
             all.insert(*made, found);

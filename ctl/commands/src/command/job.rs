@@ -147,7 +147,7 @@ async fn rewind(run: &mut Run, job: &str, to: Option<&str>) -> Result<(), Failur
     run.confirm(format!(
         "the schedule of job {job} will be set back to {time}: later ticks will fire again, even if they have already run"
     ))?;
-    // The confirmation took the operator's time, not the command's.
+    // The time at the prompt does not count.
     run.wait_at_most(TIMEOUT);
     let reply = act(run, job, to.map_or(Act::RewindToNow(true), Act::RewindToMs)).await?;
     run.acted(reply, job, "")

@@ -19,19 +19,19 @@ use crate::{clock, time_format};
 /// Lines are sorted by time in batches of this size, which bounds the memory of a request for all logs.
 const MAX_SORTED_BYTES: usize = 64 << 20;
 
-/// What of which tasks is wanted.
+/// The selection of tasks and log lines.
 pub struct Wanted {
-    /// SERVICE or SERVICE/INSTANCE, each.
+    /// Each is SERVICE or SERVICE/INSTANCE.
     pub instances: Vec<String>,
     /// Only this task.
     pub task: Option<String>,
-    /// Whether new lines are wanted too.
+    /// Whether to follow new lines.
     pub follow: bool,
-    /// Whether hosts where it ran before are asked too.
+    /// Whether to also query hosts on which the instance ran before.
     pub all_hosts: bool,
-    /// How many last lines; by default so many as agents tell by themselves, or all since a time.
+    /// The number of last lines. The default is the agents' own, or all lines with `since`.
     pub tail: Option<u32>,
-    /// Since when.
+    /// The start time.
     pub since: Option<String>,
 }
 
@@ -59,10 +59,10 @@ impl Wanted {
     }
 }
 
-/// Prints what tasks wrote.
+/// Prints the logs of tasks.
 ///
 /// # Errors
-/// As of any call.
+/// As for any call.
 pub async fn logs(run: &mut Run, wanted: Wanted) -> Result<Exit, Failure> {
     let requests = wanted.requests()?;
     let printed = match requests.as_slice() {
@@ -83,7 +83,7 @@ pub async fn logs(run: &mut Run, wanted: Wanted) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// All at once: each goes on at an agent of its own choice when a connection is lost.
+/// Follows all streams concurrently. Each fails over to another agent independently when its connection is lost.
 async fn follow_all(run: &mut Run, requests: &[pb::LogsRequest]) -> Result<usize, Failure> {
     let mut followed = Vec::new();
     for request in requests {
@@ -102,7 +102,7 @@ async fn follow(mut stream: LogStream, mut client: Client, out: Printer) -> Resu
     Ok(printed)
 }
 
-/// The past of several, one after the other: a stream that waits to be read holds up others on its connections.
+/// Reads past lines one stream at a time, because an unread stream blocks others on its connections.
 async fn read(run: &mut Run, requests: &[pb::LogsRequest], merged: &mut Merged) -> Result<usize, Failure> {
     let mut count = 0;
     for request in requests {
@@ -118,7 +118,7 @@ async fn read(run: &mut Run, requests: &[pb::LogsRequest], merged: &mut Merged) 
     Ok(count)
 }
 
-/// Lines of several tasks, which come one task after the other or mixed. What is in order can only be said once all are there.
+/// Lines of several tasks, which arrive task by task or interleaved. They can be sorted only once all have arrived.
 #[derive(Default)]
 struct Merged {
     lines: Vec<(u64, pb::LogLine)>,
@@ -129,7 +129,7 @@ struct Merged {
 }
 
 impl Merged {
-    /// A line without a time, or with one of a clock that was set back, stays behind those before it.
+    /// A line without a timestamp, or from a clock that was set back, stays after the preceding lines.
     fn add(&mut self, line: pb::LogLine) {
         let task = (line.node.clone(), line.instance.clone(), line.task.clone());
         let latest = self.latest.entry(task).or_default();
@@ -138,7 +138,7 @@ impl Merged {
         self.lines.push((*latest, line));
     }
 
-    /// Prints and forgets the lines.
+    /// Prints and discards the lines.
     fn print(&mut self, out: Printer) -> Result<(), Failure> {
         std::mem::take(self).in_order().iter().try_for_each(|line| out.show_item(&LogLine::from(line)))
     }
@@ -149,7 +149,7 @@ impl Merged {
     }
 }
 
-/// Whether one of the services has this task. What was written by one that is not declared any more is shown all the same.
+/// Checks that one of the services has this task. The logs of a task that is no longer in the spec are still shown.
 pub(super) async fn check_task(run: &mut Run, instances: &[String], task: &str) -> Result<(), Failure> {
     let names = instances.iter().map(|text| Instance::parse(text).map(|instance| instance.service));
     let names = each_once(&names.collect::<Result<Vec<_>, _>>()?);
@@ -163,7 +163,7 @@ pub(super) async fn check_task(run: &mut Run, instances: &[String], task: &str) 
     Err(Failure::NoSuch { what: "task", name: task.to_owned(), nearest })
 }
 
-/// The next line of the past, which does not take for ever.
+/// Returns the next past line, with a timeout.
 pub(super) async fn next(
     stream: &mut LogStream,
     client: &mut Client,
@@ -173,7 +173,7 @@ pub(super) async fn next(
     tokio::time::timeout_at(deadline, stream.next(client)).await.map_err(late)?
 }
 
-/// A time, or how long ago.
+/// Parses a timestamp, or a duration before now.
 fn since(text: &str, now_ms: u64) -> Result<u64, Failure> {
     let ago =
         || time_format::parse_duration(text).ok().map(|ago| now_ms.saturating_sub(time_format::as_ms(ago)));

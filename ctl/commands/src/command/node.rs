@@ -21,20 +21,21 @@ use crate::failure::Failure;
 use crate::time_format;
 use crate::wait::{self, Verdict};
 
-/// How long a drain without a deadline is waited for.
+/// The timeout for a drain without a deadline.
 const DRAIN_WAIT: Duration = Duration::from_secs(600);
-/// What a drain with a deadline may take beyond it: the last instances stop.
+/// The extra time after a drain's deadline, for the last instances to stop.
 const BEYOND_DEADLINE: Duration = Duration::from_secs(30);
-/// A drain in which nothing moves for so long is given up: another host may just be coming back, or be relieved.
+/// Waiting stops once no instance has moved for this long. The delay allows for another host that is just recovering or being
+/// relieved of load.
 const STILL_FOR: Duration = Duration::from_secs(3);
-/// How long a cluster may have no leader meanwhile.
+/// How long the cluster may be without a leader during the wait.
 const ANSWER_WAIT: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// Runs a verb on nodes.
+/// Runs a `node` subcommand.
 ///
 /// # Errors
-/// As of any call.
+/// As for any call.
 pub async fn node(run: &mut Run, verb: NodeVerb) -> Result<Exit, Failure> {
     match verb {
         NodeVerb::List => {
@@ -95,7 +96,7 @@ async fn add_usage(run: &mut Run, detail: &mut NodeDetail) {
     }
 }
 
-/// Both orders are understood: the switch is the word that can only be a switch.
+/// Accepts both argument orders: the switch is the word that can only be a switch.
 async fn maintenance(run: &mut Run, switch: String, mut nodes: Vec<String>) -> Result<(), Failure> {
     let is_switch = |word: &String| matches!(word.as_str(), "on" | "off");
     let switch = match (is_switch(&switch), nodes.last().cloned()) {
@@ -113,7 +114,7 @@ async fn maintenance(run: &mut Run, switch: String, mut nodes: Vec<String>) -> R
     act(run, &nodes, &Act::Maintenance(on), &format!("is {state}")).await
 }
 
-/// The same act on each. A wrong name among several is found before anything is done.
+/// Applies the same operation to each node. All names are checked before any change is made.
 async fn act(run: &mut Run, nodes: &[String], act: &Act, message: &str) -> Result<(), Failure> {
     let nodes = each_once(nodes);
     check_names(run, &nodes).await?;
@@ -196,7 +197,7 @@ async fn remove(run: &mut Run, nodes: &[String], host_is_off: bool, detach: bool
     run.told(outcomes)
 }
 
-/// Asks for the removal, after the operator has confirmed it.
+/// Requests the removal, after the operator has confirmed it.
 async fn remove_one(run: &mut Run, node: &str, host_is_off: bool) -> Result<pb::ActReply, Failure> {
     let status = run.status().await?;
     let volumes = only_current_copies(&status, node);
@@ -239,7 +240,7 @@ async fn remove_one(run: &mut Run, node: &str, host_is_off: bool) -> Result<pb::
         ))?;
     }
     let act = Some(Act::Remove(true));
-    // Asked and answered, or there is nothing to ask about.
+    // If instances were left behind, the operator has confirmed the removal above.
     let host_is_off = host_is_off || !left.is_empty();
     let request = pb::ActOnNodeRequest { node: node.to_owned(), act, host_is_off, ..Default::default() };
     run.client.act_on_node(request).await
@@ -266,7 +267,7 @@ fn waiting_databases<'a>(status: &'a pb::ClusterStatus, node: &'a str) -> impl I
         .map(|service| service.name.as_str())
 }
 
-/// What was left running on a node that is lost.
+/// The instances that were left running on a lost node.
 fn left_behind(status: &pb::ClusterStatus, node: &str) -> Vec<String> {
     let is_lost = status.nodes.iter().any(|known| known.name == node && known.state() == NodeState::Lost);
     let instances = status.services.iter().flat_map(|service| &service.instances);
@@ -274,10 +275,10 @@ fn left_behind(status: &pb::ClusterStatus, node: &str) -> Vec<String> {
     here.map(|instance| instance.id.clone()).collect()
 }
 
-/// Empties nodes and waits until they are empty.
+/// Drains nodes and waits until they are empty.
 ///
 /// # Errors
-/// As of any call; when the time is over, with what is still there and why.
+/// As for any call. A timeout lists the remaining instances with the reasons.
 pub async fn drain(run: &mut Run, args: DrainArgs) -> Result<Exit, Failure> {
     let nodes = each_once(&args.nodes);
     if args.if_revision.is_some() && nodes.len() > 1 {
@@ -358,12 +359,12 @@ fn all_drained(status: &pb::ClusterStatus, nodes: &[String]) -> Verdict {
     Verdict::all(nodes.iter().map(|node| wait::node::drained(status, node, true)))
 }
 
-/// Waits until the nodes are empty, or nothing moves any more; what is left then.
+/// Waits until the nodes are empty or no more instances move. Returns the remaining instances.
 async fn while_moving(run: &mut Run, nodes: &[String]) -> Result<Vec<String>, Failure> {
     let (limit, deadline) = (run.client.limit(), run.client.deadline());
     let mut still_since = None;
     loop {
-        // Of a site that goes down, the last ones have no quorum.
+        // When a whole site shuts down, its last nodes have no quorum.
         run.client.set_limit(ANSWER_WAIT.min(deadline - Instant::now()));
         let status = match run.client.get_status(false).await {
             Ok(status) => status,
@@ -391,7 +392,7 @@ async fn while_moving(run: &mut Run, nodes: &[String]) -> Result<Vec<String>, Fa
     }
 }
 
-/// Before the first of several nodes is emptied, the others are cordoned: nothing is to move there and on again.
+/// Cordons the other nodes before the first is drained, so that no instance moves to one of them and then moves again.
 async fn keep_away(run: &mut Run, nodes: &[String]) -> Result<Vec<String>, Failure> {
     if nodes.len() < 2 {
         return Ok(Vec::new());
@@ -406,10 +407,10 @@ async fn keep_away(run: &mut Run, nodes: &[String]) -> Result<Vec<String>, Failu
     Ok(open)
 }
 
-/// Ends drains.
+/// Cancels drains.
 ///
 /// # Errors
-/// As of any call.
+/// As for any call.
 pub async fn undrain(run: &mut Run, nodes: &[String]) -> Result<Exit, Failure> {
     act(run, nodes, &Act::Undrain(true), "is schedulable again").await?;
     Ok(Exit::Done)

@@ -14,23 +14,23 @@ use crate::failure::Failure;
 use crate::wait;
 use crate::wait::service::Instance;
 
-/// Moves an instance in an orderly way.
+/// Moves an instance gracefully.
 ///
 /// # Errors
-/// As of any call; when it went elsewhere, with the reason.
+/// As for any call, or with the reason if the instance was placed on another node.
 pub async fn move_to(run: &mut Run, args: MoveArgs) -> Result<Exit, Failure> {
     place_all(run, &args.instances, Some(&args.to), false, args.detach).await
 }
 
-/// Makes an instance run elsewhere, also when its host is gone.
+/// Fails an instance over to another node, even if its host is down.
 ///
 /// # Errors
-/// As of any call.
+/// As for any call.
 pub async fn failover(run: &mut Run, args: FailoverArgs) -> Result<Exit, Failure> {
     place_all(run, &args.instances, args.to.as_deref(), true, args.detach).await
 }
 
-/// One after the other: who moves several would rather miss one at a time.
+/// Moves instances one at a time, so that only one is unavailable at any moment.
 async fn place_all(
     run: &mut Run,
     instances: &[String],
@@ -58,7 +58,7 @@ async fn place_all(
     Ok(Exit::Done)
 }
 
-/// A wrong name among several is found before anything is done.
+/// Checks all names before any change is made.
 pub(super) async fn check_names(run: &mut Run, instances: &[Instance]) -> Result<(), Failure> {
     if instances.len() > 1 {
         let status = run.client.get_status(false).await?;
@@ -148,10 +148,11 @@ fn confirm_pinned_move(
     Ok(true)
 }
 
-/// Shows what a loss would do. Exits with status 2 if it would cost the quorum or leave an instance without a node.
+/// Shows the effect of losing nodes or zones. Exits with status 2 if it would cost the quorum or leave an instance without a
+/// node.
 ///
 /// # Errors
-/// As of any call.
+/// As for any call.
 pub async fn simulate(run: &mut Run, args: SimulateArgs) -> Result<Exit, Failure> {
     let request = pb::SimulateRequest {
         lose_nodes: args.lose,
@@ -166,12 +167,12 @@ pub async fn simulate(run: &mut Run, args: SimulateArgs) -> Result<Exit, Failure
     Ok(if is_outage { Exit::Attention } else { Exit::Done })
 }
 
-/// Evens out where instances run.
+/// Rebalances instances across nodes.
 ///
 /// # Errors
-/// As of any call; when an instance went elsewhere, with the reason.
+/// As for any call, or with the reason if an instance was placed on another node.
 pub async fn rebalance(run: &mut Run, dry_run: bool, detach: bool) -> Result<Exit, Failure> {
-    // Whatever moves for it gets a generation above this one.
+    // Every instance that the rebalance moves gets a generation above this revision.
     let before = run.client.get_status(false).await?.revision;
     let plan = run.client.rebalance(pb::RebalanceRequest { dry_run, ..Default::default() }).await?;
     let moving = |item: &&pb::PlanItem| !item.to.is_empty() && item.to != item.node;

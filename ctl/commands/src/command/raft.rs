@@ -8,10 +8,10 @@ use crate::cli::raft::RaftVerb;
 use crate::exit::Exit;
 use crate::failure::Failure;
 
-/// Runs a verb on the control plane.
+/// Runs a `raft` subcommand.
 ///
 /// # Errors
-/// As of any call.
+/// As for any call.
 pub async fn raft(run: &mut Run, verb: RaftVerb) -> Result<Exit, Failure> {
     match verb {
         RaftVerb::Status => {

@@ -12,7 +12,7 @@ use crate::failure::Failure;
 /// Prints records of failovers.
 ///
 /// # Errors
-/// As of any call; a name that matches neither a record nor an existing service or node is not found.
+/// As for any call; a name that matches neither a record nor an existing service or node is not found.
 pub async fn recoveries(run: &mut Run, args: RecoveriesArgs) -> Result<Exit, Failure> {
     let request = pb::ListRecoveriesRequest {
         stale: run.stale,

@@ -12,10 +12,10 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::render::Several;
 
-/// Shows how a rollout goes, or decides on it.
+/// Shows the progress of a rollout, or decides on it.
 ///
 /// # Errors
-/// As of any call, or why the service does not run.
+/// As for any call, or if the service does not run.
 pub async fn rollout(run: &mut Run, verb: RolloutVerb) -> Result<Exit, Failure> {
     match verb {
         RolloutVerb::Status { services } => {

@@ -21,7 +21,7 @@ const ORDER_TIME: Duration = Duration::from_secs(120);
 /// Runs a subcommand of `route`.
 ///
 /// # Errors
-/// As of any call; the message of the CA if an order fails.
+/// As for any call; the message of the CA if an order fails.
 pub async fn route(run: &mut Run, verb: RouteVerb) -> Result<Exit, Failure> {
     match verb {
         RouteVerb::List { service, host } => {

@@ -21,13 +21,13 @@ use crate::wait::service::Running;
 
 /// The largest value, in bytes.
 const MAX_VALUE_BYTES: usize = 32 * 1024;
-/// With a mark, a line end and one letter too many, of two bytes each.
+/// Allows for a byte order mark, a line ending and one excess character, at two bytes per character.
 const MAX_READ_BYTES: usize = 2 * (MAX_VALUE_BYTES + 4);
 
-/// Runs a verb on secrets.
+/// Runs a `secret` subcommand.
 ///
 /// # Errors
-/// As of any call; when the value can't be read.
+/// As for any call, or if the value cannot be read.
 pub async fn secret(run: &mut Run, verb: SecretVerb) -> Result<Exit, Failure> {
     match verb {
         SecretVerb::Create { name, from_file } => {
@@ -120,7 +120,7 @@ async fn put(
     run.client.put_secret(request).await
 }
 
-/// Starts all of these services anew, and waits until they run unless they are stopped.
+/// Restarts these services, and waits until they run unless they are stopped.
 async fn restart_services(run: &mut Run, services: &[String], detach: bool) -> Result<(), Failure> {
     for service in services {
         let (service, act) = (service.clone(), Some(Act::Restart(true)));
@@ -130,12 +130,12 @@ async fn restart_services(run: &mut Run, services: &[String], detach: bool) -> R
     if detach || services.is_empty() {
         return Ok(());
     }
-    // What still runs from before the restart is told apart by the service's own rollout.
+    // The service's own rollout distinguishes the instances from before the restart.
     let mut running = Running::new(services.to_vec()).or_stopped();
     wait::until(run, |status, now| running.evaluate(status, now)).await.map(drop)
 }
 
-/// A little more than the limit is read, so that the agent can tell what is wrong. In UTF-16 a value is twice as long.
+/// Reads slightly more than the limit, so that the agent can report an oversized value. In UTF-16 a value is twice as long.
 fn read_value(run: &Run, file: Option<&Path>) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let failed = |source| Failure::Io { doing: "reading the value of the secret", source };
     let source: Box<dyn Read> = match file {
@@ -147,13 +147,13 @@ fn read_value(run: &Run, file: Option<&Path>) -> Result<Zeroizing<Vec<u8>>, Fail
             crate::console::input()
         }
     };
-    // As large as it gets from the beginning: a vector that grows leaves copies of itself in memory.
+    // Allocate the full size at once: a growing vector leaves copies of the secret in memory.
     let mut value = Zeroizing::new(Vec::with_capacity(MAX_READ_BYTES));
     source.take(MAX_READ_BYTES as u64).read_to_end(&mut value).map_err(failed)?;
     Ok(value)
 }
 
-/// Without the one line end that editors and `echo` add.
+/// Removes the single line ending that editors and `echo` add.
 fn trimmed(value: &[u8]) -> &[u8] {
     let value = value.strip_suffix(b"\n").unwrap_or(value);
     value.strip_suffix(b"\r").unwrap_or(value)

@@ -31,7 +31,7 @@ pub mod promotion;
 pub mod specs;
 mod upgrade;
 
-/// Runs the verbs that need no cluster; none if the verb needs one.
+/// Runs the subcommands that need no cluster. Returns `None` for any other.
 pub fn without_cluster(verb: &Verb, out: Printer) -> Option<Result<Exit, Failure>> {
     match verb {
         Verb::Service { verb: ServiceVerb::Init { driver, name } } => Some(init(driver, name, out)),
@@ -88,10 +88,10 @@ async fn list(run: &mut Run, selector: Option<Selector>) -> Result<Exit, Failure
     Ok(Exit::Done)
 }
 
-/// Runs a verb on services.
+/// Runs a `service` subcommand.
 ///
 /// # Errors
-/// As of any call.
+/// As for any call.
 pub async fn service(run: &mut Run, verb: ServiceVerb) -> Result<Exit, Failure> {
     match verb {
         ServiceVerb::List { selector } => list(run, selector).await,
@@ -156,9 +156,9 @@ async fn explain(run: &mut Run, instances: &[String]) -> Result<Exit, Failure> {
         let request = pb::ExplainRequest { service, index, stale: run.stale };
         all.add(Plan::from(run.client.explain(request).await?));
     }
-    // Only for what this host has to remark: the explanation is there without it.
+    // The specs are needed only for this host's warnings; the explanation is shown without them too.
     let views = specs::fetch_all(run, &each_once(&names)).await.map(|(views, _)| views).unwrap_or_default();
-    // A declaration of a newer version may not be readable here.
+    // A spec of a newer version may not be readable here.
     let specs = views.into_iter().filter_map(|view| specs::to_spec(view.spec?).ok());
     specs.flat_map(|spec| host_check::remarks_in_short(&spec)).for_each(|remark| run.out.note(&remark));
     run.out.show(&Explanation(all))?;

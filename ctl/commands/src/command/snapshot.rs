@@ -22,7 +22,7 @@ use crate::output::Printer;
 /// Runs a subcommand.
 ///
 /// # Errors
-/// As of any call; [`Failure::Backup`] for files.
+/// As for any call; [`Failure::Backup`] for files.
 pub async fn snapshot(run: &mut Run, verb: SnapshotVerb) -> Result<Exit, Failure> {
     match verb {
         SnapshotVerb::Save { file, recipients } => save::save(run, &file, public_keys(recipients)?).await?,

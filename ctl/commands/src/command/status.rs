@@ -11,14 +11,14 @@ use super::Run;
 use crate::exit::Exit;
 use crate::failure::Failure;
 
-/// A status is wanted most when things are bad: after so long without an answer of the whole cluster, one
-/// agent's own copy is shown. An election is over by then.
+/// The status matters most during an outage. After this long without a response from the cluster, one agent's own copy is shown.
+/// An election completes within this time.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// Shows the cluster at a glance.
+/// Shows an overview of the cluster.
 ///
 /// # Errors
-/// When no agent answers, or there is no quorum: then what is known was shown before.
+/// If no agent responds, or there is no quorum. In the latter case the known status is printed first.
 pub async fn status(run: &mut Run, check: bool) -> Result<Exit, Failure> {
     let (status, unanswered) = look(run).await?;
     let status = Status::from(status);
@@ -40,7 +40,7 @@ pub async fn status(run: &mut Run, check: bool) -> Result<Exit, Failure> {
     }
 }
 
-/// The status of the cluster, or else of the asked agent and why it is only that.
+/// Returns the status of the cluster, or else the contacted agent's own copy and the error that caused the fallback.
 pub(super) async fn look(run: &mut Run) -> Result<(pb::ClusterStatus, Option<Failure>), Failure> {
     let all = run.timeout.unwrap_or(super::TIMEOUT);
     if run.stale {

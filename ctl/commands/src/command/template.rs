@@ -262,7 +262,7 @@ mod tests {
         }
     }
 
-    /// What is commented out is valid as well.
+    /// The lines that are commented out must be valid too.
     fn uncommented(line: &str) -> &str {
         let rest = line.trim_start_matches("# ");
         if rest.starts_with('[') || rest.contains(" = ") { rest } else { line }

@@ -14,7 +14,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::{clock, time_format};
 
-/// A cluster that was made with the default configuration listens where no other host reaches it.
+/// A cluster that was created with the default configuration listens on an address that other hosts cannot reach.
 fn how_to_join(agents: &[String]) -> String {
     let is_here = |agent: &String| agent.parse::<SocketAddr>().is_ok_and(|agent| agent.ip().is_loopback());
     if !agents.is_empty() && agents.iter().all(is_here) {
@@ -59,10 +59,10 @@ async fn old_hosts(run: &mut Run) -> Vec<String> {
     names
 }
 
-/// Runs a verb on join tokens.
+/// Runs a `token` subcommand.
 ///
 /// # Errors
-/// As of any call.
+/// As for any call.
 pub async fn token(run: &mut Run, verb: TokenVerb) -> Result<Exit, Failure> {
     match verb {
         TokenVerb::Create { role, ttl, uses } => {

@@ -18,22 +18,22 @@ use keys::Keys;
 
 mod keys;
 
-/// No picture stays shorter than this.
+/// The minimum refresh interval.
 const SHORTEST: Duration = Duration::from_millis(100);
-/// So many of the last events.
+/// The number of recent events that are fetched.
 const EVENTS: u32 = 10;
-/// What a terminal has that does not say how large it is.
+/// The default height of a terminal that does not report its size.
 const LINES: usize = 24;
 
-/// The keys that end it, as well as Ctrl-C.
+/// The keys that quit, in addition to Ctrl-C.
 const ENDING: &[u8] = b"qQ";
-/// So many lines are kept for events where not everything has room.
+/// The number of lines reserved for events if not everything fits.
 const EVENT_LINES: usize = 5;
 
-/// Draws until somebody has seen enough.
+/// Refreshes the screen until the user quits.
 ///
 /// # Errors
-/// When there is no terminal, or the caller is not let in. No answer is shown like anything else.
+/// If there is no terminal, or the caller is rejected. An unresponsive cluster is shown on the screen instead.
 pub async fn top(run: &mut Run, args: TopArgs) -> Result<Exit, Failure> {
     let interval = args.interval.max(SHORTEST);
     if run.out.is_structured() {
@@ -97,7 +97,7 @@ async fn print(run: &mut Run, interval: Duration) -> Result<Exit, Failure> {
     }
 }
 
-/// Everything that is drawn on so many lines: the status, and as many of the last events as have room below it.
+/// Renders a screen of `lines` lines: the status, and as many recent events as fit below it.
 async fn picture(run: &mut Run, lines: usize) -> Result<String, Failure> {
     let screen = run.out.screen();
     let shown = match status::look(run).await {
@@ -121,7 +121,7 @@ async fn picture(run: &mut Run, lines: usize) -> Result<String, Failure> {
     Ok(format!("{shown}\n{events}"))
 }
 
-/// The last events of the agent that answers.
+/// The latest events of the agent that responds.
 async fn events(run: &mut Run) -> Result<Vec<Event>, Failure> {
     let request = pb::WatchRequest { since_ms: Some(0), limit: EVENTS, ..pb::WatchRequest::default() };
     let mut stream = run.client.watch(request).await?;
@@ -132,7 +132,7 @@ async fn events(run: &mut Run) -> Result<Vec<Event>, Failure> {
     Ok(last)
 }
 
-/// The terminal's other screen, without a cursor and without lines that wrap; what was on it before comes back in the end.
+/// The terminal's alternate screen, without a cursor or line wrapping. Dropping this value restores the previous contents.
 struct FullScreen(Printer);
 
 impl FullScreen {
@@ -141,7 +141,7 @@ impl FullScreen {
         Ok(Self(out))
     }
 
-    /// Draws over what is there, line by line, so that nothing flickers.
+    /// Overwrites the screen line by line, to avoid flicker.
     fn draw(&self, text: &str) -> Result<(), Failure> {
         let height = height();
         let lines = text.lines().take(height.saturating_sub(1));
@@ -152,13 +152,13 @@ impl FullScreen {
 
 impl Drop for FullScreen {
     fn drop(&mut self) {
-        // Nothing can be done about a terminal that is gone.
+        // The terminal may have been closed; the error cannot be handled.
         let mut out = io::stdout().lock();
         let _restored = out.write_all(b"\x1b[?7h\x1b[?25h\x1b[?1049l").and_then(|()| out.flush());
     }
 }
 
-/// The lines of the terminal.
+/// The height of the terminal, in lines.
 fn height() -> usize {
     terminal_size::terminal_size().map_or(LINES, |(_, height)| height.0.into())
 }

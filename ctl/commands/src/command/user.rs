@@ -18,10 +18,10 @@ use crate::output_path::OutputPath;
 use crate::run::find_named;
 use crate::time_format;
 
-/// Runs a verb on users.
+/// Runs a `user` subcommand.
 ///
 /// # Errors
-/// As of any call.
+/// As for any call.
 pub async fn user(run: &mut Run, verb: UserVerb) -> Result<Exit, Failure> {
     match verb {
         UserVerb::Create { name, role, ttl, token: true, description, .. } => {
@@ -100,7 +100,7 @@ pub(super) fn unusable(error: CertificateError) -> Failure {
     Failure::Unreadable(format!("invalid certificate: {error}"))
 }
 
-/// Writes the context with what was issued to where `out` leads.
+/// Writes a context with the issued certificate to the destination `out`.
 pub(super) fn keep(
     run: &Run,
     key: KeyPair,

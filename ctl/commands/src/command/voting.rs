@@ -49,8 +49,8 @@ pub(super) async fn pin(run: &mut Run, args: PinArgs, pin: pb::VotePin) -> Resul
     run.told(replies.into_iter().zip(&names).map(|(reply, name)| Outcome::new(reply, name, "")).collect())
 }
 
-/// Whether the node that answered lost the leadership during the call, as a demoted leader does. It then cannot tell that a
-/// change is due.
+/// Whether the responding node lost the leadership during the call, as a demoted leader does. It then cannot report that a change
+/// is due.
 fn has_lost_leadership(status: &pb::ClusterStatus) -> bool {
     !status.stale && status.answered_by != status.leader
 }

@@ -13,7 +13,7 @@ use crate::output::{Screen, View};
 use crate::wait::service::Running;
 use crate::wait::{node, service, until};
 
-/// Unless told otherwise.
+/// The default timeout.
 const WAIT: Duration = Duration::from_secs(60);
 
 impl View for Reached {
@@ -44,10 +44,10 @@ impl View for AllReached {
     }
 }
 
-/// Waits until something is so.
+/// Waits until a condition holds.
 ///
 /// # Errors
-/// When the time is over, with what was missing.
+/// On timeout, with the conditions that were not met.
 pub async fn wait(run: &mut Run, args: &WaitArgs) -> Result<Exit, Failure> {
     run.wait_at_most(WAIT);
     let mut reached = Vec::new();

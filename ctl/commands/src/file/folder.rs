@@ -8,10 +8,10 @@ use super::FileError;
 
 use crate::local;
 
-/// What service files in a folder end with.
+/// The extensions of service files in a folder.
 const ENDINGS: [&str; 4] = ["toml", "json", "yaml", "yml"];
 
-/// The same files, with those of a folder and the folders in it in its place, by name. What is hidden is left out.
+/// Replaces each folder with the service files in it, recursively and sorted by name. Hidden entries are skipped.
 pub fn expanded(files: &[String]) -> Result<Vec<String>, FileError> {
     let mut all = Vec::new();
     for file in files {
@@ -32,7 +32,7 @@ pub fn expanded(files: &[String]) -> Result<Vec<String>, FileError> {
     Ok(all)
 }
 
-/// A link may lead back to a folder that was seen.
+/// A symlink may lead back to a folder that was already visited.
 fn collect(folder: &Path, found: &mut BTreeSet<PathBuf>, seen: &mut BTreeSet<PathBuf>) -> io::Result<()> {
     if !seen.insert(local::canonicalize(folder)?) {
         return Ok(());

@@ -2,11 +2,11 @@
 
 use muster_text::{Node, Value};
 
-/// By these two keys a service that was shown is told from a service file.
+/// These two keys distinguish the output of `service show` from a service file.
 const DECLARED: &str = "spec";
 const SEEN: &str = "instances";
 
-/// What a file says, or the service file that stands in what was shown.
+/// Extracts a service file from the output of `service show`. Any other document is returned unchanged.
 pub fn declared(root: Node) -> Node {
     let is_shown = |node: &Node| node.member(DECLARED).is_some() && node.member(SEEN).is_some();
     let line = root.line;

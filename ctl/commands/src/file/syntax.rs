@@ -2,7 +2,7 @@
 
 use muster_text::{ParseError, Syntax};
 
-/// The first lines of files of other programs, and what those are.
+/// Line prefixes that identify the files of other programs, each with its message.
 const FOREIGN: &[(&str, &str)] = &[
     ("services:", COMPOSE),
     ("apiVersion:", "this is a Kubernetes manifest, not a Muster service file"),
@@ -12,7 +12,7 @@ const FOREIGN: &[(&str, &str)] = &[
 const COMPOSE: &str = "this is a Compose file; convert it with 'musterctl service import FILE'";
 const UNIT: &str = "this is a systemd unit; convert it with 'musterctl service import FILE'";
 
-/// The syntax by the file's name, else by its look.
+/// Determines the syntax from the file's name, or else from its contents.
 pub fn of(file: &str, text: &str) -> Syntax {
     let extension = file.rsplit_once('.').map(|(_, extension)| extension.to_lowercase());
     match extension.as_deref() {
@@ -23,7 +23,7 @@ pub fn of(file: &str, text: &str) -> Syntax {
     }
 }
 
-/// The first line that says something tells, since texts in a file may look like anything.
+/// The first significant line decides, because strings in a file may look like any syntax.
 fn look(text: &str) -> Syntax {
     let mut lines =
         text.lines().filter(|line| !line.trim().is_empty() && !line.trim_start().starts_with('#'));
@@ -32,7 +32,7 @@ fn look(text: &str) -> Syntax {
     let has_yaml_key = first
         .split_once(':')
         .is_some_and(|(key, rest)| is_key(key) && (rest.is_empty() || rest.starts_with(' ')));
-    // A list of JSON begins like a table of TOML, whose name follows at once.
+    // A JSON list starts like a TOML table, but in TOML the name follows immediately.
     let begins_list = first.trim() == "[" || first.trim_start().starts_with("[{");
     if begins_list || first.trim_start().starts_with('{') {
         Syntax::Json
@@ -43,7 +43,7 @@ fn look(text: &str) -> Syntax {
     }
 }
 
-/// What a file is that can't be read because it is another program's.
+/// Identifies a file that cannot be parsed because it belongs to another program.
 pub fn foreign(file: &str, text: &str) -> Option<ParseError> {
     if text.lines().any(|line| line.starts_with("[[service") || line.starts_with("service:")) {
         return None;

@@ -108,7 +108,7 @@ fn what_was_shown_is_a_service_file_too() {
         let found = parse(file, &text).unwrap_or_else(|error| panic!("{error} in\n{text}"));
         assert_eq!(found.iter().map(|d| d.spec.name.as_str()).collect::<Vec<_>>(), names, "{text}");
     }
-    // A service file may speak of instances.
+    // A service file may mention instances.
     assert_eq!(parse("x.toml", &format!("# two instances\n{GOOD}")).unwrap().len(), 2);
 }
 
@@ -272,7 +272,7 @@ fn a_file_that_is_too_large_is_refused_and_not_cut() {
     assert!(refused.ends_with("the file is larger than 16 MiB"), "{refused}");
 }
 
-/// The processor time that reading so many services takes, the least of some tries, in microseconds.
+/// The CPU time for reading this many services, in microseconds: the minimum of several attempts.
 fn cost(file: &str, services: usize, write: fn(usize) -> String) -> i64 {
     let text: String = (0..services).map(write).collect();
     let text = if file == "x.yaml" { format!("service:\n{text}") } else { text };

@@ -8,7 +8,7 @@ use muster_unit_ocf::agent::{MetaData, ROOT, path_of};
 
 use crate::local;
 
-/// Whether it takes what is declared; an agent that is not here says nothing.
+/// Checks that the agent accepts the specified parameters. An agent that is not installed here passes.
 pub(super) fn check(ocf: &OcfSpec, at: &str) -> Result<(), SpecError> {
     let Some(meta_data) = meta_data(ocf.agent()) else { return Ok(()) };
     let judged =

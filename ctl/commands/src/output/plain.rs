@@ -5,12 +5,12 @@
 use std::borrow::Cow;
 use std::fmt::Write;
 
-/// The text on one line, with whatever a terminal would obey written out.
+/// The text on one line, with all terminal control characters escaped.
 pub fn one_line(text: &str) -> Cow<'_, str> {
     if text.chars().any(is_obeyed) { Cow::Owned(shown(text, false)) } else { Cow::Borrowed(text) }
 }
 
-/// Printed text as a whole: its line breaks and colours are ours and stay.
+/// Escapes a whole page of output, keeping its line breaks and colours, which this program added.
 pub fn page(text: &str) -> Cow<'_, str> {
     if text.chars().any(|c| is_obeyed(c) && c != '\n') {
         Cow::Owned(paged(text))
@@ -19,7 +19,7 @@ pub fn page(text: &str) -> Cow<'_, str> {
     }
 }
 
-/// A line that a task wrote: colours and tabs stay, and end with it.
+/// Escapes a task's log line. Colours and tabs are kept, and colours are reset at its end.
 pub fn log_line(text: &str) -> Cow<'_, str> {
     if !text.chars().any(|c| is_obeyed(c) && c != '\t') {
         return Cow::Borrowed(text);
@@ -31,7 +31,7 @@ pub fn log_line(text: &str) -> Cow<'_, str> {
     Cow::Owned(line)
 }
 
-/// A JSON text of the same value: its encoder leaves some characters alone that a terminal obeys.
+/// Escapes the terminal control characters that the JSON encoder leaves, without changing the value.
 pub fn json(text: &str) -> Cow<'_, str> {
     let is_left = |c: char| !c.is_ascii_control() && is_obeyed(c) || c == '\x7f';
     if !text.contains(is_left) {
@@ -41,7 +41,7 @@ pub fn json(text: &str) -> Cow<'_, str> {
     Cow::Owned(text.chars().map(escaped).collect())
 }
 
-/// Whether a terminal does something at this character instead of drawing it, or draws others elsewhere.
+/// Whether a terminal interprets this character instead of drawing it, or reorders others because of it.
 fn is_obeyed(c: char) -> bool {
     c.is_control()
         || matches!(c, '\u{2028}' | '\u{2029}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}')
@@ -69,7 +69,7 @@ fn shown(text: &str, keeps_colours: bool) -> String {
             '\r' => out.push_str("\\r"),
             '\t' => out.push_str("\\t"),
             c if is_obeyed(c) => {
-                // Writing to a string can't fail.
+                // Writing to a string cannot fail.
                 write!(out, "\\u{{{:x}}}", u32::from(c)).ok();
             }
             c => out.push(c),
@@ -78,7 +78,7 @@ fn shown(text: &str, keeps_colours: bool) -> String {
     out
 }
 
-/// How long the colour is that the text begins with: `ESC [ numbers m`.
+/// The length of the colour sequence at the start of the text: `ESC [ numbers m`.
 fn colour_length(text: &str) -> usize {
     let Some(rest) = text.strip_prefix("\x1b[") else { return 0 };
     let numbers = rest.bytes().take_while(|b| b.is_ascii_digit() || *b == b';').count();

@@ -4,17 +4,17 @@
 use super::plain::one_line;
 use super::{Painted, Screen};
 
-/// What a cell says about the state of things.
+/// The meaning of a cell, which determines its colour.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Paint {
     /// Nothing special.
     #[default]
     Plain,
-    /// As it should be.
+    /// In the desired state.
     Good,
-    /// On its way, or worth a look.
+    /// In transition, or in need of attention.
     Warn,
-    /// Not as it should be.
+    /// Not in the desired state.
     Bad,
     /// Of little interest.
     Dim,
@@ -23,7 +23,7 @@ pub enum Paint {
 }
 
 impl Paint {
-    /// The text in this colour, if colours are wanted.
+    /// The text in this colour, if colours are enabled.
     pub fn on(self, text: &str, screen: &Screen) -> String {
         let text = one_line(text);
         let code = match self {
@@ -42,7 +42,6 @@ impl Paint {
     }
 }
 
-/// One cell.
 #[derive(Clone, Debug, Default)]
 pub struct Cell {
     text: String,
@@ -71,11 +70,11 @@ impl Cell {
 enum Kind {
     /// Keeps its width.
     Fixed,
-    /// Numbers, at the right edge.
+    /// Right-aligned numbers.
     Right,
     /// Wraps at spaces if the table is still too wide after the last column has wrapped.
     Shrinks,
-    /// Text that goes on in the next lines. Only as the last column.
+    /// Text that wraps onto further lines. Only for the last column.
     Wraps,
 }
 
@@ -96,7 +95,7 @@ pub struct Table {
 }
 
 const GAP: usize = 2;
-/// The least width of the last column. With less room, its text goes below the row.
+/// The minimum width of the last column. With less space, its text goes below the row.
 const NARROWEST: usize = 20;
 /// Optional columns are dropped until the last column has this width.
 const LEGIBLE: usize = 32;
@@ -109,7 +108,7 @@ impl Table {
         Self::default()
     }
 
-    /// Shifted to the right by so many columns.
+    /// Indents the table by `indent` characters.
     #[must_use]
     pub fn indented(mut self, indent: usize) -> Self {
         self.indent = indent;
@@ -152,7 +151,7 @@ impl Table {
         self
     }
 
-    /// The column before this is left out where there is no room for all.
+    /// Marks the previously added column as optional: it is dropped if the table is too wide.
     #[must_use]
     pub fn spare(mut self) -> Self {
         if let Some(column) = self.columns.last_mut() {
@@ -172,7 +171,6 @@ impl Table {
         self.rows.is_empty()
     }
 
-    /// Draws it.
     pub fn draw(&self, screen: &Screen) -> String {
         let mut shown: Vec<usize> = (0..self.columns.len())
             .filter(|i| screen.wide || !self.columns[*i].only_wide)
@@ -221,7 +219,7 @@ impl Table {
         cells.max(length(self.columns[column].title))
     }
 
-    /// A column that says nothing in any row is left out.
+    /// Whether a column is empty in every row. Such a column is omitted.
     fn is_blank(&self, column: usize) -> bool {
         !self.rows.is_empty() && self.rows.iter().all(|row| row[column].text.is_empty())
     }

@@ -3,10 +3,11 @@
 use serde::Serialize;
 use serde_yaml_ng::{Error, Value, to_string, to_value};
 
-/// Line ends to the library that writes, which shifts what follows them; plain characters to others.
+/// Characters that the YAML emitter treats as line breaks, indenting the text after them, but that other parsers treat as
+/// ordinary.
 const DOUBTFUL: [char; 3] = ['\u{85}', '\u{2028}', '\u{2029}'];
 
-/// As YAML. Texts with doubtful characters are quoted, with all that is no plain character written out.
+/// Serialises as YAML. Strings with ambiguous characters are quoted, with all special characters escaped.
 pub fn print(view: &impl Serialize) -> Result<String, Error> {
     // Only the conversion is compiled for each view, and not the emitter.
     print_value(to_value(view)?)
@@ -17,7 +18,7 @@ fn print_value(value: Value) -> Result<String, Error> {
     if !text.contains(DOUBTFUL) {
         return Ok(text);
     }
-    // They are left out, and put into what the library has made of the rest.
+    // Replace those strings with placeholders, and substitute them into the library's output afterwards.
     let mut quoted = Quoted { mark: mark_for(&text), texts: Vec::new() };
     let mut parts = to_string(&quoted.take_from(value))?;
     for (at, text) in quoted.texts.iter().enumerate() {
@@ -26,7 +27,7 @@ fn print_value(value: Value) -> Result<String, Error> {
     Ok(parts)
 }
 
-/// A word that is nowhere in the text.
+/// A placeholder that does not occur in the text.
 fn mark_for(text: &str) -> String {
     let mut mark = "quoted".to_owned();
     while text.contains(&mark) {

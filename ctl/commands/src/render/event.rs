@@ -6,7 +6,7 @@ use super::change;
 use crate::output::plain::{log_line, one_line};
 use crate::output::{Paint, Screen, View};
 
-/// On a narrow line: the time of day and what happened, in the colour of its kind.
+/// The short form for narrow screens: the time of day and the message, coloured by kind.
 pub fn short(event: &Event, screen: &Screen) -> String {
     let day = event.time.split_once('T').map_or(event.time.as_str(), |(_, time)| time);
     let day = day.split('.').next().unwrap_or_default();

@@ -167,7 +167,7 @@ impl View for JobHistory {
     }
 }
 
-/// Adds a run, and below it its attempts unless the run says all about them.
+/// Adds a run, and below it its attempts unless they add no information.
 fn add_run(table: &mut Table, run: &JobRun) {
     let is_single =
         matches!(run.attempts.as_slice(), [only] if only.state == run.state || only.ended.is_none());

@@ -74,7 +74,7 @@ pub fn table(nodes: &[Node], leader: &str, screen: &Screen) -> String {
 fn draw(nodes: &[Node], leader: &str, screen: &Screen, with_versions: bool) -> String {
     let with_lease =
         Table::new().shrinks("NODE").fixed("ROLE").fixed("STATE").wide("SESSION").fixed("LEASE LEFT");
-    // A lease that is about to end matters more than a long name.
+    // A lease that is about to expire matters more than a long name.
     let is_spare = !nodes.iter().any(Node::lease_is_short);
     let table = if is_spare { with_lease.spare() } else { with_lease }
         .fixed("AGENT")

@@ -17,12 +17,12 @@ fn rollout_text(rollout: &Rollout) -> String {
     format!("{}, {} new, {} to be replaced{why}", rollout.state, rollout.updated, rollout.outdated)
 }
 
-/// That of an only task; several have a table of their own.
+/// The PID of an instance's only task; several tasks have a separate table.
 fn pid(instance: &Instance) -> String {
     if let [only] = instance.processes.as_slice() { only.pid.to_string() } else { String::new() }
 }
 
-/// Where it is, and why not elsewhere or more: for people.
+/// The service's nodes in readable form, with the reason why it is not placed elsewhere or fully.
 fn place(service: &Service, screen: &Screen) -> String {
     let current = service.instances.iter().filter(|i| !i.superseded && i.state != InstanceState::Lost);
     let nodes: BTreeSet<&str> = current.filter_map(|i| i.node.as_deref()).collect();

@@ -11,12 +11,12 @@ use super::node;
 use super::service::{self, NO_SERVICES};
 use crate::output::{Paint, Screen, View, table};
 
-/// So many services that are fine are listed one by one; more are summed up.
+/// The maximum number of healthy services that are listed individually; more are summarised.
 const LISTED: usize = 12;
 /// The maximum number of problems that a status lists; `check` lists all.
 const PROBLEMS_LISTED: usize = 10;
 
-/// The same where there is no room for it: what is fine is summed up.
+/// The compact form of the status, in which healthy objects are summarised.
 pub fn brief(status: &Status, screen: &Screen) -> String {
     let mut text = format!("{}{}", headline(status, screen), remarks(status, screen));
     let (fine, other): (Vec<&Node>, Vec<&Node>) = status.nodes.iter().partition(|node| node::is_fine(node));

@@ -8,7 +8,7 @@ use super::Verdict;
 use crate::failure::Failure;
 use crate::run::find_node;
 
-/// Nothing is left on the node. With `ours`, a drain that is no longer there was taken back by somebody.
+/// No instance is left on the node. With `ours`, a drain that no longer exists has been cancelled by another user.
 pub fn drained(status: &pb::ClusterStatus, name: &str, ours: bool) -> Verdict {
     let node = match find_node(status, name) {
         Ok(node) => node,
@@ -50,7 +50,7 @@ pub fn running_again(status: &pb::ClusterStatus, names: &[String], has_deadline:
     if down.is_empty() { Verdict::Done } else { Verdict::Waiting(down) }
 }
 
-/// Whether nothing of a drain moves: each instance that is left is blocked, or nobody may touch any.
+/// Whether a drain is stalled: each remaining instance is blocked, or none may be moved.
 pub fn stands_still(status: &pb::ClusterStatus, name: &str) -> bool {
     let node = status.nodes.iter().find(|node| node.name == name);
     let is_stuck = |drain: &pb::DrainStatus| {

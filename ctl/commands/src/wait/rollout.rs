@@ -5,7 +5,8 @@ use muster_view::state::{HasState, RolloutState};
 
 use crate::failure::Failure;
 
-/// Why the instances will not all be new, if that is settled. `declared`: the revision of the caller's own declaration.
+/// The error if it is certain that the rollout will not update all instances. `declared` is the revision of the caller's own
+/// spec.
 pub fn ended(service: &pb::ServiceStatus, declared: Option<u64>) -> Option<Failure> {
     let rollout = service.rollout_status.as_ref()?;
     let (name, why) = (&service.name, &rollout.message);
@@ -16,7 +17,7 @@ pub fn ended(service: &pb::ServiceStatus, declared: Option<u64>) -> Option<Failu
                 "revert with 'musterctl service rollout revert {name}', or continue with 'rollout resume'"
             ),
         ),
-        // What was taken back before is no news to who declares something else.
+        // An earlier revert is irrelevant to a caller that has applied another spec since.
         RolloutState::Reverted if declared.is_some_and(|declared| service.revision > declared) => (
             format!("{name} was reverted to its previous spec: {why}"),
             format!("'musterctl service history {name}' shows what happened"),
@@ -30,12 +31,12 @@ pub fn ended(service: &pb::ServiceStatus, declared: Option<u64>) -> Option<Failu
     Some(Failure::Ended { message, hint: Some(hint) })
 }
 
-/// Whether the first new instances run and an operator is to look at them.
+/// Whether the canary instances are running and await an operator's approval.
 pub fn awaits_approval(service: &pb::ServiceStatus) -> bool {
     service.rollout_status.as_ref().is_some_and(|rollout| rollout.state() == RolloutState::Canary)
 }
 
-/// Whether new instances must still show that they stay up.
+/// Whether new instances are still being monitored for stability.
 pub fn is_watched(service: &pb::ServiceStatus) -> bool {
     service.rollout_status.as_ref().is_some_and(|rollout| rollout.state() == RolloutState::Running)
 }

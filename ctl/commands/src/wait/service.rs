@@ -14,8 +14,8 @@ use super::{Verdict, draining, replication, rollout, volume};
 use crate::failure::Failure;
 use crate::run::find_service;
 
-/// A service that no node takes is given up after this long: the scheduler looks again within milliseconds,
-/// a host that is just coming back within about a second.
+/// Waiting fails after a service has been unschedulable for this long. The scheduler retries within milliseconds, and a
+/// recovering host returns within about a second.
 const UNPLACED_FOR: Duration = Duration::from_secs(3);
 
 /// Waits for services to run.
@@ -23,21 +23,21 @@ pub struct Running {
     names: Vec<String>,
     /// Instances of a lower generation do not count.
     since: u64,
-    /// The revision of the caller's declaration.
+    /// The revision of the caller's spec.
     declared: Option<u64>,
-    /// Whether running is not enough.
+    /// Whether the instances must also be healthy.
     healthy: bool,
-    /// Whether a stopped service is as it should be: its declaration was changed, no more.
+    /// Whether a stopped service is acceptable, because only its spec was changed.
     may_be_stopped: bool,
-    /// Whether a service that no node takes is waited for: a node may come, or get a label.
+    /// Whether to keep waiting for an unschedulable service: a node may join, or get a label.
     patient: bool,
-    /// Whether what nobody wants any more must have stopped.
+    /// Whether surplus instances must have stopped.
     alone: bool,
     unplaced_since: Option<Instant>,
 }
 
 impl Running {
-    /// All instances of these services, in their present declaration.
+    /// Waits for all instances of these services, with their current spec.
     pub fn new(names: Vec<String>) -> Self {
         Self {
             names,
@@ -57,7 +57,7 @@ impl Running {
         Self { since: revision, ..self }
     }
 
-    /// As declared at this revision, and not as before.
+    /// Requires the spec of this revision, and not an earlier one.
     #[must_use]
     pub fn declared(self, revision: u64) -> Self {
         Self { declared: Some(revision), ..self }
@@ -69,25 +69,25 @@ impl Running {
         Self { healthy: true, ..self }
     }
 
-    /// A stopped service is left alone.
+    /// Accepts a stopped service.
     #[must_use]
     pub fn or_stopped(self) -> Self {
         Self { may_be_stopped: true, ..self }
     }
 
-    /// As long as the caller has time, whatever it looks like now.
+    /// Waits until the caller's timeout, regardless of the current state.
     #[must_use]
     pub fn patient(self) -> Self {
         Self { patient: true, ..self }
     }
 
-    /// Until no more of them run than are wanted.
+    /// Also waits until no more instances run than desired.
     #[must_use]
     pub fn alone(self) -> Self {
         Self { alone: true, ..self }
     }
 
-    /// Looks at the status as it is now.
+    /// Evaluates the condition against the current status.
     pub fn evaluate(&mut self, status: &pb::ClusterStatus, now: Instant) -> Verdict {
         let mut missing = Vec::new();
         let mut unplaced = None;
@@ -192,7 +192,7 @@ impl Running {
         if let Some(replicas) = &service.replication {
             missing.extend(replication::missing(&service.name, replicas));
         }
-        // What was lost with its host stays listed until the host comes back; nobody waits for that.
+        // An instance that was lost with its host stays listed until the host returns, and is not waited for.
         let is_old = |instance: &pb::InstanceStatus| {
             instance.superseded && !instance.unwanted && !instance.state().is_over()
         };
@@ -240,7 +240,7 @@ pub(super) fn state_of(instance: &pb::InstanceStatus) -> String {
     format!("{}{}", instance.state, after_colon(message))
 }
 
-/// Whether all tasks of an instance have ended in order and are not started again.
+/// Whether all tasks of an instance have exited normally and will not be restarted.
 pub fn has_ended(instance: &pb::InstanceStatus) -> bool {
     instance.state() == InstanceState::Stopped
         && !instance.node.is_empty()
@@ -264,7 +264,7 @@ pub fn stopped(status: &pb::ClusterStatus, name: &str) -> Verdict {
     }
 }
 
-/// The service is forgotten.
+/// The service has been removed.
 pub fn gone(status: &pb::ClusterStatus, name: &str) -> Verdict {
     match find_service(status, name) {
         Err(_) => Verdict::Done,
@@ -331,20 +331,19 @@ pub fn all_moved(status: &pb::ClusterStatus, moves: &[(Instance, String)], revis
     Verdict::all(moves.iter().map(|(instance, to)| moved(status, instance, Some(to), revision)))
 }
 
-/// An instance as it is typed: SERVICE or SERVICE/INDEX.
+/// An instance as given on the command line: SERVICE or SERVICE/INDEX.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Instance {
-    /// The service.
     pub service: String,
-    /// Which of its instances; none: the only one.
+    /// The index of the instance; `None` selects the only one.
     pub index: Option<u64>,
 }
 
 impl Instance {
-    /// Reads what was typed.
+    /// Parses a command-line argument.
     ///
     /// # Errors
-    /// [`Failure::Usage`] when the index is no number.
+    /// [`Failure::Usage`] if the index is not a number.
     pub fn parse(text: &str) -> Result<Self, Failure> {
         let Some((service, index)) = text.split_once('/') else {
             return Ok(Self { service: text.to_owned(), index: None });

@@ -10,13 +10,13 @@ use crate::failure::Failure;
 use crate::local;
 use crate::terminal::Mode;
 
-/// Without TERM, and what every terminal can do.
+/// The default if `TERM` is unset; every terminal supports it.
 const USUAL_TERM: &str = "xterm";
 
-/// What the terminal is like.
+/// Describes the local terminal.
 ///
 /// # Errors
-/// When stdin is none.
+/// If stdin is not a terminal.
 pub fn describe() -> Result<pb::Terminal, Failure> {
     if !io::stdin().is_terminal() {
         let why =
@@ -33,15 +33,15 @@ fn size() -> pb::TerminalSize {
         .unwrap_or_default()
 }
 
-/// What happens to the terminal.
+/// A terminal event.
 pub enum Change {
-    /// It has another size.
+    /// The terminal was resized.
     Size(pb::TerminalSize),
-    /// This process is to end.
+    /// This process must exit.
     End,
 }
 
-/// The terminal without a will of its own; that comes back when this is dropped.
+/// The terminal in raw mode. Dropping this value restores the previous mode.
 pub struct Screen {
     _mode: Option<Mode>,
     resized: Signal,
@@ -49,12 +49,12 @@ pub struct Screen {
 }
 
 impl Screen {
-    /// Hands all keys over.
+    /// Switches to raw mode, so that all keys are forwarded.
     ///
     /// # Errors
-    /// When signals can't be heard.
+    /// If the signal handlers cannot be installed.
     pub fn take() -> io::Result<Self> {
-        // First the signals: none may end this process in between.
+        // Install the handlers first, so that no signal terminates this process while the terminal is in raw mode.
         let ending = [
             signal(SignalKind::interrupt())?,
             signal(SignalKind::terminate())?,
@@ -64,7 +64,7 @@ impl Screen {
         Ok(Self { _mode: Mode::change(Termios::make_raw), resized, ending })
     }
 
-    /// The next thing that happens.
+    /// Waits for the next event.
     pub async fn change(&mut self) -> Change {
         let [interrupted, terminated, hung_up] = &mut self.ending;
         tokio::select! {

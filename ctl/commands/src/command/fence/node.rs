@@ -23,7 +23,7 @@ const RUNBOOK: &str = "see docs/runbooks/fence-failed.md";
 /// Fences a node, tests its device or confirms that it is off, and waits for the result.
 ///
 /// # Errors
-/// As of any call, and [`Failure::Ended`] if the fence did not succeed.
+/// As for any call, and [`Failure::Ended`] if the fence did not succeed.
 pub async fn fence_node(run: &mut Run, args: FenceNodeArgs) -> Result<Exit, Failure> {
     let node = args.node.as_str();
     let list = FenceList::from(fencing_of(run, node).await?);
@@ -57,7 +57,7 @@ pub(super) async fn confirm_off(run: &mut Run, node: &str) -> Result<pb::ActRepl
 /// Switches a node's power or storage access on, and waits for the result.
 ///
 /// # Errors
-/// As of any call, and [`Failure::Ended`] if the device failed.
+/// As for any call, and [`Failure::Ended`] if the device failed.
 pub async fn unfence_node(run: &mut Run, args: UnfenceNodeArgs) -> Result<Exit, Failure> {
     let node = args.node.as_str();
     let fencing = fencing_of(run, node).await?;

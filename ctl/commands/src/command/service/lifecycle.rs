@@ -13,26 +13,25 @@ use crate::file;
 use crate::wait::service::Running;
 use crate::wait::{self, Verdict};
 
-/// The agents' code for a way back that is not there.
+/// The agents' error code for a rollback to a version that does not exist.
 const NO_WAY_BACK: &str = "MU1024";
 
-/// What was asked of each service, and answered.
+/// Each service's name, with the response to the operation.
 struct Asked(Vec<(String, pb::ActReply)>);
 
 impl Asked {
-    /// The services.
     fn names(&self) -> Vec<String> {
         self.0.iter().map(|(name, _)| name.clone()).collect()
     }
 
-    /// Prints what has begun.
+    /// Prints that the operation has started.
     fn begun(self, run: &Run, message: &str) -> Result<Exit, Failure> {
         let outcome =
             |(name, reply): (String, _)| Outcome::new(reply, &name, &format!("service {name} {message}"));
         run.told(self.0.into_iter().map(outcome).collect()).map(|()| Exit::Done)
     }
 
-    /// Prints what is done.
+    /// Prints that the operation has completed.
     fn done(self, run: &Run, message: &str) -> Result<Exit, Failure> {
         let outcome =
             |(name, reply): (String, _)| Outcome::awaited(reply, &name, &format!("service {name} {message}"));
@@ -40,7 +39,7 @@ impl Asked {
     }
 }
 
-/// Asks the same of all. A wrong name among several is found before anything is done.
+/// Requests the same operation for all services. All names are checked before any change is made.
 async fn ask(run: &mut Run, names: &[String], act: &Act) -> Result<Asked, Failure> {
     let names = each_once(names);
     if let Some(name) = names.iter().find(|name| name.contains('/')) {
@@ -73,7 +72,7 @@ async fn ask(run: &mut Run, names: &[String], act: &Act) -> Result<Asked, Failur
     Ok(Asked(asked))
 }
 
-/// An act after which services run, unless they are stopped.
+/// Runs an operation, and waits until the services run unless they are stopped.
 pub async fn act(run: &mut Run, args: &WaitingArgs, act: Act, message: &str) -> Result<Exit, Failure> {
     let asked = ask(run, &args.services, &act).await?;
     if run.returns_at_once(args.detach) {
@@ -127,7 +126,7 @@ pub async fn autoscale(run: &mut Run, services: Vec<String>, detach: bool) -> Re
     act(run, &WaitingArgs { services, detach }, Act::Autoscale(true), "is scaled automatically again").await
 }
 
-/// Changes how many instances there are.
+/// Changes the number of instances.
 pub async fn scale(run: &mut Run, names: &[String], detach: bool) -> Result<Exit, Failure> {
     let (services, count) = names_and_last(names, "the number of instances, as in 'scale web 5'")?;
     let count: u32 =
@@ -142,7 +141,7 @@ pub async fn pause_failover(run: &mut Run, names: &[String], is_paused: bool) ->
     asked.begun(run, if is_paused { "has its failover paused" } else { "has its failover resumed" })
 }
 
-/// Goes back to a former declaration.
+/// Rolls back to a previous version of the spec.
 pub async fn rollback(run: &mut Run, args: &WaitingArgs, to: Option<u64>) -> Result<Exit, Failure> {
     let Some(made) = to else {
         return act(run, args, Act::Rollback(true), "is rolled back to its previous spec").await;
@@ -169,7 +168,7 @@ pub async fn rollback(run: &mut Run, args: &WaitingArgs, to: Option<u64>) -> Res
     act(run, args, Act::RollbackTo(made), &format!("is rolled back to revision {made}")).await
 }
 
-/// Stops services, which stay declared.
+/// Stops services and keeps their specs.
 pub async fn stop(run: &mut Run, args: &WaitingArgs) -> Result<Exit, Failure> {
     let asked = ask(run, &args.services, &Act::Wanted(false)).await?;
     if run.returns_at_once(args.detach) {
@@ -182,7 +181,7 @@ pub async fn stop(run: &mut Run, args: &WaitingArgs) -> Result<Exit, Failure> {
     asked.done(run, "is stopped")
 }
 
-/// Stops services and forgets them.
+/// Stops and removes services.
 pub async fn remove(run: &mut Run, args: &RemoveArgs) -> Result<Exit, Failure> {
     let mut names = args.services.clone();
     if !args.files.is_empty() {
@@ -210,7 +209,7 @@ pub async fn remove(run: &mut Run, args: &RemoveArgs) -> Result<Exit, Failure> {
     asked.done(run, "is removed")
 }
 
-/// Removes services of which the operator was told, and returns the warnings.
+/// Removes services whose removal the operator has confirmed, and returns the warnings.
 pub async fn prune(run: &mut Run, names: &[String]) -> Result<Vec<String>, Failure> {
     let Asked(replies) = ask(run, names, &Act::Remove(true)).await?;
     Ok(replies.into_iter().flat_map(|(_, reply)| reply.warnings).collect())

@@ -15,7 +15,7 @@ use crate::render::Several;
 use crate::render::service::Exported;
 use crate::time_format;
 
-/// A service's declaration and status, and its former declarations.
+/// Returns a service's spec, its status and its previous specs.
 pub async fn fetch(run: &mut Run, name: &str) -> Result<(pb::ServiceView, u64), Failure> {
     let (mut views, revision) = fetch_all(run, &[name.to_owned()]).await?;
     let view = views.pop().ok_or_else(|| Failure::NoSuch {
@@ -26,7 +26,7 @@ pub async fn fetch(run: &mut Run, name: &str) -> Result<(pb::ServiceView, u64), 
     Ok((view, revision))
 }
 
-/// The same of several, in this order.
+/// The same for several services, in the given order.
 pub async fn fetch_all(run: &mut Run, names: &[String]) -> Result<(Vec<pb::ServiceView>, u64), Failure> {
     let request = pb::ListServicesRequest {
         names: names.to_vec(),
@@ -39,7 +39,7 @@ pub async fn fetch_all(run: &mut Run, names: &[String]) -> Result<(Vec<pb::Servi
     for name in names {
         let is_named = |view: &&pb::ServiceView| view.spec.as_ref().is_some_and(|spec| spec.name == *name);
         let Some(view) = reply.services.iter().find(is_named) else {
-            // Only for the nearest name.
+            // The status is needed only to suggest a similar name.
             let status = run.status().await?;
             find_service(&status, name)?;
             return Err(Failure::NoSuch { what: "service", name: name.clone(), nearest: None });
@@ -49,13 +49,13 @@ pub async fn fetch_all(run: &mut Run, names: &[String]) -> Result<(Vec<pb::Servi
     Ok((views, reply.revision))
 }
 
-/// Declarations as a service file.
+/// Converts specs to a service file.
 pub fn to_file<'a>(specs: impl IntoIterator<Item = &'a ServiceSpec>) -> Result<String, Failure> {
     let file = ServiceFile::from_iter(specs);
     toml::to_string(&file).map_err(|error| Failure::Unreadable(error.to_string()))
 }
 
-/// A declaration as the cluster has it.
+/// Converts a spec that the cluster has stored.
 pub fn to_spec(wire: pb::ServiceSpec) -> Result<ServiceSpec, Failure> {
     muster_wire::spec_from_proto(wire).map_err(|error| Failure::Unreadable(error.to_string()))
 }
@@ -72,7 +72,7 @@ pub fn complete_spec(view: pb::ServiceView) -> Result<ServiceSpec, Failure> {
     to_spec(spec)
 }
 
-/// Shows services with all that is known of them.
+/// Shows the details of services.
 pub async fn show(run: &mut Run, names: &[String]) -> Result<Exit, Failure> {
     let (views, revision) = fetch_all(run, &each_once(names)).await?;
     let mut details = views.into_iter().map(detail).collect::<Result<Vec<_>, _>>()?;
@@ -93,7 +93,7 @@ pub async fn show(run: &mut Run, names: &[String]) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// All else is known without them: an agent of an older version tells none.
+/// Adds the processes if they are available; an older agent reports none.
 async fn add_processes(run: &mut Run, service: &mut Service, revision: u64) {
     let asked = pb::ListProcessesRequest {
         service: service.name.clone(),
@@ -112,7 +112,7 @@ async fn add_processes(run: &mut Run, service: &mut Service, revision: u64) {
 }
 
 fn detail(view: pb::ServiceView) -> Result<ServiceDetail, Failure> {
-    // A declaration of a newer version may not be readable here; the status still is.
+    // A spec of a newer version may not be readable here; the status still is.
     let spec = view.spec.and_then(|spec| to_spec(spec).ok());
     Ok(ServiceDetail {
         service: view.status.unwrap_or_default().into(),
@@ -126,7 +126,7 @@ fn detail(view: pb::ServiceView) -> Result<ServiceDetail, Failure> {
     })
 }
 
-/// Prints the declarations of these services, or of all, as a service file.
+/// Prints the specs of these services, or of all, as a service file.
 pub async fn export(run: &mut Run, names: &[String]) -> Result<Exit, Failure> {
     let views = if names.is_empty() {
         let request = pb::ListServicesRequest { stale: run.stale, ..Default::default() };

@@ -7,23 +7,23 @@ use tokio::sync::mpsc;
 
 use crate::terminal::Mode;
 
-/// Keys that nobody has looked at yet; more are dropped.
+/// The maximum number of unread key presses; further ones are dropped.
 const WAITING: usize = 8;
 
-/// The terminal's keys; its own way with them comes back in the end.
+/// Key presses from the terminal. Dropping this value restores the terminal's mode.
 pub struct Keys {
     _mode: Option<Mode>,
     pressed: mpsc::Receiver<u8>,
 }
 
 impl Keys {
-    /// None are heard where stdin is no terminal.
+    /// Starts reading keys. None are received if stdin is not a terminal.
     pub fn listen() -> Self {
         let (sender, pressed) = mpsc::channel(WAITING);
-        // Ctrl-C stays a signal.
+        // Ctrl-C still raises a signal.
         let mode = Mode::change(|modes| modes.local_modes.remove(LocalModes::ICANON | LocalModes::ECHO));
         if mode.is_some() {
-            // It ends with the process: nobody can call a read off.
+            // The thread runs until the process exits, because a blocking read cannot be cancelled.
             std::thread::spawn(move || {
                 for key in io::stdin().lock().bytes() {
                     let Ok(key) = key else { return };
@@ -36,7 +36,7 @@ impl Keys {
         Self { _mode: mode, pressed }
     }
 
-    /// Returns when one of these was pressed, or never.
+    /// Waits until one of these keys is pressed, possibly forever.
     pub async fn wait_for(&mut self, keys: &[u8]) {
         while let Some(key) = self.pressed.recv().await {
             if keys.contains(&key) {

@@ -60,7 +60,7 @@ fn tasks_that_ended_in_order_are_not_waited_for() {
     job.services[0].instances.push(instance("web/1", "n2", "running", 5));
     job.services[0].running = 1;
     assert_eq!(waits_for(running.evaluate(&job, Instant::now())), ["done"]);
-    // Who waits for a service to run does not mean that.
+    // A stopped instance does not satisfy a caller that waits for the service to run.
     let mut running = running.patient();
     assert_eq!(waits_for(running.evaluate(&job, Instant::now())), ["web/0 on n1, which is stopped"]);
     job.services[0].instances[0].outdated = true;
@@ -112,7 +112,7 @@ fn too_few_instances_are_not_enough() {
     let mut running = Running::new(vec!["web".to_owned()]);
     let few = status("degraded", 2, 0, vec![instance("web/0", "n1", "running", 5)]);
     assert_eq!(waits_for(running.evaluate(&few, Instant::now())), ["web (degraded, 1 of 2 running)"]);
-    // The state may be older than the wish.
+    // The reported state may be older than the desired count.
     let few = status("running", 2, 0, vec![instance("web/0", "n1", "running", 5)]);
     assert_eq!(waits_for(running.evaluate(&few, Instant::now())), ["web (running, 1 of 2 running)"]);
 }

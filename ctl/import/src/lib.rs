@@ -26,51 +26,44 @@ mod procfile;
 mod source;
 mod unit;
 
-/// What was made of a file.
+/// The result of importing one source.
 #[derive(Debug, Default)]
 pub struct Imported {
-    /// What it was.
+    /// The name of the source.
     pub source: String,
-    /// The command that ends the old life of these services.
+    /// The command that disables the original services.
     pub disable: String,
-    /// What holds for all of them.
+    /// Notes that apply to all services.
     pub notes: Vec<String>,
-    /// Each service.
     pub services: Vec<Part>,
 }
 
 /// One service.
 #[derive(Debug, Default)]
 pub struct Part {
-    /// Its declaration.
     pub entry: ServiceEntry,
-    /// What was not carried over, and why; what should be looked at.
+    /// The settings that were not imported, with the reasons, and the points to review.
     pub notes: Vec<String>,
 }
 
-/// Why nothing can be made of it.
+/// The reason why a source cannot be imported.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
-    /// It can't be read.
+    /// The source cannot be read.
     #[error("{source_name}: {source}")]
     Read {
-        /// Which.
         source_name: String,
-        /// Why.
         source: std::io::Error,
     },
-    /// It is not what it should be.
+    /// The source is malformed.
     #[error("{source_name}: {problem}")]
     Invalid {
-        /// Which.
         source_name: String,
-        /// What is wrong.
         problem: String,
     },
     /// The options do not suit the source.
     #[error("{source_name}: {problem}")]
     Options {
-        /// The source.
         source_name: String,
         /// The cause and the remedy.
         problem: String,
@@ -78,7 +71,6 @@ pub enum ImportError {
     /// The source is well formed, but yields no service that can be applied.
     #[error("{source_name}: no service can be converted without manual changes:\n{report}")]
     NoService {
-        /// The source.
         source_name: String,
         /// Comments with the reasons and the incomplete services.
         report: String,
@@ -86,19 +78,18 @@ pub enum ImportError {
     /// Two services would have the same name.
     #[error("service {name} is defined twice: in {first} and in {second}")]
     Duplicate {
-        /// The name.
         name: ServiceName,
-        /// Where one comes from.
+        /// The source of the first service.
         first: String,
-        /// Where the other one does.
+        /// The source of the second service.
         second: String,
     },
 }
 
-/// Reads them all, for one file: no two services of it may have the same name. `node` is the name of this host's node.
+/// Reads all sources for one service file, in which service names must be unique. `node` is the name of this host's node.
 ///
 /// # Errors
-/// As [`read`]; when two have, which.
+/// As for [`read`], or if two services have the same name.
 pub fn read_all(
     sources: &[String],
     options: &CrontabOptions,
@@ -158,7 +149,7 @@ fn is_compose(source: &str) -> bool {
 /// `node`, unless the source has the form `NODE=FILE`.
 ///
 /// # Errors
-/// When there is nothing of that name, or it is none of these.
+/// If the source does not exist, or is none of these.
 pub fn read(source: &str, options: &ComposeOptions, node: &str) -> Result<Imported, ImportError> {
     let (node, source) = with_node(source).unwrap_or((node, source));
     let path = Path::new(source);
@@ -185,12 +176,12 @@ pub fn read(source: &str, options: &ComposeOptions, node: &str) -> Result<Import
 }
 
 impl Imported {
-    /// The service file alone.
+    /// The service file without notes.
     pub fn file(&self) -> ServiceFile {
         ServiceFile { service: self.services.iter().map(|part| part.entry.clone()).collect() }
     }
 
-    /// What is to be known of it, a line each.
+    /// The notes on the import, one per line.
     pub fn remarks(&self) -> Vec<String> {
         let mut lines = vec![
             format!(
@@ -207,7 +198,7 @@ impl Imported {
     /// The service file with all remarks as comments.
     ///
     /// # Errors
-    /// When it can't be written as TOML.
+    /// If it cannot be serialised as TOML.
     pub fn text(&self) -> Result<String, toml::ser::Error> {
         let mut text = comments(&self.remarks());
         for part in &self.services {
@@ -221,7 +212,7 @@ impl Imported {
 }
 
 impl Part {
-    /// Adds what `apply` would say of it.
+    /// Adds the error that `apply` would report for this service.
     fn checked(mut self) -> Self {
         let problem = match ServiceSpec::try_from(self.entry.clone()) {
             Ok(spec) => delegate::check(&spec).err(),
@@ -234,7 +225,7 @@ impl Part {
     }
 }
 
-/// What would end a comment is written out.
+/// Formats lines as TOML comments. Characters that would end a comment are escaped.
 fn comments(lines: &[String]) -> String {
     lines.iter().map(|line| format!("# {}\n", muster_commands::output::plain::one_line(line))).collect()
 }
@@ -244,12 +235,12 @@ fn service(name: &str, mode: ModeName) -> Result<ServiceEntry, String> {
     Ok(ServiceEntry { name: Some(service_name(name)?), mode: Some(Choice(mode)), ..ServiceEntry::default() })
 }
 
-/// The task that goes on running.
+/// The long-running main task.
 fn main_task(exec: ExecEntry, health: Option<HealthEntry>) -> TaskEntry {
     TaskEntry { name: TaskName::new("main").ok(), exec: Some(exec), health, ..TaskEntry::default() }
 }
 
-/// A service's name made of another one.
+/// Derives a valid service name from another name.
 fn service_name(text: &str) -> Result<ServiceName, String> {
     let legal = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '.' | '_');
     let name: String =
@@ -258,7 +249,7 @@ fn service_name(text: &str) -> Result<ServiceName, String> {
     ServiceName::new(name).map_err(|error| error.to_string())
 }
 
-/// A word as a shell takes it for one.
+/// Quotes text as a single shell word.
 fn shell_quoted(text: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "/._-=:,@%+".contains(c);
     if !text.is_empty() && text.chars().all(plain) {

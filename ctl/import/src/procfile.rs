@@ -9,12 +9,12 @@ use super::{Imported, Part, main_task};
 /// Foreman gives the first process this port, and each further one a hundred more.
 const FIRST_PORT: u32 = 5000;
 const PORTS_APART: u32 = 100;
-/// What runs once with each release, and not for long.
+/// The process type that runs once per release and then exits.
 const RELEASE: &str = "release";
-/// What makes more of a line than one program with arguments.
+/// Shell operators, which make a line more than one program with arguments.
 const OPERATORS: [char; 9] = [';', '&', '|', '<', '>', '(', ')', '`', '\n'];
 
-/// Makes a service of each process type.
+/// Creates a service for each process type.
 pub fn import(source: &str, text: &str, folder: &Path) -> Result<Imported, String> {
     let mut imported = Imported {
         source: source.to_owned(),
@@ -80,7 +80,7 @@ fn service(name: &str, command: &str, folder: &Path, port: u32) -> Result<Part, 
     Ok(Part { entry, notes }.checked())
 }
 
-/// One program is started as it is; what needs a shell gets one.
+/// A single program is run directly; a command that needs a shell is run in one.
 fn words(command: &str, folder: &Path) -> Vec<String> {
     let in_shell = |line: String| vec!["/bin/sh".to_owned(), "-c".to_owned(), line];
     if command.contains(OPERATORS) {

@@ -15,7 +15,7 @@ fn of_unit(name: &str, text: &str) -> (String, ServiceSpec) {
     (printed, services.remove(0).spec)
 }
 
-/// That of the task that goes on.
+/// The command of the long-running task.
 fn command(spec: &ServiceSpec) -> Vec<&str> {
     let exec = spec.tasks.last().unwrap().driver.as_exec().unwrap();
     exec.command.iter().map(String::as_str).collect()
@@ -153,7 +153,7 @@ fn a_well_known_program_is_kept_in_the_foreground_and_stopped_as_by_its_unit() {
     assert_eq!(spec.tasks[0].needs, needs.into(), "they are no mount points on most hosts");
 }
 
-/// It ends at once with status 0, which must not pass for an end in order.
+/// It exits immediately with status 0, which must not count as a normal exit.
 #[test]
 fn a_program_in_the_background_is_started_again_and_so_told() {
     for restart in ["on-failure", "on-abort", "no"] {

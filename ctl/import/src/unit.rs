@@ -1,4 +1,4 @@
-//! systemd's service units.
+//! Imports systemd service units.
 
 use std::collections::BTreeMap;
 
@@ -18,14 +18,14 @@ mod lifecycle;
 mod preconditions;
 mod unsupported;
 
-/// What is read, and what has to be said of it.
+/// The settings being read, and the notes collected about them.
 struct Reader {
     settings: Settings,
     specifiers: Specifiers,
     notes: Vec<String>,
 }
 
-/// Makes a service of a unit.
+/// Converts a unit to a service.
 pub fn import(found: &Found) -> Result<Imported, String> {
     let name = &found.name;
     let Some(bare) = name.strip_suffix(".service") else {
@@ -41,7 +41,7 @@ pub fn import(found: &Found) -> Result<Imported, String> {
     let kind = reader.one("Type");
     let kind = kind.as_deref();
     let env = reader.environment()?;
-    // These look whether a file sets variables, which is taken out with the rest of the surroundings.
+    // These check whether a file sets variables, so they must run before the environment settings are consumed.
     let (mut command, before) = (reader.command(&env)?, reader.commands_before(&env)?);
     let reload = reader.reload(kind, &env)?;
     let kept = foreground::kept(&command).filter(|_| kind == Some("forking"));
@@ -85,7 +85,7 @@ impl Reader {
         self.notes.push(format!("{key}={value}: {why}"));
     }
 
-    /// The value with its specifiers replaced. What is another thing on each host stays, and is told.
+    /// The value with its specifiers expanded. Host-specific ones are kept, and reported in a note.
     fn expanded(&mut self, key: &str, text: &str) -> String {
         let (value, left) = self.specifiers.expand(text);
         for specifier in left {
@@ -198,7 +198,7 @@ impl Reader {
         }
     }
 
-    /// A limit of all processes together.
+    /// A resource limit for all processes together.
     fn amount<T: std::str::FromStr>(&mut self, key: &str) -> Option<T> {
         let text = self.one(key)?;
         let amount = text.parse().ok();
@@ -220,7 +220,7 @@ impl Reader {
         limit
     }
 
-    /// Whatever nobody asked for, in one line where the reason is the same.
+    /// Reports the settings that were not consumed, on one line per reason.
     fn rest(&mut self) {
         let mut settings: Vec<(&str, String)> = Vec::new();
         for (section, key, values) in self.settings.rest() {

@@ -10,7 +10,7 @@ use super::lifecycle::typed;
 use crate::shell_quoted;
 
 impl Reader {
-    /// What `ExecStart` runs, as Muster runs it: without a shell, unless variables are known only on the host.
+    /// Converts `ExecStart` to a command. It runs without a shell, unless its variables are known only on the host.
     pub(super) fn command(&mut self, env: &BTreeMap<String, String>) -> Result<Vec<String>, String> {
         let mut commands = self.commands("ExecStart")?.into_iter();
         let first = commands.next().ok_or("the unit has no ExecStart, so it runs no program")?;
@@ -33,7 +33,7 @@ impl Reader {
         Ok(commands)
     }
 
-    /// A command as Muster runs it.
+    /// Converts one command to the form that Muster runs.
     pub(super) fn line(&mut self, key: &str, first: &[Word], env: &BTreeMap<String, String>) -> Vec<String> {
         let is_fixed = !self.settings.has("EnvironmentFile") && !self.settings.has("PassEnvironment");
         let (program, takes_variables) = self.program(key, first);
@@ -47,7 +47,7 @@ impl Reader {
         plain.map_or_else(|| in_shell(&pieces), |words| words.concat())
     }
 
-    /// The program without its prefixes, and whether variables count in its arguments.
+    /// The program without its prefixes, and whether variables are expanded in its arguments.
     fn program(&mut self, key: &str, words: &[Word]) -> (String, bool) {
         let typed = words.first().map(|word| word.text.clone()).unwrap_or_default();
         let (program, prefixes) = (typed.trim_start_matches(PREFIXES), prefixes(words));
@@ -65,7 +65,7 @@ impl Reader {
     }
 }
 
-/// The same for a shell, which gives way to the program. Names of files are no matter of systemd's: `set -f`.
+/// Builds the command for a shell, which then execs the program. systemd does not expand file names, hence `set -f`.
 fn in_shell(words: &[Vec<Piece>]) -> Vec<String> {
     let piece = |piece: &Piece| match piece {
         Piece::Text(text) => shell_quoted(text),

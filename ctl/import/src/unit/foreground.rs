@@ -1,6 +1,6 @@
 //! Well-known programs that daemonize, and the options that keep them in the foreground.
 
-/// The command that stays in the foreground; `None` where how is not known.
+/// The equivalent command that stays in the foreground; `None` if none is known.
 pub(super) fn kept(command: &[String]) -> Option<Vec<String>> {
     let (program, arguments) = command.split_first()?;
     let arguments = match program.rsplit('/').next()? {
@@ -13,17 +13,17 @@ pub(super) fn kept(command: &[String]) -> Option<Vec<String>> {
     Some(std::iter::once(program.clone()).chain(arguments).collect())
 }
 
-/// How their units stop them, said with the settings of units: by a command that finds them in the background.
+/// The unit settings that replace the stop command with which the program's own unit finds it in the background.
 pub(super) fn stopped_by(command: &[String]) -> &'static [(&'static str, &'static str)] {
     match command.first().and_then(|program| program.rsplit('/').next()) {
         Some("nginx") => &[("KillSignal", "SIGQUIT")],
-        // At SIGTERM it would wait for all clients to leave.
+        // On SIGTERM it would wait for all clients to disconnect.
         Some("pg_ctlcluster") => &[("KillSignal", "SIGINT"), ("KillMode", "mixed")],
         _ => &[],
     }
 }
 
-/// Its directives stand behind `-g`, of which the last one counts.
+/// nginx takes its directives from `-g`; only the last occurrence applies.
 fn of_nginx(arguments: &[String]) -> Vec<String> {
     let mut arguments = arguments.to_vec();
     let at = arguments.iter().rposition(|word| word == "-g").map(|at| at + 1);

@@ -11,11 +11,11 @@ use muster_unit_ocf::unit::syntax::Word;
 
 use super::{Reader, values};
 
-/// `kill -l` of those that reload.
+/// The numbers of common reload signals, as in `kill -l`.
 const RELOAD_NUMBERS: [(&str, &str); 4] = [("1", "HUP"), ("10", "USR1"), ("12", "USR2"), ("28", "WINCH")];
 
 impl Reader {
-    /// How the program says that it is up, and how long that may take.
+    /// The readiness check of the program, and its start timeout.
     pub(super) fn readiness(&mut self, kind: Option<&str>) -> Option<HealthEntry> {
         let text = self.one("TimeoutStartSec");
         let time = text.as_deref().and_then(values::time).filter(is_legal);
@@ -47,11 +47,11 @@ impl Reader {
         None
     }
 
-    /// Whether the program is started again when it ends.
+    /// The condition under which the program is restarted after it exits.
     pub(super) fn restart_when(&mut self, kind: Option<&str>) -> Option<Choice<Restart>> {
         let declared = self.one("Restart");
         if kind == Some("forking") {
-            // Ending with status 0 at once, as it does here, is then a failure that is told, and not an end in order.
+            // This makes the immediate exit with status 0 of a forking program a reported failure, and not a normal exit.
             if let Some(other) = declared.filter(|text| text != "always") {
                 let why = "set restart once the program stays in the foreground";
                 self.note("Restart", &other, why);
@@ -81,7 +81,7 @@ impl Reader {
         Some(Choice(restart))
     }
 
-    /// How often, and how soon. The first restart is immediate, whatever `RestartSec` says.
+    /// The restart limit and delay. The first restart is immediate, regardless of `RestartSec`.
     pub(super) fn restarts(&mut self) -> RestartEntry {
         let base = RestartPolicy::default();
         let pause = self.one("RestartSec").and_then(|text| values::time(&text));
@@ -122,7 +122,7 @@ impl Reader {
         None
     }
 
-    /// What `service reload` does: the last of several commands, since those before it mostly look whether it may.
+    /// The action of `service reload`. Of several commands the last is used, because the earlier ones are usually checks.
     pub(super) fn reload(
         &mut self,
         kind: Option<&str>,
@@ -149,12 +149,12 @@ impl Reader {
     }
 }
 
-/// A command as it stands in the unit, nearly.
+/// A command approximately as it is written in the unit.
 pub(super) fn typed(words: &[Word]) -> String {
     words.iter().map(|word| word.text.as_str()).collect::<Vec<_>>().join(" ")
 }
 
-/// The signal of `kill -HUP $MAINPID` and its like.
+/// The signal of `kill -HUP $MAINPID` and similar commands.
 fn sent_by_kill(words: &[Word]) -> Option<String> {
     let words: Vec<&str> = words.iter().map(|word| word.text.as_str()).collect();
     let (program, arguments) = words.split_first()?;
@@ -179,7 +179,7 @@ fn is_legal(time: &std::time::Duration) -> bool {
     !time.is_zero() && *time <= MAX_DURATION
 }
 
-/// Files have whole milliseconds.
+/// Service files have millisecond resolution.
 fn whole(time: std::time::Duration) -> Time {
     let ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     Time(std::time::Duration::from_millis(ms.max(1)))

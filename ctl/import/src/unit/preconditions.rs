@@ -9,7 +9,7 @@ use muster_unit_ocf::unit::command::prefixes;
 
 use super::{Reader, syntax, values};
 
-/// What must be on the host: each kind that systemd looks at, and whether something has to be mounted there.
+/// The kinds of path condition that systemd checks, and whether each requires a mount point.
 const CONDITIONS: [(&str, bool); 7] = [
     ("PathExists", false),
     ("PathIsDirectory", false),
@@ -68,7 +68,7 @@ impl Reader {
         Ok(needs)
     }
 
-    /// `ExecStartPre` as tasks that run once, in the surroundings of the program.
+    /// Converts `ExecStartPre` to tasks that run once, in the environment of the program.
     pub(super) fn before(
         &mut self,
         commands: Vec<(String, Vec<String>)>,
@@ -83,7 +83,7 @@ impl Reader {
             }
         }
         let is_only = commands.len() == 1;
-        // What it says of the user holds for the program alone then.
+        // With this setting, the unit's user applies only to the main program.
         let start_only =
             !commands.is_empty() && self.one("PermissionsStartOnly").is_some_and(|text| values::truth(&text));
         let task = |(at, (prefixes, command)): (usize, (String, Vec<String>))| {
@@ -116,7 +116,7 @@ impl Reader {
         commands.into_iter().enumerate().map(task).collect()
     }
 
-    /// Each command of `ExecStartPre` with its prefixes; asked for before the environment is taken out.
+    /// Each command of `ExecStartPre` with its prefixes. Must be called before the environment settings are consumed.
     pub(super) fn commands_before(
         &mut self,
         env: &BTreeMap<String, String>,
@@ -130,7 +130,7 @@ impl Reader {
     }
 }
 
-/// The same, with a status that says nothing.
+/// Wraps a command so that its exit status is ignored.
 fn may_fail(command: Vec<String>) -> Vec<String> {
     let shell = ["/bin/sh", "-c", "\"$@\"; :", "sh"].map(str::to_owned);
     shell.into_iter().chain(command).collect()

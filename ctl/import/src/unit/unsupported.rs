@@ -1,6 +1,6 @@
 //! Explains why a unit setting cannot be imported.
 
-/// What every host has before Muster starts anything.
+/// Parts of the names of units that are active on every host before Muster starts any service.
 const EARLIER: [&str; 5] = ["network", "-fs.target", "nss-", "syslog", "time-sync"];
 
 /// The reason, with the remedy where there is one.

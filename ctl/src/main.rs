@@ -57,7 +57,7 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return wrong_usage(error).into(),
     };
-    // One thread is enough for one conversation, and starts fastest.
+    // A single thread is enough for one client, and starts fastest.
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -72,7 +72,7 @@ fn is_help(error: &clap::Error) -> bool {
     matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand)
 }
 
-/// Tells what is wrong with the arguments; help and version are what was asked for.
+/// Prints an argument error. Help and version output count as success.
 fn wrong_usage(mut error: clap::Error) -> Exit {
     let meant = match error.get(ContextKind::InvalidSubcommand) {
         Some(ContextValue::String(verb)) => suggestions(verb, std::env::args().any(|word| word == "job")),
@@ -88,7 +88,7 @@ fn wrong_usage(mut error: clap::Error) -> Exit {
         let message = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
         output::tell(&output::error_text(message, "MU9001", Some("see 'musterctl --help'"), true));
     } else if error.print().is_err() {
-        // Neither stdout nor stderr can be written to: the status has to tell.
+        // Neither stdout nor stderr is writable, so only the exit status can report the failure.
         return Exit::Failed;
     } else if !meant.is_empty() {
         output::tell(&format!("hint: did you mean {}?\n", meant.join(" or ")));
@@ -111,7 +111,8 @@ fn suggestions(verb: &str, is_about_job: bool) -> Vec<String> {
     }
 }
 
-/// Where this verb is found: `musterctl logs` is `musterctl service logs`, and `musterctl service move` is `musterctl move`.
+/// The commands that have this name: `musterctl logs` is `musterctl service logs`, and `musterctl service move` is `musterctl
+/// move`.
 fn groups_with(verb: &str) -> Vec<String> {
     let all = definition();
     let alone = all.find_subcommand(verb).map(|_| format!("'musterctl {verb}'"));
@@ -119,7 +120,7 @@ fn groups_with(verb: &str) -> Vec<String> {
     alone.into_iter().chain(groups.map(|group| format!("'musterctl {} {verb}'", group.get_name()))).collect()
 }
 
-/// Whether errors are wanted as JSON, found out from arguments that could not be parsed as a whole.
+/// Whether errors are requested as JSON, determined from arguments that could not be parsed as a whole.
 fn wants_json(arguments: impl Iterator<Item = String>) -> bool {
     let mut value_follows = false;
     for argument in arguments {

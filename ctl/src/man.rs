@@ -5,7 +5,7 @@ use std::path::Path;
 use muster_commands::exit::Exit;
 use muster_commands::failure::Failure;
 
-/// Writes a page for each verb, made of what `--help` says.
+/// Writes a man page for each subcommand, generated from its `--help` text.
 ///
 /// # Errors
 /// When the directory can't be written to.

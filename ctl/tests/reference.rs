@@ -1,6 +1,6 @@
-//! The generated tables of `docs/reference/json.md` and `docs/reference/events.md`: what `-o json` prints, and the kinds of events. They are made of the
-//! code's own comments and compared with the pages, which `just reference` writes. The same holds for the HTTP
-//! reference and the OpenAPI document.
+//! Generates the tables of `docs/reference/json.md` and `docs/reference/events.md`: the output of `-o json`, and the kinds of
+//! events. They are built from the doc comments and compared with the pages, which `just reference` writes. The same holds for
+//! the HTTP reference and the OpenAPI document.
 
 #[path = "reference/http_coverage.rs"]
 mod http_coverage;
@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 /// A type that is printed.
 struct Object {
     about: String,
-    /// Nothing of its own: it is what its only field is.
+    /// Whether it is serialised as its only field.
     is_transparent: bool,
     fields: Vec<Field>,
 }
@@ -91,13 +91,13 @@ fn erase_status_enums(objects: &mut BTreeMap<String, Object>) {
     }
 }
 
-/// The name of a type without what is around it.
+/// The name of a type without its wrappers and path.
 fn bare(kind: &str) -> &str {
     let inner = kind.rsplit(['<', ':']).next().unwrap_or_default();
     inner.trim_end_matches('>')
 }
 
-/// What a type is in JSON.
+/// The JSON type of a Rust type.
 fn in_json(kind: &str) -> String {
     let inside = |around: &str| kind.strip_prefix(around).and_then(|rest| rest.strip_suffix('>'));
     if let Some(kind) = inside("Option<") {
@@ -135,7 +135,7 @@ fn row(field: &Field) -> String {
     format!("| `{name}` | {kind}{absent} | {about} |\n")
 }
 
-/// The objects that verbs print, and all that these consist of.
+/// The objects that subcommands print, and all objects nested in them.
 fn fields() -> String {
     let source = ["node/view/src", "ctl/commands/src", "ctl/http/src"]
         .map(|directory| sources(repository().join(directory)))
@@ -186,7 +186,7 @@ fn kinds() -> String {
     format!("| kind | what happened |\n|---|---|\n{rows}")
 }
 
-/// Compares the generated part of a page with what it should be, or writes it.
+/// Compares the generated part of a page with the expected text, or writes it.
 #[track_caller]
 fn settle(page: &str, text: &str) {
     let path = repository().join("docs/reference").join(page);
@@ -197,7 +197,7 @@ fn settle(page: &str, text: &str) {
     settle_file(page, &new);
 }
 
-/// Compares a whole file with what it should be, or writes it.
+/// Compares a whole file with the expected text, or writes it.
 #[track_caller]
 fn settle_file(page: &str, new: &str) {
     let path = repository().join("docs/reference").join(page);

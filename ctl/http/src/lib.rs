@@ -35,7 +35,7 @@ pub struct Session {
     pub user: String,
     /// The role, for display and for early refusals. The agent checks every call itself.
     pub role: UserRole,
-    /// The end of the credential.
+    /// The expiry of the credential.
     pub expires: Option<Timestamp>,
     /// Cancelled when the credential is revoked or expires, and at shutdown. Every stream ends with it.
     pub ended: CancellationToken,

@@ -1,4 +1,4 @@
-//! What is done.
+//! Subcommands that change the cluster.
 
 use muster_proto::v1 as pb;
 
@@ -87,7 +87,7 @@ fn editing_applies_what_the_editor_left() {
     assert!(std::fs::read_to_string(&kept).unwrap().contains("exce"), "the work is not lost");
     assert!(told.contains(&format!("are saved in {}", kept.display())), "{told}");
     assert_eq!(status("false"), Some(1));
-    // A Ctrl-C in the editor is the editor's.
+    // A Ctrl-C in the editor affects only the editor.
     assert_eq!(status("kill -INT $PPID; sed -i s/9090/7070/"), Some(0));
 }
 
@@ -135,7 +135,7 @@ fn timing_is_changed_key_by_key() {
     fake.ctl(&["cluster", "set", "timing.lease_ttl_ms=2000"]).expect(0);
     let timing = fake.scene().timing.unwrap();
     assert_eq!((timing.lease_ttl_ms, timing.heartbeat_ms), (2000, 50));
-    // Whether values are safe together is the cluster's judgement.
+    // The cluster decides whether a combination of values is safe.
     let unsafe_timing = crate::fake::refusal(tonic::Code::InvalidArgument, "too short", "MU1028", "78");
     fake.scene().refusals.extend([tonic::Status::unavailable("closing"), unsafe_timing]);
     fake.ctl(&["cluster", "set", "lease_ttl_ms=500"]).expect(78);

@@ -18,7 +18,7 @@ fn a_new_user_s_context_is_written_for_its_owner_alone_and_works() {
     assert_eq!((json["name"].as_str(), json["role"].as_str()), (Some("alice"), Some("operator")));
     assert_eq!(std::fs::metadata(out).unwrap().permissions().mode() & 0o777, 0o600);
     ctl(&["--context", out, "--endpoint", &fake.address.to_string(), "status"]).expect(0);
-    // Nothing is overwritten unasked.
+    // An existing file is not overwritten without confirmation.
     fake.ctl(&["user", "create", "alice", "--role", "admin", "--out", out]).expect(107);
     let text = fake.ctl(&["user", "create", "bob", "--role", "viewer", "--out", "-"]).expect(0).stdout;
     assert!(text.contains("endpoints = ") && text.contains("PRIVATE KEY"));
@@ -36,7 +36,7 @@ fn a_context_goes_where_the_path_leads() {
         |out: &str| fake.ctl(&["user", "create", "alice", "--role", "viewer", "--out", out]).expect(0);
     create(link.to_str().unwrap());
     assert!(link.is_symlink() && std::fs::read_to_string(&file).unwrap().contains("PRIVATE KEY"));
-    // Nothing is replaced there, so nobody is asked.
+    // No file is replaced, so there is no prompt.
     let printed = create("/dev/stdout").stdout;
     assert!(printed.starts_with("endpoints = ") && printed.contains("PRIVATE KEY"), "{printed}");
     assert_eq!(create("/dev/null").stdout, "/dev/null\n");

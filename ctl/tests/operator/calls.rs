@@ -1,4 +1,4 @@
-//! What is asked of instances that run.
+//! Subcommands that act on running instances.
 
 use std::io::Write;
 use std::process::Stdio;
@@ -14,7 +14,7 @@ fn process(node: &str, instance: &str, generation: u64, task: &str, pid: i32) ->
     pb::Process { node, instance, generation, task, pid }
 }
 
-/// A fake whose service `web` is declared, so that it can be shown.
+/// A fake agent that has a spec for the service `web`, so that it can be shown.
 fn with_web() -> Fake {
     let fake = Fake::start();
     fake.scene().specs.push(pb::ServiceSpec { name: "web".into(), ..Default::default() });
@@ -28,7 +28,7 @@ fn show_tells_the_process_ids_of_each_host() {
         process("n1", "web/0", 110, "server", 4711),
         process("n1", "web/0", 110, "side", 4712),
         process("n2", "web/1", 111, "server", 99),
-        // Of a placement that the status knows nothing of yet.
+        // A process of a placement that is not in the status yet.
         process("n2", "web/1", 112, "server", 100),
     ];
     let shown = fake.ctl(&["service", "show", "web"]).expect(0);
@@ -120,7 +120,7 @@ fn a_command_beside_a_task_has_this_ones_input_output_and_end() {
     let line = ["--endpoint", &endpoint, "service", "exec", "web/1", "--task", "server", "--", "cat", "-v"];
     let mut child =
         command(&line).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    // Bytes that are no text, and more than one message holds.
+    // Binary data that exceeds the size of one message.
     let typed = [0xff, b'a'].repeat(50_000);
     child.stdin.take().unwrap().write_all(&typed).unwrap();
     let output = child.wait_with_output().unwrap();

@@ -1,4 +1,4 @@
-//! Declarations: out of the cluster, into it, back to former ones; and several names where one is taken.
+//! Service specs: export, apply and rollback; and subcommands with several names.
 
 use std::io::Write;
 use std::process::Stdio;
@@ -125,7 +125,7 @@ fn nothing_moves_between_nodes_that_are_emptied_together() {
     assert_eq!(writes, [cordon, cordon, drain, drain, drain, cordon, cordon]);
 }
 
-/// Declarations of `orders` with these ports in their commands, made by these revisions.
+/// Sets the previous specs of `orders`, with these ports in their commands and these revisions.
 fn kept(fake: &Fake, ports: &[(u64, &str)]) {
     let mut scene = fake.scene();
     let present = scene.specs.iter().find(|spec| spec.name == "orders").unwrap().clone();

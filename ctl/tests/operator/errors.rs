@@ -1,11 +1,11 @@
-//! Every way to fail: the status, and where it is said.
+//! The exit status and the output stream of every kind of failure.
 
 use tonic::{Code, Status};
 
 use crate::fake::{Fake, refusal};
 use crate::run::{command, ctl};
 
-/// An address where nobody listens.
+/// An address without a listener.
 fn nobody() -> String {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     listener.local_addr().unwrap().to_string()
@@ -26,7 +26,7 @@ fn without_an_agent_the_status_is_69_and_all_tries_are_named() {
 #[test]
 fn without_anything_the_local_socket_is_tried() {
     let ended = ctl(&["node", "list"]);
-    // On a host with an agent this would succeed; the path is what matters.
+    // On a host with an agent this would succeed; only the path is checked.
     if ended.code == 69 {
         assert!(ended.stderr.contains("/run/muster/api.sock"), "{}", ended.stderr);
     }
@@ -114,7 +114,7 @@ fn a_wrong_file_is_78_with_file_line_and_key() {
     assert!(message.starts_with(&format!("{path}:3: ")), "{message}");
     assert!(message.contains("'prioritty'") && message.contains("did you mean 'priority'"), "{message}");
     ctl(&["service", "validate", "-f", "/nonexistent.toml"]).expect(78);
-    // No agent is asked when the file is wrong.
+    // No agent is contacted if the file is invalid.
     ctl(&["--endpoint", &nobody(), "service", "apply", "-f", path]).expect(78);
 }
 
@@ -193,7 +193,7 @@ fn no_leader_until_the_time_is_over_is_75() {
     let fake = Fake::start();
     let again = refusal(Code::Unavailable, "there is no leader yet", "MU2001", "75");
     fake.scene().refusals.extend(std::iter::repeat_n(again, 1000));
-    // A limit that leaves the last try the longest pause: on a busy machine it may take long.
+    // The timeout leaves the last attempt at least the longest pause, because it may be slow on a busy machine.
     let ended = fake.ctl(&["node", "cordon", "n1", "--timeout", "3s", "-o", "json"]).expect(75);
     assert_eq!(ended.error()["code"], "MU2001");
 }
@@ -220,7 +220,8 @@ fn another_endpoint_is_taken_when_the_first_is_dead() {
     assert_eq!(ended.stdout, "n1\nn2\nn3\n");
 }
 
-/// Starts a proxy for the agent that leaves one connection unanswered, counted from 0. It ends with the returned runtime.
+/// Starts a proxy for the agent that leaves one connection unanswered, counted from 0. It stops when the returned runtime is
+/// dropped.
 fn proxy_that_ignores(fake: &Fake, ignored: usize) -> (String, tokio::runtime::Runtime) {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();

@@ -1,4 +1,4 @@
-//! An agent of canned answers: enough of a cluster to see what the command asks and does with the answers.
+//! A fake agent with canned responses, to test the requests that the command sends and its handling of the responses.
 
 mod calls;
 mod cluster;
@@ -28,22 +28,22 @@ type Reply<T> = Result<Response<T>, Status>;
 type Step = Box<dyn FnMut(&mut pb::ClusterStatus) + Send>;
 type Items<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// What the agent knows and was asked.
+/// The state of the fake agent, and the requests that it has received.
 #[derive(Default)]
 pub struct Scene {
     pub status: pb::ClusterStatus,
     pub specs: Vec<pb::ServiceSpec>,
-    /// Former declarations of every service.
+    /// The previous specs of every service.
     pub kept: Vec<pb::KeptDeclaration>,
-    /// What was done to services.
+    /// The operations requested on services.
     pub acts: Vec<(String, pb::act_on_service_request::Act)>,
     pub processes: Vec<pb::Process>,
-    /// What was asked of tasks, and what came of it.
+    /// The requests to tasks, and their results.
     pub signals: Vec<pb::SignalRequest>,
     pub reloads: Vec<pb::ReloadRequest>,
     pub orders: Vec<pb::ExecOrder>,
     pub called: Vec<pb::CalledTask>,
-    /// Hosts that don't answer for their processes.
+    /// Hosts that do not respond when their processes are listed.
     pub unheard: Vec<String>,
     pub events: Vec<pb::Event>,
     /// Events that happen while the stream is broken.
@@ -51,39 +51,39 @@ pub struct Scene {
     pub lines: Vec<pb::LogLine>,
     /// Lines that are written while the stream is broken.
     pub lines_later: Vec<pb::LogLine>,
-    /// What comes after the lines of the next stream, as the test writes it.
+    /// The lines that follow those of the next stream, sent by the test itself.
     pub lines_by_hand: Option<tokio::sync::mpsc::Receiver<Result<pb::LogLine, Status>>>,
     pub followed: Vec<pb::LogsRequest>,
-    /// How many streams of lines are not read to their end, and how many have been at once.
+    /// The number of log streams that have not been read to the end, and its peak.
     pub unread: usize,
     pub unread_most: usize,
     pub plan: pb::PlanReply,
-    /// Answered to the next calls, before anything else.
+    /// Errors returned to the next calls, before any other response.
     pub refusals: VecDeque<Status>,
     /// The requests with an id, in order.
     pub writes: Vec<(String, pb::RequestId)>,
-    /// Makes each look at the status differ from the one before.
+    /// Changes the status between two requests.
     pub step: Option<Step>,
-    /// How often the status was asked for.
+    /// The number of status requests.
     pub looks: u32,
     pub watched: Vec<pb::WatchRequest>,
-    /// The audit trail, and what of it was asked for.
+    /// The audit trail, and the requests for it.
     pub audit: Vec<pb::AuditRecord>,
     pub audited: Vec<pb::ReadAuditRequest>,
-    /// Of the last declarations.
+    /// The condition of the last apply request.
     pub if_revision: Option<u64>,
     pub drained: Option<pb::DrainRequest>,
-    /// What was decided on rollouts.
+    /// The rollout decisions received.
     pub decisions: Vec<pb::RolloutDecision>,
     pub timing: Option<pb::Timing>,
-    /// The answers to `ListRoutes`, in order; the last one repeats.
+    /// The responses to `ListRoutes`, in order; the last one repeats.
     pub routes: VecDeque<pb::ListRoutesReply>,
     pub ingress_settings: Vec<pb::IngressSetting>,
-    /// Secrets with the values that came in.
+    /// Secrets with the values received.
     pub secrets: std::collections::BTreeMap<String, Vec<u8>>,
     /// The instances that wait for a fence.
     pub holds: Vec<pb::FenceHoldView>,
-    /// Who has not left the old CA.
+    /// The holders of certificates from the old CA.
     pub old_certificates: Vec<String>,
     /// The agent's feature level, if it is not the newest.
     pub feature_level: Option<u32>,
@@ -135,7 +135,7 @@ impl Fake {
         self._runtime.spawn(server.serve_with_incoming(UnixListenerStream::new(listener)));
     }
 
-    /// The scene, to look at or to change.
+    /// The scene, to inspect or modify.
     pub fn scene(&self) -> MutexGuard<'_, Scene> {
         self.scene.lock().unwrap()
     }
@@ -158,7 +158,7 @@ impl Service {
         }
     }
 
-    /// Notes a write, also one that is refused.
+    /// Records a write, even one that is refused.
     fn write(&self, what: &str, request: Option<pb::RequestId>) -> Result<MutexGuard<'_, Scene>, Status> {
         self.0.lock().unwrap().writes.push((what.to_owned(), request.unwrap_or_default()));
         self.scene()

@@ -1,5 +1,5 @@
-//! The real binary against an agent of canned answers: exit statuses, what goes to stdout and what to stderr,
-//! retries, waiting, Ctrl-C.
+//! Tests the real binary against a fake agent with canned responses: exit statuses, stdout and stderr, retries, waiting and
+//! Ctrl-C.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot set up its scene should end")]
 

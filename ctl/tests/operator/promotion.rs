@@ -47,7 +47,7 @@ fn change(fake: &Fake, edit: impl FnOnce(&mut pb::ReplicationStatus)) {
     edit(fake.scene().status.services[0].replication.as_mut().unwrap());
 }
 
-/// Changes the replication status before each look at it. The first look has the number 1.
+/// Changes the replication status before each request for it. The first request has the number 1.
 fn script(fake: &Fake, mut edit: impl FnMut(u32, &mut pb::ReplicationStatus) + Send + 'static) {
     let mut look = 0;
     fake.scene().step = Some(Box::new(move |status| {

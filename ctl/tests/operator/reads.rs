@@ -1,4 +1,4 @@
-//! What is shown.
+//! Read-only subcommands.
 
 use std::io::{BufRead, BufReader};
 
@@ -16,7 +16,7 @@ fn narrow(fake: &Fake, arguments: &[&str]) -> Ended {
     Ended::from(command.env("COLUMNS", "80").output().unwrap()).expect(0)
 }
 
-/// Longer than any line may be.
+/// Asserts that no line exceeds 80 columns.
 #[track_caller]
 fn fits(text: &str) {
     for line in text.lines() {
@@ -50,7 +50,7 @@ fn status_is_one_screen() {
     insta::assert_snapshot!(shown);
 }
 
-/// Some hours before the test, so that what is shown does not depend on its speed.
+/// Some hours before the test, so that the output does not depend on its speed.
 #[expect(clippy::disallowed_methods, reason = "the command compares with the real clock")]
 fn three_hours_ago_ms() -> u64 {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
@@ -89,7 +89,7 @@ fn status_json_is_as_specified() {
     assert_eq!(instance["id"], "orders-db/0");
     assert_eq!(instance["since"], "2026-01-01T00:00:00.000Z");
     assert_eq!(instance["generation"], 118);
-    // YAML says the same.
+    // The YAML output has the same content.
     let yaml = fake.ctl(&["status", "-o", "yaml"]).expect(0).stdout;
     let yaml: serde_json::Value = serde_yaml_ng::from_str(&yaml).unwrap();
     assert_eq!(yaml, json);
@@ -144,7 +144,7 @@ fn check_knows_what_would_not_survive_a_loss() {
     let json = fake.ctl(&["check", "-o", "json"]).expect(2).json();
     assert_eq!(json["items"][0]["reason"], "web/1 could not be placed after the loss of n2: memory");
     assert_eq!(json["summary"], "1 item needs attention");
-    // That there is no room for what the nodes say leaves nothing unknown.
+    // A reply that is too long to include the nodes' reasons does not make the result unknown.
     fake.scene().plan.incomplete = "it is too long".into();
     let json = fake.ctl(&["check", "-o", "json"]).expect(2).json();
     assert_eq!(
@@ -189,7 +189,7 @@ fn without_a_quorum_status_shows_one_agents_own_copy_and_ends_with_106() {
     assert!(ended.stdout.contains("quorum LOST"), "{}", ended.stdout);
     assert!(ended.stdout.contains("the local state of n1"), "{}", ended.stdout);
     assert!(ended.stderr.contains("no quorum [MU2002]"), "{}", ended.stderr);
-    // An agent that knows no leader for long says the same.
+    // An agent that has had no leader for a long time gives the same result.
     let again = refusal(Code::Unavailable, "there is no leader yet", "MU2001", "75");
     fake.scene().refusals.extend(std::iter::repeat_n(again, 1000));
     fake.ctl(&["status", "--timeout", "1s"]).expect(106);

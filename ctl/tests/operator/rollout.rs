@@ -1,4 +1,4 @@
-//! What `apply`, `restart` and `service rollout` make of an update that does not go well.
+//! How `apply`, `restart` and `service rollout` handle a failing update.
 
 use muster_proto::v1 as pb;
 
@@ -28,7 +28,7 @@ fn a_paused_rollout_ends_the_waiting_with_its_reason_and_a_way_out() {
     assert!(ended.stderr.contains("musterctl service rollout revert web"), "{}", ended.stderr);
     let ended = fake.ctl(&["service", "rollout", "status", "web"]).expect(2);
     assert!(ended.stdout.contains(WHY) && ended.stdout.contains("rollout resume web"), "{}", ended.stdout);
-    // An operator may decide while somebody waits.
+    // An operator may decide on the rollout while a command is waiting.
     let waits = ["wait", "service/web", "--for", "running", "--timeout", "1s"];
     assert!(fake.ctl(&waits).expect(124).stderr.contains("web/1 on n2 to be replaced"));
 }

@@ -1,8 +1,8 @@
-//! Starts `musterctl` and collects what it says.
+//! Starts `musterctl` and collects its output.
 
 use std::process::{Child, Command, Output, Stdio};
 
-/// How it ended.
+/// The exit status and output of a finished command.
 pub struct Ended {
     pub code: i32,
     pub stdout: String,
@@ -22,7 +22,7 @@ impl Ended {
         object["error"].clone()
     }
 
-    /// Panics with all that was said unless it ended so.
+    /// Panics with the full output unless the command exited with this status.
     #[track_caller]
     pub fn expect(self, code: i32) -> Self {
         assert_eq!(self.code, code, "stdout: {}\nstderr: {}", self.stdout, self.stderr);
@@ -40,7 +40,7 @@ impl From<Output> for Ended {
     }
 }
 
-/// The command, with nothing of this process's environment that it would look at.
+/// Builds the command, without the environment variables of this process that would affect it.
 #[expect(clippy::disallowed_methods, reason = "the test drives the real binary")]
 pub fn command(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_musterctl"));
@@ -49,19 +49,19 @@ pub fn command(arguments: &[&str]) -> Command {
         command.env_remove(variable);
     }
     command.env("HOME", "/nonexistent");
-    // Who calls an agent by its address shows a certificate.
+    // A client that calls an agent by its address must present a certificate.
     if arguments.contains(&"--endpoint") && !arguments.contains(&"--context") {
         command.env("MUSTER_CONTEXT", crate::trust::context());
     }
     command
 }
 
-/// Runs it to its end.
+/// Runs the command to completion.
 pub fn ctl(arguments: &[&str]) -> Ended {
     command(arguments).output().unwrap().into()
 }
 
-/// Starts it.
+/// Starts the command.
 pub fn spawn(arguments: &[&str]) -> Child {
     command(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }

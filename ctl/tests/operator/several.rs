@@ -1,4 +1,4 @@
-//! Verbs that take one name take several, too.
+//! Subcommands that accept one name also accept several.
 
 use std::io::{BufRead, BufReader};
 
@@ -69,7 +69,7 @@ fn output_beyond_the_limit_for_sorting_is_printed_before_the_stream_ends() {
         spawn(&["--endpoint", &endpoint, "--timeout", "5m", "service", "logs", "web", "-o", "name"]);
     let mut shown = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
     assert_eq!(shown.by_ref().take(64).filter(|line| line.len() == 1 << 20).count(), 64);
-    // It is written only now.
+    // This line is written only now.
     write.blocking_send(Ok(line("web/0", 2000, "two\n"))).unwrap();
     drop(write);
     let last = shown.next();
@@ -80,7 +80,7 @@ fn output_beyond_the_limit_for_sorting_is_printed_before_the_stream_ends() {
 #[test]
 fn output_of_several_is_asked_for_one_after_the_other() {
     let fake = Fake::start();
-    // More than a connection takes while nobody reads.
+    // More than a connection buffers while it is not read.
     let long = "x".repeat(1 << 20);
     fake.scene().lines = (0..8).map(|at| line("web/0", at, &long)).collect();
     fake.scene().lines.push(line("db/0", 1, "short\n"));
@@ -135,7 +135,7 @@ fn events_are_those_of_several_services_or_nodes() {
         node: node.into(),
         ..Default::default()
     };
-    // This agent tells of all, as older ones do.
+    // This agent returns all events, as older ones do.
     fake.scene().events = vec![event(1, "web", "n1"), event(2, "db", "n2"), event(3, "other", "n1")];
     let revisions = |arguments: &[&str]| {
         let line: Vec<&str> = ["events", "-o", "name"].iter().chain(arguments).copied().collect();

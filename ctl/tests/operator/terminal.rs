@@ -1,4 +1,4 @@
-//! `service exec -t`, typed at on a terminal of the test's own.
+//! `service exec -t`, driven through a pseudo-terminal of the test.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -88,13 +88,13 @@ fn every_key_and_every_size_reaches_the_command_and_the_terminal_is_given_back()
     let mut typed = Typed::start(&fake);
     typed.shows("ready");
     assert!(!typed.is_its_own());
-    // Ctrl-C and Ctrl-Z are keys like all others.
+    // Ctrl-C and Ctrl-Z are forwarded like any other key.
     typed.screen.write_all(&[3]).unwrap();
     typed.shows("x03");
     typed.screen.write_all(&[26]).unwrap();
     typed.shows("x1a");
     typed.resize(50, 132);
-    // It is not the terminal's session: the kernel would send this.
+    // The process is not in the terminal's session, so send the signal that the kernel would.
     typed.signal(Signal::SIGWINCH);
     typed.shows("50x132");
     typed.screen.write_all(&[4]).unwrap();

@@ -46,7 +46,7 @@ fn world() -> &'static World {
     })
 }
 
-/// A context file of a user whom all agents of the tests let in.
+/// A context file of a user that all test agents accept.
 pub fn context() -> &'static Path {
     &world().context
 }
@@ -56,7 +56,7 @@ pub fn context_for(endpoint: &str) -> String {
     std::fs::read_to_string(context()).unwrap().replace("127.0.0.1:1\"", &format!("{endpoint}\""))
 }
 
-/// The context of a user whose certificate began and ends so many minutes from now.
+/// The context of a user whose certificate is valid from `began` to `ends`, in minutes from now.
 pub fn context_of(endpoint: &str, began: i64, ends: i64) -> String {
     let name = UserName::new("late").unwrap();
     let subject = Subject::User { name, role: UserRole::Admin };
@@ -94,7 +94,7 @@ fn credentials(authority: &Authority, subject: Subject) -> Credentials {
     Credentials::new(key, vec![own, authority.certificate().clone()], trust).unwrap()
 }
 
-/// What an agent answers to a request for a user's certificate.
+/// An agent's response to a request for a user certificate.
 pub fn issue(name: &str, role: pb::UserRole, request: &[u8]) -> pb::IssuedUser {
     let name = UserName::new(name).unwrap();
     let role = muster_wire::user_role_from_proto(role.into()).unwrap();
@@ -112,7 +112,7 @@ pub fn issue(name: &str, role: pb::UserRole, request: &[u8]) -> pb::IssuedUser {
     }
 }
 
-/// The connections of a listener that shook hands as an agent's would.
+/// The connections of a listener, after the same TLS handshake as an agent's.
 pub fn secured(listener: TcpListener) -> mpsc::Receiver<io::Result<Io>> {
     let acceptor = Acceptor::new(
         ReloadableCredentials::new(credentials(&world().authority, Subject::Node(NodeId(1)))).unwrap(),

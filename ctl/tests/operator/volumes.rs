@@ -33,7 +33,7 @@ fn cluster() -> Fake {
     fake
 }
 
-/// Changes the volumes before each look at the status. The first look has the number 1.
+/// Changes the volumes before each status request. The first request has the number 1.
 fn script(fake: &Fake, mut edit: impl FnMut(u32, &mut pb::VolumeSetStatus) + Send + 'static) {
     let mut look = 0;
     fake.scene().step = Some(Box::new(move |status| {

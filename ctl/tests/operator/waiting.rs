@@ -1,4 +1,4 @@
-//! Waiting: until it is so, until the time is over, until Ctrl-C.
+//! Waiting: until the condition is met, until the timeout, and until Ctrl-C.
 
 use std::io::{BufRead, BufReader, Read};
 
@@ -9,7 +9,7 @@ use tonic::Code;
 use crate::fake::{Fake, Scene, refusal};
 use crate::run::{Ended, spawn};
 
-/// From the given look on, the status is changed.
+/// Changes the status from the given request on.
 fn at_look(scene: &mut Scene, look: u32, change: impl Fn(&mut pb::ClusterStatus) + Send + 'static) {
     let mut looks = 0;
     scene.step = Some(Box::new(move |status| {
@@ -116,7 +116,7 @@ fn wait_ends_when_it_is_so_or_in_time() {
     fake.ctl(&["wait", "cluster", "--for", "quorum", "-o", "json"]).expect(0).json();
     let ended = fake.ctl(&["wait", "node/n1", "--for", "drained", "--timeout", "1s"]).expect(124);
     assert!(ended.stderr.contains("still waiting for a drain of n1"), "{}", ended.stderr);
-    // It ends before a look that could not be answered in time.
+    // The wait ends before a request that could not be answered in time.
     assert!(!ended.stderr.contains("the cluster to respond"), "{}", ended.stderr);
     let ended = fake.ctl(&["wait", "service/web", "--for", "stopped", "--timeout", "1s"]).expect(124);
     assert!(ended.stderr.contains("web/0 on n1 (running)"), "{}", ended.stderr);

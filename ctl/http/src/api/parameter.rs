@@ -223,7 +223,7 @@ impl Route {
         self.flag("if-revision").is_some()
     }
 
-    /// One line that says what the route does.
+    /// A one-line description of the route.
     pub fn describe(&self) -> String {
         let about = || Some(self.subcommand()?.get_about()?.to_string());
         self.summary.map(str::to_owned).or_else(about).unwrap_or_default()

@@ -68,7 +68,7 @@ impl Values {
 /// Translates a request of `user`.
 ///
 /// # Errors
-/// Status 400, with the parameter or header that is wrong.
+/// Status 400, with the invalid parameter or header.
 pub(super) fn translate(route: &Route, user: &str, request: Request) -> Result<Call, ApiFailure> {
     let parameters = route.parameters();
     let values = read_values(route, &parameters, &request)?;

@@ -1,4 +1,4 @@
-//! What is asked of instances that run.
+//! The fake agent's handlers for calls to running instances.
 
 use muster_proto::v1 as pb;
 use tokio_stream::wrappers::ReceiverStream;
@@ -34,7 +34,7 @@ impl Service {
         Ok(Response::new(pb::CallReply { tasks: scene.called.clone() }))
     }
 
-    /// What a command begins with.
+    /// Reads the first message of an exec stream.
     async fn take_order(&self, input: &mut tonic::Streaming<pb::ExecInput>) -> Result<(), Status> {
         let first = input.message().await?.and_then(|message| message.input);
         let Some(pb::exec_input::Input::Order(order)) = first else {
@@ -44,7 +44,7 @@ impl Service {
         Ok(())
     }
 
-    /// Says what was typed, and ends with status 7.
+    /// Echoes the input, and exits with status 7.
     pub(super) async fn exec(
         &self,
         request: Request<tonic::Streaming<pb::ExecInput>>,
@@ -53,7 +53,7 @@ impl Service {
         use pb::exec_output::Output;
         let mut input = request.into_inner();
         self.take_order(&mut input).await?;
-        // Answered at once, as agents do: the input comes only then.
+        // Respond at once, as agents do: the client sends input only after that.
         let (tell, told) = tokio::sync::mpsc::channel(3);
         tokio::spawn(async move {
             let mut typed = Vec::new();
@@ -74,7 +74,7 @@ impl Service {
         Ok(Response::new(Box::pin(ReceiverStream::new(told))))
     }
 
-    /// Shows each key and each new size, and ends with status 3 at a Ctrl-D.
+    /// Echoes each key and each new size, and exits with status 3 on Ctrl-D.
     pub(super) async fn exec_in_terminal(
         &self,
         request: Request<tonic::Streaming<pb::ExecInput>>,

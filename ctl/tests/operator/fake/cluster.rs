@@ -1,4 +1,4 @@
-//! Each call, and where its answer is made.
+//! Dispatches each call to its handler.
 
 use muster_proto::v1 as pb;
 use muster_proto::v1::cluster_server::Cluster;

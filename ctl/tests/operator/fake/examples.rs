@@ -1,4 +1,4 @@
-//! What a healthy cluster answers.
+//! The responses of a healthy cluster.
 
 use muster_proto::v1 as pb;
 

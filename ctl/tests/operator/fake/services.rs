@@ -1,4 +1,4 @@
-//! Services, and what would become of them.
+//! The fake agent's handlers for services and plans.
 
 use muster_proto::v1 as pb;
 use tonic::{Request, Response};

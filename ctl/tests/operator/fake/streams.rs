@@ -1,4 +1,4 @@
-//! What is told as it happens, and the audit trail.
+//! The fake agent's handlers for event and log streams, and for the audit trail.
 
 use muster_proto::v1 as pb;
 use tokio_stream::StreamExt;
@@ -14,7 +14,7 @@ impl Service {
         scene.audited.push(request);
         let after = (request.after_revision, request.after_sequence);
         let behind = |record: &&pb::AuditRecord| (record.revision, record.sequence) > after;
-        // A page of two, whatever is asked for.
+        // A page has two records, regardless of the requested limit.
         let records: Vec<_> = scene.audit.iter().filter(behind).take(2).cloned().collect();
         let more = scene.audit.iter().filter(behind).count() > records.len();
         let answered_by = "n1".to_owned();

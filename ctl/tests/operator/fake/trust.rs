@@ -1,4 +1,4 @@
-//! Who belongs, and what is secret.
+//! The fake agent's handlers for users, certificates and secrets.
 
 use muster_proto::v1 as pb;
 use tonic::{Request, Response};

@@ -1,5 +1,5 @@
-//! The runner of the `container` driver: has this host's engine start the container in the task's PID namespace. There
-//! the kernel kills it when the lease expires, whatever happens to the engine, the guard or this process (decision 32).
+//! The runner of the `container` driver: makes this host's engine start the container in the task's PID namespace. There the
+//! kernel kills it when the lease expires, whatever happens to the engine, the guard or this process (decision 32).
 
 pub mod bind_mount;
 mod group;
@@ -50,33 +50,32 @@ use running::{Begun, Place};
 use secret_files::SecretFiles;
 use signals::Signals;
 
-/// How long each step may take: an engine that has much to do needs seconds.
+/// The timeout of each step. A busy engine needs seconds.
 const STEP_TIME: Duration = Duration::from_secs(60);
 /// Between attempts to reach an engine that is being restarted.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// As shells say it: the signal's number is added.
+/// The base of the exit status after a signal, to which the signal's number is added, as in a shell.
 const KILLED: i32 = 128;
 /// Shorter values of secrets occur in any text, and hiding them there would reveal them.
 const HIDDEN_BYTES_MIN: usize = 4;
 
-/// Why a container can't be held.
+/// Why a container cannot be run.
 #[derive(Debug, thiserror::Error)]
 pub enum HoldError {
-    /// The engine.
+    /// An error from the engine.
     #[error(transparent)]
     Engine(#[from] EngineError),
     /// The engine does not have the image.
     #[error(transparent)]
     NoImage(EngineError),
-    /// A step failed in the system.
+    /// A system operation failed.
     #[error("cannot {step}: {source}")]
     System {
         /// The step, as a verb phrase.
         step: &'static str,
-        /// What the system said.
         source: io::Error,
     },
-    /// The engine started it elsewhere, where nothing would end it in time.
+    /// The engine started the container in another PID namespace, where it would not be killed in time.
     #[error("{} did not start the container in the namespace of its task, so the container was removed", .0.name())]
     Astray(Kind),
     /// A volume of the image would cover a part of the service's mounts with local storage.
@@ -102,7 +101,7 @@ pub enum HoldError {
 }
 
 impl HoldError {
-    /// The exit status by which the agent knows what was in the way.
+    /// The exit status from which the agent determines the cause.
     #[must_use]
     pub fn exit_status(&self) -> i32 {
         match self {
@@ -115,7 +114,7 @@ impl HoldError {
                 NO_RUNTIME
             }
             Self::NoImage(_) => NO_IMAGE,
-            // A network that it names may be missing as well.
+            // A 404 may also refer to a missing network.
             Self::Engine(EngineError::Refused { status: 404, message, .. })
                 if message.to_lowercase().contains("no such image") =>
             {
@@ -132,7 +131,7 @@ impl HoldError {
         }
     }
 
-    /// The engine's words are shown to everybody who may read the cluster's status.
+    /// Redacts secrets, because the engine's message is visible to every user who may read the cluster's status.
     fn without(mut self, secrets: &[String]) -> Self {
         if let Self::Engine(EngineError::Refused { message, .. }) = &mut self {
             for value in
@@ -149,14 +148,14 @@ fn failed<E: Into<io::Error>>(step: &'static str) -> impl Fn(E) -> HoldError {
     move |source| HoldError::System { step, source: source.into() }
 }
 
-/// Runs the container that the environment describes to its end; its exit status. Must be called before this process starts any
-/// thread.
+/// Runs the container that the environment describes until it exits, and returns its exit status. Must be called before this
+/// process starts any thread.
 ///
 /// # Errors
 /// [`HoldError`].
 pub fn run() -> Result<i32, HoldError> {
     let order = Order::of_environment().map_err(failed("read the container's specification"))?;
-    // First: the name of the namespace covers a directory.
+    // This comes first, because exposing the namespace mounts over a directory.
     let taken = order
         .loan
         .clone()
@@ -170,7 +169,7 @@ pub fn run() -> Result<i32, HoldError> {
     in_runtime(hold(order, &namespace, lent, volumes))
 }
 
-/// Runs it without waiting for what it leaves behind.
+/// Runs `work` without waiting for the background tasks that it leaves behind.
 fn in_runtime(work: impl Future<Output = Result<i32, HoldError>>) -> Result<i32, HoldError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(failed("start the runtime"))?;
@@ -185,7 +184,7 @@ async fn hold(
     lent: Option<Lent>,
     volumes: Arc<Volumes>,
 ) -> Result<i32, HoldError> {
-    // Heard from here on, so that one that comes while secrets lie on the host does not leave them there.
+    // Handle signals from here on, so that one that arrives while secrets are on the host does not leave them there.
     let mut signals = Signals::listen().map_err(failed("install signal handlers"))?;
     let (wanted, name) = (order.engine.into(), order.name.clone());
     let secrets: Vec<String> = order.secrets.values().cloned().collect();
@@ -248,7 +247,7 @@ async fn begin(
             begun => break begun?,
         }
     };
-    // The container has them. Nobody else needs to.
+    // The container has mounted the files, so they can be removed from the host.
     drop(files);
     Ok((begun, membership))
 }

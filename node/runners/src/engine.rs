@@ -17,17 +17,16 @@ pub use http::{Duplex, Stream};
 /// An engine that was not in use may have to be started first.
 const PING_TIME: Duration = Duration::from_secs(10);
 
-/// Which one.
+/// The kind of container engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Podman. Its socket starts it when somebody calls.
+    /// Podman, which is socket-activated.
     Podman,
-    /// Docker.
     Docker,
 }
 
 impl Kind {
-    /// Its name for people.
+    /// Its display name.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -51,56 +50,51 @@ impl Sockets {
     pub const USUAL: Self = Self { podman: "/run/podman/podman.sock", docker: "/run/docker.sock" };
 }
 
-/// Why an engine did not do what it was asked for.
+/// Why a request to an engine failed.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
-    /// There is none.
+    /// No engine is available.
     #[error("no container engine is listening on this host")]
     Absent,
-    /// It takes too long.
+    /// The request timed out.
     #[error("{} does not respond: {step} took longer than {} s", engine.name(), limit.as_secs())]
     Silent {
-        /// Which.
         engine: Kind,
-        /// What was asked, as a noun.
+        /// The operation, as a noun.
         step: &'static str,
-        /// How long it had.
+        /// The timeout.
         limit: Duration,
     },
-    /// It said no.
+    /// The engine returned an error.
     #[error("{}: {message}", engine.name())]
     Refused {
-        /// Which.
         engine: Kind,
-        /// The status of HTTP.
+        /// The HTTP status.
         status: u16,
-        /// Its words.
+        /// The engine's message.
         message: String,
     },
-    /// The connection broke, or what came was no answer.
+    /// The connection broke, or the response was malformed.
     #[error("the connection to {} was lost: {problem}", engine.name())]
     Broken {
-        /// Which.
         engine: Kind,
-        /// What happened.
         problem: String,
     },
 }
 
 impl EngineError {
-    /// Whether there is no such thing.
+    /// Whether the object does not exist.
     #[must_use]
     pub fn is_not_found(&self) -> bool {
         matches!(self, Self::Refused { status: 404, .. })
     }
 }
 
-/// An engine that answers.
+/// An engine that has responded.
 #[derive(Clone, Copy, Debug)]
 pub struct Engine {
-    /// Which.
     pub kind: Kind,
-    /// Podman may listen on Docker's.
+    /// Podman may listen on Docker's socket.
     socket: &'static str,
     /// The version of the API that it announced, major and minor. Docker has deprecated paths without one.
     version: Option<(u16, u16)>,
@@ -108,29 +102,27 @@ pub struct Engine {
 
 /// A request to a container engine.
 pub struct EngineRequest<'a> {
-    /// What it is about, as a noun for messages.
+    /// The operation, as a noun for messages.
     pub step: &'static str,
-    /// The verb of HTTP.
     pub method: Method,
     /// Path and query.
     pub path: &'a str,
-    /// What goes with it.
     pub body: Option<&'a Value>,
-    /// How long the answer may take.
+    /// The timeout for the response.
     pub limit: Duration,
 }
 
 impl Engine {
-    /// The engine of a container: the one that is named, or else the first that is there. One that is there and does not answer is
-    /// not passed over: the image may be with it alone.
+    /// Finds the engine of a container: the specified one, or else the first that is present. An engine that is present but
+    /// unresponsive is not skipped, because it may be the only one with the image.
     ///
     /// # Errors
-    /// When there is none, or it does not answer.
+    /// If there is none, or it does not respond.
     pub async fn find(wanted: container::Engine) -> Result<Self, EngineError> {
         Self::find_at(Sockets::USUAL, wanted).await
     }
 
-    /// Finds the wanted engine on these sockets.
+    /// Finds the requested engine on these sockets.
     pub async fn find_at(sockets: Sockets, wanted: container::Engine) -> Result<Self, EngineError> {
         let podman = Self { kind: Kind::Podman, socket: sockets.podman, version: None };
         let docker = Self { kind: Kind::Docker, socket: sockets.docker, version: None };
@@ -159,7 +151,7 @@ impl Engine {
         Err(EngineError::Absent)
     }
 
-    /// Asks it; the whole answer, null if it is empty.
+    /// Sends a request, and returns the whole response, or null if it is empty.
     ///
     /// # Errors
     /// [`EngineError`].
@@ -174,7 +166,7 @@ impl Engine {
         serde_json::from_slice(&bytes).map_err(|error| self.broken(&error))
     }
 
-    /// Asks it; an answer that goes on for as long as it likes, once it has begun in time.
+    /// Sends a request, and returns the response as a stream. The timeout applies only to the start of the response.
     ///
     /// # Errors
     /// [`EngineError`].
@@ -230,7 +222,7 @@ impl Engine {
     }
 }
 
-/// A text as part of a query.
+/// Percent-encodes text for a query.
 #[must_use]
 pub fn escaped(text: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
@@ -239,7 +231,7 @@ pub fn escaped(text: &str) -> String {
         .collect()
 }
 
-/// An engine with these routes, for answers that no installed engine gives. It listens in the directory.
+/// A mock engine with these routes, for responses that no installed engine gives. It listens in the returned directory.
 #[cfg(test)]
 pub(crate) async fn stand_in(routes: axum::Router) -> (Engine, tempfile::TempDir) {
     let folder = tempfile::tempdir().unwrap();

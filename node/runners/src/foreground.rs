@@ -19,61 +19,54 @@ use tokio::time::Instant;
 
 use muster_base::clock;
 
-/// Why nothing was kept in the foreground.
+/// Why a unit or resource agent could not be run, or has stopped running.
 #[derive(Debug, thiserror::Error)]
 pub enum ForegroundError {
-    /// The unit can't be read.
+    /// The unit cannot be read.
     #[error("unit {unit}: {source}")]
     NoUnit {
-        /// Which.
         unit: String,
-        /// Why.
         source: io::Error,
     },
     /// The unit needs systemd.
     #[error("{unit} can't be run without systemd: {source}")]
     Unfit {
-        /// Which.
         unit: String,
-        /// The setting that says so.
+        /// The unsupported setting.
         source: Unsupported,
     },
-    /// The unit only asks others to do its work.
+    /// The unit only delegates its work to a daemon.
     #[error("{unit}: '{call}' delegates its work to {to}, where it continues when this host loses its lease")]
     HandsOver {
-        /// Which.
         unit: String,
-        /// What it calls.
+        /// The command that it calls.
         call: String,
-        /// Who does the work.
+        /// The daemon that does the work.
         to: &'static str,
     },
-    /// The agent can't do what is declared.
+    /// The resource agent does not support the spec.
     #[error("{agent} cannot be used with these settings: {why}")]
     Misused {
-        /// Which.
         agent: String,
-        /// Why.
         why: String,
     },
-    /// It was started in vain.
+    /// It failed to start.
     #[error("it did not come up: {0}")]
     NotUp(String),
-    /// It ended by itself; what there was to say has been said.
+    /// It exited on its own; the cause has already been logged.
     #[error("it exited with status {0}")]
     Ended(u8),
-    /// A step failed in the system.
+    /// A system operation failed.
     #[error("cannot {step}: {source}")]
     System {
         /// The step, as a verb phrase.
         step: &'static str,
-        /// What the system said.
         source: io::Error,
     },
 }
 
 impl ForegroundError {
-    /// The exit status by which the agent knows what was in the way.
+    /// The exit status from which the agent determines the cause.
     #[must_use]
     pub fn exit_status(&self) -> u8 {
         let status = match self {
@@ -90,7 +83,7 @@ pub(crate) fn failed(step: &'static str) -> impl Fn(io::Error) -> ForegroundErro
     move |source| ForegroundError::System { step, source }
 }
 
-/// As a shell tells it.
+/// The exit status as a shell reports it.
 pub(crate) fn status_of(how: ExitHow) -> u8 {
     const SIGNALLED: i32 = 128;
     let status = match how {
@@ -100,7 +93,7 @@ pub(crate) fn status_of(how: ExitHow) -> u8 {
     u8::try_from(status).unwrap_or(u8::MAX)
 }
 
-/// The moment after this time; none: never.
+/// The deadline `time` from now; `None` means no deadline.
 pub(crate) fn after(time: Option<Duration>) -> Option<Instant> {
     time.and_then(|time| clock::monotonic().checked_add(time))
 }

@@ -27,11 +27,11 @@ use self::options::Options;
 use muster_base::clock;
 use muster_base::notify;
 
-/// The kernel may still be busy with what a holder before this one left. So long that is waited for,
+/// How long to wait for the kernel to release a device that a previous holder used.
 const FREE_WITHIN: Duration = Duration::from_secs(5);
-/// and looked for this often.
+/// The polling interval during that wait.
 const LOOKED_EVERY: Duration = Duration::from_millis(2);
-/// So long a device may be in use before that is said.
+/// How long a device may be in use before that is logged.
 const SAID_AFTER: Duration = Duration::from_secs(1);
 
 /// What to mount.
@@ -58,7 +58,7 @@ pub struct Order {
     pub(crate) way_to_host: Option<PathBuf>,
 }
 
-/// Why a file system can't be held.
+/// Why a file system cannot be held.
 #[derive(Debug, thiserror::Error)]
 #[error("{what}")]
 pub struct MountError {
@@ -67,14 +67,14 @@ pub struct MountError {
 }
 
 impl MountError {
-    /// The exit status by which the agent knows what was in the way.
+    /// The exit status from which the agent determines the cause.
     #[must_use]
     pub fn exit_status(&self) -> u8 {
         u8::try_from(self.obstacle.status()).unwrap_or(1)
     }
 }
 
-/// Holds the file system until this process is told to end. `said` is told what operators may want to know.
+/// Holds the file system until this process is signalled to exit. `said` receives messages for operators.
 ///
 /// # Errors
 /// [`MountError`].
@@ -99,7 +99,7 @@ pub(crate) fn hold(
         let reason = errno.map(|errno| format!(": {}", errno.desc())).unwrap_or_default();
         MountError { obstacle, what: obstacle.describe(&order.device, &order.path, &order.kind) + &reason }
     })?;
-    // Until here the end of this process ends all of it: nobody has written anything.
+    // Up to here, the exit of this process undoes everything, because nothing has been written.
     let root = File::open(&order.path);
     let no_shutdown = |part: &str, error: &io::Error| MountError {
         obstacle: Obstacle::Refused,
@@ -111,7 +111,7 @@ pub(crate) fn hold(
     let shared_device = order.shared.then(|| File::open(&order.device)).transpose();
     let shared_device = shared_device.map_err(|error| no_shutdown("the device", &error))?;
     let held = Held { root: Arc::new(Mutex::new(root.ok())) };
-    // Other signals that operators send to all tasks of a service are not meant.
+    // Ignore other signals, which operators may send to all tasks of a service.
     let blocked = SigSet::all().thread_block();
     if blocked.and_then(|()| held.let_go_when_told(shared_device)).is_err() {
         said("cannot wait for signals");
@@ -119,7 +119,7 @@ pub(crate) fn hold(
     }
     when_mounted().map_err(|error| MountError { obstacle: Obstacle::Refused, what: error.to_string() })?;
     disk::stay_in_memory();
-    // What is locked is there once it was used: this does nothing there.
+    // Locked pages are resident only after their first use, so run the shutdown code once, on a file where it has no effect.
     let _no_file_system = File::open("/dev/null").and_then(disk::shut_down);
     said(&format!("{} is mounted at {}", order.device, order.path));
     notify::ready();
@@ -127,13 +127,13 @@ pub(crate) fn hold(
     held.close();
     match umount(order.path.as_str()) {
         Ok(()) => said(&format!("{} is unmounted", order.device)),
-        // It goes with the last process of this mount namespace.
+        // It is unmounted when the last process of this mount namespace exits.
         Err(errno) => said(&format!("{} is not unmounted yet: {}", order.path, errno.desc())),
     }
     Ok(())
 }
 
-/// Returns once nobody on this host uses the device: the kernel has written all that it ever will.
+/// Returns once the device is unused on this host, so that the kernel will write nothing more to it.
 pub fn await_device(device: &Path, said: impl Fn(&str)) {
     if !is_free_within(device, Duration::ZERO) {
         // On a slow disk the holder may have been killed between the shutdown and its own flush.
@@ -145,7 +145,7 @@ pub fn await_device(device: &Path, said: impl Fn(&str)) {
     }
 }
 
-/// A device that is gone is not in use.
+/// A device that no longer exists is not in use.
 fn is_free_within(device: &Path, limit: Duration) -> bool {
     let begin = clock::monotonic();
     while disk::open_unused(device).is_err_and(|error| is_busy(&error)) {
@@ -161,7 +161,7 @@ fn is_busy(error: &io::Error) -> bool {
     error.raw_os_error() == Some(Errno::EBUSY as i32)
 }
 
-/// A link that leads to the host's mount namespace while this process lives. Tasks may not look into the host's own processes.
+/// A link to the host's mount namespace that is valid while this process runs. Tasks may not inspect the host's own processes.
 struct WayToHost<'a> {
     link: &'a Path,
     _namespace: File,
@@ -170,7 +170,7 @@ struct WayToHost<'a> {
 impl<'a> WayToHost<'a> {
     fn open(link: &'a Path) -> io::Result<Self> {
         let namespace = File::open("/proc/self/ns/mnt")?;
-        // That of one that was killed.
+        // Remove the link of a killed holder.
         let _absent = std::fs::remove_file(link);
         std::os::unix::fs::symlink(
             format!("/proc/{}/fd/{}", std::process::id(), namespace.as_raw_fd()),
@@ -186,14 +186,14 @@ impl Drop for WayToHost<'_> {
     }
 }
 
-/// A file system that is mounted.
+/// A mounted file system.
 struct Held {
-    /// Its root, by which it is shut down; none once it is about to be unmounted.
+    /// Its root, through which it is shut down; `None` once it is about to be unmounted.
     root: Arc<Mutex<Option<File>>>,
 }
 
 impl Held {
-    /// Has a thread wait for the end of the time. The other one may wait for the disk then.
+    /// Starts a thread that waits for the release signal, because the main thread may be blocked on the disk when it arrives.
     fn let_go_when_told(&self, shared_device: Option<File>) -> nix::Result<()> {
         let root = Arc::clone(&self.root);
         let waiting = move || {
@@ -201,7 +201,8 @@ impl Held {
             let _told = SigSet::from_iter([disk::LET_GO]).wait();
             let root = root.lock().unwrap_or_else(PoisonError::into_inner);
             if let Some((root, device)) = root.as_ref().zip(shared_device) {
-                // Types that don't know it are written as usual; the device counts as in use until that is done.
+                // File system types without shutdown support are written back as usual; the device counts as in use until that
+                // completes.
                 let _unknown = disk::shut_down(root);
                 // ext4 leaves committed metadata dirty in the cache of the device and releases `mmp`. If something keeps the
                 // mount alive, the kernel would write those blocks later, over the next host's. They cannot be discarded.
@@ -213,19 +214,19 @@ impl Held {
         thread.map(drop).map_err(|_| Errno::EAGAIN)
     }
 
-    /// Writes out what is left, and lets go of the root. Meanwhile it may still be shut down.
+    /// Flushes the remaining data, and closes the root. The file system can still be shut down meanwhile.
     fn close(&self) {
         let lock = || self.root.lock().unwrap_or_else(PoisonError::into_inner);
         let root = lock().as_ref().and_then(|root| root.try_clone().ok());
         if let Some(root) = root {
-            // What can't be written now is told by the kernel's log, and tried once more by the unmount.
+            // A write error appears in the kernel's log, and the unmount retries the write.
             let _failed = disk::write_out(root);
         }
         drop(lock().take());
     }
 }
 
-/// What was in the way, and what the system said.
+/// The cause of a failure, and the system's error number.
 type Failed = (Obstacle, Option<Errno>);
 
 impl Order {
@@ -271,7 +272,7 @@ impl Order {
             MsFlags::MS_BIND,
             None::<&str>,
         );
-        // The kernel heeds other flags only when it is asked once more.
+        // The kernel applies other flags to a bind mount only on a remount.
         let again = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | flags;
         let changed = mounted.and_then(|()| match flags.is_empty() {
             true => Ok(()),
@@ -286,7 +287,7 @@ impl Order {
         mount(Some(device), path, Some(kind), flags, Some(data.as_str())).map_err(failure_of)
     }
 
-    /// File servers need what only the programs of their types know.
+    /// Network file systems need the mount helper of their type.
     fn mount_by_program(&self) -> Result<(), Failed> {
         let options: &[&str] = if self.options.is_empty() { &[] } else { &["-o", &self.options] };
         #[expect(clippy::disallowed_methods, reason = "this process has nothing else to do")]
@@ -311,7 +312,7 @@ fn errno_of(error: &io::Error) -> Option<Errno> {
     error.raw_os_error().map(Errno::from_raw)
 }
 
-/// Nobody on this host uses the device: that was looked at.
+/// The caller has already checked that the device is unused on this host.
 fn failure_of(errno: Errno) -> Failed {
     let obstacle = match errno {
         Errno::EBUSY => Obstacle::InUseElsewhere,

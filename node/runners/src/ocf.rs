@@ -24,24 +24,24 @@ use muster_base::notify;
 
 /// The variable that holds the time limit of `monitor` in milliseconds, if the service sets one.
 pub const MONITOR_TIMEOUT: &str = "MUSTER_MONITOR_TIMEOUT_MS";
-/// Where an agent does not say how long an action may take, and how often it is to look.
+/// The defaults if an agent does not specify the timeout of an action or the monitor interval.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(10);
-/// When a process of it ends it is looked at once, but not more often than this.
+/// The exit of one of the resource's processes triggers an immediate `monitor`, but at most once in this interval.
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
 
-// What agents end with (OCF resource agent API 1.1).
+// The exit statuses of agents (OCF resource agent API 1.1).
 const SUCCESS: i32 = 0;
 const NOT_RUNNING: i32 = 7;
 const RUNNING_PROMOTED: i32 = 8;
 /// The resource runs, but is more likely to fail.
 const DEGRADED: i32 = 190;
 const DEGRADED_PROMOTED: i32 = 191;
-/// Wrong arguments, not implemented, no permission, not installed, not configured: it will not be better next time.
+/// Wrong arguments, not implemented, no permission, not installed, not configured: a retry would fail too.
 const UNFIT: [i32; 5] = [2, 3, 4, 5, 6];
 
-/// Has the agent start its work, watches it, and has it stopped when this process is asked to. `interval`: how often it looks; none:
-/// as it advises. `stop_time`: the least that its stop is given. `said` is told what operators may want to know.
+/// Starts the resource, monitors it, and stops it when this process is asked to stop. `interval` is the monitor interval, by
+/// default the agent's advice. `stop_time` is the minimum timeout of `stop`. `said` receives messages for operators.
 ///
 /// # Errors
 /// [`ForegroundError`].
@@ -83,15 +83,15 @@ pub fn run(
     }
 }
 
-/// Why it does not go on.
+/// The reason why the runner stops.
 enum Halt {
     /// This process was asked to stop.
     Stop,
-    /// The agent can't be used so.
+    /// The agent cannot be used with this configuration.
     Unfit(String),
     /// It did not start.
     NotUp(String),
-    /// It ran, and does not any more.
+    /// It was running, and has stopped.
     Ended(String),
     System(io::Error),
 }
@@ -112,12 +112,12 @@ struct Agent {
     monitor_timeout: Option<Duration>,
     stop_time: Duration,
     said: fn(&str),
-    /// A stop is under way, and another one changes nothing.
+    /// Whether a stop is in progress; further stop requests are then ignored.
     stops: bool,
 }
 
 impl Agent {
-    /// Asks it what it takes, and looks whether it has got that.
+    /// Reads the agent's meta-data, and checks the parameters against it.
     fn learn(&mut self, interval: Option<Duration>) -> Result<(), Halt> {
         let path = self.environment.folder.join("meta-data");
         let pid = self.begin("meta-data", &File::create(&path)?)?;
@@ -140,7 +140,7 @@ impl Agent {
             how @ Some(ExitHow::Code(status)) if UNFIT.contains(&status) => {
                 return Err(Halt::Unfit(failure("its monitor action", how)));
             }
-            // An earlier life left something half done.
+            // An earlier run left the resource partly started.
             Some(_) | None => {
                 self.act("stop")?;
             }
@@ -154,7 +154,7 @@ impl Agent {
         outcome
     }
 
-    /// Takes as long as it needs: how long it may, the task's health check says.
+    /// Has no timeout of its own: the task's health check limits the start.
     fn start(&mut self) -> Result<(), Halt> {
         let pid = self.begin("start", &io::stdout())?;
         match self.until_ended(pid, None)? {
@@ -167,7 +167,7 @@ impl Agent {
         Ok(())
     }
 
-    /// Until it does not run any more.
+    /// Monitors the resource until it stops running.
     fn watch(&mut self) -> Result<(), Halt> {
         let mut looked = clock::monotonic();
         let mut look_at = looked + self.interval;
@@ -200,14 +200,14 @@ impl Agent {
                     looked = clock::monotonic();
                     look_at = looked + self.interval;
                 }
-                // Perhaps the one that matters.
+                // It may have been the resource's main process.
                 News::Ended(..) => look_at = look_at.min(clock::monotonic().max(looked + LOOK_PAUSE)),
                 news => self.take(&news)?,
             }
         }
     }
 
-    /// What means the same at any time.
+    /// Handles the events that have the same meaning in every phase.
     fn take(&mut self, news: &News) -> Result<(), Halt> {
         match news {
             News::Asked(Signal::SIGTERM) if !self.stops => Err(Halt::Stop),
@@ -232,7 +232,7 @@ impl Agent {
         })
     }
 
-    /// Has it do something, within its time. None: it took longer, and was killed.
+    /// Runs an action with its timeout. Returns `None` if it timed out and was killed.
     fn act(&mut self, action: &str) -> Result<Option<ExitHow>, Halt> {
         let pid = self.begin(action, &io::stdout())?;
         self.until_ended(pid, after(Some(self.time_of(action))))
@@ -262,7 +262,7 @@ impl Agent {
             match self.children.next(deadline)? {
                 News::Ended(ended, how) if ended == pid => return Ok(Some(how)),
                 News::Nothing => {
-                    // Its whole session.
+                    // Kill its whole session.
                     let _ended = kill(Pid::from_raw(-pid.as_raw()), Signal::SIGKILL);
                     return Ok(None);
                 }

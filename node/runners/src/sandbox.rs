@@ -51,7 +51,7 @@ pub(crate) struct Order {
     pub sandbox: SandboxSpec,
     /// The user, group, directories, environment files and `low_ports`.
     pub task: TaskSpec,
-    /// What is executed, if it differs from the first argument.
+    /// The program to execute, if it differs from the first argument.
     pub program: Option<String>,
     /// Whether the program starts in `/` if the sandbox hides its working directory.
     pub is_directory_optional: bool,

@@ -30,10 +30,10 @@ use muster_base::notify;
 pub const WITHOUT_SANDBOX: &str = "MUSTER_UNIT_WITHOUT_SANDBOX";
 /// This variable is set in a run of a job, which must end with its program and report that program's status.
 const JOB_RUN: &str = "MUSTER_RUN";
-/// How often it is looked for the file in which a program in the background says its process id.
+/// The polling interval for the PID file of a forking program.
 const PID_FILE_PAUSE: Duration = Duration::from_millis(10);
 
-/// Runs the unit until it ends or this process is asked to stop. `said` is told what operators may want to know.
+/// Runs the unit until it exits or this process is asked to stop. `said` receives messages for operators.
 ///
 /// # Errors
 /// [`ForegroundError`].
@@ -87,19 +87,19 @@ pub fn run(name: &str, said: fn(&str)) -> Result<(), ForegroundError> {
     }
 }
 
-/// What became of it.
+/// The outcome of a unit.
 enum Outcome {
     /// It was asked to stop.
     Stopped,
-    /// Its main process ended by itself.
+    /// Its main process exited on its own.
     Ended(ExitHow),
     /// Its `ExecCondition` is not met.
     Skipped(String),
-    /// It never came up.
+    /// It failed to start.
     NotUp(String),
 }
 
-/// Why a command was not waited for any longer.
+/// Why the wait for a command was aborted.
 enum Halt {
     Stop,
     Failed(String),
@@ -124,11 +124,11 @@ struct Life {
     said: fn(&str),
     is_job: bool,
     main: Option<Pid>,
-    /// How the main process ended.
+    /// How the main process exited.
     end: Option<ExitHow>,
-    /// A stop is under way, and another one changes nothing.
+    /// Whether a stop is in progress; further stop requests are then ignored.
     stops: bool,
-    /// Until when the unit asked to be waited for.
+    /// The extended deadline that the unit has requested.
     more_time: Option<Instant>,
 }
 
@@ -174,7 +174,7 @@ impl Life {
             self.complete(&line, time)?;
         }
         if let Some(path) = &self.work.pid_file {
-            // It names a process of an earlier life.
+            // The file names a process of an earlier run.
             let _missing = fs::remove_file(path);
         }
         let deadline = after(time);
@@ -196,7 +196,7 @@ impl Life {
         Ok(())
     }
 
-    /// Until it ends.
+    /// Waits until the unit exits.
     fn stay(&mut self) -> Result<ExitHow, Halt> {
         loop {
             let is_over = self.work.kind == Kind::Oneshot || !self.children.are_left();
@@ -218,12 +218,12 @@ impl Life {
         }
     }
 
-    /// Waits for the next thing to happen, until `deadline` at most.
+    /// Waits for the next event, at most until `deadline`.
     fn next(&self, deadline: Option<Instant>) -> io::Result<News> {
         self.children.next(self.extended(deadline))
     }
 
-    /// A deadline is later if the unit asked for that.
+    /// Extends a deadline if the unit has requested that.
     fn extended(&self, deadline: Option<Instant>) -> Option<Instant> {
         deadline.map(|deadline| self.more_time.map_or(deadline, |until| until.max(deadline)))
     }
@@ -233,13 +233,13 @@ impl Life {
         started.map_err(|refusal| Halt::Failed(format!("{}: {refusal}", line.key)))
     }
 
-    /// Runs a command to its end, which has to be a good one.
+    /// Runs a command to completion, and fails unless it succeeds.
     fn complete(&mut self, line: &Line, time: Option<Duration>) -> Result<(), Halt> {
         let started = self.start(line, io::stdout().as_fd());
         self.await_success(line, started, time)
     }
 
-    /// Waits for a command that was started, or could not be.
+    /// Waits for a command, or handles its failure to start.
     fn await_success(
         &mut self,
         line: &Line,
@@ -267,13 +267,13 @@ impl Life {
         Err(Halt::Failed(why))
     }
 
-    /// How a process ended; none: it took too long and was killed.
+    /// Returns how a process exited, or `None` if it timed out and was killed.
     fn until_ended(&mut self, pid: Pid, deadline: Option<Instant>) -> Result<Option<ExitHow>, Halt> {
         loop {
             match self.next(deadline)? {
                 News::Ended(ended, how) if ended == pid => return Ok(Some(how)),
                 News::Nothing => {
-                    // Its whole session: it is often a shell with children.
+                    // Kill its whole session, because it is often a shell with children.
                     let _ended = kill(Pid::from_raw(-pid.as_raw()), Signal::SIGKILL);
                     return Ok(None);
                 }
@@ -282,11 +282,11 @@ impl Life {
         }
     }
 
-    /// What means the same at any time.
+    /// Handles the events that have the same meaning in every phase.
     fn take(&mut self, news: News) -> Result<(), Halt> {
         match news {
             News::Ended(pid, how) if Some(pid) == self.main => {
-                // One that replaces itself has written down its successor.
+                // A process that replaces itself has written its successor's ID to the PID file.
                 let successor = self.work.pid_file.as_deref().and_then(named_in).filter(|new| *new != pid);
                 self.end = if successor.is_some() { None } else { Some(how) };
                 self.main = successor;
@@ -294,7 +294,7 @@ impl Life {
             News::Asked(Signal::SIGTERM) if !self.stops => return Err(Halt::Stop),
             News::Asked(Signal::SIGHUP) if !self.stops => self.reloads.signal(),
             News::Asked(signal) if !self.stops => {
-                // It may have ended just now.
+                // It may have just exited.
                 let _ended = self.main.map(|main| kill(main, signal));
             }
             News::Said(text) => {
@@ -324,7 +324,7 @@ impl Life {
         }
     }
 
-    /// What went to the background: its file says which process it is, or there is only one.
+    /// Finds the main process of a forking unit: the one in its PID file, or else its only process.
     fn find_main(&mut self, deadline: Option<Instant>) -> Result<(), Halt> {
         let Some(path) = self.work.pid_file.clone() else {
             let only = <[Pid; 1]>::try_from(within::children()).ok().map(|[only]| only);
@@ -351,7 +351,7 @@ impl Life {
     fn reload(&mut self) -> Result<(), Halt> {
         let signal = self.work.reload_signal.as_deref().and_then(signal_of);
         if let (Some(signal), Some(main)) = (signal, self.main) {
-            // As above.
+            // It may have just exited.
             let _ended = kill(main, signal);
             // With Type=notify-reload the program sends READY=1 again when it has reloaded.
             return self.until_ready(after(self.work.start_timeout));
@@ -385,7 +385,7 @@ fn process(pid: i32) -> Option<Pid> {
     Some(Pid::from_raw(pid)).filter(|pid| pid.as_raw() > 1 && kill(*pid, None).is_ok())
 }
 
-/// The end of the time that a message asks for.
+/// The deadline that a notification message requests.
 fn more_time(message: &str) -> Option<Instant> {
     let mut asked =
         message.lines().filter_map(|line| line.strip_prefix("EXTEND_TIMEOUT_USEC=")?.parse().ok());

@@ -25,14 +25,14 @@ use self::link::{Link, Received};
 use muster_base::clock;
 use muster_base::notify;
 
-/// What an orderly stop sends.
+/// The signal of a graceful stop.
 const STOP: Signal = Signal::SIGTERM;
-/// Neighbours are asked so often whether somebody has the address, and have so long to say so. On a LAN that takes them less than a
-/// millisecond; every failover takes all of it.
+/// The wait after each probe for an address conflict. On a LAN a reply takes less than a millisecond; every failover waits for
+/// the full time.
 const ANSWER_TIMES: [Duration; 2] = [Duration::from_millis(8); 2];
-/// Who was killed has the address until the kernel has taken its device down. So long that is waited for,
+/// How long to wait for a killed holder, which has the address until the kernel has removed its device.
 const GONE_WITHIN: Duration = Duration::from_secs(2);
-/// and looked for this often.
+/// The polling interval during that wait.
 const LOOKED_EVERY: Duration = Duration::from_millis(20);
 
 /// The address to hold.
@@ -71,23 +71,21 @@ impl From<VipArgs> for VipSpec {
     }
 }
 
-/// Why an address can't be held.
+/// Why an address cannot be held.
 #[derive(Debug, thiserror::Error)]
 pub enum HoldError {
-    /// Somebody else has it.
+    /// Another host has the address.
     #[error("{address} is already in use by {}", frame::text(*by))]
     Taken {
-        /// The address.
         address: IpAddr,
-        /// Who answered.
+        /// The MAC address that responded.
         by: Mac,
     },
-    /// This host has it already.
+    /// This host already has the address.
     #[error("{address} is already configured on {interface} of this host; use a free address")]
     Own {
-        /// The address.
         address: IpAddr,
-        /// Where it is.
+        /// The interface that has it.
         interface: String,
     },
     /// This host has no link to its network.
@@ -95,7 +93,7 @@ pub enum HoldError {
         "no interface of this host has an address in the network of {0}; set interface and prefix_length"
     )]
     NoNetwork(IpAddr),
-    /// The interface is not there, or has no neighbours.
+    /// The interface does not exist, or has no neighbours.
     #[error("the host has no interface {0} with a hardware address")]
     NoInterface(String),
     /// The interface is administratively down.
@@ -109,7 +107,6 @@ pub enum HoldError {
         "{interface} is not in the subnet of {address}, and the host has no route to it; set prefix_length"
     )]
     NoRoute {
-        /// The address.
         address: IpAddr,
         /// The interface that was named.
         interface: String,
@@ -117,32 +114,31 @@ pub enum HoldError {
     /// The interface does not even have a link-local IPv6 address.
     #[error("IPv6 is disabled on {0}")]
     NoIpv6(String),
-    /// The gateway is silent.
+    /// The gateway does not respond.
     #[error("the gateway {gateway} does not respond on {interface}")]
     NoGateway {
         /// Its address.
         gateway: IpAddr,
-        /// Where it was probed.
+        /// The interface on which it was probed.
         interface: String,
     },
     /// The device for the address cannot be created.
     #[error("cannot create a TUN device with /dev/net/tun: {0}")]
     NoTun(#[source] io::Error),
-    /// It is told to stop.
+    /// The holder was asked to stop.
     #[error("it was stopped")]
     Stopped,
-    /// A step failed in the system.
+    /// A system operation failed.
     #[error("cannot {step}: {source}")]
     System {
         /// The step, as a verb phrase.
         step: &'static str,
-        /// What the system said.
         source: io::Error,
     },
 }
 
 impl HoldError {
-    /// The exit status by which the agent knows what was in the way.
+    /// The exit status from which the agent determines the cause.
     #[must_use]
     pub fn exit_status(&self) -> u8 {
         let status = match self {
@@ -170,7 +166,7 @@ fn failed<E: Into<io::Error>>(step: &'static str) -> impl Fn(E) -> HoldError {
     move |source| HoldError::System { step, source: source.into() }
 }
 
-/// Holds the address until this process is ended. `said` is told what operators may want to know.
+/// Holds the address until this process is terminated. `said` receives messages for operators.
 ///
 /// # Errors
 /// [`HoldError`].
@@ -194,14 +190,15 @@ pub fn run(vip: &VipSpec, said: impl Fn(&str)) -> Result<(), HoldError> {
     stop.thread_block().map_err(failed("install signal handlers"))?;
     let ended = holder.serve();
     if matches!(ended, Err(HoldError::Stopped)) {
-        // The kernel takes 10 ms and more to close the socket: clients are served meanwhile. Then the signal ends this process.
+        // The kernel takes 10 ms or more to close the socket, and clients are served meanwhile. Then the signal terminates this
+        // process.
         let _device = holder.into_device();
         stop.thread_unblock().map_err(failed("stop"))?;
     }
     ended
 }
 
-/// Looks again and again for as long as a holder that was killed may still have the address.
+/// Repeats the check for as long as a killed holder may still have the address.
 fn until_free(
     limit: Duration,
     look: impl Fn() -> Result<(), HoldError>,
@@ -216,7 +213,7 @@ fn until_free(
     }
 }
 
-/// Lets time pass. Answers that come meanwhile are about what was.
+/// Waits, and discards the replies that arrive meanwhile because they are outdated.
 fn pass(link: &Link, time: Duration) -> Result<(), HoldError> {
     let begin = clock::monotonic();
     while link.receive(time.saturating_sub(begin.elapsed()))?.is_some() {}
@@ -269,7 +266,7 @@ mod tests {
         HoldError::Taken { address: address(), by: [2; 6] }
     }
 
-    /// How often is looked before it comes to an end, and whether the address is free then.
+    /// Returns the number of checks until the wait ended, and whether the address was free then.
     fn looks(limit: Duration, had: u32, by: fn() -> HoldError) -> (u32, bool) {
         let count = Cell::new(0);
         let look = || {

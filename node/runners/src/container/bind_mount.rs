@@ -23,25 +23,25 @@ use super::populate::Volumes;
 /// The temporary bind mounts on the host for one container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TemporaryBindMount {
-    /// Leads to the host's mount namespace, by way of the instance's first holder.
+    /// The path of the host's mount namespace, through the instance's first holder.
     pub host: PathBuf,
-    /// Where the host has them, each by its number.
+    /// The host directory that contains them, each named by its number.
     pub folder: PathBuf,
-    /// Each a mount point, and a directory on it.
+    /// Each is a mount point and a directory on it.
     pub parts: Vec<(String, String)>,
     /// The parts on replicated volumes that the container may write to: the index of each, and its path in the container.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<(usize, String)>,
 }
 
-/// The parts, cut loose from where this process sees them.
+/// The parts as detached mounts.
 pub(super) struct Taken(TemporaryBindMount, Vec<OwnedFd>);
 
-/// The host has them until this is dropped.
+/// The parts stay mounted on the host until this is dropped.
 pub(super) struct Lent(PathBuf);
 
 impl TemporaryBindMount {
-    /// Adds a part; where an engine will find it.
+    /// Adds a part, and returns the path at which an engine will find it.
     pub fn add(&mut self, mount: &str, below: &str) -> String {
         self.parts.push((mount.to_owned(), below.to_owned()));
         format!("{}/{}", self.folder.display(), self.parts.len())
@@ -70,8 +70,8 @@ impl TemporaryBindMount {
     }
 }
 
-/// What is missing is made, as on a new disk. No link is followed on the mount: a container may have put it there, to get at the
-/// host's files when it is started next.
+/// Creates missing directories, as needed on a new disk. Symlinks on the mount are not followed: a container may have created one
+/// to reach the host's files at its next start.
 fn directory(mount: &Path, below: &str) -> io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let mut names = below.split('/').filter(|name| !name.is_empty());
@@ -83,7 +83,8 @@ fn directory(mount: &Path, below: &str) -> io::Result<OwnedFd> {
 }
 
 impl Taken {
-    /// Needs the host's `/proc`, and a process with one thread. After an error it may be left among the host's mounts.
+    /// Needs the host's `/proc` and a single-threaded process. After an error, the process may be left in the host's mount
+    /// namespace.
     pub(super) fn lend(self) -> io::Result<Lent> {
         let Self(TemporaryBindMount { host, folder, .. }, trees) = self;
         let own = File::open("/proc/self/ns/mnt")?;
@@ -103,16 +104,16 @@ impl Taken {
 
 impl Drop for Lent {
     fn drop(&mut self) {
-        // A file keeps the place: for 'docker cp' Docker would make the folders anew, and copy into them. What fails here the
-        // task's clean-up tries again.
+        // A file blocks the path, because for 'docker cp' Docker would recreate the folders and copy into them. If this fails,
+        // the task's clean-up retries.
         let _left = take_back(&self.0).and_then(|()| File::create_new(&self.0));
     }
 }
 
-/// Takes away from the host whatever is lent in this folder. Nothing on those file systems is touched.
+/// Removes the temporary bind mounts in this folder from the host. The contents of those file systems are not touched.
 ///
 /// # Errors
-/// When something is left.
+/// If one cannot be removed.
 pub fn take_back(folder: &Path) -> io::Result<()> {
     let places = match fs::read_dir(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

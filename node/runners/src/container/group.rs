@@ -1,7 +1,7 @@
 //! The engine objects that the containers of an instance use together: its networks, or the holder of its shared network.
 //!
-//! The first container that starts creates them. Each runner keeps a shared lock while it lives, so they can be removed as soon as
-//! nobody has that lock: by the agent when the instance is gone, or else by the next container that starts (decision 41).
+//! The first container that starts creates them. Each runner keeps a shared lock while it runs, so they can be removed as soon as
+//! no runner has that lock: by the agent when the instance is gone, or else by the next container that starts (decision 41).
 
 mod holder;
 mod locks;
@@ -42,7 +42,7 @@ impl Membership {
                 format!("/networks/{network}/connect"),
                 json!({ "Container": id, "EndpointConfig": settings }),
             );
-            // Podman's answer is not JSON.
+            // Podman's response is not JSON.
             leftovers::command(engine, "connecting the container to a network", &path, Some(&body)).await?;
         }
         Ok(())

@@ -12,21 +12,21 @@ use super::order::Order;
 use super::{HoldError, ask, failed, in_runtime, leftovers, processes};
 use crate::engine::{Engine, EngineError, EngineRequest};
 
-/// As `timeout` says it.
+/// The exit status that timeout(1) uses.
 const TIMED_OUT: i32 = 124;
 
-/// What is to be run.
+/// The command to run.
 pub struct Inside {
     /// The command and its arguments.
     pub command: Vec<String>,
-    /// It is killed after that.
+    /// The command is killed after this time.
     pub limit: Duration,
 }
 
-/// Runs it to its end; its exit status. Must be called before this process starts any thread.
+/// Runs the command to completion, and returns its exit status. Must be called before this process starts any thread.
 ///
 /// # Errors
-/// [`HoldError`]: then it says nothing about the container.
+/// [`HoldError`], which does not indicate the health of the container.
 pub fn run(inside: &Inside) -> Result<i32, HoldError> {
     let order = Order::of_environment().map_err(failed("read the container's identity"))?;
     reveal_host().map_err(failed("find the task's namespace"))?;

@@ -35,7 +35,7 @@ pub(super) async fn remove_earlier(engine: &Engine, order: &Order) -> Result<(),
             Some(listed) => listed.iter().filter_map(|one| one["Id"].as_str()).collect(),
             None => order.guests.iter().map(String::as_str).collect(),
         };
-        // After a power cut podman may know no more of it than its name.
+        // After a power cut, podman may know only its name.
         targets.push(&order.name);
         let mut refusal = None;
         for target in targets {
@@ -62,7 +62,7 @@ pub(super) async fn remove_earlier(engine: &Engine, order: &Order) -> Result<(),
 pub(super) async fn remove_exited(engine: Engine) -> Result<(), EngineError> {
     let exited = list(&engine, &json!({ "label": [TASK_LABEL], "status": ["exited"] }), true).await?;
     for id in exited.iter().filter_map(|one| one["Id"].as_str()) {
-        // It hinders nobody, and the next start tries again.
+        // It blocks nothing, and the next start retries.
         let _stuck = remove(&engine, id).await;
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Limits that a host can't enforce. The container runs without them: a service must be able to fail over to a smaller host.
+//! Limits that a host cannot enforce. The container runs without them: a service must be able to fail over to a smaller host.
 
 use serde_json::{Value, json};
 
@@ -9,7 +9,7 @@ struct Limit {
     key: &'static str,
     /// Its name in the engine's `HostConfig`.
     field: &'static str,
-    /// What Docker, crun and runc say on a host without the controller.
+    /// The error messages of Docker, crun and runc on a host without the controller.
     refusals: &'static [&'static str],
 }
 

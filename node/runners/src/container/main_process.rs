@@ -9,30 +9,30 @@ use muster_guard::pidfd::Process;
 use nix::errno::Errno;
 use nix::sys::signal::Signal;
 
-/// Where the first process of a container is.
+/// The location of a container's main process.
 pub enum Found {
     /// In the namespace of this process.
     Here(MainProcess),
-    /// It has ended.
+    /// It has exited.
     Gone,
-    /// Where nothing would end it in time.
+    /// In another namespace, where it would not be killed in time.
     Elsewhere,
 }
 
-/// That process.
+/// A container's main process.
 pub struct MainProcess {
     process: Arc<Process>,
 }
 
 impl MainProcess {
-    /// The process that has this number on the host. `is_nested`: it is expected one namespace below this process.
+    /// Finds the process with this ID on the host. `is_nested`: it is expected one namespace below this process.
     pub fn find(number: i64, is_nested: bool) -> io::Result<Found> {
         let (depth, all) = (numbers("self")?.len(), numbers(&number.to_string())?);
         if all.len() == depth + usize::from(is_nested)
             && let Some(own) = depth.checked_sub(1).and_then(|level| all.get(level))
             && let Ok(process) = Process::open(*own)
         {
-            // Another one may have the same number in here.
+            // Another process may have the same ID in this namespace.
             let about = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", process.as_raw_fd()))?;
             if field(&about, "Pid:").and_then(|text| text.parse().ok()) == Some(number) {
                 return Ok(Found::Here(Self { process: Arc::new(process) }));
@@ -55,7 +55,7 @@ impl MainProcess {
 
     fn send(&self, signal: Signal) -> io::Result<()> {
         match self.process.signal(signal) {
-            // It has just ended.
+            // It has just exited.
             Err(error) if error.raw_os_error() == Some(Errno::ESRCH as i32) => Ok(()),
             other => other,
         }

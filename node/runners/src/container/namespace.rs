@@ -25,7 +25,7 @@ use crate::engine::Kind;
 
 const PROC: &str = "/proc";
 const OWN: &str = "/proc/self/ns/pid";
-/// Every host has it, and this process needs nothing of it.
+/// Exists on every host, and this process does not use its contents.
 const PLACE: &str = "/tmp";
 
 /// Provides paths to PID namespaces that end with this task.
@@ -35,7 +35,7 @@ pub struct Namespace {
 }
 
 impl Namespace {
-    /// Prepares the paths. From then on `/proc` shows what the engine sees of the host, and not the task's own part.
+    /// Prepares the paths. Afterwards `/proc` shows the host's processes as the engine sees them, and not only the task's.
     pub fn find() -> io::Result<Self> {
         let number = reveal_host()?;
         mount(Some("tmpfs"), PLACE, Some("tmpfs"), MsFlags::empty(), Some("mode=0700"))?;
@@ -54,7 +54,7 @@ impl Namespace {
         let process = Process::open(getpid().as_raw())?;
         unshare(CloneFlags::CLONE_NEWPID)?;
         let nested = process.children_namespace();
-        // Until then this process could start no thread.
+        // Until this is undone, this process cannot start a thread.
         setns(own, CloneFlags::CLONE_NEWPID)?;
         match nested {
             Ok(nested) => self.expose(&format!("/proc/self/fd/{}", nested.as_raw_fd())).map(Some),
@@ -72,7 +72,7 @@ impl Namespace {
     }
 }
 
-/// Has the engine start the container in the namespace at this path.
+/// Configures the container to start in the namespace at this path.
 pub(super) fn put_into(path: &str, container: &mut Value, engine: Kind) {
     match engine {
         Kind::Podman => container["HostConfig"]["PidMode"] = json!(format!("ns:{path}")),
@@ -85,8 +85,7 @@ pub(super) fn put_into(path: &str, container: &mut Value, engine: Kind) {
     }
 }
 
-/// Takes away the `/proc` of the task, for this process alone: that of the host lies below it. The number that the host knows this
-/// process by.
+/// Unmounts the task's `/proc` for this process alone, which reveals the host's. Returns this process's ID on the host.
 pub(super) fn reveal_host() -> io::Result<i32> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
@@ -101,7 +100,7 @@ pub(super) fn reveal_host() -> io::Result<i32> {
     }
 }
 
-/// The numbers of this process, from the namespace that `/proc` shows to its own.
+/// The IDs of this process in each PID namespace, from the one that `/proc` shows to its own.
 fn numbers() -> io::Result<Vec<i32>> {
     let status = std::fs::read_to_string(Path::new(PROC).join("self/status"))?;
     let all = status.lines().find_map(|line| line.strip_prefix("NSpid:")).unwrap_or_default();

@@ -10,9 +10,10 @@ use serde_json::Value;
 
 use super::bind_mount::TemporaryBindMount;
 
-/// The variable that it stands in, and with a number behind it those for the rest: arguments are shown to everybody.
+/// The variable that holds the order; numbered variables hold the remainder. Arguments are not used, because all users can see
+/// them.
 const VARIABLE: &str = "MUSTER_CONTAINER";
-/// The kernel takes no variable of 128 KiB.
+/// The kernel rejects a variable of 128 KiB or more.
 const VARIABLE_BYTES_MAX: usize = 100 << 10;
 
 /// The label of a container or volume that names its task: `SERVICE/INDEX/TASK`.
@@ -25,11 +26,11 @@ pub const GROUP_LABEL: &str = "muster.group";
 /// A container.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Order {
-    /// Its name with the engine.
+    /// Its name in the engine.
     pub name: String,
-    /// Who runs it.
+    /// The engine that runs it.
     pub engine: Engine,
-    /// The labels of what may be left of former lives.
+    /// The labels of containers that earlier runs may have left.
     pub leftovers: Vec<String>,
     /// The names of the containers that share its network.
     #[serde(default)]
@@ -38,7 +39,7 @@ pub struct Order {
     pub secrets: BTreeMap<String, String>,
     /// Its mounts.
     pub loan: Option<TemporaryBindMount>,
-    /// What the engine is told, but for its namespace and its secrets.
+    /// The description that is sent to the engine, without the namespace and the secrets.
     pub container: Value,
     /// The PID namespace that it runs in.
     #[serde(default)]
@@ -103,7 +104,7 @@ pub struct Network {
     pub subnet: Option<String>,
     /// Whether it has no route to the outside.
     pub internal: bool,
-    /// Whether somebody else creates it.
+    /// Whether it is created outside Muster.
     pub external: bool,
     /// Its containers, in the order of the tasks.
     pub members: Vec<Member>,
@@ -120,16 +121,14 @@ pub struct Member {
     pub is_own: bool,
 }
 
-/// [`container::Engine`] on its way.
+/// The serialised form of [`container::Engine`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Engine {
-    /// The first that is there.
+    /// The first engine that is available.
     #[default]
     Auto,
-    /// Podman.
     Podman,
-    /// Docker.
     Docker,
 }
 
@@ -154,10 +153,10 @@ impl From<Engine> for container::Engine {
 }
 
 impl Order {
-    /// The variables that hand it over.
+    /// The environment variables that pass the order.
     ///
     /// # Errors
-    /// When it can't be written down.
+    /// If it cannot be serialised.
     pub fn variables(&self) -> serde_json::Result<Vec<(String, String)>> {
         let text = serde_json::to_string(self)?;
         let (mut rest, mut all) = (text.as_str(), Vec::new());
@@ -170,15 +169,15 @@ impl Order {
         Ok(all)
     }
 
-    /// The order for this process, or for the task that it was started beside.
+    /// The order of this process, or of the task in whose environment it was started.
     ///
     /// # Errors
-    /// When there is none: somebody called by hand what only a task can run.
+    /// If there is none, because the subcommand was run manually and not by a task.
     pub fn of_environment() -> io::Result<Self> {
         Self::read(|name| std::env::var(name).ok())
     }
 
-    /// The order that these variables hand over.
+    /// Reads the order from these variables.
     ///
     /// # Errors
     /// When there is none.

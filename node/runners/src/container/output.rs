@@ -9,25 +9,25 @@ use tokio::task::AbortHandle;
 
 use crate::engine::{Engine, EngineError, EngineRequest, Stream};
 
-/// An engine that is restarted is back after seconds.
+/// A restarting engine is available again within seconds.
 const ATTACH_PAUSE: Duration = Duration::from_secs(1);
 const ATTACH_TIME: Duration = Duration::from_secs(60);
-/// Each piece has one: from which output it is, and how long.
+/// Each frame has a header with its stream and its length.
 const HEADER_BYTES: usize = 8;
 /// Enough for the last few lines.
 const TAIL_BYTES: usize = 512;
 
-/// Passes it on.
+/// Forwards a container's output.
 pub struct Output {
     passing: AbortHandle,
-    /// Whether somebody hears what the container writes.
+    /// Whether the container's output is currently attached.
     is_heard: watch::Receiver<bool>,
     /// The last [`TAIL_BYTES`] of the output.
     tail: watch::Receiver<Vec<u8>>,
 }
 
 impl Output {
-    /// Begins before the container does, so that nothing is missed.
+    /// Call this before the container starts, so that no output is missed.
     pub async fn attach(engine: Engine, id: &str) -> Result<Self, EngineError> {
         let first = attach(engine, id).await?;
         let (heard, is_heard) = watch::channel(true);
@@ -37,7 +37,7 @@ impl Output {
             pass_on(first, &last).await;
             loop {
                 heard.send_replace(false);
-                // While the engine is restarted nobody hears what it writes.
+                // Output is not received while the engine restarts.
                 tokio::time::sleep(ATTACH_PAUSE).await;
                 match attach(engine, &id).await {
                     Ok(stream) => {
@@ -53,7 +53,7 @@ impl Output {
         Ok(Self { passing: passing.abort_handle(), is_heard, tail })
     }
 
-    /// Waits for the last of it, but no longer than that. Returns its last lines.
+    /// Waits at most `limit` for the remaining output. Returns its last lines.
     pub async fn finish(mut self, limit: Duration) -> Vec<u8> {
         let _late = tokio::time::timeout(limit, self.is_heard.wait_for(|is_heard| !is_heard)).await;
         self.passing.abort();
@@ -81,12 +81,12 @@ async fn pass_on(mut stream: Stream, tail: &watch::Sender<Vec<u8>>) {
             let mut stdout = std::io::stdout().lock();
             stdout.write_all(&written).and_then(|()| stdout.flush())
         };
-        // Signals are heard meanwhile. Without anybody who reads there is nothing to be done.
+        // Signals are still handled during the write. If there is no reader, the error is ignored.
         let _unread = tokio::task::spawn_blocking(write).await;
     }
 }
 
-/// Takes the headers out of a stream, wherever it is cut.
+/// Strips the frame headers from a stream, regardless of how it is split.
 #[derive(Default)]
 pub(super) struct Pieces {
     header: Vec<u8>,
@@ -94,7 +94,7 @@ pub(super) struct Pieces {
 }
 
 impl Pieces {
-    /// What of these bytes the container wrote.
+    /// Returns the container's output in these bytes.
     pub(super) fn take(&mut self, mut bytes: &[u8]) -> Vec<u8> {
         let mut written = Vec::with_capacity(bytes.len());
         while !bytes.is_empty() {

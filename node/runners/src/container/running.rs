@@ -18,11 +18,11 @@ use super::signals::{self, Signals};
 use super::{HoldError, RETRY_PAUSE, ask, failed, forget_udp_flows, init_system, limits};
 use crate::engine::{Engine, EngineError, EngineRequest, Kind, escaped};
 
-/// How long after the end the engine may take to say how it was, and to hand over the last output.
+/// How long after the exit the engine may take to report the status and deliver the last output.
 const STATUS_TIME: Duration = Duration::from_secs(5);
-/// No container runs for longer.
+/// Longer than any container runs.
 const FOR_EVER: Duration = Duration::from_secs(1 << 32);
-/// The status of a task whose own is not known.
+/// The exit status of a task if that of its container is unknown.
 const UNKNOWN: i32 = 1;
 /// Set in the environment of a job's tasks.
 const RUN_VARIABLE: &str = "MUSTER_RUN";
@@ -45,15 +45,15 @@ pub(super) enum Place {
 pub(super) struct Begun {
     pub engine: Engine,
     pub id: String,
-    /// What the engine was told of it.
+    /// The description that was sent to the engine.
     pub told: Value,
     pub output: Output,
-    /// The status with which it ends, if the engine can say so.
+    /// Its exit status, if the engine reports it.
     pub status: JoinHandle<Option<i32>>,
     pub place: Place,
 }
 
-/// The end of a task does not depend on the engine. If this fails, the next start removes the container.
+/// The exit of a task does not depend on the engine. If this fails, the next start removes the container.
 pub(super) async fn remove_ended(engine: &Engine, id: &str) {
     let _left = tokio::time::timeout(STATUS_TIME, remove(engine, id)).await;
 }
@@ -61,7 +61,8 @@ pub(super) async fn remove_ended(engine: &Engine, id: &str) {
 impl Begun {
     /// Returns its exit status. `holder` is the container whose network it uses.
     pub async fn until_its_end(self, signals: &mut Signals, holder: Option<&str>) -> Result<i32, HoldError> {
-        // A job's run reports its exit status unchanged. The agent tells it from a failure to start by the readiness.
+        // A job's run reports its exit status unchanged. The readiness notification lets the agent distinguish it from a failure
+        // to start.
         let is_job = std::env::var_os(RUN_VARIABLE).is_some();
         if is_job {
             notify::ready();
@@ -69,7 +70,7 @@ impl Begun {
         let has_lost_network = self.watch(signals, holder).await?;
         let Self { engine, id, told, output, status, place } = self;
         let last_lines = output.finish(STATUS_TIME).await;
-        // It ended all the same.
+        // The container has exited even if its status is unknown.
         let Ok(Ok(Some(status))) = tokio::time::timeout(STATUS_TIME, status).await else {
             if is_job {
                 eprintln!("muster: {} did not report the container's exit status", engine.kind.name());
@@ -114,7 +115,7 @@ impl Begun {
         )
         .await
         {
-            // It has ended already, and is removed.
+            // It has already exited and been removed.
             Err(error) if error.is_not_found() => Value::Null,
             known => known?,
         };
@@ -135,7 +136,7 @@ impl Begun {
                 Found::Here(process) => Some(process),
                 Found::Gone => return Ok(false),
                 Found::Elsewhere => {
-                    // podman's removal alone would give it all of its stop timeout.
+                    // Kill it first, because podman's removal would wait for the full stop timeout.
                     let _ended = signal_with_engine(*engine, id.clone(), "SIGKILL".to_owned()).await;
                     remove(engine, id).await?;
                     return Err(HoldError::Astray(engine.kind));
@@ -201,7 +202,7 @@ async fn signal_with_engine(engine: Engine, id: String, signal: String) -> Resul
     ask(&engine, "signalling the container", Method::POST, &path, None).await
 }
 
-/// Waits for the exit of a container that is about to be started; its status, if the engine can say so.
+/// Waits for the exit of a container that is about to be started. Returns its status, if the engine reports it.
 pub(super) async fn status(engine: Engine, id: String) -> Option<i32> {
     wait(engine, &id, "next-exit").await
 }
@@ -221,7 +222,7 @@ async fn wait(engine: Engine, id: &str, mut condition: &'static str) -> Option<i
                 return answer["StatusCode"].as_i64().and_then(|status| i32::try_from(status).ok());
             }
             Err(error) if error.is_not_found() => return None,
-            // The engine itself is restarted.
+            // The engine is restarting.
             Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
         }
         condition = NOT_RUNNING;

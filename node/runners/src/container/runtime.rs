@@ -11,16 +11,16 @@ use serde_json::{Value, json};
 
 use super::prepare;
 
-/// The name by which Docker knows it.
+/// The name under which Docker knows the runtime.
 pub const NAME: &str = "muster";
-/// The variable of the container that names the namespace. The container does not get to see it.
+/// The container's variable that names the namespace. It is removed from the container's environment.
 pub const VARIABLE: &str = "MUSTER_PID_NAMESPACE";
 const RUNC: &str = "runc";
 
 /// Runs runc with these arguments, and exits with its status. Returns only if that fails.
 ///
 /// # Errors
-/// Also when the container has no namespace to go to: it is not started then.
+/// Also if the container names no valid namespace; it is then not started.
 pub fn run(arguments: &[String]) -> io::Result<std::convert::Infallible> {
     if let Some(bundle) = bundle_to_make(arguments) {
         let path = bundle.join("config.json");
@@ -67,7 +67,7 @@ pub(super) fn socket_of(namespace: &str) -> String {
     format!("{namespace}.sock")
 }
 
-/// Where the description of a container is that is to be made.
+/// The bundle directory, if the arguments create a container.
 fn bundle_to_make(arguments: &[String]) -> Option<PathBuf> {
     let verb = arguments.iter().position(|word| ["create", "run"].contains(&word.as_str()))?;
     let mut options = arguments.iter().skip(verb);
@@ -86,7 +86,7 @@ fn bundle_to_make(arguments: &[String]) -> Option<PathBuf> {
 fn lead(description: &mut Value) -> Option<String> {
     let env = description["process"]["env"].as_array_mut()?;
     let named = |word: &Value| word.as_str()?.strip_prefix(VARIABLE)?.strip_prefix('=').map(str::to_owned);
-    // The image may have one, too.
+    // The image may set the variable too, so the last one applies.
     let path = env.iter().rev().find_map(named)?;
     env.retain(|word| named(word).is_none());
     if !is_a_tasks(&path) {

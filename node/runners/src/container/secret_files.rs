@@ -11,25 +11,25 @@ use nix::fcntl::{Flock, FlockArg};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use serde_json::{Value, json};
 
-/// Where they may be, if it is in memory.
+/// The candidate directories; one is used only if it is in memory.
 const PLACES: [&str; 2] = ["/run", "/dev/shm"];
-/// Where the container finds them.
+/// The directory of the files in the container.
 const INSIDE: &str = "/run/secrets";
 
-/// What the names of their folders begin and end with.
+/// The prefix and suffix of their folders' names.
 const BEGINNING: &str = "muster-";
 const ENDING: &str = ".secrets";
 
-/// The files. To drop it removes them.
+/// The secret files, which are removed on drop.
 pub struct SecretFiles {
     directory: Option<PathBuf>,
-    /// While it is locked somebody starts a container with them.
+    /// Locked while a container is being started with the files.
     held: Option<Flock<File>>,
     names: Vec<String>,
 }
 
 impl SecretFiles {
-    /// Writes them, for the container of this name.
+    /// Writes the files for the container of this name.
     pub fn write(container: &str, secrets: &BTreeMap<String, String>) -> io::Result<Self> {
         let mut files = Self { directory: None, held: None, names: secrets.keys().cloned().collect() };
         let is_in_memory =
@@ -48,13 +48,13 @@ impl SecretFiles {
         for (name, value) in secrets {
             let mut file = OpenOptions::new().write(true).create_new(true).open(directory.join(name))?;
             file.write_all(value.as_bytes())?;
-            // Whatever the umask says.
+            // Regardless of the umask.
             file.set_permissions(Permissions::from_mode(0o444))?;
         }
         Ok(files)
     }
 
-    /// Has the engine mount them.
+    /// Adds the mounts of the files to the container's description.
     pub fn put_into(&self, container: &mut Value) {
         let (Some(directory), Some(binds)) =
             (&self.directory, container["HostConfig"]["Binds"].as_array_mut())
@@ -74,7 +74,7 @@ impl Drop for SecretFiles {
     }
 }
 
-/// A new folder, locked. Nobody else gets in; inside, the container's user has to be able to read the files.
+/// Creates and locks a folder that no other user can enter. The files in it must be readable by the container's user.
 fn make(directory: &Path) -> io::Result<Flock<File>> {
     loop {
         DirBuilder::new().mode(0o700).create(directory)?;
@@ -83,14 +83,14 @@ fn make(directory: &Path) -> io::Result<Flock<File>> {
             folder => folder?,
         };
         let held = Flock::lock(folder, FlockArg::LockExclusive).map_err(|(_, error)| error)?;
-        // Another one that starts may have taken it for abandoned just before.
+        // Another starting runner may have just removed it as abandoned.
         if held.metadata()?.nlink() > 0 {
             return Ok(held);
         }
     }
 }
 
-/// Removes what those left that were killed while they started a container, whichever it was.
+/// Removes the folders of runners that were killed while starting any container.
 fn remove_abandoned(place: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(place)? {
         let entry = entry?;

@@ -17,18 +17,18 @@ const PASSED_ON: [Signal; 7] = [
     Signal::SIGWINCH,
 ];
 
-/// Hears them.
+/// The handlers of the forwarded signals.
 #[cfg_attr(test, derive(Default))]
 pub struct Signals(Vec<(Signal, Heard)>);
 
 impl Signals {
-    /// From now on they don't end this process.
+    /// Installs the handlers, so that these signals no longer terminate this process.
     pub fn listen() -> io::Result<Self> {
         let hear = |kind: Signal| -> io::Result<_> { Ok((kind, signal(SignalKind::from_raw(kind as i32))?)) };
         PASSED_ON.into_iter().map(hear).collect::<io::Result<_>>().map(Self)
     }
 
-    /// The next one.
+    /// Waits for the next signal.
     pub async fn next(&mut self) -> Signal {
         std::future::poll_fn(|context| {
             let came = self
@@ -40,7 +40,7 @@ impl Signals {
         .await
     }
 
-    /// The next one that asks this process to end. The others are for a container, and there is none yet.
+    /// Waits for the next signal that asks this process to exit. The others are meant for a container, and there is none yet.
     pub async fn next_that_ends(&mut self) -> Signal {
         loop {
             let signal = self.next().await;

@@ -15,9 +15,9 @@ use crate::engine::Engine;
 
 /// The label with a volume's path in the container.
 const PATH_LABEL: &str = "muster.path";
-/// So much of the path is part of the name, which becomes the name of a directory.
+/// The maximum length of the path in the name, which becomes the name of a directory.
 const PATH_CHARS_MAX: usize = 64;
-/// Hexadecimal digits that tell apart tasks and paths whose readable parts are equal.
+/// Hexadecimal digits that distinguish tasks and paths whose readable parts are equal.
 const HASH_CHARS: usize = 8;
 
 /// Creates the volumes that are missing, and has the engine mount them.

@@ -14,9 +14,9 @@ use tokio::net::UnixStream;
 
 use super::{Engine, EngineError, EngineRequest};
 
-/// No answer that is read as a whole is longer: descriptions of a container, lists.
+/// The maximum size of a response that is read as a whole, such as a container's description or a list.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
-/// Docker's answers don't have it.
+/// Docker's responses do not have this header.
 const PODMAN_HEADER: &str = "libpod-api-version";
 const VERSION_HEADER: &str = "api-version";
 
@@ -25,18 +25,18 @@ pub type Duplex = TokioIo<Upgraded>;
 /// Additional headers of a request.
 pub(super) type Headers<'a> = &'a [(&'a str, &'a str)];
 
-/// An answer that is still coming.
+/// A streaming response.
 pub struct Stream {
     engine: Engine,
     parts: BodyDataStream,
-    /// Whether podman says that it answers.
+    /// Whether the response identifies the engine as podman.
     pub(super) is_of_podman: bool,
-    /// The newest version of the API that the engine speaks.
+    /// The newest API version that the engine supports.
     pub(super) version: Option<(u16, u16)>,
 }
 
 impl Stream {
-    /// The next part; none at its end.
+    /// Returns the next chunk, or `None` at the end.
     ///
     /// # Errors
     /// When the connection breaks.
@@ -45,7 +45,7 @@ impl Stream {
         part.map_err(|error| self.engine.broken(&error))
     }
 
-    /// All of it.
+    /// Reads the whole response.
     ///
     /// # Errors
     /// When the connection breaks, or it is too long.
@@ -61,7 +61,7 @@ impl Stream {
     }
 }
 
-/// Asks, and waits until the answer begins.
+/// Sends a request, and waits for the start of the response.
 pub(super) async fn ask(
     engine: Engine,
     question: &EngineRequest<'_>,
@@ -70,7 +70,7 @@ pub(super) async fn ask(
     receive(engine, send(engine, question, headers).await?).await
 }
 
-/// Asks, and takes over the connection.
+/// Sends a request, and upgrades the connection.
 pub(super) async fn upgrade(engine: Engine, question: &EngineRequest<'_>) -> Result<Duplex, EngineError> {
     let answer = send(engine, question, &[("connection", "Upgrade"), ("upgrade", "tcp")]).await?;
     if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
@@ -87,7 +87,7 @@ async fn send(
 ) -> Result<Response<Incoming>, EngineError> {
     let socket = match UnixStream::connect(engine.socket).await {
         Ok(socket) => socket,
-        // Where a socket lies without anybody behind it, the engine was removed or stopped.
+        // A socket without a listener means that the engine was removed or stopped.
         Err(error) if [ErrorKind::NotFound, ErrorKind::ConnectionRefused].contains(&error.kind()) => {
             return Err(EngineError::Absent);
         }
@@ -95,7 +95,7 @@ async fn send(
     };
     let (mut sender, connection) =
         http1::handshake(TokioIo::new(socket)).await.map_err(|error| engine.broken(&error))?;
-    // It ends with the answer, or when nobody waits for that any more.
+    // This task finishes with the response, or when the response is dropped.
     tokio::spawn(connection.with_upgrades());
     let body = question.body.map(Value::to_string).unwrap_or_default();
     let prefix = engine.version.map(|(major, minor)| format!("/v{major}.{minor}")).unwrap_or_default();
@@ -120,7 +120,7 @@ async fn receive(engine: Engine, answer: Response<Incoming>) -> Result<Stream, E
     });
     let parts = Body::new(answer.into_body()).into_data_stream();
     let stream = Stream { engine, parts, is_of_podman, version };
-    // 304: it is so already.
+    // 304: already in the requested state.
     if status.is_success() || status == StatusCode::NOT_MODIFIED {
         return Ok(stream);
     }

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::relay::Relay;
 use muster_base::clock;
 
-/// What this process may be told.
+/// The signals that this process handles.
 const HEARD: [Signal; 7] = [
     Signal::SIGTERM,
     Signal::SIGHUP,
@@ -28,25 +28,25 @@ const HEARD: [Signal; 7] = [
     Signal::SIGWINCH,
 ];
 
-/// How long the end of what was killed is waited for.
+/// How long to wait for killed processes to exit.
 const KILLED_WITHIN: Duration = Duration::from_secs(5);
 
-/// What happened.
+/// An event.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum News {
-    /// A process ended, which may have lost its own parent.
+    /// A process has exited; it may be an orphan.
     Ended(Pid, ExitHow),
     /// This process was sent a signal.
     Asked(Signal),
-    /// One of the others said this of itself.
+    /// A descendant sent this notification message.
     Said(String),
     /// The socket given to [`Children::next_or_readable`] is readable.
     Readable,
-    /// Nothing, until the time was over.
+    /// The deadline has passed.
     Nothing,
 }
 
-/// All that this process started.
+/// All descendants of this process.
 pub(crate) struct Children {
     signals: SignalFd,
     pub notify_socket: NotifySocket,
@@ -54,7 +54,7 @@ pub(crate) struct Children {
 }
 
 impl Children {
-    /// Makes this process the parent of whatever loses its own.
+    /// Makes this process the subreaper of its orphaned descendants.
     pub fn begin() -> io::Result<Self> {
         nix::sys::prctl::set_child_subreaper(true)?;
         Self::listen()
@@ -69,7 +69,7 @@ impl Children {
         Ok(Self { signals, notify_socket: NotifySocket::open()?, relay: Relay::open()? })
     }
 
-    /// Waits for the next thing to happen; `until` when at most.
+    /// Waits for the next event, at most until `until`.
     pub fn next(&self, until: Option<Instant>) -> io::Result<News> {
         self.next_or_readable(until, None)
     }
@@ -83,7 +83,7 @@ impl Children {
         self.next_by(until, socket, || !matches!(look(), Ok(WaitStatus::StillAlive) | Err(Errno::ECHILD)))
     }
 
-    /// The same; `one_has_ended` looks for a child that waits to be reaped.
+    /// The same; `one_has_ended` checks for a child that has yet to be reaped.
     fn next_by(
         &self,
         until: Option<Instant>,
@@ -91,7 +91,7 @@ impl Children {
         mut one_has_ended: impl FnMut() -> bool,
     ) -> io::Result<News> {
         loop {
-            // What was said before an end comes before it, so it is heard after the look.
+            // A notification sent before an exit must be returned before it, so the socket is read after the check.
             let has_ended = one_has_ended();
             self.relay.copy();
             if let Some(said) = self.notify_socket.hear() {
@@ -103,7 +103,7 @@ impl Children {
             if let Some(told) = self.signals.read_signal()? {
                 match i32::try_from(told.ssi_signo).map(Signal::try_from) {
                     Ok(Ok(signal)) if signal != Signal::SIGCHLD => return Ok(News::Asked(signal)),
-                    // A child may have ended since the look, and nothing else would tell of it.
+                    // A child may have exited since the check, and nothing else would report it.
                     _ => continue,
                 }
             }
@@ -124,7 +124,7 @@ impl Children {
         }
     }
 
-    /// Kills all that is left. What takes too long to end does so with the task.
+    /// Kills all remaining processes. Any that take too long to exit are killed with the task.
     pub fn kill_all(&self) -> io::Result<()> {
         let deadline = clock::monotonic() + KILLED_WITHIN;
         if self.are_left() {
@@ -134,18 +134,18 @@ impl Children {
         Ok(())
     }
 
-    /// Whether any process is left below this one, ended but not reaped ones among them.
+    /// Whether any descendant remains, including zombies.
     pub fn are_left(&self) -> bool {
         look() != Err(Errno::ECHILD)
     }
 }
 
-/// Looks for a child that has ended, and reaps none. The end by a real-time signal is `EINVAL` to nix.
+/// Checks for an exited child without reaping it. nix returns `EINVAL` for a child killed by a real-time signal.
 fn look() -> nix::Result<WaitStatus> {
     waitid(Id::All, WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT)
 }
 
-/// Not shorter: it would be asked for again and again.
+/// Rounds up, because a shorter timeout would cause repeated polling.
 fn timeout(time: Duration) -> PollTimeout {
     let ms = i32::try_from(time.as_millis()).unwrap_or(i32::MAX - 1);
     PollTimeout::try_from(ms + 1).unwrap_or(PollTimeout::MAX)

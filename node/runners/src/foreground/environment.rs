@@ -21,7 +21,7 @@ use crate::sandbox::identity::Identity;
 use crate::sandbox::{Order, mounts, report};
 
 const SOCKET: &str = "NOTIFY_SOCKET";
-/// What this process itself has from its guard and hands on: PATH, LANG, and what begins so.
+/// The variables from the guard that are passed on: `PATH`, `LANG`, and those with the prefix `MUSTERS`.
 const HANDED_ON: [&str; 2] = ["PATH", "LANG"];
 const MUSTERS: &str = "MUSTER_";
 /// This program, even if its file has been replaced by an upgrade.
@@ -35,8 +35,8 @@ pub(crate) struct ProcessEnvironment {
 }
 
 impl ProcessEnvironment {
-    /// Makes what has to be there before the first command: directories, and the limits, which all inherit from this process.
-    /// `socket`: where they say how they are.
+    /// Prepares for the first command: creates directories, and sets the limits, which all commands inherit from this process.
+    /// `socket` is their notification socket.
     pub fn make(work: &RunPlan, socket: &str) -> Result<Self, String> {
         let is_handed_on =
             |(name, _): &(String, String)| HANDED_ON.contains(&name.as_str()) || name.starts_with(MUSTERS);
@@ -83,7 +83,7 @@ impl ProcessEnvironment {
         Ok(made)
     }
 
-    /// A directory may be missing that has `-` before it; `~` is the user's own.
+    /// A directory with the prefix `-` may be missing; `~` is the user's home.
     fn directory(&self, work: &RunPlan) -> Result<Option<String>, Refusal> {
         let Some(path) = &work.directory else { return Ok(None) };
         let (path, may_be_missing) =
@@ -103,7 +103,7 @@ impl ProcessEnvironment {
         self.of_program.env.insert(name.to_owned(), value.into());
     }
 
-    /// Starts a command. Files with variables are read anew each time: one command may write them for the next.
+    /// Starts a command. Environment files are read again each time, because one command may write them for the next.
     pub fn start(&self, line: &Line, main: Option<Pid>, output: BorrowedFd<'_>) -> Result<Pid, String> {
         let mut spec = self.of_program.clone();
         let files: Vec<String> = spec.env_files.drain(..).flat_map(|path| patterns::expand(&path)).collect();
@@ -138,7 +138,7 @@ impl ProcessEnvironment {
     }
 }
 
-/// The variables of the directories that it makes.
+/// Creates the unit's directories, and returns the variables that name them.
 fn directories(work: &RunPlan, spec: &TaskSpec) -> Result<BTreeMap<&'static str, String>, String> {
     let mut all: BTreeMap<&str, String> = BTreeMap::new();
     work.directories
@@ -146,7 +146,7 @@ fn directories(work: &RunPlan, spec: &TaskSpec) -> Result<BTreeMap<&'static str,
         .filter(|directory| !directory.outlasts)
         .for_each(|directory| leftovers::remove(directory.base, &directory.name));
     for directory in &work.directories {
-        // Its user may read what it is configured with, and not change it.
+        // The unit's user may read its configuration, but not change it.
         let roots = TaskSpec::default();
         let owner = if directory.variable == "CONFIGURATION_DIRECTORY" { &roots } else { spec };
         let (base, name) = (directory.base, directory.name.as_str());
@@ -168,7 +168,7 @@ fn directories(work: &RunPlan, spec: &TaskSpec) -> Result<BTreeMap<&'static str,
     Ok(all)
 }
 
-/// What the host does not allow is brought as near as it does, as systemd does it.
+/// A limit that the host does not allow is clamped to the host's maximum, as in systemd.
 fn limit(limit: &Limit) -> io::Result<()> {
     let resource = match limit.key {
         "LimitNOFILE" => Resource::RLIMIT_NOFILE,

@@ -9,7 +9,7 @@ use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, openat2};
 use nix::unistd::{Gid, Uid, UnlinkatFlags, fchownat, unlinkat};
 
-/// Removes what is in the directory `name` below `base`, as far as it can be.
+/// Removes the contents of the directory `name` below `base`, as far as possible.
 pub(super) fn remove(base: &str, name: &str) {
     let found = File::open(base).map(|base| open(&base, Path::new(name)));
     if let Ok(Ok(directory)) = found {
@@ -17,7 +17,7 @@ pub(super) fn remove(base: &str, name: &str) {
     }
 }
 
-/// Gives everything in the directory `name` below `base` to an owner.
+/// Changes the owner of everything in the directory `name` below `base`.
 pub(super) fn hand_over(base: &str, name: &str, owner: (Uid, Gid)) -> std::io::Result<()> {
     // The directory itself may be a mount point.
     let flags = OFlag::O_DIRECTORY | OFlag::O_CLOEXEC | OFlag::O_NOFOLLOW;
@@ -55,7 +55,7 @@ fn empty(directory: &OwnedFd) {
             }
             Err(_) => UnlinkatFlags::NoRemoveDir,
         };
-        // What is in use as a mount point stays.
+        // An entry that is in use as a mount point stays.
         let _stays = unlinkat(directory, name.as_os_str(), kind);
     }
 }

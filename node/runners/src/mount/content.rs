@@ -2,22 +2,22 @@
 
 use muster_core::spec::driver::mount::Obstacle;
 
-/// So much is read of it.
+/// The number of bytes that are read.
 pub(super) const LOOKED_AT_BYTES: u64 = 0x1_0048;
 
-/// Places in the superblock of ext2 to ext4.
+/// Offsets in the superblock of ext2 to ext4.
 const EXT_BLOCK: usize = 1024;
 const EXT_MAGIC: (usize, [u8; 2]) = (EXT_BLOCK + 0x38, [0x53, 0xef]);
 const EXT_STATE: usize = EXT_BLOCK + 0x3a;
 const EXT_INCOMPATIBLE: usize = EXT_BLOCK + 0x60;
 /// A bit of the state: the kernel has found errors.
 const HAS_ERRORS: u8 = 0x02;
-/// A bit of the second byte of features: the file system tells whether somebody has it mounted.
+/// A bit of the second byte of features: multi-mount protection, which records whether a host has the file system mounted.
 const HAS_MMP: u8 = 0x01;
 const XFS_MAGIC: (usize, &[u8]) = (0, b"XFSB");
 const BTRFS_MAGIC: (usize, &[u8]) = (0x1_0040, b"_BHRfS_M");
 
-/// Whether a device that begins so can be mounted as this type. `needs_mmp`: nothing else keeps other hosts from it.
+/// Checks that a device with these first bytes can be mounted as this type. `needs_mmp`: nothing else excludes other hosts.
 pub(super) fn validate(start: &[u8], kind: &str, needs_mmp: bool) -> Result<(), Obstacle> {
     let has = |(at, magic): (usize, &[u8])| start.get(at..).is_some_and(|rest| rest.starts_with(magic));
     let has_bit = |at: usize, bit: u8| start.get(at).is_some_and(|byte| byte & bit != 0);
@@ -26,7 +26,7 @@ pub(super) fn validate(start: &[u8], kind: &str, needs_mmp: bool) -> Result<(), 
         _ if is_ext => has((EXT_MAGIC.0, &EXT_MAGIC.1)),
         "xfs" => has(XFS_MAGIC),
         "btrfs" => has(BTRFS_MAGIC),
-        // The kernel will tell.
+        // The kernel checks other types.
         _ => true,
     };
     if !is_it {

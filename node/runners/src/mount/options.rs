@@ -2,7 +2,7 @@
 
 use nix::mount::MsFlags;
 
-/// Those that the kernel knows for all types, and what takes each back.
+/// The options that the kernel accepts for all types, each with its opposite.
 const FLAGS: [(&str, &str, MsFlags); 12] = [
     ("ro", "rw", MsFlags::MS_RDONLY),
     ("nosuid", "suid", MsFlags::MS_NOSUID),
@@ -17,15 +17,15 @@ const FLAGS: [(&str, &str, MsFlags); 12] = [
     ("lazytime", "nolazytime", MsFlags::MS_LAZYTIME),
     ("silent", "loud", MsFlags::MS_SILENT),
 ];
-/// What only says who mounts it, and when.
+/// Options that only control who mounts the file system, and when.
 const NOT_FOR_THE_KERNEL: [&str; 8] =
     ["defaults", "auto", "noauto", "user", "nouser", "nofail", "_netdev", ""];
 
-/// What the kernel is told.
+/// The arguments for the kernel.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Options {
     pub flags: MsFlags,
-    /// What only the type understands.
+    /// The options specific to the file system type.
     pub data: String,
 }
 

@@ -13,18 +13,18 @@ use muster_unit_ocf::agent::ROOT;
 
 use crate::reload_socket;
 
-/// The folders are below it.
+/// The parent of the agents' state directories.
 const FOLDERS: &str = "/run/resource-agents";
-/// What begins so is a parameter.
+/// The prefix of parameter variables.
 const PARAMETER: &str = "OCF_RESKEY_";
 const INTERVAL: &str = "OCF_RESKEY_CRM_meta_interval";
 const TIMEOUT: &str = "OCF_RESKEY_CRM_meta_timeout";
-/// Says which task it is.
+/// Identifies the task.
 const INSTANCE: &str = "OCF_RESOURCE_INSTANCE";
-/// From here on agents ask for attributes in the present way.
+/// From this feature set on, agents use the current interface to query attributes.
 const FEATURE_SET: &str = "3.16.0";
 
-/// No instance has a role, and nothing is known of any.
+/// The substitute for Pacemaker's tools. It reports no role and no attributes for any instance.
 const STAND_IN: &str = r#"#!/bin/sh
 # Muster answers in the place of Pacemaker: nothing is known here, and nothing is kept.
 case "${0##*/} $*" in
@@ -37,16 +37,17 @@ const STOOD_IN_FOR: [&str; 7] =
 
 pub(super) struct ProcessEnvironment {
     env: BTreeMap<String, EnvText>,
-    /// The names of the parameters that were declared.
+    /// The names of the parameters in the spec.
     pub parameters: Vec<String>,
-    /// Its own, and empty at first: what an earlier life left there would say that it still runs.
+    /// The agent's state directory. It starts empty, because files from an earlier run would indicate that the resource is still
+    /// running.
     pub folder: PathBuf,
 }
 
 impl ProcessEnvironment {
     /// `name`: `PROVIDER:AGENT`.
     pub fn make(name: &str) -> io::Result<Self> {
-        // Who is ready is said by this process.
+        // This process reports readiness, not the resource.
         let given =
             std::env::vars().filter(|(name, _)| name != "NOTIFY_SOCKET" && name != reload_socket::VARIABLE);
         let given: BTreeMap<String, String> = given.collect();
@@ -78,7 +79,7 @@ impl ProcessEnvironment {
             ("OCF_RESOURCE_TYPE", kind.to_owned()),
             (INSTANCE, instance),
             ("OCF_RESKEY_crm_feature_set", FEATURE_SET.to_owned()),
-            // The first look is a probe.
+            // The first `monitor` is a probe.
             (INTERVAL, "0".to_owned()),
         ];
         let own = own.map(|(name, value)| (name.to_owned(), value));
@@ -86,14 +87,14 @@ impl ProcessEnvironment {
         Ok(Self { env, parameters, folder })
     }
 
-    /// The variables for an action that may take so long.
+    /// The variables for an action with this timeout.
     pub fn env_for(&self, time: Duration) -> BTreeMap<String, EnvText> {
         let mut env = self.env.clone();
         env.insert(TIMEOUT.to_owned(), time.as_millis().to_string().into());
         env
     }
 
-    /// The looks from now on are no probes.
+    /// Sets the interval, so that later `monitor` actions are not probes.
     pub fn look_every(&mut self, interval: Duration) {
         self.env.insert(INTERVAL.to_owned(), interval.as_millis().to_string().into());
     }

@@ -112,7 +112,7 @@ pub trait Backend {
     /// Discards the records that the primary lacks. After an error, the data is copied again.
     async fn rewind(&mut self, directive: &Directive) -> Result<(), Error>;
 
-    /// Starts the server as a read-only standby that replicates from nobody (P1). It need not be ready on return.
+    /// Starts the server as a read-only standby without an upstream (P1). It need not be ready on return.
     async fn start(&mut self, directive: &Directive) -> Result<(), Error>;
 
     /// Stops receiving, waits until the whole log is replayed, and returns its end (P4).

@@ -1,5 +1,5 @@
-//! Resolves the names of system calls. Groups such as `@system-service` are read from the host's systemd, so they mean
-//! what they mean for its own units.
+//! Resolves the names of system calls. Groups such as `@system-service` are read from the host's systemd, so they have the same
+//! members as for its own units.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::{Command, Stdio};

@@ -21,7 +21,7 @@ const KERNEL_TUNABLES: [&str; 13] = [
     "/sys",
 ];
 
-/// What happens at a path. For one path, the mounts are made in this order, and the first of two opposite rules applies.
+/// The effect at a path. For one path, the mounts are made in this order, and the first of two opposite rules applies.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Effect {
     Inaccessible,

@@ -1,5 +1,5 @@
-//! Tells the runner of a unit whether a command was executed. The connection closes at the `exec`; a failure is written to
-//! it first. An exit status could not be told from the program's own.
+//! Reports to the runner of a unit whether a command was executed. The connection closes at the `exec`; a failure is written to
+//! it first. An exit status would be indistinguishable from the program's own.
 
 use std::io::{self, Read, Write};
 use std::os::fd::AsFd;

@@ -15,11 +15,11 @@ use crate::foreground::after;
 use crate::foreground::children::News;
 use crate::signal::signal_number;
 
-/// Ends that are none of a program's faults, as systemd sees it.
+/// The signals that systemd counts as a clean exit.
 const CLEAN_SIGNALS: [Signal; 4] = [Signal::SIGHUP, Signal::SIGINT, Signal::SIGTERM, Signal::SIGPIPE];
 
 impl Life {
-    /// Runs the commands of a stop. What fails is told: the rest is done all the same.
+    /// Runs the stop commands. A failure is logged, and the stop continues.
     pub(super) fn run_all(
         &mut self,
         lines: fn(&RunPlan) -> &Vec<Line>,
@@ -35,15 +35,15 @@ impl Life {
         Ok(())
     }
 
-    /// Asks what is left to end, and gives it its time.
+    /// Signals the remaining processes to exit, and waits up to the stop timeout.
     pub(super) fn end_all(&mut self) -> io::Result<()> {
         let signal = signal_of(&self.work.kill_signal).unwrap_or(Signal::SIGTERM);
-        // One that somebody stopped has to go on to hear the first.
+        // A stopped process needs SIGCONT in order to handle the first signal.
         for signal in [signal, Signal::SIGCONT] {
             match (self.work.kill_mode, self.main) {
                 (KillMode::All, _) => within::signal_all(signal),
                 (KillMode::Main, Some(main)) => {
-                    // It may have ended just now.
+                    // It may have just exited.
                     let _ended = kill(main, signal);
                 }
                 (KillMode::Main, None) | (KillMode::Nobody, _) => {}
@@ -51,9 +51,9 @@ impl Life {
         }
         let deadline = after(self.work.stop_timeout);
         let waits = |life: &Self| match life.work.kill_mode {
-            // 'ExecStop' has asked them, where the signal does not.
+            // If no signal is sent, 'ExecStop' has asked them to exit.
             KillMode::All | KillMode::Nobody => life.children.are_left(),
-            // Its parent may be another one, who does not tell of its end.
+            // Its parent may be another process, in which case its exit is not reported here.
             KillMode::Main => life.main.is_some() && life.children.are_left(),
         };
         self.reap_while(waits, deadline)
@@ -95,7 +95,7 @@ impl Life {
         self.environment.set("EXIT_STATUS", &status);
     }
 
-    /// Whether `SuccessExitStatus` lists this end.
+    /// Whether `SuccessExitStatus` lists this exit.
     pub(super) fn is_listed(&self, how: ExitHow) -> bool {
         self.work.success.iter().any(|word| match (how, values::exit_status(word)) {
             (ExitHow::Code(status), listed) => listed == Some(status),
@@ -103,7 +103,7 @@ impl Life {
         })
     }
 
-    /// Whether this end of the main process is a good one.
+    /// Whether this exit of the main process counts as a success.
     pub(super) fn is_clean(&self, how: ExitHow) -> bool {
         let may_fail = self.work.kind != Kind::Forking && self.work.start.iter().all(|line| line.may_fail);
         let is_usual = match how {

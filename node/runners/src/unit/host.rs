@@ -1,4 +1,4 @@
-//! The dealings of a unit's runner with the host's systemd: required mounts, and notices in the journal.
+//! The interaction of a unit's runner with the host's systemd: required mounts, and notices in the journal.
 
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;

@@ -18,12 +18,12 @@ use super::{HoldError, failed};
 
 const NEW_LINK: u16 = 16;
 const NEW_ADDRESS: u16 = 20;
-/// It is a request, and is to be acknowledged.
+/// `NLM_F_REQUEST | NLM_F_ACK`.
 const FLAGS: u16 = 1 | 4;
 const NEW_ROUTE: u16 = 24;
 /// `NLM_F_CREATE | NLM_F_APPEND`: other holders may have routes to the same subnet.
 const APPEND: u16 = 0x400 | 0x800;
-/// Of `rtmsg`: the main table, a static route, on the link, unicast.
+/// The fields of `rtmsg`: the main table, a static route, link scope, unicast.
 const ON_LINK: [u8; 4] = [254, 4, 253, 1];
 const DESTINATION: u16 = 1;
 const INTERFACE: u16 = 4;
@@ -37,23 +37,22 @@ const ROUTE_LIFETIME_S: u32 = 10;
 const UP: u32 = 1;
 const IPV4: u8 = 2;
 const IPV6: u8 = 10;
-/// Neighbours were asked on the LAN already; nobody would answer on this device.
+/// Disables duplicate address detection: the LAN has been probed already, and this device has no neighbours.
 const NO_QUESTIONS: u8 = 2;
 const REMOTE: u16 = 1;
 const LOCAL: u16 = 2;
-/// Header, and the number of the error.
+/// The header and the error number.
 const ANSWER_BYTES: usize = 20;
 
 /// A TUN device.
 #[derive(Debug)]
 pub struct Device {
-    /// Its name.
     pub name: String,
     _file: File,
 }
 
 impl Device {
-    /// One that is up and has the address, alone in its network.
+    /// Creates a device that is up and has the address, with a full-length prefix.
     pub fn with(address: IpAddr) -> Result<Self, HoldError> {
         let (file, name) = lan::make_device().map_err(HoldError::NoTun)?;
         let index = if_nametoindex(name.as_str()).map_err(failed("find the TUN device"))?;
@@ -90,7 +89,7 @@ pub fn ensure_route(vip: &VipSpec, interface: u32) -> Result<(), HoldError> {
         },
     ];
     match Kernel::open().and_then(|kernel| kernel.ask(NEW_ROUTE, APPEND, &message.concat())) {
-        // The lifetime is renewed all the same.
+        // The lifetime is still renewed.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         added => added.map_err(failed("add the route to the subnet")),
     }
@@ -117,7 +116,7 @@ fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
     [&length.to_ne_bytes()[..], &kind.to_ne_bytes(), value].concat()
 }
 
-/// The kernel's side of the network (rtnetlink).
+/// An rtnetlink socket.
 struct Kernel(OwnedFd);
 
 impl Kernel {
@@ -126,7 +125,7 @@ impl Kernel {
         Ok(Self(socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, protocol)?))
     }
 
-    /// Asks for one thing, and waits until it is done.
+    /// Sends one request, and waits for its acknowledgement.
     fn ask(&self, what: u16, flags: u16, body: &[u8]) -> io::Result<()> {
         let length = u32::try_from(16 + body.len()).unwrap_or(u32::MAX);
         let header: [&[u8]; 5] =

@@ -1,4 +1,4 @@
-//! The holder's loop: answers and announces, verifies that clients can reach the address, and repairs what it can.
+//! The holder's loop: answers and announces, verifies that clients can reach the address, and repairs faults where possible.
 
 use std::time::Duration;
 
@@ -21,9 +21,9 @@ const PROBE_EVERY: Duration = Duration::from_millis(450);
 /// This many unanswered probes in a row end the task. They are counted, so that a stalled holder does not blame the gateway.
 /// They last longer than the agents' own probes, so the scheduler knows by then if every host has lost the gateway.
 const PROBES_LOST_MAX: u32 = 6;
-/// Who answers later than the conflict check, but within this time, had the address before, too.
+/// A host that replies after the conflict check, but within this time, already had the address.
 const LATE_ANSWER: Duration = Duration::from_secs(1);
-/// When neighbours are told. One that learned something within the last second may ignore the first times.
+/// The times of the announcements. A neighbour that updated its cache within the last second may ignore the first ones.
 const TOLD_AT: [Duration; 7] = [
     Duration::ZERO,
     Duration::from_millis(100),
@@ -33,9 +33,10 @@ const TOLD_AT: [Duration; 7] = [
     Duration::from_secs(5),
     Duration::from_secs(10),
 ];
-/// And for ever after that: a switch may have forgotten.
+/// The interval of all later announcements, in case a switch has expired its entry.
 const TOLD_EVERY: Duration = Duration::from_secs(30);
-/// Against another one that claims the address the neighbours are told this often at most, so that two don't shout at each other.
+/// The minimum interval between announcements against another host that claims the address, so that two hosts do not flood the
+/// LAN.
 const DEFENDED_EVERY: Duration = Duration::from_secs(10);
 
 /// During a pause, the network is expected to be down, and the task waits for it.

@@ -133,7 +133,7 @@ impl Interfaces {
             .any(|subnet| subnet.address == address && subnet.flags.contains(InterfaceFlags::IFF_UP))
     }
 
-    /// The interfaces that have the address, whoever put it there.
+    /// The interfaces that have the address, however it was configured.
     pub(super) fn owners(&self, address: IpAddr) -> impl Iterator<Item = &str> {
         let owners = self.subnets.iter().filter(move |subnet| subnet.address == address);
         owners.map(|subnet| subnet.interface.as_str())

@@ -25,9 +25,9 @@ pub(super) struct Link {
     address: IpAddr,
     gateway: Option<IpAddr>,
     socket: OwnedFd,
-    /// Can be read while a stop is held back.
+    /// Readable while the blocked stop signal is pending.
     stop: SignalFd,
-    /// Keeps the interface, and switches that look, listening to questions about an address of IPv6.
+    /// A multicast membership, so that the interface and snooping switches deliver the solicitations for an IPv6 address.
     _member: Option<UdpSocket>,
 }
 
@@ -62,13 +62,13 @@ impl Link {
         }
     }
 
-    /// The next frame about the address or from the gateway, unless `limit` passes before.
+    /// The next frame about the address or from the gateway, unless `limit` expires first.
     pub fn receive(&self, limit: Duration) -> Result<Option<Received>, HoldError> {
         let begin = clock::monotonic();
         let mut bytes = [0; frame::BYTES_MAX];
         loop {
             let left = limit.saturating_sub(begin.elapsed());
-            // Rounded up: to look too early would be to look again and again.
+            // Round up, because waking too early would cause repeated polling.
             let left_ms = u16::try_from(left.as_micros().div_ceil(1000)).unwrap_or(u16::MAX);
             let mut wanted =
                 [self.socket.as_fd(), self.stop.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));

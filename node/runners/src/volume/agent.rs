@@ -1,4 +1,4 @@
-//! Sends the questions of mount holders and of DRBD's handler to the agent.
+//! Sends the requests of mount holders and of DRBD's handler to the agent.
 
 use std::io::{self, Read, Write};
 use std::net::Shutdown;

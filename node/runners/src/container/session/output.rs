@@ -17,7 +17,7 @@ const HEADER_BYTES: usize = 8;
 const STDERR: u8 = 2;
 /// The engine closes the connection within this time after an error.
 const ERROR_TIME: Duration = Duration::from_secs(3);
-/// An error consists of at most so many pieces.
+/// The maximum number of pieces in an error.
 const MAX_ERROR_PIECES: usize = 4;
 /// The exit statuses of a shell.
 const NOT_EXECUTABLE: i32 = 126;

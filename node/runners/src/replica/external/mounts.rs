@@ -1,4 +1,4 @@
-//! Tells an empty directory from one whose file system is not mounted.
+//! Distinguishes an empty directory from one whose file system is not mounted.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -196,7 +196,7 @@ impl Postgres {
         self.slots.order(directive).map(|_| all.filter(is_wanted).collect()).unwrap_or_default()
     }
 
-    /// Whether a slot that nobody uses is to be dropped. A physical one is then created again, if its member needs it.
+    /// Whether an unused slot is to be dropped. A physical one is then created again, if its member needs it.
     fn is_obsolete(&self, directive: &Directive, slot: &Row, members: &BTreeSet<MemberId>) -> bool {
         let Some(member) = member_of(slot) else {
             // The slot of a former primary keeps the worker from copying the new primary's slot of the same name.

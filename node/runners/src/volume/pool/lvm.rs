@@ -19,7 +19,7 @@ use crate::volume::{VolumeError, tool};
 const DIRTY_TAG: &str = "muster.dirty_from=";
 /// This tag has a part's note, in Base64.
 const NOTE_TAG: &str = "muster.note=";
-/// The amount that is zeroed between two looks at the clock.
+/// The amount that is zeroed between two checks of the clock.
 const ZEROING_STEP: u64 = 64 << 20;
 /// LVM must not scan DRBD devices: reading one blocks while its I/O is suspended.
 const REJECT_DRBD: &str = r#""r|^/dev/drbd|","r|^/dev/block/147:|""#;

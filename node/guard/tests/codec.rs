@@ -1,4 +1,4 @@
-//! Bytes in and out: frames of the Unix socket and datagrams of the lease.
+//! Encoding and decoding of the Unix socket's frames and the lease's datagrams.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -257,12 +257,12 @@ fn an_environment_is_never_shown_and_not_kept_once_it_was_read() {
     let read: TaskSpec = decoder.next().unwrap().unwrap();
     assert_eq!(read, spec);
     assert!(decoder.next::<TaskSpec>().unwrap().is_none());
-    // As it is handed over to another binary.
+    // The form in which it is handed over to another binary.
     let kept = serde_json::to_string(&decoder).unwrap();
     assert_eq!(kept, "{\"bytes\":[],\"start\":0}");
 }
 
-/// So a forger who sends in another's name gets nothing amplified.
+/// This prevents traffic amplification through a spoofed source address.
 #[test]
 fn what_a_guard_sends_is_as_long_as_the_plain_answer() {
     let key = SessionKey([7; 32]);

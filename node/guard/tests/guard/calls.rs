@@ -1,4 +1,4 @@
-//! What operators ask of tasks that run.
+//! Operator calls to running tasks.
 
 use libtest_mimic::Trial;
 use muster_guard::client::ClientError;
@@ -28,7 +28,7 @@ fn signal_to_all_without_namespaces() -> TestResult {
     Host::start_without_namespaces()?.map_or(Ok(()), signalled)
 }
 
-/// The main process takes no notice of the signal, its child does.
+/// The main process ignores the signal; its child handles it.
 fn signalled(mut host: Host) -> TestResult {
     let log = LogSpec { path: host.path("log").display().to_string(), max_bytes: 1 << 20, keep: 1 };
     let script = "trap : HUP; (trap 'exit 7' HUP; echo up; while :; do sleep 0.01; done); exit $?";

@@ -1,4 +1,4 @@
-//! Health checks run beside the task, and are told apart.
+//! Health checks run in the task's environment, and their results are kept separate.
 
 use std::time::{Duration, Instant};
 
@@ -29,7 +29,7 @@ fn checks_run_inside_the_namespaces() -> TestResult {
         host.call(request)
     };
     assert_eq!(check("exit 3", 5000)?, Reply::Checked { how: Some(ExitHow::Code(3)) });
-    // It sees the task among few others.
+    // It runs in the task's PID namespace.
     let script = "grep -q muster-init /proc/1/comm && grep -qs sleep /proc/[0-9]*/comm";
     assert_eq!(check(script, 5000)?, Reply::Checked { how: Some(ExitHow::Code(0)) });
     let start = Instant::now();

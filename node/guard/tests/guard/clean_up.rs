@@ -1,4 +1,4 @@
-//! What a killed task has set in the kernel is taken away before anybody hears that the task has ended.
+//! The kernel state of a killed task is cleaned up before its exit is reported.
 
 use std::os::unix::net::UnixStream;
 use std::process::Command;
@@ -43,7 +43,7 @@ fn has_address() -> bool {
     String::from_utf8_lossy(&shown.stdout).contains(ADDRESS)
 }
 
-/// Takes the address away whatever a test comes to.
+/// Removes the address regardless of the test's result.
 struct Address;
 
 impl Drop for Address {
@@ -54,7 +54,7 @@ impl Drop for Address {
     }
 }
 
-/// A task with a clean-up that is a script of the shell.
+/// A task whose clean-up is a shell script.
 fn cleaned(task: &str, clean_up: &str) -> TaskSpec {
     let clean_up = CleanUp { argv: shell(clean_up).argv, timeout_ms: 10_000, ..CleanUp::default() };
     TaskSpec { clean_up: Some(clean_up), ..shell(task) }
@@ -100,7 +100,7 @@ fn an_address_is_gone_before_fenced_is_sent() -> TestResult {
     let mut host = Host::start()?;
     let _address = Address;
     host.open_session()?;
-    // No lease is needed to take away what hung on one.
+    // Cleaning up after a task that was bound to a lease needs no lease.
     let order = StartTask { stop_on_quorum_loss: true, ..exclusive(&host, with_address("")) };
     host.start_task(order)?;
     eventually("the address is there", || has_address().then_some(()))?;
@@ -126,7 +126,7 @@ fn a_clean_up_is_tried_until_it_succeeds() -> TestResult {
     assert_eq!(report(&mut host)?.state, TaskState::Stopping { pid: 0 });
     let next = StartTask { generation: Generation(6), ..order };
     assert!(matches!(host.refusal(next.clone())?, Refusal::SlotBusy { .. }));
-    // Another binary goes on with it.
+    // The clean-up continues after the guard's binary is replaced.
     assert_eq!(host.call(Request::Reload { exe: own_exe() })?, Reply::Ok);
     eventually("it is tried again", || (tries(&host, "may") > 1).then_some(()))?;
     std::fs::write(host.path("may"), "")?;
@@ -152,7 +152,7 @@ fn a_clean_up_is_mended() -> TestResult {
     host.call(Request::StopTask { slot: slot("db"), task: task_name(), grace_ms: 0 })?;
     let failure = wait_for_failure(&mut host)?;
     assert!(failure.contains("status 3"), "what does not fail is not changed: {failure}");
-    // What undoes another task's work would leave this one's.
+    // The clean-up of another task would not undo this task's work.
     host.call(mend(of_another))?;
     host.call(mend(good))?;
     eventually("it is cleaned up", || {
@@ -163,7 +163,7 @@ fn a_clean_up_is_mended() -> TestResult {
     Ok(())
 }
 
-/// An attempt that ends after its command was replaced says nothing: the other one has to succeed.
+/// An attempt that finishes after its command was replaced does not count: the new command has to succeed.
 fn a_mended_clean_up_is_the_one_that_counts() -> TestResult {
     let mut host = Host::start()?;
     host.open_session()?;
@@ -200,7 +200,7 @@ fn a_mended_clean_up_is_the_one_that_counts() -> TestResult {
     Ok(())
 }
 
-/// It may use what the ones before it have set up. Each clean-up has its own environment.
+/// A task may use resources that earlier tasks have set up. Each clean-up has its own environment.
 fn a_slot_ends_with_its_last_task_first() -> TestResult {
     let mut host = Host::start()?;
     let log = host.path("log").display().to_string();
@@ -243,7 +243,7 @@ fn a_clean_up_that_hangs_is_killed() -> TestResult {
     host.start_task(order)?;
     let hangs = || std::fs::read_to_string(&pids).ok().filter(|pids| pids.ends_with('\n'));
     let pids = eventually("it hangs", hangs)?;
-    // What an init starts has its name for a moment.
+    // A process forked by an init briefly has the init's name.
     let init = eventually("only the init of the clean-up is left", || {
         let inits = descendants(host.pid(), "muster-init");
         (inits.len() == 1).then(|| inits[0])
@@ -269,7 +269,7 @@ fn a_successor_cleans_up() -> TestResult {
     wait_for_failure(&mut host)?;
     assert_eq!(report(&mut host)?.slot, slot("db"));
     assert!(has_address());
-    // Nor does one that was itself cut off forget it.
+    // The clean-up is also retried after the successor itself is killed.
     host.kill_guard()?;
     host.start_guard()?;
     host.connect()?;
@@ -308,7 +308,7 @@ fn only_its_own_slot_waits_for_a_clean_up() -> TestResult {
     host.voter.acks.store(false, Ordering::Relaxed);
     wait_for_failure(&mut host)?;
     assert_eq!(host.phase()?, LeasePhase::Killing);
-    // As the cluster grants one after it has given up the session.
+    // The cluster grants a new session after it has expired the old one.
     host.voter.acks.store(true, Ordering::Relaxed);
     let session = host.open_session()?;
     let next = StartTask { session, generation: Generation(6), ..order };
@@ -351,7 +351,7 @@ fn an_agent_of_protocol_1_is_served() -> TestResult {
             break bytes.to_vec();
         }
     };
-    // A field that it does not know is left out as long as there is nothing to say in it.
+    // A field that it does not know is omitted while it is empty.
     assert!(!String::from_utf8_lossy(&welcome).contains("clean_up"));
     match serde_json::from_slice(&welcome)? {
         GuardFrame::Reply { outcome: Outcome::Done(Reply::Welcome(welcome)), .. } => {

@@ -24,7 +24,7 @@ pub fn trials() -> Vec<Trial> {
 }
 
 const NOTE: &str = "run/guard.succession";
-/// What the note is written as before it takes the old one's place.
+/// The temporary file to which the note is written before it replaces the old one.
 const NEW_NOTE: &str = "run/guard.new";
 
 fn nothing_starts_that_is_not_in_the_note() -> TestResult {
@@ -32,7 +32,7 @@ fn nothing_starts_that_is_not_in_the_note() -> TestResult {
     host.open_session()?;
     let first = host.start_stamping("a", "stamp")?;
     let noted = std::fs::read(host.path(NOTE))?;
-    // As good as a full file system: no file of this name can be written.
+    // Simulates a full file system: no file of this name can be written.
     std::fs::create_dir(host.path(NEW_NOTE))?;
     let ran = host.path("ran");
     let script = format!("echo > {}; exec sleep 1000", ran.display());
@@ -73,7 +73,7 @@ fn a_note_that_can_not_be_read_is_waited_for() -> TestResult {
     let noted = std::fs::read(host.path(NOTE))?;
     std::fs::write(host.path(NOTE), "{")?;
     host.start_guard()?;
-    // A guard that goes on without the note has nothing to wake up for.
+    // A guard that continued without the note would not keep waking up.
     eventually("it looks again and again", || {
         let status = std::fs::read_to_string(format!("/proc/{}/status", host.pid())).ok()?;
         let waits = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"))?;
@@ -88,7 +88,7 @@ fn a_note_that_can_not_be_read_is_waited_for() -> TestResult {
     eventually("it sends Fenced", || (host.voter.fenced.load(Ordering::Relaxed) > 0).then_some(()))
 }
 
-/// A hardened host, and a guard with the capabilities that its unit leaves it.
+/// A hardened host, and a guard with only the capabilities of its unit.
 fn a_guard_sees_its_family_in_a_hidden_proc() -> TestResult {
     let script = "mount -t proc -o hidepid=2 proc /proc && exec setpriv --bounding-set=-sys_ptrace \"$@\"";
     let wrapper = ["unshare", "-m", "/bin/sh", "-c", script, "sh"].map(str::to_owned).to_vec();
@@ -120,7 +120,7 @@ fn found_in_another_users_name() -> TestResult {
     a_successor_ends_what_is_its_own(container.start_host()?, container.start_host()?, Some("nobody"))
 }
 
-/// Ends with its test, whatever that comes to.
+/// Killed at the end of its test, regardless of the result.
 struct Daemon(i32);
 
 impl Drop for Daemon {
@@ -131,7 +131,7 @@ impl Drop for Daemon {
     }
 }
 
-/// Without namespaces nothing ends what left its parents but a successor, before anybody can ask it what runs.
+/// Without namespaces, only the guard's successor kills orphaned processes. It does so before it accepts any request.
 fn a_successor_ends_what_is_its_own(mut host: Host, mut other: Host, user: Option<&str>) -> TestResult {
     let start_daemon = |host: &mut Host| {
         assert_eq!(host.prepare()?.enforcement, Enforcement::User);
@@ -143,7 +143,7 @@ fn a_successor_ends_what_is_its_own(mut host: Host, mut other: Host, user: Optio
     };
     let (own, foreign) = (start_daemon(&mut host)?, start_daemon(&mut other)?);
     for host in [&mut host, &mut other] {
-        // An init that hears its guard end before the kernel kills it would end what is in the background.
+        // An init that notices its guard's exit before the kernel kills it would kill the background processes.
         signal(host.pid(), Signal::SIGSTOP);
         descendants(host.pid(), "muster-init").into_iter().for_each(|init| signal(init, Signal::SIGKILL));
         host.kill_guard()?;

@@ -1,9 +1,9 @@
-//! A host on which a process of low priority holds a lock that the end of every other process needs.
+//! A host on which a low-priority process holds a lock that every other process needs in order to exit.
 //!
-//! Whoever ends, forks or executes a program takes a lock of each file that it maps (the kernel's `i_mmap_rwsem`). Others
-//! hold it while they look for who maps a page of that file, for example to move it in memory, and let more
-//! important processes run meanwhile. Here it is the file of a library that only the guard's family maps, so that
-//! the rest of the host is not slowed down.
+//! A process that exits, forks or executes a program takes a lock on each file that it maps (the kernel's `i_mmap_rwsem`). Other
+//! processes hold that lock while they look up the mappings of a page of the file, for example to migrate it, and can be
+//! preempted meanwhile. The tests use a library that only the guard and its descendants map, so that the rest of the host is not
+//! slowed down.
 
 use std::fs::File;
 use std::io::Read;
@@ -38,21 +38,21 @@ pub fn trials() -> Vec<Trial> {
 
 /// The lock is held most of the time, not always.
 const ROUNDS: u32 = 3;
-/// How often the holder maps the file: so long takes it to look for all who map its page.
+/// The number of times that the holder maps the file, which determines how long it takes to look up all mappings of its page.
 const MAPPINGS: usize = 2000;
 const PAGE_BYTES: usize = 4096;
 const PAGE: i64 = 4096;
-/// A library that this program uses and tasks don't.
+/// A library that this program uses and tasks do not.
 const NAME: &str = "libgcc_s.so.1";
-/// A task that stamps every millisecond has ended when it did not for so long.
+/// A task that stamps every millisecond counts as dead after this long without a stamp.
 const LONG_NS: u64 = 600 * MS;
-/// Ample for what happens at once, on a host whose processors are all busy.
+/// Ample for an immediate action on a host whose CPUs are all busy.
 const LIMIT_NS: u64 = 100 * MS;
 const GATHERED: Duration = Duration::from_millis(500);
-/// Behind everything that the library's own mappings show.
+/// Extends the file beyond the range of the library's own mappings.
 const TAIL_BYTES: u64 = 1 << 20;
 
-/// What this binary does as the holder: it drops a page of the file that many mappings show, again and again.
+/// Runs this binary as the lock holder: it repeatedly drops a page of the file that has many mappings.
 pub fn hold(path: &Path) -> ExitCode {
     let file = File::options().read(true).write(true).open(path).expect("the library can be opened");
     let tail = i64::try_from(file.metadata().expect("it has a size").len()).expect("it fits") - PAGE;
@@ -70,7 +70,7 @@ pub fn hold(path: &Path) -> ExitCode {
     }
 }
 
-/// A library of the guard's own, and those who crowd around it until this is dropped.
+/// A private copy of a library for the guard, and the processes that contend for it until this is dropped.
 struct Crowd {
     library: PathBuf,
     members: Vec<Child>,
@@ -91,7 +91,7 @@ impl Crowd {
         Ok(Self { library, members: Vec::new() })
     }
 
-    /// What a guard has to be started through to use the copy, and to have no cgroups: they would hide what is tested.
+    /// The wrapper command that makes a guard use the copy and run without cgroups, which would mask the behaviour under test.
     fn wrapper(&self) -> Vec<String> {
         let directory = self.library.parent().expect("it lies in a directory").display();
         let script = format!("umount -l -a -t cgroup2; LD_LIBRARY_PATH={directory} exec \"$@\"");
@@ -106,7 +106,7 @@ impl Crowd {
         for _ in 0..4 * std::thread::available_parallelism()?.get() {
             self.join(Command::new("/bin/sh").args(["-c", "while :; do :; done"]))?;
         }
-        // What the holder had a claim to, it has used up by then.
+        // By then the holder has used up its share of CPU time.
         std::thread::sleep(GATHERED);
         Ok(())
     }
@@ -122,17 +122,17 @@ impl Crowd {
 
 impl Drop for Crowd {
     fn drop(&mut self) {
-        // The last ones first: they keep the holder from ending.
+        // Kill the last ones first, because they keep the holder from exiting.
         for mut member in self.members.drain(..).rev() {
-            // It may have ended by itself.
+            // It may have exited already.
             let _ended = member.kill();
             let _reaped = member.wait();
         }
     }
 }
 
-/// Starts a task, gathers the crowd, has `end` begin the task's end, and looks whether the last stamp came within
-/// `limit_ns` of that.
+/// Starts a task and the contending processes, calls `end` to trigger the task's termination, and checks that the last stamp came
+/// within `limit_ns` of that.
 fn in_a_crowd(end: &dyn Fn(&mut Host) -> TestResult, limit_ns: u64) -> TestResult {
     for round in 0..ROUNDS {
         let directory = tempfile::tempdir()?;
@@ -147,7 +147,7 @@ fn in_a_crowd(end: &dyn Fn(&mut Host) -> TestResult, limit_ns: u64) -> TestResul
         let since_ns = boottime_ns();
         let begun = end(&mut host);
         let last_ns = last_of_all_stamps_ns(&host.path("db"));
-        // Before anything else, which would wait for it.
+        // Stop the contention first, because every other step would wait for it.
         drop(crowd);
         begun?;
         let ran_ns = last_ns?.saturating_sub(since_ns);
@@ -164,7 +164,7 @@ fn last_of_all_stamps_ns(path: &Path) -> Result<u64, Failed> {
     })
 }
 
-/// What the other tests stand on: the same death takes no time without the crowd.
+/// The premise of the other tests: without contention, the same kill takes no time.
 fn a_crowd_delays_the_death_of_processes() -> TestResult {
     let directory = tempfile::tempdir()?;
     let mut crowd = Crowd::new(directory.path())?;
@@ -219,12 +219,12 @@ fn check_and_lose_acks(host: &mut Host) -> TestResult {
     Ok(())
 }
 
-/// A task whose generation is revoked is killed at once, and so it must be: another one waits for it.
+/// A task whose generation is revoked must be killed immediately, because its successor is waiting.
 fn a_crowd_keeps_no_revoked_task_alive() -> TestResult {
     let revoke = |host: &mut Host| {
         let mut agent = host.agent.take().ok_or("no agent")?;
         let revoke = Request::Revoke { slot: slot("db"), generation: Generation(5) };
-        // The answer comes when nothing is left, which waits for the crowd.
+        // The response arrives once all processes have exited, which the contention delays.
         std::thread::spawn(move || agent.call(revoke));
         Ok(())
     };

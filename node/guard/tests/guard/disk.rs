@@ -1,4 +1,4 @@
-//! A disk that stalls: whoever waits for it can't be killed, and nothing exclusive may hang on whoever waits.
+//! A stalled disk: a process that waits for it cannot be killed, so no exclusive task may depend on such a process.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -19,7 +19,7 @@ pub fn trials() -> Vec<Trial> {
     ]
 }
 
-/// A file system of its own that can be stalled.
+/// A separate file system that can be stalled.
 struct Disk {
     mounted: PathBuf,
 }
@@ -41,7 +41,7 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // It may not be stalled, and something may still be on its way out.
+        // It may not be frozen, and a process may still be exiting.
         let _thawed = run("fsfreeze", &[Path::new("--unfreeze"), &self.mounted]);
         if let Err(error) = run("umount", &[Path::new("--lazy"), &self.mounted]) {
             eprintln!("cleaning up: {error:?}");
@@ -63,7 +63,7 @@ fn logged(spec: TaskSpec, path: &Path) -> TaskSpec {
     TaskSpec { log: Some(log), ..spec }
 }
 
-/// A namespace is killed when the last thread of its first process ends.
+/// A PID namespace is killed when the last thread of its first process exits.
 fn an_init_never_waits_for_the_disk() -> TestResult {
     let mut host = Host::start()?;
     let spec = logged(shell("while :; do echo output; sleep 0.01; done"), &host.path("out.log"));
@@ -79,7 +79,7 @@ fn an_init_never_waits_for_the_disk() -> TestResult {
     for pid in [inits, descendants(host.pid(), "muster-shim")].concat() {
         let files = std::fs::read_dir(format!("/proc/{pid}/fd"))?.flatten();
         let open: Vec<_> = files.filter_map(|fd| std::fs::read_link(fd.path()).ok()).collect();
-        // The guard's locks among them.
+        // That includes the guard's locks.
         assert!(!open.iter().any(|file| file.starts_with(host.path(""))), "{open:?}");
     }
     Ok(())
@@ -89,7 +89,7 @@ fn a_stalled_disk_keeps_no_task_alive() -> TestResult {
     let mut host = Host::start()?;
     let disk = Disk::mount(&host)?;
     host.open_session()?;
-    // It stamps elsewhere, and writes to its log all the time.
+    // It stamps on another file system, and writes to its log continuously.
     let stamping = host.stamping("stamp", "db");
     let script = "(while :; do echo output; sleep 0.005; done) & exec \"$0\" \"$@\"";
     let mut argv = shell(script).argv;

@@ -1,4 +1,4 @@
-//! Ends: of leases, guards, shims and tasks.
+//! The expiry of leases, and the termination of guards, shims and tasks.
 
 use std::sync::atomic::Ordering;
 
@@ -54,8 +54,8 @@ pub fn trials() -> Vec<Trial> {
 
 pub const MS: u64 = 1_000_000;
 
-/// Waits until the task stamps no more, and fails unless its last stamp is before the lease's end: at most a
-/// TTL after `no_renewal_since_ns`.
+/// Waits until the task stops stamping, and fails unless its last stamp precedes the lease's expiry: at most a TTL after
+/// `no_renewal_since_ns`.
 pub fn dies_in_time(host: &Host, file: &str, pid: i32, no_renewal_since_ns: u64) -> TestResult {
     dies(pid)?;
     let last_ns = last_stamp_ns(&host.path(file)).ok_or("no stamp")?;
@@ -66,8 +66,7 @@ pub fn dies_in_time(host: &Host, file: &str, pid: i32, no_renewal_since_ns: u64)
     Ok(())
 }
 
-/// The shim's timer is a little early, by the clocks' possible divergence: until the deadline the guard itself
-/// might still renew.
+/// The shim's timer fires slightly early, by the possible clock drift. Until the deadline, the guard itself might still renew.
 fn wait_for_the_deadline(no_renewal_since_ns: u64) -> TestResult {
     let deadline_ns = no_renewal_since_ns + u64::from(TTL_MS) * MS;
     eventually("the deadline has passed", || (boottime_ns() > deadline_ns).then_some(()))
@@ -123,7 +122,7 @@ fn a_primary_dies_with_the_lease() -> TestResult {
     for primary in [true, false, true] {
         host.call(set(session, primary))?;
     }
-    // The timer alone must end it.
+    // The timer alone must kill it.
     signal(host.pid(), Signal::SIGSTOP);
     let stopped_ns = boottime_ns();
     dies_in_time(&host, "a", primary, stopped_ns)?;
@@ -164,7 +163,7 @@ fn a_closed_session_kills_at_once() -> TestResult {
     Ok(())
 }
 
-/// As it does before a host is shut down.
+/// An agent does this before its host is shut down.
 fn an_agent_ends_its_own_session() -> TestResult {
     let mut host = Host::start()?;
     let session = host.open_session()?;
@@ -189,7 +188,7 @@ fn a_frozen_guard_does_not_save_its_tasks() -> TestResult {
     dies_in_time(&host, "db", pid, stopped_ns)?;
     wait_for_the_deadline(stopped_ns)?;
     signal(host.pid(), Signal::SIGCONT);
-    // What it finds in its socket is too late to change anything.
+    // The messages queued in its socket arrive too late to change anything.
     host.wait_for_phase(LeasePhase::Lapsed)
 }
 
@@ -202,7 +201,7 @@ fn a_frozen_shim_does_not_save_its_tasks() -> TestResult {
     }
     let stopped_ns = boottime_ns();
     dies_in_time(&host, "db", pid, stopped_ns)?;
-    // The lease is as good as ever, and what died may be started anew under a new shim.
+    // The lease is still valid, and the killed task may be restarted under a new shim.
     host.wait_for_event(|event| matches!(event, Event::TaskExited { .. }))?;
     assert_eq!(host.phase()?, LeasePhase::Valid);
     host.start_stamping("db", "stamp").map(drop)
@@ -254,7 +253,8 @@ pub fn stamping_below(host: &Host) -> Vec<i32> {
     descendants(host.pid(), &host.own_name()).into_iter().filter(stamps).collect()
 }
 
-/// A guard that thaws just after an init has killed, while it might still renew by its own clock: the lease is over.
+/// The lease lapses if a guard resumes just after an init has killed its task, even if the guard's own clock would still allow a
+/// renewal.
 fn an_init_that_kills_ends_the_lease() -> TestResult {
     let mut host = Host::start()?;
     host.open_session()?;
@@ -265,7 +265,7 @@ fn an_init_that_kills_ends_the_lease() -> TestResult {
     host.wait_for_phase(LeasePhase::Lapsed)
 }
 
-/// Only the page says that the lease is over: acks go on, and so the timer never fires.
+/// Only the page marks the lease as expired: acks continue, so the timer never fires.
 fn an_init_kills_without_the_kernels_timer() -> TestResult {
     let mut host = Host::start()?;
     host.open_session()?;
@@ -290,7 +290,7 @@ fn tasks_die_with_their_guard() -> TestResult {
     eventually("all tasks are dead", || (!runs(exclusive) && !runs(free)).then_some(()))
 }
 
-/// Whoever is stopped hears nothing, and no lease ends these: the kernel has to do it.
+/// Stopped processes cannot react, and these tasks are not bound to a lease, so the kernel has to kill them.
 fn frozen_too_a_family_dies_with_its_guard() -> TestResult {
     let mut host = Host::start()?;
     let order = host.order("free", 5, Binding::Free, shell("exec sleep 1000"));
@@ -311,7 +311,7 @@ fn a_frozen_init_keeps_no_revoked_task_alive() -> TestResult {
     Ok(())
 }
 
-/// As the kernel kills when memory is short. What is in the background would go on beside the next life of the task.
+/// Simulates the OOM killer. Surviving background processes would run concurrently with the restarted task.
 fn without_namespaces_a_killed_init_leaves_nothing() -> TestResult {
     let Some(mut host) = Host::start_without_namespaces()? else { return Ok(()) };
     host.open_session()?;

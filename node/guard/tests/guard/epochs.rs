@@ -78,7 +78,7 @@ fn a_long_grant_survives_silent_voters() -> TestResult {
     host.call(Request::Reload { exe: own_exe() })?;
     task_runs_for(&host, TTL_MS * 3 / 2)?;
     assert_eq!(host.phase()?, LeasePhase::Valid);
-    // The pause ends, and silence is fatal again.
+    // The pause ends, so missing acks expire the lease again.
     host.voter.grant(terms(2, TTL_MS));
     host.voter.acks.store(true, Ordering::Relaxed);
     reported(&host, "epoch 2 is confirmed", |report| report.epoch == Epoch(2))?;

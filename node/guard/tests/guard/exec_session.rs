@@ -43,7 +43,7 @@ pub fn trials() -> Vec<Trial> {
     ]
 }
 
-/// A command under way.
+/// A running command.
 struct ExecSession {
     stdin: Option<File>,
     stdout: File,
@@ -66,7 +66,7 @@ impl ExecSession {
         Self::run(host, &["/bin/sh", "-c", script])
     }
 
-    /// What it wrote to its end, and how that came.
+    /// Returns the command's complete stdout and stderr, and its outcome.
     fn finish(mut self) -> Result<(String, String, RunOutcome), Failed> {
         let (mut said, mut complained) = (String::new(), String::new());
         self.stdin = None;
@@ -145,7 +145,7 @@ fn a_command_runs_as_the_tasks_user() -> TestResult {
     Ok(())
 }
 
-/// It has a name there, and its keys send signals.
+/// The terminal has a name inside the task, and its keys send signals.
 fn a_terminal_belongs_to_the_command_and_its_user() -> TestResult {
     let spec = TaskSpec { user: Some("nobody".to_owned()), ..shell("exec sleep 1000") };
     let mut host = with_task(spec)?;
@@ -181,13 +181,13 @@ fn a_command_that_is_not_there_says_so() -> TestResult {
     Ok(())
 }
 
-/// Stamps in the background, out of the command's session.
+/// Stamps in the background, outside the command's session.
 fn daemon(host: &Host, file: &str) -> String {
     let exe = std::env::current_exe().expect("the binary has a path");
     format!("setsid {} stamp {} &", exe.display(), host.path(file).display())
 }
 
-/// Waits until nobody stamps any more; the last stamp.
+/// Waits until no process stamps any more, and returns the last stamp.
 fn last_of_all_ns(path: &Path) -> Result<u64, Failed> {
     eventually("there are no stamps any more", || {
         last_stamp_ns(path).filter(|last_ns| boottime_ns().saturating_sub(*last_ns) > 200 * MS)
@@ -219,7 +219,7 @@ fn a_command_ends_when_its_caller_leaves() -> TestResult {
     eventually("nobody watches over it", || descendants(host.pid(), "muster-exec").is_empty().then_some(()))
 }
 
-/// The same end as that of the task (LEASES.md R4), also for what has left its session.
+/// The command is killed like the task (LEASES.md R4), including processes that have left its session.
 fn ends_with_the_lease(mut host: Host, frozen: bool) -> TestResult {
     host.open_session()?;
     host.start_stamping("db", "stamp")?;

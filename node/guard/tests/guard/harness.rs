@@ -1,4 +1,4 @@
-//! A guard in a process of its own.
+//! The test harness: runs a guard in a separate process.
 
 mod processes;
 
@@ -34,11 +34,11 @@ pub const NOBODY: u32 = 65_534;
 
 pub type TestResult = Result<(), Failed>;
 
-/// Most tests wait nearly all of the time and run beside each other. Whoever loads the machine, or measures what others
-/// would change, writes this lock; the others read it.
+/// Most tests mainly wait, and run concurrently. A test that loads the machine, or whose measurement others would disturb, takes
+/// this lock for writing; the others take it for reading.
 static MACHINE: RwLock<()> = RwLock::new(());
 
-/// A test; `needs_root` ones are skipped, or fail if everything is required, where there is no root.
+/// Defines a test. Without root, a `needs_root` test is skipped, or fails if all tests are required.
 pub fn trial(name: &'static str, needs_root: bool, test: fn() -> TestResult) -> Trial {
     Trial::ignorable_test(name, move || {
         let _others = MACHINE.read().unwrap_or_else(PoisonError::into_inner);
@@ -47,7 +47,7 @@ pub fn trial(name: &'static str, needs_root: bool, test: fn() -> TestResult) -> 
     })
 }
 
-/// The same for a test that has the machine for itself. It is never repeated, because it may stall the machine on purpose.
+/// Defines a test that runs alone on the machine. It is never repeated, because it may stall the machine on purpose.
 pub fn alone(name: &'static str, needs_root: bool, test: fn() -> TestResult) -> Trial {
     Trial::ignorable_test(name, move || {
         let _nobody = MACHINE.write().unwrap_or_else(PoisonError::into_inner);
@@ -62,13 +62,12 @@ fn run(needs_root: bool, test: impl FnOnce() -> TestResult) -> Result<Completion
     Ok(skip.map_or(Completion::Completed, Completion::ignored_with))
 }
 
-/// Says that the rest of a test can't run here; it fails if everything is required.
+/// Reports that the rest of a test cannot run here. Fails if all tests are required.
 pub fn skipped(why: &str) -> TestResult {
     Ok(muster_test_support::skip(why)?)
 }
 
-/// What this binary does when a guard runs it as a task: a clock that stamps the monotonic time into a file
-/// every millisecond, so that its last instruction can be told.
+/// Runs this binary as a guard's task: it writes the monotonic time to a file every millisecond, which shows when it last ran.
 pub fn task_role(arguments: &[String]) -> Option<ExitCode> {
     match arguments {
         [role, path] if role == "stamp" => {
@@ -80,8 +79,8 @@ pub fn task_role(arguments: &[String]) -> Option<ExitCode> {
             }
         }
         [role, path] if role == "daemon" => {
-            // The usual double fork, and whoever stamps has lost its environment, as those that write a title over theirs;
-            // the first process waits for ever.
+            // The usual double fork. The stamping process has no environment, like a program that overwrites it with a title. The
+            // first process waits forever.
             let exe = std::env::current_exe().expect("the binary has a path");
             let script = format!("setsid sh -c 'env -i {} stamp {path}; :' & exec sleep 1000", exe.display());
             let status = Command::new("/bin/sh").args(["-c", &script]).status();
@@ -103,7 +102,7 @@ pub fn last_stamp_ns(path: &Path) -> Option<u64> {
     Some(u64::from_be_bytes(bytes))
 }
 
-/// Waits until `reached` gives something; fails with `what` when it takes too long.
+/// Waits until `reached` returns a value; fails with `what` on timeout.
 pub fn eventually<T>(what: &str, mut reached: impl FnMut() -> Option<T>) -> Result<T, Failed> {
     let start = Instant::now();
     loop {
@@ -117,13 +116,13 @@ pub fn eventually<T>(what: &str, mut reached: impl FnMut() -> Option<T>) -> Resu
     }
 }
 
-/// Asserts that a process has ended which must not run any longer. A failure is never repeated.
+/// Asserts that a process that must no longer run has exited. A failure is never repeated.
 #[track_caller]
 pub fn assert_dead(pid: i32, why: &str) {
     assert!(!runs(pid), "{}", safety_violation(format!("process {pid} still runs, although {why}")));
 }
 
-/// Waits for the end of a task whose lease is not renewed. A failure is never repeated.
+/// Waits for the death of a task whose lease is not renewed. A failure is never repeated.
 pub fn dies(pid: i32) -> TestResult {
     eventually("the task is dead", || (!runs(pid)).then_some(()))
         .map_err(|_| safety_violation("the task outlives its lease").into())
@@ -142,11 +141,11 @@ pub struct Host {
     wrapper: Vec<String>,
 }
 
-/// A user namespace in which no PID namespace can be made.
+/// A user namespace in which no PID namespace can be created.
 const WITHOUT_NAMESPACES: [&str; 6] =
     ["unshare", "-Ur", "/bin/sh", "-c", "echo 0 > /proc/sys/user/max_pid_namespaces && exec \"$@\"", "sh"];
 
-/// The same for one that has many users, and without cgroups: its maps are written from outside.
+/// The same with many users and without cgroups. Its ID maps are written from outside.
 const WITH_USERS: &str = "umount -l -a -t cgroup2; here=$(readlink /proc/$$/ns/user); \
     (while [ $(readlink /proc/$$/ns/user) = $here ]; do :; done; \
         for map in uid_map gid_map; do echo 0 0 65536 > /proc/$$/$map; done) & \
@@ -156,12 +155,12 @@ const WITH_USERS: &str = "umount -l -a -t cgroup2; here=$(readlink /proc/$$/ns/u
 /// A user namespace without PID namespaces that several guards share, as they share a container. They can't use cgroups.
 pub struct Container {
     process: Child,
-    /// Whose guards run in it.
+    /// The user of the guards that run in it.
     user: Option<u32>,
 }
 
 impl Container {
-    /// With guards that run as `nobody`; `None` where it can't be made.
+    /// With guards that run as `nobody`; `None` if it cannot be created.
     pub fn start() -> Result<Option<Self>, Failed> {
         let mut command = Command::new(WITHOUT_NAMESPACES[0]);
         command.args(&WITHOUT_NAMESPACES[1..]);
@@ -170,7 +169,7 @@ impl Container {
         Self::start_by(command, Some(NOBODY))
     }
 
-    /// With guards that may become any user, but not look into the processes of others, as is usual in containers.
+    /// With guards that may become any user, but may not inspect other users' processes, as is usual in containers.
     pub fn start_with_users() -> Result<Option<Self>, Failed> {
         let mut command = Command::new("unshare");
         command.args(["-m", "/bin/sh", "-c", WITH_USERS, "sh"]);
@@ -217,7 +216,7 @@ impl Host {
         Self::start_with(user, Vec::new())
     }
 
-    /// With a guard that can make no PID namespaces; `None` where that can't be arranged.
+    /// With a guard that cannot create PID namespaces; `None` if that cannot be arranged.
     pub fn start_without_namespaces() -> Result<Option<Self>, Failed> {
         let mut trial = Command::new(WITHOUT_NAMESPACES[0]);
         if !trial.args(&WITHOUT_NAMESPACES[1..]).arg("true").status().is_ok_and(|status| status.success()) {
@@ -290,7 +289,7 @@ impl Host {
         i32::try_from(self.guard.as_ref().expect("a guard runs").id()).expect("a process id")
     }
 
-    /// Lets another guard be started beside it.
+    /// Takes the guard's process, so that a second guard can be started while it runs.
     pub fn take_guard(&mut self) -> Option<Child> {
         self.guard.take()
     }
@@ -307,13 +306,13 @@ impl Host {
     /// Kills the guard and waits until it is reaped.
     pub fn kill_guard(&mut self) -> TestResult {
         let mut guard = self.guard.take().expect("a guard runs");
-        // It may have ended by itself.
+        // It may have exited already.
         guard.kill().ok();
         guard.wait()?;
         Ok(())
     }
 
-    /// Waits until the guard ends by itself.
+    /// Waits until the guard exits on its own.
     pub fn wait_for_guard(&mut self) -> Result<bool, Failed> {
         let guard = self.guard.as_mut().expect("a guard runs");
         let status = eventually("the guard ended", || guard.try_wait().ok().flatten())?;
@@ -460,11 +459,11 @@ impl Host {
 impl Drop for Host {
     fn drop(&mut self) {
         if let Some(mut guard) = self.guard.take() {
-            // A stopped one too.
+            // This also kills a stopped guard.
             guard.kill().ok();
             guard.wait().ok();
         }
-        // What a killed guard leaves of its cgroups is for its successor, and here there is none.
+        // The cgroups of a killed guard are removed by its successor, and here there is none.
         let name = blake3::hash(self.path("data").as_os_str().as_encoded_bytes()).to_hex();
         for root in ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"] {
             let base = Path::new(root).join(format!("muster-{}", &name[..16]));

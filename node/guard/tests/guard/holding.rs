@@ -1,4 +1,4 @@
-//! Tasks that hold something for others of their slot, and outlive a kill by as long as it takes to let go of it.
+//! Tasks that hold a resource for other tasks of their slot, and outlive a kill for as long as they need to release it.
 
 use std::sync::atomic::Ordering;
 
@@ -28,7 +28,7 @@ pub fn trials() -> Vec<Trial> {
     ]
 }
 
-/// What ends everything.
+/// A fault that terminates all tasks.
 type Fault = fn(&mut Host) -> TestResult;
 
 const FAULTS: [(&str, Fault); 3] = [
@@ -81,11 +81,11 @@ fn holds_until(fault: Fault) -> TestResult {
     eventually("nobody is left", || (!runs(holder) && !runs(user)).then_some(()))
 }
 
-/// Says that the task is ready.
+/// Reports that the task is ready.
 const READY: &str = "python3 -c 'import os, socket; s = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM); \
     s.sendto(b\"READY=1\", \"\\0\" + os.environ[\"NOTIFY_SOCKET\"][1:])'";
 
-/// Starts a task that holds something, and returns once it has said so.
+/// Starts a holder, and returns once it has reported that it is ready.
 fn start_holder(host: &mut Host, script: &str, spec: TaskSpec) -> Result<i32, Failed> {
     let spec = TaskSpec { notify: true, release_signal: Some(LET_GO as i32), ..spec };
     let pid =
@@ -95,7 +95,7 @@ fn start_holder(host: &mut Host, script: &str, spec: TaskSpec) -> Result<i32, Fa
     Ok(pid)
 }
 
-/// The time of the stop was used up by those before it.
+/// The holder can still flush its data after the tasks before it have used up the grace period.
 fn what_is_held_is_written() -> TestResult {
     let mut host = Host::start()?;
     let written = host.path("written");
@@ -112,7 +112,7 @@ fn what_is_held_is_written() -> TestResult {
     Ok(())
 }
 
-/// They see it still, but nobody would let go of it in time. Only then is cleaned up.
+/// Its users still see the resource, but no process would release it in time. The clean-up runs only after they have exited.
 fn who_uses_what_is_held_ends_with_its_holder() -> TestResult {
     let mut host = Host::start()?;
     let argv = ["/bin/sh", "-c", "exit 0"].map(str::to_owned).to_vec();
@@ -132,7 +132,7 @@ fn who_uses_what_is_held_ends_with_its_holder() -> TestResult {
     Ok(())
 }
 
-/// It may be busy with the kernel, which goes on with what it was told.
+/// The holder may be in a system call that the kernel will still complete.
 fn a_holder_without_its_init_is_waited_for() -> TestResult {
     let mut host = Host::start()?;
     let script = format!("trap '' PWR TERM; {READY}; while :; do sleep 0.01; done");
@@ -143,7 +143,7 @@ fn a_holder_without_its_init_is_waited_for() -> TestResult {
     Ok(())
 }
 
-/// What it was to hold may be in use by others, for ever.
+/// If the holder never became ready, others may be using the resource indefinitely.
 fn only_who_holds_something_is_cleaned_up_after() -> TestResult {
     let mut host = Host::start()?;
     let cleaned = host.path("cleaned");

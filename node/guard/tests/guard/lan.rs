@@ -1,4 +1,4 @@
-//! What the holder of an address asks of the kernel, in a network namespace of the test's own.
+//! The system calls of a virtual IP holder, tested in a separate network namespace.
 
 use std::os::fd::OwnedFd;
 use std::process::Command;
@@ -18,7 +18,7 @@ pub fn trials() -> Vec<Trial> {
     ]
 }
 
-/// On a thread of its own, which is all that enters the namespace.
+/// Runs the test on a separate thread, which alone enters the namespace.
 fn apart(test: fn() -> TestResult) -> TestResult {
     let thread = std::thread::spawn(move || {
         let is_up =

@@ -1,4 +1,4 @@
-//! The moment at which a lease ends, and who waits for it.
+//! The exact time at which a lease expires, and the processes that wait for it.
 
 use std::sync::atomic::Ordering;
 
@@ -18,15 +18,15 @@ pub fn trials() -> Vec<Trial> {
     ]
 }
 
-/// Inits kill 5 ms before their timer, and the timer is early by as much as a clock may be slewed in one period: a tenth.
+/// Inits kill 5 ms before their timer, and the timer is early by the possible clock slew in one period: a tenth.
 const EARLY_MS: u32 = 5 + HEARTBEAT_MS / 10;
 /// For a guard that sends two heartbeats late.
 const SLACK_MS: u32 = 2 * HEARTBEAT_MS / 10;
 
-/// Of nearly a second, in hundredths of one.
+/// The limit on a process's CPU time in nearly a second, in hundredths of a second.
 const BUSY: u32 = 40;
 
-/// Timers that are early by a tenth of the *lease* would make of 19 lost acks in a row 17.
+/// Timers that were early by a tenth of the *lease* would tolerate only 17 consecutive lost acks instead of 19.
 fn a_lease_without_acks_lasts_to_its_end() -> TestResult {
     let mut host = Host::start()?;
     host.open_session()?;
@@ -60,7 +60,7 @@ fn a_lease_without_acks_lasts_to_its_end() -> TestResult {
     let least_ms = TTL_MS - KILL_BUDGET_MS - HEARTBEAT_MS - EARLY_MS - SLACK_MS;
     let lived_ms = at_boottime_ns.saturating_sub(since_ns) / MS;
     assert!(lived_ms >= u64::from(least_ms), "killed after {lived_ms} ms, {least_ms} ms were sure");
-    // Nobody turns round and round meanwhile: at this priority it would keep others from the processor.
+    // No process may busy-wait meanwhile: at this priority it would starve others of CPU time.
     let busiest =
         worked().into_iter().zip(worked_before).map(|(now, before)| now.saturating_sub(before)).max();
     assert!(busiest < Some(BUSY), "{busiest:?} hundredths of a second");

@@ -1,4 +1,4 @@
-//! What tasks write: rotated, and never a reason to wait.
+//! Task logs: they are rotated, and never block a task.
 
 use libtest_mimic::Trial;
 use muster_guard::protocol::{Binding, Event, ExitHow, LogSpec, Reply, Request, TaskSpec};
@@ -18,7 +18,7 @@ fn logs_are_rotated() -> TestResult {
     let mut host = Host::start()?;
     let path = host.path("data/logs/web/0/main.log");
     let log = LogSpec { path: path.display().to_string(), max_bytes: 10_000, keep: 2 };
-    // Slowly enough that nothing is dropped: a pipe holds less than this writes in all.
+    // Slowly enough that nothing is dropped: the total output exceeds the capacity of a pipe.
     let script = "i=0; while [ $i -lt 60 ]; do i=$((i+1)); printf '%0999d\\n' $i; sleep 0.005; done";
     let order = host.order("web", 3, Binding::Free, TaskSpec { log: Some(log), ..shell(script) });
     host.start_task(order)?;
@@ -35,7 +35,7 @@ fn logs_are_rotated() -> TestResult {
 
 fn a_stalled_log_drops_and_never_blocks() -> TestResult {
     let mut host = Host::start()?;
-    // Opening a FIFO that nobody reads blocks, as a disk that stalls does.
+    // Opening a FIFO without a reader blocks, like a stalled disk.
     let path = host.path("stalled.log");
     nix::unistd::mkfifo(&path, nix::sys::stat::Mode::from_bits_truncate(0o666))?;
     let log = LogSpec { path: path.display().to_string(), max_bytes: 1 << 20, keep: 1 };

@@ -1,4 +1,4 @@
-//! The guard as real processes: this test binary starts itself as the guard.
+//! Tests of the guard as real processes: this test binary starts itself as the guard.
 
 #![expect(clippy::disallowed_methods, reason = "these tests start real processes and wait in real time")]
 
@@ -32,7 +32,7 @@ use std::process::ExitCode;
 
 use libtest_mimic::{Arguments, Trial};
 
-/// So many tests at most, of those that wait.
+/// The maximum number of concurrent tests, among those that mainly wait.
 const AT_ONCE: usize = 4;
 
 fn main() -> ExitCode {

@@ -28,12 +28,12 @@ fn missing_paths_are_told_by_their_bits() -> TestResult {
     assert_eq!(host.call(look(&paths))?, Reply::Checked { how: Some(ExitHow::Code(0b1010)) });
     let refused = host.call(look(&[]));
     assert!(format!("{refused:?}").contains("BadSpec"), "{refused:?}");
-    // It is no task: nobody hears of it.
+    // A probe is not a task, and is not listed.
     assert_eq!(host.call(Request::ListTasks)?, Reply::Tasks(Vec::new()));
     Ok(())
 }
 
-/// Unmounted with its test, whatever that comes to.
+/// Unmounted at the end of its test, regardless of the result.
 struct Mounted(PathBuf);
 
 impl Mounted {
@@ -46,15 +46,15 @@ impl Mounted {
 
 impl Drop for Mounted {
     fn drop(&mut self) {
-        // The test may have done it.
+        // The test may have unmounted it already.
         let _gone = umount2(&self.0, MntFlags::MNT_DETACH);
     }
 }
 
-/// As at a shutdown, which unmounts what nobody uses before the guard has ended its tasks.
+/// Simulates a shutdown, which unmounts unused file systems before the guard has stopped its tasks.
 fn what_a_task_needs_stays_mounted() -> TestResult {
     let mut host = Host::start()?;
-    // As systemd has it: what is unmounted on the host is unmounted in the namespaces of tasks.
+    // As under systemd, an unmount on the host propagates to the namespaces of tasks.
     let outer = Mounted::at(&host.path("outer"))?;
     mount(None::<&str>, &outer.0, None::<&str>, MsFlags::MS_SHARED, None::<&str>)?;
     let inner = Mounted::at(&outer.0.join("inner"))?;

@@ -1,4 +1,4 @@
-//! Tasks that say themselves when they are ready.
+//! Tasks that report their own readiness.
 
 use libtest_mimic::Trial;
 use muster_guard::protocol::{Binding, Event, ExitHow, Reply, Request, TaskSpec};
@@ -22,7 +22,7 @@ pub fn trials() -> Vec<Trial> {
 fn a_task_says_when_it_is_ready() -> TestResult {
     let mut host = Host::start()?;
     let go_on = host.path("go-on");
-    // What systemd-notify does, which is not everywhere.
+    // Equivalent to systemd-notify, which is not installed everywhere.
     let script = format!(
         "while [ ! -e {} ]; do sleep 0.01; done; exec python3 -c 'import os, socket, time; \
          s = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM); \
@@ -33,7 +33,7 @@ fn a_task_says_when_it_is_ready() -> TestResult {
     host.start_task(order)?;
     let ask = Request::IsReady { slot: slot("web"), task: task_name() };
     assert_eq!(host.call(ask.clone())?, Reply::Ready(false));
-    // Who listens may be killed, by the task perhaps with all else that it can see.
+    // The listener may be killed, for example by a task that kills every process that it can see.
     let listening = descendants(host.pid(), "muster-check")[0];
     signal(listening, Signal::SIGKILL);
     eventually("another process listens", || {
@@ -43,8 +43,7 @@ fn a_task_says_when_it_is_ready() -> TestResult {
     eventually("it is ready", || (host.call(ask.clone()).ok()? == Reply::Ready(true)).then_some(()))
 }
 
-/// Whoever closes the last descriptor of a connection that lingers waits until its data has arrived, or for as long as it may
-/// linger.
+/// Closing the last descriptor of a lingering connection blocks until its data is delivered or the linger time expires.
 const SENDS_WHAT_LINGERS: &str = r#"
 import array, fcntl, os, signal, socket, struct, termios, time
 signal.signal(signal.SIGUSR1, lambda *_: os._exit(7))
@@ -74,7 +73,7 @@ fn a_descriptor_that_lingers_holds_no_init_up() -> TestResult {
     let directory = Some(host.path("").display().to_string());
     let spec = TaskSpec { argv, directory, notify: true, ..TaskSpec::default() };
     host.start_task(host.order("web", 3, Binding::Free, spec))?;
-    // Nobody receives it before its sender has closed it.
+    // The descriptor must not be received before its sender has closed it.
     let family = ["muster-init", "muster-check"].map(|name| descendants(host.pid(), name)).concat();
     family.iter().for_each(|pid| signal(*pid, Signal::SIGSTOP));
     std::fs::write(host.path("go-on"), "")?;

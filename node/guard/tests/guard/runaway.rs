@@ -1,4 +1,4 @@
-//! A host on which a real-time task of somebody else's never lets go of a processor.
+//! A host on which an unrelated real-time process never yields a CPU.
 
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::Ordering;
@@ -20,7 +20,7 @@ pub fn trials() -> Vec<Trial> {
 
 /// Just below the guard's.
 const PRIORITY: &str = "98";
-/// It ends by itself after so many seconds of the processor's time, whatever becomes of the test.
+/// It exits after this many seconds of CPU time, regardless of the test's outcome.
 const SECONDS: u32 = 6;
 
 struct Runaway(Child);
@@ -36,7 +36,7 @@ impl Runaway {
 
 impl Drop for Runaway {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // It may have exited already.
         let _ended = self.0.kill();
         let _reaped = self.0.wait();
     }

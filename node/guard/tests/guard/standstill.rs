@@ -1,4 +1,4 @@
-//! A host that stands still for longer than the lease while its clocks go on, as a suspended or frozen one does.
+//! A host that stalls for longer than the lease while its clocks keep running, as a suspended or frozen one does.
 
 use std::path::PathBuf;
 
@@ -13,7 +13,7 @@ pub fn trials() -> Vec<Trial> {
     vec![alone("who_stood_still_ends_at_once", true, who_stood_still_ends_at_once)]
 }
 
-/// The freezer of cgroup v1: no signal reaches what it holds, not even SIGKILL.
+/// The cgroup v1 freezer: no signal reaches a frozen process, not even SIGKILL.
 struct Freezer(PathBuf);
 
 impl Freezer {
@@ -22,7 +22,7 @@ impl Freezer {
         std::fs::create_dir(&group).ok().map(|()| Self(group))
     }
 
-    /// Takes in a process and all below it.
+    /// Adds a process and all its descendants.
     fn take(&self, pid: i32) -> TestResult {
         std::fs::write(self.0.join("cgroup.procs"), pid.to_string())?;
         let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?;
@@ -42,7 +42,7 @@ impl Drop for Freezer {
         self.turn("THAWED").ok();
         eventually("it holds nobody any more", || {
             for pid in std::fs::read_to_string(self.0.join("cgroup.procs")).ok()?.lines() {
-                // It may have ended just now.
+                // It may have just exited.
                 std::fs::write("/sys/fs/cgroup/freezer/cgroup.procs", pid).ok();
             }
             std::fs::remove_dir(&self.0).ok()

@@ -1,4 +1,4 @@
-//! Starting tasks: what they get, and what is refused.
+//! Starting tasks: their environment, and the starts that are refused.
 
 use std::time::{Duration, Instant};
 
@@ -116,7 +116,7 @@ fn what_can_not_start_says_why() -> TestResult {
     Ok(())
 }
 
-/// Runs a script to its end and returns what it wrote.
+/// Runs a script to completion and returns its output.
 fn output_of(host: &mut Host, spec: TaskSpec) -> Result<String, libtest_mimic::Failed> {
     let path = host.path("data/logs/out.log");
     let log = LogSpec { path: path.display().to_string(), max_bytes: 1 << 20, keep: 1 };
@@ -147,7 +147,7 @@ fn a_task_gets_what_its_spec_says() -> TestResult {
     let user = nix::unistd::User::from_uid(nix::unistd::geteuid())?.ok_or("no such user")?;
     let first = format!("b c {} of a file", user.dir.display());
     let ignored = lines.remove(5).strip_prefix("SigIgn:\t").ok_or("no signals")?;
-    // The C library keeps these two for itself, and has them ignored by whatever it spawns.
+    // The C library reserves these two signals, and they are ignored in the processes that it spawns.
     let of_libc = (1 << (32 - 1)) | (1 << (33 - 1));
     assert_eq!(u64::from_str_radix(ignored, 16)? & !of_libc, 0, "{output}");
     // Only the standard descriptors (and the one that `ls` itself opens) are open.
@@ -155,7 +155,7 @@ fn a_task_gets_what_its_spec_says() -> TestResult {
     Ok(())
 }
 
-/// The process id in a stale file is not that of its next life, nor of a process beside it.
+/// The process ID in a stale PID file must not match the restarted task or one of its other processes.
 fn process_ids_begin_anew_nowhere() -> TestResult {
     let mut host = Host::start()?;
     let mut pids = || -> Result<i32, libtest_mimic::Failed> {
@@ -180,7 +180,7 @@ fn a_task_runs_as_its_user() -> TestResult {
     Ok(())
 }
 
-/// `CAP_NET_BIND_SERVICE` and nothing else, also for what it executes.
+/// Only `CAP_NET_BIND_SERVICE` is granted, also to the programs that the task executes.
 fn a_user_may_open_low_ports_and_no_more() -> TestResult {
     let mut host = Host::start()?;
     let look = "grep -h -e CapEff -e CapPrm /proc/self/status";
@@ -202,7 +202,7 @@ fn a_task_gets_ordinary_priority_back() -> TestResult {
         let order = host.order("web", 3, Binding::Free, shell("exec sleep 1000"));
         host.start_task(order)?
     };
-    // Ordinary is what the guard itself was started with.
+    // The ordinary priority is the one that the guard itself was started with.
     let [nice, priority, policy] = scheduling(i32::try_from(std::process::id())?)?;
     let nice = (nice.parse::<i32>()? + 5).min(19).to_string();
     assert_eq!(scheduling(pid)?, [nice, priority, policy]);
@@ -210,9 +210,9 @@ fn a_task_gets_ordinary_priority_back() -> TestResult {
     Ok(())
 }
 
-/// The session's key and the environments of tasks are in there, which a core dump would show to others.
+/// The memory contains the session's key and the environments of tasks, which a core dump would expose.
 fn nobody_looks_into_the_memory_of_the_family() -> TestResult {
-    // Who has this right looks into everything.
+    // A process with this capability can inspect any other.
     let without_right = ["setpriv", "--bounding-set=-sys_ptrace"];
     let mut host = Host::start_through(without_right.map(str::to_owned).to_vec())?;
     let order = host.order("web", 3, Binding::Free, shell("exec sleep 1000"));
@@ -232,7 +232,7 @@ fn nobody_looks_into_the_memory_of_the_family() -> TestResult {
 fn who_reads_late_misses_nothing() -> TestResult {
     let mut host = Host::start()?;
     let agent = host.agent.as_mut().ok_or("no agent")?;
-    // More than fits between the two.
+    // More than the socket can buffer.
     for _ in 0..2000 {
         agent.send(Request::LeaseStatus)?;
     }
@@ -240,7 +240,7 @@ fn who_reads_late_misses_nothing() -> TestResult {
     Ok(())
 }
 
-/// A namespace dies by the hand of its first process: on a busy host too.
+/// A PID namespace is killed by the exit of its first process, which must get CPU time on a busy host too.
 fn an_init_has_the_priority_of_its_guard() -> TestResult {
     let mut host = Host::start()?;
     let log = LogSpec { path: host.path("log").display().to_string(), max_bytes: 1 << 20, keep: 1 };
@@ -257,7 +257,7 @@ fn an_init_has_the_priority_of_its_guard() -> TestResult {
     Ok(())
 }
 
-/// Whoever waits for a page of its program can't kill.
+/// A process that waits for a page of its program cannot kill its task.
 fn the_family_is_locked_in_memory() -> TestResult {
     let mut host = Host::start()?;
     let order = host.order("web", 3, Binding::Free, shell("exec sleep 1000"));
@@ -291,7 +291,7 @@ fn the_family_is_known_by_its_names() -> TestResult {
         ("muster-log", "muster: log orders-db/0 main"),
         ("muster-check", "muster: check orders-db/0 main"),
     ] {
-        // It may have been forked just now.
+        // It may have just been forked.
         eventually(name, || (shown(process)? == name).then_some(()))?;
     }
     let cgroups = std::fs::read_to_string(format!("/proc/{pid}/cgroup"))?;
@@ -375,7 +375,7 @@ fn an_orderly_stop_ends_in_a_kill() -> TestResult {
     {
         let order = host.order("web", 3, Binding::Free, shell(&format!("echo up; {script}")));
         let pid = host.start_task(order)?;
-        // The shell may not have got to its trap yet: its own child tells that it has.
+        // The shell may not have set its trap yet; the existence of its child shows that it has.
         eventually("the script got on", || {
             let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).ok()?;
             (!children.is_empty() || script == "sleep 1000").then_some(())

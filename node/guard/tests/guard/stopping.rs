@@ -1,4 +1,4 @@
-//! Orderly stops: whom the signal reaches, who is waited for, and what is told of those that did not end in time.
+//! Graceful stops: which processes are signalled and waited for, and how those that do not exit in time are reported.
 
 use std::path::Path;
 
@@ -25,7 +25,7 @@ pub fn trials() -> Vec<Trial> {
     ]
 }
 
-/// A start script without `exec`: the server behind it needs a moment to write its data.
+/// A start script without `exec`, whose server needs a moment to write its data.
 fn server(directory: &Path, on_term: &str) -> TaskSpec {
     let (up, saved) = (directory.join("up"), directory.join("saved"));
     let server = directory.join("server");
@@ -38,14 +38,14 @@ fn server(directory: &Path, on_term: &str) -> TaskSpec {
 
 fn start(host: &mut Host, spec: TaskSpec) -> TestResult {
     let up = host.path("up");
-    // Of a former start.
+    // Left by a previous start.
     std::fs::remove_file(&up).ok();
     let order = host.order("db", 3, Binding::Free, spec);
     host.start_task(order)?;
     eventually("the server is up", || up.exists().then_some(()))
 }
 
-/// How the main process ended, and what had to be killed.
+/// Returns how the main process exited, and the processes that had to be killed.
 fn stop(host: &mut Host, grace_ms: u64) -> Result<(ExitHow, Option<String>), Failed> {
     host.call(Request::StopTask { slot: slot("db"), task: task_name(), grace_ms })?;
     match host.wait_for_event(|event| matches!(event, Event::TaskExited { .. }))? {

@@ -1,4 +1,4 @@
-//! What systemd hears of its guard: when to wait for it, and when to kill it.
+//! The guard's notifications to systemd, which determine when systemd waits for it and when it kills it.
 
 use std::os::unix::net::UnixDatagram;
 
@@ -35,7 +35,7 @@ fn systemd_hears_how_its_guard_is() -> TestResult {
         let count = socket.recv(&mut said)?;
         Ok(String::from_utf8_lossy(&said[..count]).into_owned())
     };
-    // With cgroups it would take the one that it is in for its own, as systemd gives it one.
+    // With cgroups, the guard would treat its current cgroup as its own, because systemd delegates one to it.
     let script = format!("umount -l -a -t cgroup2; NOTIFY_SOCKET={} exec \"$@\"", path.display());
     let wrapper = ["unshare", "-m", "/bin/sh", "-c", &script, "sh"].map(str::to_owned).to_vec();
     let mut host = Host::start_through(wrapper)?;

@@ -1,4 +1,4 @@
-//! What waits for a file system that does not answer can't be killed: it holds up nobody but who asked for it.
+//! A process that waits for an unresponsive file system cannot be killed. It must block only the request that started it.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -24,7 +24,7 @@ pub fn trials() -> Vec<Trial> {
     ]
 }
 
-/// A file system that takes each question and answers none, as one on a server that is gone.
+/// A file system that accepts every request and responds to none, like one whose server is down.
 struct Unanswering {
     mounted: PathBuf,
 }
@@ -39,13 +39,13 @@ impl Unanswering {
         let file_system = Self { mounted };
         let mut question = vec![0; 1 << 17];
         let _greeting = device.read(&mut question)?;
-        // linux/fuse.h: length, error, the greeting's own number; version 7.22, sizes.
+        // linux/fuse.h: length, error, the ID of the init request; version 7.22, sizes.
         let (length, version) = ([40_u32, 0], [7_u32, 22, 4096, 0, 0, 4096]);
         let mut answer: Vec<u8> = length.iter().flat_map(|word| word.to_ne_bytes()).collect();
         answer.extend_from_slice(&question[8..16]);
         answer.extend(version.iter().flat_map(|word| word.to_ne_bytes()));
         device.write_all(&answer)?;
-        // Who has asked can't be killed any more. The end of the file system ends this.
+        // Once its request has been read, a process can no longer be killed. This thread exits when the file system is removed.
         std::thread::spawn(move || while device.read(&mut question).is_ok() {});
         Ok(file_system)
     }
@@ -100,7 +100,7 @@ fn a_clean_up_that_hangs() -> TestResult {
     assert!(failure.contains("was killed but has not exited"), "{failure}");
     let init = parent_of(stuck)?;
     assert!(descendants(host.pid(), "muster-init").contains(&init), "the guard does not wait for it");
-    // Even if it has to, since somebody ended the init, that takes no time from the lease.
+    // Even if the guard has to wait for it, because the init was killed, lease renewals are not delayed.
     signal(init, Signal::SIGKILL);
     eventually("it is the guard's own", || (parent_of(stuck).ok()? == host.pid()).then_some(()))?;
     let (sent, busy) = (host.voter.heartbeats.load(Ordering::Relaxed), processor_time(host.pid())?);

@@ -54,7 +54,7 @@ fn an_upgrade_keeps_tasks_lease_and_connections() -> TestResult {
         assert_eq!(host.call(Request::Reload { exe: own_exe() })?, Reply::Ok);
         assert_eq!(host.phase()?, LeasePhase::Valid);
     }
-    // The kernel's list of what it waits for is one that comes and goes.
+    // One extra descriptor is allowed for the epoll set, which is closed and rebuilt.
     let files_now = open_files(host.pid());
     assert!(files > 0 && files_now <= files + 1, "{files} files were open, {files_now} are");
     assert_eq!(host.prepare()?.guard_boot, boot);
@@ -64,10 +64,10 @@ fn an_upgrade_keeps_tasks_lease_and_connections() -> TestResult {
     })?;
     assert!(runs(pid) && runs(free));
     assert!(host.voter.heartbeats.load(Ordering::Relaxed) > sent + 10);
-    // Orders still reach inits that the binary before had started.
+    // Requests still reach inits that the previous binary started.
     host.call(Request::StopTask { slot: slot("free"), task: task_name(), grace_ms: 5000 })?;
     eventually("it stopped", || (!runs(free)).then_some(()))?;
-    // And the end of the lease still kills.
+    // The expiry of the lease still kills tasks.
     host.voter.acks.store(false, Ordering::Relaxed);
     host.wait_for_phase(LeasePhase::Lapsed)?;
     assert_dead(pid, "the lease has lapsed");
@@ -93,7 +93,7 @@ fn resumed(pid: i32) -> bool {
     arguments.contains("--resume")
 }
 
-/// The guard goes on as before, and hears signals as before.
+/// The guard keeps running, and still handles signals.
 fn a_binary_that_vanishes_after_its_trial() -> TestResult {
     let mut host = Host::start()?;
     host.open_session()?;
@@ -132,7 +132,7 @@ fn who_asks_for_an_upgrade_hears_its_outcome() -> TestResult {
     let ask = || Command::new(own_exe()).args(["guard", "--upgrade", "--run-dir"]).arg(&run_dir).status();
     assert!(ask()?.success());
     assert!(resumed(host.pid()));
-    // The agent is still the agent.
+    // The connection is still registered as the agent's.
     host.prepare()?;
     let order =
         host.order("web", 3, Binding::Free, shell("trap '' TERM; echo > ready; while :; do sleep 1; done"));
@@ -209,7 +209,7 @@ fn a_family_of_seven_tasks_is_small() -> TestResult {
     eventually("each log has its process", || (named("muster-log").len() == 7).then_some(()))?;
     let names = ["muster-shim", "muster-init", "muster-log", "muster-check", &host.own_name()];
     let family: Vec<i32> = names.into_iter().flat_map(named).collect();
-    // The four that hang on the lease have a process for checks and commands.
+    // The four tasks that are bound to the lease have a process for checks and commands.
     assert_eq!(family.len(), 1 + 2 + 7 + 7 + 4);
     let figure = |pid: i32, name: &str| -> u64 {
         let text = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap_or_default();
@@ -218,7 +218,7 @@ fn a_family_of_seven_tasks_is_small() -> TestResult {
     };
     let sum = |name: &str| family.iter().map(|pid| figure(*pid, name)).sum::<u64>();
     println!("a family of seven tasks: RSS {} KiB, PSS {} KiB", sum("Rss:"), sum("Pss:"));
-    // What they share with each other counts once: a build for tests has several times the code of a release.
+    // Shared pages count once, because a test build has several times the code of a release.
     assert!(sum("Pss:") > 0 && sum("Pss:") < 12 * 1024);
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! A voter in a thread, whose answers a test decides.
+//! A fake voter on a thread, whose responses the test controls.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, UdpSocket};
@@ -13,11 +13,11 @@ use muster_core::lease::{Ack, Answer, Closed, Membership, VoterAddresses, VoterL
 use muster_guard::datagram::{self, DATAGRAM_BYTES_MAX, FromGuard};
 use muster_guard::key::SessionKey;
 
-/// A voter that acks, or doesn't.
+/// A voter whose acks can be switched off.
 pub struct Voter {
     pub address: SocketAddr,
     pub acks: Arc<AtomicBool>,
-    /// Answers `Closed` to everything.
+    /// Responds to every datagram with `Closed`.
     pub closed: Arc<AtomicBool>,
     pub release: Arc<AtomicBool>,
     pub heartbeats: Arc<AtomicU64>,

@@ -140,7 +140,7 @@ fn in_a_slot_run_different_tasks_of_one_generation() {
     assert_eq!(tasks.may_start(&order("web", "main", 6)), revoked);
 }
 
-/// The inventory tells the cluster what a reconnecting host is still running.
+/// The inventory reports to the cluster the slots that a reconnecting host is still running.
 #[test]
 fn the_inventory_names_each_slot_once() {
     let (mut free, mut ended) = (task("web", 3), task("job", 4));

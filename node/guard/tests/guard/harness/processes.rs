@@ -1,4 +1,4 @@
-//! A look at processes from outside.
+//! Inspects processes through `/proc`.
 
 use libtest_mimic::Failed;
 
@@ -6,7 +6,7 @@ pub fn signal(pid: i32, signal: nix::sys::signal::Signal) {
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), signal).expect("the process can be signalled");
 }
 
-/// Whether the process runs: zombies don't.
+/// Whether the process is running; a zombie is not.
 pub fn runs(pid: i32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit_once(')').is_some_and(|(_, rest)| !rest.trim_start().starts_with(['Z', 'X']))
@@ -17,7 +17,7 @@ fn stat<const N: usize>(pid: i32, numbers: [usize; N]) -> Result<[String; N], Fa
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
     let fields: Vec<_> =
         stat.rsplit_once(") ").map(|(_, rest)| rest.split(' ').collect()).unwrap_or_default();
-    // They are counted from one, and what follows the name is number three.
+    // Fields are numbered from one, and the first field after the name is number three.
     Ok(numbers.map(|number| fields[number - 3].to_owned()))
 }
 
@@ -32,7 +32,7 @@ pub fn scheduling(pid: i32) -> Result<[String; 3], Failed> {
     stat(pid, [19, 40, 41])
 }
 
-/// How long the process has had a processor, in hundredths of a second.
+/// The CPU time of the process, in hundredths of a second.
 pub fn processor_time(pid: i32) -> Result<u32, Failed> {
     let [user, system] = stat(pid, [14, 15])?;
     Ok(user.parse::<u32>()? + system.parse::<u32>()?)

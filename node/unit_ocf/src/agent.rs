@@ -8,7 +8,7 @@ use roxmltree::{Document, Node, ParsingOptions};
 
 use crate::unit::values;
 
-/// Where agents are, below a folder for each of their providers.
+/// The OCF root directory, below which each provider has a directory of agents.
 pub const ROOT: &str = "/usr/lib/ocf";
 
 /// Parameters that the agents' shell library reads, and that no agent lists in its meta-data.
@@ -21,62 +21,56 @@ pub fn path_of(agent: &str) -> PathBuf {
     PathBuf::from(ROOT).join("resource.d").join(provider).join(kind)
 }
 
-/// What an agent says of itself.
+/// The meta-data of an agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MetaData {
-    /// What it takes.
     pub parameters: Vec<Parameter>,
-    /// What it does.
     pub actions: Vec<Action>,
 }
 
-/// Something that an agent takes.
+/// A parameter of an agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Parameter {
-    /// Its name.
     pub name: String,
-    /// Whether it has to be there.
     pub is_required: bool,
 }
 
-/// Something that an agent does.
+/// An action of an agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Action {
-    /// Its name.
     pub name: String,
-    /// How long it may take.
+    /// The advised timeout.
     pub timeout: Option<Duration>,
-    /// How often it is to be done.
+    /// The advised interval.
     pub interval: Option<Duration>,
 }
 
-/// What is wrong with meta-data, or with the parameters for an agent.
+/// An error in meta-data, or in the parameters for an agent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Misfit {
-    /// It is no XML.
+    /// The meta-data is not valid XML.
     #[error("cannot read its meta-data: {0}")]
     Unreadable(String),
     /// There is no such parameter.
     #[error("it has no parameter '{name}'; its parameters are: {known}")]
     Unknown {
-        /// Which.
         name: String,
-        /// Those that there are.
+        /// The parameters that the agent has.
         known: String,
     },
-    /// One is missing.
+    /// A required parameter is missing.
     #[error("it requires the parameter '{0}'")]
     Missing(String),
 }
 
 impl MetaData {
-    /// Reads what an agent answers to `meta-data`.
+    /// Parses the output of an agent's `meta-data` action.
     ///
     /// # Errors
     /// [`Misfit::Unreadable`].
     pub fn parse(text: &str) -> Result<Self, Misfit> {
         let options = ParsingOptions { allow_dtd: true, ..ParsingOptions::default() };
-        // Some say more than that.
+        // Some agents print other text around the XML.
         let text = text.get(text.find('<').unwrap_or_default()..).unwrap_or_default();
         let text = text.rfind('>').and_then(|end| text.get(..=end)).unwrap_or_default();
         let document = Document::parse_with_options(text, options);
@@ -96,10 +90,10 @@ impl MetaData {
         Ok(Self { parameters: parameters.collect(), actions: actions.collect() })
     }
 
-    /// Whether it takes these parameters.
+    /// Checks that the agent accepts these parameters.
     ///
     /// # Errors
-    /// The first that it does not know, or needs and has not got.
+    /// The first parameter that is unknown, or required and missing.
     pub fn check<'a>(&self, given: impl IntoIterator<Item = &'a str>) -> Result<(), Misfit> {
         let given: Vec<&str> = given.into_iter().collect();
         let is_known =
@@ -115,7 +109,7 @@ impl MetaData {
         }
     }
 
-    /// What it says of an action; of several with one name, as for roles, the first.
+    /// The action with this name. Of several, as for different roles, the first is returned.
     #[must_use]
     pub fn action(&self, name: &str) -> Option<&Action> {
         self.actions.iter().find(|action| action.name == name)

@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 
 use super::load::{FOLDERS, find_in, is_mask};
 
-/// There while systemd runs the host.
+/// Exists while systemd manages the host.
 pub(super) const RUNS: &str = "run/systemd/system";
-/// There is a link for each unit that is active.
+/// Contains a link for each active unit.
 const ACTIVE: &str = "run/systemd/units";
-/// In a folder with one of these endings are links to what is started by itself.
+/// Directories with these suffixes contain links to the units that start automatically.
 const WANTED: [&str; 3] = ["wants", "requires", "upholds"];
 
-/// Whether systemd runs the unit, or would start it by itself.
+/// Whether systemd runs the unit, or would start it automatically.
 #[must_use]
 pub fn is_claimed(unit: &str) -> bool {
     is_claimed_below(Path::new("/"), unit)
@@ -56,7 +56,7 @@ fn claim_below(root: &Path, unit: &str) -> Option<Claim> {
     names.iter().any(is_enabled).then_some(Claim::Enabled)
 }
 
-/// The unit itself, and those that start it when something happens, if they are switched on.
+/// The unit itself, and the socket, timer and path units that activate it if they are enabled.
 fn starters(name: &str) -> [String; 4] {
     let bare = name.strip_suffix(".service").unwrap_or(name);
     ["service", "socket", "timer", "path"].map(|ending| format!("{bare}.{ending}"))

@@ -2,13 +2,13 @@
 
 use super::syntax::{Word, words};
 
-/// What may stand before a program and says how it is run.
+/// The prefixes that control how a program is run.
 pub const PREFIXES: [char; 6] = ['@', '-', ':', '+', '!', '|'];
 
 /// A part of a word.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Piece {
-    /// As it stands.
+    /// Literal text.
     Text(String),
     /// `${NAME}`: its value is part of the word.
     Value(String),
@@ -16,24 +16,24 @@ pub enum Piece {
     Words(String),
 }
 
-/// The commands of one value, which has `;` between them.
+/// Splits a value into its commands, which are separated by `;`.
 ///
 /// # Errors
-/// When a quote is open.
+/// If a quote is not closed.
 pub fn commands(value: &str) -> Result<Vec<Vec<Word>>, String> {
     let words = words(value)?;
     let is_end = |word: &Word| !word.is_quoted && word.text == ";";
     Ok(words.split(is_end).filter(|words| !words.is_empty()).map(<[Word]>::to_vec).collect())
 }
 
-/// What stands before the program.
+/// The prefixes of the program.
 #[must_use]
 pub fn prefixes(words: &[Word]) -> &str {
     let typed = words.first().map_or("", |word| word.text.as_str());
     typed.strip_suffix(typed.trim_start_matches(PREFIXES)).unwrap_or_default()
 }
 
-/// How many words are not arguments: with `@` the second one is the program's name for itself.
+/// The number of leading words that are not arguments: with `@`, the second word is `argv[0]`.
 #[must_use]
 pub fn skipped(words: &[Word]) -> usize {
     if prefixes(words).contains('@') { 2 } else { 1 }
@@ -72,7 +72,7 @@ pub fn split(text: &str) -> Vec<Piece> {
     if pieces.is_empty() { vec![Piece::Text(String::new())] } else { pieces }
 }
 
-/// The words that this one becomes, if every variable is known.
+/// Expands a word into words, if every variable is known.
 pub fn plain<'a>(word: &[Piece], known: impl Fn(&String) -> Option<&'a str>) -> Option<Vec<String>> {
     let mut text = String::new();
     for piece in word {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Where units are, what counts most first (systemd.unit(5)).
+/// The unit search path, highest precedence first (systemd.unit(5)).
 pub(super) const FOLDERS: [&str; 10] = [
     "/etc/systemd/system.control",
     "/run/systemd/system.control",
@@ -18,20 +18,20 @@ pub(super) const FOLDERS: [&str; 10] = [
     "/run/systemd/generator.late",
 ];
 
-/// A unit as it is found.
+/// A unit and its files.
 #[derive(Clone, Debug)]
 pub struct Found {
-    /// Its name, with its ending and the instance of a template.
+    /// Its name, with its suffix and the instance of a template.
     pub name: String,
-    /// Its file, and after it what changes it.
+    /// Its file, followed by its drop-ins.
     pub files: Vec<(PathBuf, String)>,
 }
 
-/// The unit of a file, or of a name as `systemctl` takes it. One that is masked is found behind its mask: that keeps systemd from
-/// it, and nobody else.
+/// Finds a unit by its file, or by a name as `systemctl` accepts it. A masked unit is found behind its mask, which applies only
+/// to systemd.
 ///
 /// # Errors
-/// When there is none, or it can't be read.
+/// If there is no such unit, or it cannot be read.
 pub fn find(unit: &str) -> io::Result<Found> {
     find_in(unit, &FOLDERS.map(PathBuf::from))
 }
@@ -48,7 +48,7 @@ pub(super) fn find_in(unit: &str, folders: &[PathBuf]) -> io::Result<Found> {
     let main = main
         .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "no such file or unit exists on this host"))?;
     let mut files = vec![(main.clone(), read_text(&main)?)];
-    // By another name it is the same unit, and what changes it may be with either.
+    // An alias is the same unit, and its drop-ins may be under either name.
     let real = main.canonicalize()?.file_name().map(|name| name.to_string_lossy().into_owned());
     let is_unit = |real: &String| Path::new(real).extension() == Path::new(&name).extension();
     let real = real.filter(|real| !is_file && !real.contains('@') && is_unit(real) && !names.contains(real));
@@ -106,13 +106,13 @@ fn template_of(name: &str) -> Option<String> {
     (!instance.is_empty()).then(|| format!("{prefix}@.{ending}"))
 }
 
-/// Whether a file only says that systemd is to leave the unit alone.
+/// Whether a file masks the unit.
 pub(super) fn is_mask(path: &Path) -> bool {
     path.canonicalize().is_ok_and(|path| path == Path::new("/dev/null"))
         || path.metadata().is_ok_and(|file| file.len() == 0)
 }
 
-/// By their names; of several of one name the one that counts most.
+/// The drop-ins, sorted by name. Of several with the same name, the one with the highest precedence is used.
 fn drop_ins(names: &[String], folders: &[PathBuf]) -> io::Result<Vec<PathBuf>> {
     let mut found: BTreeMap<std::ffi::OsString, PathBuf> = BTreeMap::new();
     for folder in

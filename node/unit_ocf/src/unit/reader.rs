@@ -42,7 +42,7 @@ impl Reader {
         Ok(self.one(key)?.is_some_and(|text| values::truth(&text)))
     }
 
-    /// None: for ever. `default` holds where nothing is said.
+    /// Reads a timeout; `None` means unlimited. `default` applies if the setting is absent.
     pub fn time(&mut self, key: &str, default: Option<Duration>) -> Result<Option<Duration>, Unsupported> {
         match self.one(key)? {
             None => Ok(default),

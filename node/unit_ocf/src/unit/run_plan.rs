@@ -16,62 +16,60 @@ use super::{sandbox, syntax};
 pub use line::Line;
 pub use unsupported::Unsupported;
 
-/// systemd's own, where a unit says nothing.
+/// systemd's default, for a unit that sets none.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(90);
-/// What a unit runs that has nothing to run.
+/// The placeholder programs of a unit that has nothing to run.
 const STAND_INS: [&str; 2] = ["/bin/true", "/usr/bin/true"];
-/// More settings than these nobody reads in a log.
+/// The number of ignored settings that a log line names.
 const MOST_NAMED: usize = 5;
 /// The one capability that can be given to a program.
 const LOW_PORTS: &str = "CAP_NET_BIND_SERVICE";
 
-/// How a unit says that it is up.
+/// How a unit signals that it has started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// It is once its program was executed.
+    /// As soon as its program has been executed.
     Simple,
-    /// Its program says so.
+    /// Its program sends a notification.
     Notify,
-    /// What was started ends, and leaves the program behind.
+    /// The started process exits, and leaves the program running.
     Forking,
-    /// What was started ends, and that is all.
+    /// The started process exits, and nothing keeps running.
     Oneshot,
 }
 
-/// Whom the signal of a stop reaches.
+/// The processes that receive the stop signal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KillMode {
     /// All processes.
     All,
-    /// The main one. What it leaves is killed.
+    /// The main process. The remaining ones are killed.
     Main,
-    /// Nobody: `ExecStop` sees to it.
+    /// No process: `ExecStop` has to stop them.
     Nobody,
 }
 
-/// A directory that is made for the unit's user.
+/// A directory that is created for the unit's user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Directory {
     /// The variable with the paths of all directories of its kind.
     pub variable: &'static str,
-    /// What it is below.
+    /// The parent directory.
     pub base: &'static str,
-    /// Its name there.
+    /// Its path relative to `base`.
     pub name: String,
     /// Its permissions.
     pub mode: u32,
-    /// Whether the next life finds what this one leaves there.
+    /// Whether its contents persist across restarts.
     pub outlasts: bool,
 }
 
-/// A limit of each process; none: without.
+/// A per-process resource limit; `None` means unlimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limit {
     /// The setting.
     pub key: &'static str,
-    /// What holds.
     pub soft: Option<u64>,
-    /// How far a process may raise it.
     pub hard: Option<u64>,
 }
 
@@ -97,7 +95,7 @@ const DIRECTORIES: [(&str, &str, &str, &str); 5] = [
     ("ConfigurationDirectory", "ConfigurationDirectoryMode", "CONFIGURATION_DIRECTORY", "/etc"),
 ];
 
-/// A unit as it can be run.
+/// The commands and settings with which a unit is run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RunPlan {
     pub name: String,
@@ -141,15 +139,15 @@ pub struct RunPlan {
     pub notifies: bool,
     /// `StandardOutput` and `StandardError`, if they name a file.
     pub output: [Option<String>; 2],
-    /// The settings without which it is run.
+    /// The settings that are ignored.
     pub left_out: Vec<String>,
 }
 
 impl RunPlan {
-    /// Reads it. `host`: [`values::of_this_host`].
+    /// Builds the plan of a unit. `host`: [`values::of_this_host`].
     ///
     /// # Errors
-    /// The first setting with which Muster can't run it.
+    /// The first setting that prevents Muster from running the unit.
     pub fn read(found: &Found, host: BTreeMap<char, String>) -> Result<Self, Unsupported> {
         Self::read_with(found, host, true)
     }
@@ -157,7 +155,7 @@ impl RunPlan {
     /// The same. Unless `is_sandboxed`, the sandbox settings are among those that are ignored.
     ///
     /// # Errors
-    /// The first setting with which Muster can't run it.
+    /// The first setting that prevents Muster from running the unit.
     pub fn read_with(
         found: &Found,
         host: BTreeMap<char, String>,
@@ -220,7 +218,7 @@ impl RunPlan {
         Ok(work)
     }
 
-    /// What is run until it is up, with the variables that the unit itself sets.
+    /// The commands that run until the unit has started, with the variables that the unit itself sets expanded.
     pub fn commands(&self) -> impl Iterator<Item = Vec<String>> {
         let lines = self.before.iter().chain(&self.start).chain(&self.after);
         lines.map(move |line| {
@@ -229,13 +227,13 @@ impl RunPlan {
         })
     }
 
-    /// Whether there is something to do for a reload.
+    /// Whether the unit supports a reload.
     #[must_use]
     pub fn reloads(&self) -> bool {
         !self.reload.is_empty() || self.reload_signal.is_some()
     }
 
-    /// The settings without which it is run; of many the first ones.
+    /// The ignored settings, or the first few of many.
     #[must_use]
     pub fn left_out_in_short(&self) -> String {
         match self.left_out.split_at_checked(MOST_NAMED) {
@@ -250,7 +248,7 @@ impl RunPlan {
         }
     }
 
-    /// An old way to write `+` before all commands but the program's.
+    /// Applies `PermissionsStartOnly`, the legacy equivalent of `+` before all commands except the main program's.
     fn have_root_prepare(&mut self) {
         let others =
             [&mut self.before, &mut self.after, &mut self.reload, &mut self.stop, &mut self.after_stop];
@@ -302,7 +300,7 @@ fn output(reader: &mut Reader) -> Result<[Option<String>; 2], Unsupported> {
     Ok([output.filter(is_file), error.filter(is_file)])
 }
 
-/// With whether it reloads at a signal.
+/// Also returns whether the unit reloads on a signal.
 fn kind(reader: &mut Reader) -> Result<(Kind, bool), Unsupported> {
     const KEY: &str = "Type";
     let text = reader.one(KEY)?;
@@ -338,7 +336,7 @@ fn environment(reader: &mut Reader) -> Result<BTreeMap<String, String>, Unsuppor
         let words = syntax::words(&value).map_err(|why| Unsupported::new("Environment", &value, &why))?;
         for word in words {
             let text = reader.expanded("Environment", &word.text)?;
-            // systemd, too, passes over what has no '='.
+            // systemd also skips an entry without '='.
             env.extend(text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned())));
         }
     }
@@ -353,7 +351,7 @@ fn directories(reader: &mut Reader) -> Result<Vec<Directory>, Unsupported> {
         let outlasts = is_preserved || key != "RuntimeDirectory";
         let mode = reader.mode(mode_key)?.unwrap_or(0o755);
         for name in reader.list(key)? {
-            // What stands behind the colon is another name for it.
+            // The part after the colon is an alias.
             let bare = name.split(':').next().unwrap_or_default();
             if bare.is_empty()
                 || bare.starts_with('/')
@@ -385,7 +383,7 @@ fn limits(reader: &mut Reader) -> Result<Vec<Limit>, Unsupported> {
 fn low_ports(reader: &mut Reader) -> Result<bool, Unsupported> {
     let all = reader.list("AmbientCapabilities")?;
     if let Some(other) = all.iter().find(|name| *name != LOW_PORTS) {
-        // It is among what is left out.
+        // Keep it among the ignored settings.
         reader.settings.set_default("Service", "AmbientCapabilities", other);
     }
     Ok(all.iter().any(|name| name == LOW_PORTS))

@@ -12,15 +12,15 @@ const ALIASES: [(&str, &[&str]); 4] = [
     ("InaccessibleDirectories", &["InaccessiblePaths"]),
 ];
 
-/// The settings that nobody has asked for yet: section, key, and their values in order.
+/// The settings that have not been consumed yet: section, key, and their values in order.
 #[derive(Clone, Debug, Default)]
 pub struct Settings(Vec<(String, String, Vec<String>)>);
 
 impl Settings {
-    /// An empty value takes back what was said before it, as in a drop-in.
+    /// Merges the files. An empty value resets the earlier values, as in a drop-in.
     ///
     /// # Errors
-    /// The first line that is none, with its file and number.
+    /// The first invalid line, with its file and number.
     pub fn read(files: &[(PathBuf, String)]) -> Result<Self, String> {
         let mut all = Self::default();
         for (path, text) in files {
@@ -51,36 +51,36 @@ impl Settings {
         &mut self.0[at].2
     }
 
-    /// Adds a value that was taken out and could not be used.
+    /// Restores a value that was consumed and could not be used.
     pub fn put_back(&mut self, section: &str, key: &str, value: &str) {
         self.values_of(section, key).push(value.to_owned());
     }
 
-    /// Takes out all values of a setting.
+    /// Removes and returns all values of a setting.
     pub fn all(&mut self, section: &str, key: &str) -> Vec<String> {
         let at = self.0.iter().position(|(s, k, _)| s == section && k == key);
         at.map(|at| self.0.remove(at).2).unwrap_or_default()
     }
 
-    /// The same of one with one value: the last one counts.
+    /// The same for a single-valued setting: the last value applies.
     pub fn one(&mut self, section: &str, key: &str) -> Option<String> {
         self.all(section, key).pop()
     }
 
-    /// Whether a setting stands there that was not taken out.
+    /// Whether a setting is present and has not been consumed.
     #[must_use]
     pub fn has(&self, key: &str) -> bool {
         self.0.iter().any(|(_, known, _)| known == key)
     }
 
-    /// Says what holds where nothing else was said.
+    /// Sets a value unless the setting is present.
     pub fn set_default(&mut self, section: &str, key: &str, value: &str) {
         if self.0.iter().all(|(s, k, _)| s != section || k != key) {
             self.0.push((section.to_owned(), key.to_owned(), vec![value.to_owned()]));
         }
     }
 
-    /// Whatever nobody has asked for.
+    /// Removes and returns all remaining settings.
     pub fn rest(&mut self) -> Vec<(String, String, Vec<String>)> {
         std::mem::take(&mut self.0)
     }

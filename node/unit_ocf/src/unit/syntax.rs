@@ -5,16 +5,14 @@
 pub struct Setting {
     /// Without its brackets.
     pub section: String,
-    /// What stands before the `=`.
     pub key: String,
-    /// What stands behind it.
     pub value: String,
 }
 
 /// All settings of a file, in order.
 ///
 /// # Errors
-/// The first line that is none, with its number from 1.
+/// The first invalid line, with its number from 1.
 pub fn settings(text: &str) -> Result<Vec<Setting>, (usize, String)> {
     let mut all = Vec::new();
     let mut section = String::new();
@@ -40,10 +38,10 @@ pub fn settings(text: &str) -> Result<Vec<Setting>, (usize, String)> {
     Ok(all)
 }
 
-/// Lines without comments and empty ones. One that ends in a backslash goes on in the next that is no comment; a space takes
-/// the backslash's place.
+/// The lines, without comments and empty ones. A line that ends in a backslash continues on the next line that is not a comment,
+/// and a space replaces the backslash.
 fn joined(text: &str) -> Vec<(usize, String)> {
-    // An editor of another system may have put a mark before the first one.
+    // An editor on another system may have added a byte order mark.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut all = Vec::new();
     let mut open: Option<(usize, String)> = None;
@@ -68,14 +66,14 @@ fn joined(text: &str) -> Vec<(usize, String)> {
 pub struct Word {
     /// Without its quotes and escapes.
     pub text: String,
-    /// Whether any of it was quoted or escaped: then it is no `;` between two commands.
+    /// Whether any of it was quoted or escaped, in which case it is not a `;` that separates commands.
     pub is_quoted: bool,
 }
 
-/// Splits a value at white space. Within quotes and outside of them C escapes count; a backslash that begins none stays.
+/// Splits a value at white space. C escapes are recognised inside and outside quotes; any other backslash is kept.
 ///
 /// # Errors
-/// When a quote is open.
+/// If a quote is not closed.
 pub fn words(value: &str) -> Result<Vec<Word>, String> {
     let mut all = Vec::new();
     let mut letters = value.chars().peekable();
@@ -115,7 +113,7 @@ pub fn words(value: &str) -> Result<Vec<Word>, String> {
     }
 }
 
-/// The character that an escape stands for, behind its backslash.
+/// Decodes the escape sequence that follows a backslash.
 fn escaped(letters: &mut std::iter::Peekable<std::str::Chars<'_>>) -> Option<char> {
     let kind = letters.next()?;
     let mut number = |digits: usize, base: u32, begun: Option<char>| {

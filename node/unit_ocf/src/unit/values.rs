@@ -16,7 +16,7 @@ const UNITS: [(&[&str], u64); 9] = [
     (&["years", "year", "y"], 31_557_600_000_000),
 ];
 
-/// A time such as `5min 20s`; a number alone counts seconds. None: for ever, or no time.
+/// Parses a time such as `5min 20s`; a bare number is in seconds. `None` if it is infinite or invalid.
 #[must_use]
 pub fn time(text: &str) -> Option<Duration> {
     let mut rest = text.trim();
@@ -43,7 +43,7 @@ pub fn time(text: &str) -> Option<Duration> {
     Some(Duration::from_micros(all))
 }
 
-/// A number of bytes such as `512M`, or a plain number. None: without limit, or no size.
+/// Parses a size such as `512M`, or a plain number of bytes. `None` if it is unlimited or invalid.
 #[must_use]
 pub fn size(text: &str) -> Option<u64> {
     let text = text.trim();
@@ -57,16 +57,16 @@ pub fn size(text: &str) -> Option<u64> {
     number.parse::<u64>().ok()?.checked_mul(factor)
 }
 
-/// What specifiers of a unit stand for (systemd.unit(5)).
+/// The values of a unit's specifiers (systemd.unit(5)).
 #[derive(Clone, Debug, Default)]
 pub struct Specifiers {
-    /// The unit's name with its ending.
+    /// The unit's name with its suffix.
     pub name: String,
-    /// Those that are another thing on each host, as far as they are known.
+    /// The host-specific specifiers, as far as they are known.
     pub host: BTreeMap<char, String>,
 }
 
-/// The specifiers that this host gives a value.
+/// The values of the host-specific specifiers on this host.
 #[must_use]
 pub fn of_this_host() -> BTreeMap<char, String> {
     let read = |path: &str| Some(std::fs::read_to_string(path).ok()?.trim().to_owned());
@@ -84,14 +84,14 @@ pub fn of_this_host() -> BTreeMap<char, String> {
 }
 
 impl Specifiers {
-    /// The name without its ending, split at its `@`.
+    /// The name without its suffix, split at its `@`.
     fn parts(&self) -> (&str, &str, &str) {
         let bare = self.name.rsplit_once('.').map_or(self.name.as_str(), |(bare, _)| bare);
         let (prefix, instance) = bare.split_once('@').unwrap_or((bare, ""));
         (bare, prefix, instance)
     }
 
-    /// The text with its specifiers replaced, and those that nobody knows here, which stay.
+    /// Returns the text with its specifiers expanded, and the unknown specifiers, which are kept in the text.
     #[must_use]
     pub fn expand(&self, text: &str) -> (String, Vec<String>) {
         let (mut out, mut left) = (String::new(), Vec::new());
@@ -139,7 +139,7 @@ impl Specifiers {
             'E' => "/etc".to_owned(),
             'T' => "/tmp".to_owned(),
             'V' => "/var/tmp".to_owned(),
-            // Of the service manager, which is root.
+            // These refer to the user of the service manager, which is root.
             'h' => "/root".to_owned(),
             'u' | 'g' => "root".to_owned(),
             'U' | 'G' => "0".to_owned(),
@@ -149,13 +149,13 @@ impl Specifiers {
     }
 }
 
-/// What systemd takes for yes.
+/// Whether systemd reads the text as true.
 #[must_use]
 pub fn truth(text: &str) -> bool {
     matches!(text.to_ascii_lowercase().as_str(), "1" | "yes" | "y" | "true" | "t" | "on")
 }
 
-/// What systemd takes for no.
+/// Whether systemd reads the text as false.
 #[must_use]
 pub fn is_false(text: &str) -> bool {
     matches!(text.to_ascii_lowercase().as_str(), "0" | "no" | "n" | "false" | "f" | "off")

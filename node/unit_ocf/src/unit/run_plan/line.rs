@@ -7,33 +7,33 @@ use crate::unit::command::{self, PREFIXES, plain, prefixes, skipped, split};
 use crate::unit::reader::Reader;
 use crate::unit::syntax::Word;
 
-/// A command, as it is written but for its specifiers.
+/// A command as written, with its specifiers expanded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line {
-    /// The setting that it stands in.
+    /// The setting that contains it.
     pub key: &'static str,
     /// A path, or a name to be looked up.
     pub program: String,
-    /// What the program is called, and its arguments.
+    /// The program's `argv[0]` and its arguments.
     words: Vec<String>,
     /// Whether `$` has no meaning in them.
     is_literal: bool,
-    /// Whether it may end with any status.
+    /// Whether any exit status is accepted.
     pub may_fail: bool,
-    /// Whether it keeps the rights of root, whatever `User` says.
+    /// Whether it runs as root, regardless of `User`.
     pub as_root: bool,
     /// Whether it runs outside the sandbox.
     pub is_unconfined: bool,
 }
 
 impl Line {
-    /// The name of the program and its arguments with the values of variables.
+    /// The program's name and its arguments, with variables expanded.
     #[must_use]
     pub fn arguments(&self, env: &BTreeMap<String, String>) -> Vec<String> {
         let Some((name, rest)) = self.words.split_first().filter(|_| !self.is_literal) else {
             return self.words.clone();
         };
-        // One that is not set is nothing, as in a shell.
+        // An unset variable expands to nothing, as in a shell.
         let value = |name: &String| Some(env.get(name).map_or("", String::as_str));
         let rest = rest.iter().flat_map(|word| plain(&split(word), value).unwrap_or_default());
         std::iter::once(name.clone()).chain(rest).collect()
@@ -64,7 +64,7 @@ fn line(reader: &Reader, key: &'static str, value: &str, words: &[Word]) -> Resu
     let typed = words.first().map(expanded).transpose()?.unwrap_or_default();
     let program = typed.trim_start_matches(PREFIXES).to_owned();
     let skipped = skipped(words);
-    // With '@' the second word is what the program calls itself.
+    // With '@', the second word is the program's argv[0].
     let name = if skipped > 1 { words.get(1).map(expanded).transpose()? } else { Some(program.clone()) };
     let Some(name) = name.filter(|_| !program.is_empty()) else {
         return Err(Unsupported::new(key, value, "no program is given"));
@@ -76,7 +76,7 @@ fn line(reader: &Reader, key: &'static str, value: &str, words: &[Word]) -> Resu
         words: std::iter::once(name).chain(arguments).collect(),
         is_literal: prefixes.contains(':'),
         may_fail: prefixes.contains('-'),
-        // '!!' is for kernels without ambient capabilities alone.
+        // '!!' applies only to kernels without ambient capabilities.
         as_root: prefixes.contains('+') || prefixes.matches('!').count() == 1,
         is_unconfined: prefixes.contains('+'),
     })

@@ -190,7 +190,7 @@ proptest! {
     }
 }
 
-/// Mostly what units have, in any order.
+/// Mostly lines that occur in real units, in any order.
 fn line() -> impl Strategy<Value = String> {
     let key = prop::sample::select(vec![
         "ExecStart",

@@ -4,11 +4,11 @@ use crate::unit::reader::Reader;
 use crate::unit::settings::Settings;
 use crate::unit::values::truth;
 
-/// Why Muster can't run a unit: the setting that says so, and what to do.
+/// Why Muster cannot run a unit: the setting, and the remedy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{setting}: {why}")]
 pub struct Unsupported {
-    /// `KEY=VALUE`, or the place in a file.
+    /// `KEY=VALUE`, or the position in a file.
     pub setting: String,
     /// The reason, with the remedy where there is one.
     pub why: String,
@@ -19,7 +19,7 @@ impl Unsupported {
         Self { setting: format!("{key}={value}"), why: why.to_owned() }
     }
 
-    /// `problem` begins with where it stands.
+    /// `problem` begins with its position.
     pub(super) fn of_file(problem: String) -> Self {
         let (place, why) = problem.split_once(": ").unwrap_or(("it", &problem));
         Self { setting: place.to_owned(), why: why.to_owned() }
@@ -32,7 +32,7 @@ const OTHER_ROOT: &str =
     "a separate root directory is not supported: run the program as a container, or with chroot";
 const OWN_USER: &str = "dynamic users are not supported: create a user on every host, and set it in a drop-in (User=NAME, DynamicUser=no)";
 
-/// Settings without which the program can't work.
+/// Settings that Muster cannot provide, and without which the program cannot work.
 const IMPOSSIBLE: [(&str, &str); 11] = [
     ("Sockets", SOCKET),
     ("OpenFile", SOCKET),
@@ -50,7 +50,7 @@ const IMPOSSIBLE: [(&str, &str); 11] = [
     ),
 ];
 
-/// Settings of `[Unit]` that matter to a program once it is started; the others say when systemd starts it.
+/// Settings of `[Unit]` that affect a running program; the others determine when systemd starts it.
 const OF_UNIT: [&str; 8] = [
     "Requires",
     "Requisite",
@@ -62,7 +62,7 @@ const OF_UNIT: [&str; 8] = [
     "OnFailure",
 ];
 
-/// What the service file says in their place, and what only systemd needs to know.
+/// Settings that the service file replaces, or that only systemd needs.
 const MUSTERS_OWN: [&str; 20] = [
     "Restart",
     "RestartSec",
@@ -86,7 +86,7 @@ const MUSTERS_OWN: [&str; 20] = [
     "TasksAccounting",
 ];
 
-/// What only confines a program begins so.
+/// The prefixes of settings that only confine a program.
 const SANDBOXING: [&str; 16] = [
     "Capability",
     "ExecPaths",
@@ -106,7 +106,7 @@ const SANDBOXING: [&str; 16] = [
     "SystemCall",
 ];
 
-/// Whether the unit can be run at all.
+/// Checks that the unit can be run at all.
 pub(super) fn check(reader: &mut Reader) -> Result<(), Unsupported> {
     for (key, why) in IMPOSSIBLE {
         if let Some(value) = reader.one(key)? {
@@ -128,7 +128,7 @@ pub(super) fn check(reader: &mut Reader) -> Result<(), Unsupported> {
         if let Some(value) = values.iter().find(|value| value.split_whitespace().any(is_socket)) {
             return Err(Unsupported::new(key, value, SOCKET));
         }
-        // They are among what is left out.
+        // Keep them among the ignored settings.
         values.first().into_iter().for_each(|value| reader.settings.set_default("Unit", key, value));
     }
     Ok(())
@@ -139,10 +139,10 @@ fn is_socket(unit: &str) -> bool {
     unit.strip_suffix(".socket").is_some_and(|name| name != "dbus" && !name.starts_with("systemd-"))
 }
 
-/// The settings that nobody has asked for, without those that mean nothing here.
+/// The settings that were not consumed, except those that are irrelevant here.
 pub(super) fn left_out(settings: &mut Settings) -> Vec<String> {
     let counts = |(section, key, values): &(String, String, Vec<String>)| {
-        // What was switched off, and what every host has before Muster starts anything.
+        // Skip disabled settings, and targets, which every host reaches before Muster starts any service.
         let is_empty = |value: &String| {
             matches!(value.as_str(), "no" | "false" | "off" | "0")
                 || value.split_whitespace().all(|unit| unit.ends_with(".target"))
@@ -158,7 +158,7 @@ pub(super) fn left_out(settings: &mut Settings) -> Vec<String> {
         matters && (key == "CapabilityBoundingSet" || !values.iter().all(is_empty))
     };
     let mut keys: Vec<String> = settings.rest().into_iter().filter(counts).map(|(_, key, _)| key).collect();
-    // A program works without these: what it may miss comes first.
+    // A program works without the sandbox settings, so list the ones that it may depend on first.
     keys.sort_by_key(|key| SANDBOXING.iter().any(|begin| key.starts_with(begin)));
     keys
 }

@@ -6,14 +6,14 @@ use super::ParseError;
 
 const UTF8_MARK: &[u8] = b"\xEF\xBB\xBF";
 
-/// A file's bytes as text: UTF-8 or UTF-16, without a byte-order mark, each line ended by a line feed alone.
+/// Decodes a file's bytes from UTF-8 or UTF-16, removes a byte order mark, and converts line endings to line feeds.
 ///
 /// # Errors
-/// The first line that is no text.
+/// The first line that is not valid text.
 pub fn decode(bytes: &[u8]) -> Result<String, ParseError> {
     let text = match (marked_utf16(bytes), bytes) {
         (Some(text), _) => text?,
-        // Without a mark: no text that is read here has NUL as its first or second character.
+        // Without a byte order mark: no text that is read here has NUL as its first or second character.
         (None, [first, 0, ..]) if *first != 0 => utf16(bytes, u16::from_le_bytes)?,
         (None, [0, second, ..]) if *second != 0 => utf16(bytes, u16::from_be_bytes)?,
         (None, _) => utf8(bytes.strip_prefix(UTF8_MARK).unwrap_or(bytes))?.to_owned(),
@@ -25,7 +25,8 @@ pub fn decode(bytes: &[u8]) -> Result<String, ParseError> {
     })
 }
 
-/// A value that is kept as it is, line ends too: it loses a byte-order mark, and becomes UTF-8 if that was UTF-16's.
+/// Removes a byte order mark, and converts the value to UTF-8 if the mark was UTF-16's. All else, including line endings, is
+/// kept.
 #[must_use]
 pub fn without_mark(bytes: &[u8]) -> Cow<'_, [u8]> {
     match marked_utf16(bytes) {
@@ -53,7 +54,7 @@ fn marked_utf16(bytes: &[u8]) -> Option<Result<String, ParseError>> {
 
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, ParseError> {
     let (pairs, rest) = bytes.as_chunks::<2>();
-    // Half a letter at the end is none.
+    // A trailing half of a code unit is invalid.
     let cut = (!rest.is_empty()).then_some(0xD800);
     let mut text = String::with_capacity(pairs.len());
     for letter in char::decode_utf16(pairs.iter().map(|pair| unit(*pair)).chain(cut)) {

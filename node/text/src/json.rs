@@ -7,10 +7,10 @@ use super::{MAX_DEPTH, ParseError, too_deep};
 
 pub(crate) fn parse(text: &str) -> Result<Node, ParseError> {
     if let Err(error) = serde_json::from_str::<IgnoredAny>(text) {
-        // Whoever wants to know a value is told more exactly what is wrong with it.
+        // Parsing into a value gives a more precise error.
         let error = serde_json::from_str::<serde_json::Value>(text).err().unwrap_or(error);
         let message = error.to_string();
-        // Our own place is told already.
+        // Remove serde's position, because ours is reported separately.
         let problem = message.rsplit_once(" at line ").map_or(message.as_str(), |(problem, _)| problem);
         let written = text.lines().nth(error.line().saturating_sub(1)).unwrap_or_default().trim_start();
         let is_comment = ["//", "/*", "#"].iter().any(|begin| written.starts_with(begin));
@@ -27,7 +27,7 @@ struct Reader<'t> {
 }
 
 impl<'t> Reader<'t> {
-    /// The first byte that is not a space, which stays.
+    /// Skips white space, and returns the next byte without consuming it.
     fn peek(&mut self) -> u8 {
         let rest = self.rest.trim_start_matches([' ', '\t', '\r', '\n']);
         self.take(self.rest.len() - rest.len());

@@ -28,9 +28,9 @@ pub use tree::{Node, Value};
 pub struct ParseError {
     /// The line, from 1.
     pub line: usize,
-    /// The keys that lead there, and the names of what stands in lists.
+    /// The path to the value: keys, and the names of list elements.
     pub path: Vec<String>,
-    /// What is wrong, with the remedy.
+    /// The problem, with the remedy.
     pub problem: String,
 }
 
@@ -50,46 +50,42 @@ impl ParseError {
         Self { line, path: Vec::new(), problem: problem.into() }
     }
 
-    /// What a parser found. Letters that only look right are the cause more often than what it says.
+    /// A parser's error. A look-alike character on the line is reported instead, because it is the more likely cause.
     fn syntax(text: &str, line: usize, problem: &str) -> Self {
         let written = text.lines().nth(line.saturating_sub(1)).unwrap_or_default();
         Self::at(line.max(1), look_alike::found(written).unwrap_or_else(|| problem.to_owned()))
     }
 }
 
-/// What a text is written in.
+/// The syntax of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Syntax {
-    /// TOML.
     Toml,
-    /// JSON.
     Json,
-    /// YAML.
     Yaml,
 }
 
-/// A text that was read.
+/// A parsed document.
 #[derive(Clone, Debug)]
 pub struct Document {
     syntax: Syntax,
-    /// What it says.
     pub root: Node,
 }
 
 impl Document {
-    /// What it says, as a type.
+    /// Deserialises the document.
     ///
     /// # Errors
-    /// The first thing that does not fit.
+    /// The first value that does not fit its type.
     pub fn read<T: DeserializeOwned>(&self) -> Result<T, ParseError> {
         read::read(&self.root, self.syntax)
     }
 }
 
-/// Reads a text: one document, or of YAML as many as there are.
+/// Parses text into one document, or for YAML into any number.
 ///
 /// # Errors
-/// The first line that is wrong, with what was probably meant.
+/// The first invalid line, with a suggested correction.
 pub fn parse(text: &str, syntax: Syntax) -> Result<Vec<Document>, ParseError> {
     let roots = match syntax {
         Syntax::Toml => vec![toml::parse(text)?],
@@ -99,7 +95,7 @@ pub fn parse(text: &str, syntax: Syntax) -> Result<Vec<Document>, ParseError> {
     Ok(roots.into_iter().map(|root| Document { syntax, root }).collect())
 }
 
-/// Reads a TOML text.
+/// Parses TOML.
 ///
 /// # Errors
 /// As [`parse`].
@@ -107,13 +103,13 @@ pub fn parse_toml(text: &str) -> Result<Document, ParseError> {
     Ok(Document { syntax: Syntax::Toml, root: toml::parse(text)? })
 }
 
-/// A text in quotes, as all three syntaxes read it.
+/// Quotes a string in a form that all three syntaxes accept.
 #[must_use]
 pub fn quoted(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }
 
-/// Deeper than this nothing is nested that people write.
+/// The maximum nesting depth, which no handwritten file reaches.
 const MAX_DEPTH: usize = 64;
 
 fn too_deep(line: usize) -> ParseError {

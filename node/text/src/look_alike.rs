@@ -1,9 +1,9 @@
 //! Detects Unicode characters that resemble quotes and spaces, which word processors, web pages and chat clients insert.
 
-/// What begins and ends a block of code in Markdown.
+/// The delimiter of a code block in Markdown.
 const FENCE: &str = "```";
 
-/// The first such letter of a line that does not stand in quotes, in words that name it.
+/// Describes the first look-alike character outside quotes in a line.
 pub(crate) fn found(line: &str) -> Option<String> {
     if line.trim_start().starts_with(FENCE) {
         return Some(format!("{FENCE} is a Markdown code fence; remove the line"));
@@ -41,7 +41,7 @@ fn space(letter: char) -> Option<String> {
     }
 }
 
-/// The line without its texts and its comment.
+/// The line without its strings and its comment.
 fn outside_quotes(line: &str) -> String {
     let (mut bare, mut open) = (String::new(), None);
     for letter in line.chars() {

@@ -13,7 +13,7 @@ use super::{ParseError, Syntax, quoted};
 use access::{Items, Members};
 use decode_error::{Cause, DecodeError};
 
-/// Longer texts are not repeated in messages.
+/// Longer strings are not repeated in messages.
 const MAX_REPEATED_BYTES: usize = 80;
 
 pub(crate) fn read<'de, T: Deserialize<'de>>(root: &'de Node, syntax: Syntax) -> Result<T, ParseError> {
@@ -40,7 +40,7 @@ impl Reader<'_> {
         self.error(format!("is {found}, expected {expected}"))
     }
 
-    /// A whole number of that type.
+    /// Reads an integer of this type.
     fn number<T: TryFrom<i128>>(self, range: impl Display) -> Result<T, DecodeError> {
         let found = match &self.0.value {
             Value::Plain(text) | Value::Unclear(text) => {
@@ -53,7 +53,7 @@ impl Reader<'_> {
                     quoted(text)
                 )));
             }
-            // As if the key wasn't there.
+            // Treated as an absent key.
             Value::Nothing(_) => return T::try_from(0).map_err(|_| self.error("has no value")),
             Value::Text(text) => quoted(text),
             Value::List(_) => "a list".to_owned(),
@@ -63,8 +63,8 @@ impl Reader<'_> {
     }
 }
 
-/// A number as the syntaxes write it: with a sign, a base, and `_` between digits. Programs differ about what a leading 0
-/// means, so with one it is none.
+/// Parses an integer with an optional sign, a base prefix, and `_` between digits. A leading 0 is rejected, because programs
+/// interpret it differently.
 fn whole(text: &str) -> Option<i128> {
     let (sign, digits) = match text.strip_prefix('-') {
         Some(digits) => (-1, digits),
@@ -74,7 +74,7 @@ fn whole(text: &str) -> Option<i128> {
     let bases = [("0x", 16), ("0o", 8), ("0b", 2)];
     let based = bases.iter().find_map(|(prefix, base)| Some((digits.strip_prefix(prefix)?, *base)));
     let (digits, base) = based.unwrap_or((&digits, 10));
-    // The parser would take another sign.
+    // The standard parser would accept a second sign.
     let is_number = digits.starts_with(|first: char| first.is_ascii_hexdigit());
     let has_leading_zero = base == 10 && digits.len() > 1 && digits.starts_with('0');
     let number = (is_number && !has_leading_zero).then(|| i128::from_str_radix(digits, base).ok())?;
@@ -92,7 +92,7 @@ macro_rules! numbers {
 impl<'de> Deserializer<'de> for Reader<'de> {
     type Error = DecodeError;
 
-    /// Whoever takes anything gets the text of what could be one.
+    /// A type that accepts any value receives every scalar as a string.
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         match &self.0.value {
             Value::Nothing(_) => Err(self.error("has no value; write \"\" for an empty string")),

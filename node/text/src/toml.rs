@@ -6,7 +6,7 @@ use toml::de::{DeTable, DeValue};
 use super::tree::{Node, Value};
 use super::{ParseError, quoted};
 
-/// Where the lines of a text end.
+/// The offsets of the line ends in a text.
 pub(crate) struct Lines(Vec<usize>);
 
 impl Lines {
@@ -46,7 +46,7 @@ fn members(table: &DeTable<'_>, text: &str, lines: &Lines) -> Value {
         )
     };
     let mut members: Vec<(String, Node)> = table.iter().map(member).collect();
-    // The parser sorts them by name; what is wrong first is to be told first.
+    // The parser sorts them by name, but the first error in the file must be reported first.
     members.sort_by_key(|(_, node)| node.line);
     Value::Table(members)
 }
@@ -69,7 +69,7 @@ fn value(value: &Spanned<DeValue<'_>>, text: &str, lines: &Lines) -> Value {
     }
 }
 
-/// What was probably meant by a line that is no TOML.
+/// Suggests a correction for a line that is not valid TOML.
 fn meant(line: &str) -> Option<String> {
     let Some((key, value)) = line.split_once('=') else {
         let (key, value) = line.split_once(": ")?;

@@ -4,37 +4,34 @@ use std::collections::BTreeMap;
 
 use super::ParseError;
 
-/// A value and the line that it begins on; of a member of a table that is its key's.
+/// A value and the line on which it starts. For a member of a table, that is the line of its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
     /// From 1.
     pub line: usize,
-    /// The value.
     pub value: Value,
 }
 
-/// A value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
-    /// As if its key wasn't there. What YAML writes for it can also be meant as a text, such as `null` in a command.
+    /// Treated as an absent key. Its YAML spelling can also be meant as a string, such as `null` in a command.
     Nothing(String),
-    /// Without quotes: a number or truth value where one is meant, and what was written where a text is.
+    /// An unquoted scalar: a number or Boolean where one is expected, and the text as written where a string is.
     Plain(String),
-    /// Without quotes, and not the same text to everybody: a date, `0x1F`, `1e3`.
+    /// An unquoted scalar that programs convert to different strings: a date, `0x1F`, `1e3`.
     Unclear(String),
-    /// A text.
+    /// A string.
     Text(String),
-    /// A list.
     List(Vec<Node>),
-    /// Keys and values in their order; no key is there twice.
+    /// Keys and values in their order; the keys are unique.
     Table(Vec<(String, Node)>),
 }
 
 impl Value {
-    /// A table of these.
+    /// Builds a table from these members.
     ///
     /// # Errors
-    /// When a key is there twice: nobody can tell which of its values is meant.
+    /// If a key occurs twice, because its value would be ambiguous.
     pub(crate) fn table(members: Vec<(String, Node)>) -> Result<Self, ParseError> {
         let mut seen: BTreeMap<&str, usize> = BTreeMap::new();
         for (key, node) in &members {
@@ -47,7 +44,7 @@ impl Value {
         Ok(Self::Table(members))
     }
 
-    /// A number as it is written: its text is clear if everybody would write it so.
+    /// A number as written. It is `Plain` only if it is in canonical form.
     pub(crate) fn number(written: &str) -> Self {
         let digits = written.strip_prefix('-').unwrap_or(written);
         let (whole, rest) =
@@ -83,7 +80,7 @@ impl Node {
         }
     }
 
-    /// Gives a value to what these keys lead to. Tables on the way are made; something else there makes way.
+    /// Sets the value at this path. Missing tables are created, and replace any other value on the path.
     pub fn set(&mut self, path: &[String], value: Value) {
         let Some((key, rest)) = path.split_first() else {
             self.value = value;
@@ -101,14 +98,14 @@ impl Node {
         members.push((key.clone(), node));
     }
 
-    /// What it is called among others in a list: by its own name, else by its place.
+    /// Its name in a list: its own `name`, or else its position.
     pub(crate) fn name_in_list(&self, at: usize) -> String {
         let name = self.member("name").and_then(Self::text);
         name.map_or_else(|| format!("#{}", at + 1), str::to_owned)
     }
 
-    /// What a dotted path leads to, as far as it is there. In a list a step is an element's name, which may contain
-    /// dots, or `#` and its place from 1.
+    /// The deepest existing node on a dotted path. In a list, a step is an element's name, which may contain dots, or `#` and its
+    /// position from 1.
     #[must_use]
     pub fn nearest(&self, path: &str) -> &Self {
         let (mut node, mut path) = (self, path);

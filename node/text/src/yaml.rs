@@ -8,10 +8,10 @@ use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, StrInput, Tag};
 use super::tree::{Node, Value};
 use super::{MAX_DEPTH, ParseError, look_alike, too_deep};
 
-/// How much text and how many values anchors may bring in again: as much as a large file has. Anchors that name anchors
-/// would fill the memory from a few lines.
+/// The limit on the data that aliases may repeat: the size of a large file. Nested aliases could otherwise exhaust the memory
+/// from a few lines.
 const MAX_REPEATED: usize = 16 * 1024 * 1024;
-/// The key that takes over the members of another table.
+/// The merge key, which imports the members of another table.
 const MERGE: &str = "<<";
 
 pub(crate) fn parse(text: &str) -> Result<Vec<Node>, ParseError> {
@@ -120,7 +120,7 @@ impl<'t> Reader<'t> {
 
 fn wrong(text: &str, error: &ScanError) -> ParseError {
     let line = error.marker().line();
-    // 'key:' without a plain space behind it begins a text, which only the next line can't go on.
+    // 'key:' without an ASCII space after it starts a plain scalar, so the parser fails only on the next line.
     let before = line.checked_sub(2).and_then(|before| text.lines().nth(before));
     match before.and_then(look_alike::found_space) {
         Some(problem) => ParseError::at(line - 1, problem),
@@ -128,7 +128,7 @@ fn wrong(text: &str, error: &ScanError) -> ParseError {
     }
 }
 
-/// A table with those members of others that it does not have itself; the first one's hold.
+/// Adds the members of the merged tables that the table lacks. Earlier tables take precedence.
 fn merge(table: Value, merged: Vec<Node>) -> Result<Value, ParseError> {
     let Value::Table(mut members) = table else { return Ok(table) };
     let mut has: BTreeSet<String> = members.iter().map(|(key, _)| key.clone()).collect();
@@ -170,7 +170,7 @@ fn weight(node: &Node) -> usize {
         }
 }
 
-/// A tag of YAML itself says what is there anyway. Others mean something to another program.
+/// Accepts YAML's core tags, which are redundant. Other tags are meant for another program, and are rejected.
 fn known(tag: Option<&Tag>, line: usize) -> Result<(), ParseError> {
     match tag {
         Some(tag) if !tag.is_yaml_core_schema() => {

@@ -9,7 +9,7 @@ use crate::{ParseError, Syntax, quoted};
 /// A value that does not fit its type, with its position if known.
 #[derive(Debug)]
 pub(super) struct DecodeError {
-    /// 0: not known yet.
+    /// 0 if it is not known yet.
     line: usize,
     /// From the innermost step outwards.
     path: Vec<Step>,
@@ -20,18 +20,18 @@ pub(super) struct DecodeError {
 pub(super) enum Step {
     /// A key of a table.
     Key(String),
-    /// An element of a list, by its name or place.
+    /// An element of a list, by its name or position.
     Item(String),
 }
 
-/// What is wrong. Of some of it the remedy depends on the syntax.
+/// The cause of the error. For some causes, the remedy depends on the syntax.
 #[derive(Debug)]
 pub(super) enum Cause {
-    /// In words.
+    /// A message.
     Said(String),
-    /// One table where there may be several.
+    /// A single table where a list of tables is expected.
     OneTable,
-    /// A list of `KEY=VALUE` where a table is meant; the first key.
+    /// A list of `KEY=VALUE` where a table is expected, with the first key.
     Pair(String),
 }
 
@@ -40,7 +40,7 @@ impl DecodeError {
         Self { line: 0, path: Vec::new(), cause }
     }
 
-    /// The innermost place is the one to tell.
+    /// Sets the line unless it is set, so that the innermost position is reported.
     pub(super) fn at(mut self, line: usize) -> Self {
         if self.line == 0 {
             self.line = line;
@@ -53,7 +53,7 @@ impl DecodeError {
         self
     }
 
-    /// Names the text that was refused, unless the message does or it is too long.
+    /// Adds the rejected text to the message, unless it is already there or too long.
     pub(super) fn naming(self, text: &str, max_bytes: usize) -> Self {
         match self.cause {
             Cause::Said(problem) if text.len() <= max_bytes && !problem.contains(text) => {

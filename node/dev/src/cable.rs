@@ -6,10 +6,10 @@ use super::netns::Network;
 use super::registry::{self, Entry};
 use super::{Cable, DevError, paths, say};
 
-/// Pulls or plugs the cable, and says what to watch.
+/// Disconnects or reconnects the node, and prints how to observe the effect.
 ///
 /// # Errors
-/// Without root, without such a cluster or node, or when the system refuses.
+/// If the caller is not root, the cluster or node does not exist, or a system operation fails.
 pub(super) fn run(cable: &Cable, is_cut: bool) -> Result<(), DevError> {
     if !nix::unistd::geteuid().is_root() {
         return Err(DevError::NeedsRoot {
@@ -68,7 +68,7 @@ fn stale_line(exe: &Path, dir: &Path, node: &str) -> String {
     format!("{} --endpoint unix:{} status --stale", paths::musterctl(exe), socket.display())
 }
 
-/// Names the cluster: it need not be the newest one when the line is pasted.
+/// Names the cluster explicitly, because it may no longer be the newest one when the command is pasted.
 fn dir_option(dir: &Path) -> String {
     format!(" --dir {}", dir.display())
 }

@@ -13,27 +13,27 @@ use muster_auth::issue;
 use muster_auth::local_socket::local_channel;
 use muster_base::clock;
 
-/// Between two looks at the status.
+/// The polling interval for the status.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// For agents that join at once.
+/// For agents that join immediately.
 const TOKEN_LIFE_MS: u64 = 600_000;
 const TOKEN_USES: u32 = 16;
 /// How long one call may take.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Talks to whichever agent answers.
+/// Sends requests to the first agent that responds.
 pub(super) struct Client {
     agents: Vec<ClusterClient<Channel>>,
 }
 
 impl Client {
-    /// Of the agents behind these sockets: whoever runs them may do everything there.
+    /// Creates a client for the agents at these sockets, on which the user that runs them has full access.
     pub(super) fn new(sockets: Vec<PathBuf>) -> Self {
         let channels = sockets.into_iter().map(|socket| local_channel(&socket));
         Self { agents: channels.map(ClusterClient::new).collect() }
     }
 
-    /// A user with a certificate, as a context file.
+    /// Creates a user with a certificate, and returns the text of a context file.
     pub(super) async fn create_user(&self, name: &str) -> Result<String, DevError> {
         let broken = |e: muster_tls::CertificateError| DevError::Broken(e.to_string());
         let key = KeyPair::generate().map_err(broken)?;
@@ -56,7 +56,7 @@ impl Client {
         Ok(credentials.to_context(&issued.addresses))
     }
 
-    /// The first answer to a call that any agent gives; agents that can't be reached are passed over.
+    /// Returns the first response from any agent; unreachable agents are skipped.
     async fn ask<T, F, Fut>(&self, what: &'static str, call: F) -> Result<T, DevError>
     where
         F: Fn(ClusterClient<Channel>) -> Fut,
@@ -106,7 +106,7 @@ impl Client {
         }
     }
 
-    /// Waits for the token that the first agent makes once it leads: before that nobody can join.
+    /// Waits for the token that the first agent creates once it is the leader. No node can join before that.
     pub(super) async fn until_there_is_a_token(&self, limit: Duration) -> Result<(), DevError> {
         let until = clock::monotonic() + limit;
         loop {

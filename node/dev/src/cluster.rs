@@ -19,15 +19,15 @@ use super::{Dev, Enrollment, Example};
 use super::{DevError, earlier, enforcement, paths, say};
 use muster_base::clock;
 
-/// Between two looks at the agents.
+/// The polling interval for the agent processes.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// So many names are tried for a new directory: those of killed clusters with this process id are taken.
+/// The number of names tried for a new directory. Killed clusters with the same process ID may have left theirs behind.
 const DIRECTORY_TRIES: u32 = 100;
 
 /// A cluster of processes.
 pub(super) struct DevCluster {
     dir: PathBuf,
-    /// Whether `dir` was made here, so that all of it may be removed.
+    /// Whether `dir` was created by this run, so that all of it may be removed.
     own_dir: bool,
     keep: bool,
     exe: PathBuf,
@@ -48,12 +48,12 @@ pub(super) struct DevCluster {
     /// The enforcement of the nodes, known once they have joined.
     pub(super) enforcement: Enforcement,
     enrollment: &'static dyn Enrollment,
-    /// Held against another `muster dev` with the same files.
+    /// Excludes another `muster dev` that uses the same files.
     _lock: Flock<File>,
 }
 
 impl DevCluster {
-    /// A cluster of which nothing is there yet but its directory.
+    /// Creates only the directory of a cluster.
     pub(super) fn create(args: &Dev, enrollment: &'static dyn Enrollment) -> Result<Self, DevError> {
         if args.netns && !nix::unistd::geteuid().is_root() {
             return Err(DevError::NeedsRoot { what: "creating network namespaces" });
@@ -89,7 +89,7 @@ impl DevCluster {
             exe,
             example: args.example,
             timing: args.timing.clone(),
-            // Of a cluster that is there no node may be missing: perhaps it votes.
+            // No node of an existing cluster may be omitted, because it may be a voter.
             names: (1..=args.nodes.max(left)).map(|number| format!("n{number}")).collect(),
             is_earlier: left > 0,
             nodes: Vec::new(),
@@ -102,7 +102,7 @@ impl DevCluster {
         })
     }
 
-    /// Enters the cluster into the registry, and makes its namespaces and the nodes' files.
+    /// Registers the cluster, and creates its namespaces and the nodes' files.
     pub(super) fn prepare(&mut self) -> Result<(), DevError> {
         self.enter()?;
         if let Some(network) = &self.network {
@@ -150,7 +150,7 @@ impl DevCluster {
         match Place::take(&entry) {
             Ok(place) => self.place = Some(place),
             Err(error) if self.network.is_some() => return Err(error),
-            // On loopback it only serves the words of 'muster dev cut'.
+            // On loopback, the registry is used only for the messages of 'muster dev cut'.
             Err(error) => {
                 say(&format!("cannot register this cluster in the list of running clusters: {error}"))
             }
@@ -190,7 +190,7 @@ impl DevCluster {
         self.nodes.iter().any(|node| !node.is_member())
     }
 
-    /// Others join with this token from now on.
+    /// Sets the token with which further nodes join.
     pub(super) fn invite(&mut self, token: String) {
         self.token = token;
     }
@@ -217,7 +217,7 @@ impl DevCluster {
         self.network().ok_or_else(|| DevError::NotNamespaces { dir: self.dir.clone() })
     }
 
-    /// Keeps a context; it may hold a key, so it is for its owner alone.
+    /// Writes the context file. It may contain a key, so only its owner can read it.
     pub(super) fn write_context(&self, text: &str) -> Result<PathBuf, DevError> {
         use std::io::Write;
         use std::os::unix::fs::OpenOptionsExt;
@@ -229,7 +229,7 @@ impl DevCluster {
         Ok(path)
     }
 
-    /// An example service that says when it runs and where.
+    /// Writes an example service that records when and where it runs.
     pub(super) fn write_example(&self) -> Result<PathBuf, DevError> {
         let path = paths::example(&self.dir);
         let text = format!(
@@ -243,7 +243,7 @@ impl DevCluster {
         Ok(path)
     }
 
-    /// Makes the cluster on the first node and starts its agent.
+    /// Initialises the cluster on the first node and starts its agent.
     pub(super) fn start_first(&mut self) -> Result<(), DevError> {
         let config = self.nodes[0].config()?;
         self.token = self
@@ -280,7 +280,7 @@ impl DevCluster {
         found.ok_or_else(|| DevError::Broken(format!("there is no agent {name}")))
     }
 
-    /// Starts an agent again, which starts its guard again.
+    /// Restarts an agent, which restarts its guard.
     pub(super) fn start_again(&mut self, name: &str) -> Result<(), DevError> {
         let exe = self.agent_exe.clone();
         self.node_mut(name)?.start(&exe)
@@ -300,12 +300,12 @@ impl DevCluster {
         self.start_again(name)
     }
 
-    /// Fails when an agent that should run has ended.
+    /// Fails if an agent that should be running has exited.
     pub(super) fn check(&mut self) -> Result<(), DevError> {
         self.nodes.iter_mut().try_for_each(DevNode::check)
     }
 
-    /// Waits until an agent ends that should run; how it did.
+    /// Waits until an agent exits unexpectedly, and returns the error.
     pub(super) async fn first_end(&mut self) -> DevError {
         loop {
             if let Err(ended) = self.check() {
@@ -315,7 +315,7 @@ impl DevCluster {
         }
     }
 
-    /// Ends every process that was started, agents first, then guards, which end their tasks; then removes the
+    /// Stops every process that was started: first the agents, then the guards, which stop their tasks. Then removes the
     /// namespaces.
     pub(super) async fn stop(&mut self) -> Result<(), DevError> {
         for node in &mut self.nodes {
@@ -343,7 +343,7 @@ impl DevCluster {
             return std::fs::remove_dir_all(&self.dir)
                 .map_err(DevError::io(format!("removing {}", self.dir.display())));
         }
-        // A directory of the user's own keeps what was there before.
+        // In a directory given by the user, pre-existing files are kept.
         let directories = self.names.iter().map(|name| self.dir.join(name)).chain([self.stamps()]);
         let directories = directories.chain(self.is_shop().then(|| paths::shop_example(&self.dir)));
         for directory in directories.filter(|d| d.exists()) {
@@ -390,7 +390,7 @@ fn lock(dir: &Path) -> Result<Flock<File>, DevError> {
     Flock::lock(file, FlockArg::LockExclusiveNonblock).map_err(|_| DevError::InUse { dir: dir.to_owned() })
 }
 
-/// A directory that nobody else has made: below the system's temporary one others could.
+/// Creates a new directory. It must not exist yet, because other users can create one in the system's temporary directory.
 fn new_directory(parent: &Path) -> Result<PathBuf, DevError> {
     let pid = std::process::id();
     let names = (1..=DIRECTORY_TRIES).map(|n| match n {

@@ -13,11 +13,11 @@ use nix::time::{ClockId, clock_gettime};
 
 /// Time between two stamps.
 pub const PERIOD: Duration = Duration::from_millis(1);
-/// What the names of stamp files end with.
+/// The suffix of stamp files.
 pub const SUFFIX: &str = ".stamps";
 const STAMP_BYTES: usize = 8;
 
-/// When one copy of a service ran, by `CLOCK_MONOTONIC`.
+/// The period during which one instance of a service ran, by `CLOCK_MONOTONIC`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Run {
     /// The node that ran it.
@@ -28,11 +28,10 @@ pub struct Run {
     pub first_ns: u64,
     /// Last stamp.
     pub last_ns: u64,
-    /// The file.
     pub path: PathBuf,
 }
 
-/// Stamps until it is ended. The file is `DIR/SERVICE.NODE.GENERATION.START.stamps`.
+/// Writes timestamps until it is terminated. The file is `DIR/SERVICE.NODE.GENERATION.START.stamps`.
 ///
 /// # Errors
 /// When the file can't be written.
@@ -42,7 +41,7 @@ pub fn run(directory: &Path) -> std::io::Result<()> {
     let generation = variable("MUSTER_GENERATION");
     let start = monotonic_ns();
     let path = directory.join(format!("{service}.{node}.{generation}.{start}{SUFFIX}"));
-    // One write a stamp: what was stamped is in the file whatever ends the process.
+    // One write per stamp, so that every stamp is in the file however the process terminates.
     let mut file = BufWriter::with_capacity(STAMP_BYTES, File::create(path)?);
     loop {
         file.write_all(&monotonic_ns().to_le_bytes())?;
@@ -62,7 +61,7 @@ pub fn monotonic_ns() -> u64 {
     seconds * 1_000_000_000 + u64::try_from(now.tv_nsec()).unwrap_or_default()
 }
 
-/// The runs of a service so far, by their first stamp.
+/// The runs of a service so far, sorted by their first stamp.
 ///
 /// # Errors
 /// When the directory can't be read.
@@ -84,7 +83,7 @@ fn read_run(path: &Path, service: &str) -> std::io::Result<Option<Run>> {
     else {
         return Ok(None);
     };
-    // A node's name may hold dots, the two numbers behind it don't.
+    // A node's name may contain dots; the two numbers after it do not.
     let mut parts = rest.rsplitn(3, '.');
     let (_start, generation, node) = (parts.next(), parts.next(), parts.next());
     let Some((first_ns, last_ns)) = ends(&File::open(path)?)? else {
@@ -99,8 +98,8 @@ fn read_run(path: &Path, service: &str) -> std::io::Result<Option<Run>> {
     }))
 }
 
-/// The first and the last whole stamp of a file. Only these are read: the files of long runs are large, and who
-/// waits for a copy to start looks at all of them again and again.
+/// The first and the last complete stamp of a file. Only these are read, because the files of long runs are large and a caller
+/// that waits for an instance to start polls all of them.
 fn ends(file: &File) -> std::io::Result<Option<(u64, u64)>> {
     let stamp_at = |number: u64| {
         let mut bytes = [0; STAMP_BYTES];
@@ -113,7 +112,7 @@ fn ends(file: &File) -> std::io::Result<Option<(u64, u64)>> {
     }
 }
 
-/// The longest time that two runs of these overlapped; zero when they never did.
+/// The longest overlap of any two of these runs; zero if there is none.
 #[must_use]
 pub fn longest_overlap(runs: &[Run]) -> Duration {
     let mut longest = 0;

@@ -13,12 +13,12 @@ use muster_base::clock;
 
 use muster_storage::seed::Seed;
 
-/// The most nodes that a cluster has.
+/// The maximum number of nodes in a cluster.
 pub(super) const NODES_MAX: u16 = 16;
-/// How long killed processes may take to be gone.
+/// How long killed processes may take to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How many nodes the cluster in this directory has; 0: there is none.
+/// The number of nodes of the cluster in this directory; 0 if there is none.
 pub(super) fn nodes(dir: &Path) -> u16 {
     let is_there = |number: &u16| is_member(&dir.join(format!("n{number}")));
     (1..=NODES_MAX).rev().find(is_there).unwrap_or(0)
@@ -29,7 +29,7 @@ pub(super) fn is_member(node: &Path) -> bool {
     Seed::read(&node.join("data")).ok().flatten().is_some()
 }
 
-/// Where the node listened: the others know it by that.
+/// The addresses on which the node listened, by which the other nodes know it.
 pub(super) fn addresses(node: &Path) -> Option<Addresses> {
     let config = muster_config::load(Some(&node.join("agent.toml")), &[]).ok().filter(|_| is_member(node))?;
     let dns = config.dns.listen.first().copied();
@@ -39,7 +39,7 @@ pub(super) fn addresses(node: &Path) -> Option<Addresses> {
     Some(Addresses { grpc: *config.node.listen.first()?, http: *config.http.listen.first()?, dns, ingress })
 }
 
-/// Ends agents and guards that a killed `muster dev` left with the files of this node.
+/// Kills the agents and guards that a killed `muster dev` left running for this node.
 pub(super) fn end_processes(node: &Path) -> Result<(), DevError> {
     let until = clock::monotonic() + KILL_TIMEOUT;
     loop {
@@ -58,7 +58,7 @@ pub(super) fn end_processes(node: &Path) -> Result<(), DevError> {
 
 fn processes(node: &Path) -> Vec<Pid> {
     let [config, run_dir] = ["agent.toml", "run"].map(|name| node.join(name).display().to_string());
-    // A guard that was upgraded is called otherwise, but has written down who it is.
+    // An upgraded guard has a different command line, so it is found by its PID file.
     let guard = std::fs::read_to_string(node.join("run").join("guard.pid")).unwrap_or_default();
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());

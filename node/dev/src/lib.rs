@@ -60,49 +60,45 @@ pub trait Enrollment: Sync {
 /// Why a development cluster failed.
 #[derive(Debug, thiserror::Error)]
 pub enum DevError {
-    /// A file or process.
+    /// An operation on a file or process failed.
     #[error("{what}: {source}")]
     Io {
-        /// What was tried.
+        /// The operation.
         what: String,
-        /// Why it failed.
         source: std::io::Error,
     },
-    /// An agent ended by itself.
+    /// An agent exited unexpectedly.
     #[error("agent {node} exited ({status}); last lines of its log {}:\n{tail}", log.display())]
     AgentEnded {
-        /// Which.
         node: String,
-        /// How.
+        /// Its exit status.
         status: String,
         /// Its log.
         log: PathBuf,
-        /// The last lines.
+        /// The last lines of the log.
         tail: String,
     },
-    /// Something did not happen in time.
+    /// A wait timed out.
     #[error("timed out after {waited_s} s waiting for {what}")]
     TimedOut {
-        /// For what.
+        /// The awaited condition.
         what: String,
-        /// How long.
         waited_s: u64,
     },
-    /// The API said no.
+    /// The API returned an error.
     #[error("{what}: {message}")]
     Refused {
-        /// What was asked.
+        /// The request.
         what: &'static str,
-        /// The answer.
         message: String,
     },
-    /// Not root.
+    /// The operation requires root.
     #[error("{what} requires root: use sudo")]
     NeedsRoot {
-        /// What was asked.
+        /// The operation.
         what: &'static str,
     },
-    /// No iproute2.
+    /// iproute2 is not installed.
     #[error(
         "creating network namespaces requires the command 'ip', which was not found: install the package iproute2"
     )]
@@ -112,67 +108,61 @@ pub enum DevError {
     Ip {
         /// Its arguments.
         line: String,
-        /// What it said.
+        /// Its error output.
         detail: String,
     },
-    /// Nothing to act on.
+    /// No matching development cluster is running.
     #[error("no development cluster started by root is running {}: start one with 'muster dev --netns'", place(.dir.as_deref()))]
     NoCluster {
         /// The directory that was named.
         dir: Option<PathBuf>,
     },
-    /// Its nodes have no cables.
+    /// The cluster runs on loopback, so its nodes cannot be disconnected.
     #[error(
         "the development cluster in {} runs on loopback, so its nodes cannot be disconnected: stop it \
          and start it with 'muster dev --netns'",
         dir.display()
     )]
     NotNamespaces {
-        /// Its directory.
         dir: PathBuf,
     },
     /// No node of that name.
     #[error("there is no node {name} in the development cluster; its nodes are {nodes}")]
     NoNode {
-        /// What was asked for.
         name: String,
-        /// All that there are.
+        /// The names of all nodes.
         nodes: String,
     },
-    /// Another one uses the directory.
+    /// Another development cluster uses the directory.
     #[error("another 'muster dev' is running in {}", dir.display())]
     InUse {
-        /// The directory.
         dir: PathBuf,
     },
-    /// The directory has a file of the user with the name of one of the cluster's.
+    /// The directory has a user's file with the same name as one of the cluster's.
     #[error("{} exists, and 'muster dev' would overwrite or delete it: use another --dir", path.display())]
     WouldDelete {
-        /// The file.
         path: PathBuf,
     },
-    /// The tour measures by what it finds in the directory.
+    /// The directory must be unused, because the tour takes its measurements from the files in it.
     #[error("{} contains the cluster of an earlier run: a tour or an example needs its own directory", dir.display())]
     NotEmpty {
-        /// The directory.
         dir: PathBuf,
     },
-    /// The cluster's nodes know each other by addresses that they would not have.
+    /// The cluster was created with the other network mode, so its nodes would not have their recorded addresses.
     #[error(
         "the cluster in {} was created {}: start it the same way, or use another directory",
         dir.display(),
         if *in_namespaces { "with --netns" } else { "without --netns" }
     )]
     OtherNetwork {
-        /// The directory.
         dir: PathBuf,
-        /// How it was made.
+        /// Whether it was created with `--netns`.
         in_namespaces: bool,
     },
     /// A prerequisite of the example is missing.
     #[error("cannot run the example: {0}")]
     Example(String),
-    /// The promise was broken.
+    /// A guarantee was violated, or another step failed.
     #[error("{0}")]
     Broken(String),
 }
@@ -204,10 +194,10 @@ fn place(dir: Option<&Path>) -> String {
     dir.map_or_else(|| "here".to_owned(), |dir| format!("in {}", dir.display()))
 }
 
-/// Runs the command until Ctrl-C, or until the tour is over; or pulls or plugs a cable of the cluster that runs.
+/// Runs the cluster until Ctrl-C or the end of the tour, or disconnects or reconnects a node of the running cluster.
 ///
 /// # Errors
-/// When the cluster does not form, or the tour finds a promise broken; without such a cluster or node.
+/// If the cluster does not form, the tour finds a guarantee violated, or the cluster or node does not exist.
 #[must_use]
 pub fn run<'a>(
     args: &'a Dev,
@@ -249,7 +239,7 @@ fn signals() -> std::io::Result<tokio::sync::mpsc::Receiver<()>> {
         let (mut stream, tell) = (signal(kind)?, tell.clone());
         tokio::spawn(async move {
             stream.recv().await;
-            // The first signal is enough; nobody listens for more.
+            // The first signal is enough; later ones have no receiver.
             let _told = tell.send(()).await;
         });
     }
@@ -302,7 +292,7 @@ async fn form(cluster: &mut DevCluster, postgres: Option<&Installation>) -> Resu
     }
     let client = Client::new(cluster.sockets());
     if cluster.is_earlier() {
-        // One alone has no majority.
+        // A single agent has no majority.
         cluster.start_members()?;
         until(cluster, &client, "the agents to elect a leader", |s| !s.leader.is_empty()).await?;
         if cluster.lacks_members() {
@@ -341,8 +331,8 @@ async fn until(
     }
 }
 
-/// A context without addresses: the host has no way into the namespaces, but all of them share its files. One agent
-/// that is cut off leaves the others.
+/// A context that lists sockets instead of addresses: the host has no route into the namespaces, but they all share its files. If
+/// one agent is partitioned, the others remain usable.
 fn through_sockets(sockets: &[PathBuf]) -> String {
     let endpoints: Vec<String> = sockets.iter().map(|socket| format!("unix:{}", socket.display())).collect();
     format!("endpoints = {endpoints:?}\n")
@@ -393,7 +383,7 @@ fn metrics(node: &DevNode) -> String {
     }
 }
 
-/// Tells where a node answers DNS queries and accepts connections for published ports and routes.
+/// Describes where a node answers DNS queries and accepts connections for published ports and routes.
 fn discovery(node: &DevNode) -> String {
     // A cluster of an older release has neither setting.
     let Some(dns) = node.dns_address() else { return String::new() };
@@ -410,9 +400,9 @@ fn discovery(node: &DevNode) -> String {
     )
 }
 
-/// Prints a line for the person who watches.
+/// Prints a line for the user.
 fn say(text: &str) {
     use std::io::Write;
-    // A closed stdout is no reason to leave processes behind.
+    // A closed stdout must not cause processes to be left behind.
     let _written = writeln!(std::io::stdout(), "{text}");
 }

@@ -18,13 +18,13 @@ use muster_base::clock;
 
 /// Where `ip` keeps namespaces.
 const NAMESPACES: &str = "/run/netns";
-/// Where `ip` is looked for: `su` may leave root without the directories of its tools.
+/// The paths at which `ip` is tried, because `su` may leave the sbin directories out of root's `PATH`.
 const TOOLS: [&str; 3] = ["ip", "/usr/sbin/ip", "/sbin/ip"];
-/// The bridge.
+/// The name of the bridge.
 const BRIDGE: &str = "sw0";
-/// The last byte of the bridge's own address: who stands there sees the cluster as its clients do.
+/// The last byte of the bridge's own address, from which the cluster is seen as its clients see it.
 const BRIDGE_ADDRESS: u8 = 254;
-/// How long killed processes may take to be gone.
+/// How long killed processes may take to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The namespaces of one cluster.
@@ -34,17 +34,17 @@ pub(super) struct Network {
 }
 
 impl Network {
-    /// The namespaces whose names begin with `prefix`, whether they are there or not.
+    /// The namespaces whose names begin with `prefix`, whether or not they exist.
     pub(super) fn named(prefix: &str) -> Self {
         Self { prefix: prefix.to_owned() }
     }
 
-    /// What the names of its namespaces begin with.
+    /// The prefix of its namespaces' names.
     pub(super) fn prefix(&self) -> &str {
         &self.prefix
     }
 
-    /// The namespace in the middle.
+    /// The central namespace, which has the bridge.
     pub(super) fn middle(&self) -> String {
         format!("{}-net", self.prefix)
     }
@@ -54,18 +54,18 @@ impl Network {
         format!("{}-{node}", self.prefix)
     }
 
-    /// Makes the bridge.
+    /// Creates the bridge.
     pub(super) fn create(&self) -> Result<(), DevError> {
         let middle = self.middle();
         ip(&format!("netns add {middle}"))?;
         ip(&format!("-n {middle} link set lo up"))?;
-        // Without the delay a healed cable carries at once.
+        // Without a forwarding delay, a reconnected link carries traffic immediately.
         ip(&format!("-n {middle} link add {BRIDGE} type bridge forward_delay 0"))?;
         ip(&format!("-n {middle} addr add {}/24 dev {BRIDGE}", address(BRIDGE_ADDRESS)))?;
         ip(&format!("-n {middle} link set {BRIDGE} up")).map(drop)
     }
 
-    /// Makes a node's namespace and plugs its cable in; the node's address.
+    /// Creates a node's namespace and connects it to the bridge. Returns the node's address.
     pub(super) fn connect(&self, node: &str, number: u8) -> Result<IpAddr, DevError> {
         let (middle, own, address) = (self.middle(), self.of(node), address(number));
         ip(&format!("netns add {own}"))?;
@@ -77,28 +77,28 @@ impl Network {
         Ok(address)
     }
 
-    /// Whether a node's cable is plugged in.
+    /// Whether a node's link is up.
     pub(super) fn is_connected(&self, node: &str) -> Result<bool, DevError> {
         let shown = ip(&format!("-n {} -o link show dev {node} up", self.middle()))?;
         Ok(!shown.trim().is_empty())
     }
 
-    /// Pulls a node's cable out: nothing passes any more, in either direction.
+    /// Takes a node's link down, which blocks traffic in both directions.
     pub(super) fn cut(&self, node: &str) -> Result<(), DevError> {
         ip(&format!("-n {} link set dev {node} down", self.middle())).map(drop)
     }
 
-    /// Plugs it in again.
+    /// Brings a node's link up again.
     pub(super) fn heal(&self, node: &str) -> Result<(), DevError> {
         ip(&format!("-n {} link set dev {node} up", self.middle())).map(drop)
     }
 
-    /// Removes the namespaces, and with them their cables and the bridge.
+    /// Removes the namespaces, and with them their links and the bridge.
     pub(super) fn remove(&self) -> Result<(), DevError> {
         self.existing().iter().try_for_each(|name| ip(&format!("netns del {name}")).map(drop))
     }
 
-    /// Kills whatever runs inside, and waits until it is gone.
+    /// Kills all processes in the namespaces, and waits until they have exited.
     pub(super) fn kill_inside(&self) -> Result<(), DevError> {
         self.kill_in(&self.existing())
     }
@@ -116,7 +116,7 @@ impl Network {
                 return Err(DevError::TimedOut { what, waited_s: KILL_TIMEOUT.as_secs() });
             }
             for pid in left {
-                // It may have ended by itself.
+                // It may have exited already.
                 let _sent = kill(pid, Signal::SIGKILL);
             }
             std::thread::sleep(Duration::from_millis(10));
@@ -136,7 +136,7 @@ impl Network {
             names.iter().filter_map(|name| identity(Path::new(NAMESPACES).join(name))).collect();
         let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
         let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
-        // A process may end between the two looks; a zombie has no namespace any more.
+        // A process may exit between the two reads; a zombie has no namespace.
         let of = |pid: &i32| identity(PathBuf::from(format!("/proc/{pid}/ns/net")));
         pids.filter(|pid| of(pid).is_some_and(|ns| inside.contains(&ns))).map(Pid::from_raw).collect()
     }
@@ -146,7 +146,7 @@ fn address(last: u8) -> IpAddr {
     IpAddr::V4(Ipv4Addr::new(10, 0, 0, last))
 }
 
-/// Runs `act` on a thread of its own inside a namespace. What it starts or opens there stays there.
+/// Runs `act` on a separate thread inside a namespace. The processes and sockets that it creates stay in that namespace.
 pub(super) fn inside<T: Send>(namespace: &str, act: impl FnOnce() -> T + Send) -> Result<T, DevError> {
     let path = Path::new(NAMESPACES).join(namespace);
     let file = File::open(&path).map_err(DevError::io(path.display().to_string()))?;
@@ -168,11 +168,11 @@ pub(super) fn block_on_inside<T: Send>(
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.map(|runtime| runtime.block_on(act)).map_err(DevError::io("starting a runtime"))
     };
-    // The caller's own runtime goes on meanwhile.
+    // The caller's own runtime keeps running meanwhile.
     tokio::task::block_in_place(|| inside(namespace, waited))?
 }
 
-/// Runs `ip` with arguments separated by blanks; what it printed.
+/// Runs `ip` with space-separated arguments, and returns its output.
 fn ip(line: &str) -> Result<String, DevError> {
     let output = TOOLS.iter().map(|tool| run(tool, line)).find(|ran| !is_missing(ran));
     let output = output.ok_or(DevError::NoIpTool)?.map_err(DevError::io(format!("ip {line}")))?;
@@ -192,6 +192,6 @@ fn is_missing(ran: &std::io::Result<Output>) -> bool {
     reason = "docs/decisions/0012-dev-netns.md: namespaces are made with 'ip'"
 )]
 fn run(tool: &str, line: &str) -> std::io::Result<Output> {
-    // In a process group of its own: a Ctrl-C at the terminal must not end it half way.
+    // Use a separate process group, so that Ctrl-C at the terminal does not interrupt it halfway.
     Command::new(tool).args(line.split_whitespace()).stdin(Stdio::null()).process_group(0).output()
 }

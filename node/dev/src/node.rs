@@ -15,7 +15,7 @@ use muster_base::clock;
 use muster_config::Config;
 use muster_config::ingress::IngressSection;
 
-/// How long a process may take to end in order.
+/// How long a process may take to stop gracefully.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The port of the first agent, if it is free; on loopback the others follow in steps of ten.
 const FIRST_PORT: u16 = 7420;
@@ -50,7 +50,7 @@ pub(super) struct DevNode {
     name: String,
     dir: PathBuf,
     addresses: Addresses,
-    /// Where its processes live, if not in the host's own namespace.
+    /// The network namespace of its processes, if it is not the host's.
     namespace: Option<String>,
     agent: Option<Child>,
     _ports: Vec<Reservation>,
@@ -65,8 +65,7 @@ impl Settings<'_> {
 }
 
 impl DevNode {
-    /// Makes the node's files, and its namespace if there is a network for it. One that an earlier run left goes on with its
-    /// own addresses.
+    /// Creates the node's files, and its namespace if there is a network. A node from an earlier run keeps its addresses.
     pub(super) fn create(
         dir: &Path,
         settings: &Settings<'_>,
@@ -125,7 +124,7 @@ impl DevNode {
         &self.name
     }
 
-    /// Where its agent listens.
+    /// The address of its agent.
     pub(super) fn address(&self) -> String {
         self.addresses.grpc.to_string()
     }
@@ -222,7 +221,7 @@ impl DevNode {
         let root = self.private_root();
         let started = match &self.namespace {
             None => command.spawn(),
-            // A child lives where the thread lived that started it; its guard will, too.
+            // A child inherits the namespace of the thread that starts it, and so will its guard.
             Some(namespace) => netns::inside(namespace, || {
                 root.as_deref().map_or(Ok(()), private_root::enter)?;
                 command.spawn()
@@ -236,7 +235,7 @@ impl DevNode {
         self.dir.join("run").join("guard.pid")
     }
 
-    /// The guard's process, by the file that it keeps.
+    /// The guard's process ID, from the guard's file.
     pub(super) fn guard_pid(&self) -> Option<Pid> {
         let text = std::fs::read_to_string(self.guard_pid_path()).ok()?;
         text.trim().parse().ok().map(Pid::from_raw)
@@ -289,7 +288,7 @@ impl DevNode {
         let until = clock::monotonic() + STOP_TIMEOUT;
         while matches!(agent.try_wait(), Ok(None)) {
             if clock::monotonic() > until {
-                // It does not end in order; a dead one is as good here.
+                // It did not stop gracefully, and killing it is good enough here.
                 let _killed = agent.kill();
                 let _reaped = agent.wait();
                 return;
@@ -301,7 +300,7 @@ impl DevNode {
 
 /// Sends a signal.
 pub(super) fn end(pid: Pid, signal: Signal) {
-    // It may have ended by itself.
+    // It may have exited already.
     let _sent = kill(pid, signal);
 }
 

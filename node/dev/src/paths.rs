@@ -2,24 +2,24 @@
 
 use std::path::{Path, PathBuf};
 
-/// How this machine calls musterctl: beside this program, or through cargo.
+/// The command that runs musterctl on this machine: the binary next to this program, or `cargo run`.
 pub(super) fn musterctl(exe: &Path) -> String {
     let beside = exe.with_file_name("musterctl");
     if beside.is_file() {
         beside.display().to_string()
     } else {
-        // As this program was built: most of what it needs is there already.
+        // Use this program's profile, for which most dependencies are already built.
         let profile = if cfg!(debug_assertions) { "" } else { " --release" };
         format!("cargo run -q{profile} -p musterctl --")
     }
 }
 
-/// The context of whoever operates the cluster.
+/// The context file of the cluster's operator.
 pub(super) fn context(dir: &Path) -> PathBuf {
     dir.join("context.toml")
 }
 
-/// Locked for as long as somebody uses the directory.
+/// Locked while the directory is in use.
 pub(super) fn lock(dir: &Path) -> PathBuf {
     dir.join("lock")
 }
@@ -64,7 +64,7 @@ pub(super) fn postgres_home(dir: &Path, node: &str) -> PathBuf {
     dir.join(node).join("postgres")
 }
 
-/// Where services stamp the clock.
+/// The directory to which services write their timestamps.
 pub(super) fn stamps(dir: &Path) -> PathBuf {
     dir.join("stamps")
 }

@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 use super::DevError;
 use super::netns::Network;
 
-/// For root alone: what stands there is acted upon.
+/// Accessible only to root, because its contents are trusted.
 const DIRECTORY: &str = "/run/muster-dev";
-/// Held while clusters are entered and removed, so that nobody takes one for abandoned that is just being entered.
+/// Locked while clusters are registered and removed, so that a cluster being registered is not mistaken for abandoned.
 const GATE: &str = "gate";
 const EXTENSION: &str = "json";
 
@@ -24,19 +24,16 @@ const EXTENSION: &str = "json";
 pub(super) struct Entry {
     /// The `muster dev` that runs it.
     pub(super) pid: u32,
-    /// When it began.
     pub(super) started_ms: u64,
-    /// Where its files are.
     pub(super) dir: PathBuf,
-    /// Whether the directory goes with it.
+    /// Whether the directory is removed with the cluster.
     pub(super) remove_dir: bool,
-    /// Its nodes.
     pub(super) nodes: Vec<String>,
-    /// What the names of its namespaces begin with; none: it is on loopback.
+    /// The prefix of its namespaces' names; `None` on loopback.
     pub(super) namespaces: Option<String>,
 }
 
-/// The place of a running cluster in the registry.
+/// The registration of a running cluster.
 #[derive(Debug)]
 pub(super) struct Place {
     path: PathBuf,
@@ -44,7 +41,7 @@ pub(super) struct Place {
 }
 
 impl Place {
-    /// Enters a cluster, after what others left behind was removed.
+    /// Registers a cluster, after removing the remains of killed ones.
     pub(super) fn take(entry: &Entry) -> Result<Self, DevError> {
         Self::take_in(Path::new(DIRECTORY), entry)
     }
@@ -67,12 +64,12 @@ impl Place {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        // Nobody acts on one that is left: its lock goes with this process.
+        // A leftover file is harmless, because its lock is released when this process exits.
         let _removed = fs::remove_file(&self.path);
     }
 }
 
-/// The running cluster with these files; without any, the one that was started last.
+/// The running cluster with this directory, or by default the one that was started last.
 pub(super) fn find(dir: Option<&Path>) -> Result<Entry, DevError> {
     find_in(Path::new(DIRECTORY), dir)
 }
@@ -90,7 +87,7 @@ fn find_in(directory: &Path, dir: Option<&Path>) -> Result<Entry, DevError> {
     found.ok_or(DevError::NoCluster { dir })
 }
 
-/// Removes what belongs to clusters whose `muster dev` was killed.
+/// Removes the remains of clusters whose `muster dev` was killed.
 fn sweep(directory: &Path) -> Result<(), DevError> {
     for path in files(directory) {
         if is_locked(&path) {
@@ -109,7 +106,7 @@ fn sweep(directory: &Path) -> Result<(), DevError> {
     Ok(())
 }
 
-/// Whether somebody who lives has entered it. One that is gone meanwhile is nobody's.
+/// Whether the process that registered it is still running. A file that has been removed counts as unlocked.
 fn is_locked(path: &Path) -> bool {
     let Ok(file) = File::open(path) else { return false };
     matches!(Flock::lock(file, FlockArg::LockSharedNonblock), Err((_, nix::Error::EWOULDBLOCK)))
@@ -120,7 +117,7 @@ fn files(directory: &Path) -> Vec<PathBuf> {
     entries.map(|e| e.path()).filter(|p| p.extension().is_some_and(|e| e == EXTENSION)).collect()
 }
 
-/// What stands in a file; none in one whose writer was killed before it wrote: it had made nothing yet.
+/// Reads an entry. `None` if its writer was killed before writing it, in which case it had created nothing yet.
 fn read(path: &Path) -> Option<Entry> {
     serde_json::from_str(&fs::read_to_string(path).ok()?).ok()
 }

@@ -17,16 +17,16 @@ use muster_base::clock;
 const SERVICE: &str = "hello";
 /// How long any step may take.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
-/// Between two looks at the stamps.
+/// The polling interval for the stamps.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
-/// What a step measured.
+/// The result of one step's measurement.
 struct Gap {
     what: String,
     gap: Duration,
 }
 
-/// Plays, prints, and fails when the promise is broken.
+/// Runs the tour and prints the results. Fails if a guarantee is violated.
 pub(super) async fn play(cluster: &mut DevCluster, client: &Client) -> Result<(), DevError> {
     client.apply(example(cluster)?).await?;
     let mut host = wait_running(client).await?;
@@ -65,7 +65,7 @@ async fn wait_running(client: &Client) -> Result<String, DevError> {
     Ok(host_of(&status).unwrap_or_default().to_owned())
 }
 
-/// Kills the host of the service; returns where it runs then.
+/// Kills the host of the service. Returns the node on which it runs afterwards.
 async fn crash_round(
     cluster: &mut DevCluster,
     client: &Client,
@@ -85,7 +85,7 @@ async fn crash_round(
     come_back(cluster, client, host).await
 }
 
-/// Waits until the host is in the cluster again; where the service runs then.
+/// Waits until the host has rejoined the cluster. Returns the node on which the service runs then.
 async fn come_back(cluster: &DevCluster, client: &Client, host: &str) -> Result<String, DevError> {
     let nodes = cluster.size();
     client
@@ -100,7 +100,7 @@ async fn come_back(cluster: &DevCluster, client: &Client, host: &str) -> Result<
     Ok(now)
 }
 
-/// Cuts the host of the service off: it lives on, and nobody can tell it to stop. Returns where the service runs
+/// Partitions the host of the service, which keeps running and cannot be told to stop. Returns the node on which the service runs
 /// once the host is back.
 async fn cut_round(
     cluster: &DevCluster,
@@ -128,7 +128,7 @@ async fn cut_round(
     come_back(cluster, client, host).await
 }
 
-/// Running is not yet stamping: a copy that is killed before its first stamp leaves nothing to measure from.
+/// Waits for the first stamp, because an instance that is killed before it leaves nothing to measure from.
 async fn wait_stamped(cluster: &DevCluster, host: &str) -> Result<(), DevError> {
     let until = clock::monotonic() + STEP_TIMEOUT;
     while runs(cluster)?.last().is_none_or(|run| run.node != host) {
@@ -171,7 +171,7 @@ fn runs(cluster: &DevCluster) -> Result<Vec<Run>, DevError> {
     demo_service::runs(&cluster.stamps(), SERVICE).map_err(DevError::io("reading the timestamps"))
 }
 
-/// Waits for one more run than `before`; the run before it, and it.
+/// Waits until there are more than `before` runs. Returns the previous run and the new one.
 async fn next_run(cluster: &DevCluster, before: usize) -> Result<(Run, Run), DevError> {
     let until = clock::monotonic() + STEP_TIMEOUT;
     loop {

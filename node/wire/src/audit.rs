@@ -75,7 +75,7 @@ pub(crate) fn calls_from_proto(told: v1::RecordedCalls) -> Result<RecordedCalls,
     Ok(RecordedCalls { node: NodeId(told.node), calls })
 }
 
-/// A line of the audit trail as a message.
+/// Encodes an audit record.
 #[must_use]
 pub fn audit_to_proto(record: &AuditRecord) -> v1::AuditRecord {
     let outcome = match record.outcome {
@@ -98,7 +98,7 @@ pub fn audit_to_proto(record: &AuditRecord) -> v1::AuditRecord {
     }
 }
 
-/// A line of the audit trail of a message.
+/// Decodes an audit record.
 ///
 /// # Errors
 /// [`DecodeError`] names the field.

@@ -35,7 +35,7 @@ use crate::{
     task_file, voting,
 };
 
-/// Agents that don't know the rules which it puts in force have to stop at it.
+/// Agents that do not know the feature level which it activates have to stop at this entry.
 fn founding_to_proto(bootstrap: &Bootstrap) -> Wire {
     let wire = if bootstrap.node.features.1 >= features::LEVEL_5_HOST_PROBES {
         Wire::Found
@@ -45,7 +45,7 @@ fn founding_to_proto(bootstrap: &Bootstrap) -> Wire {
     wire(bootstrap_to_proto(bootstrap))
 }
 
-/// The same for rules that are raised later.
+/// The same for a feature level that is activated later.
 fn raise_to_proto(to: u32) -> Wire {
     let wire = if to >= features::LEVEL_5_HOST_PROBES { Wire::RaiseRules } else { Wire::RaiseFeatures };
     wire(v1::RaiseFeatures { to })

@@ -5,57 +5,50 @@ use std::time::Duration;
 use bytes::Bytes;
 use muster_core::id::{NameError, NodeName, SecretName, ServiceName, TaskName, UserName, VolumeName};
 
-/// Why a message could not be understood.
+/// Why a message could not be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
-    /// The bytes are no message of this kind.
+    /// The bytes are not a message of this kind.
     #[error("the bytes are not a valid {message}")]
     Malformed {
-        /// Which message was expected.
+        /// The expected message type.
         message: &'static str,
-        /// What protobuf says.
         source: prost::DecodeError,
     },
     /// The entry holds a command that this version does not know. The agent stops: skipping it would make its
     /// state differ from the others'.
     #[error("the log contains a command that this version of Muster does not support; upgrade this agent")]
     UnknownCommand,
-    /// The entry puts rules in force that this version does not know. The agent stops: by the old ones its state would differ from
-    /// the others'.
+    /// The entry activates a feature level that this version does not know. The agent stops: at the old level its state would
+    /// differ from the others'.
     #[error(
         "the log activates a feature level that this version of Muster does not support; upgrade this agent"
     )]
     UnknownRules,
-    /// A field that must be there is missing.
+    /// A required field is missing.
     #[error("{field} is missing")]
     Missing {
-        /// The field.
         field: &'static str,
     },
-    /// A name is not legal.
+    /// A name is invalid.
     #[error("{field} is invalid")]
     Name {
-        /// The field.
         field: &'static str,
-        /// Why.
         source: NameError,
     },
-    /// A text is no address.
+    /// A string is not a valid address.
     #[error("{field} is not an IP address")]
     Address {
-        /// The field.
         field: &'static str,
     },
-    /// A text is no pair of ports.
+    /// A string is not a valid pair of ports.
     #[error("{field} is not a valid port mapping")]
     Ports {
-        /// The field.
         field: &'static str,
     },
-    /// A text does not follow the syntax of its field.
+    /// A string does not follow the syntax of its field.
     #[error("{field} is invalid: {why}")]
     Invalid {
-        /// The field.
         field: &'static str,
         /// The cause.
         why: String,
@@ -63,24 +56,21 @@ pub enum DecodeError {
     /// An enumeration's value is not known to this version.
     #[error("{field} has the value {value}, which this version of Muster does not support")]
     UnknownValue {
-        /// The field.
         field: &'static str,
-        /// The value.
         value: i64,
     },
     /// A field of fixed size has another size.
     #[error("{field} has {actual} bytes instead of {expected}")]
     Length {
-        /// The field.
         field: &'static str,
-        /// How many bytes it must have.
+        /// The expected size in bytes.
         expected: usize,
-        /// How many it has.
+        /// The actual size in bytes.
         actual: usize,
     },
 }
 
-/// The value of a field that must be there.
+/// The value of a required field.
 pub(crate) fn required<T>(value: Option<T>, field: &'static str) -> Result<T, DecodeError> {
     value.ok_or(DecodeError::Missing { field })
 }
@@ -129,7 +119,7 @@ pub(crate) fn task_name(name: &str, field: &'static str) -> Result<TaskName, Dec
     TaskName::new(name).map_err(|source| DecodeError::Name { field, source })
 }
 
-/// Whole milliseconds; what no declaration can reach saturates.
+/// Converts to whole milliseconds. Saturates at a value that no spec can reach.
 pub(crate) fn to_ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

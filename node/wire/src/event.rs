@@ -3,7 +3,7 @@
 use muster_core::event::Event;
 use muster_proto::v1;
 
-/// An event as a message; `seq` is its place among the events of one revision. Absent names become empty.
+/// Encodes an event; `seq` is its position among the events of one revision. Absent names become empty.
 #[must_use]
 pub fn event_to_proto(event: &Event, seq: u32) -> v1::Event {
     v1::Event {

@@ -4,33 +4,33 @@ use std::collections::BTreeMap;
 
 use muster_proto::v1;
 
-/// So many last lines of each task are told when nothing else is asked for, and of a task of which nothing was told
-/// yet when a stream goes on: it may have begun meanwhile, and written more than was asked for of the past.
+/// The default number of last lines that are sent for each task. It also applies when a stream resumes, to a task with no lines
+/// sent yet, which may have started meanwhile and written more lines than the original request asked for.
 pub const TAIL_LINES: u32 = 100;
 
-/// Where the last line of each task that was told ends.
+/// The end of the last line that was sent for each task.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogPositions(BTreeMap<Task, Position>);
 
 /// Node, instance and task.
 type Task = (String, String, String);
-/// The file's number on that host, and bytes in it.
+/// The file's number on that host, and the byte offset in it.
 type Position = (u64, u64);
 
 impl LogPositions {
-    /// A line was told.
+    /// Records that a line was sent.
     pub fn record(&mut self, line: &v1::LogLine) {
         let task = (line.node.clone(), line.instance.clone(), line.task.clone());
         self.0.insert(task, (line.file, line.offset));
     }
 
-    /// All of them, as a request to go on names them.
+    /// All positions, as a request to resume the stream lists them.
     #[must_use]
     pub fn to_proto(&self) -> Vec<v1::LogPosition> {
         self.0.iter().map(position).collect()
     }
 
-    /// Those of one host's tasks.
+    /// The positions of one host's tasks.
     #[must_use]
     pub fn of_node(&self, node: &str) -> Vec<v1::LogPosition> {
         self.0.iter().filter(|((host, ..), _)| host == node).map(position).collect()

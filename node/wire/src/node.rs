@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::error::{DecodeError, fixed, known, node_name, required, to_ms};
 
-/// The timing as a message.
+/// Encodes the timing.
 #[must_use]
 pub fn timing_to_proto(timing: &Timing) -> v1::Timing {
     v1::Timing {
@@ -23,7 +23,7 @@ pub fn timing_to_proto(timing: &Timing) -> v1::Timing {
     }
 }
 
-/// The timing of a message. It has not been judged: see [`Timing::validated`].
+/// Decodes the timing without validating it: see [`Timing::validated`].
 #[must_use]
 pub fn timing_from_proto(timing: &v1::Timing) -> Timing {
     Timing {
@@ -36,19 +36,16 @@ pub fn timing_from_proto(timing: &v1::Timing) -> Timing {
     }
 }
 
-/// Resources as a message.
 #[must_use]
 pub fn resources_to_proto(resources: Resources) -> v1::Resources {
     v1::Resources { cpu_millis: resources.cpu_millis, memory_mib: resources.memory_mib }
 }
 
-/// Resources of a message.
 #[must_use]
 pub fn resources_from_proto(resources: &v1::Resources) -> Resources {
     Resources { cpu_millis: resources.cpu_millis, memory_mib: resources.memory_mib }
 }
 
-/// A host's description as a message.
 #[must_use]
 pub fn description_to_proto(description: &NodeDescription) -> v1::NodeDescription {
     v1::NodeDescription {
@@ -62,7 +59,7 @@ pub fn description_to_proto(description: &NodeDescription) -> v1::NodeDescriptio
     }
 }
 
-/// A host's description of a message; without a capacity it offers nothing.
+/// Decodes a host's description. A missing capacity means no capacity.
 #[must_use]
 pub fn description_from_proto(description: v1::NodeDescription) -> NodeDescription {
     NodeDescription {
@@ -80,7 +77,6 @@ pub fn description_from_proto(description: v1::NodeDescription) -> NodeDescripti
     }
 }
 
-/// A role as a message.
 #[must_use]
 pub fn role_to_proto(role: Role) -> v1::Role {
     match role {
@@ -90,7 +86,7 @@ pub fn role_to_proto(role: Role) -> v1::Role {
     }
 }
 
-/// A role of a message.
+/// Decodes a role.
 ///
 /// # Errors
 /// [`DecodeError::UnknownValue`].
@@ -150,7 +146,6 @@ pub(crate) fn add_node_from_proto(add: v1::AddNode) -> Result<AddNode, DecodeErr
     })
 }
 
-/// A drain's terms as a message.
 #[must_use]
 pub fn drain_options_to_proto(options: DrainOptions) -> v1::DrainWish {
     v1::DrainWish {
@@ -160,7 +155,6 @@ pub fn drain_options_to_proto(options: DrainOptions) -> v1::DrainWish {
     }
 }
 
-/// A drain's terms of a message.
 #[must_use]
 pub fn drain_options_from_proto(options: v1::DrainWish) -> DrainOptions {
     DrainOptions {
@@ -170,7 +164,6 @@ pub fn drain_options_from_proto(options: v1::DrainWish) -> DrainOptions {
     }
 }
 
-/// A change of a node as a message.
 #[must_use]
 pub fn node_change_to_proto(change: &NodeChange) -> v1::change_node::Change {
     use v1::change_node::Change;
@@ -185,7 +178,6 @@ pub fn node_change_to_proto(change: &NodeChange) -> v1::change_node::Change {
     }
 }
 
-/// A change of a node of a message.
 #[must_use]
 pub fn node_change_from_proto(change: v1::change_node::Change) -> NodeChange {
     use v1::change_node::Change;
@@ -198,7 +190,6 @@ pub fn node_change_from_proto(change: v1::change_node::Change) -> NodeChange {
     }
 }
 
-/// A join token's terms as a message.
 #[must_use]
 pub fn token_to_proto(grant: &TokenGrant) -> v1::TokenGrant {
     v1::TokenGrant {
@@ -210,7 +201,7 @@ pub fn token_to_proto(grant: &TokenGrant) -> v1::TokenGrant {
     }
 }
 
-/// A join token's terms of a message.
+/// Decodes a join token's terms.
 ///
 /// # Errors
 /// [`DecodeError`] names the field.

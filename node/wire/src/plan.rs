@@ -7,13 +7,12 @@ use muster_proto::v1;
 use crate::error::{DecodeError, required};
 use crate::slot::{slot_from_proto, slot_to_proto};
 
-/// A plan as a message.
 #[must_use]
 pub fn plan_to_proto(plan: &Plan) -> v1::Plan {
     v1::Plan { base: plan.base.0, actions: plan.actions.iter().map(action_to_proto).collect() }
 }
 
-/// A plan of a message.
+/// Decodes a plan.
 ///
 /// # Errors
 /// [`DecodeError`] names the field; a step of an unknown kind is `action.kind`.

@@ -14,23 +14,22 @@ use crate::audit::{role_from_proto, role_to_proto};
 use crate::command::{command_from_proto, command_to_proto};
 use crate::error::{DecodeError, required};
 
-/// The bytes that stand in the log.
+/// Encodes a proposal as it is stored in the log.
 #[must_use]
 pub fn encode_proposal(proposal: &Proposal) -> Bytes {
     proposal_to_proto(proposal).encode_to_vec().into()
 }
 
-/// The proposal of a log entry.
+/// Decodes the proposal of a log entry.
 ///
 /// # Errors
-/// [`DecodeError::UnknownCommand`] when a newer version wrote it: the agent stops then. Others name the field.
+/// [`DecodeError::UnknownCommand`] if a newer version wrote it, in which case the agent stops. Other errors name the field.
 pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, DecodeError> {
     let proposal = v1::Proposal::decode(bytes)
         .map_err(|source| DecodeError::Malformed { message: "log entry", source })?;
     proposal_from_proto(proposal)
 }
 
-/// A proposal as a message.
 #[must_use]
 pub fn proposal_to_proto(proposal: &Proposal) -> v1::Proposal {
     v1::Proposal {
@@ -44,7 +43,7 @@ pub fn proposal_to_proto(proposal: &Proposal) -> v1::Proposal {
     }
 }
 
-/// A proposal of a message.
+/// Decodes a proposal's message.
 ///
 /// # Errors
 /// As [`decode_proposal`].
@@ -63,13 +62,11 @@ pub fn proposal_from_proto(proposal: v1::Proposal) -> Result<Proposal, DecodeErr
     })
 }
 
-/// A request's identity as a message.
 #[must_use]
 pub fn request_to_proto(request: RequestId) -> v1::RequestId {
     v1::RequestId { client: request.client, seq: request.seq }
 }
 
-/// A request's identity of a message.
 #[must_use]
 pub fn request_from_proto(request: v1::RequestId) -> RequestId {
     RequestId { client: request.client, seq: request.seq }

@@ -7,7 +7,7 @@ use muster_proto::v1;
 
 use crate::error::{DecodeError, known, required, service_name};
 
-/// An answer as a message. A refusal crosses by its stable code, text and class.
+/// Encodes a reply. A refusal is represented by its stable code, text and class.
 #[must_use]
 pub fn reply_to_proto(reply: &Result<Reply, Refusal>) -> v1::StoredReply {
     let result = match reply {
@@ -18,7 +18,7 @@ pub fn reply_to_proto(reply: &Result<Reply, Refusal>) -> v1::StoredReply {
     v1::StoredReply { result: Some(result) }
 }
 
-/// An answer of a message; a refusal becomes [`Refusal::Told`].
+/// Decodes a reply; a refusal becomes [`Refusal::Told`].
 ///
 /// # Errors
 /// [`DecodeError`] names the field.
@@ -81,7 +81,7 @@ fn refused_to_proto(text: &RefusalText) -> v1::stored_reply::Result {
     })
 }
 
-/// From 1, so that a class that was left out is not mistaken for one.
+/// Numbered from 1, so that an omitted class is not mistaken for a valid one.
 fn class_to_proto(class: RefusalClass) -> u32 {
     match class {
         RefusalClass::NotFound => 1,
@@ -105,7 +105,7 @@ fn class_from_proto(class: u32) -> Result<RefusalClass, DecodeError> {
     })
 }
 
-/// What a declaration did, as a message.
+/// Encodes the result of applying a service spec.
 #[must_use]
 pub fn declared_to_proto(service: &ServiceName, what: Declared) -> v1::DeclaredService {
     use v1::declared_service::What;
@@ -117,7 +117,7 @@ pub fn declared_to_proto(service: &ServiceName, what: Declared) -> v1::DeclaredS
     v1::DeclaredService { service: service.as_str().to_owned(), what: what.into() }
 }
 
-/// What a declaration did, of a message.
+/// Decodes the result of applying a service spec.
 ///
 /// # Errors
 /// [`DecodeError`] names the field.

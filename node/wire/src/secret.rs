@@ -10,8 +10,8 @@ use muster_proto::v1;
 use crate::error::{DecodeError, fixed, required, secret_name};
 use crate::snapshot::SessionKeys;
 
-/// The largest encrypted value: that of 32 KiB, with what the encryption adds. It is judged here, before an entry is
-/// made, and not at apply: where values are left out, replicas could not come to the same answer.
+/// The maximum size of an encrypted value: 32 KiB plus the encryption overhead. It is checked here, before an entry is created,
+/// and not at apply, because replicas that receive redacted values could not reach the same result.
 pub const MAX_SEALED_BYTES: usize = 32 * 1024 + 64;
 
 /// A key's fingerprint as bytes.
@@ -20,7 +20,7 @@ pub fn secret_key_id_to_bytes(id: SecretKeyId) -> Bytes {
     Bytes::copy_from_slice(&id.0)
 }
 
-/// A key's fingerprint of bytes.
+/// Decodes a key's fingerprint.
 ///
 /// # Errors
 /// [`DecodeError::Length`].

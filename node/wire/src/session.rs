@@ -11,7 +11,6 @@ use crate::error::{DecodeError, fixed, known, required};
 use crate::plan::{plan_from_proto, plan_to_proto};
 use crate::slot::{slot_from_proto, slot_to_proto};
 
-/// An enforcement as a message.
 #[must_use]
 pub fn enforcement_to_proto(enforcement: Enforcement) -> v1::Enforcement {
     match enforcement {
@@ -20,7 +19,7 @@ pub fn enforcement_to_proto(enforcement: Enforcement) -> v1::Enforcement {
     }
 }
 
-/// An enforcement of a message.
+/// Decodes an enforcement level.
 ///
 /// # Errors
 /// [`DecodeError::UnknownValue`].
@@ -35,7 +34,7 @@ pub(crate) fn key_to_bytes(key: SessionKey) -> Bytes {
     Bytes::copy_from_slice(&key.0)
 }
 
-/// No bytes at all mean that the key was left out for a reader that is not a voter: it sees the empty key.
+/// Empty bytes mean that the key was omitted for a reader that is not a voter, which gets the empty key.
 pub(crate) fn key_from_bytes(bytes: &Bytes, field: &'static str) -> Result<SessionKey, DecodeError> {
     if bytes.is_empty() { Ok(SessionKey::default()) } else { fixed(bytes, field).map(SessionKey) }
 }

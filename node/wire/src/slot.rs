@@ -8,22 +8,20 @@ use muster_proto::v1;
 use crate::error::{DecodeError, known, required, service_name};
 use crate::job::{result_from_proto, result_to_proto};
 
-/// A slot's name as a message.
 #[must_use]
 pub fn slot_to_proto(slot: &SlotId) -> v1::SlotId {
     v1::SlotId { service: slot.service.as_str().to_owned(), index: slot.index }
 }
 
-/// A slot's name of a message.
+/// Decodes a slot's name.
 ///
 /// # Errors
-/// [`DecodeError`] when it is missing or its service's name is not legal.
+/// [`DecodeError`] if it is missing or its service's name is invalid.
 pub fn slot_from_proto(slot: Option<v1::SlotId>, field: &'static str) -> Result<SlotId, DecodeError> {
     let slot = required(slot, field)?;
     Ok(SlotId { service: service_name(&slot.service, field)?, index: slot.index })
 }
 
-/// An instance's state as a message.
 #[must_use]
 pub fn instance_state_to_proto(state: InstanceState) -> v1::InstanceState {
     match state {
@@ -38,7 +36,7 @@ pub fn instance_state_to_proto(state: InstanceState) -> v1::InstanceState {
     }
 }
 
-/// An instance's state of a message.
+/// Decodes an instance's state.
 ///
 /// # Errors
 /// [`DecodeError::UnknownValue`].

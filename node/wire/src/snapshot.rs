@@ -8,11 +8,11 @@ pub(crate) mod write;
 
 use crate::error::DecodeError;
 
-/// The highest version of the records; this Muster reads it and older ones. Versions 2 to 6 have the records of version 1, of a
-/// state in which rules hold that older agents don't know: they refuse it, rather than go on by the old ones. Version 7 adds the
-/// records of feature level 9.
-/// Version 8 adds the replica sets of promotable services, version 9 bearer tokens and hooks, version 10 named ports,
-/// autoscaling and files, version 11 jobs and sandboxes, version 12 the fields of feature level 14, and version 13 those of level 15.
+/// The highest version of the records; this Muster reads it and older ones. Versions 2 to 6 have the records of version 1, for a
+/// state at a feature level that older agents do not know: they refuse it rather than continue at the old level. Version 7 adds
+/// the records of feature level 9. Version 8 adds the replica sets of promotable services, version 9 bearer tokens and hooks,
+/// version 10 named ports, autoscaling and files, version 11 jobs and sandboxes, version 12 the fields of feature level 14, and
+/// version 13 those of level 15.
 pub const STATE_VERSION: u32 = 13;
 
 /// Whether a reader may see the keys of sessions and CAs.
@@ -20,14 +20,14 @@ pub const STATE_VERSION: u32 = 13;
 pub enum SessionKeys {
     /// A member of Raft, or this host's own disk.
     Include,
-    /// Anyone else.
+    /// Any other reader.
     Redact,
 }
 
-/// Why records do not make a state.
+/// Why the records do not form a valid state.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// A record could not be understood.
+    /// A record could not be decoded.
     #[error("a record of the snapshot is invalid")]
     Record(#[source] DecodeError),
     /// The first record is not the header.
@@ -38,23 +38,23 @@ pub enum SnapshotError {
         "the snapshot has version {found}, but this version of Muster supports up to {known}; upgrade this agent"
     )]
     NewerVersion {
-        /// The header's.
+        /// The version in the header.
         found: u32,
-        /// The highest known.
+        /// The highest supported version.
         known: u32,
     },
-    /// A record of that kind may not come here, or came twice.
+    /// A record is out of order, or is a duplicate.
     #[error("a record of kind {kind} is out of order or duplicated in the snapshot")]
     OutOfOrder {
-        /// What it is about.
+        /// The kind of the record.
         kind: &'static str,
     },
-    /// A record names something that the snapshot does not have.
+    /// A record refers to an object that is not in the snapshot.
     #[error("{what} refers to {target}, which is missing from the snapshot")]
     Dangling {
         /// The record.
         what: String,
-        /// What it names.
+        /// The missing object.
         target: String,
     },
 }

@@ -28,7 +28,7 @@ use crate::session::{enforcement_from_proto, enforcement_to_proto};
 use port::{named_port_from_proto, named_port_to_proto};
 use task::{task_from_proto, task_to_proto};
 
-/// A declaration as a message. Times have whole milliseconds.
+/// Encodes a service spec. Times have millisecond resolution.
 #[must_use]
 pub fn spec_to_proto(spec: &ServiceSpec) -> v1::ServiceSpec {
     v1::ServiceSpec {
@@ -64,8 +64,8 @@ pub fn spec_to_proto(spec: &ServiceSpec) -> v1::ServiceSpec {
     }
 }
 
-/// A declaration of a message. It has not been judged: `apply` does that, and
-/// [`muster_core::spec::validate::check`]. Without placement or resources it asks for nothing.
+/// Decodes a service spec without validating it: `apply` and [`muster_core::spec::validate::check`] do that. A missing placement
+/// or resources field means no requirements.
 ///
 /// # Errors
 /// [`DecodeError`] names the field; a mode, driver or check that this version does not know is a missing field.

@@ -15,7 +15,6 @@ use muster_proto::v1;
 use crate::error::{DecodeError, fixed, known, required, to_ms, user_name};
 use crate::snapshot::SessionKeys;
 
-/// A user's role as a message.
 #[must_use]
 pub fn user_role_to_proto(role: UserRole) -> v1::UserRole {
     match role {
@@ -25,7 +24,7 @@ pub fn user_role_to_proto(role: UserRole) -> v1::UserRole {
     }
 }
 
-/// A user's role of a message.
+/// Decodes a user's role.
 ///
 /// # Errors
 /// [`DecodeError::UnknownValue`].

@@ -6,7 +6,8 @@ use prost::encoding::{
     DecodeContext, WireType, decode_key, decode_varint, encode_key, encode_varint, skip_field,
 };
 
-/// `Proposal.open_session`, `add_authority`, `put_secret` and `put_ingress_secret`: the commands that hold a key, or what one opens.
+/// `Proposal.open_session`, `add_authority`, `put_secret` and `put_ingress_secret`: the commands that contain a key or an
+/// encrypted value.
 const WITH_KEY: [u32; 4] = [16, 40, 57, 105];
 /// `OpenSession.key`, `NewAuthority.key`, `PutSecret.sealed` and `PutIngressSecret.sealed`.
 const KEY: u32 = 3;
@@ -25,8 +26,8 @@ pub fn carries_secret(proposal: &[u8]) -> bool {
     false
 }
 
-/// The bytes of a log entry without its key; any other entry is copied unchanged. Of bytes
-/// that are no message nothing is left: whoever reads them fails instead of seeing a key.
+/// The bytes of a log entry without its key; any other entry is copied unchanged. Malformed bytes yield an empty result, so that
+/// a reader fails instead of seeing a key.
 #[must_use]
 pub fn redact_proposal(proposal: &[u8]) -> Bytes {
     if !carries_secret(proposal) {
@@ -64,7 +65,7 @@ fn without_field(message: &[u8], number: u32) -> Option<Vec<u8>> {
     Some(kept)
 }
 
-/// One field as it stands in the bytes.
+/// One encoded field.
 struct Field<'a> {
     number: u32,
     /// Key and value.
@@ -73,7 +74,7 @@ struct Field<'a> {
     content: Option<&'a [u8]>,
 }
 
-/// Takes the next field; `None` when the bytes are no message.
+/// Consumes the next field; `None` if the bytes are malformed.
 fn next_field<'a>(rest: &mut &'a [u8]) -> Option<Field<'a>> {
     let start = *rest;
     let (number, wire_type) = decode_key(rest).ok()?;

@@ -18,7 +18,7 @@ use crate::node::{cluster_id_from_bytes, timing_from_proto, token_from_proto};
 use crate::secret::{secret_from_proto, secret_key_from_proto};
 use crate::trust::{authority_from_proto, user_from_proto};
 
-/// Takes a snapshot's records one by one, in their order, and makes a state of them.
+/// Builds a state from a snapshot's records, which it receives one by one and in order.
 #[derive(Debug, Default)]
 pub struct StateReader {
     state: State,
@@ -111,7 +111,7 @@ impl Kind {
 }
 
 impl StateReader {
-    /// A reader that waits for the header.
+    /// A reader that expects the header first.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -120,7 +120,7 @@ impl StateReader {
     /// Takes the next record.
     ///
     /// # Errors
-    /// [`SnapshotError`]; the reader is of no use after one.
+    /// [`SnapshotError`]; the reader cannot be used afterwards.
     pub fn push(&mut self, record: StateRecord) -> Result<(), SnapshotError> {
         let record = required(record.record, "record").map_err(SnapshotError::Record)?;
         let kind = Kind::of(&record);
@@ -143,7 +143,7 @@ impl StateReader {
     /// The state, once all records have been taken.
     ///
     /// # Errors
-    /// [`SnapshotError::NoHeader`] without any record, [`SnapshotError::Dangling`] when one names what is not there.
+    /// [`SnapshotError::NoHeader`] without any record, [`SnapshotError::Dangling`] if one refers to a missing object.
     pub fn finish(self) -> Result<State, SnapshotError> {
         if self.last.is_none() {
             return Err(SnapshotError::NoHeader);
@@ -183,7 +183,7 @@ impl StateReader {
         Ok(())
     }
 
-    /// Puts a record into its table; false when it was there already.
+    /// Inserts a record into its table. Returns false if it was already present.
     fn insert(&mut self, record: Record) -> Result<bool, DecodeError> {
         let state = &mut self.state;
         Ok(match record {

@@ -212,7 +212,7 @@ fn progress_from_proto(rollout: v1::StoredRollout) -> Progress {
     }
 }
 
-/// Nothing where nothing is marked: so the snapshot is that of agents that know no marks.
+/// Empty if no version is marked, so that the snapshot equals that of agents that do not know marks.
 fn marks_to_proto(former: &[Former]) -> Vec<v1::FormerMark> {
     let mark = |former: &Former| v1::FormerMark {
         made: former.made.0,

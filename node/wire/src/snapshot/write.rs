@@ -12,10 +12,10 @@ use crate::node::{cluster_id_to_bytes, timing_to_proto, token_to_proto};
 use crate::secret::{secret_key_to_proto, secret_to_proto};
 use crate::trust::{authority_to_proto, user_to_proto};
 
-/// Hands each record of a state to `sink`, in order.
+/// Passes each record of a state to `sink`, in order.
 ///
 /// # Errors
-/// The first error of `sink`; nothing more is handed to it then.
+/// The first error of `sink`, which then receives no further records.
 pub fn write_state<E>(
     state: &State,
     keys: SessionKeys,

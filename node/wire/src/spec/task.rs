@@ -26,10 +26,10 @@ pub(super) fn task_to_proto(task: &TaskSpec) -> v1::TaskSpec {
         Driver::Vip(vip) => Some(v1::task_spec::Driver::Vip(vip_to_proto(vip))),
         Driver::Postgres(postgres) => Some(v1::task_spec::Driver::Postgres(postgres_to_proto(postgres))),
         Driver::Claim(claim) => Some(v1::task_spec::Driver::Claim(claim_to_proto(claim))),
-        // An agent makes it of `mounts` for itself.
+        // Each agent derives this driver from `mounts`.
         Driver::Mount(_) => None,
     };
-    // A driver's own needs follow from it.
+    // The requirements of a driver are derived from the driver itself.
     let Paths { exist: requires_path, mounted: requires_mount, .. } = Paths::from(&task.needs);
     v1::TaskSpec {
         name: task.name.as_str().to_owned(),
@@ -96,14 +96,14 @@ fn on_failure_from_proto(on_failure: i32) -> Result<OnTaskFailure, DecodeError> 
     })
 }
 
-/// What hosts must have, by its kind.
+/// The host requirements, grouped by kind.
 #[derive(Default)]
 pub(crate) struct Paths {
     pub exist: Vec<String>,
     pub mounted: Vec<String>,
     pub units: Vec<String>,
     pub free_units: Vec<String>,
-    /// With how far they are fetched.
+    /// Images, each with the progress of its pull.
     pub images: Vec<String>,
     /// Virtual IPs, each with the reason why it would not work.
     pub vips: Vec<String>,

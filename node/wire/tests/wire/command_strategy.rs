@@ -1,4 +1,4 @@
-//! Arbitrary proposals. Ids and names come from small ranges, so that applied commands often meet what is there.
+//! Arbitrary proposals. IDs and names come from small ranges, so that applied commands often refer to existing objects.
 
 use muster_core::audit::{Actor, ActorRole, AuditOutcome, AuditRecord, RecordedCall, RecordedCalls};
 use muster_core::command::{
@@ -123,7 +123,7 @@ fn bootstrap() -> impl Strategy<Value = Bootstrap> {
             name,
             incarnation: Incarnation(incarnation),
             timing,
-            // Whoever reads it knows the rules that it puts in force.
+            // The reader must know the feature level that it activates.
             node: NodeDescription { features: (1, node.features.1 % (features::HIGHEST + 1)), ..node },
             node_name,
         },
@@ -314,7 +314,7 @@ fn trust_command() -> BoxedStrategy<Command> {
     .boxed()
 }
 
-/// Few enough that a key is often met again.
+/// Few enough that a key often recurs.
 pub fn secret_key() -> impl Strategy<Value = SecretKeyId> {
     prop_oneof![4 => (0..3u8).prop_map(|byte| SecretKeyId([byte; 16])), 1 => any::<[u8; 16]>().prop_map(SecretKeyId)]
 }
@@ -422,7 +422,7 @@ fn record_calls() -> impl Strategy<Value = Command> {
         .prop_map(|(node, calls)| Command::RecordCalls(RecordedCalls { node, calls }))
 }
 
-/// A line of the audit trail, at any place.
+/// An audit record at an arbitrary position.
 pub fn audit_record() -> impl Strategy<Value = AuditRecord> {
     let outcomes = vec![AuditOutcome::Applied, AuditOutcome::Unchanged, AuditOutcome::Refused];
     (recorded_call(), select(outcomes), text(), text()).prop_map(|(call, outcome, code, message)| {
@@ -459,7 +459,7 @@ pub fn proposal() -> impl Strategy<Value = Proposal> {
     proposal_of(command())
 }
 
-/// The commands that have a way of encoding of their own.
+/// The commands that have a specialised encoder.
 pub fn frequent_proposal() -> impl Strategy<Value = Proposal> {
     proposal_of(prop_oneof![observe(), annotate()])
 }

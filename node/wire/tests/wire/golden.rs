@@ -1,5 +1,5 @@
-//! The bytes of one fixed proposal of each kind are recorded in `golden.txt`: whatever changes them would make the
-//! logs of existing clusters unreadable. A new kind gets a new line there.
+//! The bytes of one fixed proposal of each kind are recorded in `golden.txt`, because any change to them would make the logs of
+//! existing clusters unreadable. A new kind gets a new line there.
 
 mod access;
 mod control;
@@ -52,7 +52,7 @@ fn proposed(command: Command) -> Proposal {
     Proposal { stamp: Timestamp(1_700_000_000_000), request, actor: "admin".into(), command }
 }
 
-/// Who, with all that is known of it.
+/// An actor with all fields set.
 fn actor() -> Actor {
     Actor {
         name: "user alice".to_owned(),
@@ -133,7 +133,7 @@ fn with_secret() -> ServiceSpec {
     spec
 }
 
-/// With a file system, and another way to fail.
+/// With a mount, and another failure policy.
 fn with_mount() -> ServiceSpec {
     let mut spec = spec();
     spec.tasks[0].on_failure = OnTaskFailure::Move;
@@ -147,7 +147,7 @@ fn with_mount() -> ServiceSpec {
     spec
 }
 
-/// With another driver.
+/// With the `vip` driver.
 fn with_address() -> ServiceSpec {
     let mut spec = spec();
     let address = "10.0.0.50".parse().expect("an address");
@@ -169,7 +169,7 @@ fn with_foreign() -> ServiceSpec {
     spec
 }
 
-/// And with one more.
+/// With the `container` driver.
 fn with_container() -> ServiceSpec {
     let text = |text: &str| text.to_owned();
     let container = ContainerSpec {
@@ -222,14 +222,14 @@ fn bootstrap() -> Command {
         cluster: ClusterId(0x0123_4567_89ab_cdef_0123_4567_89ab_cdef),
         name: "demo".to_owned(),
         incarnation: Incarnation(1),
-        // As it was recorded, whatever the profile says by now.
+        // The recorded value, regardless of the profile's current one.
         timing: Timing { raft_heartbeat_ms: 50, ..Timing::LAN },
         node: description(),
         node_name: node_name("n1"),
     })
 }
 
-/// One that puts rules in force at which older agents have to stop.
+/// A bootstrap that activates a feature level at which older agents have to stop.
 fn found() -> Command {
     let Command::Bootstrap(mut bootstrap) = bootstrap() else { unreachable!("made so above") };
     bootstrap.node.features = (1, 5);

@@ -1,4 +1,4 @@
-//! What crosses the wire comes back equal, and stays what it is from version to version.
+//! Wire messages round-trip unchanged, and their encoding is stable across versions.
 
 mod access_strategy;
 mod command_strategy;

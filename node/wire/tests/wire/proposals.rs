@@ -182,7 +182,7 @@ fn redaction_keeps_what_a_newer_version_added() {
     );
 }
 
-/// By the old rules this agent would come to another state than the others.
+/// At the old feature level, this agent would reach a different state from the others.
 #[test]
 fn rules_that_are_not_known_stop_an_agent() {
     let raise = v1::RaiseFeatures { to: features::HIGHEST + 1 };

@@ -1,4 +1,4 @@
-//! Answers and events.
+//! Replies and events.
 
 use muster_core::event::{Event, EventKind};
 use muster_core::id::{NodeId, NodeName, Revision, ServiceName, SessionId, SlotId};
@@ -34,7 +34,7 @@ fn a_refusal_keeps_its_code_text_and_class() {
         let told = reply_from_proto(reply_to_proto(&Err(refusal.clone()))).unwrap().unwrap_err();
         assert_eq!((told.code(), told.class()), (refusal.code(), class));
         assert_eq!(told.to_string(), refusal.to_string());
-        // Told on, it stays the same.
+        // It is unchanged when it is forwarded.
         assert_eq!(reply_from_proto(reply_to_proto(&Err(told.clone()))).unwrap(), Err(told));
     }
 }

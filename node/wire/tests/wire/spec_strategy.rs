@@ -1,4 +1,4 @@
-//! Arbitrary declarations. They are legal for the types, not necessarily for `validate`.
+//! Arbitrary service specs. They are valid for the types, but need not pass `validate`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::select;
 
-/// Texts with what texts may have: nothing, spaces, other alphabets.
+/// Strings that may be empty, or contain spaces and non-ASCII letters.
 pub fn text() -> impl Strategy<Value = String> + Clone {
     "[a-zé \"=/]{0,6}"
 }
@@ -38,7 +38,7 @@ pub fn time() -> impl Strategy<Value = Duration> {
     number().prop_map(Duration::from_millis)
 }
 
-/// From few names, so that they meet.
+/// From a small set, so that names collide.
 pub fn service_name() -> impl Strategy<Value = ServiceName> + Clone {
     "[ab]{1,2}".prop_map(|name| ServiceName::new(&name).expect("legal by construction"))
 }
@@ -186,7 +186,7 @@ fn exec() -> impl Strategy<Value = ExecSpec> {
             }
         },
     );
-    // Unboxed it takes more than the stack of a test.
+    // Unboxed, it would overflow the stack of a test.
     (all.boxed(), option::of(sandbox())).prop_map(|(exec, sandbox)| ExecSpec { sandbox, ..exec }).boxed()
 }
 
@@ -212,7 +212,7 @@ fn host_path() -> impl Strategy<Value = HostPath> {
     prop_oneof![text().prop_map(HostPath::Exists), text().prop_map(HostPath::Mounted)]
 }
 
-/// What sessions may lack.
+/// Host requirements that sessions may lack.
 pub fn host_paths() -> impl Strategy<Value = BTreeSet<HostPath>> {
     let unit = prop_oneof![text().prop_map(HostPath::Unit), text().prop_map(HostPath::FreeUnit)];
     prop::collection::btree_set(prop_oneof![host_path(), unit], 0..3)
@@ -416,7 +416,7 @@ fn update() -> impl Strategy<Value = UpdatePolicy> {
     )
 }
 
-/// Boxed: a value of it on the stack for each that it is part of would be too much.
+/// Boxed, because a copy on the stack for each strategy that contains it would be too large.
 pub fn spec() -> BoxedStrategy<ServiceSpec> {
     let policy = (
         any::<u32>(),

@@ -1,4 +1,4 @@
-//! Arbitrary states whose records name only what is there.
+//! Arbitrary states whose records refer only to existing objects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -349,7 +349,7 @@ pub fn state() -> impl Strategy<Value = State> {
     )
 }
 
-/// Each session gets an id of its own and its node's.
+/// Each session gets a unique ID, and the ID of its node.
 fn put_nodes(state: &mut State, nodes: Vec<(Node, Option<Session>)>) {
     for (at, (mut node, session)) in nodes.into_iter().enumerate() {
         if state.nodes.contains_key(&node.id) {
@@ -364,7 +364,7 @@ fn put_nodes(state: &mut State, nodes: Vec<(Node, Option<Session>)>) {
     }
 }
 
-/// Placements stay where there is a node; they get its session, if it has one.
+/// Placements are kept if their node exists, and get its session if it has one.
 fn put_services(state: &mut State, services: Vec<(Service, BTreeMap<u64, Slot>)>) {
     for (service, slots) in services {
         let name = service.spec.name.clone();

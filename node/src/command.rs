@@ -42,7 +42,6 @@ pub const EXIT_SUPERSEDED: u8 = 109;
                   muster agent               on every host"
 )]
 pub struct Cli {
-    /// What to do.
     #[command(subcommand)]
     pub command: Command,
 }
@@ -221,7 +220,7 @@ fn agent_address(text: &str) -> Result<String, String> {
     Address::parse(text).map(|address| address.to_string())
 }
 
-/// What starts the agent of this configuration.
+/// The command that starts the agent with this configuration.
 fn agent_command(config: &ConfigPath) -> String {
     let file = config.config.as_ref().map(|path| format!(" --config {}", path.display()));
     format!("muster agent{}", file.unwrap_or_default())
@@ -306,28 +305,27 @@ pub struct Leave {
 /// Why a one-shot command failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
-    /// Configuration, directory, sockets.
+    /// An error in the configuration, the data directory or the sockets.
     #[error(transparent)]
     Node(#[from] NodeError),
     /// A disaster recovery was refused or failed.
     #[error(transparent)]
     Recover(#[from] recover::RecoverError),
-    /// Nobody could be reached.
+    /// No agent could be reached.
     #[error(
         "no agent responded ({tried}); check the addresses, and that the agents are running and listening on them"
     )]
     NobodyAnswers {
-        /// Who was asked and what happened.
+        /// The agents that were tried, and their errors.
         tried: String,
     },
-    /// The cluster said no.
+    /// The cluster refused the request.
     #[error("{message}")]
     Refused {
         /// The stable code.
         code: String,
-        /// Why.
         message: String,
-        /// What to do.
+        /// The suggested remedy.
         hint: String,
         /// The exit status.
         exit: u8,
@@ -335,12 +333,12 @@ pub enum CommandError {
     /// No token was given.
     #[error("no token was given: enter it at the prompt, or pass it on standard input or in MUSTER_TOKEN")]
     NoToken,
-    /// The token isn't one.
+    /// The token is malformed.
     #[error(
         "this is not a join token: expected muster1.ID.SECRET.PIN, as printed by 'musterctl token create'"
     )]
     MalformedToken,
-    /// An answer could not be understood.
+    /// A response could not be decoded.
     #[error("cannot decode the agent's response: {0}")]
     Answer(#[from] muster_wire::DecodeError),
     /// `--now` without systemd.
@@ -348,12 +346,10 @@ pub enum CommandError {
         "--now requires systemd, which is not running on this host; omit it and start or stop 'muster agent' yourself"
     )]
     NoSystemd,
-    /// The configuration can't be written.
+    /// The configuration cannot be written.
     #[error("cannot write {}: {source}", path.display())]
     WriteConfig {
-        /// Which.
         path: PathBuf,
-        /// Why.
         source: std::io::Error,
     },
     /// systemctl failed.
@@ -361,25 +357,25 @@ pub enum CommandError {
     Systemctl {
         /// `start` or `stop`.
         action: &'static str,
-        /// What it said.
+        /// Its error output.
         detail: String,
     },
-    /// Something took too long.
+    /// An operation timed out.
     #[error("timed out: {0}")]
     TimedOut(String),
-    /// An address can't be held.
+    /// A virtual IP cannot be held.
     #[error(transparent)]
     Hold(#[from] HoldError),
     /// The runner of a database cannot continue.
     #[error(transparent)]
     Replica(#[from] muster_runners::replica::backend::Error),
-    /// What others declare can't be run.
+    /// A systemd unit or resource agent cannot be run.
     #[error(transparent)]
     Foreground(#[from] ForegroundError),
-    /// A container can't be run.
+    /// A container cannot be run.
     #[error(transparent)]
     Container(#[from] container::HoldError),
-    /// A file system can't be held.
+    /// A file system cannot be held.
     #[error(transparent)]
     HoldMount(#[from] MountError),
     /// A program for replicated volumes failed.
@@ -388,18 +384,17 @@ pub enum CommandError {
     /// `dev` failed.
     #[error("{0}")]
     Dev(#[from] DevError),
-    /// A file.
+    /// A file operation failed.
     #[error("{what}: {source}")]
     Io {
-        /// What was tried.
+        /// The operation.
         what: String,
-        /// Why it failed.
         source: std::io::Error,
     },
 }
 
 impl CommandError {
-    /// An error as the API told it.
+    /// Converts an error from the API.
     #[must_use]
     pub fn from_status(status: &tonic::Status) -> Self {
         let text = |key: &str| status.metadata().get(key).and_then(|v| v.to_str().ok()).unwrap_or_default();
@@ -454,14 +449,14 @@ fn node_exit_status(error: &NodeError) -> u8 {
     }
 }
 
-/// Tells on stderr why a command failed, with the causes that the message does not repeat.
+/// Prints on stderr why a command failed, with the causes that the message does not repeat.
 pub fn complain(error: &CommandError) {
     use std::io::Write;
-    // A closed stderr leaves nowhere to complain.
+    // If stderr is closed, the error cannot be reported.
     let _written = writeln!(std::io::stderr(), "{}", shown(&complaint(error)));
 }
 
-/// As `musterctl` words it: the error, its stable code where it has one, and what to do.
+/// Formats an error like `musterctl`: the message, its stable code if it has one, and the remedy.
 fn complaint(error: &CommandError) -> String {
     let mut text = format!("error: {error}");
     let mut cause = std::error::Error::source(error);

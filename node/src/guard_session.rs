@@ -20,7 +20,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const READ_BYTES: usize = 4096;
 
-/// Returns the way to this host's guard, which is not started if it is missing.
+/// Returns a client for this host's guard, which is not started if it is missing.
 pub(crate) fn local_guard(config: &Config) -> LocalGuard {
     let (run_dir, data_dir) = (config.node.run_dir.clone(), config.node.data_dir.clone());
     LocalGuard { run_dir, data_dir, guard_exe: PathBuf::new(), autostart_guard: false }

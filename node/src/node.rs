@@ -39,21 +39,20 @@ pub use self::error::NodeError;
 use self::node_io::NodeIo;
 use self::parts::{Parts, Started};
 
-/// How long the parts may take to end.
+/// How long the components may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How an agent is run.
+/// The options for running an agent.
 #[derive(Clone, Debug)]
 pub struct RunOptions {
-    /// The configuration.
     pub config: Config,
     /// The program that a missing guard is started from.
     pub guard_exe: PathBuf,
-    /// Start a guard when none answers.
+    /// Whether to start a guard if none responds.
     pub autostart_guard: bool,
 }
 
-/// What is known of this node before any state.
+/// The facts about this node that are known before any state is loaded.
 struct Origin {
     identity: Identity,
     me: NodeId,
@@ -63,10 +62,10 @@ struct Origin {
     seed: Seed,
 }
 
-/// Runs an agent until `stop`, or until it can't go on.
+/// Runs an agent until `stop` or a fatal error.
 ///
 /// # Errors
-/// [`NodeError`] says why and what to do.
+/// A [`NodeError`] with the cause and the remedy.
 pub async fn run(options: RunOptions, stop: CancellationToken) -> Result<(), NodeError> {
     options.config.check()?;
     let directory = DataDirectory::open(&options.config.node.data_dir)?;

@@ -20,7 +20,7 @@ use muster_runners::container::{self, Inside};
 use muster_runners::mount;
 use muster_runners::vip;
 
-/// Threads of the agent's runtime: it is light work, and the services want the cores.
+/// The threads of the agent's runtime. Its work is light, and the services need the cores.
 const WORKER_THREADS: usize = 2;
 
 /// The whole program, from its arguments to its exit status.
@@ -48,7 +48,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Help is no error; wrong usage exits with 64.
+/// Help is not an error; a usage error exits with status 64.
 fn usage(error: &clap::Error) -> ExitCode {
     // Nothing can be done about a closed terminal.
     let _printed = error.print();
@@ -58,7 +58,7 @@ fn usage(error: &clap::Error) -> ExitCode {
     }
 }
 
-/// The exit status is 0, but for what stands for another program.
+/// Returns exit status 0, except for subcommands that pass on another program's status.
 fn run(command: Command) -> Result<u8, CommandError> {
     let status = match command {
         Command::HoldContainer => container::run()?,

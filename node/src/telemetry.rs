@@ -25,11 +25,11 @@ pub fn start(config: &Config) {
     }
 }
 
-/// Keeps an event on its line: names, labels and messages may be anybody's, also of hosts that were refused.
+/// Keeps each event on one line: names, labels and messages are untrusted, and may come from hosts that were refused.
 struct OneLine<W>(W);
 
 impl<W: Write> Write for OneLine<W> {
-    /// The subscriber writes an event at once, with the line break that ends it.
+    /// The subscriber writes a whole event in one call, including its final line break.
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let (text, end) = event.split_at(event.len() - usize::from(event.ends_with(b"\n")));
         if text.iter().all(|byte| !byte.is_ascii_control()) {
@@ -37,7 +37,7 @@ impl<W: Write> Write for OneLine<W> {
         } else {
             let shown = |byte: &u8| match *byte {
                 b'\n' => b"\\n".to_vec(),
-                // So that JSON stays JSON.
+                // This form keeps JSON output valid.
                 byte if byte.is_ascii_control() => format!("\\u{byte:04x}").into_bytes(),
                 byte => vec![byte],
             };
@@ -53,8 +53,8 @@ impl<W: Write> Write for OneLine<W> {
     }
 }
 
-/// A panic ends the process: a broken agent dies visibly and is started again, while its guard keeps the services.
-/// The handler of a request is exempt, or a client that retries would abort one agent after another.
+/// A panic aborts the process: a broken agent fails visibly and is restarted, while its guard keeps the services running. The
+/// handler of a request is exempt, or a client that retries would abort one agent after another.
 pub fn end_on_panic() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {

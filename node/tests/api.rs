@@ -1,5 +1,5 @@
-//! The API of one agent, called as operators and other agents call it: a cluster of one voter in this process, on
-//! loopback. Its agent's part has no guard, so that nothing runs, except in `running`.
+//! Tests the API of one agent as operators and other agents call it: a cluster of one voter in this process, on loopback. It has
+//! no guard, so no tasks run, except in `running`.
 
 #![allow(clippy::unwrap_used, reason = "a step that fails fails the test")]
 
@@ -243,7 +243,7 @@ async fn hosts_join_with_tokens_and_are_removed_when_gone() {
         host_is_off: false,
         conditions: None,
     };
-    // Who only asks changes nothing, and hears what would become of it.
+    // A check changes nothing, and reports the outcome that the removal would have.
     let asked = api.act_on_node(remove("n2", false)).await.unwrap().into_inner();
     assert_eq!((asked.changed, asked.revision), (false, solo.revision()));
     assert!(api.act_on_node(remove("n2", true)).await.unwrap().into_inner().changed);
@@ -383,7 +383,7 @@ async fn agents_follow_and_forward_only_within_their_cluster() {
     solo.stop().await;
 }
 
-/// Raft itself goes on to name the leader that it heard of last: one that believed it took every other leader for deposed.
+/// Raft keeps reporting the last leader that it heard of. A node that trusted this would consider every other leader deposed.
 #[tokio::test]
 async fn a_node_that_was_taken_out_of_raft_knows_of_no_leader() {
     let solo = Solo::start().await;

@@ -38,7 +38,7 @@ const COMMAND_BYTES: usize = 3_000;
 const SNAPSHOT_EVERY: u64 = 1_500;
 /// Sparse; larger than the headroom below which no snapshots are written.
 const IMAGE_BYTES: u64 = 800 << 20;
-/// The driver's exit status when the machine can't do this.
+/// The driver's exit status if the machine cannot run the test.
 const CANNOT: u8 = 77;
 
 /// Counts the commands of each writer, which must come without a gap.
@@ -158,7 +158,7 @@ fn writer() {
     });
 }
 
-/// What the writer has been told to be safe, by writer.
+/// The number of acknowledged commands of each writer.
 fn acknowledged(lines: &Path) -> BTreeMap<u64, u64> {
     let mut counts = BTreeMap::new();
     let text = fs::read_to_string(lines).unwrap();
@@ -182,7 +182,7 @@ fn run(line: &str, paths: &[&Path]) -> bool {
     command.status().is_ok_and(|status| status.success())
 }
 
-/// The writer's process, which ends with the driver, also when that fails.
+/// The writer's process, which is killed when the driver exits, even if that fails.
 struct Writer(Child);
 
 impl Drop for Writer {
@@ -200,7 +200,7 @@ impl Termination for Outcome {
     }
 }
 
-/// Not a test: does the work, in a mount namespace of its own.
+/// Not a test: does the work, in a separate mount namespace.
 #[test]
 #[ignore = "run by `nothing_acknowledged_is_lost_when_the_power_is_cut`"]
 fn driver() -> Outcome {
@@ -210,9 +210,9 @@ fn driver() -> Outcome {
     File::create(&image).unwrap().set_len(IMAGE_BYTES).unwrap();
     fs::create_dir(&disk).unwrap();
     fs::create_dir(&copied).unwrap();
-    // What others wrote is on the disk first: a kernel that is short of clean pages would write this journal, too.
+    // Flush other processes' writes first: a kernel that is short of clean pages would write this journal too.
     nix::unistd::sync();
-    // The kernel writes the journal when something is synced, and not by itself in the middle of a copy.
+    // With this commit interval, the kernel writes the journal only on a sync, and not in the middle of a copy.
     if !run("mkfs.ext4 -q -F", &[&image]) || !run("mount -o loop,commit=300", &[&image, &disk]) {
         return Outcome(CANNOT);
     }
@@ -261,8 +261,8 @@ fn driver() -> Outcome {
     Outcome(0)
 }
 
-/// Whether all its threads are: one that is still syncing would change the disk while it is copied, which is no state
-/// that a power cut leaves.
+/// Whether all its threads are stopped. One that is still syncing would change the disk during the copy, which gives a state that
+/// no power cut leaves.
 fn is_stopped(pid: Pid) -> bool {
     fs::read_dir(format!("/proc/{pid}/task")).unwrap().flatten().all(|thread| {
         let stat = fs::read_to_string(thread.path().join("stat")).unwrap_or_default();

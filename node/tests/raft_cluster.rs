@@ -107,7 +107,7 @@ async fn without_elections(id: u64, directory: &std::path::Path) -> Node {
     Node::start_with(id, directory, Setup { timing: NO_ELECTIONS, ..Setup::default() }).await.unwrap()
 }
 
-/// Runs a node in a thread of its own, which stops whenever it is told: to its peers, a process that is stopped.
+/// Runs a node on a separate thread that can be frozen, so that its peers see a stopped process.
 struct Apart {
     node: Node,
     freeze: std::sync::mpsc::SyncSender<std::sync::mpsc::Receiver<()>>,
@@ -116,7 +116,7 @@ struct Apart {
 impl Apart {
     fn start(id: u64, directory: std::path::PathBuf) -> Self {
         let (tell, told) = std::sync::mpsc::sync_channel(1);
-        // Without room: whoever has sent a wish knows that nothing runs here any more.
+        // A rendezvous channel: once a send returns, this thread is frozen.
         let (freeze, wishes) = std::sync::mpsc::sync_channel::<std::sync::mpsc::Receiver<()>>(0);
         std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -201,11 +201,11 @@ async fn a_leader_follows_its_peers_to_new_addresses() {
     propose(&nodes, command(0)).await;
     let before = nodes[0].raft.leadership().now();
     for number in 1..=2 {
-        // One after the other comes back on another port; a write needs the second one then.
+        // One node after the other restarts on another port; a write then needs the second one.
         let moved = nodes.remove(1);
         let (id, old) = (moved.id, moved.address);
         moved.stop().await;
-        // Its old port answers somebody else's way.
+        // An unrelated listener takes its old port.
         let _squatter = tokio::net::TcpListener::bind(old).await.unwrap();
         nodes.push(start(id).await);
         nodes[0].raft.propose(command(number)).await.unwrap();
@@ -395,7 +395,7 @@ async fn a_second_address_is_used_when_the_first_is_dead() {
     let first = Node::start(1, directories[0].path(), None, 10_000).await.unwrap();
     let second = Node::start(2, directories[1].path(), None, 10_000).await.unwrap();
     first.raft.initialize_single(first.peer()).await.unwrap();
-    // Nobody listens on port 1.
+    // Nothing listens on port 1.
     let addresses = vec!["127.0.0.1:1".to_owned(), second.address.to_string()];
     first.raft.add_learner(2, Peer { name: "n2".into(), addresses }).await.unwrap();
     first.raft.propose(command(1)).await.unwrap();

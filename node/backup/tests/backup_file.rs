@@ -1,4 +1,4 @@
-//! The backup file: what is written reads back, and every damaged file is refused with its own error.
+//! The backup file: written data reads back unchanged, and every kind of damage is rejected with its own error.
 
 #![expect(clippy::unwrap_used, reason = "a broken fixture fails the test that uses it")]
 
@@ -80,7 +80,7 @@ impl Keys {
         age::decrypt(&identity, &self.encrypt(backup)).unwrap()
     }
 
-    /// Encrypts any plaintext, as everybody who has the public key can.
+    /// Encrypts arbitrary plaintext, as any holder of the public key can, and reads it back.
     #[expect(deprecated, reason = "the generated keys are X25519 keys")]
     fn read_plaintext(&self, plaintext: &[u8]) -> Result<Backup, ReadError> {
         let recipient: age::x25519::Recipient = self.pair.public.parse().unwrap();

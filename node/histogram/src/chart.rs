@@ -11,7 +11,7 @@ pub struct AsciiChart<T = ()> {
 }
 
 impl<T> AsciiChart<T> {
-    /// Nothing to print yet.
+    /// An empty chart.
     #[must_use]
     pub fn new() -> Self {
         Self { series: Vec::new() }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// What openraft prints of a histogram; each percentile is a lower bound of its value.
+/// The percentiles that openraft prints for a histogram; each is a lower bound of its value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PercentileStats {
     /// How many values were counted.

@@ -24,23 +24,22 @@ pub const TOKEN_TTL: Duration = Duration::from_secs(24 * 3600);
 /// How many hosts can join with it.
 pub const TOKEN_USES: u32 = 16;
 
-/// The node that makes the cluster.
+/// The node that creates the cluster.
 const FIRST_NODE: NodeId = NodeId(1);
 
-/// What `init` made.
+/// The result of `init`.
 #[derive(Debug)]
 pub struct Made {
     /// The node's name.
     pub node: String,
-    /// Where its state is.
     pub data_dir: PathBuf,
-    /// For the other hosts.
+    /// The join token for the other hosts.
     pub token: String,
-    /// Where they join.
+    /// The addresses at which they join.
     pub addresses: Vec<String>,
 }
 
-/// Prepares the data directory; the agent makes the cluster when it first starts.
+/// Prepares the data directory; the agent creates the cluster when it first starts.
 ///
 /// # Errors
 /// When the configuration or the directory can't be used, or the directory belongs to a cluster already.
@@ -86,7 +85,7 @@ pub fn prepare(config: &Config, cluster_name: &str) -> Result<Made, NodeError> {
     Ok(Made { node, data_dir: config.node.data_dir.clone(), token: token.text, addresses })
 }
 
-/// Issues a node's certificate where there is no log that could do so.
+/// Issues a node's certificate before there is a Raft log through which it could be issued.
 pub(super) fn node_credentials(
     authority: &Authority,
     cluster: ClusterId,
@@ -109,7 +108,7 @@ pub(super) fn node_credentials(
 /// Runs the command.
 ///
 /// # Errors
-/// As [`prepare`], and when systemd can't be told with `--now`.
+/// As for [`prepare`], or if systemd fails with `--now`.
 pub async fn run(args: &Init) -> Result<(), super::CommandError> {
     if args.now {
         systemd::check()?;
@@ -131,7 +130,7 @@ pub async fn run(args: &Init) -> Result<(), super::CommandError> {
     }
     let now = if args.now { "--now " } else { "" };
     let how = if are_loopback(&made.addresses) {
-        // A cluster of one host is fine as it is; a line that can't work helps nobody.
+        // A single-host cluster works as it is, but a join command with a loopback address would not.
         let own = only_address_of_host().map_or_else(|| "ADDRESS".to_owned(), |ip| ip.to_string());
         let file = args.config.config.as_deref().unwrap_or(Path::new(DEFAULT_PATH)).display();
         format!(

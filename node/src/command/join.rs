@@ -25,20 +25,20 @@ use muster_config::{Config, DEFAULT_PORT};
 use muster_storage::directory::{DataDirectory, DirectoryError, Identity};
 use muster_storage::seed::Seed;
 
-/// How long one agent may take to answer; joining needs a quorum's commit.
+/// How long one agent may take to respond; joining needs a commit by a quorum.
 const ASK_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an agent's host may take to accept the connection. The cluster's timing is not known yet, so this allows for a
 /// distant site and one lost packet.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// No line with a token is longer.
+/// The maximum length of the line with the token.
 const MAX_TOKEN_LINE: u64 = 4096;
 
-/// Asks the agents in turn, and prepares the data directory with the answer. A host whose certificate has expired comes
-/// back as the node that it was.
+/// Contacts the agents in turn, and prepares the data directory from the response. A host whose certificate has expired rejoins
+/// as the same node.
 ///
 /// # Errors
-/// When the configuration or directory can't be used, nobody answers, or the cluster refuses.
+/// If the configuration or directory cannot be used, no agent responds, or the cluster refuses.
 pub async fn join(config: &Config, token_text: &str, agents: &[String]) -> Result<Identity, CommandError> {
     config.check().map_err(NodeError::from)?;
     let name = config.node_name().map_err(NodeError::from)?.to_string();
@@ -104,7 +104,7 @@ pub(super) fn claim(
     Ok(identity)
 }
 
-/// Where the others will find this host. What only the host itself can reach would spoil the control plane.
+/// The addresses at which other nodes will reach this host. A loopback address would break the control plane.
 pub(super) async fn own_addresses(config: &Config, agents: &[String]) -> Result<Vec<String>, NodeError> {
     let addresses = config.own_addresses()?.now().await?;
     if !are_loopback(&addresses) || are_loopback(agents) {
@@ -119,7 +119,7 @@ pub(super) async fn own_addresses(config: &Config, agents: &[String]) -> Result<
     Err(config.nobody_reaches(&remedy).into())
 }
 
-/// This host's own address, as the first of the agents that can be looked up would see it. Nothing is sent.
+/// This host's own address, as seen by the first agent whose name resolves. No packet is sent.
 pub(super) async fn address_towards(agents: &[String]) -> Option<SocketAddr> {
     for agent in agents {
         let Some(there) = tokio::net::lookup_host(agent).await.ok().and_then(|mut found| found.next()) else {
@@ -135,7 +135,7 @@ pub(super) async fn address_towards(agents: &[String]) -> Option<SocketAddr> {
     None
 }
 
-/// What a host that was a node proves, unless it still is one.
+/// Builds the proof that this host was a node. Fails if it still is one.
 fn returning(
     owner: &Identity,
     store: &Store,
@@ -226,7 +226,7 @@ where
     Err(CommandError::NobodyAnswers { tried: tried.join("; ") })
 }
 
-/// What the connection met, in an operator's words.
+/// Describes a connection failure for an operator.
 fn why_unreachable(status: &tonic::Status) -> String {
     let mut cause = std::error::Error::source(status);
     while let Some(inner) = cause {
@@ -243,7 +243,7 @@ fn why_unreachable(status: &tonic::Status) -> String {
     status.message().to_owned()
 }
 
-/// Reads the token from standard input, so that it stands in no list of processes.
+/// Reads the token from standard input, so that it does not appear in process listings.
 pub(super) fn ask_for_token(origin: &str) -> Result<String, CommandError> {
     let token = prompt(&format!("join token (from '{origin}' or 'musterctl token create'):"))?;
     if token.is_empty() { Err(CommandError::NoToken) } else { Ok(token) }
@@ -264,7 +264,7 @@ pub(super) fn prompt(question: &str) -> Result<String, CommandError> {
 /// Runs the command.
 ///
 /// # Errors
-/// As [`join`], and when systemd can't be told with `--now`.
+/// As for [`join`], or if systemd fails with `--now`.
 pub async fn run(args: &Join) -> Result<(), CommandError> {
     if args.now {
         systemd::check()?;

@@ -18,9 +18,9 @@ use muster_auth::api_error;
 use muster_cluster::peers::MAX_ANSWER_BYTES;
 use muster_storage::directory;
 
-/// Between two looks at the status.
+/// The polling interval for the status.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// An agent that answers here, and that the leader has missed for so long, will not hear of the drain.
+/// If the leader has not heard from the local agent for this long, that agent will not learn of the drain.
 const UNHEARD_AFTER: Duration = Duration::from_secs(5);
 /// Longer time limits are reduced to a year, so that the deadline cannot overflow.
 const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -35,14 +35,14 @@ pub(super) fn parse_timeout(text: &str) -> Result<Duration, String> {
 /// Runs the command.
 ///
 /// # Errors
-/// When the local agent doesn't answer, the cluster refuses, or the host isn't empty in time.
+/// If the local agent does not respond, the cluster refuses, or the host is not empty in time.
 pub async fn run(args: &Leave) -> Result<(), CommandError> {
     if args.now {
         systemd::check()?;
     }
     let variables: Vec<_> = std::env::vars().collect();
     let config = muster_config::load(args.config.config.as_deref(), &variables).map_err(NodeError::from)?;
-    // What it joined as; the host may have another name by now, and another node that one.
+    // Use the name with which it joined: the host may have been renamed, and another node may have its new name.
     let identity = directory::identity_in(&config.node.data_dir).map_err(NodeError::from)?;
     let name = match identity {
         Some(identity) => identity.node_name,
@@ -52,7 +52,7 @@ pub async fn run(args: &Leave) -> Result<(), CommandError> {
     let mut cluster = ClusterClient::new(channel.clone()).max_decoding_message_size(MAX_ANSWER_BYTES);
     let until = clock::monotonic() + args.timeout;
 
-    // First of all: a node that can't be taken out goes on as it is.
+    // Check this first, so that a node that cannot be removed is left unchanged.
     act(&mut cluster, &name, false).await?;
     warn_of_pinned_instances(&mut cluster, &name).await;
 
@@ -105,10 +105,10 @@ async fn warn_of_pinned_instances(cluster: &mut ClusterClient<Channel>, name: &s
     }
 }
 
-/// Removes the node; or only asks whether it can be.
+/// Removes the node, or only checks that it can be removed.
 async fn act(cluster: &mut ClusterClient<Channel>, name: &str, remove: bool) -> Result<(), CommandError> {
     let act = Some(v1::act_on_node_request::Act::Remove(remove));
-    // Its guard has ended everything: nothing can run on beside what takes its place.
+    // The guard has stopped all tasks, so none can run concurrently with its replacement.
     let request = v1::ActOnNodeRequest {
         request: None,
         node: name.to_owned(),

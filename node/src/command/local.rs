@@ -13,7 +13,7 @@ use muster_base::clock;
 use muster_cluster::peers::MAX_ANSWER_BYTES;
 use muster_config::Config;
 
-/// Between two looks at the status.
+/// The polling interval for the status.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// How long a read may take before the quorum counts as lost. It allows for one election.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
@@ -21,7 +21,7 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 /// Connects to this host's agent.
 ///
 /// # Errors
-/// When it does not answer.
+/// If it does not respond.
 pub(super) async fn local_agent(config: &Config) -> Result<Channel, CommandError> {
     let path = config.api_socket();
     let connected = local_socket::connect(&path).await;
@@ -31,7 +31,7 @@ pub(super) async fn local_agent(config: &Config) -> Result<Channel, CommandError
 /// Waits until this host's node is alive in the cluster.
 ///
 /// # Errors
-/// When it is not in time; says what is missing.
+/// On timeout, with the condition that was not met.
 pub(super) async fn wait_alive(config: &Config, name: &str, limit: Duration) -> Result<(), CommandError> {
     let until = clock::monotonic() + limit;
     loop {

@@ -18,7 +18,7 @@ pub fn print_completion(shell: Shell) -> Result<(), CommandError> {
     std::io::stdout().write_all(&script).map_err(failed("writing the script"))
 }
 
-/// Writes a man page for each command, made of what `--help` says.
+/// Writes a man page for each subcommand, generated from its `--help` text.
 ///
 /// # Errors
 /// When the directory can't be written to.

@@ -13,17 +13,17 @@ use muster_config::{Config, DEFAULT_PATH};
 use muster_storage::directory;
 use witness::Witness;
 
-/// How long the node may take to be in.
+/// How long the node may take to become alive in the cluster.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const AGENT_UNIT: &str = "muster.service";
 const UNITS: [&str; 3] = ["muster-guard.service", AGENT_UNIT, "muster-handoff.service"];
 /// The options of `journalctl` that select the logs of the agent and the guard.
 const JOURNAL_OPTIONS: &str = "-u muster -u muster-guard";
 
-/// Whether systemd runs this host.
+/// Checks that systemd manages this host.
 ///
 /// # Errors
-/// When it doesn't.
+/// If it does not.
 pub(super) fn check() -> Result<(), CommandError> {
     if Path::new("/run/systemd/system").is_dir() { Ok(()) } else { Err(CommandError::NoSystemd) }
 }
@@ -72,10 +72,10 @@ pub(super) fn is_witness_instance(config: &Config) -> bool {
     Witness::of_config(config).is_some()
 }
 
-/// Enables and starts the units, and waits until the node is in.
+/// Enables and starts the units, and waits until the node is alive in the cluster.
 ///
 /// # Errors
-/// What systemctl says, or what is still missing.
+/// The error of systemctl, or the condition that was not met.
 pub(super) async fn start(config: &Config) -> Result<(), CommandError> {
     let name = config.node_name().map_err(NodeError::from)?.to_string();
     let Some(witness) = Witness::of_config(config) else {

@@ -56,7 +56,7 @@ struct Autoscaler {
     prometheus: Prometheus,
     /// At most one for each scaler.
     tasks: JoinSet<Finished>,
-    /// Whether the brake was on at the last tick.
+    /// Whether mass-failure protection was active at the last tick.
     is_brake_on: bool,
 }
 

@@ -5,8 +5,8 @@
 //!   operator ───▶ Begin ─┴─▶ agent: off, status ─▶ evidence: no heartbeat, no answer ─▶ Finish
 //! ```
 //!
-//! This module decides what is due, and runs at most one job for each node. All jobs end with the leadership, and their fence
-//! agents are killed. The next leader finds the attempts in the state and replaces them.
+//! This module decides which fences are due, and runs at most one job for each node. All jobs end with the leadership, and their
+//! fence agents are killed. The next leader finds the attempts in the state and replaces them.
 
 mod agent;
 mod attempt;

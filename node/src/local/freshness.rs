@@ -16,7 +16,7 @@ use muster_core::time::Timing;
 use muster_guard::protocol::LeasePhase;
 use tokio::time::{Instant, timeout};
 
-/// The deadline is extended so many times in a lease, so that a few late rounds do not let it pass.
+/// The number of times per lease that the deadline is extended, so that a few late rounds do not let it pass.
 const ROUNDS_PER_LEASE: u32 = 8;
 /// The longest time between two rounds. It bounds the delay until a node that has regained contact answers again.
 const MAX_INTERVAL: Duration = Duration::from_millis(250);

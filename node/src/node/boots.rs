@@ -14,16 +14,16 @@ use tokio::sync::watch;
 use muster_storage::{FileError, durable};
 
 const FILE: &str = "boots.json";
-/// So many starts may go by without one being seen in the state. After more of them, all without a quorum, the next boot in
-/// the state is taken for this voter's own.
+/// The maximum number of starts that are recorded without one appearing in the state. After more, all without a quorum, the next
+/// boot in the state is assumed to be this voter's own.
 const MAX_ANNOUNCED: usize = 10_000;
 
-/// What is in the file.
+/// The contents of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Record {
-    /// The newest one that was seen applied, and at which revision. `None`: none yet, or too many since.
+    /// The newest boot that was seen applied, with its revision. `None` if there is none yet, or too many were announced since.
     seen: Option<(Revision, BootId)>,
-    /// Those announced since, each of which may have been applied.
+    /// The boots announced since then, each of which may have been applied.
     announced: Vec<BootId>,
 }
 
@@ -33,16 +33,16 @@ pub(super) struct Boots {
     path: PathBuf,
     me: NodeId,
     now: BootId,
-    /// As it stands in the file, or shall.
+    /// The contents that the file has, or will have once it is written.
     record: Arc<Mutex<Record>>,
     is_written: Arc<AtomicBool>,
 }
 
 impl Boots {
-    /// Notes this start.
+    /// Records this start.
     pub(super) fn begin(data_dir: &Path, me: NodeId, now: BootId) -> Self {
         let path = data_dir.join(FILE);
-        // What a crash left half-written can't be there: the file is replaced whole. One that can't be read says nothing.
+        // The file is replaced atomically, so a crash cannot leave it half-written. An unreadable file counts as empty.
         let known = std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
         let mut record: Record = known.unwrap_or_default();
         if record.announced.len() >= MAX_ANNOUNCED {
@@ -54,8 +54,8 @@ impl Boots {
         boots
     }
 
-    /// Whether this start is in the file: nobody may hear of it before, or the next start would take it for a twin's. Tries
-    /// once more if it is not, as on a disk that was full.
+    /// Whether this start is in the file. It must not be announced before that, or the next start would mistake it for a
+    /// duplicate's. Retries the write if it failed, for example on a full disk.
     pub(super) fn is_noted(&self) -> bool {
         if !self.is_written.load(Ordering::Acquire) {
             let record = self.record.lock().unwrap_or_else(PoisonError::into_inner);
@@ -74,13 +74,13 @@ impl Boots {
         durable::replace_file(&self.path, &text)
     }
 
-    /// Whether the state names a boot of this voter that it never had. An older state than the one in which it last saw itself
-    /// says nothing.
+    /// Whether the state names a boot that this voter never had. A state older than the one in which it last saw its own boot
+    /// proves nothing.
     pub(super) fn has_twin(&self, state: &State) -> bool {
         let Some(current) = state.nodes.get(&self.me).and_then(|node| node.boot) else { return false };
         let mut record = self.record.lock().unwrap_or_else(PoisonError::into_inner);
         if !state.has_features(features::LEVEL_3_STRICT_APPLY) {
-            // An older agent may have run here since, which wrote down nothing.
+            // An older agent, which records no boots, may have run here since.
             record.seen = None;
         }
         match record.seen {
@@ -91,7 +91,7 @@ impl Boots {
         }
     }
 
-    /// Returns once a twin is seen.
+    /// Returns once a duplicate is detected.
     pub(super) async fn twin(&self, mut states: watch::Receiver<Arc<State>>) {
         let mut noted = false;
         loop {
@@ -104,7 +104,7 @@ impl Boots {
                 self.note_seen(state.revision);
             }
             if states.changed().await.is_err() {
-                // The agent ends; there is nothing to see any more.
+                // The agent is stopping, so no further state will arrive.
                 std::future::pending::<()>().await;
             }
         }
@@ -113,7 +113,7 @@ impl Boots {
     fn note_seen(&self, at: Revision) {
         let record = Record { seen: Some((at, self.now)), announced: Vec::new() };
         if let Err(error) = self.write(&record) {
-            // The older record stands for the same boots, and more.
+            // The older record covers the same boots, and more.
             tracing::warn!(%error, "boots.json can't be written");
         }
         *self.record.lock().unwrap_or_else(PoisonError::into_inner) = record;
@@ -156,7 +156,7 @@ mod tests {
         while begin(9).record.lock().unwrap().seen.is_none() {
             tokio::task::yield_now().await;
         }
-        // It crashed before it saw itself applied: both its boots are its own, and so is an older state.
+        // It crashed before it saw its boot applied: it recognises both boots as its own, and accepts an older state too.
         announce(&mut state, 9);
         let third = begin(10);
         assert!(!third.has_twin(&state));

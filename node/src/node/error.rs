@@ -1,4 +1,4 @@
-//! The errors that prevent an agent from starting, or end it.
+//! The errors that prevent an agent from starting, or make it exit.
 
 use std::path::PathBuf;
 
@@ -12,7 +12,7 @@ use muster_storage::directory::DirectoryError;
 use muster_storage::keys::KeyError;
 use muster_storage::superseded::Superseded;
 
-/// Why an agent could not start or had to end.
+/// Why an agent could not start or had to exit.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
     /// The configuration.
@@ -31,22 +31,18 @@ pub enum NodeError {
     /// `muster recover --follow` has retired the old membership, but has not joined.
     #[error("{} has left its old cluster but has not joined the recovered one: run 'muster recover --follow' again", .0.display())]
     FollowUnfinished(PathBuf),
-    /// A socket.
+    /// A listener could not be opened.
     #[error("cannot listen on {address}: {source}{hint}")]
     Listen {
-        /// Where.
         address: String,
-        /// Why.
         source: std::io::Error,
-        /// What to do.
+        /// The suggested remedy.
         hint: &'static str,
     },
-    /// The directory of sockets.
+    /// The runtime directory, which holds the sockets.
     #[error("cannot use the run directory {}: {source}", path.display())]
     RunDir {
-        /// Which.
         path: PathBuf,
-        /// Why.
         source: std::io::Error,
     },
     /// The log or a snapshot.
@@ -55,13 +51,13 @@ pub enum NodeError {
     /// The seed file.
     #[error("cannot read seed.json: {0}")]
     Seed(#[source] std::io::Error),
-    /// A thread.
+    /// A thread could not be started.
     #[error("cannot start a thread: {0}")]
     Thread(#[source] std::io::Error),
     /// The node's key and certificates.
     #[error(transparent)]
     Credentials(#[from] StoreError),
-    /// They can't be made or used.
+    /// A key or certificate cannot be created or used.
     #[error("the node's certificate: {0}")]
     Certificate(#[from] muster_tls::CertificateError),
     /// The key of this node's storage.
@@ -70,10 +66,10 @@ pub enum NodeError {
     /// The keys of the secrets.
     #[error(transparent)]
     Keyring(#[from] KeyringError),
-    /// Randomness.
+    /// The system's random number generator failed.
     #[error("cannot get random bytes from the system: {0}")]
     Random(#[from] getrandom::Error),
-    /// Somebody else answers as this voter.
+    /// Another agent is running as this voter.
     #[error(
         "another agent has started as node {0}: this data directory was cloned, or restored from a copy \
          that is older than the cluster. Two agents must never act as the same voter. No action is \
@@ -82,7 +78,7 @@ pub enum NodeError {
          docs/runbooks/restored-host.md"
     )]
     Twin(NodeName),
-    /// Raft ended underneath.
+    /// Raft has stopped.
     #[error(
         "the agent is stopping because its Raft log failed: {0}. Free space on the disk of its data \
          directory, or repair the disk, and start the agent again: all acknowledged writes are kept"

@@ -28,20 +28,20 @@ use muster_storage::history::History;
 use muster_storage::log::{EntryLog, Log};
 use muster_storage::reserve::Reserve;
 
-/// Begins to answer heartbeats; what it returns ends that when it is dropped.
+/// Starts responding to heartbeats, until the returned value is dropped.
 pub type ServeHeartbeats =
     Box<dyn FnOnce(LeaseVoter, mpsc::Sender<SessionId>) -> std::io::Result<Box<dyn Send>> + Send>;
 
-/// Lets connections in, and ends those whose holders the state admits no longer.
+/// Accepts connections, and closes those whose clients the state no longer admits.
 pub type LetIn = Box<dyn FnOnce(watch::Receiver<Arc<State>>, &CancellationToken) -> Incoming + Send>;
 
 /// The agent's I/O dependencies.
 pub struct NodeIo {
-    /// Where Raft and its connections run.
+    /// The runtime of Raft and its connections.
     pub raft_runtime: Handle,
-    /// The Raft log, open.
+    /// The opened Raft log.
     pub log: Arc<dyn EntryLog>,
-    /// A snapshot is written every so many entries.
+    /// The number of entries between snapshots.
     pub snapshot_every: u64,
     /// The history of events.
     pub history: History,
@@ -49,13 +49,13 @@ pub struct NodeIo {
     pub raft_dialer: Arc<dyn Dial>,
     /// How all other calls reach other agents.
     pub agent_dialer: Arc<dyn Dial>,
-    /// The way to the guard.
+    /// The connection to the guard.
     pub guard: Arc<dyn GuardDoor>,
     /// Connections for gRPC.
     pub incoming: LetIn,
-    /// What was refused at the door.
+    /// The connections that were rejected.
     pub rejections: Rejections,
-    /// This node's credentials, to be renewed in time; none where no certificates are needed.
+    /// This node's credentials, which must be renewed before they expire; `None` if no certificates are needed.
     pub live: Option<ReloadableCredentials>,
     /// The operator's socket on this host.
     pub unix: Option<UnixListener>,
@@ -63,7 +63,7 @@ pub struct NodeIo {
     pub http: Vec<TcpListener>,
     /// The heartbeats of guards.
     pub heartbeats: ServeHeartbeats,
-    /// Where the leader thinks about placements.
+    /// The planner with which the leader computes placements.
     pub planner: Arc<dyn Planner>,
     /// Whether there is a real disk, wall clock and process table to monitor.
     pub is_real_host: bool,

@@ -44,7 +44,8 @@ use super::{NodeError, Origin, RunOptions, registration};
 use crate::local::{self, Monitor};
 use crate::{leader, notices, web};
 
-/// Proofs of guards that wait for the controller: one for each session at most, repeated by the guards.
+/// The capacity of the queue of guards' `Fenced` messages for the controller. There is at most one per session, and guards repeat
+/// them.
 const FENCED_QUEUE: usize = 256;
 
 pub(super) struct Parts {
@@ -288,7 +289,7 @@ impl Parts {
             let (raft, proposer, state) = (self.raft.clone(), proposer.clone(), self.published.state.clone());
             tasks.spawn(registration::bootstrap(bootstrap, raft, proposer, state, running.clone()));
         } else {
-            // A start that made the cluster may have been cut short.
+            // The start that created the cluster may have been interrupted.
             let (store, proposer, stop) = (self.store.clone(), proposer.clone(), running.clone());
             let state = self.published.state.clone();
             tasks.spawn(async move {

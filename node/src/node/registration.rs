@@ -26,9 +26,9 @@ use muster_config::own::OwnAddresses;
 use muster_storage::directory::Identity;
 use muster_storage::seed::FirstToken;
 
-/// Between two tries to tell something; it doubles while nothing comes of it.
+/// The initial delay between two submissions; it doubles while they have no effect.
 const PAUSE: Duration = Duration::from_millis(100);
-/// It grows no longer than this.
+/// The maximum delay.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 /// How long a leader that stops waits for a successor.
 const HAND_OVER_LIMIT: Duration = Duration::from_millis(400);
@@ -53,11 +53,11 @@ pub(super) async fn announce_voter(
     tell(wanted, state, proposer, stop).await;
 }
 
-/// What the cluster is told of a host.
+/// The details of a host that are registered with the cluster.
 #[derive(Clone)]
 pub(super) struct Host {
     pub(super) addresses: OwnAddresses,
-    /// All the rest.
+    /// All other details.
     pub(super) description: NodeDescription,
 }
 
@@ -66,7 +66,7 @@ impl Host {
         NodeDescription { addresses, ..self.description.clone() }
     }
 
-    /// Tells it whenever the state says something else.
+    /// Registers the description whenever the state differs from it.
     pub(super) async fn describe(
         self,
         me: NodeId,
@@ -98,8 +98,8 @@ impl Host {
     }
 }
 
-/// What the state doesn't say yet of this node. Where nobody else can reach it is not told to others: they would call
-/// themselves there.
+/// Returns the command that updates this node's description, if the state differs. Loopback addresses are not published to other
+/// hosts, which would connect to themselves.
 fn news(state: &State, me: NodeId, description: &NodeDescription) -> Option<Command> {
     let known = &state.nodes.get(&me)?.description;
     let mut description = description.clone();
@@ -113,7 +113,7 @@ fn news(state: &State, me: NodeId, description: &NodeDescription) -> Option<Comm
     (*known != description).then_some(Command::DescribeNode { node: me, description })
 }
 
-/// Says what the configuration asks for in vain, as soon as the cluster's own timing is known.
+/// Warns about configured timing values that have no effect, as soon as the cluster's timing is known.
 pub(super) async fn compare_timing(
     config: Config,
     mut state: watch::Receiver<Arc<State>>,
@@ -129,9 +129,9 @@ pub(super) async fn compare_timing(
     }
 }
 
-/// Submits what `wanted` says of the newest state, for as long as it says something. When the cluster has answered and the
-/// same has to be said again, as on a node whose copy of the state doesn't come along, the pauses grow: each time may be an
-/// entry of the log.
+/// Submits the command that `wanted` derives from the latest state, until it returns `None`. If the cluster has responded and the
+/// same command is still needed, as on a node whose copy of the state lags, the delay grows, because each submission may add a
+/// log entry.
 async fn tell(
     wanted: impl Fn(&State) -> Option<Command>,
     mut state: watch::Receiver<Arc<State>>,
@@ -149,7 +149,7 @@ async fn tell(
                 tracing::debug!(%error, "cannot update this node's registration yet");
             }
             answered = command.clone().filter(|_| !matches!(outcome, Err(SubmitError::Unavailable(_))));
-            // The answer may be here before the entry is applied on this node.
+            // The response may arrive before the entry is applied on this node.
             let is_said = state.wait_for(|state| wanted(state) != command);
             tokio::time::timeout(pause, is_said).await.is_ok_and(|seen| seen.is_err())
         };
@@ -160,10 +160,10 @@ async fn tell(
     }
 }
 
-/// A leader that stops hands the leadership over first: writes go on without waiting for an election.
+/// A stopping leader transfers the leadership first, so that writes continue without waiting for an election.
 pub(super) async fn hand_over(raft: &RaftHandle, state: &State) {
     let ready = raft.answering(HAND_OVER_LIMIT, |ready| successor(state, ready).is_some()).await;
-    // One that is being drained hands it over again at once, and is better than an election where there is nobody else.
+    // A draining node transfers it again at once, but is better than an election if there is no other candidate.
     let best = successor(state, &ready).map(|node| node.0);
     let Some(to) = best.or(ready.first().copied()) else { return };
     let mut leadership = raft.leadership();
@@ -177,7 +177,7 @@ pub(super) async fn hand_over(raft: &RaftHandle, state: &State) {
     }
 }
 
-/// What `muster init` left to be done.
+/// The work that `muster init` left for the first start.
 pub(super) struct Bootstrapping {
     pub(super) identity: Identity,
     pub(super) cluster: ClusterId,
@@ -187,7 +187,7 @@ pub(super) struct Bootstrapping {
     pub(super) store: Store,
 }
 
-/// Makes the cluster: the first start after `muster init`, or a later one if that was cut short.
+/// Creates the cluster, at the first start after `muster init` or at a later one if that was interrupted.
 pub(super) async fn bootstrap(
     wish: Bootstrapping,
     raft: RaftHandle,
@@ -249,7 +249,7 @@ async fn make_cluster(
     done(&proposer, Command::CreateToken(grant)).await;
 }
 
-/// The CA that `muster init` made moves into the replicated state, and is not kept in a file beside it.
+/// Moves the CA that `muster init` created into the replicated state, and removes its file.
 pub(super) async fn hand_over_authority(
     store: &Store,
     proposer: &Proposer,
@@ -272,7 +272,7 @@ pub(super) async fn hand_over_authority(
     let request = RequestId { client: u64::from_le_bytes(*b"first CA"), seq: 1 };
     loop {
         match state.wait_for(|state| state.cluster.is_some()).await {
-            // An earlier start handed it over, and was cut short then.
+            // An earlier start stored it, and was then interrupted.
             Ok(state) if !state.authorities.is_empty() => break,
             Ok(_) => {}
             Err(_) => return false,
@@ -293,7 +293,7 @@ pub(super) async fn hand_over_authority(
     true
 }
 
-/// Submits until it is applied; what an earlier start did already counts as done.
+/// Submits a command until it is applied. A command that an earlier start has applied counts as done.
 async fn done(proposer: &Proposer, command: Command) -> bool {
     loop {
         match proposer.submit(command.clone()).await {

@@ -10,7 +10,7 @@ use super::NodeError;
 use muster_auth::principal::ListenerKind;
 use muster_config::Config;
 
-/// Room for bursts of heartbeats while the thread is not running.
+/// Absorbs bursts of heartbeats while the thread is not running.
 const UDP_BUFFER_BYTES: usize = 4 << 20;
 
 /// The listeners.
@@ -71,13 +71,13 @@ fn bind_udp(address: &SocketAddr) -> Result<UdpSocket, NodeError> {
     Ok(socket)
 }
 
-/// Asks for a large one; how large it is then.
+/// Requests a large receive buffer, and returns the granted size.
 fn receive_buffer(socket: &UdpSocket) -> nix::Result<usize> {
-    // Without privileges the kernel grants up to net.core.rmem_max, and says nothing.
+    // Without privileges, the kernel silently caps it at net.core.rmem_max.
     if setsockopt(socket, sockopt::RcvBufForce, &UDP_BUFFER_BYTES).is_err() {
         setsockopt(socket, sockopt::RcvBuf, &UDP_BUFFER_BYTES)?;
     }
-    // It doubles what it grants, for its own needs (socket(7)).
+    // The kernel doubles the granted size for its own overhead (socket(7)).
     Ok(getsockopt(socket, sockopt::RcvBuf)? / 2)
 }
 
@@ -86,7 +86,7 @@ fn bind_unix(config: &Config) -> Result<UnixListener, NodeError> {
     let failed = |source| NodeError::RunDir { path: run_dir.clone(), source };
     std::fs::create_dir_all(run_dir).map_err(failed)?;
     let path = config.api_socket();
-    // The data directory's lock says that no other agent lives, so the file is a dead one's.
+    // The data directory's lock proves that no other agent is running, so the file is stale.
     match std::fs::remove_file(&path) {
         Ok(()) => {}
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}

@@ -1,4 +1,4 @@
-//! Who may do what, over real connections to a real listener: each refusal is told, counted, and without effect.
+//! Authorisation over real connections to a real listener: each refusal is reported, counted, and has no effect.
 
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ pub fn code<T: std::fmt::Debug>(result: Result<T, Status>) -> String {
     meta(&status, "muster-code")
 }
 
-/// The code of the refusal. The connection is cut, and one call may run into that; whatever an agent says is the answer.
+/// Returns the code of the refusal. The connection is closed, which may fail one call; any response from the agent is the result.
 async fn shut_out(channel: &Channel) -> String {
     refusal_of(|| status(channel.clone())).await
 }
@@ -83,7 +83,7 @@ async fn each_role_may_do_its_part_and_no_more() {
         for (result, may) in done.into_iter().zip(may) {
             if may { result.unwrap() } else { assert_eq!(code(result), "MU2030", "{role:?}") }
         }
-        // Between agents, nobody but an agent speaks.
+        // Only agents may call the methods that are used between agents.
         let sender = Some(solo.sender());
         let follow = v1::FollowRequest { sender: sender.clone(), after_revision: 0 };
         assert_eq!(code(NodeLinkClient::new(channel.clone()).follow(follow).await), "MU2030");
@@ -121,7 +121,7 @@ async fn without_a_certificate_there_is_only_joining() {
     solo.stop().await;
 }
 
-/// A token can't be guessed at this rate.
+/// A token cannot be guessed at this rate.
 #[tokio::test]
 async fn strangers_may_try_to_join_now_and_then_only() {
     let solo = Solo::start().await;
@@ -136,7 +136,7 @@ async fn strangers_may_try_to_join_now_and_then_only() {
     solo.stop().await;
 }
 
-/// Strangers of one address have 64 places.
+/// Unauthenticated clients are limited to 64 connections per address.
 #[tokio::test]
 async fn any_number_of_agents_and_users_come_from_one_address() {
     let solo = Solo::start().await;
@@ -182,7 +182,7 @@ async fn a_user_that_was_revoked_is_out_at_once_with_its_streams() {
     let ended = async { while let Ok(Some(_)) = events.message().await {} };
     tokio::time::timeout(Duration::from_secs(5), ended).await.expect("the stream ends");
     assert_eq!(shut_out(&channel).await, "MU2031");
-    // A new certificate counts again; without the user none does.
+    // A new certificate is valid again; once the user is removed, none is.
     let again = solo.user("alice", UserRole::Admin).await;
     let channel = solo.with(again);
     status(channel.clone()).await.unwrap();
@@ -225,7 +225,7 @@ async fn a_stream_ends_with_its_certificate_on_a_busy_cluster() {
     let watch = v1::WatchRequest { follow: true, ..Default::default() };
     let mut events = ClusterClient::new(solo.with(short)).watch(watch).await.unwrap().into_inner();
     let ended = async { while let Ok(Some(_)) = events.message().await {} };
-    // Its state changes all the time.
+    // The state changes continuously.
     let busy = async {
         loop {
             relabel(solo.local()).await.unwrap();
@@ -246,7 +246,7 @@ async fn a_role_that_only_the_certificate_claims_counts_nothing() {
     let viewer = solo.user("bob", UserRole::Viewer).await;
     let id = viewer.identity().certificate.0;
     let name = UserName::new("bob").unwrap();
-    // Signed by the CA, but never issued: what a stolen CA key could make.
+    // Signed by the CA, but never issued, as with a stolen CA key.
     let forged = solo.credentials(Subject::User { name, role: UserRole::Admin }, id);
     let forged = solo.with(forged);
     assert_eq!(refusal_of(|| create_token(forged.clone())).await, "MU2031");
@@ -321,7 +321,7 @@ async fn a_node_speaks_for_itself_only() {
             assert_eq!(solo.revision(), before, "nothing was written");
         }
     }
-    // Nor does it speak as another one.
+    // It cannot act as another node either.
     let mut link = NodeLinkClient::new(solo.with(of_worker));
     let follow = v1::FollowRequest { sender: Some(solo.sender()), after_revision: 0 };
     assert_eq!(code(link.follow(follow).await), "MU2033");
@@ -343,7 +343,7 @@ async fn a_worker_passes_no_changes_on_but_its_own() {
     let mut cluster = ClusterClient::new(channel.clone());
     let others = cluster.act_on_node(passed_on(tonic::Request::new(label("n1")))).await;
     assert_eq!(code(others), "MU2033");
-    // What it says of itself is no operator's word.
+    // A worker may not set its own labels as an operator would.
     assert_eq!(code(cluster.act_on_node(passed_on(tonic::Request::new(label("w1")))).await), "MU2034");
     let cordon = Some(v1::act_on_node_request::Act::Cordon(true));
     let itself = v1::ActOnNodeRequest { act: cordon, ..label("w1") };

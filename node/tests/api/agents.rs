@@ -1,4 +1,4 @@
-//! What agents ask of each other, where the answer matters: who is given up, who gets secrets, whose words are written down.
+//! Security-relevant requests between agents: which sessions are closed, which nodes get secrets, and whose reports are recorded.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use muster_test_support::PATIENCE;
 
 use crate::solo::{Solo, exec_service, meta};
 
-/// Nobody keeps the session alive, so that it may be closed once it is old enough.
+/// No guard renews the session, so it may be closed once it is old enough.
 #[tokio::test]
 async fn a_voter_tells_the_age_of_sessions_and_promises_to_close_one_that_is_old_enough() {
     let solo = Solo::start().await;
@@ -37,7 +37,7 @@ async fn a_voter_tells_the_age_of_sessions_and_promises_to_close_one_that_is_old
             }
         }
     };
-    // A voter that was asleep gives everybody a fresh start.
+    // A voter that has stalled restarts the timers of all sessions.
     let staying_awake = async {
         loop {
             solo.handles.lease_voter.tick();
@@ -95,7 +95,7 @@ async fn a_node_gets_the_secrets_of_what_it_runs_and_the_key_only_as_a_member_of
     let ask = |sender| v1::GetSecretKeyRequest { sender: Some(sender), id: id.clone().into() };
     let key = solo.link().get_secret_key(ask(solo.sender())).await.unwrap().into_inner().key;
     assert!(!key.is_empty());
-    // It may become a member, and is none yet.
+    // It is eligible to become a member, but is not one yet.
     let (node, credentials) = solo.node("n2", Role::Auto).await;
     let mut link = NodeLinkClient::new(solo.with(credentials));
     let refused = link.get_secret_key(ask(v1::Sender { node: node.0, ..solo.sender() })).await.unwrap_err();
@@ -103,7 +103,7 @@ async fn a_node_gets_the_secrets_of_what_it_runs_and_the_key_only_as_a_member_of
     solo.stop().await;
 }
 
-/// A node whose copy of the state is old says the same again and again.
+/// A node with an outdated copy of the state repeats the same report.
 #[tokio::test]
 async fn what_a_node_says_of_itself_is_written_once_and_under_its_own_name() {
     let solo = Solo::start().await;
@@ -135,7 +135,7 @@ async fn what_a_node_says_of_itself_is_written_once_and_under_its_own_name() {
     solo.stop().await;
 }
 
-/// Its guard is not there here, so that it can't say that nothing runs.
+/// There is no guard here to confirm that no task runs.
 #[tokio::test]
 async fn a_host_leaves_only_when_its_guard_has_ended_everything() {
     let solo = Solo::start().await;

@@ -1,4 +1,4 @@
-//! The audit trail: every change and every refusal, with who, from where, what and the outcome.
+//! The audit trail: every change and every refusal, with the actor, the source, the operation and the outcome.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ async fn read(channel: Channel, request: v1::ReadAuditRequest) -> v1::ReadAuditR
     ClusterClient::new(channel).read_audit(request).await.unwrap().into_inner()
 }
 
-/// The record of that verb, code and actor, once there is one.
+/// Waits for the record with this operation, code and actor.
 async fn record(solo: &Solo, verb: &str, code: &str, actor: &str) -> AuditRecord {
     let is_it =
         |record: &AuditRecord| record.verb == verb && record.code == code && who(record).starts_with(actor);
@@ -53,7 +53,7 @@ async fn changes_conflicts_and_refusals_are_told_with_all_that_is_known() {
 
     let alice = solo.with(solo.user("alice", UserRole::Operator).await);
     let conflict = ClusterClient::new(alice.clone()).apply(apply("db", Some(1))).await.unwrap_err();
-    // The same declaration conflicts with nothing; another one does.
+    // An unchanged spec never conflicts; a different one does.
     assert_ne!(meta(&conflict, "muster-code"), "");
     let told = record(&solo, "service apply", "MU1021", "user alice").await;
     assert_eq!(told.outcome(), AuditOutcome::Refused);

@@ -1,4 +1,4 @@
-//! What is asked of instances that run, where nothing does.
+//! Calls to running instances, when none is running.
 
 use futures::stream;
 use muster_core::command::UserRole;

@@ -39,7 +39,7 @@ async fn who_follows_a_service_hears_of_no_other_and_misses_nothing_by_being_slo
     api.apply(v1::ApplyRequest { services, ..Default::default() }).await.unwrap();
     assert_eq!(events.message().await.unwrap().unwrap().service, "db");
 
-    // The watcher has this thread, and so does not get its turn before its queue has run over.
+    // The watcher shares this thread, so it cannot run before its queue has overflowed.
     solo.handles.history.append(event_of_db(99));
     for _ in 0..2000 {
         solo.handles.published.events.send(Default::default()).unwrap();

@@ -1,4 +1,4 @@
-//! Clients that are slow, or send too much: they are cut, and nobody else notices.
+//! Clients that are slow or send too much are disconnected, without affecting others.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -24,7 +24,7 @@ const CLOSE_LIMIT: Duration = Duration::from_secs(20);
 /// How many connections the HTTP server keeps from one address.
 const HTTP_CONNECTIONS_OF_ADDRESS: usize = 64;
 
-/// Messages as their bytes: what is no message of the method can be sent too.
+/// A codec for raw bytes, so that invalid messages can be sent too.
 #[derive(Clone, Copy, Default)]
 struct Raw;
 
@@ -79,7 +79,7 @@ async fn http_from(solo: &Solo, from: &str) -> TcpStream {
     socket.connect(address).await.unwrap()
 }
 
-/// Everything that comes until the other side closes; also when it resets.
+/// Reads until the other side closes or resets the connection.
 async fn until_closed(stream: &mut TcpStream) -> String {
     let mut answer = Vec::new();
     let ended = tokio::time::timeout(CLOSE_LIMIT, stream.read_to_end(&mut answer)).await;
@@ -103,7 +103,7 @@ async fn slow_writers_of_http_take_no_places_of_others_and_are_cut() {
         stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: ").await.unwrap();
         slow.push(stream);
     }
-    // The places of that address are taken one by one, behind its connections.
+    // The server counts the connections of that address asynchronously, after they are opened.
     let refused = async {
         while !solo.rejections.counts().contains_key("too_many_http") {
             drop(http_from(&solo, "127.0.0.2").await);
@@ -129,7 +129,7 @@ async fn too_large_a_header_of_http_is_refused() {
     let mut start = [0; 12];
     match tokio::time::timeout(PATIENCE, stream.read_exact(&mut start)).await.expect("in time") {
         Ok(_) => assert_eq!(&start, b"HTTP/1.1 431"),
-        // The refusal may be overtaken by the reset of a connection with bytes that nobody read.
+        // The reset of a connection with unread data may arrive before the refusal.
         Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset),
     }
     assert!(probe(&solo, "127.0.0.2").await.starts_with("HTTP/1.1 200"));
@@ -151,7 +151,7 @@ async fn too_large_messages_and_bytes_that_are_none_are_refused_by_every_method(
         "/muster.v1.Cluster/Simulate",
         "/muster.v1.Cluster/IssueUser",
     ] {
-        // A field of 2 GiB that isn't there, a group that never ends, a varint that does not.
+        // A missing field of 2 GiB, an unterminated group, and an unterminated varint.
         for bytes in [&[0x12, 0xff, 0xff, 0xff, 0xff, 0x07][..], &[0x0b; 200], &[0xff; 20]] {
             let refused = call(&root, path, Bytes::from_static(bytes)).await.unwrap_err();
             assert_eq!(refused.code(), Code::Internal, "{path}: {refused}");

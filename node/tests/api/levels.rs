@@ -1,4 +1,4 @@
-//! What older agents don't know: refused until every agent of the cluster does.
+//! Features that older agents lack are refused until every agent of the cluster supports them.
 
 use muster_core::command::Command;
 use muster_core::id::NodeId;
@@ -99,7 +99,7 @@ async fn a_drain_and_a_move_say_what_they_do_and_a_preview_does_nothing() {
     }
     let again = api.drain(v1::DrainRequest { node: "n1".into(), ..Default::default() }).await.unwrap();
     assert!(!again.into_inner().changes);
-    // Its host is lost, and the service with it: that is a failover, which has to be asked for.
+    // Its host is lost, and the service with it. Moving it is a failover, which must be requested explicitly.
     solo.write(Command::Fenced { session, plan: Plan::default(), last_heartbeat: None }).await;
     for (failover, code) in [(false, "MU2013"), (true, "MU2015")] {
         assert_eq!(meta(&api.r#move(to("", failover)).await.unwrap_err(), "muster-code"), code);

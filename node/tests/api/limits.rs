@@ -1,4 +1,4 @@
-//! Where an agent stops waiting, or takes no more.
+//! The agent's timeouts and limits.
 
 use std::sync::Arc;
 use std::time::Duration;

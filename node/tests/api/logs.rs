@@ -1,4 +1,4 @@
-//! Output of tasks: whose is told, from where on, and how a stream ends.
+//! Task logs: which tasks' output is returned, from which position, and how a stream ends.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ async fn next(lines: &mut Streaming<LogLine>) -> Result<Option<LogLine>, Status>
     tokio::time::timeout(PATIENCE, lines.message()).await.expect("it goes on, or ends")
 }
 
-/// All lines, and behind them the code of the error with which they end.
+/// Returns all lines, followed by the code of the error that ends the stream.
 async fn told(solo: &Solo, request: LogsRequest) -> String {
     told_by(&solo.cluster(), request).await
 }
@@ -153,7 +153,7 @@ async fn another_host_asks_where_it_runs_and_does_not_call_unknown_what_it_has_n
     copy.send_replace(solo.state());
     assert_eq!([of("new").await, of("none").await], ["", "MU1004"]);
 
-    // It knows of no member but one that is gone.
+    // The only member that it knows is gone.
     copy.send_modify(|state| {
         Arc::make_mut(state).membership = Membership::uniform(MembershipId(9), [NodeId(99)]);
     });

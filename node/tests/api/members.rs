@@ -1,4 +1,4 @@
-//! Members of Raft that are gone: what is refused without them, and how they are removed.
+//! Lost Raft members: the operations that are refused without them, and their removal.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use muster_tls::Subject;
 
 use crate::solo::{Solo, exec_service, meta, until};
 
-/// A second member of Raft, of which nothing is ever heard.
+/// Adds a second Raft member that never responds.
 async fn with_standby(solo: &Solo) -> NodeId {
     let (id, _) = solo.node("n2", Role::Auto).await;
     let peer = Peer { name: "n2".into(), addresses: vec!["127.0.0.1:1".into()] };
@@ -91,7 +91,7 @@ async fn a_call_is_passed_on_once() {
         let refused = api.get_raft(request).await.unwrap_err();
         assert_eq!(meta(&refused, "muster-leader"), named, "{refused}");
     }
-    // Nor does this agent's own copy stand in for a leader that is there.
+    // This agent's own copy of the state is not used either while there is a leader.
     let services = vec![muster_wire::spec_from_proto(exec_service("web", &[])).unwrap()];
     solo.write(Command::PutServices { services, if_revision: None }).await;
     let mut request = tonic::Request::new(v1::LogsRequest { service: "web".into(), ..Default::default() });

@@ -1,4 +1,4 @@
-//! What takes two members of Raft.
+//! Tests that need two Raft members.
 
 use muster_core::id::{NodeId, SessionId};
 use muster_proto::v1;
@@ -57,7 +57,7 @@ async fn the_leadership_is_handed_over_and_a_voter_that_is_gone_is_missed() {
     second.stop().await;
 }
 
-/// Sent away, they would try the lost leader's host, and hear late of what they are to take over from it.
+/// If they were disconnected, they would try the lost leader's host, and learn late which instances to take over from it.
 #[tokio::test]
 async fn followers_stay_during_an_election_and_go_when_no_leader_comes_of_it() {
     let [first, second] = two_voters().await;

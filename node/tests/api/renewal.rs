@@ -1,4 +1,4 @@
-//! Certificates that are renewed in time, and CAs that are replaced, while everybody stays in.
+//! Certificates are renewed before they expire, and CAs are replaced, without locking out any node or user.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ fn renewal(solo: &Solo, me: NodeId, live: &ReloadableCredentials, store: &Store)
     Renewal { me, live, store, state, proposer: solo.handles.proposer.clone(), peers }
 }
 
-/// The certificate itself is young.
+/// The certificate itself is not due for renewal.
 #[tokio::test]
 async fn a_ca_that_the_cluster_does_not_trust_is_forgotten() {
     let solo = Solo::start().await;
@@ -46,7 +46,8 @@ async fn a_ca_that_the_cluster_does_not_trust_is_forgotten() {
     solo.stop().await;
 }
 
-/// A member of Raft signs for itself, a worker asks one. The certificates that they begin with are at half of their lives.
+/// A Raft member signs its own certificate; a worker requests one from a member. Both start with certificates at half of their
+/// lifetime.
 #[tokio::test]
 async fn a_node_renews_its_certificate_by_itself() {
     let solo = Solo::start().await;
@@ -86,7 +87,7 @@ async fn only_near_its_end_a_certificate_is_extended_without_the_cluster() {
         let (directory, ends, live) =
             (tempfile::tempdir().unwrap(), own.identity().ends, ReloadableCredentials::new(own).unwrap());
         let renewal = renewal(&solo, NodeId(1), &live, &Store::new(directory.path()));
-        // Nobody writes this state, so that it looks once.
+        // This state has no sender, so the renewal checks only once.
         let state = tokio::sync::watch::channel(Arc::clone(&alone)).1;
         Renewal { state, ..renewal }.run(CancellationToken::new()).await;
         assert_eq!(live.credentials().identity().ends > ends, is_extended, "{days_left}");
@@ -130,7 +131,7 @@ async fn a_node_renews_its_certificate_with_its_own_and_comes_back_with_a_token(
     let identity = issued.chain[0].identity().unwrap();
     assert_eq!(identity.subject, Subject::Node(id));
     assert!(identity.certificate.0 > id.0);
-    // Long after: the certificate has expired, and the host shows that it has the key.
+    // Much later: the certificate has expired, and the host proves that it has the key.
     let now = muster_base::clock::wall_now();
     let old = solo::between(&solo.authority, Subject::Node(id), id.0, Timestamp(0), Timestamp(now.0 - 1000));
     let token = solo.cluster().create_token(v1::CreateTokenRequest { uses: 1, ..Default::default() }).await;
@@ -183,7 +184,7 @@ async fn a_user_gets_a_certificate_and_renews_it() {
     };
     let mut alice = ClusterClient::new(solo.with(of(key, issued)));
     let next = KeyPair::generate().unwrap();
-    // It cannot make itself somebody else by asking for it.
+    // It cannot obtain another identity by requesting it.
     let renew = v1::RenewCertificateRequest {
         certificate_request: next.request().unwrap().into(),
         name: "root".into(),
@@ -197,7 +198,7 @@ async fn a_user_gets_a_certificate_and_renews_it() {
     let identity = renewed.identity();
     assert_eq!(identity.issued_life().as_secs(), 600, "what was granted, not more");
     status(solo.with(renewed)).await.unwrap();
-    // An agent that has not heard of the revocation yet passes a renewal on: the leader has.
+    // An agent that has not learned of the revocation yet forwards a renewal to the leader, which has.
     let (_, member) = solo.node("n2", Role::Auto).await;
     let name = UserName::new("alice").unwrap();
     solo.write(Command::RevokeCertificates(CertificateHolder::User(name))).await;
@@ -236,7 +237,7 @@ async fn a_renewal_by_way_of_an_older_agent_lasts_as_long_as_what_the_user_has()
     solo.stop().await;
 }
 
-/// Of a worker, with a new token.
+/// A worker's join request, with a new token.
 pub async fn join_request(solo: &Solo, name: &str) -> v1::JoinRequest {
     v1::JoinRequest {
         token: solo

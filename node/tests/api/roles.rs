@@ -1,4 +1,4 @@
-//! Who may call what, written by hand: the agent's own table is not asked.
+//! The permissions of each method, written out independently of the agent's own table.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use tonic::{Request, Status};
 use crate::solo::{Solo, meta};
 use crate::{bearer, levels, scopes};
 
-/// Each method, and all who may call it.
+/// Each method, and the callers that may call it.
 const WHO_MAY: &[(&str, &str)] = &[
     ("Joining/Join", "stranger viewer operator admin worker member voter local"),
     ("Joining/Rejoin", "stranger viewer operator admin worker member voter local"),
@@ -51,7 +51,7 @@ const WHO_MAY: &[(&str, &str)] = &[
     ("Cluster/ListSecrets", "operator admin member voter local"),
     ("Cluster/PutSecret", "operator admin member voter local"),
     ("Cluster/RemoveSecret", "operator admin member voter local"),
-    // A worker acts on itself; that it acts on no other node is judged behind the door.
+    // A worker may act on itself; the handler checks that it acts on no other node.
     ("Cluster/ActOnNode", "operator admin worker member voter local"),
     ("Cluster/Drain", "operator admin worker member voter local"),
     ("Cluster/RotateSecretKey", "admin member voter local"),
@@ -106,7 +106,7 @@ const WHO_MAY: &[(&str, &str)] = &[
     ("Raft/TransferLeader", "member voter"),
 ];
 
-/// Sends bytes that are no message: whoever is let in is told so, and nothing is done.
+/// Sends bytes that are not a valid message, so that an authorised caller gets a decoding error and nothing is changed.
 #[derive(Clone, Copy, Default)]
 struct Garbage;
 

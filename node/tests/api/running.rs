@@ -1,4 +1,4 @@
-//! What is asked of instances that run, under real guards, on the host that is called and on another one.
+//! Calls to running instances under real guards, on the contacted host and on another one.
 
 use std::process::{Child, Stdio};
 
@@ -25,7 +25,7 @@ impl Guard {
 }
 
 impl Drop for Guard {
-    /// In order, so that it removes its cgroups.
+    /// Stops it gracefully, so that it removes its cgroups.
     fn drop(&mut self) {
         kill(nix::unistd::Pid::from_raw(self.0.id().cast_signed()), Signal::SIGTERM).unwrap();
         self.0.wait().unwrap();

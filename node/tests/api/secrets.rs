@@ -1,4 +1,4 @@
-//! Secrets over the API: who may do what, that values go nowhere, and that a rotation keeps them.
+//! Secrets over the API: the permissions, that values are never exposed, and that a key rotation preserves them.
 
 use muster_core::command::{Role, UserRole};
 use muster_proto::v1;
@@ -132,11 +132,11 @@ async fn another_key_takes_over_and_the_old_one_leaves_the_disk() {
     let after = list(&mut api).await;
     assert!(before.key != after.key && after.keys == 1, "{after:?}");
     assert_eq!(before.secrets, after.secrets, "nothing else has changed");
-    // The keeper forgets the old key in the file once it has seen that it is named no longer.
+    // The old key is removed from the file once the state no longer refers to it.
     let file = solo.data_dir().join("keys/secrets");
     let left = || std::fs::read_to_string(&file).unwrap().lines().count();
     until("the old key leaves the disk", async || left() == 1).await;
-    // What is sealed with the new key can be opened: it can be taken over once more.
+    // Values encrypted with the new key can be decrypted, so a second rotation succeeds.
     api.rotate_secret_key(v1::RotateSecretKeyRequest::default()).await.unwrap();
     solo.stop().await;
 }
@@ -159,7 +159,7 @@ async fn each_role_may_do_its_part_of_secrets() {
         for (at, (result, may)) in done.into_iter().enumerate() {
             if may { result.unwrap() } else { assert_eq!(refused(result).0, "MU2030", "{role:?} {at}") }
         }
-        // What is between agents is no user's.
+        // Users may not call the methods that are used between agents.
         let mut link = NodeLinkClient::new(solo.with(solo.user(role.as_str(), role).await));
         let ask = v1::GetSecretsRequest { sender: Some(solo.sender()), ..Default::default() };
         assert_eq!(refused(link.get_secrets(ask).await).0, "MU2030");
@@ -169,7 +169,7 @@ async fn each_role_may_do_its_part_of_secrets() {
     solo.stop().await;
 }
 
-/// A worker asks in its own name, with its own certificate, for what another node is to run.
+/// A worker requests, in its own name and with its own certificate, the secrets of another node's instance.
 #[tokio::test]
 async fn a_node_gets_the_secrets_of_its_own_instances_only_and_a_worker_no_key() {
     let solo = Solo::start().await;

@@ -67,7 +67,7 @@ pub use self::support::{between, change, credentials, exec_service, found, meta,
 pub const CLUSTER: ClusterId = ClusterId(0x5010);
 const ME: NodeId = NodeId(1);
 
-/// The agent and what keeps it alive.
+/// The agent and the resources that keep it running.
 pub struct Solo {
     pub handles: Handles,
     address: String,
@@ -76,15 +76,15 @@ pub struct Solo {
     servers: JoinSet<()>,
     pub authority: Arc<Authority>,
     pub rejections: Rejections,
-    /// The sessions of which it is proven that nothing runs.
+    /// The sessions that are proven to have no running tasks.
     pub fenced: mpsc::Receiver<SessionId>,
-    /// What the detector sees, of which there is none.
+    /// Replaces the output of the failure detector, which does not run here.
     pub healths: watch::Sender<Healths>,
     service: raft::RaftService,
     _directory: tempfile::TempDir,
 }
 
-/// The way to a guard that does not run.
+/// A client for a guard that is not running.
 fn no_guard(directory: &Path) -> Arc<LocalGuard> {
     Arc::new(LocalGuard {
         run_dir: directory.join("run"),
@@ -94,7 +94,7 @@ fn no_guard(directory: &Path) -> Arc<LocalGuard> {
     })
 }
 
-/// Who an agent is, and where it listens.
+/// An agent's identity and address.
 struct Member {
     id: NodeId,
     name: &'static str,
@@ -181,7 +181,7 @@ fn serve(
     (stop, servers)
 }
 
-/// Somewhere to listen, and its address.
+/// Returns a listener and its address.
 async fn listening() -> (TcpListener, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -189,17 +189,18 @@ async fn listening() -> (TcpListener, String) {
 }
 
 impl Solo {
-    /// Starts it and makes the cluster.
+    /// Starts the agent and creates the cluster.
     pub async fn start() -> Self {
         Self::start_as(ME).await
     }
 
-    /// The same with an API that takes itself for that node. Any other one passes calls on to the leader, and gets them itself.
+    /// The same with an API that identifies as the node `me`. For any other node, it forwards calls to the leader, and so
+    /// receives them itself.
     pub async fn start_as(me: NodeId) -> Self {
         Self::found(me, Timing::FAST).await
     }
 
-    /// The voter n1 and the standby n2. Their Raft is patient, so that a busy machine causes no election.
+    /// The voter n1 and the standby n2. Their Raft timeouts are long, so that a busy machine causes no election.
     pub async fn pair() -> [Self; 2] {
         let (first, (listener, address)) = (Self::found(ME, Timing::WAN).await, listening().await);
         let (id, _) = first.node_at("n2", Role::Auto, &address).await;
@@ -315,8 +316,8 @@ impl Solo {
         state.wait_for(|state| !state.authorities.is_empty() && state.membership.contains(ME)).await.unwrap();
     }
 
-    /// The API of another node, outside Raft, which passes calls on to this one; and its copy of the state, which stays as it is
-    /// now unless the test changes it. Both have the same files.
+    /// Returns the API of another node outside Raft, which forwards calls to this one, and its copy of the state, which changes
+    /// only if the test changes it. Both nodes share their files.
     pub async fn follower(&mut self, me: NodeId) -> (ClusterClient<Channel>, watch::Sender<Arc<State>>) {
         let (copy, state) = watch::channel(self.state());
         let leader_view = LeaderView::new(me, self.handles.raft.clone(), state.clone());
@@ -336,45 +337,44 @@ impl Solo {
         (ClusterClient::new(self.socket("follower.sock")), copy)
     }
 
-    /// Its state as it is now.
+    /// The current state.
     pub fn state(&self) -> Arc<State> {
         self.handles.published.state.borrow().clone()
     }
 
-    /// Puts this start of the voter on record, as an agent's own duty does.
+    /// Records this start of the voter, as an agent's registration does.
     pub async fn announce_voter(&self) {
         let boot = self.handles.lease_voter.identity().boot;
         let up = Command::VoterUp { voter: ME, boot, replaces: None };
         self.handles.proposer.submit(up).await.unwrap();
     }
 
-    /// From here on what is refused goes to the audit trail, as on any agent. Tests that count revisions do without.
+    /// From here on, refusals are written to the audit trail, as on any agent. Tests that count revisions do not call this.
     pub fn record_calls(&self) {
         let proposer: Arc<dyn Submit> = Arc::new(self.handles.proposer.clone());
         tokio::spawn(self.handles.recorder.clone().run(ME, proposer, self.stop.clone()));
     }
 
-    /// How far its state is.
+    /// The revision of the state.
     pub fn revision(&self) -> u64 {
         self.handles.published.state.borrow().revision.0
     }
 
-    /// Where its files are.
     pub fn data_dir(&self) -> &Path {
         self._directory.path()
     }
 
-    /// Where its API listens.
+    /// The address of the API.
     pub fn address(&self) -> String {
         self.address.clone()
     }
 
-    /// Where its HTTP server listens.
+    /// The address of the HTTP server.
     pub fn http_address(&self) -> &str {
         &self.http
     }
 
-    /// A process of this host that may do everything.
+    /// A local client with full permissions.
     pub fn cluster(&self) -> ClusterClient<Channel> {
         ClusterClient::new(self.local())
     }
@@ -400,19 +400,19 @@ impl Solo {
         muster_tls::channel(&peers::settings(&self.address).unwrap(), connector)
     }
 
-    /// A channel without any, knowing the CA's pin.
+    /// A channel without credentials that pins the CA.
     pub fn stranger(&self) -> Channel {
         let pinned = Pinned::new(self.authority.certificate().pin()).unwrap();
         let connector = SecureConnector::pinned(&pinned, &self.address);
         muster_tls::channel(&peers::settings(&self.address).unwrap(), connector)
     }
 
-    /// Credentials by this cluster's CA.
+    /// Credentials signed by this cluster's CA.
     pub fn credentials(&self, subject: Subject, certificate: u64) -> Credentials {
         credentials(&self.authority, subject, certificate)
     }
 
-    /// This node, as another process with its credentials would speak.
+    /// A client that uses this node's credentials.
     pub fn link(&self) -> NodeLinkClient<Channel> {
         NodeLinkClient::new(self.with(self.credentials(Subject::Node(ME), 1)))
     }
@@ -422,7 +422,7 @@ impl Solo {
         JoiningClient::new(self.stranger())
     }
 
-    /// What an agent of this cluster says of itself.
+    /// The sender field of this agent's requests.
     pub fn sender(&self) -> v1::Sender {
         peers::sender(&self.handles.published.state.borrow(), ME)
     }
@@ -439,7 +439,7 @@ impl Solo {
         (code, body.to_owned())
     }
 
-    /// Ends everything, in order.
+    /// Stops all components in order.
     pub async fn stop(mut self) {
         self.handles.agent.stop().await;
         self.stop.cancel();

@@ -47,7 +47,7 @@ impl Task {
         Self::start(&[], r#"exec "$MUSTER" run-unit "$FILE""#, &format!("[Service]\n{lines}\n"))
     }
 
-    /// In a namespace of its own, given as an option of `unshare`; `None` where `needed` fails there.
+    /// Runs it in a separate namespace, given as an option of `unshare`; `None` if `needed` fails there.
     fn apart(namespace: &str, needed: &str, script: &str, file: &str) -> Option<Self> {
         let wrapper = ["unshare", namespace];
         if Self::start(&wrapper, needed, "").end() != 0 {

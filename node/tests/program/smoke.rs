@@ -71,7 +71,7 @@ fn what_an_agent_writes_is_its_users_alone_however_it_is_started() {
         std::thread::sleep(Duration::from_millis(20));
     }
     let files = files_in(&data);
-    // Where the kernel writes dumps at all, this signal leaves one of what may be dumped.
+    // If the kernel writes core dumps at all, this signal produces one for a dumpable process.
     kill(Pid::from_raw(agent.id().try_into().unwrap()), Signal::SIGABRT).unwrap();
     let ended = agent.wait().unwrap();
     assert!(!ended.core_dumped(), "keys and secrets are on the disk");

@@ -13,10 +13,10 @@ use tokio::sync::RwLock;
 use crate::toy::{Node, Setup, read_barrier, unite, until};
 use crate::{command, directories};
 
-/// Bytes wait while somebody holds it for writing.
+/// Traffic is blocked while this is locked for writing.
 type Valve = Arc<RwLock<()>>;
 
-/// An address that leads to another one, through a valve in each direction.
+/// Returns an address that forwards to `to`, through a valve in each direction.
 async fn relay(to: SocketAddr, there: Valve, back: Valve) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -42,10 +42,10 @@ async fn pass(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, valve: Valve) -> 
     Ok(())
 }
 
-/// The followers may have elected another one since they answered.
+/// The followers may have elected another leader since they responded.
 #[tokio::test]
 async fn answers_to_what_was_sent_before_a_read_do_not_confirm_it() {
-    // On a slow machine less is seen in that time; nothing fails for it.
+    // On a slow machine this time covers less, but that does not fail the test.
     const MOMENT: Duration = Duration::from_millis(10);
     // The read fails when the leader gives up on its followers, so the timeouts are long but can be reached.
     let setup = || Setup { timing: Timing::WAN, ..Setup::default() };

@@ -131,7 +131,7 @@ async fn a_store_that_cannot_be_read_is_set_aside() {
         assert_eq!(revisions(&history, Query::default()).await, [1], "round {round}");
         drop(history);
         assert_eq!(broken(&path), round.min(3));
-        // Whatever the store keeps in its files, this is not it.
+        // Overwrite the store's files with invalid contents.
         for entry in fs::read_dir(&path).unwrap() {
             let file = entry.unwrap().path();
             if file.is_file() {
@@ -226,7 +226,7 @@ async fn a_log_that_is_replayed_writes_no_line_twice() {
     let path = parent.path().join("history");
     let history = History::open(&path);
     (1..=10).for_each(|revision| history.append_audit(&line(revision, 0)));
-    // What waits for more is kept when the agent ends.
+    // A partial batch is kept when the agent stops.
     drop(history);
     let history = History::open(&path);
     (5..=12).for_each(|revision| history.append_audit(&line(revision, 0)));
@@ -241,7 +241,7 @@ async fn the_oldest_lines_of_the_audit_trail_go_first() {
     let most = 100_000;
     for revision in 1..=most + 2_000 {
         history.append_audit(&line(revision, 0));
-        // Nobody waits for the writer: a reader does.
+        // Appends never wait for the writer, but a query does.
         if revision % 1_000 == 0 {
             places(&history, AuditQuery { limit: 1, latest: true, ..ALL }).await;
         }

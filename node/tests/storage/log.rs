@@ -160,8 +160,7 @@ fn a_flipped_bit_is_found_wherever_it_is() {
     drop(log);
     let chunk = chunks(directory.path()).remove(0);
     let whole = fs::read(&chunk).unwrap();
-    // The first records and the last ones bit by bit, for there a wrong length or type reaches the end of
-    // the file; the rest in steps.
+    // Flip every bit of the first and last records, where a wrong length or type reaches the end of the file; sample the rest.
     let bits = whole.len() * 8;
     let positions = (0..800).chain((800..bits - 1_600).step_by(37)).chain(bits - 1_600..bits);
     let mut tried = 0;

@@ -23,7 +23,7 @@ use tonic::transport::server::TcpIncoming;
 pub const GROUP: Group = Group { cluster_id: 7, incarnation: 1 };
 /// A command that the toy does not know.
 pub const UNKNOWN: &[u8] = b"a command of the future";
-/// After so many bytes of commands a snapshot is taken.
+/// The number of bytes of commands after which a snapshot is taken.
 pub const SNAPSHOT_BYTES: u64 = 4 << 20;
 /// Election timeouts that are longer than any wait of a test. The leader changes only on request, however busy the
 /// machine is.
@@ -102,14 +102,14 @@ impl Frozen for FrozenToy {
     }
 }
 
-/// What the log told the gate.
+/// A notification from the log to the gate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Told {
     Appended(u64),
     Truncated(Option<u64>),
 }
 
-/// A gate that writes down what it is told.
+/// A gate that records its notifications.
 #[derive(Default)]
 pub struct Gate(pub Mutex<Vec<Told>>);
 
@@ -137,7 +137,7 @@ impl muster_auth::dial::Dial for PlainDial {
     }
 }
 
-/// Believes callers who they say they are: what a certificate proves is another test's matter.
+/// Trusts the identity that callers claim. Other tests cover authentication by certificate.
 fn believe(mut request: tonic::Request<()>) -> Result<tonic::Request<()>, tonic::Status> {
     use muster_auth::principal::{Caller, Principal};
     use prost::Message;
@@ -183,7 +183,7 @@ impl Default for Setup {
 }
 
 impl Node {
-    /// Starts a node on a loopback port; `address` is for one that comes back.
+    /// Starts a node on a loopback port; `address` is for a node that restarts.
     pub async fn start(
         id: u64,
         directory: &Path,
@@ -221,7 +221,7 @@ impl Node {
         let serving = Server::builder()
             .add_service(InterceptedService::new(service.into_server(), believe))
             .serve_with_incoming_shutdown(
-                // Without this every answer waits for the peer's delayed acknowledgement.
+                // Without this, every response waits for the peer's delayed acknowledgement.
                 TcpIncoming::from(listener).with_nodelay(Some(true)),
                 async {
                     drop(stopped.await);
@@ -239,7 +239,7 @@ impl Node {
         self.published.lock().unwrap().clone()
     }
 
-    /// Stops Raft in order and lets go of everything.
+    /// Shuts Raft down gracefully, and releases all resources.
     pub async fn stop(self) {
         self.raft.shutdown().await;
         self.vanish().await;
@@ -263,7 +263,7 @@ pub async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     }
 }
 
-/// The node that leads, once all of these agree on one of themselves.
+/// Returns the index of the leader, once all these nodes agree on one among them.
 pub async fn leader(nodes: &[Node]) -> usize {
     let mut found = 0;
     until("a leader is known to all", || {
@@ -278,7 +278,7 @@ pub async fn leader(nodes: &[Node]) -> usize {
     found
 }
 
-/// Three voters; the first made the cluster and leads.
+/// Three voters; the first creates the cluster and leads.
 pub async fn three(directories: &[tempfile::TempDir; 3], timing: Timing, snapshot_every: u64) -> Vec<Node> {
     let mut nodes = Vec::new();
     for (id, directory) in (1..).zip(directories) {
@@ -289,7 +289,7 @@ pub async fn three(directories: &[tempfile::TempDir; 3], timing: Timing, snapsho
     nodes
 }
 
-/// Makes them a cluster: all vote, and the first leads.
+/// Forms a cluster in which all nodes vote and the first leads.
 pub async fn unite(nodes: &[Node]) {
     let first = &nodes[0];
     first.raft.initialize_single(first.peer()).await.unwrap();

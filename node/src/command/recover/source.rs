@@ -62,7 +62,7 @@ impl Source {
     fn new(replayed: Replayed, keys: Vec<SealingKey>, description: String) -> Result<Self, RecoverError> {
         let Replayed { mut state, last, known } = replayed;
         let cluster = state.cluster.clone().ok_or(Refusal::NoCluster)?;
-        // A key that nobody holds would keep every other node from becoming a voter.
+        // A key that no node has would keep every other node from becoming a voter.
         let is_held = |id: SecretKeyId| keys.iter().any(|key| key.fingerprint() == id.0);
         state.secret_keys.retain(|key| is_held(key.id));
         let lost = state.secrets.iter().filter(|(_, secret)| !is_held(secret.key));

@@ -80,7 +80,7 @@ impl Drop for Group {
     }
 }
 
-/// Also returns the reading end of the input, because a small backup fits into a pipe that nobody reads.
+/// Also returns the reading end of the input, because a small backup fits into a pipe even if it is never read.
 fn start(mut command: Command) -> io::Result<(Group, pipe::Sender, PipeReader)> {
     let (reader, writer) = io::pipe()?;
     let input = pipe::Sender::from_owned_fd(writer.into())?;

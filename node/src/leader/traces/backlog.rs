@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::spans::last_time;
 
-/// How long a trace is retried. A new leader cannot know what its predecessor sent, so it also repeats this period.
+/// How long a trace is retried. A new leader cannot know which traces its predecessor sent, so it also repeats this period.
 const MAX_AGE: Duration = Duration::from_secs(300);
 /// The maximum number of waiting traces: one for each service of a large cluster.
 const MAX_WAITING: usize = 5000;

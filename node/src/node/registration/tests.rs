@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::*;
 
-/// Takes note of when it was asked.
+/// Records the time of each submission.
 #[derive(Clone)]
 struct Clerk {
     asked: Arc<Mutex<Vec<Instant>>>,
@@ -24,7 +24,7 @@ impl Submit for Clerk {
     }
 }
 
-/// How often a node that sees an old state for ever says what it has to say, in ten minutes.
+/// The number of submissions in ten minutes by a node whose state never advances.
 async fn said_in_ten_minutes(is_there: bool) -> usize {
     let me = NodeId(1);
     let state = muster_fixtures::founded(Timestamp(0), NodeDescription::default());

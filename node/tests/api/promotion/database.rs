@@ -76,7 +76,7 @@ impl Database {
         database
     }
 
-    /// Applies a service, and has every host report that it has what the service needs.
+    /// Applies a service, and has every host report that it meets the service's requirements.
     pub async fn apply(&self, entry: Value) {
         let request = v1::ApplyRequest { services: vec![spec(entry)], ..Default::default() };
         self.solo.cluster().apply(request).await.unwrap();

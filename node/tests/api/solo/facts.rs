@@ -1,4 +1,4 @@
-//! Puts into the state what a test begins with: users, nodes, sessions and placements.
+//! Creates the initial state of a test: users, nodes, sessions and placements.
 
 use super::*;
 
@@ -21,7 +21,7 @@ impl Solo {
         SessionId(self.write(Command::OpenSession(open)).await)
     }
 
-    /// Places the first instance of a service on this node; its generation.
+    /// Places the first instance of a service on this node, and returns its generation.
     pub async fn place(&self, service: &str, session: SessionId) -> u64 {
         self.place_instance(service, 0, session).await
     }
@@ -38,7 +38,7 @@ impl Solo {
         generation
     }
 
-    /// A user that exists, with its certificate.
+    /// Creates a user, and returns its credentials.
     pub async fn user(&self, name: &str, role: UserRole) -> Credentials {
         let name = UserName::new(name).unwrap();
         let life = Duration::from_secs(3600);
@@ -47,7 +47,7 @@ impl Solo {
         self.credentials(Subject::User { name, role }, id)
     }
 
-    /// A node that exists, with its certificate.
+    /// Creates a node, and returns its ID and credentials.
     pub async fn node(&self, name: &str, role: Role) -> (NodeId, Credentials) {
         self.node_at(name, role, "127.0.0.1:1").await
     }

@@ -1,13 +1,13 @@
-//! What tests need beside an agent.
+//! Test helpers other than the agent.
 
 use super::*;
 
-/// Waits for a condition, and fails when it doesn't come true.
+/// Waits for a condition, and fails on timeout.
 pub async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
     found(what, async || is_so().await.then_some(())).await;
 }
 
-/// Waits until there is something to see, and fails when there never is.
+/// Polls until `look` returns a value, and fails on timeout.
 pub async fn found<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
     let wait = async {
         loop {
@@ -33,14 +33,14 @@ pub async fn change(request: impl AsyncFn() -> Result<(), raft::ChangeError>) {
     .await;
 }
 
-/// Credentials that hold from yesterday until tomorrow.
+/// Credentials that are valid from yesterday until tomorrow.
 pub fn credentials(authority: &Authority, subject: Subject, certificate: u64) -> Credentials {
     let now = clock::wall_now();
     let day = Duration::from_secs(24 * 3600);
     between(authority, subject, certificate, muster_core::time::Timestamp(now.0 - 86_400_000), now.plus(day))
 }
 
-/// Credentials that hold between two times.
+/// Credentials that are valid between two times.
 pub fn between(
     authority: &Authority,
     subject: Subject,

@@ -184,7 +184,7 @@ def test_rules_and_panels_name_only_exported_metrics_and_all_metrics_are_documen
     prometheus, _ = monitored
     for name in sorted(set(re.findall(r"muster_\w+", " ".join(EXPRESSIONS)))):
         wait_for(lambda name=name: prometheus.query(name), f"the metric {name}")
-    documented = set(re.findall(r"\| `(muster_\w+)", (REPOSITORY / "docs/how-to/monitoring.md").read_text()))
+    documented = set(re.findall(r"\| `(muster_\w+)", (REPOSITORY / "docs/reference/metrics.md").read_text()))
     assert set(prometheus.api("metadata")) - documented == set()
 
 

@@ -1,4 +1,4 @@
-//! The acts of a scenario.
+//! The commands of a scenario.
 
 use std::collections::BTreeSet;
 
@@ -12,10 +12,10 @@ use muster_core::state::slot::InstanceState;
 use crate::cluster::{Cluster, service, slot};
 use crate::{declare, show, volumes};
 
-/// Plans that follow each other without an end are a bug of the scheduler.
+/// An endless sequence of plans is a scheduler bug.
 const MAX_ROUNDS: usize = 100;
 
-/// Carries out one line; answers what to print.
+/// Executes one line and returns the output.
 pub fn run(cluster: &mut Cluster, words: &[String]) -> Vec<String> {
     let rest = &words[1..];
     match words[0].as_str() {
@@ -118,7 +118,7 @@ fn answer(cluster: &mut Cluster, command: Command) -> Vec<String> {
     }
 }
 
-/// Plans and applies once; then nothing may be left to plan.
+/// Plans and applies once, and asserts that nothing is left to plan.
 fn apply(cluster: &mut Cluster) -> Vec<String> {
     let plan = scheduler::plan(&cluster.state, cluster.now);
     let told = show::plan(cluster, &cluster.state, &plan);
@@ -136,7 +136,7 @@ fn settle(cluster: &mut Cluster) -> Vec<String> {
             told.extend(apply(cluster));
         }
         if !cluster.obey() && plan.actions.is_empty() {
-            // What cannot be placed is told at the end.
+            // Unplaced instances are reported at the end.
             let left = show::plan(cluster, &cluster.state, &plan);
             let news = left.into_iter().filter(|line| !told.contains(line) && line != "nothing to do");
             let news: Vec<String> = news.collect();
@@ -182,7 +182,7 @@ fn image_report(text: &str) -> HostPath {
     HostPath::Image(show::DIGESTS.into_iter().fold(text.to_owned(), expand))
 }
 
-/// The host lacks these, and has whatever else is needed.
+/// Reports that the host lacks these paths and has all other required ones.
 fn note_paths(cluster: &mut Cluster, name: &str, missing: BTreeSet<HostPath>) -> Vec<String> {
     let node = cluster.node(name);
     let session = cluster.state.nodes[&node].session.expect("a session");

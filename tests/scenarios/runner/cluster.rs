@@ -1,4 +1,4 @@
-//! The cluster of a scenario: a state, and a clock that only `wait` moves.
+//! The cluster of a scenario: a state, and a clock that only `wait` advances.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ pub struct Cluster {
     pub now: Timestamp,
 }
 
-/// How a node of a scenario differs from a plain one.
+/// The attributes in which a scenario's node differs from the default.
 #[derive(Default)]
 pub struct NodeTraits {
     pub labels: Labels,
@@ -46,7 +46,7 @@ impl Cluster {
             node: NodeDescription { features: FEATURES, ..NodeDescription::default() },
             node_name: NodeName::new("founder").expect("a name"),
         }));
-        // The founder leaves, so that a scenario has the nodes that it names and no other.
+        // Remove the first node, so that a scenario has only the nodes that it declares.
         cluster.must(Command::RemoveNode { node: NodeId(1), host_is_off: true });
         cluster.must(Command::CreateToken(TokenGrant {
             id: "t".to_owned(),
@@ -107,7 +107,7 @@ impl Cluster {
         }));
     }
 
-    /// The placements of a slot that a host can hear of.
+    /// The placements of a slot that have a session, and can therefore reach their host.
     pub fn reachable(&self, slot: &SlotId) -> Vec<Placement> {
         let placements = self.state.slots.get(slot).map_or(&[][..], |s| &s.placements);
         placements.iter().filter(|p| p.session.is_some()).cloned().collect()
@@ -136,7 +136,7 @@ impl Cluster {
         }));
     }
 
-    /// Every host does what is asked of it. Whether there was anything.
+    /// Makes every host carry out its pending starts and stops. Returns whether there were any.
     pub fn obey(&mut self) -> bool {
         let slots: Vec<SlotId> = self.state.slots.keys().cloned().collect();
         let mut busy = false;

@@ -53,7 +53,7 @@ pub fn spec(name: &str, words: &[String]) -> ServiceSpec {
     let exec = ExecSpec { command: vec!["/bin/server".to_owned()], ..ExecSpec::default() };
     let task = TaskSpec::new(TaskName::new("server").expect("a name"), Driver::Exec(exec));
     let mut spec = ServiceSpec::with_defaults(service(name), mode, vec![task]);
-    // A scenario that says nothing else has no time to wait.
+    // Updates do not wait unless the scenario sets `min_healthy`.
     spec.update.min_healthy = Duration::ZERO;
     for word in &words[1..] {
         let (key, value) = word.split_once('=').unwrap_or_else(|| panic!("'{word}' is not KEY=VALUE"));

@@ -1,6 +1,5 @@
-//! Recorded scenarios: `scenarios/NAME.txt` says what happens to a cluster, `scenarios/NAME.out` what the scheduler
-//! answers. `MUSTER_RECORD=1 cargo test -p muster-scenarios` records the answers anew; read the
-//! difference before it is committed.
+//! Recorded scenarios: `scenarios/NAME.txt` lists the events in a cluster, and `scenarios/NAME.out` the scheduler's expected
+//! output. `MUSTER_RECORD=1 cargo test -p muster-scenarios` records the output again; review the diff before committing it.
 
 mod act;
 mod cluster;
@@ -11,7 +10,7 @@ mod volumes;
 
 use std::path::{Path, PathBuf};
 
-/// At least so many were there once; one that is given up on purpose lowers it.
+/// The minimum number of scenarios. Lower it only when a scenario is removed on purpose.
 const SCENARIOS: usize = 89;
 
 fn directory() -> PathBuf {

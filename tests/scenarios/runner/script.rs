@@ -1,4 +1,4 @@
-//! Plays a scenario: each line is an act; what it leads to is printed under it, indented.
+//! Runs a scenario. Each line is a command, and its output is printed below it, indented.
 //!
 //! ```text
 //! node n1 zone=a cpu=4000 memory=8192         a host joins and opens a session (witness, worker, user, joining)
@@ -39,7 +39,7 @@ pub fn play(text: &str) -> String {
     transcript
 }
 
-/// Splits at blanks; quotes keep blanks together and are dropped.
+/// Splits at spaces outside quotes, and removes the quotes.
 fn words(line: &str) -> Vec<String> {
     let mut words = vec![String::new()];
     let mut quoted = false;

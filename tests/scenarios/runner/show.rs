@@ -1,4 +1,4 @@
-//! What a scenario prints.
+//! Formats the output of a scenario.
 
 use muster_core::id::SlotId;
 use muster_core::plan::Plan;
@@ -13,7 +13,7 @@ pub fn plan(cluster: &Cluster, state: &State, plan: &Plan) -> Vec<String> {
     items(&items_of_plan(state, plan, cluster.now, &Budget::patient()))
 }
 
-/// One line an item; the nodes' refusals under those that cannot be placed.
+/// One line per item. An unplaced item is followed by each node's reason for rejecting it.
 pub fn items(items: &[Item]) -> Vec<String> {
     if items.is_empty() {
         return vec!["nothing to do".to_owned()];
@@ -69,7 +69,7 @@ fn placement(state: &State, p: &Placement) -> String {
     }
 }
 
-/// The letters that scenarios make digests of.
+/// The letters from which scenarios build digests.
 pub const DIGESTS: [&str; 3] = ["a", "b", "c"];
 
 pub fn digest(letter: &str) -> String {

@@ -4,7 +4,7 @@
 //! | test | short | long |
 //! |---|---|---|
 //! | `lease_sim` | 3,000 seeds of the sound rules | 20,000 |
-//! | `lease_model` | one configuration with a voter that lies | four, and three weakened rules more |
+//! | `lease_model` | one configuration with a voter that lies | four, and three more weakened rules |
 //! | `fullstack` | 20 seeds | 200 |
 //! | `promotion` | 30 seeds of each scenario | 2,000 |
 //! | `campaign` | 8 faults | 20 |
@@ -13,18 +13,18 @@
 //! | `real`, `roles` | one crash, switchover and restart | three rounds; a partition, a crash of all hosts, adoption |
 //! | `real`: voters, pause, backup, recover, drills, fence, watchdog | one round each | several rounds; an outage of 90 s |
 //!
-//! `just soak` goes on for as long as one likes.
+//! `just soak` runs for any chosen duration.
 
-/// How many there are of what a test repeats. A variable of its own overrules both forms.
+/// The number of repetitions for a test. The environment variable overrides both the short and the long form.
 ///
 /// # Panics
-/// When the variable is not a number.
+/// If the variable is not a number.
 #[must_use]
 pub fn number(variable: &str, short: u64, long: u64) -> u64 {
     number_from(variable).unwrap_or(if is_long() { long } else { short })
 }
 
-/// Whether this is the long form.
+/// Whether the long forms are selected.
 #[must_use]
 pub fn is_long() -> bool {
     crate::is_set("MUSTER_LONG")
@@ -33,7 +33,7 @@ pub fn is_long() -> bool {
 /// The number in a variable, if it is set.
 ///
 /// # Panics
-/// When it is not a number.
+/// If it is not a number.
 #[must_use]
 pub fn number_from(variable: &str) -> Option<u64> {
     std::env::var(variable).ok().map(|text| text.parse().expect("a number"))

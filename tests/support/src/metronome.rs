@@ -1,4 +1,4 @@
-//! Measures how late this machine wakes a sleeping thread, so that tests can tell its stalls from delays of Muster.
+//! Measures how late this machine wakes a sleeping thread, so that tests can distinguish machine stalls from delays in Muster.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use crate::Moment;
 
-/// Between two beats.
+/// The sleep interval.
 const BEAT: Duration = Duration::from_millis(2);
-/// Less than this is not kept.
+/// Shorter delays are not recorded.
 const NOTICED: Duration = Duration::from_millis(10);
 
-/// Beats all the time in an ordinary thread.
+/// Sleeps in a loop in a thread of normal priority, and records late wake-ups.
 #[derive(Debug)]
 pub struct Metronome {
     stalls: Arc<Mutex<Vec<(Moment, Duration)>>>,
@@ -21,7 +21,6 @@ pub struct Metronome {
 }
 
 impl Metronome {
-    /// Starts beating.
     #[must_use]
     pub fn start() -> Self {
         let (stalls, stop) = (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicBool::new(false)));
@@ -39,21 +38,21 @@ impl Metronome {
         Self { stalls, stop, thread: Some(thread) }
     }
 
-    /// The time by which beats between two moments were late, all together.
+    /// The sum of the delays recorded between two moments.
     #[must_use]
     pub fn late(&self, from: Moment, to: Moment) -> Duration {
         let stalls = self.stalls.lock().unwrap_or_else(PoisonError::into_inner);
         stalls.iter().filter(|(at, _)| *at >= from && *at <= to).map(|(_, late)| *late).sum()
     }
 
-    /// The longest total delay of the beats that began within any period of this length.
+    /// The largest sum of the delays that began within any period of this length.
     #[must_use]
     pub fn worst_stall(&self, period: Duration) -> Duration {
         worst_stall(&self.stalls.lock().unwrap_or_else(PoisonError::into_inner), period)
     }
 }
 
-/// `stalls` holds the start and the length of each stall, in the order of time.
+/// `stalls` holds the start and the length of each stall, in chronological order.
 fn worst_stall(stalls: &[(Moment, Duration)], period: Duration) -> Duration {
     let from = |first: usize| {
         let within = stalls[first..].iter().take_while(|(at, _)| at.since(stalls[first].0) <= period);

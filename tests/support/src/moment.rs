@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
 
-/// A moment of `CLOCK_MONOTONIC`.
+/// A reading of `CLOCK_MONOTONIC`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment(pub u64);
 
 impl Moment {
-    /// The present.
+    /// The current time.
     ///
     /// # Panics
     /// If the kernel has no such clock.
@@ -18,13 +18,12 @@ impl Moment {
         Self(0) + Duration::from(clock_gettime(ClockId::CLOCK_MONOTONIC).expect("Linux has CLOCK_MONOTONIC"))
     }
 
-    /// Time since then.
     #[must_use]
     pub fn elapsed(self) -> Duration {
         Self::now().since(self)
     }
 
-    /// Time from `earlier` until this moment; zero if it is the other way round.
+    /// The time from `earlier` to this moment, or zero if `earlier` is later.
     #[must_use]
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))

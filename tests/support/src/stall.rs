@@ -1,7 +1,7 @@
-//! Repeats a test with a real lease once if it failed and the machine stalled for long enough to end the lease.
+//! Repeats a test with a real lease once if it failed and the machine stalled for long enough to expire the lease.
 //!
-//! Muster must stop exclusive services after such a stall, so a test that expects them to keep running fails without a
-//! defect. No other failure is repeated.
+//! Muster must stop exclusive services after such a stall, so a test that expects them to keep running fails without a defect. No
+//! other failure is repeated.
 
 use std::fmt::Display;
 use std::io::Write;

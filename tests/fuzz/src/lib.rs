@@ -1,8 +1,8 @@
-//! What all programs share.
+//! Code shared by all libFuzzer programs.
 
 use muster_fuzz_targets::Target;
 
-/// Hands an input to the target of that name. A panic is libFuzzer's to catch and to keep.
+/// Passes an input to the named target. libFuzzer catches any panic and saves the input.
 pub fn play(name: &str, bytes: &[u8]) {
     (Target::named(name).expect("a target").body)(bytes);
 }

@@ -1,7 +1,7 @@
-//! Entries of the log, as every replica takes them: bytes → wire → core → `apply` on a running cluster.
+//! Log entries as every replica processes them: bytes → wire → core → `apply` on a running cluster.
 //!
-//! `apply` is total; after each entry every invariant of the state holds, and a refused command has changed nothing.
-//! The state that comes out is one that the scheduler can plan for and a snapshot can carry.
+//! `apply` is total. After each entry, every invariant of the state holds, and a rejected command has changed nothing. The
+//! scheduler must be able to plan for the resulting state, and the state must survive a snapshot round trip.
 
 mod access;
 pub(super) mod control;
@@ -30,9 +30,9 @@ use muster_wire::{SessionKeys, StateReader};
 use super::input::{Input, Output};
 use super::scene;
 
-/// The most entries of one input: more only make it slow.
+/// The maximum number of entries per input. More would only slow the target down.
 const MAX_ENTRIES: usize = 24;
-/// A membership entry; the lowest bits of the next byte say who votes.
+/// A membership entry. The low bits of the next byte select the voters.
 const MEMBERSHIP: u8 = 1;
 /// An entry without content.
 const BLANK: u8 = 2;
@@ -47,7 +47,7 @@ fn cluster() -> State {
 
 pub(super) fn body(bytes: &[u8]) {
     let mut input = Input::new(bytes);
-    // An agent that starts has no cluster yet.
+    // A newly started agent has no cluster yet.
     let mut state = match input.byte() {
         0 => State::default(),
         UPGRADED => control::upgraded(),
@@ -71,7 +71,7 @@ pub(super) fn body(bytes: &[u8]) {
     carry(&state);
 }
 
-/// Raft has only nodes that are there as its members, and never none.
+/// A Raft membership contains only existing nodes, and at least one of them.
 fn voters(state: &State, bits: u8) -> Vec<BTreeSet<NodeId>> {
     let named = state.nodes.keys().enumerate().filter(|(at, _)| *at < 8 && bits & (1 << at) != 0);
     let mut voters: BTreeSet<NodeId> = named.map(|(_, node)| *node).take(7).collect();
@@ -96,7 +96,7 @@ fn entry(state: &mut State, at: Revision, bytes: &[u8]) {
             revision: before.revision,
             now: before.now,
             clients: before.clients.clone(),
-            // A refusal is told.
+            // A rejection is recorded in the audit log.
             audit: before.audit.clone(),
             ..state.clone()
         };
@@ -104,7 +104,7 @@ fn entry(state: &mut State, at: Revision, bytes: &[u8]) {
     }
 }
 
-/// Whatever the state is, the scheduler has a plan for it, and that breaks nothing.
+/// Checks that the scheduler can plan for any state, and that applying the plan violates no invariant.
 fn plan(state: &mut State) {
     let plan = scheduler::plan(state, state.now);
     let sessions: Vec<_> = state.sessions.keys().copied().take(2).collect();
@@ -122,7 +122,7 @@ fn plan(state: &mut State) {
     assert!(found.is_empty(), "{found:?} after {proposal:?}");
 }
 
-/// A snapshot brings the same state to another node.
+/// Checks that the state survives a snapshot round trip.
 fn carry(state: &State) {
     let mut reader = StateReader::new();
     let written: Result<(), Infallible> = muster_wire::write_state(state, SessionKeys::Include, |record| {
@@ -139,7 +139,7 @@ fn carry(state: &State) {
     assert!(read == *state, "a state that went through a snapshot is another one");
 }
 
-/// Tells of a table that came out of a snapshot as another one what was read, and what was written.
+/// Asserts that a snapshot round trip left a table unchanged, and prints both versions otherwise.
 fn same<T: PartialEq + std::fmt::Debug>(read: &T, written: &T) {
     assert!(read == written, "after a snapshot: {read:?}\nbefore it: {written:?}");
 }
@@ -152,7 +152,7 @@ pub(super) fn seeds() -> Vec<(String, Vec<u8>)> {
     }
     let membership = Output(vec![1]).byte(MEMBERSHIP).byte(0b1011).byte(BLANK).0;
     seeds.push(("membership".to_owned(), membership));
-    // One of each kind, as the golden bytes have them.
+    // One entry of each kind, taken from the golden bytes.
     for (number, line) in include_str!("../../../node/wire/tests/wire/golden.txt").lines().enumerate() {
         if let Some((name, hex)) = line.split_once(' ') {
             let founded = match name {
@@ -187,7 +187,7 @@ fn entries(start: u8, commands: &[Command]) -> Vec<u8> {
     out.0
 }
 
-/// What belongs to the cluster of the scene: entries that are carried out, so that changes of them go deep.
+/// Commands that the scene's cluster accepts, so that their mutations reach deep into the code.
 fn commands() -> Vec<(&'static str, Vec<Command>)> {
     let state = cluster();
     let (slot, held) = state.slots.iter().find(|(id, _)| id.service.as_str() == "db").expect("it is placed");

@@ -1,5 +1,5 @@
-//! The committed inputs: `tests/fuzz/corpus/TARGET/`, one file each. Files that begin with `seed-` are made from valid
-//! values; all others were found, and stay.
+//! The committed inputs: `tests/fuzz/corpus/TARGET/`, one file each. Files that begin with `seed-` are generated from valid
+//! values. All others were found by fuzzing and are kept permanently.
 
 use std::fs;
 use std::io;
@@ -7,13 +7,13 @@ use std::path::PathBuf;
 
 use super::Target;
 
-/// What the names of made inputs begin with.
+/// The file name prefix of generated inputs.
 const SEED: &str = "seed-";
 
-/// The committed inputs of a target, in the order of their names.
+/// The committed inputs of a target, sorted by name.
 ///
 /// # Errors
-/// When they can't be read.
+/// If the files cannot be read.
 pub fn read(target: &Target) -> io::Result<Vec<(PathBuf, Vec<u8>)>> {
     let mut paths: Vec<PathBuf> =
         fs::read_dir(target.directory())?.map(|entry| entry.map(|e| e.path())).collect::<Result<_, _>>()?;
@@ -21,16 +21,16 @@ pub fn read(target: &Target) -> io::Result<Vec<(PathBuf, Vec<u8>)>> {
     paths.into_iter().map(|path| fs::read(&path).map(|bytes| (path, bytes))).collect()
 }
 
-/// The seeds as they would be written now: name and content.
+/// The name and content of each seed, as the current code generates it.
 #[must_use]
 pub fn seeds(target: &Target) -> Vec<(String, Vec<u8>)> {
     (target.seeds)().into_iter().map(|(name, bytes)| (format!("{SEED}{name}"), bytes)).collect()
 }
 
-/// Writes the seeds anew; what was found is left alone.
+/// Regenerates the seed files. Inputs found by fuzzing are kept.
 ///
 /// # Errors
-/// When they can't be written.
+/// If the files cannot be written.
 pub fn write(target: &Target) -> io::Result<()> {
     let directory = target.directory();
     fs::create_dir_all(&directory)?;

@@ -16,7 +16,7 @@ pub(super) fn body(bytes: &[u8]) {
     let (in_pieces, whole) = (frames(stream, piece), frames(stream, 4096));
     assert_eq!(in_pieces, whole, "how the bytes come decides what they are");
     for frame in whole {
-        // As the guard takes them, and as the agent does.
+        // Decode each frame both as the guard and as the agent would.
         if let Ok(request) = serde_json::from_slice::<RequestFrame>(&frame) {
             assert_eq!(again(&request), Some(request));
         }
@@ -26,7 +26,7 @@ pub(super) fn body(bytes: &[u8]) {
     }
 }
 
-/// What came out as frames, until the connection would be closed.
+/// The frames decoded before the first error, which would close the connection.
 fn frames(stream: &[u8], piece: usize) -> Vec<Vec<u8>> {
     let mut decoder = FrameDecoder::new();
     let mut frames = Vec::new();
@@ -46,7 +46,7 @@ fn frames(stream: &[u8], piece: usize) -> Vec<Vec<u8>> {
     frames
 }
 
-/// The message once more, if it can be sent at all.
+/// Encodes and decodes a message. Returns `None` if it cannot be encoded.
 fn again<T: serde::Serialize + serde::de::DeserializeOwned>(message: &T) -> Option<T> {
     let frame = encode_frame(message).ok()?;
     let mut decoder = FrameDecoder::new();

@@ -1,7 +1,8 @@
-//! Datagrams as a guard takes them, most of them with a good MAC: voters may lie one by one.
+//! Datagrams received by a guard, most of them with a valid MAC: individual voters may lie.
 //!
-//! A lease never reaches beyond the longest grant after a heartbeat that was sent, nor beyond the limit of the epoch held. It
-//! never grows back, and never without a majority. A shorter lease is not reported before the guard has confirmed it.
+//! A lease never extends beyond the longest grant after a sent heartbeat, nor beyond the limit of the held epoch. An expired
+//! lease is never revived, and no lease is extended without a majority. A shorter lease is not reported before the guard has
+//! confirmed it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,14 +25,13 @@ const TTL_MS: u32 = 1000;
 const UNIT_MS: u32 = 50;
 const KILL_BUDGET_MS: u32 = 50;
 
-/// The kinds of steps.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     /// Any bytes.
     Raw,
-    /// A body that gets a header and a good MAC.
+    /// A body that gets a header and a valid MAC.
     Sealed,
-    /// The ack of one of three voters of the heartbeat that many rounds ago.
+    /// An ack from one of three voters, for the heartbeat sent a chosen number of rounds ago.
     Ack,
     Beat,
     Wait,
@@ -72,7 +72,7 @@ struct Scene {
     phase: Phase,
     last_seq: u64,
     last_sent: Option<HostInstant>,
-    /// Which voters have said anything that was readable.
+    /// The voters from which a decodable ack has arrived.
     spoke: BTreeSet<NodeId>,
     /// The longest grant and the smallest kill budget in any ack.
     longest_ms: u32,
@@ -110,7 +110,7 @@ impl Scene {
         let Ok(answer) = datagram::open_answer(datagram, &key()) else { return };
         let mut written = [0; DATAGRAM_BYTES_MAX];
         let length = datagram::encode_answer(&answer, &key(), &mut written);
-        // A list may have addresses that are not sent on; everything else comes back.
+        // A list may contain addresses that are not re-encoded, so only check that the result can be decoded.
         assert!(datagram::open_answer(&written[..length], &key()).is_ok());
         self.answer(&answer);
     }

@@ -1,6 +1,6 @@
-//! Reads fields off bytes that may end anywhere: what is missing is zero, so that every input means something.
+//! Reads fields from bytes that may end anywhere. Missing bytes are read as zero, so that every input is meaningful.
 
-/// What is left of an input.
+/// The unread part of an input.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Input<'a>(&'a [u8]);
 
@@ -28,21 +28,21 @@ impl<'a> Input<'a> {
         u64::from_le_bytes(number)
     }
 
-    /// So many bytes, or what is left.
+    /// The next `count` bytes, or all remaining bytes if there are fewer.
     pub(super) fn bytes(&mut self, count: usize) -> &'a [u8] {
         let (head, rest) = self.0.split_at(count.min(self.0.len()));
         self.0 = rest;
         head
     }
 
-    /// A part with its length before it, in two bytes.
+    /// A byte string with a two-byte length prefix.
     pub(super) fn part(&mut self) -> &'a [u8] {
         let length = usize::from(self.byte()) | usize::from(self.byte()) << 8;
         self.bytes(length)
     }
 }
 
-/// Writes what [`Input`] reads, for seeds.
+/// Builds seeds in the format that [`Input`] reads.
 #[derive(Debug, Default)]
 pub(super) struct Output(pub(super) Vec<u8>);
 

@@ -1,9 +1,9 @@
-//! What a hostile or damaged input may do: nothing, but be refused.
+//! Fuzz targets: malicious or corrupt input must be rejected, and must have no other effect.
 //!
-//! Each [`Target`] takes any bytes, hands them to the product the way a peer, an operator or a disk would, and panics
-//! when something is wrong: a panic of the product, or an answer that breaks a promise. The same bodies are driven
-//! twice: by libFuzzer (`tests/fuzz`, `just fuzz`), which looks for paths that nobody has taken yet, and by every
-//! `cargo test`, which replays `tests/fuzz/corpus` (seeds, and whatever was ever found) and mutates it by a seed.
+//! Each [`Target`] accepts arbitrary bytes and passes them to Muster as a peer, an operator or a disk would. It panics if Muster
+//! panics or if a result violates a guarantee. Two drivers run the same targets: libFuzzer (`tests/fuzz`, `just fuzz`) searches
+//! for uncovered code paths, and every `cargo test` replays `tests/fuzz/corpus` (the seeds and all past findings) and mutates it
+//! deterministically from a seed.
 //!
 //! ```text
 //!   corpus ─▶ mutate ─▶ bytes ─▶ input (steps, fields) ─▶ product ─▶ judged here
@@ -32,20 +32,19 @@ use std::path::{Path, PathBuf};
 pub use apply::extremes::extreme_entries;
 pub use mutate::mutated;
 
-/// One kind of input.
+/// A fuzz target for one kind of input.
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
     /// The name of its libFuzzer program and of its directory in the corpus.
     pub name: &'static str,
-    /// Takes any bytes; panics when something is wrong.
+    /// Accepts arbitrary bytes, and panics on a defect.
     pub body: fn(&[u8]),
-    /// Inputs that reach deep, made from valid values.
+    /// Inputs generated from valid values, which reach deep into the code.
     pub seeds: fn() -> Vec<(String, Vec<u8>)>,
-    /// How many mutated inputs an ordinary test tries: about as many as a quarter of a second allows.
+    /// The number of mutated inputs in an ordinary test run: about a quarter of a second's worth.
     pub rounds: u32,
 }
 
-/// All of them.
 pub const TARGETS: &[Target] = &[
     Target { name: "apply", body: apply::body, seeds: apply::seeds, rounds: 3_000 },
     Target { name: "crontab", body: crontab::body, seeds: crontab::seeds, rounds: 500 },
@@ -61,34 +60,31 @@ pub const TARGETS: &[Target] = &[
     Target { name: "words", body: words::body, seeds: words::seeds, rounds: 20_000 },
 ];
 
-/// An input that a target did not survive.
+/// An input that made a target panic.
 #[derive(Debug)]
 pub struct Found {
-    /// The target.
     pub target: &'static str,
-    /// The input.
     pub input: Vec<u8>,
-    /// What the panic said.
+    /// The panic message.
     pub what: String,
 }
 
 impl Target {
-    /// The target of that name.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         TARGETS.iter().find(|target| target.name == name).copied()
     }
 
-    /// Where its inputs are kept.
+    /// The target's corpus directory.
     #[must_use]
     pub fn directory(&self) -> PathBuf {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus").join(self.name)
     }
 
-    /// Tries one input.
+    /// Runs the target on one input.
     ///
     /// # Errors
-    /// What was found.
+    /// The input and the panic message, if the target panics.
     pub fn survives(&self, input: &[u8]) -> Result<(), Found> {
         let tried = catch_unwind(AssertUnwindSafe(|| (self.body)(input)));
         tried.map_err(|panic| {

@@ -1,7 +1,7 @@
-//! The log's files, damaged: changes to a sound one at any place, and files of any content beside it.
+//! Corrupt Raft log files: a valid file modified at arbitrary offsets, and files of arbitrary content beside it.
 //!
-//! It opens with everything that was acknowledged, or with a torn tail cut off where the file ends early, or it is
-//! refused; never with other entries than were written, and never with another vote while the last bytes are there.
+//! The log must open with every acknowledged entry, open with a torn tail removed if the file is truncated, or be rejected. It
+//! never returns entries that were not written, and never a different vote as long as the last bytes are present.
 
 use std::fs;
 use std::path::Path;
@@ -15,7 +15,7 @@ use muster_storage::log::{Completion, EntryLog, Log, StoredVote};
 use super::input::{Input, Output};
 
 const ENTRIES: u64 = 12;
-/// The most changes of one input.
+/// The maximum number of modifications per input.
 const MAX_CHANGES: usize = 8;
 
 struct Sound {
@@ -38,7 +38,7 @@ fn acknowledged(write: impl FnOnce(Completion) -> std::io::Result<()>) {
     receiver.recv().expect("it tells").expect("it is on the disk");
 }
 
-/// The only file of a sound log.
+/// The only file of an intact log.
 fn sound() -> &'static Sound {
     static SOUND: OnceLock<Sound> = OnceLock::new();
     SOUND.get_or_init(|| {
@@ -55,7 +55,7 @@ fn sound() -> &'static Sound {
     })
 }
 
-/// In memory: nothing here has to survive a power cut.
+/// A directory in memory if possible, because nothing here has to survive a power cut.
 fn scratch() -> tempfile::TempDir {
     let shared = Path::new("/dev/shm");
     let made = if shared.is_dir() { tempfile::tempdir_in(shared) } else { tempfile::tempdir() };

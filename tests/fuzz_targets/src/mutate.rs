@@ -1,16 +1,16 @@
-//! Changes inputs the way fuzzers do, by a seed: the same seed makes the same inputs.
+//! Mutates inputs as a fuzzer does, but deterministically: the same seed produces the same inputs.
 
 use muster_sim::rng::Rng;
 
-/// The longest input that is made.
+/// The maximum length of a generated input.
 const MAX_BYTES: usize = 8 << 10;
-/// The most changes to one input.
+/// The maximum number of mutations per input.
 const MAX_CHANGES: u64 = 6;
-/// Values at which arithmetic breaks.
+/// Boundary values for integer arithmetic.
 const NUMBERS: [u64; 10] =
     [0, 1, 0x7f, 0xff, 0x7fff, 0xffff, 0x7fff_ffff, 0xffff_ffff, 0x7fff_ffff_ffff_ffff, u64::MAX];
 
-/// One of `corpus`, changed in a few places.
+/// An input from `corpus` with a few mutations.
 #[must_use]
 pub fn mutated(rng: &mut Rng, corpus: &[Vec<u8>]) -> Vec<u8> {
     let mut input = one_of(rng, corpus).to_vec();
@@ -29,7 +29,7 @@ fn index(rng: &mut Rng, bound: usize) -> usize {
     usize::try_from(rng.below(bound as u64)).unwrap_or(0)
 }
 
-/// A short stretch of `bytes`.
+/// A short random range of `bytes`.
 fn stretch(rng: &mut Rng, bytes: &[u8]) -> std::ops::Range<usize> {
     let from = index(rng, bytes.len() + 1);
     let longest = if rng.percent(80) { 16 } else { 256 };
@@ -58,14 +58,14 @@ fn change(rng: &mut Rng, input: &mut Vec<u8>, corpus: &[Vec<u8>]) {
     }
 }
 
-/// A number at which arithmetic breaks, as fields of a fixed size and as protobuf write it.
+/// Writes a boundary value, either as a fixed-size field or as a protobuf varint.
 fn put_number(rng: &mut Rng, input: &mut Vec<u8>, at: usize) {
     let number = rng.pick(&NUMBERS).unwrap_or_default();
     let mut bytes = number.to_le_bytes()[..1 << rng.below(4)].to_vec();
     if rng.percent(50) {
         bytes.clear();
         prost::encoding::encode_varint(number, &mut bytes);
-        // The number that stands there gives way.
+        // Replace the varint at this position.
         let old = input[at.min(input.len())..].iter().take_while(|byte| **byte >= 0x80).count() + 1;
         input.splice(at.min(input.len())..(at + old).min(input.len()), bytes);
         return;

@@ -1,7 +1,7 @@
-//! Requests of operators and agents: protobuf → core → validation, and what the planner makes of them.
+//! Requests from operators and agents: protobuf → core → validation, followed by planning.
 //!
-//! The first byte says which message the others are. How the server itself takes messages over a connection is tested
-//! in `node/tests/api/hostile.rs`, with the same bytes.
+//! The first byte selects the message type of the remaining bytes. `node/tests/api/hostile.rs` sends the same bytes to the server
+//! over a connection.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -19,11 +19,11 @@ fn cluster() -> &'static State {
     CLUSTER.get_or_init(scene::cluster)
 }
 
-/// The message of that kind, if the bytes are one.
+/// Decodes the bytes as `M` if possible, and checks that the message survives a round trip.
 fn decode<M: Message + Default + PartialEq>(bytes: &[u8]) -> Option<M> {
     let message = M::decode(bytes).ok()?;
     let again = M::decode(message.encode_to_vec().as_slice()).expect("what was written can be read");
-    // A message with a NaN in it would differ from itself; there are no floats in Muster's.
+    // A message with a NaN would differ from itself, but Muster's messages contain no floats.
     assert!(again == message, "a message that is written and read is another one");
     Some(message)
 }
@@ -53,7 +53,7 @@ pub(super) fn body(bytes: &[u8]) {
     }
 }
 
-/// What an agent outside Raft gets to see of an entry: all but keys.
+/// Checks that an entry forwarded to an agent outside Raft contains no keys.
 fn passed_on(entry: &[u8]) {
     use v1::proposal::Command;
     let hidden = muster_wire::redact_proposal(entry);
@@ -102,7 +102,7 @@ fn lose(request: &v1::SimulateRequest) {
     assert!(survival.lost.len() <= cluster().nodes.len());
 }
 
-/// One of each kind, named by its method.
+/// One request of each kind, named after its method.
 #[must_use]
 pub(super) fn seeds() -> Vec<(String, Vec<u8>)> {
     let service = |name, mode| muster_wire::spec_to_proto(&scene::spec(name, mode));

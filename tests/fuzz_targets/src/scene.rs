@@ -1,4 +1,4 @@
-//! The cluster that hostile entries meet: three voters, a worker, services of every mode that run.
+//! The cluster to which fuzzed entries are applied: three voters, a worker, and running services of every mode.
 
 use std::collections::BTreeSet;
 
@@ -13,15 +13,14 @@ use muster_core::spec::{Driver, Enforcement, ExecSpec, Mode, Resources, ServiceS
 use muster_core::state::State;
 use muster_core::time::{Timestamp, Timing};
 
-/// The cluster.
 pub(super) const CLUSTER: ClusterId = ClusterId(0x0123_4567_89ab_cdef);
-/// The time at which everything happened.
+/// The timestamp of every entry in the scene.
 pub(super) const NOW: Timestamp = Timestamp(1_000_000);
-/// The hash of its join token.
+/// The hash of the cluster's join token.
 pub(super) const TOKEN: [u8; 32] = [7; 32];
 const NODES: u64 = 4;
 
-/// Applies what a sound cluster would have in its log.
+/// Builds the state by applying the log entries of a healthy cluster.
 struct Founding(State);
 
 impl Founding {
@@ -36,7 +35,6 @@ impl Founding {
     }
 }
 
-/// The state of the cluster.
 pub(super) fn cluster() -> State {
     let mut founding = Founding(State::default());
     founding.must(Command::Bootstrap(Bootstrap {

@@ -1,6 +1,6 @@
-//! Service files: TOML, JSON and YAML by the first byte, then a file's bytes.
+//! Service files. The first byte selects TOML, JSON or YAML, and the rest is the file's content.
 //!
-//! What is accepted is printed and read again to the same, in every syntax, also by way of the wire.
+//! An accepted file must survive a round trip through every syntax and through the wire format.
 
 use muster_core::spec::ServiceSpec;
 use muster_core::spec::file::ServiceFile;

@@ -1,4 +1,4 @@
-//! The agent's configuration: a file, and variables of the environment behind a zero byte, one a line.
+//! The agent's configuration: a file, then a zero byte, then environment variables, one per line.
 
 use std::path::Path;
 

@@ -1,6 +1,7 @@
-//! Snapshot files, sealed and plain: any bytes, and records of any content with right checksums, as a member of Raft could send them.
+//! Snapshot files, sealed and plain: arbitrary bytes, and arbitrary records with valid checksums, as a Raft member could send
+//! them.
 //!
-//! A damaged file is named as such. What is accepted is a state that can be planned for and written down again.
+//! A corrupt file must be reported as corrupt. An accepted state can be planned for and written again.
 
 use std::convert::Infallible;
 use std::io::Write;
@@ -20,13 +21,13 @@ use prost::Message;
 use super::input::{Input, Output};
 use super::scene;
 
-/// The most records of one input.
+/// The maximum number of records per input.
 const MAX_RECORDS: usize = 64;
 
 pub(super) fn body(bytes: &[u8]) {
     let mut input = Input::new(bytes);
     if input.byte() == 0 {
-        // As the disk may hand it over.
+        // Raw file content, as a faulty disk might return it.
         drop(read(input.rest()));
         return;
     }
@@ -43,13 +44,13 @@ pub(super) fn body(bytes: &[u8]) {
     });
     let Ok(()) = written;
     assert!(reader.finish().is_ok_and(|again| again == state), "it does not come back");
-    // A state that breaks no invariant is one that a cluster could be in.
+    // A state that violates no invariant could occur in a real cluster.
     if violations(&state).is_empty() {
         drop(scheduler::plan(&state, state.now));
     }
 }
 
-/// The layout of a snapshot file, by its description and not by the code that writes it.
+/// Builds a snapshot file from the documented layout, independently of the code that writes snapshots.
 fn file(records: &[Vec<u8>]) -> Vec<u8> {
     let mut bytes = b"MUSTSNAP".to_vec();
     let mut all = 0;
@@ -99,9 +100,9 @@ pub(super) fn seeds() -> Vec<(String, Vec<u8>)> {
     let parts = |records: &[Vec<u8>]| records.iter().fold(Output(vec![1]), |out, record| out.part(record)).0;
     let header = v1::SnapshotHeader { format: SNAPSHOT_FORMAT, ..Default::default() }.encode_to_vec();
     let raw = [vec![0], file(&[header.clone(), records[0].clone()])].concat();
-    // A record that claims to be as long as is allowed, in a file that ends there.
+    // A record header that claims the maximum length, at the very end of the file.
     let long = [b"\0MUSTSNAP".to_vec(), (64_u32 << 20).to_le_bytes().to_vec(), vec![0; 8]].concat();
-    // One that is encrypted, with another key.
+    // A file encrypted with a different key.
     let sealed = [b"\0MUSTSEA1".to_vec(), vec![0; 32 + 40]].concat();
     let newer = v1::SnapshotHeader { format: SNAPSHOT_FORMAT + 1, ..Default::default() }.encode_to_vec();
     vec![

@@ -1,7 +1,7 @@
-//! Datagrams as a voter takes them, most of them with a good MAC, between steps of the log and of time.
+//! Datagrams received by a voter, most of them with a valid MAC, interleaved with log entries and clock steps.
 //!
-//! An unauthenticated datagram gets no reply. A session that was promised away or is closed is never acked, and
-//! no session is promised away before every grant has expired or a `Settled` has withdrawn it.
+//! An unauthenticated datagram gets no reply. A promised or closed session is never acked, and no session is promised before
+//! every grant has expired or a `Settled` has withdrawn it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -24,19 +24,18 @@ use super::scene::CLUSTER;
 
 /// The voter's own node.
 const ME: NodeId = NodeId(1);
-/// Sessions are numbered within this, so that steps meet each other.
+/// The range of session ids is small, so that steps often affect the same session.
 const SESSIONS: u64 = 4;
 const TTL_MS: u32 = 1000;
 const TIMING: LeaseTiming = LeaseTiming { heartbeat_ms: 50, ttl_ms: TTL_MS, kill_budget_ms: 50 };
 /// The unit of the TTLs, pauses and wall-clock times that steps choose with one byte.
 const UNIT_MS: u32 = 50;
 
-/// The kinds of steps.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     /// Any bytes.
     Raw,
-    /// A body that gets a header and a good MAC.
+    /// A body that gets a header and a valid MAC.
     Sealed,
     Wait,
     Open,
@@ -74,12 +73,12 @@ impl Step {
     ];
 }
 
-/// The key of every session; the header names which one.
+/// The key shared by all sessions. The header identifies the session.
 pub(super) fn key() -> SessionKey {
     SessionKey([0x5a; KEY_BYTES])
 }
 
-/// A datagram of any content with a good MAC, made by the description in the module's comment and not by its code.
+/// A datagram with arbitrary content and a valid MAC, built from the documented format, independently of the encoder.
 pub(super) fn seal(direction: u8, content: &[u8]) -> Vec<u8> {
     let content = &content[..content.len().min(DATAGRAM_BYTES_MAX - 16)];
     let mut hasher = blake3::Hasher::new_keyed(&[0x5a; KEY_BYTES]);
@@ -102,13 +101,13 @@ struct Scene {
     lease: VoterLease,
     now: HostInstant,
     revision: u64,
-    /// Promised away, under which count of re-openings.
+    /// The promised sessions, each with the reopen count of its promise.
     promised: BTreeMap<SessionId, Reopens>,
     /// The terms of the sessions that have left epoch 0.
     terms: BTreeMap<SessionId, Terms>,
     /// The highest heartbeat number of each session and its arrival, which no send time of that session exceeds.
     newest: BTreeMap<SessionId, (u64, HostInstant)>,
-    /// Until when a guard may count on this voter's acks.
+    /// The time until which a guard may rely on this voter's acks.
     granted: BTreeMap<SessionId, HostInstant>,
 }
 
@@ -151,7 +150,7 @@ impl Scene {
     fn take(&mut self, datagram: &[u8]) {
         let closed = datagram::read_closed_unverified(datagram);
         let key = key();
-        // Nothing is answered that is not opened first.
+        // Only an authenticated datagram gets a reply.
         let Ok(message) = datagram::open_from_guard(datagram, &key) else { return };
         assert!(closed.is_none(), "it goes to a guard and to a voter");
         let mut written = [0; DATAGRAM_BYTES_MAX];
@@ -241,14 +240,14 @@ impl Scene {
                 self.take(&seal(1, &content));
             }
             Step::Wait => {
-                // Some waits are the voter's own stall.
+                // Some waits simulate a stall of the voter itself.
                 let ns = input.number() % 2_000_000_000;
                 self.now = HostInstant::both(self.now.boottime_ns + ns);
                 self.lease.tick(self.now);
             }
             Step::Open => {
                 self.revision += 1;
-                // Sessions are named by the index of their opening: never one that was closed.
+                // A session's id is the index of the entry that opened it, so the id of a closed session is never reused.
                 let open = OpenSession {
                     session: SessionId(self.revision),
                     node: NodeId(session.0),
@@ -297,7 +296,7 @@ impl Scene {
     }
 }
 
-/// The voter of an agent, whole: it knows no key, so that nothing may be answered.
+/// An agent's complete lease voter. It has no keys, so it must not reply to anything.
 fn stranger() -> &'static (LeaseVoter, mpsc::Sender<SessionId>) {
     static ACKS: OnceLock<(LeaseVoter, mpsc::Sender<SessionId>)> = OnceLock::new();
     ACKS.get_or_init(|| (LeaseVoter::new(identity()), mpsc::channel(1).0))

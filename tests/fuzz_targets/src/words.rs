@@ -1,4 +1,4 @@
-//! Short texts that people and programs hand over: tokens, conditions on labels, times, names.
+//! Short strings supplied by users and programs: tokens, label conditions, durations and names.
 
 use std::fmt::{Debug, Display};
 use std::str::FromStr;
@@ -39,7 +39,7 @@ pub(super) fn body(bytes: &[u8]) {
     }
 }
 
-/// What was understood says the same when it is written and read again.
+/// Checks that a parsed value is unchanged after it is formatted and parsed again.
 fn comes_back<T>(text: &str)
 where
     T: FromStr + Display + PartialEq + Debug,

@@ -1,8 +1,8 @@
-//! Hostile input (docs/decisions/0018-fuzzing.md): every target survives everything that was ever found, and some
-//! thousand changes of it. `just fuzz TARGET SECONDS` looks for more.
+//! Fuzz regression tests (docs/decisions/0018-fuzzing.md): every target must survive all past findings and a few thousand
+//! mutations of the corpus. `just fuzz TARGET SECONDS` searches for more.
 //!
-//! `MUSTER_HOSTILE_SEED` and `MUSTER_HOSTILE_SECONDS` (for each target) make longer runs of other inputs;
-//! `MUSTER_WRITE_CORPUS=1` writes the seeds of the corpus anew.
+//! `MUSTER_HOSTILE_SEED` and `MUSTER_HOSTILE_SECONDS` (per target) select other inputs and longer runs. `MUSTER_WRITE_CORPUS=1`
+//! regenerates the seeds of the corpus.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ fn number_from(variable: &str) -> Option<u64> {
     std::env::var(variable).ok().map(|text| text.parse().expect("a number"))
 }
 
-/// Keeps the input where libFuzzer and the next run find it, and tells.
+/// Saves the input in the corpus, where libFuzzer and the next run find it, and fails the test.
 fn report(target: &Target, found: &Found) -> ! {
     let path = target.directory().join(format!("found-{:08x}", crc32c::crc32c(&found.input)));
     let kept = std::fs::write(&path, &found.input);
@@ -43,7 +43,7 @@ fn play(target: &Target) {
     assert!(round > 0, "no changed input was tried");
 }
 
-/// A test of its own for each target, so that they run side by side.
+/// Defines one test per target, so that the targets run in parallel.
 macro_rules! targets {
     ($($name:ident)*) => {
         $(#[test]

@@ -51,7 +51,7 @@ pub(super) fn upgraded() -> State {
     UPGRADED.get_or_init(upgrade).clone()
 }
 
-/// That cluster, held until two old hosts have followed or are confirmed off.
+/// The upgraded cluster during a recovery, held until two old hosts have followed or are confirmed off.
 pub(super) fn held() -> State {
     State { restore: Some(restore()), ..upgraded() }
 }

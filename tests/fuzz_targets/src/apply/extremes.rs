@@ -13,7 +13,7 @@ const EXTREMES: [u64; 6] = [0, i32::MAX as u64, u32::MAX as u64, i64::MAX as u64
 
 enum Value<'a> {
     Number(u64),
-    /// A text, or an embedded message.
+    /// A string or an embedded message.
     Bytes(&'a [u8]),
     Fixed(WireType, &'a [u8]),
 }

@@ -1,4 +1,4 @@
-//! All cases: the sound protocol in every configuration, and each weakened rule in the smallest that shows it.
+//! All cases: the sound protocol in every configuration, and each weakened rule in the smallest configuration that exposes it.
 
 mod control;
 
@@ -15,7 +15,7 @@ use super::sessions::Sessions;
 use super::verdict::{Verdict, Violation, explore};
 use super::weakened::Weakened;
 
-/// What a case must end with.
+/// The expected result of a case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expected {
     /// No state violates a property.
@@ -24,26 +24,25 @@ pub enum Expected {
     Violates(Violation),
 }
 
-/// With which others a case runs.
+/// Determines when a case runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Size {
     /// Always.
     Small,
     /// In the long form of the test.
     Middle,
-    /// When it is asked for: it takes minutes.
+    /// Only on request, because it takes minutes.
     Large,
 }
 
 /// One run of the checker.
 pub struct Case {
-    /// Which model and configuration.
+    /// The model and its configuration.
     pub name: &'static str,
-    /// Which rule is missing.
+    /// The rule that is missing.
     pub weakened: Option<Weakened>,
-    /// How it must end.
     pub expected: Expected,
-    /// How much there is to explore.
+    /// The size of the state space.
     pub size: Size,
     run: Box<dyn Fn() -> Verdict + Send + Sync>,
 }
@@ -154,7 +153,7 @@ fn sound() -> Vec<Case> {
     ]
 }
 
-/// What turns out to follow from the other rules.
+/// Rules that are implied by the others: the model stays safe without them.
 fn implied() -> Vec<Case> {
     let restarts = |rule| {
         Case::new("membership: one restart", Some(rule), Expected::Safe, {
@@ -185,7 +184,7 @@ fn implied() -> Vec<Case> {
     ]
 }
 
-/// Those that the short form leaves out are mutants of the simulation too, which sees them within a few seeds.
+/// The mutants that the short form omits are also mutants of the simulation, which detects them within a few seeds.
 fn mutants() -> Vec<Case> {
     use Weakened as W;
     let two = Expected::Violates(Violation::TwoHolders);

@@ -1,8 +1,8 @@
 //! Fence attempts against one host, and a slot that waits for its fence (R20, R21).
 //!
-//! The lease is assumed, as in [`crate::sessions`]: promises close a session only after its lease has ended. A proposed
-//! confirmation may be applied at any later time, repeatedly. An administrator confirms only a host that is off, and a
-//! host that was fenced from its storage regains access only after a power cycle.
+//! The lease is assumed, as in [`crate::sessions`]: promises close a session only after its lease has expired. A proposed
+//! confirmation may be applied at any later time, repeatedly. An administrator confirms only a host that is off, and a host that
+//! was fenced from its storage regains access only after a power cycle.
 
 mod actions;
 mod moves;

@@ -1,8 +1,8 @@
-//! One session: a host that holds a lease of it, the voters that grant it, and the log that may close it.
+//! One session: the host that holds its lease, the voters that grant it, and the log that may close it.
 //!
-//! The host's clock drives `acked`, each voter's clock its `age`. A heartbeat and its ack either travel as datagrams
-//! that may be late, lost, doubled and overtaken, or, where the number of states forbids that, arrive at once or never:
-//! an ack that arrives at once gives the host the longest lease that any later arrival could give it.
+//! The host's clock drives `acked`, and each voter's clock drives its `age`. A heartbeat and its ack travel as datagrams that may
+//! be delayed, lost, duplicated and reordered. Where that would make the state space too large, they arrive at once or never: an
+//! immediate ack gives the host the longest lease that any later arrival could give it.
 
 mod actions;
 mod moves;
@@ -14,7 +14,7 @@ use super::Weakened;
 /// How heartbeats and acks travel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Network {
-    /// As datagrams: late, lost, doubled, overtaken.
+    /// As datagrams that may be delayed, lost, duplicated and reordered.
     Datagrams,
     /// At once or never.
     Immediate,
@@ -27,27 +27,26 @@ pub struct Lease<const N: usize> {
     pub ttl: u8,
     /// W in ticks.
     pub closing_age: u8,
-    /// Each clock may be wrong by one tick in so many; none: all clocks agree.
+    /// Each clock may be wrong by one tick in this many. With `None`, all clocks agree.
     pub wrong_every: Option<u8>,
-    /// How datagrams travel.
     pub network: Network,
-    /// How many Reopens the log may hold.
+    /// The maximum number of Reopens in the log.
     pub reopens: u8,
-    /// The guard may stall at any moment; the kernel's timer alone ends the service (R4).
+    /// The guard may stall at any moment, so that only the kernel's timer kills the service (R4).
     pub guard_stalls: bool,
     /// The rule that is missing.
     pub weakened: Option<Weakened>,
 }
 
 impl<const N: usize> Lease<N> {
-    /// All clocks agree, nothing is re-opened, the guard kills in time.
+    /// All clocks agree, no session is reopened, and the guard kills in time.
     #[must_use]
     pub fn sound(ttl: u8, network: Network) -> Self {
         let (wrong_every, reopens, guard_stalls) = (None, 0, false);
         Self { ttl, closing_age: ttl, wrong_every, network, reopens, guard_stalls, weakened: None }
     }
 
-    /// The same without that rule.
+    /// This configuration without `rule`.
     #[must_use]
     pub fn without(self, rule: Weakened) -> Self {
         Self { weakened: Some(rule), ..self }
@@ -57,13 +56,13 @@ impl<const N: usize> Lease<N> {
         self.weakened == Some(rule)
     }
 
-    /// From which age of the lease's base on the service is certainly dead.
+    /// The age of the lease's base from which the service is certainly dead.
     fn dead_from(&self) -> u8 {
         self.ttl + u8::from(self.lacks(Weakened::KillsAtTheDeadline))
     }
 }
 
-/// A heartbeat on its way to a voter.
+/// A heartbeat in transit to a voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Heartbeat {
     /// How long ago it was sent, on the host's clock.
@@ -72,7 +71,7 @@ pub struct Heartbeat {
     seen: bool,
 }
 
-/// One voter, and what host and log know of it.
+/// One voter, and the host's and the log's view of it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Voter {
     /// It has restarted, and its VoterUp is not applied (R8).
@@ -81,29 +80,29 @@ pub struct Voter {
     age: u8,
     /// The gen that it has applied (R9).
     reopens: u8,
-    /// Its memory: the gen under which it promised never to ack again (R5).
+    /// The gen under which it promised never to ack again (R5). Kept in memory only.
     promised: Option<u8>,
     /// It has applied the close.
     knows_closed: bool,
-    /// The log would take these promises of it: one bit a gen.
+    /// Its promises that the log would accept, one bit per gen.
     promises: u8,
-    /// What it promised before its VoterUp, if that is allowed.
+    /// The promises that it gave before its VoterUp, if that is allowed.
     early: u8,
-    /// The promises of its boot before.
+    /// The promises from its previous boot.
     former_promises: u8,
     /// Ticks of the host's clock since the newest heartbeat was sent that it is known to have acked.
     acked: u8,
-    /// The newest heartbeat on its way to it.
+    /// The newest heartbeat in transit to it.
     heartbeat: Option<Heartbeat>,
-    /// The ack on its way to the host: how long ago its heartbeat was sent.
+    /// The ack in transit to the host, as the time since its heartbeat was sent.
     ack: Option<u8>,
 }
 
-/// Everything at one moment. Voters are alike, so their order means nothing: it is kept sorted.
+/// The model's state. The voters are interchangeable and kept sorted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct State<const N: usize> {
     voters: [Voter; N],
-    /// Something exclusive runs on the host.
+    /// The exclusive service is running on the host.
     running: bool,
     /// The log holds a valid CloseSession: another host may run the service.
     closed: bool,
@@ -111,10 +110,10 @@ pub struct State<const N: usize> {
     reopens: u8,
     /// Ticks modulo `wrong_every`.
     tick: u8,
-    /// The machine is paused with its clocks; and whether it was before.
+    /// Whether the machine and its clocks are paused, and whether they have been paused before.
     paused: bool,
     was_paused: bool,
-    /// In how many ticks the kernel's timer kills; and the value that the guard is about to arm.
+    /// The ticks until the kernel's timer kills, and the value that the guard is about to arm.
     timer: u8,
     arming: Option<u8>,
 }

@@ -1,10 +1,10 @@
-//! The lease protocol as models small enough to be explored completely: every order of events, not a sample of them.
+//! Models of the lease protocol that are small enough to be explored exhaustively, in every order of events.
 //!
-//! | model | what moves | rules |
+//! | model | subject | rules |
 //! |---|---|---|
 //! | [`lease`] | one session, its voters, restarts, re-openings, clocks, the kernel's timer | R1–R9, R12 |
 //! | [`membership`] | the same under a change of voters, with restarts and a lying voter | R2, R3, R5–R8, R14 |
-//! | [`sessions`] | sessions and placements of two hosts; the lease is taken for granted | R4, R10, R11 |
+//! | [`sessions`] | sessions and placements of two hosts; the lease is assumed | R4, R10, R11 |
 //! | [`voters`] | a sequence of voter changes, failed hosts, the guard's list, a key of the secrets | R14 |
 //! | [`grants`] | timing changes of an open session | R15 |
 //! | [`pause`] | one pause and the voters' wall clocks | R16 |
@@ -14,9 +14,9 @@
 //! | [`evidence`] | fence attempts and held slots | R20, R21 |
 //! | [`watchdog`] | a task that cannot be killed, and the watchdog | R22 |
 //!
-//! Each model takes a [`Weakened`] rule; the checker must then find a [`Violation`]. Time is discrete and unbounded: only
-//! ages are kept, and each stops growing where nothing depends on it any more. A leader is whoever: a promise that was
-//! given once may be used at any later time. The log is Raft's: one order for all, which each voter follows at its pace.
+//! Each model accepts a [`Weakened`] rule; the checker must then find a [`Violation`]. Time is discrete and unbounded: only ages
+//! are stored, and each saturates at the value beyond which it no longer matters. The leader is not modelled: a promise, once
+//! given, may be used at any later time. The log has Raft's semantics: a single order, which each voter applies at its own pace.
 
 pub mod catalogue;
 pub mod evidence;

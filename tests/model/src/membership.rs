@@ -1,8 +1,8 @@
-//! A change of voters, old → joint → new, under one session: who grants leases, who may close, and which list the host
-//! goes by. Voters restart on the way; one may send a wrong list.
+//! A voter change, old → joint → new, during one session: which voters grant leases, which may close the session, and which list
+//! the host uses. Voters may restart during the change, and one may send a false list.
 //!
-//! The log holds two membership entries; a VoterUp or a CloseSession is known by how many of them precede it. Heartbeat
-//! and ack are one step, as in [`super::lease::Network::Immediate`].
+//! The log holds two membership entries. A VoterUp or a CloseSession is identified by the number of them that precede it. A
+//! heartbeat and its ack are one step, as in [`super::lease::Network::Immediate`].
 
 mod actions;
 mod moves;
@@ -11,19 +11,19 @@ pub use self::actions::Action;
 
 use super::Weakened;
 
-/// The memberships in the order of their ids, which are their numbers here.
+/// The membership ids, in ascending order.
 const OLD: u8 = 0;
 const JOINT: u8 = 1;
 const NEW: u8 = 2;
-/// What a liar says: a later membership in which it votes alone.
+/// The liar's claim: a later membership in which it is the only voter.
 const LIE: u8 = 3;
 
 /// When the host adopts a newer list (R3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Adoption {
-    /// A majority of the list held sent this very list: as `node/core` has it.
+    /// A majority of the held list sent exactly this list. `node/core` implements this rule.
     SameList,
-    /// A majority of the list held named its id or a later one: as LEASES.md allows.
+    /// A majority of the held list named its id or a later one. LEASES.md allows this rule.
     SameOrLater,
 }
 
@@ -36,29 +36,28 @@ pub struct Membership<const N: usize> {
     pub new: u8,
     /// TTL and W in ticks: all clocks agree.
     pub ttl: u8,
-    /// How many restarts of voters there may be.
+    /// The maximum number of voter restarts.
     pub restarts: u8,
     /// Uncommitted entries may be truncated.
     pub truncations: bool,
     /// A standby that is not a voter in its applied membership vouches for that membership (R14).
     pub vouching: bool,
-    /// Who sends wrong lists.
+    /// The voter that sends false lists.
     pub liar: Option<usize>,
-    /// When a list is adopted.
     pub adoption: Adoption,
     /// The rule that is missing.
     pub weakened: Option<Weakened>,
 }
 
 impl<const N: usize> Membership<N> {
-    /// Nobody restarts, nobody lies.
+    /// No voter restarts or lies.
     #[must_use]
     pub fn sound(old: u8, new: u8, ttl: u8) -> Self {
         let (restarts, truncations, liar, adoption) = (0, false, None, Adoption::SameList);
         Self { old, new, ttl, restarts, truncations, vouching: false, liar, adoption, weakened: None }
     }
 
-    /// The same without that rule.
+    /// This configuration without `rule`.
     #[must_use]
     pub fn without(self, rule: Weakened) -> Self {
         Self { weakened: Some(rule), ..self }
@@ -68,7 +67,8 @@ impl<const N: usize> Membership<N> {
         self.weakened == Some(rule)
     }
 
-    /// Whether `has` holds for a majority of the membership; in the joint one of both halves.
+    /// Whether `has` holds for a majority of the membership. The joint membership needs a majority of both the old and the new
+    /// voters.
     fn is_majority(&self, membership: u8, has: impl Fn(usize) -> bool) -> bool {
         let most = |voters: u8| {
             let count = (0..N).filter(|voter| voters & (1 << voter) != 0 && has(*voter)).count();
@@ -91,13 +91,13 @@ impl<const N: usize> Membership<N> {
         voters & (1 << voter) != 0
     }
 
-    /// What makes two voters alike.
+    /// Voters of the same class are interchangeable.
     fn class(&self, voter: usize) -> (bool, bool, bool) {
         (self.votes(OLD, voter), self.votes(NEW, voter), self.liar == Some(voter))
     }
 }
 
-/// How far the start of a voter has got (R8).
+/// The progress of a voter's start-up (R8).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Start {
     /// Its VoterUp is applied.
@@ -105,11 +105,11 @@ enum Start {
     Up,
     /// It has started.
     Started,
-    /// Its VoterUp is in the log, after so many membership entries, and maybe after the close.
+    /// Its VoterUp is in the log, after this many membership entries and possibly after the close.
     Committed { after: u8, closed: bool },
 }
 
-/// One voter, and what host and log know of it.
+/// One voter, and the host's and the log's view of it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Voter {
     start: Start,
@@ -122,26 +122,26 @@ pub struct Voter {
     promised: bool,
     /// Its start came after the close in the log.
     knows_closed: bool,
-    /// The log would take these promises of it: one bit a membership.
+    /// Its promises that the log would accept, one bit per membership.
     promises: u8,
-    /// What it promised before its VoterUp, if that is allowed.
+    /// The promises that it gave before its VoterUp, if that is allowed.
     early: u8,
-    /// The newest membership that an ack of it named, and how long ago that heartbeat was sent.
+    /// The newest membership named in one of its acks, and the time since that heartbeat was sent.
     named: u8,
     acked: u8,
 }
 
-/// Everything at one moment. Voters of the same class are alike: they are kept sorted.
+/// The model's state. Voters of the same class are interchangeable and kept sorted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct State<const N: usize> {
     voters: [Voter; N],
     /// The guard has its grant.
     granted: bool,
-    /// The membership whose list the host holds: at first that of its grant.
+    /// The membership whose list the host holds; initially that of its grant.
     held: u8,
     /// The age of the lease's base (R3).
     base: u8,
-    /// Something exclusive runs on the host.
+    /// The exclusive service is running on the host.
     running: bool,
     /// How many membership entries precede the CloseSession, if the log holds one.
     closed: Option<u8>,

@@ -44,7 +44,7 @@ pub struct State {
     remaining: Option<u8>,
     /// Ticks until the guard's deadline.
     deadline: u8,
-    /// The operator was told that the host is covered.
+    /// The command has reported that the host is covered.
     reported: bool,
 }
 

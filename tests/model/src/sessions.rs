@@ -1,8 +1,7 @@
 //! Sessions and placements of two hosts, with one exclusive service (R4, R10, R11).
 //!
-//! The lease is taken for granted, as the other models prove it: a session is closed by promises only when the lease of
-//! its guard is over, and then at any moment. Messages to guards are never lost for good: they arrive at any later time,
-//! any number of times.
+//! The lease is assumed, because the other models prove it: promises close a session only after its guard's lease has expired,
+//! and then at any moment. Messages to guards are never lost permanently: they may arrive at any later time, any number of times.
 
 mod actions;
 mod moves;
@@ -11,7 +10,7 @@ pub use self::actions::Action;
 
 use super::Weakened;
 
-/// How many placements one run may have at most.
+/// The maximum number of placements in a run.
 const MOST_PLACEMENTS: usize = 4;
 
 /// One configuration of the model.
@@ -26,13 +25,13 @@ pub struct Sessions {
 }
 
 impl Sessions {
-    /// So many sessions and placements.
+    /// The sound protocol with these bounds.
     #[must_use]
     pub fn sound(sessions: u8, placements: u8) -> Self {
         Self { sessions, placements, weakened: None }
     }
 
-    /// The same without that rule.
+    /// This configuration without `rule`.
     #[must_use]
     pub fn without(self, rule: Weakened) -> Self {
         Self { weakened: Some(rule), ..self }
@@ -43,17 +42,16 @@ impl Sessions {
     }
 }
 
-/// What a guard is about.
+/// The state of a guard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Guard {
-    /// It asks for a session.
+    /// It is requesting a session.
     #[default]
     Asking,
     /// It holds a session, with a valid lease.
     Leased(u8),
-    /// Its lease is over and everything killed; it says Fenced until the session is closed.
+    /// Its lease has expired and all tasks are killed. It sends Fenced until the session is closed.
     Fencing(u8),
-    /// It is dead.
     Dead,
 }
 
@@ -67,19 +65,18 @@ impl Guard {
     }
 }
 
-/// One host.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Host {
     guard: Guard,
-    /// The generation that runs under the guard; 0: none.
+    /// The generation that runs under the guard, or 0 for none.
     runs: u8,
-    /// Something runs without a guard.
+    /// A task is running without a guard.
     orphan: bool,
-    /// The highest generation that the guard will never start (R10); forgotten when it dies.
+    /// The highest generation that the guard will never start (R10). Lost when the guard dies.
     revoked: u8,
-    /// The last session of a guard here, from the token in the run directory.
+    /// The last session of a guard on this host, from the token in the run directory.
     token: u8,
-    /// The host's open session in the replicated state; 0: none.
+    /// The host's open session in the replicated state, or 0 for none.
     open: u8,
 }
 
@@ -89,28 +86,28 @@ impl Host {
     }
 }
 
-/// A placement that was made; its generation is its number.
+/// A placement. Its generation is its sequence number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Placement {
     host: u8,
     session: u8,
 }
 
-/// Everything at one moment.
+/// The model's state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct State {
     hosts: [Host; 2],
-    /// All placements so far: any of them may still be on its way to its guard.
+    /// All placements so far. Any of them may still be in transit to its guard.
     made: [Placement; MOST_PLACEMENTS],
     placements: u8,
-    /// The generation that holds the slot; 0: it is vacant.
+    /// The generation that holds the slot, or 0 if the slot is vacant.
     holder: u8,
-    /// It is to be stopped, and goes to that host next.
+    /// Set while the holder is being revoked, with the target host if there is one.
     revoking: Option<Option<u8>>,
     sessions: u8,
     /// Which generations were reported as stopped, one bit each.
     stopped: u8,
-    /// Which sessions were said to be fenced, one bit each.
+    /// Which sessions were reported as fenced, one bit each.
     fenced: u8,
 }
 

@@ -1,4 +1,4 @@
-//! Explores a model and says what was found.
+//! Explores a model and reports the result.
 
 use std::fmt::Debug;
 use std::hash::Hash;
@@ -71,20 +71,20 @@ impl Violation {
 pub struct Counterexample {
     /// The violation in the last state.
     pub violation: Violation,
-    /// The actions that lead there.
+    /// The actions that lead to that state.
     pub steps: Vec<String>,
 }
 
-/// What the checker found.
+/// The result of an exploration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verdict {
-    /// How many different states were visited.
+    /// The number of distinct states visited.
     pub states: usize,
-    /// The longest shortest way to a state.
+    /// The greatest depth reached by the breadth-first search.
     pub depth: usize,
-    /// A path to the violation that was sought or, failing that, to any other.
+    /// A path to the expected violation or, failing that, to any other.
     pub counterexample: Option<Counterexample>,
-    /// What should be reachable and was not: a model that can't move proves nothing.
+    /// Conditions that should be reachable but were not reached: a model that cannot make progress proves nothing.
     pub unreached: Vec<&'static str>,
 }
 

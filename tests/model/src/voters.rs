@@ -1,8 +1,8 @@
-//! A sequence of voter changes (R14): the guard can always adopt the present list, and the secrets stay readable.
+//! A sequence of voter changes (R14): the guard can always adopt the current list, and the secrets stay readable.
 //!
-//! The model has no time; [`crate::membership`] checks leases under a change. Memberships are numbered in log order: even
-//! numbers are the configured lists, and odd numbers are the joint memberships between them. A failed host loses its
-//! disk and never returns. A step checks its conditions and is committed in one action.
+//! The model has no time; [`crate::membership`] checks leases during a change. Memberships are numbered in log order: even
+//! numbers are the configured lists, and odd numbers are the joint memberships between them. A failed host loses its disk and
+//! never returns. A step checks its conditions and is committed in one action.
 
 use stateright::{Model, Property};
 
@@ -16,7 +16,7 @@ pub struct Voters {
     pub lists: &'static [u8],
     /// How many hosts may fail.
     pub failures: u32,
-    /// Whether a new key of the secrets is distributed meanwhile.
+    /// Whether a new encryption key for the secrets is distributed at the same time.
     pub new_key: bool,
     /// The rule that is missing.
     pub weakened: Option<Weakened>,
@@ -115,7 +115,7 @@ impl Voters {
         self.is_quorum(state.up(), joint) && adopted && keys && kept
     }
 
-    /// While majorities of the old and the new voters of the latest step are alive, the guard can get the present list.
+    /// While majorities of the old and the new voters of the latest step are alive, the guard can get the current list.
     fn guard_can_renew(&self, state: &State) -> bool {
         state.held == state.committed
             || !self.is_quorum(!state.failed, (state.committed - 1) | 1)

@@ -38,7 +38,7 @@ pub struct State {
     lease: u8,
     /// The task or its clean-up is left on the host.
     task_left: bool,
-    /// Ticks until the watchdog resets the host; `None` if it does not count.
+    /// Ticks until the watchdog resets the host, or `None` if it is not running.
     timer: Option<u8>,
     was_reset: bool,
     /// Ticks since the guard decided to feed, until it does.

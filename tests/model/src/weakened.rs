@@ -1,4 +1,4 @@
-//! The rules of the lease protocol, each as something that can be removed or weakened.
+//! The rules of the lease protocol that a model can remove or weaken.
 
 macro_rules! weakened {
     ($($(#[$doc:meta])* $name:ident = $rule:literal, $what:literal;)*) => {

@@ -1,26 +1,26 @@
-//! What may happen when: the model as the checker sees it.
+//! The transitions of the model and their conditions.
 
 use stateright::{Model, Property};
 
 use super::{Lease, Network, State, Voter};
 use crate::{Violation, Weakened};
 
-/// What may happen next. A number names a voter.
+/// A transition. An unnamed number identifies a voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action<const N: usize> {
-    /// Time passes on the host's clock, and on the voters'; those of `fast` count two ticks.
+    /// Time passes on the host's and the voters' clocks. The voters in `fast` count two ticks.
     Tick { host: u8, fast: [bool; N] },
     /// The host sends a heartbeat (R1).
     Send(usize),
     /// The heartbeat is lost.
     LoseHeartbeat(usize),
-    /// The voter receives the heartbeat and acks (R2); a copy may stay on the way.
+    /// The voter receives the heartbeat and acks (R2). A duplicate may remain in transit.
     Ack { voter: usize, again: bool },
     /// The ack is lost.
     LoseAck(usize),
-    /// The host receives the ack (R3); a copy may stay on the way.
+    /// The host receives the ack (R3). A duplicate may remain in transit.
     HearAck { voter: usize, again: bool },
-    /// Heartbeat and ack in one.
+    /// A heartbeat and its ack in one step.
     Exchange { voter: usize, heard: bool },
     /// The guard arms the shim's timer (R4).
     Arm,
@@ -28,23 +28,23 @@ pub enum Action<const N: usize> {
     Start,
     /// The voter promises under this gen (R5).
     Promise { voter: usize, reopens: u8 },
-    /// The voter's process dies and starts.
+    /// The voter's process crashes and restarts.
     Restart(usize),
     /// The VoterUp of its start is committed and applied (R8).
     VoterUp(usize),
-    /// A duplicate of its former VoterUp is applied.
+    /// A duplicate of its previous VoterUp is applied.
     LateVoterUp(usize),
     /// A Reopen is committed (R9).
     Reopen,
     /// The voter applies the next Reopen.
     ApplyReopen(usize),
-    /// The voter is told once more how things stand: it installs a snapshot of what it has applied.
+    /// The voter installs a snapshot of the state that it has already applied.
     ToldAgain(usize),
-    /// A CloseSession is committed that R7 takes.
+    /// A CloseSession that is valid under R7 is committed.
     Close,
     /// The host's machine is paused, and its clocks with it.
     Pause,
-    /// The machine goes on.
+    /// The machine resumes.
     Resume,
 }
 

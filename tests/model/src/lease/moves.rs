@@ -1,4 +1,4 @@
-//! What each action changes: the rules themselves.
+//! The effect of each transition: the clauses of the rules.
 
 use super::{Action, Heartbeat, Lease, State, Voter};
 use crate::Weakened;
@@ -17,7 +17,7 @@ impl<const N: usize> Lease<N> {
         state.base(if self.lacks(Weakened::LeaseOnOneAck) { 1 } else { N / 2 + 1 })
     }
 
-    /// R7: whether promises that the log would take are of a majority, and of the current gen (R9).
+    /// R7: whether a majority has given promises that the log would accept under the current gen (R9).
     pub(super) fn close_is_valid(&self, state: &State<N>) -> bool {
         let current = 1 << state.reopens;
         let voids = !self.lacks(Weakened::ReopenVoidsNothing);
@@ -26,7 +26,7 @@ impl<const N: usize> Lease<N> {
         state.voters.iter().filter(counts).count() >= needed
     }
 
-    /// Time passes. A datagram that is older than any lease is of no use to anybody.
+    /// Advances time. A datagram older than the lease can no longer have any effect, and is dropped.
     pub(super) fn tick(&self, state: &mut State<N>, host: u8, fast: [bool; N]) {
         let late_helps = self.lacks(Weakened::LeaseFromReceipt);
         let aged = |sent_ago: u8| {
@@ -51,7 +51,7 @@ impl<const N: usize> Lease<N> {
         }
     }
 
-    /// Heartbeats and acks.
+    /// Applies the transitions of heartbeats and acks.
     pub(super) fn travel(&self, state: &mut State<N>, at: usize, action: Action<N>) {
         let voter = &mut state.voters[at];
         match action {
@@ -60,7 +60,7 @@ impl<const N: usize> Lease<N> {
             Action::LoseAck(_) => voter.ack = None,
             Action::Ack { again, .. } => {
                 let Some(heartbeat) = voter.heartbeat else { return };
-                // A heartbeat that was seen before is answered without touching the age.
+                // A duplicate heartbeat is acked without resetting the age.
                 voter.age = if heartbeat.seen { voter.age } else { 0 };
                 voter.ack = Some(heartbeat.sent_ago);
                 voter.heartbeat = again.then_some(Heartbeat { seen: true, ..heartbeat });
@@ -89,7 +89,7 @@ impl<const N: usize> Lease<N> {
         }
     }
 
-    /// What voters do.
+    /// Applies the transitions of a voter.
     pub(super) fn vote(&self, state: &mut State<N>, at: usize, action: Action<N>) {
         let (closed, reopens) = (state.closed, state.reopens);
         let voter = &mut state.voters[at];
@@ -127,7 +127,7 @@ impl<const N: usize> Lease<N> {
         }
     }
 
-    /// Forgets what nothing depends on any more, so that states that differ in nothing else are one.
+    /// Clears fields that no longer matter, so that equivalent states are merged.
     pub(super) fn settled(mut state: State<N>) -> State<N> {
         if state.closed {
             for voter in &mut state.voters {
@@ -137,7 +137,7 @@ impl<const N: usize> Lease<N> {
         state
     }
 
-    /// R9: it counts as just acked, and forgets promises of a lower gen only.
+    /// R9: the voter resets its age as after an ack, and forgets only promises of a lower gen.
     fn reopened(&self, voter: &mut Voter) {
         voter.age = 0;
         let keeps = !self.lacks(Weakened::ReopenForgetsEveryPromise);

@@ -1,22 +1,22 @@
-//! What may happen when: the model as the checker sees it.
+//! The transitions of the model and their conditions.
 
 use stateright::{Model, Property};
 
 use super::{JOINT, LIE, Membership, NEW, OLD, Start, State, Voter};
 use crate::{Violation, Weakened};
 
-/// What may happen next. A number names a voter.
+/// A transition. An unnamed number identifies a voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Time passes.
     Tick,
-    /// The host takes its grant, with the list of that replica's state.
+    /// The host receives its grant, with the list from this replica's state.
     TakeGrant(usize),
-    /// The host sends a heartbeat, the voter acks (R2), the host may hear it (R3).
+    /// The host sends a heartbeat, the voter acks (R2), and the host may receive the ack (R3).
     Exchange { voter: usize, heard: bool },
-    /// The host hears a standby vouch for its applied membership (R14).
+    /// A standby vouches to the host for its applied membership (R14).
     Vouch(usize),
-    /// The liar's ack brings a list in which it votes alone.
+    /// The liar's ack carries a list in which it is the only voter.
     Lie(usize),
     /// The leader appends the next membership entry.
     Propose,
@@ -26,19 +26,19 @@ pub enum Action {
     Append(usize),
     /// The voter truncates an entry that is not committed.
     Truncate(usize),
-    /// The next membership entry is committed: a majority of the membership that it states holds it.
+    /// The next membership entry is committed, because a majority of the new membership has stored it.
     Commit,
     /// The voter applies the next membership entry (R6).
     Apply(usize),
-    /// The voter installs a snapshot of what is committed (R6).
+    /// The voter installs a snapshot of the committed entries (R6).
     InstallSnapshot(usize),
     /// The voter promises under this membership (R5).
     Promise { voter: usize, membership: u8 },
-    /// The voter's process dies and starts.
+    /// The voter's process crashes and restarts.
     Restart(usize),
     /// The VoterUp of its start is committed (R8).
     CommitVoterUp(usize),
-    /// The voter applies it.
+    /// The voter applies its VoterUp.
     ApplyVoterUp(usize),
     /// A CloseSession with the promises of this membership is committed and valid (R7).
     Close { membership: u8 },
@@ -51,7 +51,7 @@ impl<const N: usize> Model for Membership<N> {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State<N>> {
-        // The session was just opened; who is no voter yet has never acked anything.
+        // The session has just been opened. A node that is not a voter yet has never acked.
         let age = |id| if self.votes(OLD, id) { 0 } else { self.ttl };
         let voter = |id| Voter { age: age(id), acked: self.ttl, ..Voter::default() };
         vec![State {
@@ -188,7 +188,7 @@ impl<const N: usize> Membership<N> {
             return;
         }
         let asked_for = if self.lacks(Weakened::PromisesNameTheRequestedMembership) {
-            // A leader that was deposed may have had any membership at any index.
+            // A deposed leader may have had any membership at any index.
             OLD..=NEW
         } else {
             known.applied..=known.applied

@@ -1,10 +1,10 @@
-//! What each action changes: the rules themselves.
+//! The effect of each transition: the clauses of the rules.
 
 use super::{Action, Adoption, LIE, Membership, OLD, Start, State};
 use crate::Weakened;
 
 impl<const N: usize> Membership<N> {
-    /// R2(a) to (c): whether the voter has a say at all.
+    /// R2(a) to (c): whether the voter may take part at all.
     fn is_ready(&self, state: &State<N>, at: usize, gate: bool, up: bool) -> bool {
         let voter = &state.voters[at];
         self.votes(voter.applied, at)
@@ -23,14 +23,14 @@ impl<const N: usize> Membership<N> {
         self.is_ready(state, at, gate, up) && open && free
     }
 
-    /// R5: whether the voter would promise if it is old enough.
+    /// R5: whether the voter would promise once its age has reached W.
     pub(super) fn may_promise(&self, state: &State<N>, at: usize) -> bool {
         let gate = !self.lacks(Weakened::PromisesBetweenAppendAndApply);
         let up = !self.lacks(Weakened::PromisesBeforeVoterUp);
         self.is_ready(state, at, gate, up)
     }
 
-    /// R7: whether promises that the log would take are of a majority.
+    /// R7: whether a majority has given promises that the log would accept.
     pub(super) fn close_is_valid(&self, state: &State<N>, membership: u8) -> bool {
         let promised = |voter: usize| state.voters[voter].promises & (1 << membership) != 0;
         self.is_majority(membership, promised)
@@ -54,7 +54,7 @@ impl<const N: usize> Membership<N> {
         }
     }
 
-    /// R14: the answer of a standby. It counts for no lease, because the standby is not in the list that it names.
+    /// R14: the reply of a standby. It does not count towards a lease, because the standby is not in the list that it names.
     pub(super) fn vouch(&self, state: &mut State<N>, at: usize) {
         let old_id = self.lacks(Weakened::OutgoingVotersAckUnderTheOldId);
         self.hear(state, at, if old_id { OLD } else { state.voters[at].applied });
@@ -87,7 +87,7 @@ impl<const N: usize> Membership<N> {
         (state.held + 1..=LIE).rev().find(|list| named(*list) && vouched(*list))
     }
 
-    /// R3: the base is the latest send that a majority of the membership held has acked under its id.
+    /// R3: the base is the latest send that a majority of the held membership has acked under its id.
     fn renew(&self, state: &mut State<N>) {
         let by_grant = self.lacks(Weakened::GrantedListForEver);
         let counts = |voter: usize, age: u8| {
@@ -102,7 +102,7 @@ impl<const N: usize> Membership<N> {
         state.base = base.map_or(state.base, |base| base.min(state.base));
     }
 
-    /// What voters do.
+    /// Applies the transitions of a voter.
     pub(super) fn vote(&self, state: &mut State<N>, at: usize, action: Action) {
         let (log, committed, closed) = (state.log, state.committed, state.closed.is_some());
         let fresh = |resets: bool, age: u8| if resets { 0 } else { age };
@@ -147,13 +147,13 @@ impl<const N: usize> Membership<N> {
         }
     }
 
-    /// Forgets what nothing depends on any more, so that states that differ in nothing else are one.
+    /// Clears fields that no longer matter, so that equivalent states are merged.
     pub(super) fn settled(&self, mut state: State<N>) -> State<N> {
         let void = self.truncations || self.lacks(Weakened::CloseUnderAnyMembership);
         let current = if void { u8::MAX } else { u8::MAX << state.log };
         for voter in &mut state.voters {
             if voter.named < state.held && !self.lacks(Weakened::GrantedListForEver) {
-                // Such acks don't count, nor will any that name an older membership.
+                // These acks do not count, nor will any later ack that names an older membership.
                 (voter.named, voter.acked) = (state.held, self.ttl);
             }
             voter.promises &= current;
@@ -165,7 +165,7 @@ impl<const N: usize> Membership<N> {
         state
     }
 
-    /// Sorts voters that are alike.
+    /// Sorts interchangeable voters.
     pub(super) fn sorted(&self, mut state: State<N>) -> State<N> {
         let mut from = 0;
         while from < N {

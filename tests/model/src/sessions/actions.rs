@@ -1,24 +1,24 @@
-//! What may happen when: the model as the checker sees it.
+//! The transitions of the model and their conditions.
 
 use stateright::{Model, Property};
 
 use super::{Guard, Host, Sessions, State};
 use crate::{Violation, Weakened};
 
-/// What may happen next. A number without a name is a host's.
+/// A transition. An unnamed number identifies a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// The guard dies, and what runs under it (R11).
+    /// The guard dies, together with its tasks (R11).
     GuardDies(u8),
     /// Its successor cleans up, and fences the predecessor's session by its token.
     GuardStarts(u8),
     /// A session is opened (R11).
     Open(u8),
-    /// The lease ends: everything is killed (R4).
+    /// The lease expires, and all tasks are killed (R4).
     Lapse(u8),
-    /// The guard says Fenced.
+    /// The guard sends Fenced.
     SayFenced(u8),
-    /// Somebody else on the host says it.
+    /// Another process on the host forges Fenced.
     ForgeFenced(u8),
     /// The guard learns that its session is closed.
     LearnClosed(u8),
@@ -28,15 +28,15 @@ pub enum Action {
     CloseFenced(u8),
     /// The slot is placed on the host (R10).
     Assign(u8),
-    /// The word to start this generation reaches its guard.
+    /// The order to start this generation reaches its guard.
     Start { generation: u8 },
-    /// The instance ends by itself, and the guard reports it.
+    /// The instance exits on its own, and the guard reports it.
     Fail(u8),
-    /// The slot is to leave its holder, for that host.
+    /// The slot is revoked from its holder, optionally to move to `target`.
     Revoke { target: Option<u8> },
-    /// The word to stop reaches the holder's guard, which reports.
+    /// The order to stop reaches the holder's guard, which reports the stop.
     Stop,
-    /// The report is applied: the slot is free, or goes to its target.
+    /// The report is applied: the slot is freed, or assigned to its target.
     Stopped,
 }
 

@@ -1,4 +1,4 @@
-//! What each action changes: the rules themselves.
+//! The effect of each transition: the clauses of the rules.
 
 use super::{Action, Guard, Placement, Sessions, State};
 use crate::Weakened;
@@ -22,13 +22,13 @@ impl Sessions {
                 host.runs = 0;
                 host.guard = host.guard.session().map_or(host.guard, Guard::Fencing);
             }
-            // The next session begins with an empty memory.
+            // The next session starts with no revoked generations.
             Action::LearnClosed(_) => (host.guard, host.runs, host.revoked) = (Guard::Asking, 0, 0),
             _ => {}
         }
     }
 
-    /// R11: refused while the node has an open session, unless that rule is gone.
+    /// R11: rejected while the node has an open session, unless that rule is weakened.
     pub(super) fn open(&self, state: &mut State, at: u8) {
         if state.hosts[usize::from(at)].open > 0 {
             Self::close(state, at);
@@ -39,7 +39,7 @@ impl Sessions {
         (host.guard, host.revoked) = (Guard::Leased(state.sessions), 0);
     }
 
-    /// R7, R4: the slot is free.
+    /// R7, R4: closing the session frees the slot.
     pub(super) fn close(state: &mut State, at: u8) {
         state.hosts[usize::from(at)].open = 0;
         if state.holder > 0 && state.placement(state.holder).host == at {
@@ -47,7 +47,7 @@ impl Sessions {
         }
     }
 
-    /// R10: under the open session, with a generation of its own.
+    /// R10: assigns the slot under the open session, with a new generation.
     pub(super) fn assign(&self, state: &mut State, at: u8) {
         let session = state.hosts[usize::from(at)].open;
         if session == 0 || state.placements >= self.placements {
@@ -58,7 +58,7 @@ impl Sessions {
         (state.holder, state.revoking) = (state.placements, None);
     }
 
-    /// R10: what a guard asks before it starts anything. None: it does not.
+    /// R10: the guard's checks before it starts a task. Returns `None` if it does not start the task.
     pub(super) fn start(&self, state: &mut State, generation: u8) -> Option<()> {
         let placement = state.placement(generation);
         let host = &mut state.hosts[usize::from(placement.host)];
@@ -79,7 +79,7 @@ impl Sessions {
         host.runs = 0;
     }
 
-    /// R10: killed and recorded, then reported.
+    /// R10: the guard kills the task and records the revocation before it reports.
     pub(super) fn stop(&self, state: &mut State) {
         let host = &mut state.hosts[usize::from(state.placement(state.holder).host)];
         host.runs = 0;
@@ -87,7 +87,7 @@ impl Sessions {
         state.stopped |= 1 << state.holder;
     }
 
-    /// R10: the apply of a report frees the slot, and assigns the target of a planned move.
+    /// R10: applying a report frees the slot, and assigns it to the target of a planned move.
     pub(super) fn stopped(&self, state: &mut State) {
         let target = state.revoking.flatten();
         (state.holder, state.revoking) = (0, None);

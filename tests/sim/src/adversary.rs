@@ -1,5 +1,5 @@
-//! Over-approximates every leader: whatever was promised or proposed once may be used at any later time. Safety must
-//! not rest on a leader's patience, memory or clock.
+//! An adversary that over-approximates every leader: any past promise or proposal may be used at any later time. Safety must not
+//! depend on a leader's timeouts, memory or clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,17 +16,17 @@ use super::network::Message;
 use super::replica::{CLUSTER, INCARNATION, Replica};
 use super::world::{World, tell};
 
-/// So many entries ahead of its log a leader asks for promises.
+/// How many entries beyond the end of its log a leader requests promises for.
 const AHEAD: u64 = 4;
-/// The guard of a clone: it never asked for a session.
+/// The guard of a clone, which never requested a session.
 const CLONE: u64 = 0;
-/// How many former proposals are kept.
+/// The number of past proposals that are kept.
 const MEMORY: usize = 64;
 
-/// What was ever said.
+/// The past promises and proposals that the adversary can replay.
 #[derive(Debug, Default)]
 pub struct Adversary {
-    /// Whether it does anything in this run.
+    /// Whether the adversary acts in this episode.
     pub active: bool,
     /// Every promise ever given.
     pub promises: Vec<Promise>,
@@ -34,7 +34,7 @@ pub struct Adversary {
 }
 
 impl Adversary {
-    /// Keeps a proposal that may turn up again.
+    /// Keeps a proposal for later replay.
     pub fn remember(&mut self, entry: &Arc<Entry>) {
         let again = matches!(
             **entry,
@@ -55,7 +55,7 @@ impl Adversary {
 }
 
 impl World {
-    /// The adversary's turn.
+    /// Performs one random action of the adversary, and schedules the next.
     pub(super) fn adversary_acts(&mut self) {
         if self.healed || !self.adversary.active {
             return;
@@ -78,7 +78,7 @@ impl World {
         }
     }
 
-    /// Asks every voter for a promise of a session that need not be overdue.
+    /// Requests a promise from every voter for a session that need not be overdue.
     fn ask_early(&mut self, leader: NodeId) {
         let Some(replica) = self.replicas.get(&leader) else { return };
         let sessions: Vec<(SessionId, Reopens)> = replica
@@ -89,11 +89,11 @@ impl World {
             .collect();
         let applied = replica.ledger.list.membership.id;
         let appended = replica.effective().id;
-        // A leader that was deposed may have had a membership at an index where another one comes.
+        // A deposed leader may have had a membership entry at an index that is later overwritten.
         let lost = MembershipId(replica.last_index() + self.rng.between(1, 3));
         let Some((session, reopens)) = self.rng.pick(&sessions) else { return };
         let membership = self.rng.pick(&[applied, applied, appended, lost]).unwrap_or(applied);
-        // A former leader may lag behind in its count of re-openings.
+        // A former leader may have an outdated reopen count.
         let reopens = Reopens(reopens.0 - reopens.0.min(self.rng.below(2)));
         let request = CloseRequest { session, membership, reopens };
         let replicas: Vec<NodeId> = self.replicas.ids().collect();
@@ -102,13 +102,13 @@ impl World {
         }
     }
 
-    /// The leader of the newest term, and a host's session as it knows it.
+    /// The leader with the newest term, and the host's session in that leader's state.
     fn session_at_leader(&self, host: NodeId) -> Option<(&Replica, OpenSession)> {
         let leader = self.leader()?;
         Some((leader, leader.ledger.session_of(host)?.open))
     }
 
-    /// Asks a voter for promises under counts that it has not applied, and that are over.
+    /// Requests promises from a voter under a reopen count that it has not applied yet, and then under an outdated one.
     pub(super) fn ask_counts(&mut self, host: NodeId, voter: NodeId) {
         let Some((leader, open)) = self.session_at_leader(host) else { return };
         let (id, membership) = (leader.id, leader.ledger.list.membership.id);
@@ -119,7 +119,7 @@ impl World {
         }
     }
 
-    /// Asks all voters for promises under memberships that no log holds yet.
+    /// Requests promises from all voters under memberships that no log holds yet.
     pub(super) fn ask_ahead(&mut self, host: NodeId) {
         let Some((leader, open)) = self.session_at_leader(host) else { return };
         let (id, last) = (leader.id, leader.last_index());
@@ -132,7 +132,7 @@ impl World {
         }
     }
 
-    /// Closes a session with promises that belong together, however old they are.
+    /// Closes a session with any matching set of promises, regardless of their age.
     fn close_with_anything(&mut self, leader: NodeId) {
         let Some(replica) = self.replicas.get(&leader) else { return };
         let open: BTreeSet<SessionId> = replica.ledger.sessions.keys().copied().collect();
@@ -155,8 +155,8 @@ impl World {
         self.propose(leader, Entry::Close { close, plan: Vec::new() });
     }
 
-    /// A duplicate of something proposed earlier: a start of a voter above all, because that could bring old promises
-    /// back to life; then they are used at once.
+    /// Replays an earlier proposal, preferably a `VoterUp`, because that could make old promises valid again. Then tries to use
+    /// those promises at once.
     fn repeat_proposal(&mut self, leader: NodeId) {
         let starts_only = self.rng.percent(50);
         let promised = |of: &BootId| self.adversary.promises.iter().any(|promise| promise.boot == *of);
@@ -172,7 +172,7 @@ impl World {
         }
     }
 
-    /// Assigns a slot to any session, as a leader would that has not applied the newest entries.
+    /// Assigns a slot to an arbitrary session, like a leader that has not applied the newest entries.
     fn assign_anything(&mut self, leader: NodeId) {
         let Some(replica) = self.replicas.get(&leader) else { return };
         let sessions: Vec<SessionId> = replica.ledger.sessions.keys().copied().collect();
@@ -182,7 +182,7 @@ impl World {
         }
     }
 
-    /// Takes a node back that nobody gave up, or repeats that.
+    /// Reopens an arbitrary session without cause, or repeats its last Reopen.
     fn reopen_anything(&mut self, leader: NodeId) {
         if !self.reopens {
             return;
@@ -199,7 +199,7 @@ impl World {
         self.propose(leader, Entry::Reopen { session, to });
     }
 
-    /// Takes a host's session back, or repeats the last time that this was done.
+    /// Reopens a host's session, or repeats its last Reopen.
     pub(super) fn reopen_again(&mut self, host: NodeId, repeats: bool) {
         let Some((leader, session)) = self.session_at_leader(host) else { return };
         let id = leader.id;
@@ -207,7 +207,7 @@ impl World {
         self.propose(id, Entry::Reopen { session: session.session, to });
     }
 
-    /// The agent of a clone of the host asks its own guard, which runs nothing, and reports that everything has ended.
+    /// The agent of a clone of the host queries its own guard, which runs nothing, and reports all slots as stopped.
     pub(super) fn clone_reports(&mut self, node: NodeId) {
         let Some((leader, open)) = self.session_at_leader(node) else { return };
         let session = open.session;
@@ -220,7 +220,7 @@ impl World {
         }
     }
 
-    /// Somebody with the node's identity but without the session's key says that the session is fenced.
+    /// Forges `Fenced` for a session with the node's identity but without the session's key.
     pub(super) fn forge_fenced(&mut self, node: NodeId) {
         let Some(session) = self.hosts.get(&node).and_then(|host| host.session()) else { return };
         let tenure = SessionIdentity { cluster: CLUSTER, incarnation: INCARNATION, node, session };

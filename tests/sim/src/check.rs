@@ -1,5 +1,5 @@
-//! The invariants: never two, dead by the deadline, and the lemma on which both rest: a session is closed only
-//! after its lease has ended on the host. After the faults: every slot runs.
+//! The invariants: a slot never has two holders, and every task is dead by its deadline. Both rest on a lemma that is also
+//! checked: a session is closed only after its lease has expired on the host. After the faults, every slot must run.
 
 use std::fmt;
 
@@ -9,31 +9,31 @@ use muster_core::lease::Phase;
 use super::ledger::{Session, Slot};
 use super::world::World;
 
-/// A broken promise.
+/// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Violation {
     /// An exclusive slot ran on two hosts at once.
     TwoHolders { slot: Slot, hosts: Vec<NodeId> },
     /// A task outlived the deadline of its lease.
     AliveAfterDeadline { host: NodeId, slot: Slot },
-    /// A session was closed while its host could still run something under it.
+    /// A session was closed while its host could still run a task under it.
     ClosedWhileLeased { session: SessionId, host: NodeId },
     /// A lease was renewed after its session had been closed.
     RenewedAfterClose { session: SessionId, host: NodeId },
-    /// A slot started elsewhere before what its task had left behind was undone, although its host had not been given up.
+    /// A slot started elsewhere before its previous task was cleaned up, although promises had not closed that host's session.
     NotUndone { slot: Slot, host: NodeId },
-    /// The product's state machine says something else than the simulation's after this entry.
+    /// The production state machine and the simulation's disagree after this entry.
     Disagreement { index: u64, what: String },
     /// A task was killed for its lease during a confirmed pause, or during a voter change without faults.
     KilledWithoutCause { host: NodeId, slot: Slot },
-    /// A session was unsettled, or its guard lacked the current terms, although everything had been healed for a while.
+    /// A session was unsettled, or its guard lacked the current terms, at the end of the recovery period.
     NotSettled { session: SessionId },
-    /// A slot did not run although everything had been healed for a while.
+    /// A slot was not running at the end of the recovery period.
     NotRunning { slot: Slot },
 }
 
 impl Violation {
-    /// What was broken, in two words.
+    /// A short name for reports.
     #[must_use]
     pub fn kind(&self) -> &'static str {
         match self {
@@ -49,7 +49,7 @@ impl Violation {
         }
     }
 
-    /// Whether a guarantee was broken; otherwise something only took too long.
+    /// Whether this violates safety rather than liveness.
     #[must_use]
     pub fn is_unsafe(&self) -> bool {
         !matches!(self, Self::NotRunning { .. } | Self::NotSettled { .. })
@@ -93,7 +93,7 @@ impl fmt::Display for Violation {
 }
 
 impl World {
-    /// Never two.
+    /// Checks that the slot runs on at most one host.
     pub(super) fn check_slot(&mut self, slot: Slot) {
         let running = self.hosts.values().filter(|host| host.runs(slot, self.now));
         let hosts: Vec<NodeId> = running.map(|host| host.id).collect();
@@ -102,7 +102,7 @@ impl World {
         }
     }
 
-    /// Dead by the deadline: called when a task dies under a lease that its guard still knows.
+    /// Checks that a task died by its deadline. Applies only if its guard still holds the lease.
     pub(super) fn check_deadline(&mut self, host: NodeId, slot: Slot, session: SessionId) {
         let Some(known) = self.hosts.get(&host) else { return };
         let now = known.now(self.now);
@@ -112,13 +112,13 @@ impl World {
         let former = known.guard.as_ref().and_then(|guard| guard.former_deadline);
         let deadline = former.map_or(deadline, |former| former.latest(deadline));
         let late = now.boottime_ns > deadline.boottime_ns || now.raw_ns > deadline.raw_ns;
-        // A machine that was stopped executes nothing; its overdue timers fire before anything else does.
+        // A frozen machine executes nothing, and its overdue timers fire before anything else runs.
         if late && known.thawed_at != self.now {
             self.violated(Violation::AliveAfterDeadline { host, slot });
         }
     }
 
-    /// The lemma, at the first apply of a close: no host runs anything under the session or has a lease of it.
+    /// Checks the lemma when a close is first applied: no host runs a task under the session or holds its lease.
     pub(super) fn check_close(&mut self, session: SessionId) {
         let at = self.now;
         let mut leased = None;

@@ -1,4 +1,4 @@
-//! A host's two clocks, each at a rate of its own within ρ of true time; one of them may be slewed beyond that.
+//! A host's two clocks. Each runs at its own rate within ρ of true time, and one may be slewed beyond that.
 
 use muster_core::time::HostInstant;
 
@@ -14,27 +14,27 @@ const ONE_PPM: u64 = 1_000_000;
 /// ρ, in parts per million.
 const RHO_PPM: u64 = 10_000;
 
-/// By how much a time daemon may slew `CLOCK_BOOTTIME` against `CLOCK_MONOTONIC_RAW`, in parts per million: everything
-/// that adjtimex(2) takes at once, a tick of 10 %, a frequency and an adjtime(3) of 500 ppm each, and a quarter of an
-/// offset of half a second within the next one.
+/// The maximum slew of `CLOCK_BOOTTIME` against `CLOCK_MONOTONIC_RAW`, in parts per million. It is the sum of everything that
+/// adjtimex(2) accepts at once: a tick change of 10 %, a frequency change and an adjtime(3) of 500 ppm each, and a quarter of a
+/// half-second offset within the next second.
 const SLEW_PPM: u64 = 100_000 + 500 + 500 + 125_000;
 
-/// What a time daemon does to `CLOCK_BOOTTIME`. `CLOCK_MONOTONIC_RAW` is never slewed.
+/// The slew that a time daemon applies to `CLOCK_BOOTTIME`. `CLOCK_MONOTONIC_RAW` is never slewed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Slew {
-    /// Nothing: the clock runs within ρ of true time.
+    /// The clock runs within ρ of true time.
     None,
-    /// It holds the clock back, by so many parts per million of `CLOCK_MONOTONIC_RAW`.
+    /// The clock is slowed by this many parts per million of `CLOCK_MONOTONIC_RAW`.
     Back(u64),
-    /// It lets the clock gain.
+    /// The clock is sped up by this many parts per million.
     Forth(u64),
 }
 
 impl Slew {
-    /// As far back as the kernel lets it.
+    /// The largest slowdown that the kernel allows.
     pub const WORST: Self = Self::Back(SLEW_PPM);
 
-    /// Mostly none; otherwise often at the limit.
+    /// A random slew: usually none, otherwise often the maximum.
     pub fn any(rng: &mut Rng) -> Self {
         let ppm = if rng.percent(50) { SLEW_PPM } else { rng.below(SLEW_PPM) };
         rng.pick(&[Self::None, Self::None, Self::None, Self::None, Self::Back(ppm), Self::Forth(ppm)])
@@ -48,9 +48,9 @@ pub struct Clocks {
     since: Time,
     reading: HostInstant,
     slew: Slew,
-    /// The machine is suspended: `CLOCK_MONOTONIC_RAW` stands still, and what is added to `CLOCK_BOOTTIME` is not slewed.
+    /// The machine is suspended: `CLOCK_MONOTONIC_RAW` stops, and the time added to `CLOCK_BOOTTIME` is not slewed.
     asleep: bool,
-    /// The rate of `CLOCK_BOOTTIME` while nobody slews it.
+    /// The rate of `CLOCK_BOOTTIME` without slew.
     steady_ppm: u64,
     boottime_ppm: u64,
     raw_ppm: u64,
@@ -70,7 +70,7 @@ impl Clocks {
         clocks
     }
 
-    /// What the clocks show at `at`.
+    /// Reads both clocks at true time `at`.
     #[must_use]
     pub fn read(&self, at: Time) -> HostInstant {
         let passed = at.saturating_sub(self.since);
@@ -86,7 +86,7 @@ impl Clocks {
         self.run(at, rate, rate, self.slew);
     }
 
-    /// Gives both clocks new rates: often both at the same end of what is allowed, which is the worst case.
+    /// Gives both clocks new rates, often both at the same limit, which is the worst case.
     pub fn drift(&mut self, at: Time, rng: &mut Rng) {
         let (slow, fast) = (ONE_PPM - RHO_PPM, ONE_PPM + RHO_PPM);
         let (steady_ppm, raw_ppm) = match rng.below(5) {
@@ -98,32 +98,32 @@ impl Clocks {
         self.run(at, steady_ppm, raw_ppm, self.slew);
     }
 
-    /// A time daemon begins or ends to slew.
+    /// Starts or stops slewing.
     pub fn slew(&mut self, at: Time, slew: Slew) {
         self.run(at, self.steady_ppm, self.raw_ppm, slew);
     }
 
-    /// The machine is suspended, or wakes up.
+    /// Suspends or resumes the machine.
     pub fn sleep(&mut self, at: Time, asleep: bool) {
-        // What has passed until now counts as it was.
+        // Account for the elapsed time at the old rates first.
         (self.reading, self.since) = (self.read(at), at);
         self.asleep = asleep;
         self.run(at, self.steady_ppm, self.raw_ppm, self.slew);
     }
 
-    /// By how much the two clocks diverge at present, in parts per million of `CLOCK_BOOTTIME`.
+    /// The current divergence of the two clocks, in parts per million of `CLOCK_BOOTTIME`.
     #[must_use]
     pub fn divergence_ppm(&self) -> u64 {
         self.raw_ppm.abs_diff(self.boottime_ppm) * ONE_PPM / self.boottime_ppm
     }
 
-    /// Stops both clocks for the time between `from` and `to`: a virtual machine whose guest clock was paused.
+    /// Stops both clocks between `from` and `to`, as in a virtual machine whose guest clock is paused.
     pub fn lose(&mut self, from: Time, to: Time) {
         self.reading = self.read(from);
         self.since = to;
     }
 
-    /// When `CLOCK_BOOTTIME` shows this value, if the rate stays.
+    /// The true time at which `CLOCK_BOOTTIME` reaches this value at its current rate.
     #[must_use]
     pub fn when_boottime(&self, boottime_ns: u64) -> Time {
         let left = boottime_ns.saturating_sub(self.reading.boottime_ns);
@@ -144,7 +144,7 @@ impl Clocks {
     }
 }
 
-/// Runs last minutes, so that the product stays far below 2⁶⁴.
+/// Runs last only minutes, so the multiplications stay far below 2⁶⁴.
 fn scaled(ns: u64, ppm: u64) -> u64 {
     ns / ONE_PPM * ppm + ns % ONE_PPM * ppm / ONE_PPM
 }

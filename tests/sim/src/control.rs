@@ -1,4 +1,4 @@
-//! What replicas do besides Raft: applying, granting leases, and the leader's work.
+//! The work of replicas apart from Raft: applying entries, granting leases, and the leader's duties.
 
 use std::sync::Arc;
 
@@ -16,13 +16,12 @@ use super::ledger::{Effect, Entry, Ledger, Slot};
 use super::network::Message;
 use super::world::{World, tell};
 
-/// How often a replica works: below the voter's limit for a stall even on a clock that gains as much as one can.
+/// The interval of a replica's periodic work. It is below the voter's stall threshold even on the fastest possible clock.
 const WORK_EVERY: Time = 40 * MS;
-/// How often a leader works.
+/// The interval of a leader's periodic work.
 const LEAD_EVERY: Time = 20 * MS;
 
 impl World {
-    /// All slots.
     pub(super) fn slots(&self) -> Vec<Slot> {
         self.replicas
             .values()
@@ -30,7 +29,7 @@ impl World {
             .map_or(Vec::new(), |replica| replica.ledger.slots.keys().copied().collect())
     }
 
-    /// Writes through some leader that can be reached; a deposed one at times.
+    /// Sends a proposal to a running leader, occasionally a deposed one.
     pub(super) fn propose(&mut self, from: NodeId, entry: Entry) {
         let mut leaders: Vec<(u64, NodeId)> = self
             .replicas
@@ -47,7 +46,7 @@ impl World {
         self.send(from, leader, Message::Propose(entry));
     }
 
-    /// A replica's regular work.
+    /// A replica's periodic work.
     pub(super) fn replica_works(&mut self, id: NodeId, epoch: u64) {
         let at = self.now;
         if !self.replicas.get(&id).is_some_and(|replica| replica.up && replica.epoch == epoch) {
@@ -70,7 +69,7 @@ impl World {
         }
     }
 
-    /// A replica starts again.
+    /// Restarts a replica.
     pub(super) fn replica_starts(&mut self, id: NodeId) {
         let boot = BootId(self.number());
         let from_snapshot = self.rng.percent(50);
@@ -82,7 +81,7 @@ impl World {
         self.after(0, Event::Replica { id, epoch });
     }
 
-    /// A message reaches a replica.
+    /// Handles a message to a replica.
     pub(super) fn replica_hears(&mut self, id: NodeId, from: NodeId, message: &Message) {
         let at = self.now;
         let Some(replica) = self.replicas.get_mut(&id) else { return };
@@ -97,7 +96,7 @@ impl World {
                 if !habits.standbys_vouch && !replica.ledger.list.membership.contains(id) {
                     return;
                 }
-                // For a voter whose wall clock shows the end of time, nothing remains of any pause.
+                // With the wall clock at its maximum, the voter considers every pause expired.
                 let wall = if habits.pause_extends_grants { replica.wall(at) } else { Timestamp(u64::MAX) };
                 replica.voter.set_wall_clock(wall);
                 if let Some(answer) = replica.voter.on_heartbeat(now, beat) {
@@ -171,7 +170,7 @@ impl World {
         }
     }
 
-    /// Applies what is committed, and tells the detector of a leader.
+    /// Applies the committed entries and, on a leader, passes their effects to the detector.
     pub(super) fn apply(&mut self, id: NodeId) {
         loop {
             let (at, protocol) = (self.now, self.protocol);
@@ -204,7 +203,7 @@ impl World {
         }
     }
 
-    /// The product's own state machine gets the entry that this replica has applied before all others.
+    /// Passes an entry to the production state machine when the first replica applies it.
     fn twin_follows(&mut self, id: NodeId, index: u64) {
         let (Some(twin), Some(replica)) = (&mut self.twin, self.replicas.get(&id)) else { return };
         let Some((_, entry)) = replica.entry(index) else { return };
@@ -214,7 +213,7 @@ impl World {
         }
     }
 
-    /// A leader's regular work.
+    /// A leader's periodic work.
     fn lead(&mut self, id: NodeId) {
         let heartbeat = self.ttl() / 16;
         let due = {
@@ -234,7 +233,7 @@ impl World {
         }
     }
 
-    /// Does what the detector wishes.
+    /// Executes the detector's requests.
     fn ask(&mut self, id: NodeId) {
         let at = self.now;
         let Some(replica) = self.replicas.get_mut(&id) else { return };
@@ -260,7 +259,7 @@ impl World {
         }
     }
 
-    /// Where the slots of a session go when it is closed.
+    /// Chooses new sessions for the slots of a session that is being closed.
     fn plan_without(&mut self, id: NodeId, session: SessionId) -> Vec<(Slot, SessionId)> {
         let Some(replica) = self.replicas.get(&id) else { return Vec::new() };
         let others: Vec<SessionId> =
@@ -271,7 +270,7 @@ impl World {
         slots.into_iter().filter_map(|slot| self.rng.pick(&others).map(|target| (slot, target))).collect()
     }
 
-    /// Places what nobody holds.
+    /// Assigns vacant slots.
     fn place(&mut self, id: NodeId) {
         let at = self.now;
         let Some(replica) = self.replicas.get(&id) else { return };
@@ -291,7 +290,7 @@ impl World {
         }
     }
 
-    /// Takes the next step towards the voters wished for, one membership entry at a time.
+    /// Takes the next step towards the desired voters, one membership entry at a time.
     fn change_membership(&mut self, id: NodeId) {
         let at = self.now;
         let Some(replica) = self.replicas.get(&id) else { return };
@@ -300,14 +299,14 @@ impl World {
         if replica.effective().id != applied.id || replica.term_at(replica.commit) != Some(replica.term) {
             return;
         }
-        // Safety does not rest on waiting until no session is overdue (R7): only half of the leaders do.
+        // Safety does not depend on waiting until no session is overdue (R7), so only half of the leaders wait.
         if id.0.is_multiple_of(2) && !leading.detector.membership_change_allowed(replica.now(at)) {
             return;
         }
         let is_careful = self.theme == Theme::Resizing || (self.has_terms && id.0.is_multiple_of(2));
         let next = match applied.configs.as_slice() {
             [_, new] => vec![new.clone()],
-            // As in the product, a leader without a vote leaves the next change to its successor.
+            // As in production, a leader without a vote leaves the next change to its successor.
             [present] if !present.contains(&id) => return,
             [_] if is_careful && !may_change_voters(&leading.detector, &replica.ledger) => return,
             [old] if *old != self.wanted_voters => vec![old.clone(), self.wanted_voters.clone()],
@@ -337,7 +336,7 @@ fn inform(detector: &mut Detector, effect: &Effect, ledger: &Ledger) {
     }
 }
 
-/// What a voter with a damaged list says: that it alone grants leases, from the next membership on.
+/// The ack of a voter with a corrupt list, which names it as the only voter of the next membership.
 fn lie(answer: Answer, voter: NodeId) -> Answer {
     let Answer::Ack(mut ack) = answer else { return answer };
     let id = muster_core::id::MembershipId(ack.list_version.membership.0 + 1);

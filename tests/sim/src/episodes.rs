@@ -1,19 +1,19 @@
-//! The course of a run: faults, then time to recover, then everything must run again; and once more, for a minute or,
-//! where the TTL is long, for a little more.
+//! The structure of a run. Each episode consists of faults, a recovery period, and a check that everything runs again. Episodes
+//! repeat for one simulated minute, or slightly longer if the TTL is long.
 
 use super::clocks::{MS, Time};
 use super::events::Event;
 use super::world::{World, tell};
 
-/// Which faults an episode has. What takes several steps is disturbed by other faults, so some have nothing else.
+/// The faults of an episode. Random faults would disrupt multi-step sequences, so some themes exclude them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Theme {
-    /// All of them.
+    /// All kinds of faults.
     #[default]
     Anything,
-    /// Changes of voters in the middle of trouble.
+    /// Voter changes during other faults.
     Voters,
-    /// Voters that miss a host one after the other.
+    /// The voters lose contact with a host one after another.
     Turns,
     /// A long lease is shortened while the host or the voters fail.
     Shortening,
@@ -47,30 +47,30 @@ const TERMS_THEMES: [Theme; 10] = [
     Theme::Resizing,
 ];
 
-/// How long a run lasts at least.
+/// The minimum length of a run.
 const RUN: Time = 60_000 * MS;
-/// Without faults at first, so that everything gets started.
+/// The initial period without faults, in which all services start.
 const CALM_TTLS: Time = 2;
-/// Then faults, at least so long.
+/// The minimum length of the period with faults.
 const FAULTS_TTLS: Time = 10;
-/// Then time to recover.
+/// The length of the recovery period.
 const RECOVERY_TTLS: Time = 8;
-/// The same in runs with pauses: a voter that restarts waits for the longest pause again.
+/// The recovery period in runs with pauses, where a restarted voter waits for the longest pause again.
 const TERMS_RECOVERY_TTLS: Time = 18;
-/// A part of the recovery that does not depend on the TTL.
+/// The part of the recovery period that does not depend on the TTL.
 const RECOVERY: Time = 1000 * MS;
 
 /// The episodes of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Episodes {
-    /// How many are left, the present one included.
+    /// The number of remaining episodes, including the current one.
     pub left: u64,
     faults: Time,
     recovery: Time,
 }
 
 impl Episodes {
-    /// As many as fit into the length of a run, their faults stretched so that they fill it.
+    /// As many episodes as fit into a run, with their fault periods stretched to fill it.
     #[must_use]
     pub fn of(ttl: Time, has_terms: bool) -> Self {
         let recovery = if has_terms { TERMS_RECOVERY_TTLS } else { RECOVERY_TTLS } * ttl + RECOVERY;
@@ -83,7 +83,7 @@ impl Episodes {
 }
 
 impl World {
-    /// Plans an episode.
+    /// Schedules the events of an episode.
     pub(super) fn episode_begins(&mut self) {
         self.healed = false;
         let themes = [Theme::Anything, Theme::Anything, Theme::Voters, Theme::Turns];
@@ -96,7 +96,7 @@ impl World {
         self.after(calm + self.episodes.faults, Event::Heal);
     }
 
-    /// All faults end.
+    /// Ends all faults.
     pub(super) fn heal(&mut self) {
         self.healed = true;
         self.network.heal();
@@ -116,7 +116,7 @@ impl World {
         self.after(self.episodes.recovery, Event::EpisodeEnds);
     }
 
-    /// Everything runs again; the next episode begins.
+    /// Checks that everything runs again, and starts the next episode.
     pub(super) fn episode_ends(&mut self) {
         self.check_running();
         if self.has_terms {

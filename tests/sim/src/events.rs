@@ -1,4 +1,4 @@
-//! What happens, and the queue of what is still to happen.
+//! The simulation's events and the event queue.
 
 use muster_core::id::{Epoch, Generation, NodeId, SessionId};
 
@@ -7,71 +7,70 @@ use super::ledger::Slot;
 use super::network::Message;
 use super::terms::TermsStep;
 
-/// Something that happens at a time.
 #[derive(Clone, Debug)]
 pub enum Event {
     /// A message arrives.
     Deliver { to: NodeId, from: NodeId, message: Message },
-    /// The guard looks at its lease.
+    /// The guard checks its lease.
     Guard { host: NodeId, epoch: u64 },
-    /// The guard arms the shim's timer: the absolute value, what was left when it was computed, and the lease epoch
-    /// that the guard then confirms.
+    /// The guard arms the shim's timer: the absolute value, the remaining time when that was computed, and the lease epoch that
+    /// the guard then confirms.
     Arm { host: NodeId, epoch: u64, value: u64, left: u64, confirms: Option<Epoch> },
     /// The shim's timer may be due.
     Timer { host: NodeId, number: u64 },
-    /// A killed task ends.
+    /// A killed task exits.
     Dies { host: NodeId, slot: Slot, task: u64 },
-    /// The agent looks at the state and talks to its guard.
+    /// The agent reconciles its guard with the replicated state.
     Agent { host: NodeId },
-    /// The agent's word reaches the guard.
+    /// An order from the agent reaches the guard.
     Order { host: NodeId, order: Order },
     /// A guard starts.
     GuardStarts { host: NodeId },
-    /// A machine goes on.
+    /// A frozen machine resumes.
     Thaws { host: NodeId },
-    /// A replica's regular work.
+    /// A replica's periodic work.
     Replica { id: NodeId, epoch: u64 },
     /// A replica starts.
     ReplicaStarts { id: NodeId },
-    /// The oracle looks whether an election is due.
+    /// The oracle checks whether an election is due.
     Election,
     /// The next fault.
     Fault,
-    /// A step of a fault that has several.
+    /// A step of a multi-step fault.
     Step(Step),
     /// A step of a script about lease terms.
     Terms(TermsStep),
-    /// The adversary's turn.
+    /// The adversary acts.
     Adversary,
     /// All faults end.
     Heal,
-    /// Everything had time to recover.
+    /// The recovery period is over.
     EpisodeEnds,
 }
 
-/// One step of a fault that has several.
+/// One step of a multi-step fault.
 #[derive(Clone, Copy, Debug)]
 pub enum Step {
-    /// Host and voter don't reach each other for so long.
+    /// The host and the voter are partitioned from each other for `length`.
     Cut { host: NodeId, voter: NodeId, length: Time },
-    /// A voter restarts, after so long.
+    /// A voter crashes, and restarts after `down`.
     Restart { voter: NodeId, down: Time },
-    /// A voter is cut off from the other voters for so long.
+    /// A voter is cut off from the other voters for `length`.
     Isolate { voter: NodeId, length: Time },
-    /// A voter applies nothing for so long.
+    /// A voter applies no entries for `length`.
     StallApply { voter: NodeId, length: Time },
-    /// The host's session is taken back, or the last taking back is repeated.
+    /// The host's session is reopened, or its last Reopen is repeated.
     Reopen { host: NodeId, repeats: bool },
-    /// A leader asks the voter for a promise under the next count of re-openings, and again under the former one.
+    /// A leader requests a promise from the voter under the next reopen count, and again under the previous one.
     AskCounts { host: NodeId, voter: NodeId },
-    /// A leader asks all voters for promises under memberships that are still to come.
+    /// A leader requests promises from all voters under future memberships.
     AskAhead { host: NodeId },
-    /// The voters wished for by the last storm are wished for now.
+    /// The voters chosen by the last storm become the desired voters.
     Voters,
 }
 
 impl Step {
-    /// The name under which it is counted.
+    /// The name of the step in the tally.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Cut { .. } => "host cut off from one voter",
@@ -85,59 +84,57 @@ impl Step {
     }
 }
 
-/// What an agent tells its guard.
+/// An order from an agent to its guard.
 #[derive(Clone, Copy, Debug)]
 pub enum Order {
-    /// The session that this request asked for is open.
+    /// The session for this request is open.
     Grant { session: SessionId, request: u64, ttl_ms: u32, from: NodeId },
-    /// Run this.
+    /// Starts an instance of the slot.
     Start { slot: Slot, session: SessionId, generation: Generation },
-    /// End this.
+    /// Stops the slot's instance.
     Stop { slot: Slot, session: SessionId, generation: Generation },
 }
 
-/// What is still to happen, in order of time; what is due at the same time, in the order in which it was queued.
+/// The pending events in chronological order. Simultaneous events keep their insertion order.
 ///
-/// Nearly everything is due soon, so a sorted list is cheaper than a heap: what is new goes close to its end, and what
-/// is next is its last element. Events are large and stay where they are until they happen.
+/// Nearly every event is due soon, so a sorted list is cheaper than a heap: new events are inserted near its end, and the next
+/// event is its last element. Events are large, so they are stored separately and not moved until they are due.
 #[derive(Default)]
 pub struct Queue {
-    /// A key an event, the latest first: when, its number, and its place in `events`.
+    /// One key per event, latest first: its time, its sequence number, and its index in `events`.
     order: Vec<u128>,
     events: Vec<Event>,
     free_places: Vec<Place>,
     next: u64,
 }
 
-/// Where an event is.
+/// An index into the queue's event storage.
 #[derive(Clone, Copy, Debug)]
 pub struct Place(u32);
 
-/// How many bits of a key are the event's place: far more than a run has events waiting.
+/// The number of bits of a key that hold the index. This is far more than the pending events of a run need.
 const PLACE_BITS: u32 = 24;
 
 impl Queue {
-    /// Queues an event.
     #[inline]
     pub fn push(&mut self, at: Time, event: Event) {
         let place = self.put(event);
         self.queue(at, place);
     }
 
-    /// Removes the next event from the order, not from its place: when it is due, and where it is.
+    /// Removes the next event from the order, but not from storage. Returns its time and its place.
     pub fn pop(&mut self) -> Option<(Time, Place)> {
         let key = self.order.pop()?;
         let place = u32::try_from(key & ((1 << PLACE_BITS) - 1)).ok()?;
         Some((Time::try_from(key >> 64).ok()?, Place(place)))
     }
 
-    /// The event there.
     #[must_use]
     pub fn event(&self, place: Place) -> &Event {
         &self.events[place.index()]
     }
 
-    /// Queues what `pop` gave once more, for later.
+    /// Queues a stored event, which may be one that `pop` has returned.
     pub fn queue(&mut self, at: Time, place: Place) {
         self.next += 1;
         let key = (u128::from(at) << 64) | (u128::from(self.next) << PLACE_BITS) | u128::from(place.0);
@@ -145,7 +142,7 @@ impl Queue {
         self.order.insert(later.map_or(0, |later| later + 1), key);
     }
 
-    /// Takes what `pop` gave from its place.
+    /// Removes an event that `pop` has returned from storage.
     #[inline]
     pub fn take(&mut self, place: Place) -> Event {
         self.free_places.push(place);

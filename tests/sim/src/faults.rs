@@ -1,4 +1,4 @@
-//! What goes wrong, and when. Times are multiples of the TTL, so that every profile sees the same proportions.
+//! Fault injection. Times are multiples of the TTL, so that every timing profile sees the same proportions.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use super::ledger::Entry;
 use super::world::{World, tell};
 
 impl World {
-    /// One more fault, and the time of the next.
+    /// Injects one fault and schedules the next.
     pub(super) fn next_fault(&mut self) {
         if self.healed {
             return;
@@ -117,7 +117,7 @@ impl World {
         }
     }
 
-    /// Splits all into two sides; a few links between them hold.
+    /// Partitions all nodes into two sides, leaving a few links between them intact.
     fn split(&mut self) {
         let until = self.now + self.a_while();
         let all: Vec<NodeId> = self.replicas.ids().chain(self.hosts.ids()).collect();
@@ -133,7 +133,7 @@ impl World {
         }
     }
 
-    /// Loss, duplicates and delays for everybody.
+    /// Sets the loss, duplication and delay of the whole network.
     fn weather(&mut self) {
         self.network.loss_percent = self.rng.pick(&[0, 0, 5, 30, 60]).unwrap_or(0);
         self.network.twice_percent = self.rng.pick(&[0, 10]).unwrap_or(0);
@@ -231,7 +231,7 @@ impl World {
         }
     }
 
-    /// Wishes for other voters: one more, one less, one swapped, or two more or less; a majority of the old stays.
+    /// Chooses new desired voters: two more, two fewer, or one swapped. A majority of the old voters remains.
     fn choose_voters(&mut self) {
         if self.has_terms {
             return self.step_voters();
@@ -259,8 +259,9 @@ impl World {
         tell!(self, "the voters should be {:?}", self.wanted_voters);
     }
 
-    /// The worst change of voters: the host is left with a majority of the old voters that applies nothing new,
-    /// and the rest is a majority of the new ones. The change comes at once, or after the rest has given the host up.
+    /// The worst-case voter change: the host reaches only a majority of the old voters, which applies no new entries, and the
+    /// other replicas are a majority of the new voters. The change happens at once, or after the others have given up on the
+    /// host.
     fn storm_against_the_host(&mut self) {
         let (host, length) = (self.a_host(), 4 * self.ttl());
         let leader =
@@ -293,8 +294,8 @@ impl World {
         self.after(delay, Event::Step(Step::Voters));
     }
 
-    /// Whether a replica or a host goes by a membership of one voter: that one alone is the majority that R3 asks, so
-    /// nothing protects from what it says.
+    /// Whether a replica or a host uses a membership with a single voter. That voter alone is the majority that R3 requires, so
+    /// nothing protects against its lies.
     fn anybody_trusts_one_voter(&self) -> bool {
         let alone = |membership: &Membership| membership.configs.iter().any(|config| config.len() == 1);
         let mut replicas = self.replicas.values();
@@ -303,8 +304,8 @@ impl World {
             || leases.map(|lease| &lease.list().membership).any(alone)
     }
 
-    /// A change of voters in the middle of trouble: replicas that append but don't apply, and a split at about the
-    /// moment of the change.
+    /// A voter change during other faults: replicas that append but do not apply, and a partition at about the time of the
+    /// change.
     fn storm(&mut self) {
         self.choose_voters();
         let ids: Vec<NodeId> = self.replicas.ids().collect();
@@ -343,8 +344,8 @@ impl World {
         }
     }
 
-    /// Voter after voter misses a host for longer than W, and something happens to the first one in between: the host
-    /// keeps a majority all the time, but promises of different times add up to one.
+    /// One voter after another loses contact with a host for longer than W, and another fault hits the first voter in between.
+    /// The host always keeps a majority, but promises given at different times also add up to a majority.
     fn rotation(&mut self) {
         let host = self.a_host();
         let voters: Vec<NodeId> = self.wanted_voters.iter().copied().collect();
@@ -367,7 +368,7 @@ impl World {
         tell!(self, "host {host} misses one voter after the other: {order:?}");
     }
 
-    /// The host is taken back just before the second voter's turn, and that one does not hear of it for a while.
+    /// Reopens the host's session just before the second voter's turn. That voter does not apply the Reopen for a while.
     fn reopen_before(&mut self, at: Time, host: NodeId, second: Option<NodeId>) {
         let just_before = at.saturating_sub(self.ttl() / 32);
         if let Some(voter) = second {
@@ -383,17 +384,17 @@ impl World {
         match self.rng.below(5) {
             0 => self.after(just_before, Event::Step(Step::Restart { voter: first, down: MS })),
             1 => {
-                // Its start can't be committed for a while, although hosts reach it.
+                // Its `VoterUp` cannot be committed for a while, although hosts can reach it.
                 self.after(just_before, Event::Step(Step::Isolate { voter: first, length }));
                 self.after(just_before, Event::Step(Step::Restart { voter: first, down: MS }));
             }
-            // The second voter does not hear of it, and promises under the former count.
+            // The second voter does not apply the Reopen, and promises under the previous count.
             2 | 3 => self.reopen_before(at, host, second),
             _ => self.after(just_before, Event::Step(Step::Reopen { host, repeats: true })),
         }
     }
 
-    /// One step of a fault that has several.
+    /// Executes one step of a multi-step fault.
     pub(super) fn take_step(&mut self, step: Step) {
         if self.healed {
             return;
@@ -486,7 +487,7 @@ impl World {
         }
     }
 
-    /// Time daemons begin or end to slew: that of a host, and that of a voter unless its clocks run at their limits.
+    /// Changes the slew of a host's clock, and of a voter's clock unless all clocks run at their limits.
     fn slew(&mut self) {
         let (host, replica, at) = (self.a_host(), self.a_replica(), self.now);
         let (slew, other) = (Slew::any(&mut self.rng), Slew::any(&mut self.rng));

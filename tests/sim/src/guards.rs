@@ -1,4 +1,4 @@
-//! What guards and agents do: heartbeats, kills, starts, stops, and asking for sessions (R1, R3, R4, R10, R11).
+//! The behaviour of guards and agents: heartbeats, kills, starts, stops and session requests (R1, R3, R4, R10, R11).
 
 use muster_core::id::{ClusterId, Generation, Incarnation, NodeId, SessionId};
 use muster_core::lease::{Ack, Answer, Fenced, Grant, Phase, SessionIdentity};
@@ -13,9 +13,9 @@ use super::network::Message;
 use super::protocol::{Habits, HostHalf};
 use super::world::{World, tell};
 
-/// How soon the kernel kills when a timer fires or a guard dies.
+/// The maximum time that the kernel takes to kill after a timer fires or a guard dies.
 pub(super) const KERNEL_KILLS_WITHIN: Time = 3 * MS;
-/// How soon what the guard kills is dead.
+/// The maximum time until a task that the guard kills is dead.
 const GUARD_KILLS_WITHIN: Time = 20 * MS;
 
 impl World {
@@ -33,7 +33,7 @@ impl World {
         self.after(0, Event::Guard { host: id, epoch });
     }
 
-    /// The guard's regular look: send what is due, kill what must end.
+    /// The guard's periodic work: sends the datagrams that are due, and kills the tasks that must stop.
     pub(super) fn guard_looks(&mut self, id: NodeId, epoch: u64) {
         self.note_undone(id);
         let period = self.ttl() / 32;
@@ -94,7 +94,7 @@ impl World {
         self.after(next, Event::Guard { host: id, epoch });
     }
 
-    /// A voter's answer arrives.
+    /// Handles a voter's response.
     pub(super) fn guard_hears(&mut self, id: NodeId, answer: &Answer) {
         let at = self.now;
         let Some(host) = self.hosts.get_mut(&id) else { return };
@@ -137,13 +137,13 @@ impl World {
         self.will_arm(id, now);
     }
 
-    /// A stopped machine goes on: its overdue timer fires before any process gets the processor.
+    /// Resumes a frozen machine. Its overdue timer fires before any process is scheduled.
     pub(super) fn machine_thaws(&mut self, id: NodeId) {
         let at = self.now;
         let Some(host) = self.hosts.get_mut(&id) else { return };
         host.thawed_at = at;
         host.clocks.sleep(at, false);
-        // A signal that was sent before the stop is delivered before the process executes anything.
+        // A signal sent before the freeze is delivered before the process executes anything.
         let timer_is_due = host.timer.is_some_and(|(value, _)| host.now(at).boottime_ns >= value);
         if timer_is_due {
             host.timer = None;
@@ -162,7 +162,7 @@ impl World {
         }
     }
 
-    /// A killed task ends.
+    /// Handles the exit of a killed task.
     pub(super) fn task_dies(&mut self, id: NodeId, slot: Slot, number: u64) {
         let habits = self.protocol.habits;
         let Some(host) = self.hosts.get_mut(&id) else { return };
@@ -179,8 +179,8 @@ impl World {
         self.leave_behind(id, slot, task);
     }
 
-    /// The agent asks for a session, passes on what the state says, and reports what ended. It follows some replica,
-    /// which may lag.
+    /// The agent requests a session, derives orders from the replicated state, and reports stopped instances. It reads the state
+    /// of an arbitrary replica, which may lag.
     pub(super) fn agent_looks(&mut self, id: NodeId) {
         let often = (self.ttl() / 50).max(20 * MS);
         let next = self.rng.between(often, 2 * often);
@@ -225,7 +225,7 @@ impl World {
             }
         }
         if asks_anew {
-            // Its session was closed before the guard had the grant.
+            // The session was closed before the guard received the grant.
             let (key, request) = (self.number(), self.number());
             let guard = self.hosts.get_mut(&id).and_then(|host| host.guard.as_mut());
             if let Some(guard) = guard {
@@ -240,7 +240,7 @@ impl World {
         }
     }
 
-    /// The guard gets an agent's word.
+    /// Handles an order from the agent.
     pub(super) fn guard_takes(&mut self, id: NodeId, order: Order) {
         match order {
             Order::Grant { session, request, ttl_ms, from } => {
@@ -251,7 +251,7 @@ impl World {
         }
     }
 
-    /// Sends to every voter that the guard has heard of.
+    /// Sends to every voter that the guard knows.
     fn send_to_voters(&mut self, id: NodeId, message: &Message) {
         let mut sent = 0;
         while let Some(voter) = self.target(id, sent) {
@@ -280,7 +280,7 @@ impl World {
         }
     }
 
-    /// Passes an order on; some arrive late, some twice.
+    /// Sends an order to the guard. Some orders arrive late, and some twice.
     fn pass_on(&mut self, host: NodeId, order: Order) {
         let late = self.rng.percent(3) && !self.healed;
         let delay = if late { self.rng.below(4 * self.ttl()) } else { self.rng.between(MS / 10, 2 * MS) };
@@ -317,8 +317,8 @@ impl World {
         tell!(self, "host {id}: holds session {session}, TTL {ttl_ms} ms");
     }
 
-    /// R10: under its own session, with a valid lease, above the last revoked generation, and only while nothing of
-    /// the slot still runs.
+    /// R10: starts a task only under the guard's own session, with a valid lease, above the last revoked generation, and while
+    /// nothing of the slot is still running.
     fn start(&mut self, id: NodeId, slot: Slot, session: SessionId, generation: Generation) {
         let habits = self.protocol.habits;
         let number = self.number();
@@ -348,7 +348,7 @@ impl World {
             _ => {}
         }
         if !self.healed && !self.theme.is_gentle() && self.rng.percent(5) {
-            // A young guard has seen little of its clocks.
+            // A newly started guard has had little time to observe its clocks.
             self.tally.fault("guard stopped after it starts something");
             let stall = (0, self.rng.between(self.ttl() / 2, 2 * self.ttl()));
             if let Some(host) = self.hosts.get_mut(&id) {
@@ -367,7 +367,7 @@ impl World {
         }
         let task = host.tasks.get(&slot).copied();
         if habits.cleans_up_first && host.left.contains_key(&slot) {
-            // The agent asks again.
+            // The agent retries.
             return;
         }
         let Some(guard) = &mut host.guard else { return };
@@ -381,7 +381,7 @@ impl World {
         }
     }
 
-    /// A guard dies; its tasks die with it, by the kernel's hand.
+    /// A guard crashes, and the kernel kills its tasks.
     pub(super) fn guard_crashes(&mut self, id: NodeId, token_survives: bool) {
         let outlive = !self.protocol.habits.tasks_die_with_guard;
         let Some(host) = self.hosts.get_mut(&id) else { return };
@@ -413,7 +413,7 @@ impl World {
         self.after(delay, Event::GuardStarts { host: id });
     }
 
-    /// A guard replaces itself by another binary.
+    /// A guard executes another binary in its place.
     pub(super) fn guard_upgrades(&mut self, id: NodeId, takes: Time) {
         let at = self.now;
         let numbers_go_on = self.protocol.habits.numbers_go_on;
@@ -427,7 +427,7 @@ impl World {
     }
 }
 
-/// Records the end of a task that was to end, or failed, under the session that the guard still holds.
+/// Records the exit of a revoked or failed task, if the guard still holds its session.
 pub(super) fn record_end(guard: &mut Guard, slot: Slot, task: Task, habits: Habits) {
     let held = guard.lease.as_ref().map(|lease| lease.tenure().session);
     let Some(why @ (Death::Revoked | Death::Failed)) = task.dying.filter(|_| held == Some(task.session))
@@ -440,7 +440,7 @@ pub(super) fn record_end(guard: &mut Guard, slot: Slot, task: Task, habits: Habi
     record_ended(guard, slot, task.session, task.generation);
 }
 
-/// Notes what the agent shall report. A late order to stop what ended long ago must not hide what ended since.
+/// Records a stop for the agent to report. A late stop order for an old generation must not overwrite a newer stop.
 fn record_ended(guard: &mut Guard, slot: Slot, session: SessionId, generation: Generation) {
     let ended = guard.ended.entry(slot).or_insert((session, generation));
     if ended.1 < generation {

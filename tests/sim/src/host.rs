@@ -13,20 +13,19 @@ use super::protocol::HostHalf;
 /// A running instance of a slot.
 #[derive(Clone, Copy, Debug)]
 pub struct Task {
-    /// Counts tasks of the whole run.
+    /// Unique within the run.
     pub id: u64,
-    /// Under which session it was started.
+    /// The session under which it was started.
     pub session: SessionId,
     /// Its fencing token.
     pub generation: Generation,
-    /// It has been killed and is about to die; why.
+    /// Set once the task has been killed and is about to exit.
     pub dying: Option<Death>,
 }
 
-/// What a dead task told the kernel, until its clean-up command has undone it.
+/// The kernel state that a dead task leaves behind until its clean-up command has succeeded.
 #[derive(Clone, Copy, Debug)]
 pub struct Leftover {
-    /// Whose it was.
     pub task: Task,
     /// When the command succeeds.
     pub undone_at: Time,
@@ -35,17 +34,16 @@ pub struct Leftover {
 /// Why a task dies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Death {
-    /// The lease ended.
+    /// The lease expired or was closed.
     Lease,
     /// Its placement was revoked.
     Revoked,
-    /// It failed by itself.
+    /// It failed on its own.
     Failed,
     /// Its guard died.
     Guard,
 }
 
-/// The guard.
 #[derive(Default)]
 pub struct Guard {
     /// The lease of its session, if it has one.
@@ -54,39 +52,34 @@ pub struct Guard {
     pub renewed: bool,
     /// The deadline before a new epoch shortened the lease. It holds until a heartbeat has confirmed that epoch (R15).
     pub former_deadline: Option<HostInstant>,
-    /// The session's key, made with the request.
+    /// The session's key, generated with the request.
     pub key: u64,
-    /// The request that asks for a session.
+    /// The id of the request for a session.
     pub request: u64,
-    /// The last generation revoked of each slot: nothing at or below it is ever started (R10).
+    /// The last revoked generation of each slot. No generation at or below it is ever started (R10).
     pub revoked: BTreeMap<Slot, Generation>,
-    /// What ended, for the agent to report.
+    /// The stopped instances that the agent has to report.
     pub ended: BTreeMap<Slot, (SessionId, Generation)>,
-    /// The predecessor's session, fenced by the token in the run directory once it is cleaned up.
+    /// The predecessor's session. After the clean-up, it is fenced with the token from the run directory.
     pub predecessor: Option<(SessionIdentity, u64)>,
 }
 
-/// One host.
 pub struct Host {
-    /// Who.
     pub id: NodeId,
-    /// Its clocks.
     pub clocks: Clocks,
-    /// Its guard, while that runs.
+    /// `None` while no guard is running.
     pub guard: Option<Guard>,
-    /// Counts starts of guards.
+    /// Incremented when a guard starts or dies, so that the events of earlier guards are ignored.
     pub epoch: u64,
-    /// The guard is stopped until then.
     pub guard_frozen_until: Time,
-    /// The whole machine is stopped until then.
     pub machine_frozen_until: Time,
-    /// When the machine last went on.
+    /// When the machine last resumed.
     pub thawed_at: Time,
-    /// Stops the guard between its next reading of the clocks and the arming of the timer, and again after it.
+    /// Stalls the guard between its next clock reading and the arming of the timer, and again afterwards.
     pub stall_before_arming: Option<(Time, Time)>,
     /// The guard's binary does not support epochs: it sends no lease report and ignores the terms in acks.
     pub lacks_epochs: bool,
-    /// The guard is stopped for so long when it next arms the timer after its lease was shortened.
+    /// Stalls the guard for this long when it next arms the timer after its lease was shortened.
     pub stall_when_shortened: Option<Time>,
     /// Heartbeats that are sent before the first time arrive at the second.
     pub heartbeats_delayed: (Time, Time),
@@ -94,15 +87,14 @@ pub struct Host {
     pub acks_delayed: (Time, Time),
     /// Every epoch that a heartbeat has confirmed, oldest first.
     pub confirmed: Vec<(SessionId, Epoch)>,
-    /// The shim's timer: a value of `CLOCK_BOOTTIME` and a number that makes former ones void.
+    /// The shim's timer: a value of `CLOCK_BOOTTIME`, and a sequence number that invalidates earlier timers.
     pub timer: Option<(u64, u64)>,
     /// The timer has fired: the shim is dead.
     pub shim_dead: bool,
-    /// What a dead guard left in the run directory for its successor: its session and key.
+    /// The session and key that a dead guard left in the run directory for its successor.
     pub predecessor: Option<(SessionIdentity, u64)>,
-    /// What runs.
     pub tasks: BTreeMap<Slot, Task>,
-    /// What is not undone yet.
+    /// The leftovers that are not cleaned up yet.
     pub left: BTreeMap<Slot, Leftover>,
 }
 
@@ -132,38 +124,37 @@ impl Host {
         }
     }
 
-    /// What its clocks show.
+    /// Reads the host's clocks.
     #[must_use]
     pub fn now(&self, at: Time) -> HostInstant {
         self.clocks.read(at)
     }
 
-    /// Until when neither guard nor agent do anything; 0 when they run.
+    /// The time until which the guard and the agent are frozen, or 0 if they are running.
     #[must_use]
     pub fn stopped_until(&self, at: Time) -> Time {
         let until = self.guard_frozen_until.max(self.machine_frozen_until);
         if until > at { until } else { 0 }
     }
 
-    /// Whether anything of the slot executes instructions at `at`.
+    /// Whether a task of the slot is executing at `at`.
     #[must_use]
     pub fn runs(&self, slot: Slot, at: Time) -> bool {
         self.machine_frozen_until <= at && self.tasks.contains_key(&slot)
     }
 
-    /// Whether nothing of the slot is there, nor what it left behind.
+    /// Whether the slot has neither a task nor leftovers on this host.
     #[must_use]
     pub fn is_idle(&self, slot: Slot) -> bool {
         !self.tasks.contains_key(&slot) && !self.left.contains_key(&slot)
     }
 
-    /// The lease of its guard.
     #[must_use]
     pub fn lease(&self) -> Option<&dyn HostHalf> {
         self.guard.as_ref()?.lease.as_deref()
     }
 
-    /// The session that its guard holds or is winding up.
+    /// The session that its guard holds or is closing.
     #[must_use]
     pub fn session(&self) -> Option<SessionId> {
         let guard = self.guard.as_ref()?;

@@ -1,5 +1,5 @@
-//! A small replicated state: sessions, slots, voters. What the state machine of `muster-core` keeps for people is
-//! left out; what LEASES.md judges at apply is here, with the core's own judgements (R7 to R11, R15, R16).
+//! A minimal replicated state: sessions, slots and voters. It omits the user-facing parts of `muster-core`'s state machine, and
+//! keeps the apply-time checks of LEASES.md, using the core's own validation functions (R7 to R11, R15, R16).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -20,9 +20,9 @@ pub type Slot = u64;
 /// One entry of the log.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Entry {
-    /// A new leader's first.
+    /// The first entry of a new leader.
     Blank,
-    /// One set of voters, or two.
+    /// One set of voters, or two for a joint membership.
     Membership(Vec<BTreeSet<NodeId>>),
     /// R8.
     VoterUp { voter: NodeId, boot: BootId, replaces: BootId },
@@ -36,15 +36,15 @@ pub enum Entry {
     Reopen { session: SessionId, to: Reopens },
     /// R10.
     Assign { slot: Slot, session: SessionId },
-    /// R10: with where it goes next.
+    /// R10, with the target of a move.
     Revoke { slot: Slot, generation: Generation, target: Option<SessionId> },
-    /// R10; `guard` is the request with which the guard that says it asked for its session.
+    /// R10; `guard` is the session request of the reporting guard.
     Stopped { slot: Slot, session: SessionId, generation: Generation, guard: u64 },
     /// For sessions that are opened or retimed from now on.
     SetTtl { ttl_ms: u32 },
     /// R16; `stamp` is the proposer's wall clock.
     Pause { stamp: Timestamp, length_ms: u32 },
-    /// R16; with `expired`, only the pause that ends then.
+    /// R16; with `expired`, it ends only the pause that expires at that time.
     Resume { expired: Option<Timestamp> },
     /// R15: the session gets the cluster's timing.
     Retime { session: SessionId },
@@ -52,18 +52,18 @@ pub enum Entry {
     Settle { session: SessionId, epoch: Epoch },
 }
 
-/// What an entry did, for the voter's half and the detector.
+/// The effect of an entry, for the voter's side of the lease and for the detector.
 #[derive(Clone, Debug)]
 pub enum Effect {
-    /// Another membership.
+    /// The membership changed.
     Listed,
     /// R8.
     Up(NodeId, BootId),
     /// A session was opened.
     Opened(OpenSession),
-    /// A session was closed; `true`: by promises.
+    /// A session was closed. The flag is set if promises closed it.
     Closed(SessionId, bool),
-    /// R9; told for a duplicate too.
+    /// R9; also emitted for a duplicate.
     Reopened(SessionId, Reopens),
     /// R15, R16: the terms of any session may have changed.
     Terms(TermsChange),
@@ -78,39 +78,36 @@ pub enum TermsChange {
     Resumed,
     /// A session got the cluster's timing.
     Retimed,
-    /// The bound of a session fell.
+    /// The bound of a session was lowered.
     Settled,
 }
 
 /// An open session.
 #[derive(Clone, Copy, Debug)]
 pub struct Session {
-    /// Whose and under which terms.
     pub open: OpenSession,
-    /// Which request opened it.
+    /// The request that opened it.
     pub request: u64,
     /// The guard's key.
     pub key: u64,
 }
 
 impl Session {
-    /// Its terms, in epoch 0 too.
+    /// Its terms, or the initial terms in epoch 0.
     #[must_use]
     pub fn terms(&self) -> Terms {
         self.open.terms.unwrap_or_else(|| Terms::initial(World::timing(self.open.ttl_ms).into()))
     }
 }
 
-/// Who holds a slot.
+/// The holder of a slot.
 #[derive(Clone, Copy, Debug)]
 pub struct Placement {
-    /// The node.
     pub node: NodeId,
-    /// Under which session.
     pub session: SessionId,
     /// The fencing token.
     pub generation: Generation,
-    /// It is to be stopped and goes to that session next.
+    /// Set while the placement is being revoked, with the target session if there is one.
     pub revoking: Option<Option<SessionId>>,
 }
 
@@ -125,7 +122,6 @@ pub struct Ledger {
     pub boots: BTreeMap<NodeId, BootId>,
     /// The open sessions.
     pub sessions: BTreeMap<SessionId, Session>,
-    /// Who holds what.
     pub slots: BTreeMap<Slot, Option<Placement>>,
     /// TTL of new sessions.
     pub ttl_ms: u32,
@@ -137,13 +133,12 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// Before the first entry.
+    /// The state before the first entry.
     #[must_use]
     pub fn new(slots: u64, ttl_ms: u32) -> Self {
         Self { slots: (0..slots).map(|slot| (slot, None)).collect(), ttl_ms, ..Self::default() }
     }
 
-    /// Applies one entry.
     pub fn apply(&mut self, index: u64, entry: &Entry, protocol: &Protocol) -> Option<Effect> {
         self.revision = index;
         match entry {
@@ -210,7 +205,6 @@ impl Ledger {
         }
     }
 
-    /// Who holds the slot.
     #[must_use]
     pub fn placement(&self, slot: Slot) -> Option<Placement> {
         self.slots.get(&slot).copied().flatten()
@@ -222,13 +216,13 @@ impl Ledger {
         self.sessions.values().find(|session| session.open.node == node).copied()
     }
 
-    /// Whether this request was refused, or opened a session that was closed since: it will never open another one.
+    /// Whether this request was rejected, or opened a session that is now closed. It will never open another one.
     #[must_use]
     pub fn used_up(&self, request: u64) -> bool {
         self.requests.contains(&request) && self.sessions.values().all(|session| session.request != request)
     }
 
-    /// What a voter needs of it.
+    /// The part of the state that a voter needs.
     #[must_use]
     pub fn for_voter(&self, voter: NodeId, pending: BTreeSet<MembershipId>) -> Applied {
         Applied {
@@ -240,7 +234,7 @@ impl Ledger {
         }
     }
 
-    /// R11: refused while the node has an open session; a retry does nothing, whatever the answer was.
+    /// R11: rejected while the node has an open session. A retry has no effect, regardless of the first result.
     fn open(
         &mut self,
         session: SessionId,
@@ -270,7 +264,7 @@ impl Ledger {
         }
     }
 
-    /// R16: refused while the voters change.
+    /// R16: rejected during a voter change.
     fn start_pause(&mut self, stamp: Timestamp, length_ms: u32, protocol: &Protocol) -> Option<Effect> {
         self.now = self.now.max(stamp);
         if self.list.membership.is_joint() {
@@ -328,7 +322,7 @@ impl Ledger {
         Some(Effect::Reopened(session, known.open.reopens))
     }
 
-    /// R10: refused unless the named session is open, and while an open session holds the slot.
+    /// R10: rejected if the named session is not open, or if an open session holds the slot.
     fn assign(&mut self, slot: Slot, session: SessionId, protocol: &Protocol) {
         let Some(target) = self.sessions.get(&session) else { return };
         if protocol.habits.held_slot_is_refused && self.placement(slot).is_some() {

@@ -1,5 +1,5 @@
-//! What tasks leave behind in the kernel of their host: an address, a mount. Clean-up commands undo it after the kill, and
-//! before anybody is told that the task has ended (R4, R10).
+//! The kernel state that tasks leave behind on their host, such as an address or a mount. Clean-up commands remove it after the
+//! kill and before the task is reported as stopped (R4, R10).
 
 use muster_core::id::NodeId;
 
@@ -10,11 +10,11 @@ use super::host::{Leftover, Task};
 use super::ledger::Slot;
 use super::world::World;
 
-/// How soon a clean-up command succeeds that does so at once.
+/// The maximum duration of a clean-up command that succeeds at the first attempt.
 const UNDONE_WITHIN: Time = 10 * MS;
 
 impl World {
-    /// A task has died. What it told the kernel stays.
+    /// Records the kernel state that a dead task leaves behind.
     pub(super) fn leave_behind(&mut self, id: NodeId, slot: Slot, task: Task) {
         let undone_at = self.now + self.clean_up_takes();
         if let Some(host) = self.hosts.get_mut(&id) {
@@ -22,7 +22,7 @@ impl World {
         }
     }
 
-    /// A successor runs the clean-up commands of what died with the guard before it.
+    /// A new guard runs the clean-up commands of the tasks that died with its predecessor.
     pub(super) fn clean_up_anew(&mut self, id: NodeId) {
         let undone_at = self.now + self.clean_up_takes();
         if let Some(host) = self.hosts.get_mut(&id) {
@@ -30,7 +30,7 @@ impl World {
         }
     }
 
-    /// The guard sees which clean-up commands have succeeded, and records what has ended with that.
+    /// Removes the leftovers whose clean-up commands have succeeded, and records their tasks as stopped.
     pub(super) fn note_undone(&mut self, id: NodeId) {
         let (at, habits) = (self.now, self.protocol.habits);
         let Some(host) = self.hosts.get_mut(&id).filter(|host| !host.left.is_empty()) else { return };
@@ -44,8 +44,8 @@ impl World {
         });
     }
 
-    /// What a task left behind is undone when its slot starts elsewhere, unless its host was given up: that one can't be
-    /// waited for.
+    /// Checks that a task's leftovers are cleaned up before its slot starts elsewhere. A host whose session was closed by
+    /// promises is exempt, because the cluster cannot wait for it.
     pub(super) fn check_undone(&mut self, slot: Slot) {
         let given_up = &self.given_up;
         let in_the_way = |left: &Leftover| !given_up.contains(&left.task.session);

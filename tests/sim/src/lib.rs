@@ -1,15 +1,15 @@
-//! The core simulation: the sans-IO halves of the lease protocol among drifting clocks, lossy networks, crashing
-//! voters, guards and machines, and changing voters, in virtual time. A seed is a whole run.
+//! The core simulation: both sans-IO sides of the lease protocol in virtual time, with drifting clocks, lossy networks, crashing
+//! voters, guards and machines, and voter changes. A seed determines a whole run.
 //!
 //! ```text
 //!   hosts (guard, kernel timer, tasks, agent) ── network ── replicas (voter's half, log, state, leader's detector)
 //!            └───────────── faults ─────────────┴────────────── adversary ──────────────┘
 //! ```
 //!
-//! Checked at every step: never two holders of a slot; every task dead by its deadline; no session closed while its
-//! host has a lease of it; and after the faults that every slot runs again. The rules are a parameter: every mutant
-//! must be caught, or the simulation is blind. In one of [`world::TWIN_EVERY`] seeds of the sound protocol the product's
-//! own state machine gets the same log (`twin.rs`), and both must say the same.
+//! Checked at every step: a slot never has two holders, every task is dead by its deadline, and no session is closed while its
+//! host holds its lease. After the faults, every slot must run again. The rules are a parameter: every mutant must be caught,
+//! which shows that the simulation can detect such defects. In one of every [`world::TWIN_EVERY`] seeds of the sound protocol,
+//! the production state machine applies the same log (`twin.rs`), and both must agree.
 //!
 //! Seeds from [`FIRST_TERMS_SEED`] on add timing changes of open sessions, pauses, guards without epochs and up to seven
 //! voters (`terms.rs`, `scripts.rs`). They are a separate range, so that changing them leaves the other runs as they are.
@@ -52,17 +52,16 @@ use self::world::World;
 
 /// The first seed whose run includes R14 to R16.
 pub const FIRST_TERMS_SEED: u64 = 1_000_000_000_000_000_000;
-/// A survey adds one such run to this many others.
+/// A survey adds one run that includes R14 to R16 per this many other runs.
 const TERMS_EVERY: u64 = 8;
 
-/// How a run ended.
+/// The result of a run.
 #[derive(Debug)]
 pub struct Outcome {
-    /// What went wrong first, if anything did.
+    /// The first violation, if any.
     pub violation: Option<Violation>,
-    /// What happened, line by line, if it was to be told.
+    /// The trace of the run, if one was requested.
     pub story: Vec<String>,
-    /// What happened, counted.
     pub tally: Tally,
 }
 
@@ -81,7 +80,7 @@ pub fn run(protocol: Protocol, seed: u64, told: bool) -> Outcome {
     Outcome { violation, story, tally: world.tally }
 }
 
-/// The first of `seeds` in which the protocol breaks a promise of safety.
+/// The first of `seeds` in which the protocol violates a safety property.
 #[must_use]
 pub fn first_unsafe(protocol: Protocol, seeds: Range<u64>) -> Option<(u64, Violation)> {
     let mut seeds = seeds;
@@ -91,17 +90,16 @@ pub fn first_unsafe(protocol: Protocol, seeds: Range<u64>) -> Option<(u64, Viola
     })
 }
 
-/// What many runs of the sound protocol showed.
+/// The combined results of many runs of the sound protocol.
 #[derive(Debug, Default)]
 pub struct Survey {
-    /// All counts.
     pub tally: Tally,
-    /// The seeds in which something went wrong.
+    /// The seeds that produced a violation.
     pub failures: Vec<(u64, Violation)>,
 }
 
-/// Runs the sound protocol with seed after seed on all processors, until `seeds` are used up or `enough` says so. Every
-/// few seeds, it also runs one of the range that begins at [`FIRST_TERMS_SEED`].
+/// Runs the sound protocol on all CPUs until `seeds` is exhausted or `enough` returns true. Every few seeds, it also runs one
+/// from the range that begins at [`FIRST_TERMS_SEED`].
 #[must_use]
 pub fn survey(seeds: Range<u64>, enough: impl Fn() -> bool + Sync) -> Survey {
     let next = AtomicU64::new(seeds.start);

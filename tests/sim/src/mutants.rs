@@ -85,7 +85,6 @@ fn of_habits() -> Vec<Protocol> {
     ]
 }
 
-/// All mutants.
 #[must_use]
 pub fn mutants() -> Vec<Protocol> {
     let mut all = of_rules();

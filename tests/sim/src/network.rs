@@ -1,4 +1,4 @@
-//! The network between all processes: loss, delay, duplication, reordering, and cuts of single directions.
+//! The network between all processes: loss, delay, duplication, reordering, and one-way partitions.
 
 use std::sync::Arc;
 
@@ -11,7 +11,6 @@ use super::ledger::{Entry, Ledger};
 use super::replica::LogEntry;
 use super::rng::Rng;
 
-/// What travels.
 #[derive(Clone, Debug)]
 pub enum Message {
     /// R1.
@@ -22,11 +21,11 @@ pub enum Message {
     Fenced(Fenced, u64),
     /// Raft: entries for a follower.
     Append { term: u64, prev: (u64, u64), entries: Vec<LogEntry>, commit: u64 },
-    /// Raft: what a follower holds now, or a hint.
+    /// Raft: the follower's last matching index, or a hint where to retry.
     Appended { term: u64, matched: Result<u64, u64> },
-    /// Raft: a state instead of entries.
+    /// Raft: a snapshot instead of entries.
     Snapshot { term: u64, state: Arc<Ledger>, last_term: u64 },
-    /// The leader's question.
+    /// The leader's request for ages.
     AskAges,
     /// A voter's ages.
     Ages(AgeReports),
@@ -36,46 +35,46 @@ pub enum Message {
     Promised(Promise),
     /// R5.
     Refused(SessionId, Refusal),
-    /// Something to write.
+    /// A proposal for the log.
     Propose(Arc<Entry>),
 }
 
-/// Room for all who take part: replicas are numbered from 1, hosts from 101.
+/// The maximum number of participants. Replicas are numbered from 1, hosts from 101.
 const PLACES: usize = 16;
 
 /// The state of the network.
 #[derive(Clone, Debug, Default)]
 pub struct Network {
-    /// Until when each direction is cut.
+    /// The time until which each direction is cut.
     cuts: [[Time; PLACES]; PLACES],
     /// Datagrams lost, in percent.
     pub loss_percent: u64,
     /// Datagrams that arrive twice, in percent.
     pub twice_percent: u64,
-    /// Until when many messages are held up, and by how much at most.
+    /// The time until which many messages are delayed, and the maximum delay.
     pub slow: (Time, Time),
 }
 
 impl Network {
-    /// Cuts one direction until then.
+    /// Cuts one direction until `until`.
     pub fn cut(&mut self, from: NodeId, to: NodeId, until: Time) {
         let known = &mut self.cuts[place(from)][place(to)];
         *known = until.max(*known);
     }
 
-    /// Whether messages get from one to the other.
+    /// Whether messages from `from` reach `to`.
     #[must_use]
     pub fn connects(&self, from: NodeId, to: NodeId, at: Time) -> bool {
         from == to || self.cuts[place(from)][place(to)] <= at
     }
 
-    /// Ends every trouble.
+    /// Ends all network faults.
     pub fn heal(&mut self) {
         *self = Self::default();
     }
 
-    /// When copies of a message sent now arrive; none when it is lost. Only datagrams are lost on a link that is
-    /// not cut, and arrive twice.
+    /// The arrival times of a message sent now and of its duplicate, with `None` for no arrival. On an intact link, only
+    /// datagrams are lost or duplicated.
     pub fn arrivals(
         &self,
         from: NodeId,
@@ -102,7 +101,7 @@ impl Network {
     }
 }
 
-/// Replicas from the front, hosts from the back.
+/// The index in `cuts`: replicas count up from the start, and hosts down from the end.
 fn place(id: NodeId) -> usize {
     let number = usize::try_from(id.0).unwrap_or(0);
     if number < PLACES { number } else { PLACES - number % 100 }

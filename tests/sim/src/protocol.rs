@@ -1,5 +1,5 @@
-//! The protocol under test: the core's halves under some rules, and the habits of guard and state that the core
-//! can't express. Behind objects, so that the simulation is compiled once and not once a mutant.
+//! The protocol under test: the core's two sides of the lease under a set of rules, plus the behaviour of the guard and the state
+//! that the core cannot express. Trait objects let the simulation be compiled once instead of once per mutant.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,20 +15,20 @@ use muster_core::lease::{
 };
 use muster_core::time::{HostInstant, Timestamp};
 
-/// What guard, shim and replicated state do besides the two halves; each true in the sound protocol.
+/// The behaviour of the guard, the shim and the replicated state outside the core. Every flag is true in the sound protocol.
 #[derive(Clone, Copy, Debug)]
 pub struct Habits {
-    /// R1: the heartbeats of a session are numbered on when the guard executes another binary.
+    /// R1: a session's heartbeat sequence numbers continue when the guard executes another binary.
     pub numbers_go_on: bool,
     /// R4: the shim's timer is absolute.
     pub absolute_timer: bool,
-    /// R4: the shim's timer allows for the worst slew that may still begin, not for the one that is seen.
+    /// R4: the shim's timer allows for the worst possible future slew, not only for the observed one.
     pub timer_assumes_worst_slew: bool,
-    /// R4, R10: clean-up commands have succeeded before `Fenced` is sent or an end is reported.
+    /// R4, R10: clean-up commands have succeeded before `Fenced` is sent or a stop is reported.
     pub cleans_up_first: bool,
     /// R4: `Fenced` counts only under the session's key.
     pub fenced_needs_key: bool,
-    /// R10: an assignment is refused while an open session holds the slot.
+    /// R10: an assignment is rejected while an open session holds the slot.
     pub held_slot_is_refused: bool,
     /// R10: an assignment names the session, and a guard starts it only under that one.
     pub assignment_names_session: bool,
@@ -42,9 +42,10 @@ pub struct Habits {
     pub stopped_names_guard: bool,
     /// R11: tasks die with their guard.
     pub tasks_die_with_guard: bool,
-    /// R12: a paused machine's clocks go on. Not a rule but a limit: without it the promise does not hold.
+    /// R12: a paused machine's clocks keep running. This is an assumption, not a rule: without it the guarantee does not hold.
     pub clocks_survive_pauses: bool,
-    /// R12: no machine is suspended. Another limit: one clock stands still meanwhile, the other may have been slewed.
+    /// R12: no machine is suspended. This is also an assumption: one clock stops during a suspend, and the other may have been
+    /// slewed.
     pub machines_stay_awake: bool,
     /// R14: an outgoing voter answers heartbeats, and so vouches for the new voter list.
     pub standbys_vouch: bool,
@@ -55,7 +56,7 @@ pub struct Habits {
 }
 
 impl Habits {
-    /// As LEASES.md has them.
+    /// The behaviour that LEASES.md specifies.
     pub const SOUND: Self = Self {
         numbers_go_on: true,
         absolute_timer: true,
@@ -77,7 +78,7 @@ impl Habits {
     };
 }
 
-/// The host's half under any rules.
+/// The host's side of the lease, under any rules.
 pub trait HostHalf {
     /// See [`HostLease::tenure`].
     fn tenure(&self) -> SessionIdentity;
@@ -111,7 +112,7 @@ pub trait HostHalf {
     fn unconfirmed_epoch(&self) -> Option<Epoch>;
     /// See [`HostLease::confirm_epoch`].
     fn confirm_epoch(&mut self, epoch: Epoch);
-    /// Through [`HostLease::save`] and [`HostLease::restore`]; without what was sent if the numbers don't go on.
+    /// Applies [`HostLease::save`] and [`HostLease::restore`]. Unless `numbers_go_on`, the record of sent heartbeats is dropped.
     fn re_executed(&self, now: HostInstant, numbers_go_on: bool) -> Box<dyn HostHalf>;
 }
 
@@ -175,7 +176,7 @@ impl<R: Rules> HostHalf for HostLease<R> {
     }
 }
 
-/// The voter's half under any rules.
+/// The voter's side of the lease, under any rules.
 pub trait VoterHalf {
     /// See [`VoterLease::membership_appended`].
     fn membership_appended(&mut self, id: MembershipId);
@@ -267,13 +268,12 @@ type JudgeClose = fn(&CloseSession, Option<Reopens>, &Membership, &dyn Fn(NodeId
 /// One protocol: the sound one or a mutant.
 #[derive(Clone, Copy)]
 pub struct Protocol {
-    /// What is removed or weakened; `sound` otherwise.
+    /// The mutant's name, or `sound`.
     pub name: &'static str,
-    /// Which rule that is.
+    /// The number of the rule that is removed or weakened.
     pub rule: &'static str,
-    /// What lies outside the two halves.
     pub habits: Habits,
-    /// Begins to hold a grant.
+    /// Creates the host's side from a grant.
     pub host: fn(HostInstant, Grant) -> Box<dyn HostHalf>,
     /// Starts a voter.
     pub voter: fn(HostInstant, VoterIdentity, Applied) -> Box<dyn VoterHalf>,
@@ -308,7 +308,7 @@ impl Protocol {
         }
     }
 
-    /// The first seed of the range in which this mutant is looked for.
+    /// The first seed of the range that is searched to catch this mutant.
     #[must_use]
     pub fn first_seed(&self) -> u64 {
         if matches!(self.rule, "R14" | "R15" | "R16") { crate::FIRST_TERMS_SEED } else { 0 }

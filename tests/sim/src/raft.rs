@@ -1,4 +1,4 @@
-//! Raft among the replicas: replication, snapshots and commits by its rules, elections by an oracle.
+//! Raft among the replicas. Replication, snapshots and commits follow Raft's rules, and an oracle decides elections.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,9 +13,9 @@ use super::network::Message;
 use super::replica::{Leading, Replica};
 use super::world::{World, tell};
 
-/// How many entries travel at once.
+/// The maximum number of entries per message.
 const ENTRIES_AT_ONCE: usize = 16;
-/// A follower that lacks more than this may get a snapshot instead.
+/// A follower that lacks more entries than this may get a snapshot instead.
 const SNAPSHOT_FROM: u64 = 4;
 
 impl World {
@@ -29,7 +29,7 @@ impl World {
             _ => return,
         };
         if term < replica.term {
-            // A deposed leader learns of it.
+            // Inform a deposed leader of the newer term.
             if !matches!(message, Message::Appended { .. }) {
                 let refusal = Message::Appended { term: replica.term, matched: Err(0) };
                 self.send(id, from, refusal);
@@ -99,7 +99,7 @@ impl World {
         self.replicate(id);
     }
 
-    /// Sends each follower what it lacks.
+    /// Sends each follower its missing entries.
     pub(super) fn replicate(&mut self, id: NodeId) {
         let at = self.now;
         let followers = self.replicas.ids().filter(|other| *other != id);
@@ -133,8 +133,7 @@ impl World {
         }
     }
 
-    /// The oracle: when no leader has had a majority for as long as an election takes, some replica that can win
-    /// becomes the leader.
+    /// The oracle: once no leader has had a majority for the duration of an election, a replica that can win becomes the leader.
     pub(super) fn election_due(&mut self) {
         self.after(self.ttl() / 16, Event::Election);
         let current =
@@ -223,7 +222,7 @@ impl World {
     }
 }
 
-/// A detector for a leadership that begins with this state.
+/// A detector for a new leader, initialised from this state.
 fn detector_of(ledger: &Ledger, ttl_ms: u32) -> Detector {
     let mut detector = Detector::new(World::timing(ttl_ms), ledger.list.membership.clone());
     ledger.boots.iter().for_each(|(voter, boot)| detector.voter_up_applied(*voter, *boot));

@@ -1,5 +1,5 @@
-//! One replica of the control plane: a log, a state and the voter's half of the leases. Raft's rules for logs,
-//! terms and commits are real; elections are decided by an oracle that asks the voters in one instant.
+//! One replica of the control plane: a log, a state and the voter's side of the leases. Logs, terms and commits follow Raft's
+//! rules. An oracle decides elections by polling all voters in one instant.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,10 +14,10 @@ use super::clocks::{Clocks, MS, Time};
 use super::ledger::{Effect, Entry, Ledger};
 use super::protocol::{Protocol, VoterHalf};
 
-/// A term and what was appended in it.
+/// An entry with its term.
 pub type LogEntry = (u64, Arc<Entry>);
 
-/// The only cluster there is.
+/// The id of the simulated cluster.
 pub const CLUSTER: ClusterId = ClusterId(1);
 /// Its only incarnation.
 pub const INCARNATION: Incarnation = Incarnation(1);
@@ -25,39 +25,35 @@ pub const INCARNATION: Incarnation = Incarnation(1);
 /// The time on a correct wall clock when a run begins. No wrong clock is further behind than this.
 const WALL_START_MS: u64 = 1_000_000;
 
-/// What a leader keeps.
+/// The state that only a leader has.
 pub struct Leading {
     /// The next index to send to each follower.
     pub next: BTreeMap<NodeId, u64>,
     /// The last index known to be in each follower's log.
     pub matched: BTreeMap<NodeId, u64>,
-    /// Whom to ask for what.
+    /// Decides which requests to send to the voters.
     pub detector: Detector,
     /// When entries or an empty append were last sent to all.
     pub sent_at: Time,
 }
 
-/// One replica.
 pub struct Replica {
-    /// Who.
     pub id: NodeId,
-    /// Its process runs.
+    /// Whether its process is running.
     pub up: bool,
-    /// Its process is stopped until then.
     pub frozen_until: Time,
-    /// It appends but applies nothing until then.
+    /// Until this time, it appends entries but does not apply them.
     pub apply_stalled_until: Time,
-    /// It sends wrong lists of voters.
+    /// Whether it sends false voter lists.
     pub liar: bool,
-    /// Its clocks.
     pub clocks: Clocks,
     /// How far its wall clock is ahead, in milliseconds.
     pub wall_error_ms: i64,
-    /// This start.
+    /// The id of the current boot.
     pub boot: BootId,
-    /// Counts starts, so that a former start's timers are ignored.
+    /// Counts starts, so that the timers of earlier starts are ignored.
     pub epoch: u64,
-    /// The highest term heard of; on disk.
+    /// The highest term seen; on disk.
     pub term: u64,
     /// The index and term of the last entry before `log`; on disk.
     pub base: (u64, u64),
@@ -65,15 +61,15 @@ pub struct Replica {
     pub log: Vec<LogEntry>,
     /// The state at `base`; on disk.
     pub snapshot: Arc<Ledger>,
-    /// Known to be committed.
+    /// The highest index known to be committed.
     pub commit: u64,
-    /// The newest membership in its log, applied or not: what Raft goes by.
+    /// The newest membership in its log, applied or not. Raft uses this one.
     effective: Arc<Membership>,
     /// The applied state, shared with snapshots until it changes.
     pub ledger: Arc<Ledger>,
-    /// The voter's half.
+    /// The voter's side of the leases.
     pub voter: Box<dyn VoterHalf>,
-    /// Set while it believes that it leads.
+    /// Set while it considers itself the leader.
     pub leading: Option<Leading>,
 }
 
@@ -104,7 +100,7 @@ impl Replica {
         }
     }
 
-    /// Starts again with what its disk holds: the log, and the state of its snapshot or a later one.
+    /// Restarts from the contents of its disk: the log, and the state of its snapshot or a later one.
     pub fn restart(&mut self, at: Time, boot: BootId, from_snapshot: bool, protocol: &Protocol) {
         self.up = true;
         self.epoch += 1;
@@ -120,13 +116,13 @@ impl Replica {
         self.voter = (protocol.voter)(self.now(at), identity, self.ledger.for_voter(self.id, pending));
     }
 
-    /// What its clocks show.
+    /// Reads the replica's clocks.
     #[must_use]
     pub fn now(&self, at: Time) -> HostInstant {
         self.clocks.read(at)
     }
 
-    /// What its wall clock shows.
+    /// Reads the replica's wall clock.
     #[must_use]
     pub fn wall(&self, at: Time) -> Timestamp {
         Timestamp((WALL_START_MS + at / MS).saturating_add_signed(self.wall_error_ms))
@@ -144,13 +140,13 @@ impl Replica {
         if index == self.base.0 { Some(self.base.1) } else { self.entry(index).map(|(term, _)| *term) }
     }
 
-    /// The term and index of its last entry: what an election compares.
+    /// The term and index of its last entry, which elections compare.
     #[must_use]
     pub fn newest(&self) -> (u64, u64) {
         (self.term_at(self.last_index()).unwrap_or(0), self.last_index())
     }
 
-    /// The newest membership in its log, applied or not: what Raft goes by.
+    /// The newest membership in its log, applied or not. Raft uses this one.
     #[must_use]
     pub fn effective(&self) -> &Arc<Membership> {
         &self.effective
@@ -163,7 +159,7 @@ impl Replica {
                 return Membership { id, configs: configs.clone() };
             }
         }
-        // Without one in the log the newest is in the snapshot, or was applied from entries that are in the log.
+        // The log has no membership entry, so the snapshot holds the newest one.
         self.snapshot.list.membership.clone()
     }
 
@@ -179,7 +175,7 @@ impl Replica {
         index
     }
 
-    /// Takes a leader's entries. The index up to which the log now agrees, or a hint where it may.
+    /// Appends a leader's entries. Returns the last matching index, or on a mismatch a hint where the logs may match.
     pub fn take(&mut self, prev: (u64, u64), entries: &[LogEntry], commit: u64) -> Result<u64, u64> {
         if prev.0 > self.last_index() || (prev.0 >= self.base.0 && self.term_at(prev.0) != Some(prev.1)) {
             return Err(self.last_index().min(prev.0.saturating_sub(1)));
@@ -201,7 +197,7 @@ impl Replica {
         Ok(matched)
     }
 
-    /// Replaces log and state by a leader's snapshot, unless its own state is as new.
+    /// Replaces the log and the state with a leader's snapshot, unless its own state is at least as new.
     pub fn install(&mut self, at: Time, snapshot: &Arc<Ledger>, last_term: u64) {
         let index = snapshot.revision;
         if index <= self.ledger.revision {
@@ -220,7 +216,7 @@ impl Replica {
         self.voter.snapshot_installed(now, self.ledger.for_voter(self.id, pending));
     }
 
-    /// Applies the next committed entry, if there is one: its index and what it did.
+    /// Applies the next committed entry, if there is one. Returns its index and its effect.
     pub fn apply_next(&mut self, at: Time, protocol: &Protocol) -> Option<(u64, Option<Effect>)> {
         if self.apply_stalled_until > at || self.ledger.revision >= self.commit.min(self.last_index()) {
             return None;
@@ -266,14 +262,13 @@ impl Replica {
         newer.take_while(|index| self.term_at(*index) == Some(self.term)).find(|index| holds(*index))
     }
 
-    /// An entry of the log.
     #[must_use]
     pub fn entry(&self, index: u64) -> Option<&LogEntry> {
         let at = index.checked_sub(self.base.0 + 1)?;
         self.log.get(usize::try_from(at).ok()?)
     }
 
-    /// The entries from `from` on, at most `limit`.
+    /// At most `limit` entries, starting at index `from`.
     #[must_use]
     pub fn entries_from(&self, from: u64, limit: usize) -> Vec<LogEntry> {
         let skip = usize::try_from(from.saturating_sub(self.base.0 + 1)).unwrap_or(usize::MAX);

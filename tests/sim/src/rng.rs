@@ -1,17 +1,14 @@
-//! A small generator of pseudo-random numbers (SplitMix64): a seed is a whole run.
+//! A small pseudo-random number generator (SplitMix64). A seed determines a whole run.
 
-/// The generator.
 #[derive(Clone, Debug)]
 pub struct Rng(u64);
 
 impl Rng {
-    /// The run of this seed.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ 0x5851_F42D_4C95_7F2D)
     }
 
-    /// The next number.
     pub fn number(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.0;
@@ -30,19 +27,19 @@ impl Rng {
         low + self.below(high - low + 1)
     }
 
-    /// True in so many of a hundred cases.
+    /// True with a probability of `chance` percent.
     pub fn percent(&mut self, chance: u64) -> bool {
         self.below(100) < chance
     }
 
-    /// One of the items, if there is one.
+    /// A random item, or `None` if there are none.
     pub fn pick<T: Copy>(&mut self, items: &[T]) -> Option<T> {
         let len = u64::try_from(items.len()).unwrap_or(u64::MAX);
         let at = usize::try_from(self.below(len)).unwrap_or(0);
         items.get(at).copied()
     }
 
-    /// One of those that an iterator gives, if it gives any.
+    /// A random item of an iterator, or `None` if it is empty.
     pub fn pick_of<T>(&mut self, mut items: impl Iterator<Item = T> + Clone) -> Option<T> {
         let len = u64::try_from(items.clone().count()).unwrap_or(u64::MAX);
         let at = usize::try_from(self.below(len)).unwrap_or(0);

@@ -1,10 +1,10 @@
-//! Who takes part: a map whose keys are consecutive numbers. Every event looks somebody up several times.
+//! The participants, in a map with consecutive integer keys. Lookups must be fast, because every event needs several.
 
 use std::ops::{Index, IndexMut};
 
 use muster_core::id::NodeId;
 
-/// The participants of one kind, numbered from the first one's id on.
+/// The participants of one kind, with consecutive ids.
 #[derive(Debug)]
 pub struct Roster<T> {
     first: u64,
@@ -12,47 +12,44 @@ pub struct Roster<T> {
 }
 
 impl<T> Roster<T> {
-    /// Nobody yet; the first one will have this id.
+    /// An empty roster whose first member will have this id.
     #[must_use]
     pub fn from(first: NodeId) -> Self {
         Self { first: first.0, members: Vec::new() }
     }
 
-    /// Adds the next one.
+    /// Adds a member with the next id.
     pub fn push(&mut self, member: T) {
         self.members.push(member);
     }
 
-    /// All ids, ascending. They don't borrow the roster.
+    /// All ids in ascending order. The iterator does not borrow the roster.
     pub fn ids(&self) -> impl Iterator<Item = NodeId> + Clone + use<T> {
         let count = u64::try_from(self.members.len()).unwrap_or(0);
         (self.first..self.first + count).map(NodeId)
     }
 
-    /// Whether somebody has this id.
     #[must_use]
     pub fn contains(&self, id: NodeId) -> bool {
         self.get(&id).is_some()
     }
 
-    /// The one with this id.
     #[must_use]
     pub fn get(&self, id: &NodeId) -> Option<&T> {
         self.members.get(self.place(*id))
     }
 
-    /// The one with this id, to be changed.
     pub fn get_mut(&mut self, id: &NodeId) -> Option<&mut T> {
         let place = self.place(*id);
         self.members.get_mut(place)
     }
 
-    /// All, by ascending id.
+    /// All members, by ascending id.
     pub fn values(&self) -> std::slice::Iter<'_, T> {
         self.members.iter()
     }
 
-    /// All, by ascending id, to be changed.
+    /// All members, by ascending id.
     pub fn values_mut(&mut self) -> std::slice::IterMut<'_, T> {
         self.members.iter_mut()
     }

@@ -19,8 +19,8 @@ impl World {
         self.rng.pick_of(busy).unwrap_or_else(|| self.a_host())
     }
 
-    /// A pause or a long TTL, which ends shortly before or after a host is cut off. The host must not outlast the wait
-    /// of the voters, whether or not it heard of the change.
+    /// A pause or a long TTL, which ends shortly before or after a host is cut off. The host's lease must not outlast the voters'
+    /// wait, whether or not the host has learned of the change.
     pub(super) fn shortening(&mut self) {
         let (host, ttl, ttl_ms) = (self.a_busy_host(), self.ttl(), self.ttl_ms);
         self.after(12 * ttl, Event::Fault);
@@ -64,8 +64,8 @@ impl World {
         }
     }
 
-    /// A new session gets a shorter lease just when its guard is upgraded or rolled back, so that datagrams of one
-    /// binary are answered to the other.
+    /// A new session gets a shorter lease just as its guard is upgraded or rolled back, so that one binary receives the replies
+    /// to the other's datagrams.
     pub(super) fn handover(&mut self) {
         let (host, ttl, ttl_ms) = (self.a_host(), self.ttl(), self.ttl_ms);
         self.after(12 * ttl, Event::Fault);

@@ -1,4 +1,4 @@
-//! What happened in a run, counted: so that nobody takes an idle simulation for a proof.
+//! Event counts of a run. They show whether the simulation exercised the protocol at all.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,7 +8,6 @@ use super::ledger::TermsChange;
 /// Counts of one run, or of many.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// How many seeds.
     pub seeds: u64,
     /// Simulated time, in milliseconds.
     pub simulated_ms: u64,
@@ -20,15 +19,14 @@ pub struct Tally {
     pub lost: u64,
     /// Datagrams that arrived twice.
     pub doubled: u64,
-    /// Sessions opened.
     pub opened: u64,
     /// Sessions closed with promises.
     pub closed_by_promises: u64,
     /// Sessions closed by Fenced.
     pub closed_by_fenced: u64,
-    /// Starts of a slot on another host than before, because the session of the former one was closed.
+    /// Starts of a slot on a different host because the previous host's session was closed.
     pub failovers: u64,
-    /// Starts of a slot on another host than before, with the session of the former one still open.
+    /// Starts of a slot on a different host while the previous host's session was still open.
     pub moves: u64,
     /// Memberships applied.
     pub memberships: u64,
@@ -44,9 +42,8 @@ pub struct Tally {
     pub outages: u64,
     /// Changes to 1, 3, 5 and 7 voters that were completed without other faults.
     pub resized: [u64; 4],
-    /// Entries that the product's own state machine was given too.
+    /// Entries that were also applied to the production state machine.
     pub twin_entries: u64,
-    /// Violations.
     pub violations: u64,
 }
 

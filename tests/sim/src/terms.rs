@@ -22,7 +22,7 @@ pub enum TermsStep {
     Resume,
     /// An operator changes the timing.
     SetTtl { ttl_ms: u32 },
-    /// A leader retimes the host's session, whatever it has heard from the guard.
+    /// A leader retimes the host's session, regardless of the guard's reports.
     Retime { host: NodeId },
     /// A leader proposes `Settled` for one of the last epochs that the host has confirmed.
     LateSettle { host: NodeId },
@@ -32,13 +32,13 @@ pub enum TermsStep {
     LoseAcks { host: NodeId, length: Time },
     /// No heartbeat of the host reaches a voter for this long.
     LoseHeartbeats { host: NodeId, length: Time },
-    /// The heartbeats of the next `length` all arrive after `delay`.
+    /// The heartbeats that are sent in the next `length` all arrive after `delay`.
     DelayHeartbeats { host: NodeId, length: Time, delay: Time },
     /// The acks that are sent in the next `length` arrive after `delay`.
     DelayAcks { host: NodeId, length: Time, delay: Time },
     /// The guard executes a binary with or without support for epochs. It refuses the latter once it holds an epoch.
     Handover { host: NodeId, lacks_epochs: bool },
-    /// The guard is stopped for this long when it next arms the timer after its lease was shortened.
+    /// The guard stalls for this long when it next arms the timer after its lease was shortened.
     StallWhenShortened { host: NodeId, length: Time },
     /// All voters restart.
     RestartVoters,
@@ -47,7 +47,7 @@ pub enum TermsStep {
 }
 
 impl TermsStep {
-    /// The name under which it is counted.
+    /// The name of the step in the tally.
     fn name(self) -> &'static str {
         match self {
             Self::Pause { .. } => "pause requested",
@@ -99,7 +99,7 @@ impl World {
         }
     }
 
-    /// A heartbeat leaves the host. Removes its report if the guard lacks epochs, and records what it confirms.
+    /// Removes the report from an outgoing heartbeat if the guard lacks epochs, and otherwise records the confirmed epoch.
     pub(super) fn note_report(&mut self, id: NodeId, beat: &mut Heartbeat) {
         let Some(host) = self.hosts.get_mut(&id) else { return };
         beat.lease = beat.lease.filter(|_| !host.lacks_epochs);
@@ -134,7 +134,6 @@ impl World {
         self.after(delay / 2, Event::Terms(step));
     }
 
-    /// Takes one step.
     pub(super) fn take_terms_step(&mut self, step: TermsStep) {
         if self.healed {
             return;

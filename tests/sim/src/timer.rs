@@ -1,5 +1,5 @@
-//! The kernel's timer behind a lease: the guard arms it with every renewal, and with a heartbeat where there was none since
-//! the last one. It kills what a guard that stands still leaves alive (R4). A time daemon may slew its clock at any moment.
+//! The kernel timer that enforces a lease. The guard arms it at every renewal, and at a heartbeat if there was no renewal since
+//! the previous one. It kills the tasks that a stalled guard leaves running (R4). A time daemon may slew its clock at any moment.
 
 use muster_core::id::{Epoch, NodeId};
 use muster_core::lease::Phase;
@@ -17,7 +17,7 @@ const RHO_PPM: u64 = 10_000;
 const ONE_PPM: u64 = 1_000_000;
 
 impl World {
-    /// The guard has read its clocks and arms the timer next: it may be stopped between the two.
+    /// The guard has read its clocks and is about to arm the timer. It may stall between the two steps.
     pub(super) fn will_arm(&mut self, id: NodeId, now: HostInstant) {
         let at = self.now;
         let assumes_worst = self.protocol.habits.timer_assumes_worst_slew;
@@ -66,7 +66,7 @@ impl World {
         }
     }
 
-    /// The shim's timer may be due.
+    /// Fires the shim's timer if it is due.
     pub(super) fn timer_due(&mut self, id: NodeId, number: u64) {
         let at = self.now;
         let Some(host) = self.hosts.get_mut(&id) else { return };
@@ -83,7 +83,7 @@ impl World {
         }
     }
 
-    /// A time daemon begins or ends to slew a host's clock.
+    /// Changes the slew of a host's clock.
     pub(super) fn slew_host(&mut self, id: NodeId, slew: Slew) {
         let at = self.now;
         let Some(host) = self.hosts.get_mut(&id).filter(|host| host.machine_frozen_until <= at) else {
@@ -95,7 +95,7 @@ impl World {
         self.expect_timer(id);
     }
 
-    /// Queues the timer's moment by the present rate of its clock.
+    /// Schedules the timer's expiry according to the current rate of its clock.
     pub(super) fn expect_timer(&mut self, id: NodeId) {
         let Some(host) = self.hosts.get(&id) else { return };
         let Some((value, number)) = host.timer else { return };
@@ -108,7 +108,7 @@ fn sound_value(host: &mut Host, now: HostInstant) -> Option<u64> {
     host.guard.as_mut()?.lease.as_mut()?.timer_boottime_ns(now)
 }
 
-/// The value of a guard that corrects by how far the clocks diverge at present, and by ρ.
+/// The timer value of a guard that corrects only for ρ and the current divergence of its clocks.
 fn value_by_sight(host: &mut Host, now: HostInstant) -> Option<u64> {
     let sigma_ppm = host.clocks.divergence_ppm() + RHO_PPM;
     let lease = host.guard.as_mut()?.lease.as_mut()?;

@@ -1,6 +1,6 @@
-//! The product's own state machine beside the simulation's small one: it gets the same log, and after every entry both
-//! must say the same of sessions, their terms, voters and slots. So what R7 to R11, R15 and R16 judge at apply is judged by the code that runs in
-//! every agent, under everything that the simulation does to a log.
+//! Runs the production state machine alongside the simulation's minimal one. It applies the same log, and after every entry both
+//! must agree on sessions, their terms, voters and slots. This tests the agent's own apply-time checks for R7 to R11, R15 and R16
+//! against every log that the simulation produces.
 
 use std::collections::BTreeSet;
 
@@ -22,10 +22,10 @@ use super::ledger::{Entry, Ledger, Placement, Slot};
 use super::replica::{CLUSTER, INCARNATION};
 use super::world::World;
 
-/// The first number of a client: those below belong to what made the cluster.
+/// The first client id. Lower ids belong to the commands that set up the cluster.
 const FIRST_CLIENT: u64 = 1;
 
-/// The product's state machine at the last entry that any replica has applied.
+/// The production state machine, at the last entry that any replica has applied.
 pub struct Twin {
     state: State,
 }
@@ -69,7 +69,7 @@ impl Twin {
         Self { state }
     }
 
-    /// Applies the entry that the ledger has applied last, and tells what the two see differently.
+    /// Applies the entry that the ledger has applied last, and returns any difference between the two states.
     pub fn follow(&mut self, entry: &Entry, ledger: &Ledger) -> Option<String> {
         self.apply(Revision(ledger.revision), entry);
         self.difference(ledger)
@@ -93,7 +93,7 @@ impl Twin {
             Entry::Open { node, request, .. } => (FIRST_CLIENT + request, self.open(*node, *request)),
             entry => (0, self.command(entry)),
         };
-        // A refusal is an answer like any other: what counts is the state after it.
+        // A rejection is a valid result: only the resulting state is compared.
         let mut proposal = proposal(client, command);
         if let Entry::Pause { stamp, .. } = entry {
             proposal.stamp = *stamp;
@@ -157,13 +157,13 @@ impl Twin {
         let slot = slot_id(slot);
         let held = self.state.slots.get(&slot).and_then(|known| known.placement(generation));
         let node = held.map_or(NodeId(0), |placement| placement.node);
-        // Both ways in which an instance ends free its slot; which one it is decides the generation.
+        // Both stop causes free the slot. The generation's parity selects one.
         let failed = StopCause::Failed { message: "it ended".to_owned() };
         let why = if generation.0.is_multiple_of(2) { StopCause::Revoked } else { failed };
         Stopped { slot, node, session: Some(session), generation, guard_boot: Some(guard), why }
     }
 
-    /// A plan that was made from the state as it is: that stale ones are refused has tests of its own.
+    /// A plan based on the current state. The rejection of stale plans is tested elsewhere.
     fn plan(&self, steps: impl IntoIterator<Item = (Slot, ActionKind)>) -> Plan {
         let action = |(slot, kind)| Action { slot: slot_id(slot), kind, reason: String::new() };
         Plan { base: self.state.topology, actions: steps.into_iter().map(action).collect() }
@@ -220,7 +220,7 @@ impl Twin {
     }
 }
 
-/// What both say of a held slot.
+/// The fields of a held slot that both states must agree on.
 #[derive(Debug, PartialEq)]
 struct Holder {
     node: NodeId,
@@ -289,7 +289,7 @@ mod tests {
             Entry::Blank,
         ];
         assert_eq!(played(&entries, None), None);
-        // The others are refused by both: missing them makes no difference.
+        // Both reject the other entries, so omitting those makes no difference.
         for missed in [0, 1, 2, 4, 6, 7] {
             assert!(
                 played(&entries, Some(missed)).is_some(),

@@ -1,4 +1,4 @@
-//! The run of one seed: a queue of events in true time, and everything that takes part.
+//! The run of one seed: an event queue in true time, and all participants.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,11 +23,11 @@ use super::roster::Roster;
 use super::tally::Tally;
 use super::twin::Twin;
 
-/// Everything of one run.
+/// The complete state of one run.
 pub struct World {
-    /// What is under test.
+    /// The protocol under test.
     pub protocol: Protocol,
-    /// All chance comes from here.
+    /// The only source of randomness.
     pub rng: Rng,
     /// True time.
     pub now: Time,
@@ -35,29 +35,26 @@ pub struct World {
     pub replicas: Roster<Replica>,
     /// The hosts of services.
     pub hosts: Roster<Host>,
-    /// The network.
     pub network: Network,
-    /// Uses whatever was ever said at any later time.
+    /// Replays past promises and proposals.
     pub adversary: Adversary,
-    /// The voters wished for.
+    /// The desired voters.
     pub wanted_voters: BTreeSet<NodeId>,
-    /// What the last storm wishes for.
+    /// The voters chosen by the last storm.
     pub storm_voters: BTreeSet<NodeId>,
-    /// Whether leaders take nodes back (R9).
+    /// Whether leaders reopen sessions (R9).
     pub reopens: bool,
     /// All clocks run at their limits, hosts slow and voters fast: the worst case for W.
     pub worst_clocks: bool,
-    /// Which faults this episode has.
+    /// The faults of the current episode.
     pub theme: Theme,
     /// Whether the run includes R14 to R16.
     pub has_terms: bool,
-    /// This episode has asked for an orderly voter change.
+    /// This episode has requested an orderly voter change.
     pub is_resizing: bool,
     /// No lease may lapse before this time.
     pub protected_until: Time,
-    /// What the run consists of.
     pub episodes: Episodes,
-    /// What happened, counted.
     pub tally: Tally,
     /// Where each slot ran last, and under which session.
     pub last_ran: BTreeMap<Slot, (NodeId, SessionId)>,
@@ -65,25 +62,25 @@ pub struct World {
     pub healed: bool,
     /// The highest index that any replica has applied.
     pub applied: u64,
-    /// The sessions closed up to there.
+    /// The sessions closed up to that index.
     pub closed: BTreeSet<SessionId>,
-    /// Those of them that voters gave up by promises.
+    /// Those of them that were closed by promises.
     pub given_up: BTreeSet<SessionId>,
-    /// The product's own state machine, in some seeds.
+    /// The production state machine, for some seeds.
     pub(super) twin: Option<Twin>,
-    /// What went wrong.
+    /// The first violation.
     pub violation: Option<Violation>,
-    /// What happened, if it is to be told.
+    /// The trace, if one was requested.
     pub story: Option<Vec<String>>,
-    /// TTL at the start; times of the scenario are multiples of it.
+    /// The initial TTL. The scenario's times are multiples of it.
     pub ttl_ms: u32,
-    /// No election before this.
+    /// Since when no leader has had a majority.
     pub leaderless_since: Option<Time>,
     queue: Queue,
     next_number: u64,
 }
 
-/// Tells one line of the story.
+/// Appends one line to the trace.
 macro_rules! tell {
     ($world:expr, $($arg:tt)*) => {
         if let Some(story) = &mut $world.story {
@@ -94,7 +91,7 @@ macro_rules! tell {
 }
 pub(super) use tell;
 
-/// One of so many seeds of the sound protocol has a [`Twin`]: it costs about as much as everything else.
+/// One in this many seeds of the sound protocol has a [`Twin`], which roughly doubles the cost of a run.
 pub const TWIN_EVERY: u64 = 8;
 
 /// The same for runs that include R14 to R16, of which there are fewer.
@@ -211,7 +208,7 @@ impl World {
         u64::from(self.ttl_ms) * MS
     }
 
-    /// The cluster's timing with this TTL: a profile, or something between them.
+    /// The cluster's timing for this TTL: a matching profile, or values derived from the TTL.
     #[must_use]
     pub fn timing(ttl_ms: u32) -> Timing {
         let profiles = Timing::PROFILES.map(|(_, timing)| timing);
@@ -226,19 +223,18 @@ impl World {
         profiles.into_iter().find(matches).unwrap_or(between)
     }
 
-    /// A number that was not given out before.
+    /// A number that is unique within the run.
     pub fn number(&mut self) -> u64 {
         self.next_number += 1;
         self.next_number
     }
 
-    /// Puts an event into the queue.
+    /// Schedules an event.
     #[inline]
     pub fn after(&mut self, delay: Time, event: Event) {
         self.queue.push(self.now + delay, event);
     }
 
-    /// Sends a message.
     pub fn send(&mut self, from: NodeId, to: NodeId, message: Message) {
         let (delayed_until, arrival) = match message {
             Message::Beat(..) => self.hosts[from].heartbeats_delayed,
@@ -263,7 +259,7 @@ impl World {
         }
     }
 
-    /// Notes the first violation.
+    /// Counts a violation, and keeps the first one.
     pub fn violated(&mut self, violation: Violation) {
         tell!(self, "VIOLATION: {violation}");
         self.tally.violations += 1;
@@ -305,7 +301,7 @@ impl World {
         }
     }
 
-    /// Until when a stopped process or machine leaves this event waiting.
+    /// The time until which this event is deferred because its process or machine is frozen.
     fn held_up(&self, event: &Event) -> Option<Time> {
         let stopped = match event {
             Event::Deliver { to, .. } => match self.hosts.get(to) {
@@ -355,7 +351,7 @@ impl World {
         }
     }
 
-    /// Kills one task within `within`; one that is dying already dies no later.
+    /// Kills one task within `within`. This never delays a task that is already dying.
     pub fn kill(&mut self, host: NodeId, slot: Slot, within: Time, why: Death) {
         let delay = self.rng.below(within.max(1));
         let Some(task) = self.hosts.get_mut(&host).and_then(|known| known.tasks.get_mut(&slot)) else {

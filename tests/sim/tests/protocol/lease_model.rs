@@ -1,7 +1,7 @@
-//! The lease protocol explored completely: the sound rules violate no property, and every weakened rule violates one.
+//! Exhaustive exploration of the lease protocol: the sound rules violate no property, and every weakened rule violates one.
 //!
-//! The long form (`muster_test_support::length`) has more of them, and `MUSTER_MODEL_LONG=1` adds the large configurations.
-//! `MUSTER_MODEL=text` keeps the cases whose name or rule has that text, and prints their counterexamples.
+//! The long form (`muster_test_support::length`) runs more cases, and `MUSTER_MODEL_LONG=1` adds the large configurations.
+//! `MUSTER_MODEL=text` selects the cases whose name or rule contains that text, and prints their counterexamples.
 
 #![allow(clippy::print_stdout, reason = "the numbers are printed")]
 #![allow(clippy::disallowed_methods, reason = "how long a case takes is time on the wall")]
@@ -16,7 +16,7 @@ use muster_model::{Case, Verdict, Weakened, cases, control_cases};
 use muster_sim::mutants::mutants;
 use muster_test_support::length;
 
-/// The chosen cases with what the checker found, in their order.
+/// Runs the cases in parallel, and returns each with its verdict, in the original order.
 fn judged(chosen: Vec<Case>) -> Vec<(Case, Verdict)> {
     let workers = thread::available_parallelism().map_or(2, std::num::NonZero::get);
     let next = AtomicUsize::new(0);
@@ -62,7 +62,7 @@ fn chosen(all: Vec<Case>) -> Vec<Case> {
     let wanted = std::env::var("MUSTER_MODEL").unwrap_or_default();
     let size = match std::env::var("MUSTER_MODEL_LONG") {
         Ok(value) if value == "1" => Size::Large,
-        // Who names a case wants to see it.
+        // A case that is selected by name also runs in the short form.
         _ if length::is_long() || !wanted.is_empty() => Size::Middle,
         _ => Size::Small,
     };
@@ -76,7 +76,8 @@ fn all_cases() -> Vec<Case> {
     cases().into_iter().chain(control_cases()).collect()
 }
 
-/// Checks the chosen cases of a group. Returns the results, unless `MUSTER_MODEL` chose them: those make no table.
+/// Checks the chosen cases of a group. Returns the results, or `None` if `MUSTER_MODEL` selected the cases, because such a
+/// selection is not compared with a table.
 fn check(group: Vec<Case>) -> Option<Vec<(Case, Verdict)>> {
     assert!(!chosen(all_cases()).is_empty(), "no case has that name or rule");
     let mut wrong = Vec::new();
@@ -90,7 +91,7 @@ fn check(group: Vec<Case>) -> Option<Vec<(Case, Verdict)>> {
                 case.name, case.weakened, case.expected
             ));
         }
-        // A model that stands still is safe, too.
+        // A model that makes no progress would be trivially safe.
         if case.expected == Expected::Safe && !verdict.unreached.is_empty() {
             wrong.push(format!("{} {:?} never reaches {:?}", case.name, case.weakened, verdict.unreached));
         }

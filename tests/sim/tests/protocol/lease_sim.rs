@@ -1,9 +1,9 @@
-//! The lease protocol in the core simulation: the sound rules survive every seed, and every mutant is caught.
+//! The lease protocol in the core simulation: the sound rules pass every seed, and every mutant is caught.
 //!
-//! `just replay 325 LeaseOnOneAck` tells one seed, of the sound protocol or of a mutant, line by line.
+//! `just replay 325 LeaseOnOneAck` prints the trace of one seed, for the sound protocol or a mutant.
 //!
-//! `MUSTER_SIM_SEEDS` sets how many seeds the sound protocol has to survive; without it they are few, or many where all is
-//! required (`muster_test_support::length`).
+//! `MUSTER_SIM_SEEDS` sets the number of seeds for the sound protocol. The default depends on whether the short or the long form
+//! is selected (`muster_test_support::length`).
 
 #![allow(clippy::print_stdout, reason = "the counts are printed")]
 
@@ -16,15 +16,15 @@ use muster_sim::protocol::Protocol;
 use muster_sim::{FIRST_TERMS_SEED, first_unsafe, mutants, run, sound, survey};
 use muster_test_support::length;
 
-/// How many seeds the sound protocol survives: enough that everything that can happen does, and with each change.
+/// The number of seeds in the short form: enough for every kind of event to occur, and few enough to run after each change.
 const FEW_SEEDS: u64 = 3_000;
 const SOUND_SEEDS: u64 = 20_000;
-/// Within how many seeds a mutant must be caught.
+/// A mutant must be caught within this many seeds.
 const MUTANT_SEEDS: u64 = 1000;
-/// How much of a failed run is shown.
+/// The number of trace lines shown for a failed run.
 const LAST_LINES: usize = 60;
 
-/// The last lines of a run that failed, so that a report can be understood as it stands.
+/// The last lines of a failed run's trace, which make the failure report self-contained.
 fn end_of_story(protocol: Protocol, seed: u64) -> String {
     let story = run(protocol, seed, true).story;
     let skipped = story.len().saturating_sub(LAST_LINES);
@@ -55,7 +55,7 @@ fn the_sound_protocol_survives_the_removal_of_the_leader() {
     }
 }
 
-/// Which seed catches each mutant, in their order.
+/// The first seed that catches each mutant, in the order of the mutants.
 fn caught(all: &[Protocol]) -> Vec<Option<(u64, Violation)>> {
     let next = AtomicUsize::new(0);
     let work = || {

@@ -1,5 +1,5 @@
-//! The tables of `docs/internals/proof.md` that are generated: a test that computes one compares it with the page, so that the
-//! page can't go stale. With `MUSTER_WRITE_DOCS=1` the page is written instead.
+//! The generated tables of `docs/internals/proof.md`. A test that computes one compares it with the page, so that the page cannot
+//! become stale. With `MUSTER_WRITE_DOCS=1`, the test updates the page instead.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 pub enum Section {
     /// Mutants that the simulation catches.
     Mutants,
-    /// Models of every day.
+    /// The small and medium models.
     Models,
     /// Large models.
     LargeModels,
@@ -41,10 +41,10 @@ pub fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     line(&owned) + &line(&rule) + &body
 }
 
-/// Compares a section of the page with what was computed, or writes it.
+/// Compares a section of the page with the computed text, or updates the section.
 ///
 /// # Errors
-/// What to do when the page says something else.
+/// If the page differs. The message names the remedy.
 pub fn settle(section: Section, text: &str) -> Result<(), String> {
     let (page, Range { start, end }) = read(section)?;
     if page[start..end] == *text {
@@ -57,10 +57,10 @@ pub fn settle(section: Section, text: &str) -> Result<(), String> {
     Err(outdated(section, text))
 }
 
-/// Looks for rows in a section of which only a part was computed.
+/// Checks that a section contains these rows, for a run that computed only part of the table.
 ///
 /// # Errors
-/// What to do when the page lacks one.
+/// If a row is missing. The message names the remedy.
 pub fn has_rows(section: Section, rows: &[Vec<String>]) -> Result<(), String> {
     let (page, part) = read(section)?;
     let missing: String =
@@ -72,7 +72,7 @@ fn path() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/internals/proof.md")
 }
 
-/// The page, and where the section is.
+/// The page's text, and the range of the section in it.
 fn read(section: Section) -> Result<(String, Range<usize>), String> {
     let page = std::fs::read_to_string(path()).map_err(|error| format!("{}: {error}", path().display()))?;
     let (begin, end) =

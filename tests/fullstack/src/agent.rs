@@ -1,4 +1,4 @@
-//! The agent of a simulated host: the product's own, on simulated ground.
+//! The agent of a simulated host: the production agent with simulated I/O.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -41,40 +41,36 @@ use crate::network::{Network, SimDial, SimUdp, node};
 use crate::planning::Thinking;
 use crate::process::Exit;
 
-/// How often the voter's half is told that it is awake; as the product's own thread does.
+/// The tick interval of the lease voter, as in the production thread.
 const TICK: Duration = Duration::from_millis(20);
-/// Between two tries to join.
+/// The pause between two join attempts.
 const JOIN_PAUSE: Duration = Duration::from_millis(200);
-/// How long one try may take.
+/// The timeout of one join attempt.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What an agent needs.
+/// The parameters of a simulated agent.
 #[derive(Clone)]
 pub struct Setting {
-    /// Its host.
     pub place: Place,
-    /// The network.
     pub network: Network,
-    /// Its disk.
     pub disk: Disk,
     /// The cluster's timing profile.
     pub profile: &'static str,
-    /// A snapshot is written every so many entries.
+    /// The number of entries between two snapshots.
     pub snapshot_every: u64,
-    /// How it joins when it has no identity yet.
+    /// Used to join the cluster if the agent has no identity yet.
     pub invitation: Option<Invitation>,
-    /// Ends it in order.
+    /// Requests a graceful shutdown.
     pub stop: CancellationToken,
-    /// How it thinks when it leads.
+    /// The planner that it uses as the leader.
     pub thinking: Thinking,
 }
 
-/// What an operator types behind `muster join`.
+/// The arguments of `muster join`.
 #[derive(Clone, Debug)]
 pub struct Invitation {
-    /// The token.
     pub token: String,
-    /// Agents that may let it in.
+    /// The addresses of the agents to join through.
     pub agents: Vec<String>,
 }
 
@@ -94,14 +90,14 @@ pub fn config(place: &Place, profile: &str) -> Config {
     toml::from_str(&text).expect("the text is well-formed")
 }
 
-/// `muster init`; returns the token for the others.
+/// Simulates `muster init`, and returns the join token.
 ///
 /// # Errors
-/// When the data directory can't be used.
+/// If the data directory cannot be used.
 pub fn init(place: &Place, profile: &str) -> Result<String, String> {
     init::prepare(&config(place, profile), "simulated").map_err(|e| e.to_string())?;
-    // Nothing is encrypted here, and keys would differ from run to run, as their randomness does not come by way of the
-    // simulated kernel: this cluster does without a CA, and its token has a pin of nothing.
+    // The simulation uses no TLS, and keys would differ between runs because their randomness bypasses the simulated kernel. The
+    // cluster therefore has no CA, and its token has a dummy pin.
     Store::new(&place.data_dir).forget_authority().map_err(|e| e.to_string())?;
     let token = Token::generate(Pin::of(b"simulated")).map_err(|e| e.to_string())?;
     let seed = Seed::read(&place.data_dir).map_err(|e| e.to_string())?;
@@ -114,10 +110,10 @@ pub fn init(place: &Place, profile: &str) -> Result<String, String> {
     Ok(token.text)
 }
 
-/// Runs until it is told to stop, or can't go on.
+/// Runs the agent until it is stopped or fails.
 ///
 /// # Errors
-/// Why it could not go on.
+/// The cause of the failure.
 pub async fn run(setting: Setting) -> Exit {
     let config = config(&setting.place, setting.profile);
     let mut directory = DataDirectory::open(&setting.place.data_dir).map_err(|e| e.to_string())?;
@@ -155,7 +151,7 @@ pub async fn run(setting: Setting) -> Exit {
     node::run_on(options, directory, node_io, setting.stop).await.map_err(|e| e.to_string())
 }
 
-/// The product does this on a thread of its own, with sockets of its own.
+/// In production, this runs on a dedicated thread with its own sockets.
 async fn answer_heartbeats(acks: LeaseVoter, fenced: mpsc::Sender<SessionId>, socket: SimUdp) {
     loop {
         let first = tokio::time::timeout(TICK, socket.receive()).await.ok();
@@ -202,7 +198,8 @@ async fn join(
                 Ok(Ok(reply)) => break 'joined reply.into_inner(),
                 Ok(Err(status)) => {
                     tracing::info!(agent, status = status.message(), "could not join yet");
-                    // A refusal is remembered with the words of the request; without one the try may yet be applied.
+                    // A rejection is remembered by the request's content, so change that. Without a rejection, the attempt may
+                    // still be applied.
                     if status.metadata().contains_key(EXIT_KEY) {
                         request.certificate_request = rounds.to_be_bytes().to_vec().into();
                         rounds += 1;
@@ -228,7 +225,7 @@ async fn join(
     directory.claim(identity).map_err(|e| e.to_string())
 }
 
-/// The way to the guard's process.
+/// Connects the agent to the simulated guard.
 #[derive(Debug)]
 struct Door {
     network: Network,
@@ -239,7 +236,7 @@ impl GuardDoor for Door {
     fn connect(&self) -> BoxFuture<'_, std::io::Result<Box<dyn GuardStream>>> {
         async {
             let connecting = self.network.connect(self.place.ip(), self.place.guard());
-            // On one host nobody waits for somebody who is not there.
+            // A local connection fails at once if no guard is listening.
             let stream = tokio::time::timeout(Duration::from_millis(100), connecting).await;
             let stream = stream.unwrap_or(Err(ErrorKind::ConnectionRefused.into()))?;
             Ok(Box::new(stream) as Box<dyn GuardStream>)

@@ -1,5 +1,5 @@
-//! The disk of a simulated host, under its Raft log: what was not synced when the power fails is gone, but for as much of
-//! it as the disk happened to write, the last record perhaps torn.
+//! The disk that holds a simulated host's Raft log. On power loss, only a random prefix of the unsynced writes survives, and its
+//! last record may be torn.
 
 mod image;
 
@@ -17,26 +17,26 @@ use tokio::sync::Notify;
 
 use self::image::{Image, Record};
 
-/// How a disk behaves.
+/// The latency and failure mode of a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Manners {
-    /// Shortest time of a sync.
+    /// The minimum duration of a sync.
     pub sync_min: Duration,
-    /// Longest time.
+    /// The maximum duration of a sync.
     pub sync_max: Duration,
     /// Every write fails.
     pub fails: bool,
 }
 
 impl Manners {
-    /// A fast and honest disk.
+    /// A fast, working disk.
     pub const GOOD: Self =
         Self { sync_min: Duration::from_millis(1), sync_max: Duration::from_millis(3), fails: false };
 
-    /// One that fails.
+    /// A disk that fails every write.
     pub const BROKEN: Self = Self { fails: true, ..Self::GOOD };
 
-    /// One that stalls.
+    /// A disk that stalls.
     pub const SLOW: Self =
         Self { sync_min: Duration::from_millis(100), sync_max: Duration::from_secs(5), fails: false };
 }
@@ -46,14 +46,14 @@ struct Platter {
     manners: Manners,
     lies: bool,
     forgets_votes: bool,
-    /// What survives a loss of power.
+    /// The content that survives a power loss.
     synced: Image,
-    /// What a reader sees.
+    /// The content that reads return.
     seen: Image,
-    /// What was written since the last sync, in order.
+    /// The records written since the last sync, in order.
     unsynced: VecDeque<Record>,
     torn_bytes: u64,
-    /// How many times it was opened: what an earlier process still waits for concerns nobody.
+    /// Counts how often the log was opened, so that the pending syncs of an earlier process are ignored.
     opened: u64,
 }
 
@@ -82,22 +82,21 @@ impl Disk {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How it behaves from now on.
     pub fn set_manners(&self, manners: Manners) {
         self.lock().manners = manners;
     }
 
-    /// A mutant: from now on it says that a write is synced before it is.
+    /// Enables a mutant: the disk reports writes as synced before they are.
     pub fn begin_to_lie(&self) {
         self.lock().lies = true;
     }
 
-    /// A mutant: from now on it forgets at each start which vote was given.
+    /// Enables a mutant: the disk loses the stored vote at each start.
     pub fn begin_to_forget(&self) {
         self.lock().forgets_votes = true;
     }
 
-    /// The power fails. Of what was not synced, a part of any length from the beginning has reached the disk.
+    /// Simulates a power loss. A random prefix of the unsynced writes has reached the disk.
     pub fn power_off(&self) {
         let mut platter = self.lock();
         let count = u64::try_from(platter.unsynced.len()).unwrap_or(u64::MAX);
@@ -111,7 +110,7 @@ impl Disk {
         platter.seen = platter.synced.clone();
     }
 
-    /// Opens the log, on the runtime of its process; as the real one it syncs what it finds.
+    /// Opens the log on the calling process's runtime. Like the real log, it syncs the existing content.
     #[must_use]
     pub fn open(&self) -> Arc<dyn EntryLog> {
         let mut platter = self.lock();
@@ -132,14 +131,14 @@ impl Disk {
     }
 }
 
-/// Whoever waits for a sync.
+/// The pending sync requests.
 struct Syncs {
     asked: Mutex<VecDeque<Completion>>,
     some: Notify,
     opened: u64,
 }
 
-/// The writer: one sync after the other, each for all that was written before it began.
+/// The writer task. It runs one sync at a time, each covering everything written before it began.
 async fn keep_syncing(disk: Disk, syncs: Arc<Syncs>) {
     loop {
         syncs.some.notified().await;
@@ -177,7 +176,7 @@ fn failure() -> io::Error {
     io::Error::other("simulated input/output error")
 }
 
-/// One opening of the log.
+/// An open log.
 struct SimLog {
     disk: Disk,
     torn_tail_bytes: u64,
@@ -225,7 +224,7 @@ impl EntryLog for SimLog {
         entries: &mut dyn Iterator<Item = (Position, Bytes)>,
         done: Completion,
     ) -> io::Result<()> {
-        // Outside of the lock: the iterator tells the gate.
+        // Collect outside the lock, because the iterator notifies the lease voter.
         let records: Vec<Record> = entries.map(|(at, content)| Record::Entry(at, content)).collect();
         self.write(records, Some(done))
     }

@@ -1,4 +1,4 @@
-//! What goes wrong in a run, and what ends it again.
+//! The injection and healing of faults.
 
 use std::collections::BTreeMap;
 
@@ -12,49 +12,48 @@ use crate::world::World;
 const MS: u64 = 1_000_000;
 const SECOND: u64 = 1_000 * MS;
 
-/// How rough a run is.
+/// The severity of a run's faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Temper {
-    /// Everything happens.
+    /// All kinds of faults.
     Rough,
-    /// Agents are killed, stopped and held up, one at a time: no service may notice.
+    /// Agents are killed, stopped and frozen, one at a time. No service may be affected.
     Gentle,
 }
 
-/// What can go wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
     /// An agent is killed and started again.
     AgentKilled,
-    /// An agent is stopped in order and started again.
+    /// An agent is stopped gracefully and started again.
     AgentStopped,
-    /// An agent gets no processor.
+    /// An agent gets no CPU time.
     AgentHeld,
-    /// A guard is killed; the next one starts.
+    /// A guard is killed, and a new one starts.
     GuardKilled,
-    /// A guard gets no processor.
+    /// A guard gets no CPU time.
     GuardHeld,
-    /// Agent and guard of a host get no processor.
+    /// The agent and the guard of a host get no CPU time.
     HostHeld,
-    /// A host loses its power.
+    /// A host loses power.
     PowerLost,
     /// A host is cut off from all others.
     CutOff,
-    /// A host hears others, but they don't hear it, or the other way round.
+    /// A one-way partition between a host and the others.
     OneWay,
-    /// Two hosts don't reach each other.
+    /// Two hosts cannot reach each other.
     PairCut,
     /// The hosts are split into two groups.
     Split,
-    /// The same, in the middle of a change of voters.
+    /// The hosts are split during a voter change.
     SplitAtChange,
-    /// Loss, delay and doubles.
+    /// Packet loss, delay and duplication.
     BadWeather,
     /// A disk stalls.
     SlowDisk,
-    /// A disk fails; later it is well again.
+    /// A disk fails and later recovers.
     BrokenDisk,
-    /// A task fails by itself.
+    /// A task fails on its own.
     TaskFails,
 }
 
@@ -77,7 +76,7 @@ const ROUGH: [Fault; 15] = [
 ];
 const GENTLE: [Fault; 3] = [Fault::AgentKilled, Fault::AgentStopped, Fault::AgentHeld];
 
-/// What ends a fault.
+/// The action that ends a fault.
 #[derive(Clone, Debug)]
 enum Remedy {
     PowerOn(usize),
@@ -93,16 +92,16 @@ pub struct Faults {
     next_ns: u64,
     remedies: BTreeMap<(u64, u64), Remedy>,
     made: u64,
-    /// How often the voters had been changed when it was last looked at.
+    /// The number of voter changes at the last check.
     voters_changed: u64,
-    /// A split in the middle of a change of voters.
+    /// The time of a pending split during a voter change.
     split_at_ns: Option<u64>,
-    /// How many of each kind there were.
+    /// The number of faults of each kind.
     pub counts: BTreeMap<Fault, u64>,
 }
 
 impl Faults {
-    /// None yet; the first one comes after `from_ns`.
+    /// The first fault is injected after `from_ns`.
     #[must_use]
     pub fn new(seed: u64, temper: Temper, from_ns: u64) -> Self {
         Self {
@@ -117,7 +116,7 @@ impl Faults {
         }
     }
 
-    /// What is due now.
+    /// Heals and injects the faults that are due.
     pub fn step(&mut self, world: &mut World) {
         let now_ns = world.now_ns();
         while let Some(entry) = self.remedies.first_entry().filter(|entry| entry.key().0 <= now_ns) {
@@ -138,13 +137,13 @@ impl Faults {
         }
         let pause_ms = match self.temper {
             Temper::Rough => self.rng.between(100, 2_000),
-            // The one before must be over, and the agent back in its office.
+            // The previous fault must be over, and its agent back in service.
             Temper::Gentle => self.rng.between(5_000, 7_000),
         };
         self.next_ns = now_ns + pause_ms * MS;
     }
 
-    /// A leader begins to change the voters: some milliseconds later the hosts are split, for longer than a lease.
+    /// A few milliseconds after a leader starts a voter change, splits the hosts for longer than a lease.
     fn strike_at_changes(&mut self, world: &World) {
         let changed = trace::voters_changed();
         if changed > self.voters_changed && self.temper == Temper::Rough {
@@ -158,7 +157,7 @@ impl Faults {
         }
     }
 
-    /// No more faults: everything is set right at once.
+    /// Heals all faults at once.
     pub fn heal(&mut self, world: &mut World) {
         trace::line("everything is healed");
         for remedy in std::mem::take(&mut self.remedies).into_values() {

@@ -1,5 +1,5 @@
-//! The guard of a simulated host: the pure host half of the lease behind the protocol that agents speak. What the real
-//! one asks of Linux (shims, namespaces, timers) the host's simulated kernel does ([`crate::tasks`]).
+//! The guard of a simulated host: the pure host side of the lease behind the guard protocol. The simulated kernel
+//! ([`crate::tasks`]) replaces the Linux facilities that the real guard uses: shims, namespaces and timers.
 
 mod clients;
 mod orders;
@@ -25,21 +25,19 @@ use crate::network::{Network, SimUdp};
 use crate::process::Exit;
 use crate::tasks::{Note, Tasks};
 
-/// What clients say and the guard has not taken yet.
+/// The capacity of the queue of client messages.
 const HEARD_MAX: usize = 64;
-/// The longest time between two looks at everything.
+/// The maximum interval between two iterations of the main loop.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// What a guard needs.
+/// The parameters of a simulated guard.
 #[derive(Clone)]
 pub struct Setting {
-    /// Its host.
     pub place: Place,
-    /// The network.
     pub network: Network,
     /// The host's kernel.
     pub tasks: Tasks,
-    /// What is wrong with it, in a run that is to be caught.
+    /// The deliberate defect of this run, if any.
     pub mutant: Option<Mutant>,
 }
 
@@ -50,21 +48,21 @@ struct Guard {
     clients: BTreeMap<u64, Client>,
     prepared: Option<SessionKey>,
     session: Option<Session>,
-    /// Everything that runs or was not forgotten yet, by the kernel's number.
+    /// The tasks that are running or not yet forgotten, by their number in the kernel.
     reports: BTreeMap<u64, TaskReport>,
     revoked: BTreeMap<SlotId, Generation>,
     revoking: Vec<(SlotId, Asked)>,
     stopping: Option<Asked>,
-    /// The predecessor's end, told until a voter has heard it.
+    /// The predecessor's `Fenced`, which is resent until a voter has received it.
     predecessor: Option<Note>,
 }
 
-/// Runs until it is told to stop.
+/// Runs the guard until it is stopped.
 ///
 /// # Errors
-/// When it can't listen.
+/// If it cannot listen.
 pub async fn run(setting: Setting) -> Exit {
-    // A new guard does nothing before everything of its predecessor is gone.
+    // A new guard waits until all tasks of its predecessor are gone.
     while !setting.tasks.running().is_empty() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
@@ -110,14 +108,14 @@ pub async fn run(setting: Setting) -> Exit {
 }
 
 impl Guard {
-    /// Everything that may be due.
+    /// Performs all periodic work that is due.
     fn tend(&mut self) {
         let now = clock::host_now();
         let agent_present = self.clients.values().any(Client::is_agent);
         let tasks = self.setting.tasks.clone();
         if let Some(session) = &mut self.session {
             if tasks.timer_fired() {
-                // It came up to 1 % before the guard's own moment: killing has begun with it (R4).
+                // The timer fired up to 1 % before the guard's own kill time, so the killing has already begun (R4).
                 session.lease.end(now);
             }
             if session.send_due(now, agent_present, &self.socket) {
@@ -175,7 +173,7 @@ impl Guard {
         }
     }
 
-    /// What the kernel says has ended.
+    /// Reports the tasks that have exited.
     fn take_ended(&mut self) {
         for ended in self.setting.tasks.ended() {
             let Some(report) = self.reports.get_mut(&ended.number) else { continue };
@@ -212,7 +210,7 @@ impl Guard {
         self.setting.tasks.set_note((!over).then(|| session.note()));
     }
 
-    /// The controller asked for a release: while no agent is there to do it, the guard stops what is exclusive.
+    /// Handles a release request from the controller: if no agent is connected, the guard stops the exclusive tasks itself.
     fn tend_release(&mut self) {
         let now = clock::host_now();
         let agent_present = self.clients.values().any(Client::is_agent);
@@ -275,7 +273,7 @@ impl Guard {
     }
 }
 
-/// The world's time, as the simulated kernel counts it.
+/// The simulation's true time, from the simulated kernel.
 fn world_ns() -> u64 {
     crate::kernel::world_ns()
 }

@@ -1,4 +1,4 @@
-//! What must hold in every run. Each promise has a file of its own; this one collects what they are told and find.
+//! The invariants of every run. Each has its own module; this one passes events to them and collects their violations.
 
 mod calm;
 mod exclusive;
@@ -14,14 +14,13 @@ use muster_guard::protocol::ExitHow;
 use crate::tasks::Running;
 use crate::trace;
 
-/// A promise that was broken.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Which promise: its number in the project's list of invariants, and its name.
+    /// The invariant's number in the project's list of invariants, and its name.
     pub promise: &'static str,
-    /// When, in nanoseconds of the world.
+    /// The simulation time, in nanoseconds.
     pub at_ns: u64,
-    /// What was seen.
+    /// A description of the violation.
     pub what: String,
 }
 
@@ -35,7 +34,7 @@ struct Seen {
     starts: u64,
 }
 
-/// Judges a run; cheap to clone.
+/// Checks the invariants of a run; cheap to clone.
 #[derive(Clone, Default)]
 pub struct Checker(Arc<Mutex<Seen>>);
 
@@ -44,7 +43,7 @@ impl Checker {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A task begins to run.
+    /// Records the start of a task.
     pub fn started(&self, at_ns: u64, host: &str, task: &Running) {
         trace::line(&format!("{host}: {} generation {} runs", task.slot, task.generation));
         let mut seen = self.lock();
@@ -55,7 +54,7 @@ impl Checker {
         }
     }
 
-    /// A task is dead.
+    /// Records the exit of a task.
     pub fn ended(&self, at_ns: u64, host: &str, task: &Running, how: ExitHow) {
         trace::line(&format!("{host}: {} generation {} ended: {how:?}", task.slot, task.generation));
         let mut seen = self.lock();
@@ -65,12 +64,12 @@ impl Checker {
         }
     }
 
-    /// From now on, or no longer, nothing happens to any host that would be a reason to stop a service.
+    /// Sets whether the hosts are free of faults that would justify stopping a service.
     pub fn expect_calm(&self, calm: bool) {
         self.lock().calm.expect(calm);
     }
 
-    /// A replica has this state.
+    /// Checks the state of a replica.
     pub fn replica(&self, at_ns: u64, host: &str, state: &State, sum: u64) {
         let mut seen = self.lock();
         if let Some(what) = seen.replicas.seen(host, state, sum) {
@@ -78,18 +77,17 @@ impl Checker {
         }
     }
 
-    /// An exclusive task runs although its deadline has passed.
+    /// Reports an exclusive task that is running after its deadline.
     pub fn outlived(&self, at_ns: u64, host: &str, task: &Running) {
         let what = format!("{} runs on {host} beyond the deadline of session {}", task.slot, task.session);
         self.lock().report("2 dead by the deadline", at_ns, what);
     }
 
-    /// Something else was found.
+    /// Reports a violation that was detected elsewhere.
     pub fn report(&self, promise: &'static str, at_ns: u64, what: String) {
         self.lock().report(promise, at_ns, what);
     }
 
-    /// What was found.
     #[must_use]
     pub fn violations(&self) -> Vec<Violation> {
         self.lock().violations.clone()
@@ -106,7 +104,7 @@ impl Seen {
     fn report(&mut self, promise: &'static str, at_ns: u64, what: String) {
         let violation = Violation { promise, at_ns, what };
         trace::line(&format!("VIOLATION of {promise}: {}", violation.what));
-        // One that lasts is one.
+        // Report a persistent violation only once.
         if !self.violations.iter().any(|known| known.promise == promise && known.what == violation.what) {
             self.violations.push(violation);
         }

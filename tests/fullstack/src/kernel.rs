@@ -1,11 +1,10 @@
-//! The kernel under the simulated hosts: it gives all processes their randomness and their clocks.
+//! The simulated kernel, which provides randomness and clocks to all processes.
 //!
-//! The hash tables of the standard library, the fairness of `select!`, the election timeouts of openraft and Muster's own
-//! ids all begin with `getrandom`, and every clock with `clock_gettime`. This file defines both for the whole program,
-//! in front of the C library: so one seed decides everything, and nothing in the product has to know of it. Until
-//! [`begin`] is called they ask the real kernel.
+//! The standard library's hash tables, the fairness of `select!`, openraft's election timeouts and Muster's ids all depend on
+//! `getrandom`, and every clock on `clock_gettime`. This file overrides both C library functions for the whole program, so one
+//! seed determines everything without any support from the production code. Until [`begin`] is called, they call the real kernel.
 //!
-//! One run needs one operating-system process: some crates count in global variables.
+//! Each run needs its own operating-system process, because some crates keep counters in global variables.
 
 #![allow(
     unsafe_code,
@@ -14,7 +13,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// What the clocks of a host show, in nanoseconds.
+/// The readings of a host's clocks, in nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Clocks {
     /// `CLOCK_MONOTONIC`.
@@ -35,25 +34,25 @@ static RAW: AtomicU64 = AtomicU64::new(0);
 static WALL: AtomicU64 = AtomicU64::new(0);
 static WORLD: AtomicU64 = AtomicU64::new(0);
 
-/// The world's own time, which no process of a host can see.
+/// Sets the simulation's true time, which the hosts' processes cannot see.
 pub fn set_world_ns(now_ns: u64) {
     WORLD.store(now_ns, Ordering::Relaxed);
 }
 
-/// The world's own time, for what stands for a part of a host's kernel.
+/// The simulation's true time, for code that simulates part of a host's kernel.
 #[must_use]
 pub fn world_ns() -> u64 {
     WORLD.load(Ordering::Relaxed)
 }
 
-/// From now on this process lives in a simulation with that seed.
+/// Switches this process to simulated clocks, and to randomness from `seed`.
 pub fn begin(seed: u64, clocks: Clocks) {
     ENTROPY.store(seed, Ordering::Relaxed);
     set_clocks(clocks);
     SIMULATED.store(true, Ordering::Relaxed);
 }
 
-/// Whose clocks are read from now on.
+/// Sets the values that the clocks return from now on.
 pub fn set_clocks(clocks: Clocks) {
     MONOTONIC.store(clocks.monotonic_ns, Ordering::Relaxed);
     BOOTTIME.store(clocks.boottime_ns, Ordering::Relaxed);
@@ -68,10 +67,10 @@ fn next_number() -> u64 {
     z ^ (z >> 31)
 }
 
-/// In front of the C library's.
+/// Overrides the C library's function.
 ///
 /// # Safety
-/// As the C library's: `buffer` has room for `length` bytes.
+/// As for the C library's function: `buffer` must be valid for `length` bytes.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, flags: u32) -> isize {
     if !SIMULATED.load(Ordering::Relaxed) {
@@ -79,9 +78,9 @@ pub unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, flags: u32) -
         let outcome = unsafe { libc::syscall(libc::SYS_getrandom, buffer, length, flags) };
         return isize::try_from(outcome).unwrap_or(-1);
     }
-    // A question for no bytes asks whether there is such a call; it must not cost a number.
+    // A zero-length call only probes whether the function is available, and must not consume a random number.
     if length > 0 {
-        // SAFETY: the caller says that there is room.
+        // SAFETY: the caller guarantees that `buffer` is valid for `length` bytes.
         let bytes = unsafe { std::slice::from_raw_parts_mut(buffer, length) };
         for chunk in bytes.chunks_mut(8) {
             chunk.copy_from_slice(&next_number().to_le_bytes()[..chunk.len()]);
@@ -90,10 +89,10 @@ pub unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, flags: u32) -
     isize::try_from(length).unwrap_or(-1)
 }
 
-/// In front of the C library's.
+/// Overrides the C library's function.
 ///
 /// # Safety
-/// As the C library's: `time` points to a `timespec`.
+/// As for the C library's function: `time` must point to a `timespec`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> libc::c_int {
     let source = match clock {
@@ -114,7 +113,7 @@ pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::
         tv_sec: libc::time_t::try_from(ns / 1_000_000_000).unwrap_or(libc::time_t::MAX),
         tv_nsec: libc::c_long::try_from(ns % 1_000_000_000).unwrap_or(0),
     };
-    // SAFETY: the caller says that it points to a timespec.
+    // SAFETY: the caller guarantees that `time` points to a `timespec`.
     unsafe { time.write(now) };
     0
 }

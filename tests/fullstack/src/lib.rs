@@ -1,5 +1,5 @@
-//! The whole of Muster, many hosts in one process: the agent as it is, with openraft, tonic, controller, API and the
-//! voter's half of the leases, on simulated network, disks and clocks. One seed is one run, to the last message.
+//! The full-stack simulation: many hosts in one process. It runs the unmodified agent, with openraft, tonic, the controller, the
+//! API and the lease voter, on a simulated network, disks and clocks. A seed determines every message of a run.
 //!
 //! ```text
 //!   World ── step ──▶ Network   what is due arrives

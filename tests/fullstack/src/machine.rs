@@ -12,25 +12,25 @@ use crate::planning::Thinking;
 use crate::process::Process;
 use crate::tasks::Tasks;
 
-/// When the simulated world begins, in milliseconds since 1970.
+/// The start of the simulation, in milliseconds since 1970.
 const EPOCH_MS: u64 = 1_700_000_000_000;
 /// The port of agents.
 const AGENT_PORT: u16 = 7420;
-/// Where a host's guard takes connections of its agent.
+/// The port on which a guard accepts connections from its agent.
 const GUARD_PORT: u16 = 1;
-/// Where a guard sends its heartbeats from.
+/// The source port of a guard's heartbeats.
 const HEARTBEAT_PORT: u16 = 2;
 
-/// How a host's clocks differ from the world's.
+/// The deviation of a host's clocks from true time.
 #[derive(Clone, Copy, Debug)]
 pub struct Skew {
     /// Parts per million that `CLOCK_BOOTTIME` and `CLOCK_MONOTONIC` gain.
     pub boottime_ppm: i64,
     /// Parts per million that `CLOCK_MONOTONIC_RAW` gains.
     pub raw_ppm: i64,
-    /// How much the host had run when the world began.
+    /// The host's uptime at the start of the simulation.
     pub up_ns: u64,
-    /// How wrong the wall clock is.
+    /// The offset of the wall clock.
     pub wall_ms: u64,
 }
 
@@ -47,7 +47,7 @@ impl Skew {
         }
     }
 
-    /// What the host's clocks show.
+    /// Reads the host's clocks.
     #[must_use]
     pub fn read(&self, world_ns: u64) -> Clocks {
         let gained = |ppm: i64| {
@@ -64,76 +64,66 @@ impl Skew {
     }
 }
 
-/// Which of a host's processes.
+/// One of a host's processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// The agent.
     Agent,
-    /// The guard.
     Guard,
 }
 
-/// What does not change about a host.
+/// The fixed properties of a host.
 #[derive(Clone, Debug)]
 pub struct Place {
-    /// Its number, from 1; it need not be its node id.
+    /// The host's number, from 1. It may differ from the node id.
     pub number: u8,
-    /// Its name.
     pub name: String,
-    /// How its guard's lines in the trace begin.
+    /// The prefix of its guard's lines in the trace.
     pub guard_name: String,
-    /// Its data directory.
     pub data_dir: PathBuf,
-    /// How its clocks go.
     pub skew: Skew,
 }
 
 impl Place {
-    /// Its address.
     #[must_use]
     pub fn ip(&self) -> IpAddr {
         IpAddr::V4(Ipv4Addr::new(10, 0, 0, self.number))
     }
 
-    /// Where its agent listens.
+    /// The agent's listen address.
     #[must_use]
     pub fn agent(&self) -> SocketAddr {
         SocketAddr::new(self.ip(), AGENT_PORT)
     }
 
-    /// Where its guard listens.
+    /// The guard's listen address.
     #[must_use]
     pub fn guard(&self) -> SocketAddr {
         SocketAddr::new(self.ip(), GUARD_PORT)
     }
 
-    /// Where its guard sends from.
+    /// The source address of the guard's heartbeats.
     #[must_use]
     pub fn heartbeats(&self) -> SocketAddr {
         SocketAddr::new(self.ip(), HEARTBEAT_PORT)
     }
 }
 
-/// A host.
+/// A simulated host.
 pub struct Machine {
-    /// What does not change.
     pub place: Place,
-    /// Under the Raft log.
+    /// The disk that holds the Raft log.
     pub disk: Disk,
-    /// Its kernel, as far as its guard uses it.
+    /// The parts of the kernel that the guard uses.
     pub tasks: Tasks,
-    /// The agent.
     pub agent: Option<Process>,
-    /// Ends the agent in order.
+    /// Requests a graceful shutdown of the agent.
     pub stop: CancellationToken,
-    /// When the service manager starts the agent, which does not run.
+    /// The time at which the service manager restarts the stopped agent.
     pub agent_due_ns: Option<u64>,
-    /// The guard.
     pub guard: Option<Process>,
-    /// When the service manager starts the guard, which does not run.
+    /// The time at which the service manager restarts the stopped guard.
     pub guard_due_ns: Option<u64>,
-    /// Whether it has power.
     pub powered: bool,
-    /// How its agent thinks when it leads.
+    /// The planner that its agent uses as the leader.
     pub thinking: Thinking,
 }

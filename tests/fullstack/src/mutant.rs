@@ -1,26 +1,26 @@
-//! Runs that must be caught: each breaks one thing that a promise rests on.
+//! Mutants, which the simulation must catch. Each breaks one assumption of an invariant.
 
-/// What is broken.
+/// A deliberate defect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
-    /// The disk says that a write is synced before it is.
+    /// The disk reports writes as synced before they are.
     UnsyncedLog,
-    /// The disk forgets at each start which vote was given.
+    /// The disk loses the stored vote at each start.
     ForgottenVote,
-    /// All hosts but the first have clocks that gain 30 %: far outside of what LEASES.md allows.
+    /// The clocks of all hosts except the first run 30 % fast, far beyond the limit in LEASES.md.
     FastClocks,
-    /// A read is answered from the state that the asked node happens to have.
+    /// Reads are served from the local state of the contacted node.
     LocalReads,
-    /// The guard lets its tasks live when the lease ends (R4).
+    /// The guard does not kill its tasks when the lease expires (R4).
     SparedTasks,
-    /// The guard starts exclusive tasks without a valid lease, of whatever session (R10).
+    /// The guard starts exclusive tasks of any session without a valid lease (R10).
     LeaselessStart,
-    /// Plans are made where the agent does everything else: a slow one holds up the close round.
+    /// Plans are computed on the agent's main thread, so a slow plan delays the close round.
     ThoughtInPlace,
 }
 
 impl Mutant {
-    /// All of them with their names.
+    /// All mutants with their names.
     pub const ALL: [(&'static str, Self); 7] = [
         ("unsynced-log", Self::UnsyncedLog),
         ("forgotten-vote", Self::ForgottenVote),
@@ -35,7 +35,6 @@ impl Mutant {
     pub const SAMPLE: [&'static str; 5] =
         ["fast-clocks", "local-reads", "spared-tasks", "thought-in-place", "unsynced-log"];
 
-    /// The one with that name.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.iter().find(|(known, _)| *known == name).map(|(_, mutant)| *mutant)

@@ -1,8 +1,7 @@
-//! The network between the simulated hosts: TCP that resends and keeps the order, UDP that does neither.
+//! The network between the simulated hosts: TCP, which retransmits and preserves order, and UDP, which does neither.
 //!
-//! What is sent in one step of the world arrives in a later one. Every direction between two hosts can be cut by itself,
-//! lose datagrams, double them and delay them. A host without power answers nothing; one that has it again refuses what
-//! it does not know.
+//! Data sent in one simulation step arrives in a later one. Each direction between two hosts can be cut separately, and can lose,
+//! duplicate and delay datagrams. A host without power does not respond; after it boots, it resets unknown connections.
 
 mod fabric;
 mod tcp;
@@ -20,16 +19,16 @@ pub use self::udp::SimUdp;
 
 const MS: u64 = 1_000_000;
 
-/// How the way between two hosts is.
+/// The quality of the links between hosts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Weather {
-    /// Of a hundred datagrams so many are lost; of TCP's segments so many come a resend later.
+    /// The percentage of datagrams that are lost, and of TCP segments that are delayed by one retransmission.
     pub loss_percent: u64,
-    /// Of a hundred datagrams so many come twice.
+    /// The percentage of datagrams that are duplicated.
     pub twice_percent: u64,
-    /// Shortest time on the way.
+    /// The minimum latency.
     pub latency_ns: u64,
-    /// The longest time on top of it.
+    /// The maximum additional latency.
     pub jitter_ns: u64,
 }
 
@@ -49,7 +48,7 @@ impl std::fmt::Debug for Network {
 }
 
 impl Network {
-    /// A network in fair weather.
+    /// A network without faults.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(Arc::new(Mutex::new(Fabric::new(Rng::new(seed)))))
@@ -59,38 +58,37 @@ impl Network {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Time has come to `now_ns`: everything that is due arrives.
+    /// Advances the time to `now_ns`, and delivers everything that is due.
     pub fn advance(&self, now_ns: u64) {
         self.lock().advance(now_ns);
     }
 
-    /// Nothing gets from one host to the other any more.
+    /// Blocks all traffic from one host to the other.
     pub fn cut(&self, from: IpAddr, to: IpAddr) {
         self.lock().cuts.insert((from, to));
     }
 
-    /// It does again.
+    /// Unblocks the traffic from one host to the other.
     pub fn mend(&self, from: IpAddr, to: IpAddr) {
         self.lock().cuts.remove(&(from, to));
     }
 
-    /// The same weather for all.
+    /// Sets the quality of all links.
     pub fn set_weather(&self, weather: Weather) {
         self.lock().weather = weather;
     }
 
-    /// A host loses its power: nothing that it had under way leaves it any more, and its connections are gone without a
-    /// word.
+    /// A host loses power: its pending data is never sent, and its connections vanish without notifying the peers.
     pub fn power_off(&self, host: IpAddr) {
         self.lock().power_off(host);
     }
 
-    /// It has power again, and knows nothing of its former connections.
+    /// Restores a host's power. It has no record of its previous connections.
     pub fn power_on(&self, host: IpAddr) {
         self.lock().without_power.remove(&host);
     }
 
-    /// A sum over everything that was ever delivered, in order: equal runs have equal sums.
+    /// A digest of all deliveries in order. Identical runs have the same digest.
     #[must_use]
     pub fn digest(&self) -> u64 {
         self.lock().digest
@@ -105,20 +103,20 @@ impl Network {
     /// Listens for connections.
     ///
     /// # Errors
-    /// When the address is in use.
+    /// If the address is in use.
     pub fn listen(&self, address: SocketAddr) -> std::io::Result<Incoming> {
         Incoming::open(self.clone(), address)
     }
 
-    /// Connects.
+    /// Opens a connection. Waits while the host is unreachable.
     ///
     /// # Errors
-    /// When nobody listens there; while the host can't be reached it waits.
+    /// If there is no listener at the address.
     pub async fn connect(&self, from: IpAddr, to: SocketAddr) -> std::io::Result<SimStream> {
         self.connect_as(from, to, Principal::Stranger).await
     }
 
-    /// Connects as somebody.
+    /// Opens a connection that is authenticated as `who`.
     ///
     /// # Errors
     /// As [`Self::connect`].
@@ -131,10 +129,10 @@ impl Network {
         tcp::connect(self.clone(), from, to, who).await
     }
 
-    /// A socket for datagrams.
+    /// Binds a UDP socket.
     ///
     /// # Errors
-    /// When the address is in use.
+    /// If the address is in use.
     pub fn datagrams(&self, address: SocketAddr) -> std::io::Result<SimUdp> {
         SimUdp::open(self.clone(), address)
     }

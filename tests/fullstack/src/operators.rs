@@ -1,5 +1,5 @@
-//! Operators at another host: they declare services, write and read annotations, and move things about, over the API;
-//! and an auditor who looks at every replica.
+//! Simulated operators on a separate host. They use the API to apply services, write and read annotations, and move instances. An
+//! auditor checks every replica.
 
 mod auditor;
 mod clients;
@@ -30,9 +30,9 @@ use crate::mutant::Mutant;
 use crate::network::{Network, SimDial, node};
 use crate::process::Exit;
 
-/// How long one call may take.
+/// The timeout of one call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(4);
-/// The services: as many as hosts, so that something runs everywhere.
+/// The service specs: enough services for every host to run one.
 const SERVICES: &str = r#"
 [[service]]
 name = "alone-0"
@@ -66,20 +66,20 @@ name = "main"
 exec = { command = ["/bin/serve"] }
 "#;
 
-/// What the world tells the operators, and they the world.
+/// The flags that coordinate the simulation and the operators.
 #[derive(Clone, Default)]
 pub struct Agreement {
-    /// No more faults: what was drained is taken back, nothing is moved.
+    /// The faults are over: drains are undone, and no more instances are moved.
     pub peace: Arc<AtomicBool>,
-    /// Nothing more is done but to look.
+    /// The operators stop writing, and only read.
     pub end: Arc<AtomicBool>,
-    /// Everything was found placed and running, since peace.
+    /// All instances were seen placed and running after `peace` was set.
     pub placed: Arc<AtomicBool>,
-    /// The last reads were made.
+    /// The final reads are complete.
     pub read_out: Arc<AtomicBool>,
-    /// All replicas were found equal, since the end.
+    /// All replicas were seen equal after `end` was set.
     pub equal: Arc<AtomicBool>,
-    /// The services were declared.
+    /// The service specs were applied.
     pub declared: Arc<AtomicBool>,
 }
 
@@ -93,28 +93,24 @@ impl Agreement {
     }
 }
 
-/// What operators need.
+/// The parameters of the simulated operators.
 #[derive(Clone)]
 pub struct Setting {
-    /// The network.
     pub network: Network,
-    /// The agents.
+    /// The agents' addresses.
     pub agents: Vec<String>,
     /// The hosts' names, in the same order.
     pub names: Vec<String>,
-    /// The cluster, as agents name it to each other.
+    /// The cluster id, as agents send it to each other.
     pub cluster: Vec<u8>,
-    /// Where the seed of their chance comes from.
+    /// The seed of the operators' random choices.
     pub seed: u64,
-    /// What they did.
     pub history: History,
-    /// Who judges what they saw.
     pub checker: Checker,
-    /// Whether they move things about.
+    /// Whether the operators drain nodes and move instances.
     pub moves: bool,
-    /// What is broken.
+    /// The deliberate defect of this run, if any.
     pub mutant: Option<Mutant>,
-    /// With the world.
     pub agreement: Agreement,
 }
 
@@ -124,10 +120,10 @@ pub fn address() -> IpAddr {
     IpAddr::V4(Ipv4Addr::new(10, 0, 0, 200))
 }
 
-/// Works until the run is over.
+/// Runs the operators until the run is over.
 ///
 /// # Errors
-/// Never; the process is ended by the world.
+/// Never; the simulation terminates the process.
 pub async fn run(setting: Setting) -> Exit {
     let mut rng = Rng::new(setting.seed);
     let channels = Agents::new(&setting, Principal::Local { uid: 0 });
@@ -140,7 +136,7 @@ pub async fn run(setting: Setting) -> Exit {
     if setting.moves {
         tokio::spawn(mover::run(setting.clone(), channels.clone(), Rng::new(rng.number())));
     }
-    // To see the whole state of each agent it follows them, as a node does.
+    // The auditor follows each agent as a node would, in order to see its whole state.
     let auditor = Agents::new(&setting, node(1));
     auditor::run(setting, auditor, rng).await;
     Ok(())
@@ -164,7 +160,7 @@ impl Agents {
         self.0[index].clone()
     }
 
-    /// A client of any agent.
+    /// A client for a random agent.
     fn any(&self, rng: &mut Rng) -> ClusterClient<Channel> {
         let count = u64::try_from(self.0.len()).unwrap_or(1);
         self.client(usize::try_from(rng.below(count)).unwrap_or(0))
@@ -185,7 +181,7 @@ fn now_ns() -> u64 {
     kernel::world_ns()
 }
 
-/// Waits for an answer, at most as long as a call may take.
+/// Waits for a response until the call times out.
 async fn within<T>(call: impl Future<Output = Result<T, tonic::Status>>) -> Result<T, tonic::Status> {
     let limit = CALL_TIMEOUT + Duration::from_millis(200);
     tokio::time::timeout(limit, call)
@@ -193,13 +189,12 @@ async fn within<T>(call: impl Future<Output = Result<T, tonic::Status>>) -> Resu
         .unwrap_or_else(|_| Err(tonic::Status::deadline_exceeded("no answer")))
 }
 
-/// The declarations.
 fn specs() -> Vec<ServiceSpec> {
     let file: ServiceFile = toml::from_str(SERVICES).expect("the file is well-formed");
     file.try_into().expect("the services are valid")
 }
 
-/// Tries until somebody can answer; a refusal is none of the troubles of a young cluster.
+/// Retries until an agent can serve the request. A final rejection is a violation, because start-up cannot explain it.
 async fn declare(setting: &Setting, agents: &Agents, rng: &mut Rng) {
     let services: Vec<_> = specs().iter().map(muster_wire::spec_to_proto).collect();
     loop {

@@ -1,4 +1,4 @@
-//! How long leaders think about a plan, as if their clusters were large.
+//! Simulates the planning time of leaders in large clusters.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -14,17 +14,17 @@ use muster_core::time::Timestamp;
 use crate::kernel;
 use crate::mutant::Mutant;
 
-/// A number of nanoseconds that the world and its hosts share.
+/// A number of nanoseconds that the simulation shares with its hosts.
 pub type Shared = Arc<AtomicU64>;
 
-/// The thinking of one host.
+/// The planner of one host.
 #[derive(Clone)]
 pub struct Thinking {
     /// How long a plan takes.
     pub takes_ns: Shared,
-    /// Until when, on the world's clock, the agent's own thread is kept busy.
+    /// The true time until which the agent's main thread is blocked.
     pub busy_until_ns: Shared,
-    /// What is broken.
+    /// The deliberate defect of this run, if any.
     pub mutant: Option<Mutant>,
 }
 

@@ -1,4 +1,4 @@
-//! A process of a simulated host: a runtime of its own, whose time passes only when the world lets it.
+//! A process of a simulated host: a separate runtime whose time only the simulation advances.
 
 use std::future::Future;
 use std::time::Duration;
@@ -7,26 +7,26 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-/// Why a process ended by itself; nothing: it had come to its end in order.
+/// The result of a process that exited on its own. `Ok` means a clean exit.
 pub type Exit = Result<(), String>;
 
-/// A process that runs.
+/// A running process.
 pub struct Process {
     runtime: Runtime,
     main: JoinHandle<Exit>,
-    /// The runtime's time when it began.
+    /// The runtime's time at the start.
     began: Instant,
-    /// The host's monotonic clock then, in nanoseconds.
+    /// The host's monotonic clock at the start, in nanoseconds.
     began_ns: u64,
-    /// Until when, on the world's clock, it gets no processor.
+    /// The true time until which the process gets no CPU time.
     stopped_until_ns: Option<u64>,
 }
 
 impl Process {
-    /// Begins with this future.
+    /// Starts a process with `main` as its main task.
     ///
     /// # Panics
-    /// When the system has no room for another runtime.
+    /// If the runtime cannot be created.
     #[must_use]
     pub fn start(now_ns: u64, main: impl Future<Output = Exit> + Send + 'static) -> Self {
         let runtime = Builder::new_current_thread()
@@ -39,12 +39,12 @@ impl Process {
         Self { runtime, main, began, began_ns: now_ns, stopped_until_ns: None }
     }
 
-    /// Gives it no processor for a while.
+    /// Freezes the process until `until_ns`.
     pub fn stop_until(&mut self, until_ns: u64) {
         self.stopped_until_ns = Some(self.stopped_until_ns.unwrap_or(0).max(until_ns));
     }
 
-    /// Runs it until the host's monotonic clock shows `until_ns`. Says how it ended, if it did.
+    /// Runs the process until the host's monotonic clock reaches `until_ns`. Returns its result if it has exited.
     pub fn run(&mut self, world_ns: u64, until_ns: u64) -> Option<Exit> {
         let target = self.began + Duration::from_nanos(until_ns.saturating_sub(self.began_ns));
         if let Some(stopped_until_ns) = self.stopped_until_ns {
@@ -52,7 +52,7 @@ impl Process {
                 return None;
             }
             self.stopped_until_ns = None;
-            // Everything that became due meanwhile is due at once, and late.
+            // All timers that expired during the freeze fire at once, late.
             self.runtime.block_on(async {
                 let gap = target.saturating_duration_since(Instant::now());
                 tokio::time::advance(gap).await;

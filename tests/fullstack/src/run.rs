@@ -1,4 +1,4 @@
-//! One run: a cluster is made, everything goes wrong, everything is healed, and the promises are judged.
+//! One run: creates a cluster, injects faults, heals them, and checks the invariants.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,40 +14,39 @@ use crate::trace;
 use crate::world::World;
 
 const SECOND: u64 = 1_000_000_000;
-/// How long the making of the cluster may take.
+/// The time limit for creating the cluster.
 const MAKING_LIMIT_NS: u64 = 20 * SECOND;
-/// When everything is healed.
+/// The time at which all faults are healed.
 const HEALED_AT_NS: u64 = 45 * SECOND;
-/// Promise 7: how long everything may take to run again after that.
+/// Invariant 7: the time limit for all services to run again after the healing.
 const PLACED_WITHIN_NS: u64 = 5 * SECOND;
-/// How long a run may last until everything is read out and equal.
+/// The time by which the final reads must be complete and all replicas equal.
 const END_LIMIT_NS: u64 = 90 * SECOND;
-/// The least time of a run.
+/// The minimum length of a run.
 const LENGTH_NS: u64 = 60 * SECOND;
 
-/// One run in so many begins with a failover while the leader thinks.
+/// One in this many runs begins with a failover while the leader is planning.
 const THOUGHTFUL_EVERY: u64 = 4;
-/// How long it thinks then about each plan.
+/// The duration of each plan during that failover.
 const LONG_THOUGHT_NS: u64 = 3 * SECOND;
-/// Promise 8: when an exclusive service of a dead host runs elsewhere, whatever its leader thinks about. W is 1031 ms, and the
-/// leader may be the one that died.
+/// Invariant 8: the time limit for a dead host's exclusive service to run elsewhere, even while the leader is planning. W is 1031
+/// ms, and the dead host may be the leader.
 const FAILED_OVER_WITHIN_NS: u64 = 2 * SECOND;
-/// How long leaders think about each plan in the rest of the run.
+/// The possible durations of each plan in the rest of the run.
 const THOUGHT_NS: [u64; 4] = [0, 0, SECOND / 100, SECOND / 10];
 
-/// What is to be run.
+/// The parameters of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
-    /// Decides everything.
+    /// Determines the whole run.
     pub seed: u64,
-    /// What is broken on purpose.
+    /// The deliberate defect, if any.
     pub mutant: Option<Mutant>,
 }
 
-/// What came of it.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// Broken promises.
     pub violations: Vec<Violation>,
     /// Faults of each kind.
     pub faults: BTreeMap<Fault, u64>,
@@ -59,11 +58,11 @@ pub struct Outcome {
     pub starts: u64,
     /// Messages that arrived.
     pub messages: u64,
-    /// How long it was, in nanoseconds of the world.
+    /// The length of the run in simulated nanoseconds.
     pub length_ns: u64,
-    /// How long after the healing everything ran, in nanoseconds.
+    /// The time from the healing until all services ran, in nanoseconds.
     pub placed_after_ns: Option<u64>,
-    /// Lines of the trace, the sum over them, and the sum over all messages.
+    /// The number of trace lines, their digest, and the digest of all messages.
     pub digest: (u64, u64, u64),
 }
 
@@ -77,10 +76,10 @@ impl Plan {
         if self.seed.is_multiple_of(5) && self.mutant.is_none() { Temper::Gentle } else { Temper::Rough }
     }
 
-    /// Runs it; once in a process.
+    /// Executes the run. Can be called only once per process.
     ///
     /// # Errors
-    /// When the run could not begin.
+    /// If the run could not start.
     pub fn run(self, root: &Path) -> Result<Outcome, String> {
         let mut world = World::new(self.seed, self.hosts(), root, self.mutant)?;
         let history = History::default();
@@ -140,14 +139,14 @@ impl Plan {
     }
 }
 
-/// A host dies while the leader makes a plan.
+/// Checks the failover from a host that dies while the leader is planning.
 fn judge_failover(world: &mut World) {
     let runs_it = |machine: &Machine| {
         machine.tasks.running().values().any(|task| task.slot.service.as_str() == "alone-0")
     };
     let Some(victim) = world.machines.iter().position(runs_it) else { return };
     world.thinks_ns.store(LONG_THOUGHT_NS, Ordering::Relaxed);
-    // Something to think about.
+    // Make the leader start a plan.
     let other = (victim + 1) % world.machines.len();
     world.machines[other].tasks.fail_one(world.now_ns());
     run_for(world, SECOND / 2);
@@ -169,7 +168,7 @@ fn run_for(world: &mut World, time_ns: u64) {
     }
 }
 
-/// From the healing to the end.
+/// Runs from the healing to the end. Returns the time until all services ran again.
 fn judge_peace(world: &mut World, agreement: &Agreement) -> Option<u64> {
     let is = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
     let healed_ns = world.now_ns();

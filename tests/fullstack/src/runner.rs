@@ -1,4 +1,4 @@
-//! Many seeds: two processes at a time, the determinism of some, one table.
+//! Runs many seeds in parallel processes, checks some of them for determinism, and prints a summary table.
 
 pub mod child;
 mod table;
@@ -14,22 +14,22 @@ use self::child::{RESULT, Told};
 use self::table::Table;
 use crate::mutant::Mutant;
 
-/// Seeds of the short form, and of the long one.
+/// The number of seeds in the short and in the long form.
 const FEW_SEEDS: u64 = 20;
 const SEEDS: u64 = 200;
-/// How many there are.
+/// Overrides the number of seeds.
 const SEEDS_VARIABLE: &str = "MUSTER_FULLSTACK_SEEDS";
-/// The first one.
+/// Sets the first seed.
 const FIRST_VARIABLE: &str = "MUSTER_FULLSTACK_FIRST";
-/// In so many seeds each mutant of the sample must be caught: most need fewer than five.
+/// Each mutant of the sample must be caught within this many seeds. Most need fewer than five.
 const SAMPLE_SEEDS: u64 = 40;
-/// One seed in so many is run twice: its two traces must be equal.
+/// One in this many seeds is run twice, and both traces must be equal.
 const TWICE_EVERY: u64 = 100;
 
-/// The whole program; the arguments are those behind its name.
+/// The program's entry point. `arguments` excludes the program name.
 ///
 /// # Panics
-/// When an argument or a variable is not a number, or names no mutant.
+/// If an argument or a variable is not a number, or names no mutant.
 #[must_use]
 pub fn main(arguments: &[String]) -> ExitCode {
     let after = |name: &str| {
@@ -55,7 +55,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
     let seeds = length::number(SEEDS_VARIABLE, FEW_SEEDS, SEEDS);
     let runner = Runner::default();
     let is_sound = runner.run(first..first + seeds);
-    // Whether it would have seen anything.
+    // Check that the simulation can detect defects at all.
     let is_awake = runner.hunt(&Mutant::SAMPLE, SAMPLE_SEEDS);
     end(is_sound && is_awake)
 }
@@ -69,7 +69,7 @@ pub struct Runner {
     at_once: usize,
 }
 
-/// How many processes run at once; as many as there are processors unless it says something else.
+/// Sets the number of parallel processes. The default is the number of CPUs.
 const JOBS_VARIABLE: &str = "MUSTER_FULLSTACK_JOBS";
 
 impl Default for Runner {
@@ -81,10 +81,10 @@ impl Default for Runner {
 }
 
 impl Runner {
-    /// Runs them all and judges; true when every promise held, and something was put to the test.
+    /// Runs the seeds. Returns true if every invariant held and the runs exercised the cluster.
     ///
     /// # Panics
-    /// Never: no thread of it panics.
+    /// Never: the worker threads do not panic.
     #[must_use]
     pub fn run(&self, seeds: Range<u64>) -> bool {
         let mut twice = 0;
@@ -147,7 +147,7 @@ impl Runner {
     }
 }
 
-/// Runs one seed in a process of its own.
+/// Runs one seed in a child process.
 #[allow(
     clippy::disallowed_methods,
     reason = "a run needs a process of its own: see muster_fullstack::kernel"

@@ -1,5 +1,5 @@
-//! What a simulated host's kernel does for its guard: it runs tasks, ends them, and kills those that are bound to the
-//! lease when the guard's timer is due, whether or not the guard gets the processor.
+//! The simulated kernel services that a guard uses. The kernel runs and stops tasks, and kills the lease-bound ones when the
+//! guard's timer expires, even if the guard gets no CPU time.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -16,46 +16,41 @@ use crate::kernel::Clocks;
 use crate::trace;
 
 const MS: u64 = 1_000_000;
-/// How soon the kernel kills.
+/// The time that the kernel takes to kill a task.
 const KILLED_WITHIN_NS: u64 = 2 * MS;
 const SIGKILL: i32 = 9;
 
-/// A task that runs.
+/// A running task.
 #[derive(Clone, Debug)]
 pub struct Running {
-    /// Its slot.
     pub slot: SlotId,
-    /// Its name.
     pub task: TaskName,
-    /// Its placement.
+    /// The generation of its placement.
     pub generation: Generation,
     /// The session under which it was started.
     pub session: SessionId,
-    /// How it hangs on the lease.
+    /// How it is bound to the lease.
     pub binding: Binding,
-    /// Whether the end of the lease ends it.
+    /// Whether it is killed when the lease expires.
     pub ends_with_lease: bool,
-    /// When it ends and how, if that is settled.
+    /// The time and the kind of its exit, once one is scheduled.
     pub ending: Option<(u64, ExitHow)>,
 }
 
-/// A task that ended and whose guard has not looked yet.
+/// An exited task that the guard has not collected yet.
 #[derive(Clone, Debug)]
 pub struct Ended {
-    /// Its number.
     pub number: u64,
-    /// How.
     pub how: ExitHow,
 }
 
-/// What a guard leaves behind for its successor on the same boot of the kernel.
+/// The record that a guard leaves for its successor within the same kernel boot.
 #[derive(Clone, Debug)]
 pub struct Note {
-    /// The session.
     pub tenure: SessionIdentity,
     /// Its `Fenced`, sealed with the session's key.
     pub fenced: Vec<u8>,
-    /// To whom.
+    /// The addresses to send it to.
     pub targets: Vec<SocketAddr>,
 }
 
@@ -80,7 +75,6 @@ pub struct Tasks {
 }
 
 impl Tasks {
-    /// None yet.
     #[must_use]
     pub fn new(host: &str, checker: Checker) -> Self {
         Self { host: host.into(), table: Arc::default(), changed: Arc::default(), checker }
@@ -90,9 +84,9 @@ impl Tasks {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    // ---- asked by the guard -------------------------------------------------------------------------------
+    // ---- called by the guard ------------------------------------------------------------------------------
 
-    /// Starts one; its number.
+    /// Starts a task and returns its number.
     pub fn start(&self, world_ns: u64, task: Running) -> u64 {
         let mut table = self.lock();
         table.made += 1;
@@ -102,13 +96,13 @@ impl Tasks {
         number
     }
 
-    /// What runs, by number.
+    /// The running tasks, by number.
     #[must_use]
     pub fn running(&self) -> BTreeMap<u64, Running> {
         self.lock().running.clone()
     }
 
-    /// Ends one after a while.
+    /// Schedules the exit of a task, unless an earlier exit is already scheduled.
     pub fn end(&self, number: u64, at_ns: u64, how: ExitHow) {
         if let Some(task) = self.lock().running.get_mut(&number) {
             let sooner = task.ending.is_none_or(|(known_ns, _)| at_ns < known_ns);
@@ -118,19 +112,19 @@ impl Tasks {
         }
     }
 
-    /// Kills everything that ends with the lease.
+    /// Kills all lease-bound tasks.
     pub fn kill_bound(&self, world_ns: u64) {
         let mut table = self.lock();
         kill(&mut table, world_ns, |task| task.ends_with_lease);
     }
 
-    /// What ended since the last call.
+    /// The tasks that have exited since the last call.
     #[must_use]
     pub fn ended(&self) -> Vec<Ended> {
         self.lock().ended.drain(..).collect()
     }
 
-    /// Sets the timer of what is bound to the lease; absolute, on `CLOCK_BOOTTIME`.
+    /// Arms the timer of the lease-bound tasks with an absolute `CLOCK_BOOTTIME` value.
     pub fn arm(&self, boottime_ns: u64, deadline: Option<HostInstant>) {
         let mut table = self.lock();
         table.timer_boottime_ns = Some(boottime_ns);
@@ -143,13 +137,13 @@ impl Tasks {
         self.lock().shim_dead
     }
 
-    /// Nothing is bound any more.
+    /// Disarms the timer, once no lease-bound task is left.
     pub fn disarm(&self) {
         let mut table = self.lock();
         (table.timer_boottime_ns, table.deadline, table.shim_dead) = (None, None, false);
     }
 
-    /// Keeps a note for a successor, or takes it away.
+    /// Stores or removes the note for a successor.
     pub fn set_note(&self, note: Option<Note>) {
         self.lock().note = note;
     }
@@ -160,14 +154,14 @@ impl Tasks {
         self.lock().note.clone()
     }
 
-    /// Told whenever something ended or the timer fired.
+    /// Completes when a task has exited or the timer has fired.
     pub async fn changed(&self) {
         self.changed.notified().await;
     }
 
-    // ---- done by the world --------------------------------------------------------------------------------
+    // ---- called by the simulation -------------------------------------------------------------------------
 
-    /// Time has come to `world_ns`.
+    /// Advances the time to `world_ns`.
     pub fn advance(&self, world_ns: u64, clocks: Clocks) {
         let mut table = self.lock();
         if table.timer_boottime_ns.is_some_and(|at_ns| clocks.boottime_ns >= at_ns) {
@@ -200,7 +194,7 @@ impl Tasks {
         }
     }
 
-    /// A task fails by itself: the lowest number that runs.
+    /// Makes the running task with the lowest number fail.
     pub fn fail_one(&self, world_ns: u64) {
         let mut table = self.lock();
         if let Some(task) = table.running.values_mut().find(|task| task.ending.is_none()) {
@@ -209,7 +203,7 @@ impl Tasks {
         }
     }
 
-    /// The guard's process has died: its tasks die with it.
+    /// Kills all tasks, because the guard's process has died.
     pub fn guard_died(&self, world_ns: u64) {
         let mut table = self.lock();
         kill(&mut table, world_ns, |_| true);
@@ -217,7 +211,7 @@ impl Tasks {
         table.shim_dead = false;
     }
 
-    /// The power fails.
+    /// Simulates a power loss.
     pub fn power_off(&self, world_ns: u64) {
         let mut table = self.lock();
         for (_, task) in std::mem::take(&mut table.running) {

@@ -1,4 +1,4 @@
-//! The trace of a run: every line that the product logs, with the simulated time and the process that it came from.
+//! The trace of a run: every line that Muster logs, with the simulated time and the originating process.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -9,12 +9,12 @@ use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::registry;
 
-/// How much is told.
+/// The output mode of the trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Telling {
-    /// Nothing is told; the digest is over what matters.
+    /// No output; only the digest is computed.
     Digest,
-    /// Every line goes to the standard output.
+    /// Every line is printed to standard output.
     Story,
 }
 
@@ -25,7 +25,7 @@ struct Tale {
     lines: u64,
     telling: Telling,
     voters_changed: u64,
-    /// What must not depend on where the run takes place.
+    /// Text that is removed from every line, so that the trace does not depend on the run's directory.
     hidden: String,
 }
 
@@ -37,7 +37,7 @@ fn with(tell: impl FnOnce(&mut Tale)) {
     }
 }
 
-/// Begins; once in a process. `hidden` is left out of every line.
+/// Starts the trace, once per process. `hidden` is removed from every line.
 pub fn begin(telling: Telling, hidden: &str) {
     let tale = Tale {
         now_ns: 0,
@@ -50,11 +50,11 @@ pub fn begin(telling: Telling, hidden: &str) {
     };
     *TALE.lock().unwrap_or_else(PoisonError::into_inner) = Some(tale);
     let subscriber = registry().with(Lines);
-    // A second one in the same process would be a mistake of the caller; its lines are lost then.
+    // A second call in the same process is a caller error, and its lines are lost.
     drop(tracing::subscriber::set_global_default(subscriber));
 }
 
-/// Who speaks from now on, and when.
+/// Sets the time and the process name for the following lines.
 pub fn now(now_ns: u64, who: &str) {
     with(|tale| {
         tale.now_ns = now_ns;
@@ -62,7 +62,7 @@ pub fn now(now_ns: u64, who: &str) {
     });
 }
 
-/// The number of lines so far and the sum over them.
+/// The number of lines so far, and their digest.
 #[must_use]
 pub fn digest() -> (u64, u64) {
     let mut told = (0, 0);
@@ -70,7 +70,7 @@ pub fn digest() -> (u64, u64) {
     told
 }
 
-/// How often a leader said that it changes the voters: the moment in which a fault hurts most.
+/// The number of voter changes that leaders have logged. Faults are most dangerous during such a change.
 #[must_use]
 pub fn voters_changed() -> u64 {
     let mut told = 0;
@@ -78,7 +78,7 @@ pub fn voters_changed() -> u64 {
     told
 }
 
-/// A line of the simulation itself.
+/// Adds a line from the simulation itself.
 pub fn line(text: &str) {
     with(|tale| tale.add(text));
 }
@@ -95,7 +95,7 @@ impl Tale {
         self.lines += 1;
         self.voters_changed += u64::from(line.contains("change=SetVoters"));
         if self.telling == Telling::Story {
-            // Whoever reads the story may have stopped reading.
+            // The reader may have closed the pipe.
             drop(std::io::stdout().write_all(line.as_bytes()));
         }
     }

@@ -1,4 +1,4 @@
-//! All hosts together, step by step.
+//! Runs all hosts in lockstep.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -19,25 +19,22 @@ use crate::tasks::Tasks;
 use crate::trace;
 use crate::{guard, kernel, operators};
 
-/// Clocks of a host that is not judged.
+/// Exact clocks, for the operators' host.
 const HONEST: Skew = Skew { boottime_ppm: 0, raw_ppm: 0, up_ns: 1_000_000_000, wall_ms: 0 };
-/// How soon the service manager starts a process again that ended by itself.
+/// The delay before the service manager restarts a process that exited on its own.
 const RESTART_PAUSE_NS: u64 = 100_000_000;
-/// One step. What is sent in it arrives in a later one.
+/// The length of a step. Data sent in one step arrives in a later one.
 pub const STEP_NS: u64 = 1_000_000;
 
-/// The world.
+/// The whole simulation.
 pub struct World {
     now_ns: u64,
-    /// Between all hosts.
     pub network: Network,
-    /// The hosts.
     pub machines: Vec<Machine>,
-    /// Whoever sits at another host and calls the API.
+    /// The API clients, which run on a separate host.
     operators: Option<Process>,
-    /// Judges the run.
     pub checker: Checker,
-    /// How long leaders think about a plan.
+    /// The time that leaders take to compute a plan.
     pub thinks_ns: Shared,
     profile: &'static str,
     snapshot_every: u64,
@@ -46,10 +43,10 @@ pub struct World {
 }
 
 impl World {
-    /// `count` hosts that have just been switched on; the first one has made a cluster, the others want to join.
+    /// Creates `count` freshly booted hosts. The first has initialised a cluster, and the others are about to join.
     ///
     /// # Errors
-    /// When the directory can't be used.
+    /// If the directory cannot be used.
     pub fn new(seed: u64, count: u8, root: &Path, mutant: Option<Mutant>) -> Result<Self, String> {
         let mut rng = Rng::new(seed);
         let checker = Checker::default();
@@ -98,13 +95,13 @@ impl World {
         Ok(world)
     }
 
-    /// The world's time.
+    /// The simulation's true time.
     #[must_use]
     pub fn now_ns(&self) -> u64 {
         self.now_ns
     }
 
-    /// Starts a host's agent, unless it runs.
+    /// Starts a host's agent, unless it is running.
     pub fn start_agent(&mut self, index: usize) {
         let machine = &mut self.machines[index];
         if machine.agent.is_some() || !machine.powered {
@@ -128,7 +125,7 @@ impl World {
         trace::line(&format!("{}: the agent starts", machine.place.name));
     }
 
-    /// Starts a host's guard, unless it runs.
+    /// Starts a host's guard, unless it is running.
     pub fn start_guard(&mut self, index: usize) {
         let machine = &mut self.machines[index];
         if machine.guard.is_some() || !machine.powered {
@@ -147,7 +144,7 @@ impl World {
         trace::line(&format!("{}: the guard starts", machine.place.name));
     }
 
-    /// One step.
+    /// Advances the simulation by one step.
     pub fn step(&mut self) {
         self.now_ns += STEP_NS;
         kernel::set_world_ns(self.now_ns);
@@ -177,16 +174,15 @@ impl World {
         }
     }
 
-    /// Operators come.
     pub fn start_operators(&mut self, setting: operators::Setting) {
         kernel::set_clocks(HONEST.read(self.now_ns));
         let now_ns = HONEST.read(self.now_ns).monotonic_ns;
         self.operators = Some(Process::start(now_ns, operators::run(setting)));
     }
 
-    // ---- what happens to hosts ----------------------------------------------------------------------------
+    // ---- host faults --------------------------------------------------------------------------------------
 
-    /// The agent is killed; it is started again after a pause.
+    /// Kills the agent, and restarts it after a pause.
     pub fn kill_agent(&mut self, index: usize, pause_ns: u64) {
         let due_ns = self.now_ns + pause_ns;
         let machine = &mut self.machines[index];
@@ -196,7 +192,7 @@ impl World {
         }
     }
 
-    /// The guard is killed, and with it everything that it started; it is started again after a pause.
+    /// Kills the guard together with its tasks, and restarts it after a pause.
     pub fn kill_guard(&mut self, index: usize, pause_ns: u64) {
         let now_ns = self.now_ns;
         let machine = &mut self.machines[index];
@@ -207,7 +203,6 @@ impl World {
         }
     }
 
-    /// The host loses its power.
     pub fn power_off(&mut self, index: usize) {
         let now_ns = self.now_ns;
         let machine = &mut self.machines[index];
@@ -220,7 +215,7 @@ impl World {
         machine.tasks.power_off(now_ns);
     }
 
-    /// The host has power again.
+    /// Restores the host's power, and starts its guard and agent.
     pub fn power_on(&mut self, index: usize) {
         let machine = &mut self.machines[index];
         if !machine.powered {
@@ -272,10 +267,10 @@ impl World {
         if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() }
     }
 
-    /// The cluster's identity, as agents name it to each other.
+    /// The cluster id, as agents send it to each other.
     ///
     /// # Errors
-    /// When the first host's data directory can't be read.
+    /// If the first host's data directory cannot be read.
     pub fn cluster(&self) -> Result<Vec<u8>, String> {
         let path = self.machines[0].place.data_dir.join("identity.json");
         let text = std::fs::read(&path).map_err(|e| format!("{}: {e}", path.display()))?;
@@ -285,7 +280,7 @@ impl World {
     }
 }
 
-/// What a mutant changes about the hosts themselves.
+/// Applies the mutants that affect disks and clocks.
 fn break_on_purpose(machines: &mut [Machine], mutant: Option<Mutant>) {
     match mutant {
         Some(Mutant::UnsyncedLog) => machines.iter().for_each(|machine| machine.disk.begin_to_lie()),

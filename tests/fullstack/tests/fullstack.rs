@@ -1,4 +1,4 @@
-//! The simulation of the whole stack: runs many seeds, each in a process of its own, and prints one table.
+//! The full-stack simulation: runs many seeds, each in its own process, and prints a summary table.
 //!
 //! ```text
 //! cargo test -p muster-fullstack                                       the short form, and a sample of the mutants

@@ -1,4 +1,4 @@
-//! The same as the test, as a program: for the soak, which runs it seed by seed.
+//! The full-stack test as a program, which the soak test runs seed by seed.
 
 use std::process::ExitCode;
 

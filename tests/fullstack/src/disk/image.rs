@@ -1,4 +1,4 @@
-//! What stands in a log.
+//! The content of a simulated log.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -17,7 +17,7 @@ pub(super) enum Record {
     Purge(Position),
 }
 
-/// All writes together.
+/// The result of all writes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Image {
     entries: BTreeMap<u64, (Position, Bytes)>,
@@ -50,7 +50,7 @@ impl Image {
         }
     }
 
-    /// What no disk may do.
+    /// Used only by a mutant: a correct disk never loses the vote.
     pub(super) fn forget_vote(&mut self) {
         self.vote = None;
     }

@@ -1,4 +1,4 @@
-//! Connections of agents.
+//! The guard's client connections.
 
 use std::sync::Arc;
 
@@ -10,17 +10,17 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::network::SimStream;
 
-/// Frames that wait for the network.
+/// The capacity of a client's queue of outgoing frames.
 const UNSENT_MAX: usize = 1024;
 
-/// Which request of which client.
+/// Identifies a request and its client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Asked {
     pub(super) client: u64,
     pub(super) request: u64,
 }
 
-/// What a client said.
+/// A message from a client connection.
 pub(super) enum Heard {
     Request(Asked, Box<Request>),
     Gone(u64),
@@ -48,7 +48,7 @@ impl Client {
         self.role == Some(ClientRole::Agent)
     }
 
-    /// A client that reads nothing for so long loses what it was to be told, and so its connection's sense.
+    /// Drops the frame if the client's queue is full, which leaves that connection unusable.
     pub(super) fn send(&self, frame: &GuardFrame) {
         let bytes = encode_frame(frame).expect("a guard's frames are small");
         drop(self.frames.try_send(bytes));
@@ -76,7 +76,7 @@ async fn read(number: u64, mut stream: ReadHalf<SimStream>, heard: mpsc::Sender<
             }
         }
     }
-    // The guard is gone with its runtime only.
+    // The receiver is dropped only together with this runtime.
     drop(heard.send(Heard::Gone(number)).await);
 }
 

@@ -1,4 +1,4 @@
-//! What agents ask, and what the guard answers: the rules of the real one (LEASES.md R10, R11).
+//! Handles the agent's requests by the rules of the real guard (LEASES.md R10, R11).
 
 use muster_base::clock;
 use muster_core::id::{SessionId, SlotId, TaskName};
@@ -16,12 +16,12 @@ use crate::mutant::Mutant;
 use crate::tasks::Running;
 
 const MS: u64 = 1_000_000;
-/// How long a service takes to stop in order.
+/// The maximum duration of a graceful stop.
 const STOPS_WITHIN_MS: u64 = 30;
 const SIGKILL: i32 = 9;
 const SIGTERM: i32 = 15;
 
-/// A reply now, or `None` when it comes later.
+/// An immediate reply, or `None` if the reply is deferred.
 type Answer = Result<Option<Reply>, Refusal>;
 
 impl Guard {
@@ -65,7 +65,7 @@ impl Guard {
                 }
                 Ok(None)
             }
-            // Nothing in a run asks for these.
+            // The simulation never sends these requests.
             Request::SetPrimary { .. }
             | Request::SetQuorumLossPolicy { .. }
             | Request::MendCleanUp { .. }
@@ -264,7 +264,7 @@ impl Guard {
         }
     }
 
-    /// R10: a revoke is answered only when nothing of the slot runs any more.
+    /// R10: a revoke is answered only when no task of the slot is running.
     pub(super) fn answer_revokes(&mut self) {
         if self.revoking.is_empty() {
             return;

@@ -16,9 +16,9 @@ use crate::tasks::Note;
 pub(super) struct Session {
     pub(super) lease: HostLease,
     key: SessionKey,
-    /// The phase that the clients know.
+    /// The phase that was last reported to the clients.
     pub(super) told: LeasePhase,
-    /// The controller asks for an orderly stop.
+    /// The controller has requested a graceful stop.
     pub(super) release: bool,
     /// Whether the lease was renewed since the last heartbeat.
     renewed: bool,
@@ -86,7 +86,7 @@ impl Session {
         }
     }
 
-    /// Takes one datagram.
+    /// Handles one datagram.
     pub(super) fn receive(&mut self, bytes: &[u8]) -> HostEffect {
         match datagram::open_answer(bytes, &self.key) {
             Ok(answer) => {

@@ -1,11 +1,11 @@
-//! Promise 8: with no fault on its host, no service is stopped. In a run whose faults hit only agents, and no two
-//! voters at once, no task may end.
+//! Invariant 8: no service is stopped without a fault on its host. If a run's faults affect only agents, and never two voters at
+//! once, no task may exit.
 
 use muster_guard::protocol::ExitHow;
 
 use crate::tasks::Running;
 
-/// Whether a reason for an end could exist.
+/// Tracks whether a task exit would be a violation.
 #[derive(Debug, Default)]
 pub(super) struct Calm {
     expected: bool,

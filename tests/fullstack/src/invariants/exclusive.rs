@@ -1,4 +1,4 @@
-//! Promise 1: an exclusive service never runs on two hosts at once.
+//! Invariant 1: an exclusive service never runs on two hosts at once.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use muster_guard::protocol::Binding;
 
 use crate::tasks::Running;
 
-/// The copies of each exclusive slot that run now.
+/// The hosts on which each exclusive slot is currently running.
 #[derive(Debug, Default)]
 pub(super) struct Copies(BTreeMap<SlotId, Vec<String>>);
 

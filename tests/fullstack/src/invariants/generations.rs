@@ -1,4 +1,4 @@
-//! Promise 4: the generations of an exclusive slot only grow, and one is never seen on two hosts.
+//! Invariant 4: the generations of an exclusive slot only increase, and no generation runs on two hosts.
 
 use std::collections::BTreeMap;
 

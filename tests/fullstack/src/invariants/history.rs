@@ -1,9 +1,9 @@
-//! Promises 5 and 6: the history of the operators' API is linearizable, and no acknowledged write is lost.
+//! Invariants 5 and 6: the history of the operator API is linearizable, and no acknowledged write is lost.
 //!
-//! Each annotation of a service is a register. A write that was not acknowledged may have happened at any time after
-//! its call, or never. For each register an order of the operations is looked for that is a possible history of one
-//! register and keeps to the order of those that did not overlap (Wing and Gong, with the tables of Lowe). The last
-//! reads, when all is healed, are operations too: an acknowledged write that they don't show leaves no such order.
+//! Each annotation of a service is a register. An unacknowledged write may have taken effect at any time after its call, or
+//! never. For each register, the checker searches for a valid sequential order that preserves the order of non-overlapping
+//! operations (Wing and Gong's algorithm with Lowe's memoisation). The final reads after healing are operations too: if they miss
+//! an acknowledged write, no such order exists.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,27 +11,24 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// A service and the key of an annotation.
 pub type Register = (String, String);
 
-/// What was done.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Deed {
-    /// This value was written; values are never written twice.
+    /// This value was written. No value is written twice.
     Wrote(String),
-    /// This is what stood there.
+    /// This value was read.
     Read(Option<String>),
 }
 
-/// One operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// What was done.
     pub deed: Deed,
-    /// When it was called.
+    /// The time of the request.
     pub called_ns: u64,
-    /// When it was answered; `None`: never, or nobody knows whether it happened.
+    /// The time of the response, or `None` if there was none or the outcome is unknown.
     pub answered_ns: Option<u64>,
 }
 
-/// What the operators did; cheap to clone.
+/// The operations of all operators; cheap to clone.
 #[derive(Clone, Default)]
 pub struct History(Arc<Mutex<BTreeMap<Register, Vec<Operation>>>>);
 
@@ -40,12 +37,10 @@ impl History {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds an operation.
     pub fn add(&self, register: Register, operation: Operation) {
         self.lock().entry(register).or_default().push(operation);
     }
 
-    /// All registers.
     #[must_use]
     pub fn registers(&self) -> Vec<Register> {
         self.lock().keys().cloned().collect()
@@ -60,7 +55,7 @@ impl History {
         (u64::try_from(count(false)).unwrap_or(0), u64::try_from(count(true)).unwrap_or(0))
     }
 
-    /// The registers whose histories no register could have had, with what was done to them.
+    /// The registers whose histories are not linearizable, with their operations.
     #[must_use]
     pub fn broken(&self) -> Vec<(Register, Vec<Operation>)> {
         let history = self.lock();
@@ -69,7 +64,7 @@ impl History {
     }
 }
 
-/// Whether one register can have had this history.
+/// Whether this is a valid history of a single register.
 #[must_use]
 pub fn is_linearizable(operations: &[Operation]) -> bool {
     let mut operations = operations.to_vec();
@@ -81,12 +76,12 @@ pub fn is_linearizable(operations: &[Operation]) -> bool {
 
 struct Search {
     operations: Vec<Operation>,
-    /// Where the search has been: what was done by then, and what stood there.
+    /// The visited search states: the operations linearized so far, and the register's value.
     seen: HashSet<(Vec<bool>, Option<String>)>,
 }
 
 impl Search {
-    /// Whether the rest can follow when these were done and that stands there.
+    /// Whether the remaining operations can be linearized after those in `done`, given the register's value `stands`.
     fn goes_on(&mut self, done: Vec<bool>, stands: &Option<String>) -> bool {
         let mut stack = vec![(done, stands.clone())];
         while let Some((done, stands)) = stack.pop() {
@@ -98,7 +93,7 @@ impl Search {
             if !self.seen.insert((done.clone(), stands.clone())) {
                 continue;
             }
-            // Nothing that was called after another one's answer can come before it.
+            // An operation that was called after another one's response cannot precede it.
             let first_answer = left().filter_map(|operation| operation.answered_ns).min().unwrap_or(u64::MAX);
             for (at, operation) in self.operations.iter().enumerate() {
                 if done[at] || operation.called_ns > first_answer {

@@ -1,16 +1,16 @@
-//! Promise 3: every replica is sound in itself, and two of them with the same index are equal.
+//! Invariant 3: every replica is consistent, and two replicas at the same index are equal.
 
 use std::collections::BTreeMap;
 
 use muster_core::check;
 use muster_core::state::State;
 
-/// What was seen of replicas, by index.
+/// The first checksum seen at each index, and the host that had it.
 #[derive(Debug, Default)]
 pub(super) struct Replicas(BTreeMap<u64, (u64, String)>);
 
 impl Replicas {
-    /// A replica on `host` has this state, whose records have that sum.
+    /// Checks the state of the replica on `host`. `sum` is the checksum of its records.
     pub(super) fn seen(&mut self, host: &str, state: &State, sum: u64) -> Option<String> {
         if let Some(unsound) = check::violations(state).first() {
             return Some(format!("the state of {host} at {}: {unsound}", state.revision));

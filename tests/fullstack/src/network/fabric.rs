@@ -1,4 +1,4 @@
-//! What is on the way, and what became of it.
+//! The packets in transit and the state of all sockets.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -10,13 +10,13 @@ use muster_sim::rng::Rng;
 
 use super::{MS, Weather};
 
-/// The first wait before a segment is sent again; it doubles.
+/// The initial retransmission timeout, which doubles with each retry.
 const RESEND_MIN_NS: u64 = 200 * MS;
-/// The longest wait.
+/// The maximum retransmission timeout.
 const RESEND_MAX_NS: u64 = 1_600 * MS;
-/// Datagrams that a socket holds until they are read.
+/// The capacity of a socket's receive queue, in datagrams.
 const DATAGRAMS_HELD: usize = 1024;
-/// Time between two processes of one host.
+/// The latency between two processes on one host.
 const LOCAL_NS: u64 = 50_000;
 
 /// One end of a connection: its number, and 0 for the end that connected, 1 for the other.
@@ -32,7 +32,7 @@ impl EndId {
     }
 }
 
-/// What TCP sends.
+/// A TCP segment.
 #[derive(Debug)]
 pub(super) enum Segment {
     Open,
@@ -63,15 +63,15 @@ enum Arrival {
 #[derive(Debug)]
 pub(super) struct End {
     pub(super) address: SocketAddr,
-    /// Who is at the other end.
+    /// The identity of the peer.
     pub(super) peer: Principal,
     pub(super) open: bool,
     pub(super) inbox: VecDeque<Bytes>,
     pub(super) inbox_bytes: usize,
-    /// The other end has said that nothing more comes.
+    /// The peer has finished sending.
     pub(super) ended: bool,
     pub(super) reset: bool,
-    /// Its process has let go of it.
+    /// Its process has closed it.
     pub(super) dropped: bool,
     pub(super) end_sent: bool,
     pub(super) reader: Option<Waker>,
@@ -101,7 +101,7 @@ impl End {
         }
     }
 
-    /// Forgets what waits to be sent, but for what is on the way already.
+    /// Discards the unsent segments, except the one that is already in transit.
     fn keep_first(&mut self) {
         self.outbox.truncate(1);
         self.outbox_bytes = self.outbox.front().map_or(0, |(_, segment)| segment.size());
@@ -128,7 +128,7 @@ pub(super) struct Socket {
     pub(super) waker: Option<Waker>,
 }
 
-/// Everything about the network.
+/// The complete state of the network.
 pub(super) struct Fabric {
     now_ns: u64,
     rng: Rng,
@@ -169,7 +169,7 @@ impl Fabric {
         self.numbers
     }
 
-    /// A port that no one has used for long on that host.
+    /// The next ephemeral port on that host.
     pub(super) fn port(&mut self, host: IpAddr) -> u16 {
         let port = self.ports.entry(host).or_insert(32_768);
         *port = port.checked_add(1).unwrap_or(32_768);
@@ -244,7 +244,7 @@ impl Fabric {
 
     // ---- connections --------------------------------------------------------------------------------------
 
-    /// A new connection; its opening is on the way.
+    /// Creates a connection and sends its opening segment.
     pub(super) fn open(&mut self, from: SocketAddr, to: SocketAddr, who: Principal) -> EndId {
         let connection = self.number();
         let near = EndId { connection, side: 0 };
@@ -254,7 +254,7 @@ impl Fabric {
         near
     }
 
-    /// Sends a segment behind those that are under way.
+    /// Queues a segment after those in transit.
     pub(super) fn push(&mut self, id: EndId, segment: Segment) {
         let (Some(near), Some(far)) = (self.ends.get(&id), self.ends.get(&id.other())) else { return };
         let (from, to) = (near.address.ip(), far.address.ip());
@@ -296,7 +296,7 @@ impl Fabric {
         self.forget_if_over(id);
     }
 
-    /// A segment arrives at this end.
+    /// Delivers a segment to this end.
     fn take(&mut self, id: EndId, segment: Segment) {
         if matches!(segment, Segment::Open) {
             return self.take_opening(id);
@@ -334,7 +334,7 @@ impl Fabric {
         self.push(id, Segment::Accepted);
     }
 
-    /// The process lets go of an end.
+    /// Closes one end of a connection.
     pub(super) fn release(&mut self, id: EndId) {
         let Some(end) = self.ends.get_mut(&id) else { return };
         end.dropped = true;

@@ -1,4 +1,4 @@
-//! Connections.
+//! Simulated TCP connections.
 
 use std::future::poll_fn;
 use std::io::{self, ErrorKind};
@@ -21,7 +21,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use super::Network;
 use super::fabric::{EndId, Listener, Segment};
 
-/// What may be under way and unread in one direction.
+/// The maximum amount of data in transit or unread in one direction.
 const WINDOW_BYTES: usize = 256 << 10;
 
 /// One end of a connection.
@@ -186,14 +186,13 @@ impl Drop for Incoming {
     }
 }
 
-/// Reaches agents over the simulated network.
+/// Connects to agents over the simulated network.
 #[derive(Clone, Debug)]
 pub struct SimDial {
-    /// The network.
     pub network: Network,
-    /// From where.
+    /// The source address.
     pub from: IpAddr,
-    /// Who calls: what a certificate would prove.
+    /// The caller's identity, which a certificate would prove in production.
     pub who: Principal,
 }
 

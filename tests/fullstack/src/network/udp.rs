@@ -1,4 +1,4 @@
-//! Datagrams.
+//! Simulated UDP sockets.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -22,12 +22,12 @@ impl SimUdp {
         if taken { Err(std::io::ErrorKind::AddrInUse.into()) } else { Ok(Self { network, address }) }
     }
 
-    /// Sends; it may arrive.
+    /// Sends a datagram, which may be lost.
     pub fn send(&self, content: &[u8], to: SocketAddr) {
         self.network.lock().send_datagram(self.address, to, content);
     }
 
-    /// The next one that arrives.
+    /// Waits for the next datagram.
     pub async fn receive(&self) -> (SocketAddr, Bytes) {
         poll_fn(|context| {
             let mut fabric = self.network.lock();
@@ -41,7 +41,7 @@ impl SimUdp {
         .await
     }
 
-    /// One that has arrived already.
+    /// Returns a queued datagram without waiting.
     #[must_use]
     pub fn received(&self) -> Option<(SocketAddr, Bytes)> {
         self.network.lock().sockets.get_mut(&self.address)?.held.pop_front()

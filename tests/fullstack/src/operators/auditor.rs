@@ -1,4 +1,4 @@
-//! Looks at every replica, and at the end at what peace has brought.
+//! Checks every replica during the run, and the recovered cluster at the end.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,12 +15,12 @@ use prost::Message;
 
 use super::{Agents, Agreement, Setting, now_ns, within};
 
-/// Between two looks.
+/// The interval between two checks.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// At peace it looks more often: there is a time limit to be met.
+/// The shorter interval after the faults, when a time limit has to be met.
 const LOOK_OFTEN: Duration = Duration::from_millis(100);
 
-/// Looks until the run is over.
+/// Checks replicas until the run is over.
 pub(super) async fn run(setting: Setting, agents: Agents, mut rng: Rng) {
     loop {
         let peace = Agreement::is(&setting.agreement.peace);
@@ -48,7 +48,7 @@ pub(super) async fn run(setting: Setting, agents: Agents, mut rng: Rng) {
     }
 }
 
-/// The state of one node as it tells it to those that follow, and a sum over its records.
+/// The state of one node as it streams it to followers, and a checksum of its records.
 async fn look(setting: &Setting, agents: &Agents, index: usize) -> Option<(State, u64)> {
     let sender = v1::Sender { cluster_id: setting.cluster.clone().into(), incarnation: 1, node: 1 };
     let mut link = NodeLinkClient::new(agents.channel(index)).max_decoding_message_size(8 << 20);
@@ -77,7 +77,7 @@ async fn look(setting: &Setting, agents: &Agents, index: usize) -> Option<(State
     within(following).await.ok()
 }
 
-/// Promise 7: what is not placed or does not run.
+/// Invariant 7: describes the first missing session, or the first service that is not fully running.
 fn what_is_missing(state: &State) -> Option<String> {
     if state.sessions.len() != state.nodes.len() {
         return Some(format!("{} of {} nodes have a session", state.sessions.len(), state.nodes.len()));

@@ -1,4 +1,4 @@
-//! Operators who write and read annotations.
+//! Clients that write and read annotations.
 
 use std::time::Duration;
 
@@ -10,16 +10,16 @@ use super::{Agents, Agreement, Setting, now_ns, timed, within};
 use crate::invariants::history::{Deed, Operation, Register};
 use crate::mutant::Mutant;
 
-/// How many there are.
+/// The number of clients.
 pub(super) const COUNT: u64 = 3;
-/// The keys change so often, in nanoseconds: no register's history grows long.
+/// The keys change at this interval, in nanoseconds, so that each register's history stays short.
 const KEY_EVERY_NS: u64 = 8_000_000_000;
 /// The services that are annotated.
 const ANNOTATED: [&str; 2] = ["alone-0", "many"];
-/// How often a write is tried, each time under the same number.
+/// The number of attempts for a write, all with the same request id.
 const TRIES: u64 = 3;
 
-/// One of them.
+/// Runs one client.
 pub(super) async fn run(number: u64, setting: Setting, agents: Agents, mut rng: Rng) {
     let mut written = 0;
     while !Agreement::is(&setting.agreement.end) {
@@ -66,7 +66,7 @@ async fn write(setting: &Setting, agents: &Agents, rng: &mut Rng, register: Regi
     setting.history.add(register, Operation { deed: Deed::Wrote(value), called_ns, answered_ns });
 }
 
-/// True when it was answered.
+/// Returns true if the read got a response.
 async fn read(setting: &Setting, agents: &Agents, rng: &mut Rng, register: Register) -> bool {
     let stale = setting.mutant == Some(Mutant::LocalReads);
     let request = v1::ListServicesRequest { names: vec![register.0.clone()], stale, ..Default::default() };
@@ -76,7 +76,7 @@ async fn read(setting: &Setting, agents: &Agents, rng: &mut Rng, register: Regis
             let service = reply.into_inner().services.into_iter().next();
             service.and_then(|service| service.annotations.get(&register.1).cloned())
         }
-        // A node that has not heard of the service yet says so, when it answers for itself.
+        // A stale read returns NotFound on a node that has not applied the service yet.
         Err(status) if stale && status.code() == Code::NotFound => None,
         Err(_) => return false,
     };

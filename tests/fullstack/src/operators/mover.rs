@@ -1,4 +1,4 @@
-//! An operator who moves things about: drains, moves, restarts, scales, hands the leadership over.
+//! An operator that drains nodes, moves, restarts and scales services, and transfers leadership.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use super::{Agents, Agreement, Setting, timed, within};
 
 const ALONE: [&str; 3] = ["alone-0", "alone-1", "alone-2"];
 
-/// Goes on until peace, then tidies up.
+/// Acts until the faults are over, then returns every node to service.
 pub(super) async fn run(setting: Setting, agents: Agents, mut rng: Rng) {
     while !Agreement::is(&setting.agreement.peace) {
         act(&setting, &agents, &mut rng).await;
@@ -35,7 +35,7 @@ async fn act(setting: &Setting, agents: &Agents, rng: &mut Rng) {
                 v1::MoveRequest { service, to: node, failover: rng.percent(30), ..Default::default() };
             told("move", within(agents.any(rng).r#move(timed(request))).await);
         }
-        // A drained voter gives its vote away, where there is somebody to take it.
+        // A drained voter hands its vote to another node, if one is available.
         2 | 3 => {
             let drained = node.clone();
             let request = v1::DrainRequest { node, max_parallel: 1, ..Default::default() };

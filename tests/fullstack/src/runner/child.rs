@@ -1,4 +1,4 @@
-//! The process of one run.
+//! The child process that executes one run.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -10,13 +10,13 @@ use crate::run::{Outcome, Plan};
 use crate::trace::{self, Telling};
 use crate::world::World;
 
-/// What the line with the result begins with.
+/// The prefix of the result line.
 pub const RESULT: &str = "RESULT ";
 
-/// What the process tells.
+/// The result that the child process reports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Told {
-    /// Broken promises: which, and what was seen.
+    /// The name and the description of each violation.
     pub violations: Vec<(String, String)>,
     /// Faults by kind.
     pub faults: BTreeMap<String, u64>,
@@ -28,11 +28,10 @@ pub struct Told {
     pub starts: u64,
     /// Messages that arrived.
     pub messages: u64,
-    /// Length of the run.
     pub length_ms: u64,
-    /// How long after the healing everything ran.
+    /// The time from the healing until all services ran.
     pub placed_after_ms: u64,
-    /// Lines of the trace, the sum over them, and the sum over all messages.
+    /// The number of trace lines, their digest, and the digest of all messages.
     pub digest: (u64, u64, u64),
 }
 

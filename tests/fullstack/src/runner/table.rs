@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use super::child::Told;
 
-/// The sums, and what failed.
+/// The totals and the failures.
 #[derive(Debug, Default)]
 pub struct Table {
     runs: u64,
@@ -23,7 +23,7 @@ pub struct Table {
 }
 
 impl Table {
-    /// A run's result.
+    /// Adds the result of a run.
     pub fn add(&mut self, seed: u64, told: &Result<Told, String>) {
         self.runs += 1;
         let told = match told {
@@ -46,7 +46,7 @@ impl Table {
         self.compare();
     }
 
-    /// The result of a second run of the same seed.
+    /// Adds the result of a second run of the same seed.
     pub fn add_again(&mut self, seed: u64, told: &Result<Told, String>) {
         match told {
             Ok(told) => self.again.push((seed, told.digest)),
@@ -55,7 +55,7 @@ impl Table {
         self.compare();
     }
 
-    /// Two runs of one seed must be equal to the last line and the last message.
+    /// Two runs of one seed must have identical traces and messages.
     fn compare(&mut self) {
         let (digests, failures) = (&self.digests, &mut self.failures);
         self.again.retain(|(seed, again)| {
@@ -67,7 +67,7 @@ impl Table {
         });
     }
 
-    /// Runs in which nothing went wrong on purpose, nothing was started or nothing was written have shown nothing.
+    /// Fails if no fault was injected, no task started or no write acknowledged, because such runs prove nothing.
     pub fn judge_itself(&mut self) {
         let faults: u64 = self.faults.values().sum();
         for (count, what) in [
@@ -82,7 +82,7 @@ impl Table {
         }
     }
 
-    /// The table.
+    /// Formats the table.
     pub fn told(&self, twice: u64) -> String {
         let mut text = String::new();
         let mut row = |name: &str, count: String| {

@@ -1,4 +1,4 @@
-//! An address that moves, seen from outside: by a client that never stops, and from within each host.
+//! Observes a virtual IP, both from a client that probes continuously and from within each host.
 
 use std::fs::File;
 use std::io::{ErrorKind, Write};
@@ -13,15 +13,15 @@ use super::client::Repeated;
 use super::wait::{self, Moment};
 use super::{Cluster, HarnessError};
 
-/// Nobody listens there: a host that has the address says so at once.
+/// A closed port, so a host that has the address refuses the connection at once.
 const PORT: u16 = 9;
-/// Then the client asks anew: lost packets are sent again after a second only.
+/// The client retries after this time, because TCP would retransmit a lost packet only after a second.
 const KNOCK_TIMEOUT: Duration = Duration::from_millis(2);
 
-/// Whether a host answers there in time.
+/// Checks that a host responds at the address within `limit`.
 ///
 /// # Errors
-/// What happened instead.
+/// The connection error, unless it is a refusal.
 pub fn knock(address: IpAddr, limit: Duration) -> Result<(), String> {
     match TcpStream::connect_timeout(&SocketAddr::new(address, PORT), limit) {
         Err(error) if error.kind() != ErrorKind::ConnectionRefused => Err(error.to_string()),
@@ -29,7 +29,7 @@ pub fn knock(address: IpAddr, limit: Duration) -> Result<(), String> {
     }
 }
 
-/// Asks again and again, from the switch.
+/// Probes an address continuously from the switch.
 #[derive(Debug)]
 pub struct Knocking {
     answered: Arc<Mutex<Vec<Moment>>>,
@@ -37,7 +37,6 @@ pub struct Knocking {
 }
 
 impl Knocking {
-    /// Begins.
     #[must_use]
     pub fn start(cluster: &Cluster, address: IpAddr) -> Self {
         let answered = Arc::new(Mutex::new(Vec::new()));
@@ -50,10 +49,10 @@ impl Knocking {
         Self { answered, _thread: thread }
     }
 
-    /// The last answer before a moment, if there was one, and the first after it.
+    /// The last response before `moment` (or `moment` itself if there was none), and the first response after it.
     ///
     /// # Errors
-    /// When none comes.
+    /// If no response arrives in time.
     pub fn around(&self, moment: Moment) -> Result<(Moment, Moment), HarnessError> {
         wait::until(PATIENCE, "the address to answer", || {
             let answered = self.answered.lock().unwrap_or_else(PoisonError::into_inner);
@@ -69,7 +68,7 @@ pub fn amid(run: &Run, gap: Duration) -> Moment {
     Moment(run.first_ns - u64::try_from(gap.as_nanos() / 2).unwrap_or_default())
 }
 
-/// Stamps for a service of that name on each host, for as long as the host's kernel has the address.
+/// Writes stamps under the given service name on each host, whenever that host's kernel has the address.
 #[must_use]
 pub fn stamp(cluster: &Cluster, service: &str, address: IpAddr) -> Vec<Repeated> {
     let watchers = cluster.hosts().iter().map(|host| {
@@ -77,7 +76,7 @@ pub fn stamp(cluster: &Cluster, service: &str, address: IpAddr) -> Vec<Repeated>
         let has_it = move || UdpSocket::bind((address, 0)).is_ok();
         let mut file = None;
         Repeated::with_pause(host.namespace(), PERIOD, move || {
-            // Between two looks: this thread may be held up anywhere.
+            // Check before and after reading the clock, because this thread may be preempted at any point.
             let (had, Moment(now), has) = (has_it(), Moment::now(), has_it());
             let open = file.take();
             if had && has {

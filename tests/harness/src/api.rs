@@ -1,4 +1,4 @@
-//! A small client of the operator's API that stands in the switch's namespace.
+//! A small client for the operator API, which runs in the switch's namespace.
 
 use std::time::Duration;
 
@@ -11,15 +11,15 @@ use tonic::{Response, Status};
 
 use super::{HarnessError, Operator, network, wait};
 
-/// How long one call to one agent may take.
+/// The timeout of one call to one agent.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long connecting may take: the network is this machine.
+/// The connection timeout. It is short because the network is local.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The generated client.
 pub type Client = ClusterClient<Channel>;
 
-/// Talks to whichever agent answers.
+/// Sends each request to the first agent that responds.
 #[derive(Debug)]
 pub struct Api {
     runtime: Runtime,
@@ -28,20 +28,20 @@ pub struct Api {
 }
 
 impl Api {
-    /// A client without agents yet.
+    /// Creates a client without agents.
     ///
     /// # Errors
-    /// When its runtime can't be started.
+    /// If its runtime cannot be started.
     pub fn new(namespace: &str, operator: Operator) -> Result<Self, HarnessError> {
         // All sockets are opened by this runtime's only worker, so they belong to the namespace.
         let runtime = network::runtime(namespace, 1)?;
         Ok(Self { runtime, operator, agents: Vec::new() })
     }
 
-    /// Adds an agent to ask.
+    /// Adds an agent.
     ///
     /// # Errors
-    /// When its address is malformed.
+    /// If its address is malformed.
     pub fn add(&mut self, node: &str, endpoint: &str) -> Result<(), HarnessError> {
         let _inside = self.runtime.enter();
         let settings = Endpoint::from_shared(format!("http://{endpoint}"))
@@ -51,15 +51,15 @@ impl Api {
         Ok(())
     }
 
-    /// Asks an agent no more.
+    /// Removes an agent.
     pub fn forget(&mut self, node: &str) {
         self.agents.retain(|(name, _)| name != node);
     }
 
-    /// The first answer that any agent gives. Agents that can't be reached, or have no leader, are passed over.
+    /// Returns the first response from any agent. Skips agents that are unreachable or have no leader.
     ///
     /// # Errors
-    /// A refusal, or the last obstacle when nobody could answer.
+    /// A rejection, or the last transient error if no agent could respond.
     pub fn ask<T, F, Fut>(&self, call: &'static str, request: F) -> Result<T, HarnessError>
     where
         T: Send + 'static,
@@ -79,11 +79,11 @@ impl Api {
         Err(HarnessError::Refused { call, status: Box::new(last) })
     }
 
-    /// Like [`Api::ask`], but repeats the request while no agent can answer it, as `musterctl` does. The request must be
-    /// idempotent or have a request ID.
+    /// Like [`Api::ask`], but retries while no agent can respond, as `musterctl` does. The request must be idempotent or have a
+    /// request ID.
     ///
     /// # Errors
-    /// A refusal, or [`HarnessError::TimedOut`] with the last obstacle.
+    /// A rejection, or [`HarnessError::TimedOut`] with the last transient error.
     pub fn ask_until_answered<T, F, Fut>(&self, call: &'static str, request: F) -> Result<T, HarnessError>
     where
         T: Send + 'static,
@@ -98,19 +98,19 @@ impl Api {
         })
     }
 
-    /// How many agents it knows.
+    /// The number of agents.
     #[must_use]
     pub fn agents(&self) -> usize {
         self.agents.len()
     }
 
-    /// What one agent answers within `limit`, whatever it is.
+    /// Sends a request to one agent, and waits at most `limit` for the response.
     ///
     /// # Errors
     /// The status of the call.
     ///
     /// # Panics
-    /// When there is no such agent.
+    /// If there is no such agent.
     pub fn ask_agent<T, F, Fut>(&self, agent: usize, limit: Duration, request: F) -> Result<T, Status>
     where
         T: Send + 'static,
@@ -143,15 +143,15 @@ impl Api {
     /// A linearizable status from any agent.
     ///
     /// # Errors
-    /// When nobody can answer.
+    /// If no agent can respond.
     pub fn status(&self) -> Result<v1::ClusterStatus, HarnessError> {
         self.ask("status", |mut c| async move { c.get_status(v1::GetStatusRequest::default()).await })
     }
 
-    /// The status as one agent's own copy has it.
+    /// The status according to one agent's local state.
     ///
     /// # Errors
-    /// When it doesn't answer.
+    /// If the agent does not respond.
     pub fn stale_status(&self, node: &str) -> Result<v1::ClusterStatus, HarnessError> {
         let (_, agent) = self
             .agents
@@ -165,11 +165,11 @@ impl Api {
     }
 }
 
-/// Whether asking another agent can't change the answer: it is a refusal, not an obstacle.
+/// Whether the error is a rejection that any other agent would also return, rather than a transient error.
 #[must_use]
 pub fn is_final(status: &Status) -> bool {
     let told = |key: &str| status.metadata().get(key).and_then(|v| v.to_str().ok());
     let exit = told("muster-exit");
-    // A worker passes nothing on (MU2034): the next agent may.
+    // A worker does not forward requests (MU2034), but the next agent may.
     !matches!(exit, None | Some("69" | "75" | "106" | "124")) && told("muster-code") != Some("MU2034")
 }

@@ -1,4 +1,4 @@
-//! Finding Muster's binaries beside the test's own, and saying what is missing here.
+//! Locates Muster's binaries relative to the test executable, and checks the prerequisites of real-process tests.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -13,7 +13,7 @@ use super::{HarnessError, sweep, tool};
 pub struct Binaries {
     /// The agent.
     pub muster: PathBuf,
-    /// The operator's command.
+    /// The command-line client.
     pub musterctl: PathBuf,
 }
 
@@ -21,10 +21,10 @@ impl Binaries {
     /// The binaries of the profile that this test was built with.
     ///
     /// # Errors
-    /// When one is missing.
+    /// If one is missing.
     pub fn find() -> Result<Self, HarnessError> {
         let here = std::env::current_exe().map_err(HarnessError::io("the path of this program"))?;
-        // Tests are target/PROFILE/deps/real-…, one directory below the binaries; the benchmark stands beside them.
+        // Tests are at target/PROFILE/deps/real-…, one directory below the binaries. The benchmark is next to them.
         let dir = here.parent().unwrap_or(Path::new("/"));
         let dir = if dir.ends_with("deps") { dir.parent().unwrap_or(dir) } else { dir };
         let named = |name: &str| {
@@ -82,7 +82,7 @@ fn newest_first<'a>(releases: &'a [String], commits: &str) -> Vec<&'a String> {
         .collect()
 }
 
-/// Why tests with real processes can't run here; `None`: they can. Found out once: several stages may ask at once.
+/// The reason why real-process tests cannot run here, if any. It is computed once, because several stages may ask concurrently.
 #[must_use]
 pub fn obstacle() -> Option<String> {
     static FOUND: OnceLock<Option<String>> = OnceLock::new();
@@ -106,8 +106,8 @@ fn find_obstacle() -> Option<String> {
     filter.map(drop).and(removed).err().map(|error| format!("no packet filter: {error}"))
 }
 
-/// The end of a test program. One that ran nothing has shown nothing: where everything is required, that is a failure. A
-/// filter of `cargo test` meets all programs, and elsewhere may leave one of them without a case.
+/// The exit code of a test program. If all tests are required, running no case is a failure. Otherwise it is allowed, because a
+/// `cargo test` filter applies to all programs and may match no case in one of them.
 #[must_use]
 pub fn end(arguments: &Arguments, conclusion: &Conclusion) -> ExitCode {
     let ran = conclusion.num_passed + conclusion.num_failed;

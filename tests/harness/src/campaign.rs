@@ -1,13 +1,13 @@
-//! A campaign of faults on real processes: again and again something breaks, is healed, and everything must run again.
+//! A fault campaign on real processes: each round injects a fault, heals it, and requires all services to run again.
 //!
 //! ```text
 //!   seed ─▶ schedule ─▶ round: inject, wait, heal, everything runs ─▶ invariants ─▶ tally
 //!                         │ services stamp, clients count and record      ▲
 //!                         └───────────────────────────────────────────────┘
 //! ```
-//! Judged is only what the services and the clients saw. A violation is *wrong* (a promise was broken) or *late* (a
-//! bound in time was missed, after what the machine itself was late is taken off). A seed decides which faults come in
-//! which order, upon whom and for how long; when exactly the processes meet them it can't decide.
+//! The checks use only the observations of the services and the clients. A violation is *wrong* (a guarantee was broken) or
+//! *late* (a time bound was missed, after subtracting the machine's own stalls). A seed determines the order, the targets and the
+//! durations of the faults, but not their exact timing relative to the processes.
 
 pub mod counter;
 pub mod fault;

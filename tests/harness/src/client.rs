@@ -1,5 +1,5 @@
-//! Clients of real servers: one on the switch that counts what fails, and one inside each host that watches which
-//! copies of a server answer.
+//! Clients of real servers: one on the switch that counts failed requests, and one inside each host that records which instances
+//! of a server respond.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -12,19 +12,18 @@ use std::time::Duration;
 use super::wait::{self, Moment};
 use super::{HarnessError, network};
 
-/// Between two requests.
+/// The pause between two requests.
 const PERIOD: Duration = Duration::from_millis(5);
-/// How long connecting may take: the network is this machine.
+/// The connection timeout. It is short because the network is local.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(100);
-/// How long an answer may take.
+/// The response timeout.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
-/// No answer of these servers is longer.
+/// The maximum size of a response from these servers.
 const ANSWER_BYTES: usize = 16 << 10;
 
-/// What is spoken.
 #[derive(Clone, Copy, Debug)]
 pub enum Protocol {
-    /// Redis: `SET`, and `INFO server` to tell copies apart.
+    /// Redis: `SET`, and `INFO server` to distinguish instances.
     Redis,
     /// HTTP: `GET /`.
     Http,
@@ -46,10 +45,10 @@ impl Protocol {
     }
 }
 
-/// A connection with this harness's limits.
+/// Opens a connection with the harness's timeouts.
 ///
 /// # Errors
-/// When the server can't be reached in time.
+/// If the server cannot be reached in time.
 pub fn connect(server: SocketAddr) -> std::io::Result<TcpStream> {
     let stream = TcpStream::connect_timeout(&server, CONNECT_TIMEOUT)?;
     stream.set_nodelay(true)?;
@@ -58,7 +57,7 @@ pub fn connect(server: SocketAddr) -> std::io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// Asks and reads one answer; these servers send theirs in one piece.
+/// Sends a request and reads one response, which these servers send in one piece.
 fn ask(stream: &mut TcpStream, request: &[u8]) -> std::io::Result<Vec<u8>> {
     stream.write_all(request)?;
     let mut answer = vec![0; ANSWER_BYTES];
@@ -74,10 +73,10 @@ fn is_late(error: &std::io::Error) -> bool {
     matches!(error.kind(), std::io::ErrorKind::TimedOut | std::io::ErrorKind::WouldBlock)
 }
 
-/// One HTTP request of the calling thread; the whole answer.
+/// Sends one HTTP request from the calling thread, and returns the whole response.
 ///
 /// # Errors
-/// When nobody answers in time.
+/// If there is no response in time.
 pub fn get(server: &str, path: &str) -> std::io::Result<String> {
     let mut stream = connect(server.parse().map_err(std::io::Error::other)?)?;
     let request = format!("GET {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n");
@@ -94,13 +93,13 @@ pub struct Repeated {
 }
 
 impl Repeated {
-    /// Starts repeating.
+    /// Starts the thread with the default pause.
     #[must_use]
     pub fn start(namespace: &str, step: impl FnMut() + Send + 'static) -> Self {
         Self::with_pause(namespace, PERIOD, step)
     }
 
-    /// The same with another pause after each step.
+    /// Starts the thread with the given pause after each step.
     #[must_use]
     pub fn with_pause(namespace: &str, pause: Duration, mut step: impl FnMut() + Send + 'static) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
@@ -128,21 +127,21 @@ impl Drop for Repeated {
     }
 }
 
-/// What a client counted.
+/// The statistics of a client.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tally {
-    /// Requests that were answered.
+    /// Successful requests.
     pub answered: u64,
-    /// Requests that were not, `late` ones included.
+    /// Failed requests, including `late` ones.
     pub failed: u64,
-    /// Requests that were given up because no answer came in time, which a busy machine can cause too.
+    /// Requests that timed out, which a busy machine can also cause.
     pub late: u64,
-    /// The longest time between two answered requests.
+    /// The longest time between two successful requests.
     pub longest_outage: Duration,
     last: Option<Moment>,
 }
 
-/// A client that knows all servers, stays with one while it answers, and goes on to the next when it does not.
+/// A client that uses one server while it responds, and otherwise fails over to the next.
 #[derive(Debug)]
 pub struct Client {
     tally: Arc<Mutex<Tally>>,
@@ -150,7 +149,6 @@ pub struct Client {
 }
 
 impl Client {
-    /// Starts asking.
     #[must_use]
     pub fn start(namespace: &str, protocol: Protocol, servers: Vec<SocketAddr>) -> Self {
         let tally = Arc::new(Mutex::new(Tally::default()));
@@ -182,10 +180,10 @@ impl Client {
         Self { tally, _thread: thread }
     }
 
-    /// Waits until it is answered.
+    /// Waits for the next successful request.
     ///
     /// # Errors
-    /// When nobody answers in time.
+    /// On a timeout.
     pub fn answered(&self, limit: Duration) -> Result<(), HarnessError> {
         let asked = Moment::now();
         wait::until(limit, "the server to answer", || {
@@ -194,31 +192,31 @@ impl Client {
         })
     }
 
-    /// What was counted since the last [`Client::reset`].
+    /// The statistics since the last [`Client::reset`].
     #[must_use]
     pub fn tally(&self) -> Tally {
         *self.tally.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Begins to count anew.
+    /// Resets the statistics.
     pub fn reset(&self) {
         let mut tally = self.tally.lock().unwrap_or_else(PoisonError::into_inner);
         *tally = Tally { last: tally.last, ..Tally::default() };
     }
 }
 
-/// One copy of a server as it was seen to answer: it surely lived all the time in between.
+/// The period in which one instance of a server was seen to respond. It was certainly alive throughout.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sighting {
     /// The host.
     pub node: String,
-    /// When its first answer had arrived.
+    /// The arrival of its first response.
     pub first: Moment,
-    /// When the last question that it answered was sent.
+    /// The send time of the last request that it answered.
     pub last: Moment,
 }
 
-/// Watches from inside every host which copies of Redis answer; a cable that is pulled does not blind it.
+/// Records which Redis instances respond. It runs inside every host, so a partition does not affect it.
 #[derive(Debug)]
 pub struct RedisWatch {
     seen: Arc<Mutex<BTreeMap<String, Sighting>>>,
@@ -252,7 +250,7 @@ impl RedisWatch {
         Self { _threads: threads.collect(), seen }
     }
 
-    /// The copies that were seen, by their first answer.
+    /// The observed instances, in the order of their first response.
     #[must_use]
     pub fn sightings(&self) -> Vec<Sighting> {
         let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
@@ -261,10 +259,10 @@ impl RedisWatch {
         all
     }
 
-    /// Fails if two copies were ever seen to answer at once.
+    /// Checks that two instances never responded during the same period.
     ///
     /// # Errors
-    /// With the two, when they were.
+    /// A safety violation that names both instances.
     pub fn never_two(&self) -> Result<(), HarnessError> {
         let all = self.sightings();
         for (at, a) in all.iter().enumerate() {
@@ -282,7 +280,7 @@ impl RedisWatch {
     }
 }
 
-/// Redis makes a random number for itself at each start.
+/// Redis generates a random id at each start.
 fn run_id(answer: &[u8]) -> Option<String> {
     let text = String::from_utf8_lossy(answer);
     text.lines().find_map(|line| line.strip_prefix("run_id:")).map(|id| id.trim().to_owned())

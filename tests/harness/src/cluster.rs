@@ -1,4 +1,4 @@
-//! The cluster: hosts, their network, and an operator who looks at it from the switch.
+//! The test cluster: the hosts, their network, and an operator on the switch.
 
 use std::path::{Path, PathBuf};
 use std::process::Child;
@@ -10,10 +10,10 @@ use super::binaries::Binaries;
 use super::tool::Finished;
 use super::{Api, HarnessError, Host, Leases, Network, Operator, Stamps, sweep, tool, wait};
 
-/// How many voters a cluster of many hosts has.
+/// The number of voters in a cluster of three or more hosts.
 const VOTERS: usize = 3;
 
-/// A cluster of real processes. Dropping it ends and removes everything.
+/// A cluster of real processes. Dropping it kills the processes and removes the namespaces and files.
 #[derive(Debug)]
 pub struct Cluster {
     api: Api,
@@ -29,10 +29,10 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Hosts with a configuration and a network, and nothing that runs.
+    /// Creates configured and connected hosts, without starting any agent.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If a system operation fails.
     pub fn prepare(hosts: usize) -> Result<Self, HarnessError> {
         let binaries = Binaries::find()?;
         let network = Network::new()?;
@@ -62,20 +62,20 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// A cluster of so many hosts that is whole.
+    /// Starts a cluster of `hosts` hosts, and waits until it is healthy.
     ///
     /// # Errors
-    /// When it does not become whole.
+    /// If it does not become healthy.
     pub fn start(hosts: usize) -> Result<Self, HarnessError> {
         let mut cluster = Self::prepare(hosts)?;
         cluster.form()?;
         Ok(cluster)
     }
 
-    /// Makes the cluster on prepared hosts: init, join, start.
+    /// Forms the cluster on prepared hosts: init, join, start.
     ///
     /// # Errors
-    /// When it does not become whole.
+    /// If it does not become healthy.
     pub fn form(&mut self) -> Result<(), HarnessError> {
         self.token = self.hosts[0].init()?;
         self.hosts[0].start()?;
@@ -89,7 +89,7 @@ impl Cluster {
         self.whole()
     }
 
-    /// Where the operator's context is, with key and certificate.
+    /// The path of the operator's context file, which holds the key and the certificate.
     #[must_use]
     pub fn context(&self) -> PathBuf {
         self.dir().join("operator.toml")
@@ -101,10 +101,10 @@ impl Cluster {
         &self.operator
     }
 
-    /// On the first host root makes a user, who operates the cluster from then on.
+    /// Creates the operator's user, as root on the first host. All later operations use this user.
     ///
     /// # Errors
-    /// When no agent makes it in time.
+    /// If no agent creates the user in time.
     pub fn make_operator(&self) -> Result<(), HarnessError> {
         let socket = format!("unix:{}", self.hosts[0].run_dir().join("api.sock").display());
         let context = self.context().display().to_string();
@@ -131,36 +131,36 @@ impl Cluster {
     /// Gives the operator a certificate of the current CA, as after a disaster recovery.
     ///
     /// # Errors
-    /// When no agent issues it in time.
+    /// If no agent issues it in time.
     pub fn replace_operator(&mut self) -> Result<(), HarnessError> {
         self.operator = Operator::default();
         self.api = self.second_api()?;
         self.make_operator()
     }
 
-    /// A host on the network that does not count as one of the cluster's; its name.
+    /// Adds a host that is on the network but not part of the cluster, and returns its name.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If a system operation fails.
     pub fn outsider(&mut self) -> Result<String, HarnessError> {
         let host = self.make_host("outsider")?;
         self.outsiders.push(host);
         Ok("outsider".to_owned())
     }
 
-    /// An outsider.
+    /// A host that is not part of the cluster.
     ///
     /// # Errors
-    /// When there is none of that name.
+    /// If there is no such host.
     pub fn outside(&self, name: &str) -> Result<&Host, HarnessError> {
         let found = self.outsiders.iter().find(|h| h.name() == name);
         found.ok_or_else(|| HarnessError::NoHost(name.to_owned()))
     }
 
-    /// An outsider, to start or end its processes.
+    /// A host that is not part of the cluster, for starting or stopping its processes.
     ///
     /// # Errors
-    /// When there is none of that name.
+    /// If there is no such host.
     pub fn outside_mut(&mut self, name: &str) -> Result<&mut Host, HarnessError> {
         let found = self.outsiders.iter_mut().find(|host| host.name() == name);
         found.ok_or_else(|| HarnessError::broken(format!("there is no outsider {name}")))
@@ -172,10 +172,10 @@ impl Cluster {
         Host::new(name, namespace, address, self.dir.path().join(name), self.binaries.clone())
     }
 
-    /// One more host, which neither joins nor starts yet; its name.
+    /// Adds a host without joining or starting it, and returns its name.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If a system operation fails.
     pub fn add_host(&mut self) -> Result<String, HarnessError> {
         let name = format!("n{}", self.hosts.len() + 1);
         let host = self.make_host(&name)?;
@@ -184,19 +184,19 @@ impl Cluster {
         Ok(name)
     }
 
-    /// A host.
+    /// The host with this name.
     ///
     /// # Errors
-    /// When there is none of that name.
+    /// If there is no such host.
     pub fn host(&mut self, name: &str) -> Result<&mut Host, HarnessError> {
         let found = self.hosts.iter_mut().find(|h| h.name() == name);
         found.ok_or_else(|| HarnessError::NoHost(name.to_owned()))
     }
 
-    /// Gives a host another address, where it is asked from now on; see [`Host::readdress`].
+    /// Gives a host another address, and sends later requests there; see [`Host::readdress`].
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If a system operation fails.
     pub fn readdress(&mut self, name: &str, address: &str) -> Result<(), HarnessError> {
         self.host(name)?.readdress(address)?;
         let endpoint = self.host(name)?.endpoint();
@@ -204,18 +204,16 @@ impl Cluster {
         self.api.add(name, &endpoint)
     }
 
-    /// All hosts.
     #[must_use]
     pub fn hosts(&self) -> &[Host] {
         &self.hosts
     }
 
-    /// All hosts, to do something to them.
     pub fn hosts_mut(&mut self) -> &mut [Host] {
         &mut self.hosts
     }
 
-    /// The names of hosts other than these.
+    /// The names of all hosts except these.
     #[must_use]
     pub fn others(&self, than: &[&str]) -> Vec<String> {
         self.hosts.iter().map(Host::name).filter(|n| !than.contains(n)).map(str::to_owned).collect()
@@ -233,7 +231,6 @@ impl Cluster {
         &self.stamps
     }
 
-    /// The programs.
     #[must_use]
     pub fn binaries(&self) -> &Binaries {
         &self.binaries
@@ -251,25 +248,24 @@ impl Cluster {
         &self.token
     }
 
-    /// Watches the leases of all hosts from now on.
+    /// Starts watching the leases of all hosts.
     ///
     /// # Errors
-    /// When it can't listen inside one of them.
+    /// If a socket cannot be opened inside a host.
     pub fn watch_leases(&self) -> Result<Leases, HarnessError> {
         let inside = self.hosts.iter().map(|host| (host.name().to_owned(), host.namespace().to_owned()));
         Leases::watch(inside.collect())
     }
 
-    /// The API.
     #[must_use]
     pub fn api(&self) -> &Api {
         &self.api
     }
 
-    /// One more client of the API, for a thread of a case.
+    /// Another API client, for a separate thread of a case.
     ///
     /// # Errors
-    /// When it can't be made.
+    /// If it cannot be created.
     pub fn second_api(&self) -> Result<Api, HarnessError> {
         let mut api = Api::new(&self.network.switch(), self.operator.clone())?;
         for host in &self.hosts {
@@ -278,20 +274,20 @@ impl Cluster {
         Ok(api)
     }
 
-    /// Runs `musterctl` as an operator on the switch who knows all agents.
+    /// Runs `musterctl` on the switch, as the operator and with the endpoints of all agents.
     ///
     /// # Errors
-    /// When it can't be started; its exit status is not judged.
+    /// If it cannot be started. Its exit status is not checked.
     pub fn musterctl(&self, args: &[&str]) -> Result<Finished, HarnessError> {
         let line = self.operators_line(args);
         let line: Vec<&str> = line.iter().map(String::as_str).collect();
         tool::run_inside(&self.network.switch(), &self.binaries.musterctl, &line)
     }
 
-    /// Starts `musterctl` as such an operator; what it prints is appended to `log`.
+    /// Starts `musterctl` in the same way, and appends its output to `log`.
     ///
     /// # Errors
-    /// When it can't be started.
+    /// If it cannot be started.
     pub fn start_musterctl(&self, args: &[&str], log: &Path) -> Result<Child, HarnessError> {
         let line = self.operators_line(args);
         let line: Vec<&str> = line.iter().map(String::as_str).collect();
@@ -309,7 +305,7 @@ impl Cluster {
     /// Joins and starts a prepared host.
     ///
     /// # Errors
-    /// When it can't join.
+    /// If it cannot join.
     pub fn join(&mut self, node: &str, role: &str) -> Result<(), HarnessError> {
         let (token, first) = (self.token().to_owned(), self.hosts()[0].endpoint());
         let host = self.host(node)?;
@@ -318,10 +314,10 @@ impl Cluster {
         host.start()
     }
 
-    /// Waits until every host's agent is ready and its node alive, every voter votes and every service is as wished.
+    /// Waits until every agent is ready, every node is alive, every voter votes and every service is in its desired state.
     ///
     /// # Errors
-    /// [`HarnessError::TimedOut`], or an agent that ended.
+    /// [`HarnessError::TimedOut`], or an error if an agent has exited.
     pub fn whole(&mut self) -> Result<(), HarnessError> {
         self.whole_of(self.hosts.len())
     }

@@ -1,4 +1,4 @@
-//! Limits on processor and memory for processes of a host, by control groups of version 1.
+//! CPU and memory limits for a host's processes, using version 1 control groups.
 
 use std::path::{Path, PathBuf};
 
@@ -9,12 +9,12 @@ use super::{HarnessError, processes, sweep, wait};
 
 /// Where the controllers are mounted.
 pub const ROOT: &str = "/sys/fs/cgroup";
-/// The period of quotas.
+/// The period of the CPU quota.
 const PERIOD_US: u64 = 100_000;
-/// Real-time threads could not be members otherwise; they get the same share as the others.
+/// Real-time threads need their own budget to join a group. They get the same share as the others.
 const REAL_TIME_PERIOD_US: u64 = 1_000_000;
 
-/// A group that a test made.
+/// A control group that a test has created.
 #[derive(Debug)]
 pub struct ControlGroup {
     controller: String,
@@ -22,17 +22,17 @@ pub struct ControlGroup {
 }
 
 impl ControlGroup {
-    /// Why there can be none.
+    /// The reason why no such group can be created here, if any.
     #[must_use]
     pub fn obstacle(controller: &str) -> Option<String> {
         let probe = Path::new(ROOT).join(controller).join("cgroup.procs");
         (!probe.is_file()).then(|| format!("no cgroup controller '{controller}' of version 1 is mounted"))
     }
 
-    /// Makes one.
+    /// Creates a group.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If a system operation fails.
     pub fn make(controller: &str, name: &str) -> Result<Self, HarnessError> {
         let name = format!("{}{}-{name}", sweep::NAMESPACE_PREFIX, std::process::id());
         let path = Path::new(ROOT).join(controller).join(name);
@@ -45,10 +45,10 @@ impl ControlGroup {
         std::fs::write(&path, text).map_err(HarnessError::io(format!("'{text}' to {}", path.display())))
     }
 
-    /// So much of one processor.
+    /// Limits the group to this percentage of one CPU.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If a system operation fails.
     pub fn limit_processor(&self, percent: u64) -> Result<(), HarnessError> {
         self.write("cpu.cfs_period_us", &PERIOD_US.to_string())?;
         self.write("cpu.cfs_quota_us", &(PERIOD_US * percent / 100).to_string())?;
@@ -58,10 +58,10 @@ impl ControlGroup {
         Ok(())
     }
 
-    /// So much memory.
+    /// Limits the group's memory.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If a system operation fails.
     pub fn limit_memory(&self, bytes: u64) -> Result<(), HarnessError> {
         self.write("memory.limit_in_bytes", &bytes.to_string())
     }
@@ -70,21 +70,21 @@ impl ControlGroup {
         self.path.join("cgroup.procs")
     }
 
-    /// Takes a process.
+    /// Moves a process into the group.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If a system operation fails.
     pub fn take(&self, pid: Pid) -> Result<(), HarnessError> {
         self.write("cgroup.procs", &pid.to_string())
     }
 
-    /// Takes all processes of a network namespace.
+    /// Moves all processes of a network namespace into the group.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If a system operation fails.
     pub fn take_all(&self, namespace: &str) -> Result<(), HarnessError> {
         for pid in processes::inside(namespace)?.into_iter().filter(|pid| processes::is_alive(*pid)) {
-            // One that has ended meanwhile can't be moved.
+            // A process that has exited in the meantime cannot be moved.
             if let Err(error) = self.take(pid)
                 && processes::is_alive(pid)
             {
@@ -94,7 +94,7 @@ impl ControlGroup {
         Ok(())
     }
 
-    /// Whether the limit was ever met: a fault that nobody felt is none.
+    /// Whether the limit was ever reached. If it was not, the fault had no effect.
     #[must_use]
     pub fn was_felt(&self) -> bool {
         let read = |file: &str| std::fs::read_to_string(self.path.join(file)).unwrap_or_default();
@@ -105,10 +105,10 @@ impl ControlGroup {
         throttled || !matches!(failed.trim(), "" | "0")
     }
 
-    /// Lets the members go and removes it.
+    /// Moves the members out of the group, and removes it.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If a system operation fails.
     pub fn remove(&self) -> Result<(), HarnessError> {
         let parent = Path::new(ROOT).join(&self.controller).join("cgroup.procs");
         wait::until(PATIENCE, &format!("{} to be empty", self.path.display()), || {

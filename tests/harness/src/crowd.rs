@@ -1,5 +1,5 @@
-//! More workers than one machine can run, as the voters see them: each has joined, has a certificate, a session and a connection
-//! of its own, follows the log, and sends its heartbeats. They run nothing, and can't enforce what an exclusive service needs.
+//! Simulates more workers than one machine can run, as the voters see them. Each has joined, has its own certificate, session and
+//! connection, follows the log, and sends heartbeats. They run no tasks, and cannot enforce the lease of an exclusive service.
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,19 +32,19 @@ use super::{Cluster, HarnessError, Host, network};
 pub const SIMULATED: &str = "simulated";
 /// The number of zones over which they are spread.
 const ZONES: u16 = 10;
-/// So many join, or open their sessions, at a time.
+/// The number of workers that join, or open their sessions, concurrently.
 const AT_ONCE: usize = 8;
-/// Heartbeats that are due are sent this often: those of real hosts don't come in bursts either.
+/// Due heartbeats are sent at this interval, because real hosts do not send theirs in bursts either.
 const STEP: Duration = Duration::from_micros(100);
 const KEY: [u8; 32] = [7; 32];
-/// Each names a port of the switch as its own, from this one on. Nobody calls there.
+/// Each worker advertises a port of the switch, starting from this one. Nothing connects to these ports.
 const FIRST_PORT: u16 = 20_000;
-/// Before another voter is followed.
+/// The pause before a worker follows another voter.
 const PAUSE: Duration = Duration::from_millis(50);
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// They fall silent when it is dropped.
+/// The simulated workers, which stop when this is dropped.
 #[derive(Debug)]
 pub struct Crowd {
     is_over: Arc<AtomicBool>,
@@ -58,10 +58,10 @@ struct Worker {
 }
 
 impl Crowd {
-    /// So many join a cluster of three voters.
+    /// Joins `count` workers to a cluster of three voters.
     ///
     /// # Errors
-    /// When one is refused.
+    /// If a worker is rejected.
     pub fn join(cluster: &Cluster, count: u16) -> Result<Self, HarnessError> {
         let token = cluster.api().create_token(Duration::from_secs(600), count.into())?;
         let leader = cluster.api().leader()?;
@@ -75,7 +75,7 @@ impl Crowd {
             Self { is_over: Arc::default(), runtime: network::runtime(&cluster.network().switch(), 1)? };
         let (operator, is_over) = (cluster.operator().clone(), Arc::clone(&crowd.is_over));
         let gathering = crowd.runtime.spawn(async move {
-            // Strangers would be let in four a second.
+            // Join over the operator's connection, because unauthenticated clients are limited to four per second.
             let door = operator.channel(&settings(), &voters[0].to_string());
             gather(door, &token, count, voters, period, is_over).await
         });
@@ -95,7 +95,7 @@ fn settings() -> Endpoint {
     Endpoint::from_static("http://agent").timeout(Duration::from_secs(30))
 }
 
-/// The leader is the first of the voters.
+/// The leader must be the first of `voters`.
 async fn gather(
     door: Channel,
     token: &str,
@@ -160,7 +160,7 @@ impl Worker {
         NodeLinkClient::new(muster_tls::channel(&settings(), connector))
     }
 
-    /// Opens its session; at which revision.
+    /// Opens the worker's session, and returns the revision of that entry.
     async fn open(&self, leader: SocketAddr) -> Result<u64, Failure> {
         let node = NodeId(self.sender.node);
         let command = Command::OpenSession(OpenSession {
@@ -182,7 +182,7 @@ impl Worker {
         Ok(reply.revision.0)
     }
 
-    /// Follows one voter, and the next when that is gone.
+    /// Follows one voter, and switches to the next when the stream ends.
     async fn follow(self: Arc<Self>, voters: Vec<SocketAddr>, mut after_revision: u64) {
         let first = usize::try_from(self.sender.node).unwrap_or_default() % voters.len();
         for turn in first.. {
@@ -199,7 +199,7 @@ impl Worker {
     }
 }
 
-/// Each has its own moment within the period. Answers are not read: the voters count them.
+/// Sends each worker's heartbeats at its own offset within the period. Acks are not read; the voters count them.
 fn beat(
     socket: &UdpSocket,
     workers: &[Arc<Worker>],
@@ -208,11 +208,11 @@ fn beat(
     is_over: &AtomicBool,
 ) {
     let apart = period / u32::try_from(workers.len()).unwrap_or(u32::MAX);
-    // As of one that holds the newest list.
+    // Claim to hold the newest list.
     let list = ListVersion { membership: MembershipId(u64::MAX), addresses: Revision(u64::MAX) };
     let (begin, mut due, mut buffer) = (Moment::now(), Duration::ZERO, [0; _]);
     for seq in (1..).take_while(|_| !is_over.load(Ordering::Relaxed)) {
-        // What a busy machine has missed is not made up for.
+        // Heartbeats that a busy machine has missed are skipped.
         due = due.max(begin.elapsed().saturating_sub(period));
         for worker in workers {
             due += apart;

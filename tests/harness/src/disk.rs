@@ -1,8 +1,8 @@
-//! A file system of its own for a host's data: it can be full, stand still, or lose what was not synced.
+//! A dedicated file system for a host's data, which can fill up, stall, or lose unsynced writes.
 //!
-//! The device is a file. What the kernel has written to it is what a disk holds; what it keeps in memory is lost with
-//! the power. A volatile cache in the disk itself is not modelled. It is mounted inside the host's machine only, and
-//! so gone with it.
+//! The device is an image file. The data that the kernel has written to it survives a power cut, and the data in the page cache
+//! is lost. A volatile cache in the disk itself is not modelled. The file system is mounted only inside the host's namespaces,
+//! and disappears with them.
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -12,9 +12,9 @@ use nix::unistd::Pid;
 
 use super::{HarnessError, Host, processes, tool, wait};
 
-/// Above the headroom below which an agent writes no more snapshots; sparse.
+/// Larger than the free space that an agent needs to write snapshots. The image is sparse.
 const BYTES: u64 = 800 << 20;
-/// A file that takes all space.
+/// The name of the file that fills the disk.
 const FILLER: &str = "filler";
 
 /// The device of one host's data directory.
@@ -25,7 +25,7 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Why there can be none.
+    /// The reason why no such disk can be created here, if any.
     #[must_use]
     pub fn obstacle() -> Option<String> {
         static FOUND: OnceLock<Option<String>> = OnceLock::new();
@@ -43,10 +43,10 @@ impl Disk {
             .clone()
     }
 
-    /// Takes the host's power away and gives it a disk with its data; its agent is not started.
+    /// Powers the host off, and moves its data to a new disk. Does not start the agent.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If a system operation fails.
     pub fn give(host: &mut Host) -> Result<Self, HarnessError> {
         let image = host.dir().join("disk.img");
         let file = std::fs::File::create(&image).map_err(HarnessError::io("the disk's file"))?;
@@ -56,26 +56,27 @@ impl Disk {
         let disk = Self { image, is_stalled: false };
         let data = text(&host.data_dir());
         let before = text(&host.dir().join("data-before"));
-        // Nothing old must be found where the disk is mounted, should it ever be missing there.
+        // Leave the mount point empty, so that no old data is found if the disk is ever not mounted.
         run(host, "mv", &[&data, &before])?;
         run(host, "mkdir", &[&data])?;
         disk.mount(host)?;
         run(host, "cp", &["-a", &format!("{before}/."), &data])?;
         run(host, "rm", &["-rf", &before])?;
-        // What was copied counts as synced long ago.
+        // The copied data must survive a later power cut.
         run(host, "sync", &["--file-system", &data])?;
         Ok(disk)
     }
 
-    /// The journal is written when something is synced, and not by the kernel's own clock in the middle of a copy.
+    /// The long commit interval means that the journal is written only on a sync, not by a kernel timer while the image is
+    /// copied.
     fn mount(&self, host: &Host) -> Result<(), HarnessError> {
         run(host, "mount", &["-o", "loop,commit=300", &text(&self.image), &text(&host.data_dir())])
     }
 
-    /// Takes all its space, also what is kept for root.
+    /// Fills the disk, including the space reserved for root.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If a system operation fails.
     pub fn fill(&self, host: &Host) -> Result<(), HarnessError> {
         let filler = text(&host.data_dir().join(FILLER));
         // Allocating is faster than writing, but leaves a remainder. dd fails when no space is left.
@@ -90,24 +91,24 @@ impl Disk {
         Ok(())
     }
 
-    /// Every write and sync waits from now on.
+    /// Blocks every write and sync from now on.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If a system operation fails.
     pub fn stall(&mut self, host: &Host) -> Result<(), HarnessError> {
         run(host, "fsfreeze", &["--freeze", &text(&host.data_dir())])?;
         self.is_stalled = true;
         Ok(())
     }
 
-    /// The power goes in this moment: the host comes back with what the device holds, its agent not started.
+    /// Cuts the power now. The host restarts with the current content of the device, and its agent is started.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If a system operation fails.
     pub fn cut_power(&mut self, host: &mut Host) -> Result<(), HarnessError> {
         let copy = self.image.with_extension("cut");
         host.freeze()?;
-        // What is still synced while it is copied would leave a state that no power cut leaves.
+        // A sync that is still in progress during the copy would produce a state that no power cut can produce.
         wait::until(PATIENCE, "the host to be at rest", || {
             let moving = |pid: &Pid| !processes::is_at_rest(*pid);
             let all = processes::inside(host.namespace()).map_err(|e| e.to_string())?;
@@ -120,10 +121,10 @@ impl Disk {
         host.start()
     }
 
-    /// Takes the host's power away and puts its data back to where they were; its agent is not started.
+    /// Powers the host off, and moves its data back to the original location. Does not start the agent.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If a system operation fails.
     pub fn take_away(mut self, host: &mut Host) -> Result<(), HarnessError> {
         let data = text(&host.data_dir());
         if std::mem::take(&mut self.is_stalled) {

@@ -1,4 +1,4 @@
-//! Container engines for hosts: each host has its own, which loses with its power what it keeps in memory.
+//! Container engines for the test hosts. Each host has its own engine, which loses its in-memory state when the host loses power.
 
 use std::path::Path;
 use std::sync::OnceLock;
@@ -10,19 +10,20 @@ use super::machine::Started;
 use super::sweep::{self, NAMESPACE_PREFIX};
 use super::{HarnessError, Host, processes, tool, wait};
 
-/// The image that hosts get. It has busybox, and finds the programs of the machine below `/usr` once that is mounted.
+/// The test image. It contains busybox, and can run the machine's programs once `/usr` is mounted.
 pub const IMAGE: &str = "localhost/muster-test:1";
-/// Where engines take a registry without TLS: on their own host.
+/// The address, on each engine's own host, at which it accepts a registry without TLS.
 pub const REGISTRY: &str = "127.0.0.1:5000";
 const APPLETS: &str = "sh ls cat sleep echo ps id kill true test env httpd wget";
-/// The machine of the tests may have no right to raise its own limits, which podman's defaults exceed; and locks in the machine's
-/// shared memory would be those of all hosts.
+/// The test machine may not be allowed to raise its own limits, which Podman's defaults exceed. Locks in shared memory would be
+/// shared by all hosts.
 const PODMAN_CONF: &str = "[containers]\ndefault_ulimits = [\"nofile=16384:16384\", \"nproc=16384:16384\"]\n\
                            [engine]\nlock_type = \"file\"\nruntime = \"runc\"\n";
 
-/// Gives a host control groups below `$1` of each hierarchy: its own `/sys` has none. Where this process is in a group already,
-/// such as one that limits the memory of all tests, there is none to give, and what runs there stays in it. What is mounted already is
-/// an earlier case's, whose groups were removed since: Docker can't start or limit anything in them.
+/// Gives a host control groups below `$1` in each hierarchy, because its own `/sys` has none. A hierarchy in which this process
+/// is already in a group, such as one that limits the memory of all tests, is skipped, and the host's processes stay in that
+/// group. Existing mounts are removed first: they belong to an earlier case whose groups have been deleted, so Docker could not
+/// start or limit containers in them.
 const CONTROL_GROUPS: &str = "
 set -e
 while mountpoint -q /sys/fs/cgroup; do umount -l /sys/fs/cgroup; done
@@ -42,18 +43,16 @@ rmdir $all
 mountpoint -q /sys/fs/cgroup/devices || mount -t cgroup2 none /sys/fs/cgroup";
 /// The Docker of an earlier case leaves the policy `DROP`, which blocks the ports that Podman publishes.
 const RESET_FORWARDING: &str = "! command -v iptables || iptables -P FORWARD ACCEPT";
-/// What dockerd writes outside of its folders.
+/// Mounts a tmpfs on the paths that dockerd writes outside its own directories.
 const DOCKERS_PLACES: &str = "for place in /etc/docker /opt; do mkdir -p $place; mountpoint -q $place || mount -t tmpfs none $place; done";
 
-/// The controllers that tests limit something by, each with the file of its limit.
+/// The controllers with which tests set limits, each with its limit file.
 const CONTROLLERS: [(&str, &str); 2] = [("memory", "memory.limit_in_bytes"), ("cpu", "cpu.cfs_quota_us")];
 
-/// Which engine.
+/// A container engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Brand {
-    /// Podman.
     Podman,
-    /// Docker.
     Docker,
 }
 
@@ -74,7 +73,7 @@ impl Brand {
         }
     }
 
-    /// What is missing here to run containers with it.
+    /// The missing prerequisite for running containers with this engine, if any.
     #[must_use]
     pub fn obstacle(self) -> Option<String> {
         let needed: &[&str] = match self {
@@ -88,7 +87,7 @@ impl Brand {
     }
 }
 
-/// An engine that runs on a host. To drop it leaves it to the host's end.
+/// An engine that is running on a host. Dropping this leaves it running until the host is shut down.
 #[derive(Debug)]
 pub struct Installed {
     engine: Started,
@@ -97,17 +96,16 @@ pub struct Installed {
 }
 
 impl Installed {
-    /// Starts it on a host that is on, with the image unless that is to be missing.
+    /// Starts the engine on a running host, and imports the test image if `has_image` is set.
     ///
     /// # Errors
-    /// When it does not answer in time.
+    /// If the engine does not respond in time.
     pub fn on(host: &Host, brand: Brand, muster: &Path, has_image: bool) -> Result<Self, HarnessError> {
         let (dir, log) = (host.dir().join(brand.name()), host.dir().join("engine.log"));
         std::fs::create_dir_all(&dir).map_err(HarnessError::io(format!("{}", dir.display())))?;
         let image = image(&dir)?;
         let dir = dir.display().to_string();
-        // What is there of the machine's own /run is nobody's business: only these engines are found. It is
-        // shared, as under systemd.
+        // Hide the machine's own /run, so that only these engines are found. The mount is shared, as under systemd.
         let memory = "mountpoint -q /run || mount --make-shared -t tmpfs none /run; mkdir -p /run/podman";
         host.machine().run(Path::new("sh"), &["-c", memory])?.success()?;
         host.machine().run(Path::new("sh"), &["-c", CONTROL_GROUPS, "sh", &group()])?.success()?;
@@ -158,10 +156,10 @@ impl Installed {
         Ok(installed)
     }
 
-    /// Kills a Docker, and starts one that takes over its containers.
+    /// Kills the Docker daemon, and starts one that takes over its containers.
     ///
     /// # Errors
-    /// When it does not answer in time.
+    /// If the engine does not respond in time.
     pub fn restart_with_live_restore(&mut self, host: &Host) -> Result<(), HarnessError> {
         self.kill()?;
         let (start, log) = (format!("{} --live-restore", self.start), host.dir().join("engine.log"));
@@ -169,10 +167,10 @@ impl Installed {
         until_it_answers(host, Brand::Docker)
     }
 
-    /// Ends it, but not its containers.
+    /// Kills the engine, but not its containers.
     ///
     /// # Errors
-    /// When it does not end.
+    /// If it does not exit.
     pub fn kill(&mut self) -> Result<(), HarnessError> {
         self.engine.kill()
     }
@@ -184,10 +182,10 @@ fn until_it_answers(host: &Host, brand: Brand) -> Result<(), HarnessError> {
     })
 }
 
-/// Gives the engine of a host the files of [`IMAGE`] under another name, with one instruction of a Dockerfile.
+/// Imports the files of [`IMAGE`] into a host's engine under another name, with one Dockerfile instruction applied.
 ///
 /// # Errors
-/// When the engine refuses.
+/// If the engine rejects the request.
 pub fn import(host: &Host, brand: Brand, name: &str, instruction: &str) -> Result<(), HarnessError> {
     let tar = format!("@{}", image(&host.dir().join(brand.name()))?);
     let url = format!(
@@ -197,16 +195,16 @@ pub fn import(host: &Host, brand: Brand, name: &str, instruction: &str) -> Resul
     ask(host, brand, &["-H", "Content-Type: application/x-tar", "--data-binary", &tar, &url]).map(drop)
 }
 
-/// Leaves the podman of a host as an interrupted removal does: a task's container is in its database, but not in its storage. It must
-/// have no other container.
+/// Puts a host's Podman into the state after an interrupted removal: a task's container is in its database, but not in its
+/// storage. The engine must have no other container.
 ///
 /// # Errors
-/// When podman refuses, or still lists its containers afterwards.
+/// If Podman rejects a request, or can still list its containers afterwards.
 pub fn half_remove(host: &Host, name: &str, task: &str) -> Result<(), HarnessError> {
     let container = serde_json::json!({ "Image": IMAGE, "Cmd": ["true"], "Labels": { "muster.task": task } });
     let url = format!("http://engine/containers/create?name={name}");
     ask(host, Brand::Podman, &["-H", "Content-Type: application/json", "-d", &container.to_string(), &url])?;
-    // Other bytes in the lock file make podman read the list again.
+    // Changing the lock file's content makes Podman reload the list.
     let forget = "cd \"$1\"; for list in *containers.json; do echo [] > $list; done; head -c 64 /dev/urandom > containers.lock";
     let storage = host.dir().join("podman/root/overlay-containers").display().to_string();
     host.machine().run(Path::new("sh"), &["-ec", forget, "sh", &storage])?.success()?;
@@ -216,10 +214,10 @@ pub fn half_remove(host: &Host, name: &str, task: &str) -> Result<(), HarnessErr
     }
 }
 
-/// The processes of a host's engines, with those that they have for each container.
+/// The processes of a host's engines, including their per-container processes.
 ///
 /// # Errors
-/// When there is none.
+/// If there is none.
 pub fn processes(host: &Host) -> Result<Vec<Pid>, HarnessError> {
     let mut all = processes::inside(host.namespace())?;
     all.retain(|pid| {
@@ -234,15 +232,16 @@ fn group() -> String {
     format!("{NAMESPACE_PREFIX}{}-engines", std::process::id())
 }
 
-/// Removes what the engines have left of their control groups, once none runs.
+/// Removes the control groups that the engines have left behind. No engine may be running.
 pub fn remove_groups() {
     sweep::remove_groups(|name| name == group());
 }
 
-/// The controllers by which engines of this host can limit something. A folder of that name says nothing: podman makes it.
+/// The controllers with which this host's engines can set limits. A directory of that name is no proof, because Podman creates
+/// it.
 ///
 /// # Errors
-/// When the host can't be asked.
+/// If the check cannot be run on the host.
 pub fn controllers(host: &Host) -> Result<Vec<&'static str>, HarnessError> {
     let mut found = Vec::new();
     for (name, limit) in CONTROLLERS {
@@ -256,19 +255,19 @@ pub fn controllers(host: &Host) -> Result<Vec<&'static str>, HarnessError> {
     Ok(found)
 }
 
-/// Asks the engine of a host; its answer.
+/// Sends a request to a host's engine, and returns the response.
 ///
 /// # Errors
-/// When it refuses, or does not answer.
+/// If the engine rejects the request or does not respond.
 pub fn ask(host: &Host, brand: Brand, args: &[&str]) -> Result<String, HarnessError> {
     let line = [&["-sSf", "-m", "10", "--unix-socket", brand.socket()][..], args].concat();
     Ok(host.machine().run(Path::new("curl"), &line)?.success()?.stdout)
 }
 
-/// Tells the podman of a host who it is to [`REGISTRY`], as the manual says it.
+/// Logs a host's Podman in to [`REGISTRY`], as the manual describes.
 ///
 /// # Errors
-/// When the registry refuses.
+/// If the registry rejects the login.
 pub fn log_in(host: &Host, user: &str, password: &str) -> Result<(), HarnessError> {
     let dir = host.dir().join(Brand::Podman.name()).display().to_string();
     let login = format!(
@@ -280,7 +279,7 @@ pub fn log_in(host: &Host, user: &str, password: &str) -> Result<(), HarnessErro
     host.machine().run(Path::new("sh"), &["-c", &login])?.success().map(drop)
 }
 
-/// The command of a podman that keeps its files in this folder.
+/// The command line of a Podman that keeps its files in `dir`.
 fn podman_in(dir: &str) -> String {
     format!(
         "podman --root {dir}/root --runroot /run/podman/containers --tmpdir /run/podman/tmp \
@@ -288,7 +287,7 @@ fn podman_in(dir: &str) -> String {
     )
 }
 
-/// The image as a tar, in a folder of its host.
+/// Builds the image as a tar file in `dir`, and returns its path.
 fn image(dir: &Path) -> Result<String, HarnessError> {
     static BUSYBOX: OnceLock<String> = OnceLock::new();
     let busybox = BUSYBOX.get_or_init(|| {

@@ -1,55 +1,49 @@
-//! What can go wrong in the harness or in a case.
+//! The errors of the harness and of test cases.
 
 use std::path::PathBuf;
 
-/// Why a case can't go on.
+/// The reason why a case cannot continue.
 #[derive(Debug, thiserror::Error)]
 pub enum HarnessError {
-    /// The system.
+    /// An operating system error.
     #[error("{what}: {source}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: String,
-        /// Why it failed.
         source: std::io::Error,
     },
-    /// A tool or one of Muster's commands ended with an error.
+    /// A tool or one of Muster's commands exited with an error.
     #[error("'{command}' failed with status {status}: {detail}")]
     Tool {
-        /// What was called.
         command: String,
-        /// Its exit status.
         status: i32,
-        /// What it said.
+        /// Its output.
         detail: String,
     },
-    /// A condition did not come true.
+    /// A wait timed out.
     #[error("waited {waited_ms} ms in vain for {what}; last: {last}")]
     TimedOut {
-        /// What was waited for.
+        /// The awaited condition.
         what: String,
-        /// How long.
         waited_ms: u64,
-        /// What was seen instead.
+        /// The last observation.
         last: String,
     },
-    /// An agent ended although nobody ended it.
+    /// An agent exited unexpectedly.
     #[error("the agent of {node} ended by itself: {status}")]
     AgentEnded {
-        /// Which.
+        /// The name of its host.
         node: String,
-        /// How.
         status: String,
     },
-    /// An agent answered with an error.
+    /// An agent returned an error.
     #[error("{call}: {}", .status.message())]
     Refused {
-        /// What was asked.
+        /// The name of the call.
         call: &'static str,
-        /// The answer.
         status: Box<tonic::Status>,
     },
-    /// A service file of a case is wrong.
+    /// A service file of a case is invalid.
     #[error("the service file of the case is wrong: {0}")]
     ServiceFile(String),
     /// There is no such host.
@@ -58,30 +52,30 @@ pub enum HarnessError {
     /// A binary is missing.
     #[error("{} is missing; 'cargo build --workspace' makes it", .0.display())]
     NoBinary(PathBuf),
-    /// A promise of Muster was broken, or the case's expectation was not met.
+    /// A guarantee of Muster was broken, or the case's expectation was not met.
     #[error("{0}")]
     Broken(String),
 }
 
 impl HarnessError {
-    /// Turns an error of the system into one that says what was tried.
+    /// Wraps an I/O error with the operation that failed.
     pub fn io(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> Self {
         let what = what.into();
         move |source| Self::Io { what, source }
     }
 
-    /// The same for an errno.
+    /// Wraps an errno with the operation that failed.
     pub fn errno(what: impl Into<String>) -> impl FnOnce(nix::errno::Errno) -> Self {
         let what = what.into();
         move |errno| Self::Io { what, source: errno.into() }
     }
 
-    /// Something that must hold does not.
+    /// A failed expectation.
     pub fn broken(why: impl Into<String>) -> Self {
         Self::Broken(why.into())
     }
 
-    /// There were two holders, a task outlived its lease, or a write was lost. A case that fails so is never repeated.
+    /// There were two holders, a task outlived its lease, or a write was lost. A case that fails this way is never repeated.
     pub fn safety(why: impl std::fmt::Display) -> Self {
         Self::Broken(muster_test_support::safety_violation(why))
     }

@@ -1,12 +1,12 @@
-//! Histories of the operator's API: concurrent clients read, write and compare-and-set through any agent while hosts
-//! fail; what they asked and were told is judged for linearizability, register by register (a history is
-//! linearizable exactly if that of each register is).
+//! Histories of the operator API. Concurrent clients read, write and compare-and-set through any agent while hosts fail. Their
+//! requests and responses are checked for linearizability one register at a time, because a history is linearizable if and only
+//! if the history of each register is.
 //!
 //! ```text
 //!   clients ──▶ any agent          each call: invoked, returned, outcome      per register: is there an order?
 //!      └──────────────▶ recorder ─────────────────────────────────────────────▶ judge ──▶ verdict
 //! ```
-//! An outcome that nobody knows (no answer) may have taken effect at any time after the call, or never.
+//! A call with an unknown outcome (no response) may have taken effect at any time after it was sent, or never.
 
 pub mod clients;
 pub mod judge;

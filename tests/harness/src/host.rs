@@ -1,4 +1,4 @@
-//! One host: its files, its agent and guard, and what befalls them.
+//! One test host: its files, its agent and guard, and the faults that can be injected into them.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -16,12 +16,10 @@ use super::{HarnessError, client, network, processes, wait};
 const STOP_LIMIT: Duration = Duration::from_secs(10);
 /// The port of agents.
 pub const PORT: u16 = 7420;
-/// Where a machine's own processes complain.
+/// The log file of the machine's own processes.
 const MACHINE_LOG: &str = "machine.log";
-/// The port of HTTP.
 pub const HTTP_PORT: u16 = 7421;
 
-/// One host.
 #[derive(Debug)]
 pub struct Host {
     name: String,
@@ -36,10 +34,10 @@ pub struct Host {
 }
 
 impl Host {
-    /// A host that is switched on, without an agent yet; writes its configuration.
+    /// Boots a host without an agent, and writes its configuration.
     ///
     /// # Errors
-    /// When its files can't be written.
+    /// If its files cannot be written.
     pub fn new(
         name: &str,
         namespace: String,
@@ -60,13 +58,13 @@ impl Host {
         self.binaries = binaries;
     }
 
-    /// What it runs on.
+    /// The namespaces in which the host runs.
     #[must_use]
     pub fn machine(&self) -> &Machine {
         &self.machine
     }
 
-    /// A directory of the host that its crashes leave alone.
+    /// A directory of the host that survives its crashes.
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.dir
@@ -75,7 +73,7 @@ impl Host {
     /// Writes the configuration with a role.
     ///
     /// # Errors
-    /// When it can't be written.
+    /// If it cannot be written.
     pub fn configure(&self, role: &str) -> Result<(), HarnessError> {
         let Self { name, address, .. } = self;
         let text = format!(
@@ -87,10 +85,10 @@ impl Host {
         self.write("agent.toml", &text).map(|_| ())
     }
 
-    /// Writes a file into the host's directory; its path.
+    /// Writes a file into the host's directory, and returns its path.
     ///
     /// # Errors
-    /// When it can't be written.
+    /// If it cannot be written.
     pub fn write(&self, name: &str, text: &str) -> Result<PathBuf, HarnessError> {
         let path = self.dir.join(name);
         std::fs::write(&path, text).map_err(HarnessError::io(format!("{}", path.display())))?;
@@ -103,7 +101,6 @@ impl Host {
         &self.name
     }
 
-    /// Its network namespace.
     #[must_use]
     pub fn namespace(&self) -> &str {
         &self.namespace
@@ -115,19 +112,17 @@ impl Host {
         &self.address
     }
 
-    /// Where its agent listens.
+    /// The agent's listen address.
     #[must_use]
     pub fn endpoint(&self) -> String {
         format!("{}:{PORT}", self.address)
     }
 
-    /// Its data directory.
     #[must_use]
     pub fn data_dir(&self) -> PathBuf {
         self.dir.join("data")
     }
 
-    /// Its run directory.
     #[must_use]
     pub fn run_dir(&self) -> PathBuf {
         self.dir.join("run")
@@ -140,15 +135,15 @@ impl Host {
     /// Gives the host another name in its configuration, as when a machine is renamed.
     ///
     /// # Errors
-    /// When the configuration can't be read or written.
+    /// If the configuration cannot be read or written.
     pub fn rename(&self, name: &str) -> Result<(), HarnessError> {
         self.reconfigure(&format!("name = {:?}\n", self.name), &format!("name = {name:?}\n"))
     }
 
-    /// Puts other words into the first place of the configuration that has these.
+    /// Replaces the first occurrence of `old` in the configuration with `new`.
     ///
     /// # Errors
-    /// When the configuration can't be read or written, or doesn't have them.
+    /// If the configuration cannot be read or written, or does not contain `old`.
     pub fn reconfigure(&self, old: &str, new: &str) -> Result<(), HarnessError> {
         let text = std::fs::read_to_string(self.config()).map_err(HarnessError::io("reading agent.toml"))?;
         if !text.contains(old) {
@@ -157,13 +152,13 @@ impl Host {
         self.write("agent.toml", &text.replacen(old, new, 1)).map(|_| ())
     }
 
-    /// Gives the host another address, in its configuration too. The agent that runs knows nothing of it.
+    /// Changes the host's address, including in its configuration. A running agent is not notified.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If a system operation fails.
     pub fn readdress(&mut self, address: &str) -> Result<(), HarnessError> {
         let Self { address: old, namespace, .. } = &*self;
-        // In this order: with the first address of a network the kernel removes the others.
+        // Delete first, because the kernel removes a network's secondary addresses together with its primary one.
         tool::ip(&format!("-n {namespace} addr del {old}/24 dev eth0"))?;
         tool::ip(&format!("-n {namespace} addr add {address}/24 dev eth0"))?;
         for port in [PORT, HTTP_PORT] {
@@ -176,7 +171,7 @@ impl Host {
     /// Runs `muster SUBCOMMAND --config … ARGS` on the host.
     ///
     /// # Errors
-    /// When it can't be started; its exit status is not judged.
+    /// If it cannot be started. Its exit status is not checked.
     pub fn muster(&self, subcommand: &str, args: &[&str]) -> Result<Finished, HarnessError> {
         let config = self.config();
         let mut line = vec![subcommand, "--config", &config];
@@ -184,10 +179,10 @@ impl Host {
         self.machine.run(&self.binaries.muster, &line)
     }
 
-    /// The same, with one line on standard input.
+    /// Like [`Host::muster`], with one line on standard input.
     ///
     /// # Errors
-    /// When it can't be started; its exit status is not judged.
+    /// If it cannot be started. Its exit status is not checked.
     pub fn muster_told(&self, subcommand: &str, args: &[&str], line: &str) -> Result<Finished, HarnessError> {
         let (muster, config) = (self.binaries.muster.display().to_string(), self.config());
         let script = r#"line=$1; shift; printf '%s\n' "$line" | "$@""#;
@@ -199,15 +194,15 @@ impl Host {
     /// Runs `muster ARGS` on the host.
     ///
     /// # Errors
-    /// When it can't be started; its exit status is not judged.
+    /// If it cannot be started. Its exit status is not checked.
     pub fn muster_plain(&self, args: &[&str]) -> Result<Finished, HarnessError> {
         self.machine.run(&self.binaries.muster, args)
     }
 
-    /// Runs `musterctl ARGS` on the host, which asks the host's own agent.
+    /// Runs `musterctl ARGS` on the host, against the host's own agent.
     ///
     /// # Errors
-    /// When it can't be started; its exit status is not judged.
+    /// If it cannot be started. Its exit status is not checked.
     pub fn musterctl(&self, args: &[&str]) -> Result<Finished, HarnessError> {
         let socket = format!("unix:{}", self.run_dir().join("api.sock").display());
         let mut line = vec!["--endpoint", &socket];
@@ -218,15 +213,15 @@ impl Host {
     /// Empties the data directory.
     ///
     /// # Errors
-    /// When it can't be removed.
+    /// If it cannot be removed.
     pub fn forget(&self) -> Result<(), HarnessError> {
         std::fs::remove_dir_all(self.data_dir()).map_err(HarnessError::io("emptying the data directory"))
     }
 
-    /// Makes the cluster; the join token that was printed.
+    /// Initialises the cluster, and returns the printed join token.
     ///
     /// # Errors
-    /// When `muster init` fails.
+    /// If `muster init` fails.
     pub fn init(&self) -> Result<String, HarnessError> {
         let said = self.muster("init", &["--name", "test"])?.success()?.text();
         let token = said.split_whitespace().find(|word| word.starts_with("muster1."));
@@ -236,7 +231,7 @@ impl Host {
     /// Joins a cluster.
     ///
     /// # Errors
-    /// When `muster join` fails.
+    /// If `muster join` fails.
     pub fn join(&self, token: &str, endpoint: &str) -> Result<(), HarnessError> {
         wait::unless_wrong(PATIENCE, &format!("{} to join", self.name), || {
             let joined = self.muster("join", &["--token", token, endpoint])?;
@@ -244,27 +239,27 @@ impl Host {
         })
     }
 
-    /// Starts the agent, which starts the guard if none answers.
+    /// Starts the agent, which starts a guard if none responds.
     ///
     /// # Errors
-    /// When it can't be started.
+    /// If it cannot be started.
     pub fn start(&mut self) -> Result<(), HarnessError> {
         self.start_under(&[])
     }
 
-    /// Starts the agent unless it runs.
+    /// Starts the agent unless it is running.
     ///
     /// # Errors
-    /// When it can't be started.
+    /// If it cannot be started.
     pub fn ensure_started(&mut self) -> Result<(), HarnessError> {
         let runs = self.agent.as_mut().map(Started::ended).transpose()?.is_some_and(|ended| ended.is_none());
         if runs { Ok(()) } else { self.start() }
     }
 
-    /// Lets a process of the host go on that was stopped, if it is still there.
+    /// Resumes a stopped process of the host, if it still exists.
     ///
     /// # Errors
-    /// When the host's processes can't be listed.
+    /// If the host's processes cannot be listed.
     pub fn resume(&self, pid: Pid) -> Result<(), HarnessError> {
         if processes::inside(&self.namespace)?.contains(&pid) {
             processes::signal(pid, Signal::SIGCONT);
@@ -272,10 +267,10 @@ impl Host {
         Ok(())
     }
 
-    /// The same by a program that becomes the agent: one that sets limits or an environment.
+    /// Starts the agent through a wrapper that sets limits or an environment, and then executes the agent.
     ///
     /// # Errors
-    /// When it can't be started.
+    /// If it cannot be started.
     pub fn start_under(&mut self, wrapper: &[&str]) -> Result<(), HarnessError> {
         let (config, muster) = (self.config(), self.binaries.muster.display().to_string());
         let mut line = wrapper.to_vec();
@@ -285,32 +280,32 @@ impl Host {
         Ok(())
     }
 
-    /// How long ago the guard was started, by the file that it wrote then.
+    /// The time since the guard was started, according to its PID file.
     #[must_use]
     pub fn guard_age(&self) -> Option<Duration> {
         let written = std::fs::metadata(self.run_dir().join("guard.pid")).and_then(|file| file.modified());
         written.ok()?.elapsed().ok()
     }
 
-    /// The guard's process, by the file that it keeps.
+    /// The guard's process, according to its PID file.
     #[must_use]
     pub fn guard_pid(&self) -> Option<Pid> {
         let text = std::fs::read_to_string(self.run_dir().join("guard.pid")).ok()?;
         let pid = self.machine.process(text.trim().parse().ok()?)?;
-        // The number may be another process's by now.
+        // The PID may have been reused.
         processes::is_alive(pid)
             .then_some(pid)
             .filter(|pid| processes::arguments(*pid).any(|word| word == "guard"))
     }
 
-    /// The shims of its guard: the parents of its exclusive tasks, which the kernel ends at the lease's deadline.
+    /// The shims of its guard: the parents of its exclusive tasks, which the kernel kills at the lease's deadline.
     #[must_use]
     pub fn shims(&self) -> Vec<Pid> {
         let children = self.guard_pid().map(processes::children).unwrap_or_default();
         children.into_iter().filter(|pid| processes::is_alive(*pid)).collect()
     }
 
-    /// Whether an agent was started and not ended since by this harness.
+    /// Whether the harness has started an agent and not stopped it since.
     #[must_use]
     pub fn has_agent(&self) -> bool {
         self.agent.is_some()
@@ -322,19 +317,19 @@ impl Host {
         self.agent.as_ref()?.pid()
     }
 
-    /// Whether the agent says that it is ready; why not, otherwise.
+    /// Checks that the agent reports itself as ready.
     ///
     /// # Errors
-    /// Its answer, or why there is none.
+    /// Its response, or the reason why there is none.
     pub fn ready(&self) -> Result<(), String> {
         let answer = self.get("/readyz")?;
         if answer.starts_with("HTTP/1.1 200") { Ok(()) } else { Err(answer) }
     }
 
-    /// What the agent answers over HTTP to somebody on the host itself.
+    /// The agent's response to an HTTP request from the host itself.
     ///
     /// # Errors
-    /// Why there is no answer.
+    /// The reason why there is no response.
     pub fn get(&self, path: &str) -> Result<String, String> {
         let (namespace, to) = (self.namespace.clone(), format!("{}:{HTTP_PORT}", self.address));
         let path = path.to_owned();
@@ -345,20 +340,20 @@ impl Host {
         asking.join().map_err(|_| "the thread panicked".to_owned())?
     }
 
-    /// Kills the agent alone.
+    /// Kills only the agent.
     ///
     /// # Errors
-    /// When it can't be waited for.
+    /// If it does not exit.
     pub fn kill_agent(&mut self) -> Result<(), HarnessError> {
         self.agent.take().map_or(Ok(()), |mut agent| agent.kill())
     }
 
-    /// Asks the agent to end, and waits for it; the exit status.
+    /// Sends SIGTERM to the agent, waits for it, and returns its exit status.
     ///
     /// # Errors
-    /// When it does not end in time.
+    /// If it does not exit in time.
     pub fn stop_agent(&mut self) -> Result<i32, HarnessError> {
-        // One that was started just now has no process yet.
+        // An agent that has just been started has no process yet.
         wait::until(PATIENCE, &format!("the agent of {}", self.name), || {
             if let Some(pid) = self.agent_pid() {
                 processes::signal(pid, Signal::SIGTERM);
@@ -370,10 +365,10 @@ impl Host {
         self.agent_ends(STOP_LIMIT).map(|(status, _)| status)
     }
 
-    /// Waits until the agent has ended by itself; the exit status and what it logged last.
+    /// Waits until the agent exits on its own. Returns its exit status and the end of its log.
     ///
     /// # Errors
-    /// When it goes on.
+    /// If it keeps running.
     pub fn agent_ends(&mut self, limit: Duration) -> Result<(i32, String), HarnessError> {
         let Some(agent) = self.agent.as_mut() else {
             return Err(HarnessError::broken(format!("{} has no agent", self.name)));
@@ -388,7 +383,7 @@ impl Host {
         Ok((status, self.log_tail(10)))
     }
 
-    /// Fails when the agent ended although it should run.
+    /// Checks that the agent has not exited unexpectedly.
     ///
     /// # Errors
     /// [`HarnessError::AgentEnded`].
@@ -402,20 +397,20 @@ impl Host {
         }
     }
 
-    /// Kills the guard alone. Its tasks must die with it.
+    /// Kills only the guard. Its tasks must die with it.
     ///
     /// # Errors
-    /// When there is none.
+    /// If there is no guard.
     pub fn kill_guard(&self) -> Result<(), HarnessError> {
         let guard = self.guard_pid().ok_or_else(|| self.no_guard())?;
         processes::signal(guard, Signal::SIGKILL);
         Ok(())
     }
 
-    /// Asks the guard to end, which ends its tasks in order, and waits for it.
+    /// Sends SIGTERM to the guard, which stops its tasks gracefully, and waits for it.
     ///
     /// # Errors
-    /// When there is none, or it does not end in time.
+    /// If there is no guard, or it does not exit in time.
     pub fn stop_guard(&self) -> Result<(), HarnessError> {
         let guard = self.guard_pid().ok_or_else(|| self.no_guard())?;
         processes::signal(guard, Signal::SIGTERM);
@@ -424,10 +419,10 @@ impl Host {
         })
     }
 
-    /// Has the guard execute its binary anew in place.
+    /// Makes the guard re-execute its binary in place.
     ///
     /// # Errors
-    /// When there is none.
+    /// If there is no guard.
     pub fn reload_guard(&self) -> Result<(), HarnessError> {
         let guard = self.guard_pid().ok_or_else(|| self.no_guard())?;
         processes::signal(guard, Signal::SIGHUP);
@@ -438,16 +433,16 @@ impl Host {
         HarnessError::broken(format!("{} has no guard", self.name))
     }
 
-    /// The host loses power: all its processes end in the same moment, and what lived in memory is gone. It is
-    /// switched on again, and [`Host::start`] starts its agent.
+    /// Cuts the host's power: all its processes die at once, and its in-memory state is lost. The host boots again, and
+    /// [`Host::start`] starts its agent.
     ///
     /// # Errors
-    /// When something of the host survives.
+    /// If a process of the host survives.
     pub fn crash(&mut self) -> Result<(), HarnessError> {
         self.crash_to(0)
     }
 
-    /// The same; it comes back with clocks that count so many seconds more since boot.
+    /// Like [`Host::crash`], but the host returns with `uptime_s` seconds added to its uptime.
     ///
     /// # Errors
     /// As [`Host::crash`].
@@ -466,7 +461,7 @@ impl Host {
     /// Gives the host a private tmpfs on `directory`, which is empty again after each crash.
     ///
     /// # Errors
-    /// When it cannot be mounted.
+    /// If it cannot be mounted.
     pub fn mount_volatile(&mut self, directory: &str) -> Result<(), HarnessError> {
         if !self.volatile.iter().any(|mounted| mounted == directory) {
             self.mount_tmpfs(directory)?;
@@ -479,22 +474,22 @@ impl Host {
         self.machine.run(Path::new("mount"), &["-t", "tmpfs", "tmpfs", directory])?.success().map(drop)
     }
 
-    /// Stops every process of the host where it stands.
+    /// Stops every process of the host with SIGSTOP.
     ///
     /// # Errors
-    /// When they can't be listed.
+    /// If they cannot be listed.
     pub fn freeze(&self) -> Result<(), HarnessError> {
-        // What is forked between two looks is caught by the next one.
+        // The second pass catches processes that were forked during the first.
         for _look in 0..2 {
             self.signal_all(Signal::SIGSTOP)?;
         }
         Ok(())
     }
 
-    /// Lets them go on.
+    /// Resumes every process of the host.
     ///
     /// # Errors
-    /// When they can't be listed.
+    /// If they cannot be listed.
     pub fn thaw(&self) -> Result<(), HarnessError> {
         self.signal_all(Signal::SIGCONT)
     }
@@ -506,10 +501,10 @@ impl Host {
         Ok(())
     }
 
-    /// Ends everything on the host.
+    /// Kills every process of the host.
     ///
     /// # Errors
-    /// When something survives.
+    /// If a process survives.
     pub fn end(&mut self) -> Result<(), HarnessError> {
         self.machine.cut_power()?;
         self.kill_agent()?;

@@ -1,12 +1,12 @@
-//! When the lease of each host ended, as the wire tells it: what has to die with a lease is judged by that, and not by
-//! what Muster says of itself.
+//! Derives the end of each host's lease from the datagrams on the wire, so that lease-bound tasks are checked independently of
+//! Muster's own reports.
 //!
 //! ```text
 //!   guard ── heartbeat 17, at s ──▶ voter      a majority acked 17 or a later one: the lease lasts until s + TTL
 //!         ◀── ack 17 ──
 //! ```
-//! A raw socket inside each host gets every UDP datagram that arrives there, with the time at which the kernel had it: a
-//! busy machine makes nothing later. What a filter drops or a cable does not carry does not arrive here either.
+//! A raw socket inside each host receives every incoming UDP datagram with the kernel's timestamp, so a busy machine does not
+//! distort the times. Datagrams that a filter drops or a link loses do not arrive here either.
 
 #[cfg(test)]
 mod tests;
@@ -31,27 +31,26 @@ use super::HarnessError;
 use super::client::Repeated;
 use super::wait::{self, Moment, millis};
 
-/// The profile 'lan', in which all clusters of the harness run.
+/// The TTL of the 'lan' profile, which all clusters of the harness use.
 pub const TTL: Duration = Duration::from_millis(1000);
-/// Of the three voters that every cluster of the harness has.
+/// A majority of the three voters that every cluster of the harness has.
 const MAJORITY: usize = 2;
-/// Between two looks at what has arrived.
+/// The polling interval of the sockets.
 const LOOK_EVERY: Duration = Duration::from_millis(40);
-/// What may wait between two looks, in bytes.
+/// The size of a socket's receive buffer, in bytes.
 const BUFFER_BYTES: usize = 4 << 20;
-/// No packet with a datagram of Muster's is longer.
+/// The maximum size of a packet that carries a Muster datagram.
 const PACKET_BYTES: usize = 1500;
 
 /// A lease that a host held.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lease {
-    /// Of which session.
     pub session: u64,
-    /// When the first heartbeat was sent that is known to have been acked by a majority.
+    /// The send time of the first heartbeat that a majority is known to have acked.
     pub begun: Moment,
-    /// One TTL after the last such heartbeat was sent. It moves on while the lease is renewed.
+    /// One TTL after the last such heartbeat was sent. It advances while the lease is renewed.
     pub end: Moment,
-    /// When the voters were first told that nothing of it is left.
+    /// The time at which the first `Fenced` reached a voter.
     pub fenced: Option<Moment>,
 }
 
@@ -63,7 +62,7 @@ pub struct Leases {
     _threads: Vec<Repeated>,
 }
 
-/// What has arrived.
+/// The observed datagrams.
 #[derive(Debug, Default)]
 struct Seen {
     /// When each heartbeat first reached a voter, by session and number.
@@ -72,7 +71,7 @@ struct Seen {
     acks: BTreeMap<String, Vec<Ack>>,
     /// By session.
     fenced: BTreeMap<u64, Moment>,
-    /// By host: whatever arrived before then is noted.
+    /// By host: all datagrams that arrived before this time have been recorded.
     looked: BTreeMap<String, Moment>,
 }
 
@@ -84,7 +83,7 @@ struct Ack {
     at: Moment,
 }
 
-/// What matters of a datagram. Its tag is not verified: nobody but Muster speaks in these namespaces.
+/// The relevant fields of a datagram. Its tag is not verified, because only Muster sends in these namespaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Datagram {
     Heartbeat { session: u64, seq: u64 },
@@ -96,7 +95,7 @@ impl Leases {
     /// Starts watching hosts, given as name and namespace.
     ///
     /// # Errors
-    /// When it can't listen inside one of them.
+    /// If a socket cannot be opened inside a host.
     pub fn watch(hosts: Vec<(String, String)>) -> Result<Self, HarnessError> {
         let seen = Arc::new(Mutex::new(Seen::default()));
         let count = hosts.len();
@@ -116,7 +115,7 @@ impl Leases {
         Ok(leases)
     }
 
-    /// What was seen, once everything is noted that has arrived by now.
+    /// Waits until all datagrams that have arrived so far are recorded, and returns the records.
     fn settled(&self) -> Result<MutexGuard<'_, Seen>, HarnessError> {
         let asked = Moment::now();
         wait::until(PATIENCE, "a look at every host's datagrams", || {
@@ -126,29 +125,29 @@ impl Leases {
         })
     }
 
-    /// The leases of each host since the watch began, in their order.
+    /// The leases of each host since the watch began, in chronological order.
     ///
     /// # Errors
-    /// When the datagrams can't be read in time.
+    /// If the datagrams cannot be read in time.
     pub fn all(&self) -> Result<BTreeMap<String, Vec<Lease>>, HarnessError> {
         let seen = self.settled()?;
         Ok(seen.acks.iter().map(|(host, acks)| (host.clone(), seen.leases(acks))).collect())
     }
 
-    /// The lease under which an exclusive run lives or lived.
+    /// The lease under which an exclusive run was started.
     ///
     /// # Errors
-    /// When none was seen.
+    /// If no lease was observed.
     pub fn under(&self, run: &Run) -> Result<Lease, HarnessError> {
         let all = self.all()?;
         let found = all.get(&run.node).and_then(|leases| of_run(leases, run)).cloned();
         found.ok_or_else(|| HarnessError::broken(format!("no lease of {} was seen", run.node)))
     }
 
-    /// Fails if an exclusive run outlived its lease; how long before the end its last sign of life was.
+    /// Checks that an exclusive run did not outlive its lease. Returns the time from its last stamp to the end of the lease.
     ///
     /// # Errors
-    /// By how much, when it did.
+    /// A safety violation that states the excess.
     pub fn died_in_time(&self, run: &Run) -> Result<Duration, HarnessError> {
         let lease = self.under(run)?;
         match outlived(&lease, run) {
@@ -158,14 +157,14 @@ impl Leases {
     }
 }
 
-/// The lease under which a run was started: it needs one (R10).
+/// The lease under which a run was started. Every exclusive run needs one (R10).
 #[must_use]
 pub fn of_run<'a>(leases: &'a [Lease], run: &Run) -> Option<&'a Lease> {
-    // One that was there when the watch began was first seen after its run.
+    // A lease that predates the watch is first seen after its run has started.
     leases.iter().rfind(|lease| lease.begun.0 <= run.first_ns).or(leases.first())
 }
 
-/// What is wrong with the end of an exclusive run, if it came too late.
+/// Describes the violation if an exclusive run ended too late.
 #[must_use]
 pub fn outlived(lease: &Lease, run: &Run) -> Option<String> {
     let last = Moment(run.last_ns);
@@ -195,7 +194,7 @@ impl Seen {
         }
     }
 
-    /// Rule R3 of LEASES.md, by what arrived at the host.
+    /// Applies rule R3 of LEASES.md to the acks that arrived at the host.
     fn leases(&self, acks: &[Ack]) -> Vec<Lease> {
         let mut votes: BTreeMap<u64, BTreeMap<u64, u64>> = BTreeMap::new();
         let mut leases: Vec<Lease> = Vec::new();
@@ -213,7 +212,7 @@ impl Seen {
                     let fenced = self.fenced.get(&ack.session).copied();
                     leases.push(Lease { session: ack.session, begun: sent, end, fenced });
                 }
-                // Once it is over, it is over.
+                // An expired lease is never renewed.
                 Some(lease) if ack.at <= lease.end => lease.end = lease.end.max(end),
                 Some(_) => {}
             }
@@ -221,13 +220,13 @@ impl Seen {
         leases
     }
 
-    /// When a heartbeat was sent; one that was not noted was sent before the next one.
+    /// The send time of a heartbeat. For an unrecorded one, the next recorded heartbeat gives an upper bound.
     fn sent(&self, session: u64, seq: u64) -> Option<Moment> {
         self.heartbeats.range((session, seq)..=(session, u64::MAX)).next().map(|(_, at)| *at)
     }
 }
 
-/// A socket that gets every UDP packet of the calling thread's namespace.
+/// A socket that receives every UDP packet of the calling thread's namespace.
 fn listen() -> nix::Result<OwnedFd> {
     let socket = socket(AddressFamily::Inet, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::Udp)?;
     setsockopt(&socket, sockopt::RcvBufForce, &BUFFER_BYTES)?;
@@ -235,7 +234,7 @@ fn listen() -> nix::Result<OwnedFd> {
     Ok(socket)
 }
 
-/// Notes everything that waits in the socket.
+/// Records all datagrams that are queued in the socket.
 fn look(socket: &OwnedFd, host: &str, seen: &Mutex<Seen>) {
     let begun = Moment::now();
     let mut arrived = Vec::new();
@@ -244,7 +243,7 @@ fn look(socket: &OwnedFd, host: &str, seen: &Mutex<Seen>) {
         let mut parts = [IoSliceMut::new(&mut packet)];
         let received =
             recvmsg::<()>(socket.as_raw_fd(), &mut parts, Some(&mut space), MsgFlags::MSG_DONTWAIT);
-        // Nothing waits any more.
+        // The queue is empty.
         let Ok(received) = received else { break };
         let times = received.cmsgs().into_iter().flatten();
         let time = times.filter_map(|part| match part {
@@ -256,7 +255,7 @@ fn look(socket: &OwnedFd, host: &str, seen: &Mutex<Seen>) {
             arrived.push((time, datagram));
         }
     }
-    // The kernel notes the time of day. What passes between these two makes everything seem later, never earlier.
+    // The kernel's timestamps use the wall clock. A delay between these two readings makes datagrams seem later, never earlier.
     let today = clock_gettime(ClockId::CLOCK_REALTIME).map_or(Duration::ZERO, Duration::from);
     let now = Moment::now();
     let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
@@ -267,9 +266,9 @@ fn look(socket: &OwnedFd, host: &str, seen: &Mutex<Seen>) {
     seen.looked.insert(host.to_owned(), begun);
 }
 
-/// Reads an IPv4 packet; none when it is not of Muster's guards and voters.
+/// Parses an IPv4 packet. Returns `None` unless it is a heartbeat, an ack or a `Fenced`.
 fn read(packet: &[u8]) -> Option<Datagram> {
-    /// Behind the header and the node; see `muster_guard::datagram`.
+    /// The offset after the header and the node; see `muster_guard::datagram`.
     const BODY: usize = 44;
     const UDP_HEADER: usize = 8;
     let ip_header = usize::from(packet.first()? & 0x0f) * 4;

@@ -1,14 +1,13 @@
-//! A cluster of real agents and guards, each host a network namespace, and what can befall it.
+//! A cluster of real agents and guards with fault injection. Each host is a network namespace.
 //!
 //! ```text
 //!   test process ── threads that enter a namespace ──▶ switch namespace (bridge; the operator's and clients' place)
 //!                                                        │ veth     │ veth     │ veth
 //!                                                      host n1    host n2    host n3     each: agent, guard, tasks
 //! ```
-//! Safety is judged from outside, by stamps of the services, answers of servers and datagrams on the wire, never by what
-//! Muster says.
-//! Only processes inside namespaces that this harness made are ever signalled; all of them end with the test, also
-//! with one that is killed (`machine`).
+//! Safety is checked externally, from the services' stamps, the servers' responses and the datagrams on the wire, never from
+//! Muster's own reports. The harness signals only processes inside the namespaces that it created. All of them exit with the
+//! test, even if the test is killed (`machine`).
 
 pub mod address;
 pub mod api;

@@ -3,8 +3,8 @@
 //! ```text
 //!   test (a thread that lasts) ── PDEATHSIG ──▶ unshare ── --kill-child ──▶ init ── the kernel ──▶ everything else
 //! ```
-//! The init is the first process of a PID namespace: when it dies the kernel kills all others there. So a power cut
-//! is one signal, and nothing outlives the test, even one that is killed.
+//! The init is the first process of a PID namespace: when it dies, the kernel kills all others in that namespace. A power cut
+//! therefore takes one signal, and no process outlives the test, even if the test is killed.
 
 use std::path::{Path, PathBuf};
 use std::process::Child;
@@ -16,12 +16,12 @@ use nix::unistd::Pid;
 use super::tool::Finished;
 use super::{HarnessError, processes, tool, wait};
 
-/// An uptime that no machine of ours has: in nanoseconds it tells stamps of such a host from others.
+/// An uptime that no real machine has, so that the stamps of such a host can be distinguished from others.
 pub const STRANGE_UPTIME_S: i64 = 1_000_000_000;
-/// The init: it adopts what loses its parent and reaps it, for ever.
+/// The init process, which adopts and reaps orphans indefinitely.
 const INIT: &str = "sleep infinity & wait";
 
-/// A host that is switched on.
+/// A running host.
 #[derive(Debug)]
 pub struct Machine {
     namespace: String,
@@ -31,10 +31,10 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Switches on. `uptime_s` is added to its clocks since boot (a time namespace): reboots and unequal uptimes.
+    /// Boots the host. A time namespace adds `uptime_s` to its clocks since boot, to simulate reboots and different uptimes.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If a system operation fails.
     pub fn boot(namespace: &str, uptime_s: i64, log: &Path) -> Result<Self, HarnessError> {
         let uptime = uptime_s.to_string();
         let mut line = vec!["--pdeathsig", "KILL", "ip", "netns", "exec", namespace, "unshare", "--pid"];
@@ -58,8 +58,8 @@ impl Machine {
         }
     }
 
-    /// The arguments of `nsenter` with a program's own. Only children are born into a PID namespace, so a shell
-    /// stands between; `nsenter` itself would stop and go on together with the program.
+    /// The `nsenter` arguments that run a program. Only children enter a PID namespace, so a shell forks the program. If
+    /// `nsenter` forked it, `nsenter` would stop and resume together with the program.
     fn enter<'a>(init: &'a str, program: &'a str, args: &[&'a str]) -> Vec<&'a str> {
         let mut line =
             vec!["--target", init, "--net", "--pid", "--mount", "--ipc", "--time", "--no-fork", "--"];
@@ -68,45 +68,45 @@ impl Machine {
         line
     }
 
-    /// Runs a program here to its end.
+    /// Runs a program on this host and waits for it.
     ///
     /// # Errors
-    /// When it can't be started. Its exit status is not judged.
+    /// If it cannot be started. Its exit status is not checked.
     pub fn run(&self, program: &Path, args: &[&str]) -> Result<Finished, HarnessError> {
         let (init, program) = (self.init.to_string(), program.display().to_string());
         tool::run("nsenter", &Self::enter(&init, &program, args))
     }
 
-    /// Starts a program here; both outputs are appended to `log`.
+    /// Starts a program on this host, and appends its standard output and error to `log`.
     ///
     /// # Errors
-    /// When it can't be started.
+    /// If it cannot be started.
     pub fn spawn(&self, program: &Path, args: &[&str], log: &Path) -> Result<Started, HarnessError> {
         let (init, program) = (self.init.to_string(), program.display().to_string());
         let waiter = tool::spawn(Path::new("nsenter"), &Self::enter(&init, &program, args), log)?;
         Ok(Started { waiter })
     }
 
-    /// A path of the host as this process reaches it, with what is mounted only there.
+    /// Translates a path of the host for this process, so that the host's private mounts are visible.
     #[must_use]
     pub fn path(&self, path: &Path) -> PathBuf {
         let root = PathBuf::from(format!("/proc/{}/root", self.init));
         root.join(path.strip_prefix("/").unwrap_or(path))
     }
 
-    /// The process with that number in the host's own count.
+    /// The process that has this PID in the host's PID namespace.
     #[must_use]
     pub fn process(&self, number: i32) -> Option<Pid> {
         let all = processes::inside(&self.namespace).unwrap_or_default();
         all.into_iter().find(|pid| processes::number_below(*pid, 1) == Some(number))
     }
 
-    /// Power is lost: everything here ends in the same moment.
+    /// Cuts the power: all processes of the host die at once.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If a system operation fails.
     pub fn cut_power(&mut self) -> Result<(), HarnessError> {
-        // Its number may be another process's once it was waited for.
+        // Signal the init only once, because its PID may be reused after it has been reaped.
         if std::mem::take(&mut self.is_on) {
             processes::signal(self.init, Signal::SIGKILL);
             end_child(&mut self.keeper)?;
@@ -114,10 +114,10 @@ impl Machine {
         Ok(())
     }
 
-    /// Waits until nothing runs here any more.
+    /// Waits until no process is left on this host.
     ///
     /// # Errors
-    /// When something is left.
+    /// If a process remains.
     pub fn until_empty(&self) -> Result<(), HarnessError> {
         wait::until(PATIENCE, &format!("all processes of {} to be gone", self.namespace), || {
             let left = processes::inside(&self.namespace).map_err(|e| e.to_string())?;
@@ -145,37 +145,37 @@ fn end_child(child: &mut Child) -> Result<(), HarnessError> {
     child.kill().and_then(|()| child.wait()).map(drop).map_err(HarnessError::io("ending a host's keeper"))
 }
 
-/// A program on a host. What this process started only waits for it.
+/// A program on a host. The child of this process is only a shell that waits for it.
 #[derive(Debug)]
 pub struct Started {
     waiter: Child,
 }
 
 impl Started {
-    /// The program itself, once it is there.
+    /// The PID of the program itself, once it has started.
     #[must_use]
     pub fn pid(&self) -> Option<Pid> {
         processes::children(Pid::from_raw(self.waiter.id().cast_signed())).first().copied()
     }
 
-    /// How it ended, if it did.
+    /// Its exit status, if it has exited.
     ///
     /// # Errors
-    /// When the system refuses to say.
+    /// If the status cannot be read.
     pub fn ended(&mut self) -> Result<Option<std::process::ExitStatus>, HarnessError> {
         self.waiter.try_wait().map_err(HarnessError::io("looking at a program"))
     }
 
-    /// Kills it and waits for that.
+    /// Kills the program and waits for it.
     ///
     /// # Errors
-    /// When it does not end.
+    /// If it does not exit.
     pub fn kill(&mut self) -> Result<(), HarnessError> {
         wait::until(PATIENCE, "a killed program to end", || {
             if let Some(pid) = self.pid() {
                 processes::signal(pid, Signal::SIGKILL);
             }
-            // The host may be frozen: who waits must go on to see the program dead.
+            // The host may be frozen, so resume the waiting shell to let it reap the program.
             processes::signal(Pid::from_raw(self.waiter.id().cast_signed()), Signal::SIGCONT);
             match self.ended().map_err(|e| e.to_string())? {
                 Some(_) => Ok(()),

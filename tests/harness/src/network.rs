@@ -1,4 +1,4 @@
-//! Namespaces, one for each host and one for the switch between them, and faults of the links.
+//! The network namespaces of the hosts and of the switch between them, and link faults.
 
 use std::fs::File;
 use std::path::Path;
@@ -7,8 +7,8 @@ use nix::sched::{CloneFlags, setns};
 
 use super::{HarnessError, sweep, tool};
 
-/// Hosts are 10.77.0.1, .2, …; the switch, where operators and clients stand, is .254. The namespaces of
-/// another run don't see these.
+/// Hosts are 10.77.0.1, .2, …. The switch, where operators and clients run, is .254. Other runs have their own namespaces, and do
+/// not see these addresses.
 const SUBNET: &str = "10.77.0";
 const SWITCH_ADDRESS: u8 = 254;
 
@@ -20,10 +20,10 @@ pub struct Network {
 }
 
 impl Network {
-    /// Makes the switch.
+    /// Creates the switch.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If a system operation fails.
     pub fn new() -> Result<Self, HarnessError> {
         // Several clusters may exist in one process, one after the other or at once.
         static COUNT: std::sync::atomic::AtomicU32 = std::sync::atomic::AtomicU32::new(0);
@@ -52,10 +52,10 @@ impl Network {
         format!("{}-{host}", self.prefix)
     }
 
-    /// Adds a host and connects it; its address.
+    /// Adds a host, connects it, and returns its address.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If a system operation fails.
     pub fn add_host(&mut self, host: &str) -> Result<String, HarnessError> {
         let (switch, own) = (self.switch(), self.namespace(host));
         self.hosts.push(host.to_owned());
@@ -69,52 +69,52 @@ impl Network {
         Ok(address)
     }
 
-    /// Pulls the host's cable.
+    /// Takes the host's link down.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If a system operation fails.
     pub fn cut(&self, host: &str) -> Result<(), HarnessError> {
         tool::ip(&format!("-n {} link set {host} down", self.switch()))
     }
 
-    /// Plugs the cable in and drops all filters of the host.
+    /// Brings the host's link up, and removes all its packet filters.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If a system operation fails.
     pub fn heal(&self, host: &str) -> Result<(), HarnessError> {
         self.filter(host, &["-F"])?;
         tool::ip(&format!("-n {} link set {host} up", self.switch()))
     }
 
-    /// The host no longer hears anybody, but all hear it.
+    /// Drops all incoming packets of the host.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If a system operation fails.
     pub fn deafen(&self, host: &str) -> Result<(), HarnessError> {
         self.filter(host, &["-A", "INPUT", "!", "-i", "lo", "-j", "DROP"])
     }
 
-    /// Nobody hears the host any more, but it hears all.
+    /// Drops all outgoing packets of the host.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If a system operation fails.
     pub fn mute(&self, host: &str) -> Result<(), HarnessError> {
         self.filter(host, &["-A", "OUTPUT", "!", "-o", "lo", "-j", "DROP"])
     }
 
-    /// Nothing passes between two hosts any more, in either direction.
+    /// Drops all packets between two hosts, in both directions.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If a system operation fails.
     pub fn separate(&self, a: &str, b: &str) -> Result<(), HarnessError> {
         self.filter(a, &["-A", "INPUT", "-s", &self.address(b)?, "-j", "DROP"])?;
         self.filter(b, &["-A", "INPUT", "-s", &self.address(a)?, "-j", "DROP"])
     }
 
-    /// The host loses this share of what is sent to it.
+    /// Drops this percentage of the host's incoming packets.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If a system operation fails.
     pub fn lose(&self, host: &str, percent: u8) -> Result<(), HarnessError> {
         let share = format!("{:.2}", f64::from(percent) / 100.0);
         let rule =
@@ -130,7 +130,7 @@ impl Network {
     /// The host's address.
     ///
     /// # Errors
-    /// When there is no such host.
+    /// If there is no such host.
     pub fn address(&self, host: &str) -> Result<String, HarnessError> {
         let at = self.hosts.iter().position(|h| h == host);
         at.map(|at| format!("{SUBNET}.{}", at + 1)).ok_or_else(|| HarnessError::NoHost(host.to_owned()))
@@ -157,23 +157,23 @@ impl Drop for Network {
 /// Moves the calling thread into a namespace for the rest of its life.
 ///
 /// # Errors
-/// When the namespace is gone or may not be entered.
+/// If the namespace does not exist or cannot be entered.
 pub fn enter(namespace: &str) -> Result<(), HarnessError> {
     let path = format!("/run/netns/{namespace}");
     let file = File::open(&path).map_err(HarnessError::io(path.clone()))?;
     setns(file, CloneFlags::CLONE_NEWNET).map_err(HarnessError::errno(format!("entering {path}")))
 }
 
-/// A runtime whose threads stand in a namespace.
+/// A runtime whose threads run in a network namespace.
 ///
 /// # Errors
-/// When the system refuses.
+/// If a system operation fails.
 pub fn runtime(namespace: &str, threads: usize) -> Result<tokio::runtime::Runtime, HarnessError> {
     let namespace = namespace.to_owned();
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
         .enable_all()
-        // Outside of it, the hosts' addresses would be somebody else's.
+        // Outside the namespace, the hosts' addresses could belong to other machines.
         .on_thread_start(move || enter(&namespace).expect("the namespace is there"))
         .build()
         .map_err(HarnessError::io("starting a runtime"))

@@ -1,4 +1,4 @@
-//! What an operator does, through the API.
+//! Operator actions through the API.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,14 +11,14 @@ use muster_test_support::PATIENCE;
 use super::api::{Client, is_final};
 use super::{Api, HarnessError, wait};
 
-/// How long the removal of a service may take. It is below the default `stop_timeout` of 30 s, so a task that ends only
-/// when it is killed fails the case.
+/// The time limit for removing a service. It is below the default `stop_timeout` of 30 s, so a task that has to be killed fails
+/// the case.
 const REMOVAL_LIMIT: Duration = Duration::from_secs(15);
 
-/// The declarations of a service file.
+/// Parses a service file into service specs.
 ///
 /// # Errors
-/// When it is wrong.
+/// If the file is invalid.
 pub fn declarations(file: &str) -> Result<Vec<v1::ServiceSpec>, HarnessError> {
     let wrong = |e: &dyn std::fmt::Display| HarnessError::ServiceFile(e.to_string());
     let file: ServiceFile = toml::from_str(file).map_err(|e| wrong(&e))?;
@@ -32,10 +32,10 @@ fn new_request_id() -> v1::RequestId {
 }
 
 impl Api {
-    /// Declares the services of a service file.
+    /// Applies the services of a service file.
     ///
     /// # Errors
-    /// When it is wrong or refused.
+    /// If the file is invalid or rejected.
     pub fn apply(&self, file: &str) -> Result<(), HarnessError> {
         let request = v1::ApplyRequest { services: declarations(file)?, ..v1::ApplyRequest::default() };
         let apply = |mut c: Client| {
@@ -45,10 +45,10 @@ impl Api {
         self.ask_until_answered("apply", apply).map(|_| ())
     }
 
-    /// Looks at the status until there is something to see.
+    /// Polls the status until `look` succeeds.
     ///
     /// # Errors
-    /// [`HarnessError::TimedOut`], or at once when the question itself is refused.
+    /// [`HarnessError::TimedOut`], or an immediate error if the status request is rejected.
     pub fn until<T>(
         &self,
         limit: Duration,
@@ -64,20 +64,20 @@ impl Api {
         })
     }
 
-    /// Who leads.
+    /// The name of the leader.
     ///
     /// # Errors
-    /// When nobody does.
+    /// If there is no leader.
     pub fn leader(&self) -> Result<String, HarnessError> {
         self.until(Duration::from_secs(5), "a leader", |s| {
             if s.leader.is_empty() { Err("none".to_owned()) } else { Ok(s.leader.clone()) }
         })
     }
 
-    /// Hands the leadership over until that node has it: one that is slow to take it loses it to another.
+    /// Repeats the leadership transfer until `node` is the leader, because a slow node can lose the election to another.
     ///
     /// # Errors
-    /// When it is refused or does not move.
+    /// If the transfer is rejected or does not succeed.
     pub fn make_leader(&self, node: &str) -> Result<(), HarnessError> {
         let request = v1::HandOverRequest { to: node.to_owned() };
         wait::unless_wrong(PATIENCE, &format!("{node} to lead"), || {
@@ -93,10 +93,10 @@ impl Api {
         })
     }
 
-    /// Wishes a node empty.
+    /// Drains a node.
     ///
     /// # Errors
-    /// When it is refused.
+    /// If the request is rejected.
     pub fn drain(&self, node: &str) -> Result<v1::PlanReply, HarnessError> {
         let request = v1::DrainRequest { node: node.to_owned(), ..v1::DrainRequest::default() };
         self.ask("drain", move |mut c| {
@@ -105,18 +105,18 @@ impl Api {
         })
     }
 
-    /// Takes the wish back.
+    /// Cancels the drain of a node.
     ///
     /// # Errors
-    /// When it is refused.
+    /// If the request is rejected.
     pub fn undrain(&self, node: &str) -> Result<(), HarnessError> {
         self.act_on_node(node, v1::act_on_node_request::Act::Undrain(true))
     }
 
-    /// Acts on a node.
+    /// Performs an operation on a node.
     ///
     /// # Errors
-    /// When it is refused.
+    /// If the request is rejected.
     pub fn act_on_node(&self, node: &str, act: v1::act_on_node_request::Act) -> Result<(), HarnessError> {
         let request = v1::ActOnNodeRequest { node: node.to_owned(), act: Some(act), ..Default::default() };
         let ask = move |mut c: Client| {
@@ -126,10 +126,10 @@ impl Api {
         self.ask("act on node", ask).map(|_| ())
     }
 
-    /// Acts on a service.
+    /// Performs an operation on a service.
     ///
     /// # Errors
-    /// When it is refused.
+    /// If the request is rejected.
     pub fn act_on_service(
         &self,
         service: &str,
@@ -148,10 +148,10 @@ impl Api {
         self.ask("act on service", ask).map(|_| ())
     }
 
-    /// Removes a service and waits until nothing of it is left.
+    /// Removes a service and waits until it is gone.
     ///
     /// # Errors
-    /// When it is refused or something of it stays.
+    /// If the request is rejected or the service remains.
     pub fn remove_service(&self, service: &str) -> Result<(), HarnessError> {
         let request = v1::ActOnServiceRequest {
             request: Some(new_request_id()),
@@ -169,10 +169,10 @@ impl Api {
         })
     }
 
-    /// Wishes a service elsewhere.
+    /// Requests the move of a service.
     ///
     /// # Errors
-    /// When it is refused.
+    /// If the request is rejected.
     pub fn move_service(&self, service: &str, to: &str, failover: bool) -> Result<(), HarnessError> {
         let request = v1::MoveRequest {
             service: service.to_owned(),
@@ -187,10 +187,10 @@ impl Api {
         self.ask("move", ask).map(|_| ())
     }
 
-    /// Annotates a service: the smallest write.
+    /// Annotates a service, which is the smallest possible write.
     ///
     /// # Errors
-    /// When it is not acknowledged.
+    /// If it is not acknowledged.
     pub fn annotate(&self, service: &str, key: &str, value: &str) -> Result<(), HarnessError> {
         let request = v1::AnnotateRequest {
             request: None,
@@ -208,7 +208,7 @@ impl Api {
     /// The annotations of a service.
     ///
     /// # Errors
-    /// When nobody can answer.
+    /// If no agent can respond.
     pub fn annotations(&self, service: &str) -> Result<BTreeMap<String, String>, HarnessError> {
         let request =
             v1::ListServicesRequest { names: vec![service.to_owned()], stale: false, ..Default::default() };
@@ -220,10 +220,10 @@ impl Api {
         Ok(reply.services.into_iter().next().map(|s| s.annotations).unwrap_or_default())
     }
 
-    /// Makes a join token.
+    /// Creates a join token.
     ///
     /// # Errors
-    /// When it is refused.
+    /// If the request is rejected.
     pub fn create_token(&self, ttl: Duration, uses: u32) -> Result<String, HarnessError> {
         let request = v1::CreateTokenRequest {
             request: None,

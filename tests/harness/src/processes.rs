@@ -1,4 +1,4 @@
-//! The processes of a host: those whose network namespace is the host's, which this harness made.
+//! The processes of a host, identified by the network namespace that the harness created for it.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -11,7 +11,7 @@ use super::HarnessError;
 /// All processes inside a namespace.
 ///
 /// # Errors
-/// When `/proc` can't be read.
+/// If `/proc` cannot be read.
 pub fn inside(namespace: &str) -> Result<Vec<Pid>, HarnessError> {
     let path = format!("/run/netns/{namespace}");
     let wanted = std::fs::metadata(&path).map_err(HarnessError::io(path))?.ino();
@@ -19,7 +19,7 @@ pub fn inside(namespace: &str) -> Result<Vec<Pid>, HarnessError> {
     for entry in std::fs::read_dir("/proc").map_err(HarnessError::io("/proc"))? {
         let entry = entry.map_err(HarnessError::io("/proc"))?;
         let Some(pid) = entry.file_name().to_str().and_then(|n| n.parse::<i32>().ok()) else { continue };
-        // A process may end between the two looks.
+        // The process may have exited since the directory was listed.
         let namespace_of = std::fs::metadata(entry.path().join("ns/net"));
         if namespace_of.is_ok_and(|m| m.ino() == wanted) && pid.unsigned_abs() != std::process::id() {
             found.push(Pid::from_raw(pid));
@@ -35,7 +35,7 @@ pub fn children(of: Pid) -> Vec<Pid> {
     text.split_whitespace().filter_map(|number| number.parse().ok()).map(Pid::from_raw).collect()
 }
 
-/// The number of a process in the PID namespace so many levels below this process's own.
+/// The PID of a process in the PID namespace `levels` below that of this process.
 #[must_use]
 pub fn number_below(pid: Pid, levels: usize) -> Option<i32> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
@@ -43,7 +43,7 @@ pub fn number_below(pid: Pid, levels: usize) -> Option<i32> {
     numbers.split_whitespace().nth(levels)?.parse().ok()
 }
 
-/// Sends a signal; a process that has ended meanwhile is none's business.
+/// Sends a signal, and ignores a process that has already exited.
 pub fn signal(pid: Pid, signal: Signal) {
     if let Err(error) = kill(pid, signal)
         && error != nix::errno::Errno::ESRCH
@@ -52,13 +52,13 @@ pub fn signal(pid: Pid, signal: Signal) {
     }
 }
 
-/// Whether it still runs (a zombie does not).
+/// Whether the process is alive. A zombie is not.
 #[must_use]
 pub fn is_alive(pid: Pid) -> bool {
     state(Path::new(&format!("/proc/{pid}"))).is_some_and(|state| state != 'Z' && state != 'X')
 }
 
-/// Whether none of its threads does anything any more, not even a call of the kernel that was begun before it was stopped.
+/// Whether all its threads are stopped or dead, so that no system call is still in progress.
 #[must_use]
 pub fn is_at_rest(pid: Pid) -> bool {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
@@ -68,7 +68,7 @@ pub fn is_at_rest(pid: Pid) -> bool {
 /// The state of a process or thread, by its directory in `/proc`.
 fn state(directory: &Path) -> Option<char> {
     let stat = std::fs::read_to_string(directory.join("stat")).ok()?;
-    // The name may hold blanks and brackets: the state stands behind the last bracket.
+    // The name may contain spaces and parentheses, so the state follows the last parenthesis.
     stat.rsplit(')').next()?.trim_start().chars().next()
 }
 
@@ -80,7 +80,7 @@ pub fn environment(pid: Pid, variable: &str) -> Option<String> {
     pairs.find_map(|pair| pair.strip_prefix(variable)?.strip_prefix('=').map(str::to_owned))
 }
 
-/// The words of a process's command line.
+/// The arguments of a process's command line.
 pub fn arguments(pid: Pid) -> impl Iterator<Item = String> {
     let bytes = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let words: Vec<String> =
@@ -88,7 +88,7 @@ pub fn arguments(pid: Pid) -> impl Iterator<Item = String> {
     words.into_iter()
 }
 
-/// A process for messages: its number, name, state and parent.
+/// Describes a process for messages: its PID, name, state and parent.
 #[must_use]
 pub fn describe(pid: Pid) -> String {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! A relay on a host's cable that makes packets late: this kernel has no `netem`.
+//! A relay on a host's link that delays packets, for kernels without `netem`.
 //!
 //! ```text
 //!   host ── veth ── tap ◀── relay ──▶ tap ── veth ── bridge
@@ -23,29 +23,29 @@ use super::wait::{self, Moment};
 use super::{HarnessError, Network, tool};
 use muster_sim::rng::Rng;
 
-/// The largest frame, with the header that the kernel puts before it.
+/// The maximum frame size, including the header that the kernel prepends.
 const FRAME_BYTES: usize = 70_000;
-/// Frames that may be on their way; more are lost, as in a queue that is full.
+/// The maximum number of queued frames. Further frames are dropped.
 const QUEUE_MAX: usize = 4_000;
-/// How long a thread waits before it looks whether it shall end.
+/// The interval at which a thread checks whether it has to stop.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// What befalls packets.
+/// The impairments that a relay applies.
 #[derive(Clone, Copy, Debug)]
 pub struct Weather {
-    /// All are late by that.
+    /// The delay of every packet.
     pub delay_ms: u64,
-    /// Each by up to that more.
+    /// The maximum additional random delay.
     pub jitter_ms: u64,
-    /// None overtakes another.
+    /// Whether the order of the packets is preserved.
     pub in_order: bool,
-    /// So many of a hundred arrive twice.
+    /// The percentage of packets that are duplicated.
     pub doubled_percent: u64,
-    /// Decides which.
+    /// The seed of the random choices.
     pub seed: u64,
 }
 
-/// A relay in place.
+/// An installed relay.
 #[derive(Debug)]
 pub struct Relay {
     switch: String,
@@ -57,7 +57,7 @@ pub struct Relay {
 }
 
 impl Relay {
-    /// Why there can be none.
+    /// The reason why no relay can be created here, if any.
     #[must_use]
     pub fn obstacle() -> Option<String> {
         static FOUND: std::sync::OnceLock<Option<String>> = std::sync::OnceLock::new();
@@ -67,7 +67,7 @@ impl Relay {
     /// Puts a relay between a host and the bridge.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If a system operation fails.
     pub fn insert(network: &Network, host: &str, weather: Weather) -> Result<Self, HarnessError> {
         let switch = network.switch();
         let (outer, inner) = (format!("{host}-o"), format!("{host}-i"));
@@ -99,7 +99,7 @@ impl Relay {
         Ok(relay)
     }
 
-    /// Makes a tap on a device; its file, once for reading and once for writing.
+    /// Creates a tap on a device, and returns one handle for reading and one for writing.
     fn tap(&mut self, device: &str, name: &str) -> Result<(File, File), HarnessError> {
         let switch = self.switch.clone();
         tool::ip(&format!("-n {switch} link add link {device} name {name} type macvtap mode passthru"))?;
@@ -117,15 +117,15 @@ impl Relay {
         Ok((file, again))
     }
 
-    /// Takes it away: the cable is as it was.
+    /// Removes the relay, and restores the direct link.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If a system operation fails.
     pub fn remove(mut self) -> Result<(), HarnessError> {
         self.end_threads();
         let Self { switch, host, .. } = &self;
-        // Until the host is back on the bridge it is cut off, and deleting a device may take the kernel a second: it
-        // lets go of the host's device long before that.
+        // The host is cut off until it is back on the bridge, and the kernel may take a second to delete a device. It releases
+        // the host's device much earlier, so do not wait for the deletion.
         let delete = format!("-n {switch} link del {host}-h");
         let deletion = std::thread::spawn(move || tool::ip(&delete));
         let back = format!("-n {switch} link set {host} master sw0 up");
@@ -161,7 +161,7 @@ impl Drop for Relay {
     }
 }
 
-/// The device file of a tap. The one in /dev is named by a number that other namespaces use as well.
+/// Creates the device file of a tap. The one in /dev is named after a number that other namespaces also use.
 fn make_node(namespace: &str, name: &str) -> Result<PathBuf, HarnessError> {
     let find = format!("cat /sys/class/net/{name}/macvtap/tap*/dev");
     let found = tool::run_inside(namespace, Path::new("sh"), &["-c", &find])?.success()?.stdout;
@@ -188,16 +188,16 @@ fn probe() -> Result<(), HarnessError> {
     opened.map(drop)
 }
 
-/// Carries frames one way; how many arrived.
+/// Forwards frames in one direction, and returns the number delivered.
 fn carry(mut from: File, mut to: File, weather: Weather, mut rng: Rng, stop: &AtomicBool) -> u64 {
-    // By the moment when they are due, and a number, because two may be due at once.
+    // Keyed by due time and a sequence number, because two frames may be due at once.
     let mut queue: BTreeMap<(Moment, u64), Vec<u8>> = BTreeMap::new();
     let mut buffer = vec![0; FRAME_BYTES];
     let (mut number, mut arrived, mut last_due) = (0, 0, Moment(0));
     while !stop.load(Ordering::Relaxed) {
         let now = Moment::now();
         while let Some(entry) = queue.first_entry().filter(|entry| entry.key().0 <= now) {
-            // A frame that can't be sent is one that was lost.
+            // A frame that cannot be sent counts as lost.
             arrived += u64::from(to.write(&entry.remove()).is_ok());
         }
         let next = queue.first_key_value().map_or(LOOK_EVERY, |((due, _), _)| due.since(now).min(LOOK_EVERY));

@@ -1,4 +1,4 @@
-//! The stamping service under each driver: the lines of the driver's table.
+//! The stamping service for each driver, as the lines of the driver's table in a service file.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -7,7 +7,7 @@ use std::path::Path;
 use super::engines::{Brand, IMAGE};
 use super::{Cluster, HarnessError};
 
-/// The provider of the tests' own resource agent: agents have no other place.
+/// The provider directory of the tests' resource agent. Resource agents cannot be installed anywhere else.
 const PROVIDER: &str = "/usr/lib/ocf/resource.d/muster-test";
 
 const SCRIPT: &str = r#"#!/bin/sh
@@ -23,13 +23,13 @@ case $1 in
 esac
 "#;
 
-/// What stamps, for a shell.
+/// The shell command that writes stamps.
 #[must_use]
 pub fn command(cluster: &Cluster) -> String {
     format!("exec {} stamp {}", cluster.binaries().muster.display(), cluster.stamps().directory().display())
 }
 
-/// A process.
+/// The configuration of a plain process.
 #[must_use]
 pub fn exec(cluster: &Cluster) -> String {
     shell(&format!("echo begins; {}", command(cluster)))
@@ -41,10 +41,10 @@ pub fn shell(script: &str) -> String {
     format!("command = [\"/bin/sh\", \"-c\", {script:?}]\n")
 }
 
-/// A unit.
+/// The configuration of a systemd unit.
 ///
 /// # Errors
-/// When its file can't be written.
+/// If its file cannot be written.
 pub fn unit(cluster: &Cluster, settings: &str) -> Result<String, HarnessError> {
     let text = format!(
         "[Service]\nEnvironment=\"WHAT=it begins\"\nExecStartPre=-/bin/false\nExecStart=/bin/sh -c 'echo $$WHAT; {}'\n\
@@ -56,13 +56,13 @@ pub fn unit(cluster: &Cluster, settings: &str) -> Result<String, HarnessError> {
     Ok(format!("name = {path:?}\n"))
 }
 
-/// A container.
+/// The configuration of a container.
 #[must_use]
 pub fn container(brand: Brand, cluster: &Cluster) -> String {
     surroundings(brand, cluster) + &exec(cluster)
 }
 
-/// All of it but its command. It has the network of its host, where it is seen.
+/// The configuration of a container without its command. It uses the host's network namespace, where the harness finds it.
 #[must_use]
 pub fn surroundings(brand: Brand, cluster: &Cluster) -> String {
     let (muster, dir) = (&cluster.binaries().muster, cluster.dir());
@@ -74,15 +74,15 @@ pub fn surroundings(brand: Brand, cluster: &Cluster) -> String {
     )
 }
 
-/// A resource agent, which is on the machine no longer than this lives.
+/// A resource agent, which is removed from the machine when this is dropped.
 #[derive(Debug)]
 pub struct Agent;
 
 impl Agent {
-    /// Installs it.
+    /// Installs the agent, and returns the driver's configuration.
     ///
     /// # Errors
-    /// When it can't be written.
+    /// If it cannot be written.
     pub fn install(&self, cluster: &Cluster) -> Result<String, HarnessError> {
         let path = Path::new(PROVIDER).join("stamp");
         let script = SCRIPT.replace("MUSTER", &cluster.binaries().muster.display().to_string());
@@ -97,7 +97,7 @@ impl Agent {
 
 impl Drop for Agent {
     fn drop(&mut self) {
-        // Nobody else has that name.
+        // Only these tests use this provider name.
         let _absent = fs::remove_dir_all(PROVIDER);
     }
 }

@@ -1,4 +1,4 @@
-//! What the stamping service tells about a case: when it ran where, for how long not at all, whether twice.
+//! Evaluates the stamps of the stamping service: when and where it ran, its downtime, and any split brain.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -16,22 +16,21 @@ pub struct Stamps {
 }
 
 impl Stamps {
-    /// Stamps in a directory.
     #[must_use]
     pub fn new(directory: PathBuf) -> Self {
         Self { directory }
     }
 
-    /// Where the services put them.
+    /// The directory to which the services write.
     #[must_use]
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// All runs of a service so far, by their first stamp.
+    /// All runs of a service so far, sorted by their first stamp.
     ///
     /// # Errors
-    /// When the directory can't be read.
+    /// If the directory cannot be read.
     pub fn runs(&self, service: &str) -> Result<Vec<Run>, HarnessError> {
         let mut runs =
             demo_service::runs(&self.directory, service).map_err(HarnessError::io("reading the stamps"))?;
@@ -43,10 +42,10 @@ impl Stamps {
         Ok(runs)
     }
 
-    /// The run that stamps at this moment.
+    /// Waits for a run that is currently stamping.
     ///
     /// # Errors
-    /// When none does within `limit`.
+    /// If there is none within `limit`.
     pub fn running(&self, service: &str, limit: Duration) -> Result<Run, HarnessError> {
         let asked = Moment::now();
         wait::until(limit, &format!("{service} to stamp"), || {
@@ -56,10 +55,10 @@ impl Stamps {
         })
     }
 
-    /// The run that begins after `before` ended or goes on beside it, and the gap between the two.
+    /// Waits for the next run that starts after `before`. Returns it, and the gap between the two.
     ///
     /// # Errors
-    /// When there is none within `limit`, or the two overlap.
+    /// If there is none within `limit`, or the two overlap.
     pub fn next_run(
         &self,
         service: &str,
@@ -87,10 +86,10 @@ impl Stamps {
         Ok((new, gap))
     }
 
-    /// Fails if two copies of an exclusive service ever ran at once.
+    /// Checks that two instances of an exclusive service never ran at the same time.
     ///
     /// # Errors
-    /// With the runs, when they did.
+    /// A safety violation that lists the runs.
     pub fn never_two(&self, service: &str) -> Result<(), HarnessError> {
         let runs = self.runs(service)?;
         let overlap = demo_service::longest_overlap(&runs);
@@ -105,10 +104,10 @@ impl Stamps {
         )))
     }
 
-    /// Fails if the service had other runs than these since the beginning.
+    /// Checks that the service has had exactly these runs.
     ///
     /// # Errors
-    /// With the runs, when it had.
+    /// If it had others. The error lists the runs.
     pub fn only(&self, service: &str, expected: &[&Run]) -> Result<(), HarnessError> {
         let runs = self.runs(service)?;
         if runs.iter().map(|run| &run.path).eq(expected.iter().map(|run| &run.path)) {
@@ -119,10 +118,10 @@ impl Stamps {
         Err(HarnessError::broken(format!("{service} was to have these runs:\n{expected}\nand had:\n{seen}")))
     }
 
-    /// Fails unless `run` still goes on and nothing else of the service was started since.
+    /// Checks that `run` is still running, and that the service has not been started again since.
     ///
     /// # Errors
-    /// When it ended or another one was started.
+    /// If the run has ended or another one was started.
     pub fn untouched(&self, service: &str, run: &Run) -> Result<(), HarnessError> {
         let now = self.running(service, Duration::from_secs(2))?;
         if now.path == run.path {
@@ -132,16 +131,16 @@ impl Stamps {
     }
 }
 
-/// A stamp by the clock of this process: a host may have been given another uptime.
+/// Converts a stamp to this process's clock, because the host may have been given another uptime.
 fn of_this_clock(stamp_ns: u64) -> u64 {
     const STRANGE_NS: u64 = STRANGE_UPTIME_S.unsigned_abs() * 1_000_000_000;
     stamp_ns.checked_sub(STRANGE_NS).unwrap_or(stamp_ns)
 }
 
-/// All stamps of one copy.
+/// All stamps of one run.
 ///
 /// # Errors
-/// When its file can't be read.
+/// If its file cannot be read.
 pub fn read(path: &Path) -> Result<Vec<Moment>, HarnessError> {
     let bytes = std::fs::read(path).map_err(HarnessError::io(format!("{}", path.display())))?;
     let stamps = bytes.chunks_exact(size_of::<u64>()).filter_map(|chunk| chunk.try_into().ok());

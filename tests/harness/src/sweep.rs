@@ -1,15 +1,15 @@
-//! What a killed test left behind: empty namespaces and directories. Its processes ended with it.
+//! Removes the empty namespaces and the directories of killed tests. Their processes died with them.
 
 use std::path::Path;
 
 use super::{control_group, tool};
 
-/// What the names of all namespaces of the harness begin with; the test's process id follows.
+/// The prefix of all namespace names of the harness. The test's process id follows.
 pub const NAMESPACE_PREFIX: &str = "mt";
-/// The same for directories.
+/// The prefix of all directory names of the harness.
 pub const DIRECTORY_PREFIX: &str = "muster-test-";
 
-/// Removes what belongs to tests that are no more.
+/// Removes the leftovers of tests that are no longer running.
 pub fn sweep() {
     for name in names(Path::new("/run/netns")) {
         if is_abandoned(&name, NAMESPACE_PREFIX)
@@ -34,7 +34,7 @@ pub fn sweep() {
     }
 }
 
-/// Removes control groups by their names, of all controllers.
+/// Removes the control groups with matching names from all controllers.
 pub(super) fn remove_groups(is_meant: impl Fn(&str) -> bool) {
     for controller in names(Path::new(control_group::ROOT)) {
         let controller = Path::new(control_group::ROOT).join(controller);
@@ -46,7 +46,7 @@ pub(super) fn remove_groups(is_meant: impl Fn(&str) -> bool) {
     }
 }
 
-/// Those below it go first. Their files are the kernel's.
+/// Removes the child groups first. The kernel removes a group's files itself.
 fn remove_group(path: &Path) -> std::io::Result<()> {
     for entry in std::fs::read_dir(path)? {
         let entry = entry?;
@@ -62,7 +62,7 @@ fn names(directory: &Path) -> Vec<String> {
     entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
 }
 
-/// `PREFIX` + process id + `-` + anything, and no such process.
+/// Whether the name is `PREFIX` + process id + `-` + anything, and that process no longer exists.
 fn is_abandoned(name: &str, prefix: &str) -> bool {
     let owner = name.strip_prefix(prefix).and_then(|rest| rest.split_once('-')).map(|(pid, _)| pid);
     let owner = owner.and_then(|pid| pid.parse::<u32>().ok());
@@ -77,7 +77,7 @@ mod tests {
     fn only_what_belongs_to_no_living_process_is_abandoned() {
         let own = std::process::id();
         assert!(!is_abandoned(&format!("mt{own}-0-sw"), NAMESPACE_PREFIX));
-        // Above the largest process id that Linux gives.
+        // Above the largest process id that Linux assigns.
         assert!(is_abandoned("mt4194305-0-sw", NAMESPACE_PREFIX));
         assert!(!is_abandoned("mtab-0-sw", NAMESPACE_PREFIX));
         assert!(!is_abandoned("other4194305-0", NAMESPACE_PREFIX));

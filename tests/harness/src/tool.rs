@@ -1,4 +1,4 @@
-//! Running the system's tools and Muster's commands: the one place of the harness that starts processes.
+//! Runs system tools and Muster's commands. This is the only part of the harness that starts processes.
 
 use std::fs::File;
 use std::path::Path;
@@ -8,27 +8,25 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 
 use super::HarnessError;
 
-/// The exit statuses of Muster's commands that say that nobody could answer.
+/// The exit statuses with which Muster's commands report a transient failure.
 const OBSTACLES: [i32; 4] = [69, 75, 106, 124];
 
-/// What a process left behind.
+/// The result of a finished process.
 #[derive(Clone, Debug)]
 pub struct Finished {
     /// The command line, for messages.
     pub command: String,
-    /// Its exit status; -1 when a signal ended it.
+    /// Its exit status, or -1 if a signal killed it.
     pub status: i32,
-    /// Standard output.
     pub stdout: String,
-    /// Standard error.
     pub stderr: String,
 }
 
 impl Finished {
-    /// Itself, if the exit status was 0.
+    /// Checks that the exit status was 0.
     ///
     /// # Errors
-    /// [`HarnessError::Tool`] with what it said.
+    /// [`HarnessError::Tool`] with the process's output.
     pub fn success(self) -> Result<Self, HarnessError> {
         if self.status == 0 {
             return Ok(self);
@@ -37,8 +35,8 @@ impl Finished {
         Err(HarnessError::Tool { command: self.command, status: self.status, detail })
     }
 
-    /// Whether one of Muster's commands found nobody who could answer: no agent, no leader, no majority, no time left. Only
-    /// then may the same be asked again.
+    /// Whether one of Muster's commands failed transiently: no agent, no leader, no quorum, or a timeout. Only then may it be
+    /// retried.
     #[must_use]
     pub fn met_an_obstacle(&self) -> bool {
         OBSTACLES.contains(&self.status)
@@ -61,10 +59,10 @@ fn command(program: &str, args: &[&str]) -> Command {
     command
 }
 
-/// Runs a program to its end.
+/// Runs a program and waits for it.
 ///
 /// # Errors
-/// When it can't be started. Its exit status is not judged.
+/// If it cannot be started. Its exit status is not checked.
 pub fn run(program: &str, args: &[&str]) -> Result<Finished, HarnessError> {
     let line = format!("{program} {}", args.join(" "));
     let output = command(program, args).output().map_err(HarnessError::io(line.clone()))?;
@@ -87,10 +85,10 @@ pub fn run_inside(namespace: &str, program: &Path, args: &[&str]) -> Result<Fini
     run("ip", &line)
 }
 
-/// Starts a program inside a network namespace; both outputs are appended to `log`.
+/// Starts a program inside a network namespace, and appends its standard output and error to `log`.
 ///
 /// # Errors
-/// When it can't be started.
+/// If it cannot be started.
 pub fn spawn_inside(
     namespace: &str,
     program: &Path,
@@ -100,14 +98,14 @@ pub fn spawn_inside(
     let program = program.to_string_lossy();
     let mut line = vec!["netns", "exec", namespace, program.as_ref()];
     line.extend_from_slice(args);
-    // 'ip netns exec' becomes the program: the child's process id is the program's.
+    // 'ip netns exec' executes the program in place, so the child's process id is the program's.
     spawn(Path::new("ip"), &line, log)
 }
 
-/// Starts a program; both outputs are appended to `log`.
+/// Starts a program, and appends its standard output and error to `log`.
 ///
 /// # Errors
-/// When it can't be started.
+/// If it cannot be started.
 pub fn spawn(program: &Path, args: &[&str], log: &Path) -> Result<Child, HarnessError> {
     let out = File::options().create(true).append(true).open(log);
     let out = out.map_err(HarnessError::io(format!("{}", log.display())))?;
@@ -119,8 +117,8 @@ pub fn spawn(program: &Path, args: &[&str], log: &Path) -> Result<Child, Harness
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// As [`spawn`], by a thread that lasts as long as this process: the signal that a child gets when its parent dies
-/// is sent when the thread dies that started it.
+/// Like [`spawn`], but from a thread that lives as long as this process, because the parent-death signal is sent when the
+/// spawning thread exits.
 ///
 /// # Errors
 /// As [`spawn`].
@@ -136,17 +134,17 @@ pub fn spawn_lasting(program: &str, args: &[&str], log: &Path) -> Result<Child, 
     let args: Vec<String> = args.iter().map(|&arg| arg.to_owned()).collect();
     let job = move || {
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
-        // Nobody who asked can be gone before the answer.
+        // The caller blocks until it has received the result.
         answer.send(spawn(Path::new(&program), &args, &log)).expect("the caller waits");
     };
     starter.send(Box::new(job)).expect("the starter never ends");
     answered.recv().expect("the starter answers every job")
 }
 
-/// `ip` with arguments separated by blanks.
+/// Runs `ip` with space-separated arguments.
 ///
 /// # Errors
-/// Also when it ends with an error.
+/// If it cannot be started, or exits with an error.
 pub fn ip(line: &str) -> Result<(), HarnessError> {
     let args: Vec<&str> = line.split_whitespace().collect();
     run("ip", &args)?.success().map(|_| ())

@@ -1,4 +1,4 @@
-//! The operator of a test: a user with a certificate, as anybody who operates a cluster from elsewhere.
+//! The operator of a test: a user with a certificate, like any remote operator of a cluster.
 
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -11,11 +11,11 @@ use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::HarnessError;
 
-/// The operator's credentials, once the cluster has made them.
+/// The operator's credentials, once the cluster has issued them.
 #[derive(Clone, Debug, Default)]
 pub struct Operator(Arc<OnceLock<ReloadableCredentials>>);
 
-/// What is needed of a context file.
+/// The required fields of a context file.
 #[derive(Deserialize)]
 struct Context {
     credentials: String,
@@ -23,10 +23,10 @@ struct Context {
 }
 
 impl Operator {
-    /// Takes the credentials of a context file.
+    /// Loads the credentials from a context file.
     ///
     /// # Errors
-    /// When it can't be read.
+    /// If it cannot be read.
     pub fn become_user(&self, context: &Path) -> Result<(), HarnessError> {
         let text = std::fs::read_to_string(context).map_err(HarnessError::io("the operator's context"))?;
         let wrong = |e: &dyn std::fmt::Display| HarnessError::broken(format!("the operator's context: {e}"));
@@ -37,7 +37,7 @@ impl Operator {
         self.0.set(live).map_err(|_| HarnessError::broken("the operator is somebody already"))
     }
 
-    /// A channel to an agent, with these settings. Until there are credentials, it can't be reached.
+    /// A channel to an agent, with these settings. Connections fail until credentials are loaded.
     #[must_use]
     pub fn channel(&self, settings: &Endpoint, address: &str) -> Channel {
         let (live, address) = (Arc::clone(&self.0), address.to_owned());

@@ -6,13 +6,13 @@ pub use muster_test_support::Moment;
 
 use super::HarnessError;
 
-/// Between two looks.
+/// The polling interval.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// Looks until there is something to see. `look` says what it saw instead as its `Err`.
+/// Polls `look` until it succeeds. Its `Err` describes the current state.
 ///
 /// # Errors
-/// [`HarnessError::TimedOut`] with the last thing that was seen.
+/// [`HarnessError::TimedOut`] with the last observed state.
 pub fn until<T>(
     limit: Duration,
     what: &str,
@@ -21,11 +21,10 @@ pub fn until<T>(
     unless_wrong(limit, what, || Ok(look()))
 }
 
-/// As [`until`], where not everything else may be seen before: an `Err` of `look` itself is wrong and ends the waiting, and
-/// only what it gives as `Ok(Err(…))` is looked at again.
+/// Like [`until`], but with fatal errors: an `Err` from `look` ends the wait at once, and only `Ok(Err(…))` is retried.
 ///
 /// # Errors
-/// What was wrong, or [`HarnessError::TimedOut`] with the last thing that was seen.
+/// The fatal error, or [`HarnessError::TimedOut`] with the last observed state.
 pub fn unless_wrong<T>(
     limit: Duration,
     what: &str,
@@ -44,12 +43,12 @@ pub fn unless_wrong<T>(
     }
 }
 
-/// Lets time pass on purpose: the fault or the quiet of a case lasts that long.
+/// Sleeps deliberately, for the duration of a fault or of a quiet period.
 pub fn pass(time: Duration) {
     std::thread::sleep(time);
 }
 
-/// A duration in milliseconds, for people.
+/// A duration in milliseconds, for display.
 #[must_use]
 #[allow(clippy::cast_precision_loss, reason = "for people; far below 2^52 microseconds")]
 pub fn millis(time: Duration) -> f64 {

@@ -1,5 +1,5 @@
-//! An exclusive Redis on storage that all hosts share, and a client that counts in it: two copies at once would spoil
-//! the file or the count, and what was acknowledged once must be there on the next host.
+//! An exclusive Redis on storage shared by all hosts, and a client that increments a counter in it. A split brain would corrupt
+//! the file or the count, and every acknowledged increment must survive a failover.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -12,19 +12,19 @@ use crate::{Cluster, HarnessError, wait};
 
 const REDIS: &str = "/usr/bin/redis-server";
 const PORT: u16 = 6379;
-/// No answer to `INCR` is longer.
+/// The maximum size of a response to `INCR`.
 const ANSWER_BYTES: usize = 64;
 
-/// What the client saw.
+/// The client's observations.
 #[derive(Clone, Debug, Default)]
 pub struct Count {
     /// The highest count that was acknowledged.
     pub acknowledged: u64,
-    /// Counts that were answered.
+    /// The number of increments that got a response.
     pub answered: u64,
-    /// Counts that were not.
+    /// The number of increments that failed.
     pub failed: u64,
-    /// Counts that went back, or jumped further than what was ever asked.
+    /// Counts that decreased, or that exceeded the number of requests.
     pub violations: Vec<String>,
 }
 
@@ -37,10 +37,10 @@ pub struct Counter {
 }
 
 impl Counter {
-    /// Declares the service and starts counting; `None` without Redis.
+    /// Applies the service and starts the client. Returns `None` if Redis is not installed.
     ///
     /// # Errors
-    /// When it is refused, or Redis is missing where everything is required.
+    /// If the service is rejected, or if Redis is missing and all tests are required.
     pub fn open(cluster: &Cluster) -> Result<Option<Self>, HarnessError> {
         if !Path::new(REDIS).is_file() {
             muster_test_support::skip(&format!("{REDIS} is missing: nobody counts"))
@@ -61,16 +61,16 @@ impl Counter {
         Ok(Some(Self { count, watch, _client: client }))
     }
 
-    /// What the client saw so far.
+    /// The client's observations so far.
     #[must_use]
     pub fn count(&self) -> Count {
         self.count.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Waits until it is answered again, and fails if two copies ever answered at once.
+    /// Waits until an increment succeeds again, and checks that two instances never responded at the same time.
     ///
     /// # Errors
-    /// Then.
+    /// On a timeout or a split brain.
     pub fn check(&self, limit: Duration) -> Result<(), HarnessError> {
         let before = self.count().answered;
         wait::until(limit, "the counter to go on", || {
@@ -82,7 +82,7 @@ impl Counter {
 }
 
 fn declaration(shared: &Path) -> String {
-    // Every count is in the file before it is answered.
+    // Every increment is synced to the file before it is acknowledged.
     format!(
         "[[service]]\nname = \"counter\"\nmode = \"exclusive\"\nstop_timeout = \"5s\"\n[[service.task]]\n\
          name = \"server\"\n[service.task.exec]\ncommand = [{REDIS:?}, \"--port\", \"{PORT}\", \"--bind\", \
@@ -119,14 +119,14 @@ fn increment(stream: &mut TcpStream) -> std::io::Result<u64> {
     let mut answer = [0; ANSWER_BYTES];
     let read = stream.read(&mut answer)?;
     let text = String::from_utf8_lossy(&answer[..read]).into_owned();
-    // Anything else, such as 'LOADING', is no count.
+    // Any other response, such as 'LOADING', is an error.
     let number = text.strip_prefix(':').and_then(|rest| rest.trim().parse().ok());
     number.ok_or_else(|| std::io::Error::other(text))
 }
 
 impl Count {
-    /// A count that was answered. One client counts, so each is above the one before, by at most one for each
-    /// question that was not answered.
+    /// Records a returned count. There is only one client, so each count exceeds the previous one, and can skip at most one value
+    /// per failed request.
     fn see(&mut self, value: u64) {
         let highest = self.answered + self.failed + 1;
         if value <= self.acknowledged || value > highest {

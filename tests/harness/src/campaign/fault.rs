@@ -1,4 +1,4 @@
-//! What can break, one kind a file.
+//! The kinds of faults, one group per module.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,90 +25,90 @@ mod upgrade;
 
 /// One kind of fault.
 pub trait Fault {
-    /// Its name in tables.
+    /// The name in reports.
     fn name(&self) -> &'static str;
 
-    /// Why it can't be done on this machine.
+    /// The reason why this machine cannot inject the fault, if any.
     fn obstacle(&self) -> Option<String> {
         None
     }
 
-    /// Whether nothing else may break meanwhile: its steps need a cluster that answers, or a host that stays as it is.
+    /// Whether the fault must not overlap with another, because its steps need a responsive cluster or an undisturbed host.
     fn is_alone(&self) -> bool {
         false
     }
 
-    /// Breaks something.
+    /// Injects the fault.
     ///
     /// # Errors
-    /// When that is not possible; then nothing is broken.
+    /// If the fault cannot be injected. The cluster is then unaffected.
     fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError>;
 }
 
-/// What mends an injury.
+/// Heals an injected fault.
 pub type Heal = Box<dyn FnOnce(&mut Cluster) -> Result<(), HarnessError>>;
 
-/// What is broken now.
+/// An injected fault.
 pub struct Injury {
-    /// For the story.
+    /// The description for the campaign's log.
     pub told: String,
-    /// How long it lasts.
+    /// The duration of the fault.
     pub lasts: Duration,
-    /// What it may cost.
+    /// Its allowed impact.
     pub cost: Cost,
-    /// Mends it. The cluster is whole some time after that.
+    /// Heals the fault. The cluster recovers some time afterwards.
     pub heal: Heal,
 }
 
-/// What two faults at once may take longer: an election, sessions anew.
+/// The additional recovery time for two simultaneous faults, which covers an election and new sessions.
 const PAIR_RECOVERY: Duration = Duration::from_secs(5);
 
-/// What a fault may cost. Whatever else happens is a violation.
+/// The allowed impact of a fault. Any other impact is a violation.
 #[derive(Clone, Debug, Default)]
 pub struct Cost {
     /// Services on these hosts may stop.
     pub hosts: BTreeSet<String>,
     /// Too few voters are left: exclusive services may stop everywhere.
     pub quorum_lost: bool,
-    /// The kernels of these hosts may be too late to kill, which is outside of the promise (docs/concepts/overview.md).
+    /// The kernels of these hosts may kill too late, which the guarantee does not cover (docs/concepts/overview.md).
     pub kills_late: BTreeSet<String>,
-    /// Services move because somebody wished it: hardly anybody may notice.
+    /// Services move at an operator's request, so the interruption must be minimal.
     pub is_planned: bool,
-    /// When the fault was complete: from then on a failover is timed.
+    /// The moment at which the injection was complete. A failover is timed from here.
     pub since: Option<Moment>,
-    /// Services move elsewhere within the formula of the leases.
+    /// Services fail over within the time that the lease formula gives.
     pub fails_over: bool,
-    /// How long beyond the ordinary it may take after healing until every service runs.
+    /// The additional time allowed after healing until every service runs.
     pub recovery: Duration,
 }
 
 impl Cost {
-    /// Nothing at all.
+    /// No impact.
     #[must_use]
     pub fn nothing() -> Self {
         Self::default()
     }
 
-    /// The services on a host.
+    /// The services on a host may stop.
     #[must_use]
     pub fn services_of(host: &str) -> Self {
         Self { hosts: BTreeSet::from([host.to_owned()]), ..Self::default() }
     }
 
-    /// The host is lost to the others as of now: its services move.
+    /// The host is unreachable from now on, and its services fail over.
     #[must_use]
     pub fn host_lost(host: &str) -> Self {
         Self { since: Some(Moment::now()), fails_over: true, ..Self::services_of(host) }
     }
 
-    /// The services of the host are moved in order.
+    /// The host's services are moved gracefully.
     #[must_use]
     pub fn moved_from(host: &str) -> Self {
         Self { is_planned: true, ..Self::services_of(host) }
     }
 
-    /// What two faults at once may cost. Together they may take the majority of the voters, and no bound in time was
-    /// ever given for that.
+    /// The allowed impact of two simultaneous faults. Together they may cause a loss of quorum, for which no time bound is
+    /// guaranteed.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self {
@@ -122,24 +122,24 @@ impl Cost {
         }
     }
 
-    /// So much time more after healing.
+    /// Sets the additional recovery time.
     #[must_use]
     pub fn with_recovery(self, recovery: Duration) -> Self {
         Self { recovery, ..self }
     }
 }
 
-/// A time between two, in milliseconds.
+/// A random duration between `from` and `to` milliseconds.
 fn span_ms(rng: &mut Rng, from: u64, to: u64) -> Duration {
     Duration::from_millis(rng.between(from, to))
 }
 
-/// Long enough that a lost host's services have moved.
+/// A duration long enough for a lost host's services to fail over.
 fn long(rng: &mut Rng) -> Duration {
     span_ms(rng, 2_500, 5_000)
 }
 
-/// All kinds.
+/// All kinds of faults.
 #[must_use]
 pub fn all() -> Vec<Box<dyn Fault>> {
     vec![

@@ -1,16 +1,16 @@
-//! What must hold, one file each; TESTING's numbers stand with them.
+//! The invariants, one per file, with their numbers from TESTING.
 //!
-//! | # | file | what |
+//! | # | file | invariant |
 //! |---|---|---|
 //! | 1 | `never_two` | an exclusive service never runs twice at once |
-//! | 2 | `dead_by_deadline` | nothing exclusive runs beyond the lease of its host, judged by the acks on the wire |
-//! | 3 | `replicas_agree` | agents that applied the same tell the same, with one holder for each exclusive slot |
+//! | 2 | `dead_by_deadline` | no exclusive task outlives its host's lease, according to the acks on the wire |
+//! | 3 | `replicas_agree` | agents at the same revision report the same state, with one holder for each exclusive slot |
 //! | 4 | `generations_grow` | a later run has a higher fencing token |
 //! | 5 | (`history`) | the operator's API is linearizable |
 //! | 6 | (`history`, `counter`) | no acknowledged write is lost |
 //! | 7 | `placed_again` | after everything is healed every service runs within 5 s |
 //! | 8 | `nothing_for_nothing` | on a host without a fault nothing stops |
-//! | 9 | `failover_time` | a failover takes no longer than the leases' formula, a planned move far less |
+//! | 9 | `failover_time` | a failover takes no longer than the lease formula allows, and a planned move far less |
 
 use std::fmt;
 
@@ -27,35 +27,33 @@ pub mod replicas_agree;
 /// The invariant that a round violates if its fault cannot be injected or healed.
 pub const RUNS_AGAIN: &str = "everything runs again";
 
-/// How bad it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// A promise was broken.
+    /// A guarantee was broken.
     Wrong,
-    /// A bound in time was missed.
+    /// A time bound was missed.
     Late,
 }
 
 /// An invariant that did not hold.
 #[derive(Clone, Debug, serde::Serialize)]
 pub struct Violation {
-    /// Which.
+    /// The invariant's name.
     pub invariant: &'static str,
-    /// How bad.
     pub severity: Severity,
-    /// What was seen.
+    /// A description of the violation.
     pub text: String,
 }
 
 impl Violation {
-    /// A broken promise.
+    /// A broken guarantee.
     #[must_use]
     pub fn wrong(invariant: &'static str, text: String) -> Self {
         Self { invariant, severity: Severity::Wrong, text }
     }
 
-    /// A missed bound in time.
+    /// A missed time bound.
     #[must_use]
     pub fn late(invariant: &'static str, text: String) -> Self {
         Self { invariant, severity: Severity::Late, text }
@@ -75,7 +73,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Judges a round by everything that the stamps tell.
+/// Checks a round against all invariants that are based on stamps.
 #[must_use]
 pub fn judge(round: &Round<'_>) -> Vec<Violation> {
     let judges = [

@@ -1,4 +1,4 @@
-//! All runs of all services, also the ended ones, whose files are set aside so that looking stays cheap.
+//! The runs of all services. The files of finished runs are moved to a subdirectory, so that polling stays cheap.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,9 +9,9 @@ use super::services::{SERVICES, Service};
 use crate::wait::Moment;
 use crate::{HarnessError, Stamps};
 
-/// A copy whose last stamp is older than this has ended or stands still: it stamps every millisecond.
+/// An instance stamps every millisecond, so one whose last stamp is older than this has exited or is frozen.
 pub const SILENT: Duration = Duration::from_millis(500);
-/// A file is set aside when it was silent for so long while its service ran elsewhere.
+/// A file is set aside once it has had no stamp for this long while its service ran elsewhere.
 const ENDED: Duration = Duration::from_secs(3);
 
 /// The runs of the campaign's services.
@@ -23,10 +23,10 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// Of services that stamp there.
+    /// Creates a ledger for the services that write to `stamps`.
     ///
     /// # Errors
-    /// When a directory can't be made.
+    /// If a directory cannot be created.
     pub fn new(stamps: Stamps) -> Result<Self, HarnessError> {
         let aside = stamps.directory().join("ended");
         std::fs::create_dir_all(&aside).map_err(HarnessError::io("a directory for ended runs"))?;
@@ -36,25 +36,25 @@ impl Ledger {
     /// The runs of a service that are not set aside.
     ///
     /// # Errors
-    /// When they can't be read.
+    /// If they cannot be read.
     pub fn runs(&self, service: &Service) -> Result<Vec<Run>, HarnessError> {
         self.stamps.runs(service.name)
     }
 
-    /// The runs of a service that stamp now.
+    /// The runs of a service that are currently stamping.
     ///
     /// # Errors
-    /// When they can't be read.
+    /// If they cannot be read.
     pub fn living(&self, service: &Service) -> Result<Vec<Run>, HarnessError> {
         let now = Moment::now();
         let runs = self.runs(service)?.into_iter();
         Ok(runs.filter(|run| now.since(Moment(run.last_ns)) < SILENT).collect())
     }
 
-    /// Sets aside what has ended. To be called while everything runs.
+    /// Sets aside the finished runs. Call this only while all services are running.
     ///
     /// # Errors
-    /// When a file can't be moved.
+    /// If a file cannot be moved.
     pub fn set_aside(&mut self) -> Result<(), HarnessError> {
         let now = Moment::now();
         for service in &SERVICES {
@@ -71,11 +71,10 @@ impl Ledger {
         Ok(())
     }
 
-    /// Every run of a service since the beginning. A run that was taken for ended and stamped again is seen here
-    /// with its true end.
+    /// Every run of a service since the start. A run that was set aside but stamped again appears with its true end.
     ///
     /// # Errors
-    /// When they can't be read.
+    /// If they cannot be read.
     pub fn history(&self, service: &Service) -> Result<Vec<Run>, HarnessError> {
         let aside = Stamps::new(self.aside.clone()).runs(service.name)?;
         let mut all = self.runs(service)?;

@@ -1,30 +1,30 @@
-//! What is to be played.
+//! The options of a campaign.
 
 /// A campaign's parameters.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Decides which faults come in which order, upon whom and for how long.
+    /// Determines the order, the targets and the durations of the faults.
     pub seed: u64,
-    /// So many rounds at most.
+    /// The maximum number of rounds.
     pub rounds: u64,
-    /// Only faults whose name contains this.
+    /// Selects only the faults whose name contains this.
     pub only: Option<String>,
-    /// Whether the story is printed while it happens.
+    /// Whether the campaign's log is printed as it runs.
     pub told: bool,
-    /// In so many of a hundred rounds a second fault comes on top.
+    /// The percentage of rounds with a second, simultaneous fault.
     pub pairs_percent: u64,
 }
 
-/// How often two things break at once, unless told otherwise.
+/// The default percentage of rounds with two faults.
 pub const PAIRS_PERCENT: u64 = 15;
 
-/// Voters are three, and one host more, which takes over when one is lost for long.
+/// Three voters, plus one host that takes over when a voter is lost for long.
 pub const HOSTS: usize = 4;
-/// A cluster is played with so many rounds, then another one is made.
+/// The number of rounds after which the cluster is replaced with a new one.
 pub const ROUNDS_OF_A_CLUSTER: u64 = 60;
 
 impl Options {
-    /// The command that plays a seed again.
+    /// The command that replays this seed.
     #[must_use]
     pub fn replay(&self, rounds: u64) -> String {
         let fault = self.only.as_ref().map_or(String::new(), |only| format!(" --fault '{only}'"));

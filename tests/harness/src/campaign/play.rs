@@ -1,4 +1,4 @@
-//! Plays a campaign: one cluster, round after round.
+//! Runs a campaign on one cluster, round after round.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,17 +19,17 @@ use crate::wait::{self, Moment, millis};
 use crate::{Cluster, HarnessError};
 use muster_sim::rng::Rng;
 
-/// How long a copy that should be dead gets to show itself after its host is back: several leases.
+/// How long to watch for an instance that should be dead after its host has returned. This is longer than a lease.
 const HAUNT: Duration = Duration::from_millis(1500);
-/// How long the counting client may take to be answered once every service runs.
+/// The time limit for the counter's client to get a response once every service runs.
 const COUNTER_LIMIT: Duration = Duration::from_secs(10);
-/// Lines of the story and of each log that a broken promise shows.
+/// The number of lines of the campaign's log, and of each host's log, that are printed for a violation.
 const SHOWN_LINES: usize = 25;
 
-/// Plays rounds on a cluster of its own until `is_over`, the rounds are played, or a promise is broken.
+/// Runs rounds on a new cluster until `is_over` returns true, all rounds are done, or a guarantee is broken.
 ///
 /// # Errors
-/// When there is no such fault, or the cluster does not come up at all.
+/// If no fault matches the options, or the cluster does not start.
 pub fn play(options: &Options, is_over: impl Fn() -> bool) -> Result<Tally, HarnessError> {
     let mut schedule = Schedule::new(options);
     if schedule.kinds() == 0 {
@@ -52,7 +52,7 @@ struct Campaign {
     story: Story,
     tally: Tally,
     options: Options,
-    /// The cluster can't be used any more.
+    /// The cluster is no longer usable.
     is_lost: bool,
 }
 
@@ -91,7 +91,7 @@ impl Campaign {
 
     fn found(&mut self, round: u64, fault: &str, violation: Violation) {
         self.story.tell(&violation.to_string());
-        // What was only late is not seen again for hours either.
+        // Print the logs for late violations too, because they can take hours to reproduce.
         eprintln!("{violation}\nwhat happened:\n{}", self.story.tail(SHOWN_LINES));
         eprintln!("{}", self.scene.cluster.logs(SHOWN_LINES));
         let seed = self.options.seed;
@@ -137,7 +137,7 @@ impl Campaign {
         Ok(found)
     }
 
-    /// Ends a generation of registers, and judges what was done with them.
+    /// Ends a generation of registers, and checks their histories.
     fn histories(&mut self) -> Result<Vec<Violation>, HarnessError> {
         let judged = self.scene.clients.turn()?;
         let mut found: Vec<_> =
@@ -151,7 +151,7 @@ impl Campaign {
         Ok(found)
     }
 
-    /// Judges all runs of the cluster's life once more, also those that were taken for ended.
+    /// Checks all runs of the cluster's lifetime again, including those that were set aside.
     fn close(mut self) -> Tally {
         let mut found = Vec::new();
         for service in &SERVICES {
@@ -175,7 +175,7 @@ impl Campaign {
     }
 }
 
-/// A second fault while the first one lasts. With a majority gone it may be impossible; then it is left out.
+/// Injects a second fault during the first. It is skipped if that fails, as it may without a quorum.
 fn on_top(second: &dyn Fault, first: Injury, scene: &mut Scene, rng: &mut Rng, story: &mut Story) -> Injury {
     let begun = Moment::now();
     match second.inject(scene, rng) {

@@ -1,4 +1,4 @@
-//! One round: a fault, its healing, and what the services did meanwhile.
+//! One round: a fault, its healing, and the runs of the services during that time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,9 +10,9 @@ use crate::Metronome;
 use crate::leases::Lease;
 use crate::wait::Moment;
 
-/// What the invariants judge.
+/// The observations that the invariants check.
 pub struct Round<'a> {
-    /// What the fault may cost.
+    /// The allowed impact of the fault.
     pub cost: &'a Cost,
     /// Just before the fault.
     pub begun: Moment,
@@ -22,24 +22,24 @@ pub struct Round<'a> {
     pub healed: Moment,
     /// When every service ran again.
     pub placed: Moment,
-    /// The last moment at which every service was seen to run: runs that ended before it have ended.
+    /// The last moment at which every service was seen running. A run without a later stamp has finished.
     pub end: Moment,
     /// By service: every run that stamped since the fault began.
     pub runs: BTreeMap<&'static str, Vec<Run>>,
     /// The leases of each host.
     pub leases: BTreeMap<String, Vec<Lease>>,
-    /// How late the machine was.
+    /// Records the machine's stalls.
     pub metronome: &'a Metronome,
 }
 
 impl Round<'_> {
-    /// Whether a run went on until the end of the round.
+    /// Whether a run lasted until the end of the round.
     #[must_use]
     pub fn lives(&self, run: &Run) -> bool {
         run.last_ns >= self.end.0
     }
 
-    /// The bound in time, with what the machine was late.
+    /// The time bound plus the machine's stalls between `from` and `to`.
     #[must_use]
     pub fn lenient(&self, bound: Duration, from: Moment, to: Moment) -> Duration {
         bound + self.metronome.late(from, to)

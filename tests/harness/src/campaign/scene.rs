@@ -1,4 +1,4 @@
-//! The cluster of a campaign with its services and everybody who watches them.
+//! The cluster of a campaign, with its services and their observers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,28 +15,26 @@ use crate::wait::{self, Moment};
 use crate::{Cluster, HarnessError, Leases, Metronome};
 use muster_sim::rng::Rng;
 
-/// The cluster and its watchers.
 #[derive(Debug)]
 pub struct Scene {
-    /// Calls the API all the time.
+    /// Call the API continuously.
     pub clients: Clients,
-    /// Counts in Redis; `None`: it is not installed.
+    /// `None` if Redis is not installed.
     pub counter: Option<Counter>,
     /// All runs.
     pub ledger: Ledger,
-    /// When the leases of the hosts end.
+    /// Tracks the leases of the hosts.
     pub leases: Leases,
-    /// How late the machine is.
+    /// Records the machine's stalls.
     pub metronome: Metronome,
-    /// The cluster.
     pub cluster: Cluster,
 }
 
 impl Scene {
-    /// A whole cluster on which all services run.
+    /// Starts a healthy cluster on which all services run.
     ///
     /// # Errors
-    /// When it does not come up.
+    /// If it does not start.
     pub fn open(seed: u64) -> Result<Self, HarnessError> {
         let mut cluster = Cluster::start(HOSTS)?;
         let (muster, stamps) = (cluster.binaries().muster.clone(), cluster.stamps().clone());
@@ -53,10 +51,10 @@ impl Scene {
         Ok(scene)
     }
 
-    /// Waits until every service stamps in as many copies as wanted; since when it is so.
+    /// Waits until every service has the desired number of stamping instances. Returns the moment since which that holds.
     ///
     /// # Errors
-    /// When it does not become so.
+    /// On a timeout.
     pub fn placed(&self, limit: Duration) -> Result<Moment, HarnessError> {
         let hosts = self.cluster.hosts().iter().filter(|host| host.has_agent()).count();
         let asked = Moment::now();
@@ -64,7 +62,7 @@ impl Scene {
             let (mut missing, mut first) = (Vec::new(), 0);
             for service in &SERVICES {
                 let runs = self.ledger.runs(service).map_err(|e| e.to_string())?;
-                // Only a stamp behind the question proves that a copy runs.
+                // Only a stamp written after this check began proves that an instance is running.
                 let running = runs.iter().filter(|run| run.last_ns > asked.0).count();
                 if running < service.wanted(hosts) {
                     missing.push(format!("{} {running}/{}", service.name, service.wanted(hosts)));
@@ -76,34 +74,34 @@ impl Scene {
         })
     }
 
-    /// As [`Scene::placed`], for as long as it may take before it counts as never.
+    /// Like [`Scene::placed`], with the default timeout.
     ///
     /// # Errors
-    /// When it does not become so.
+    /// On a timeout.
     pub fn placed_at_all(&self) -> Result<Moment, HarnessError> {
         self.placed(PATIENCE)
     }
 
-    /// The runs of each service that stamp now.
+    /// The runs of each service that are currently stamping.
     ///
     /// # Errors
-    /// When they can't be read.
+    /// If they cannot be read.
     pub fn living(&self) -> Result<BTreeMap<&'static str, Vec<Run>>, HarnessError> {
         SERVICES.iter().map(|service| Ok((service.name, self.ledger.living(service)?))).collect()
     }
 
-    /// Any host.
+    /// A random host.
     ///
     /// # Panics
-    /// Never: there are hosts.
+    /// Never: the cluster has hosts.
     pub fn any(&self, rng: &mut Rng) -> String {
         self.among(rng, &self.cluster.others(&[]))
     }
 
-    /// Any host that runs an exclusive service: a fault there costs something.
+    /// A random host that runs an exclusive service, so that a fault there has an effect.
     ///
     /// # Errors
-    /// When the runs can't be read.
+    /// If the runs cannot be read.
     pub fn busy(&self, rng: &mut Rng) -> Result<String, HarnessError> {
         let living = self.living()?;
         let exclusive = SERVICES.iter().filter(|service| service.is_exclusive());
@@ -114,24 +112,24 @@ impl Scene {
         Ok(if hosts.is_empty() { self.any(rng) } else { self.among(rng, &hosts) })
     }
 
-    /// A host with something to lose: mostly one that runs an exclusive service, sometimes the leader.
+    /// The target of a fault: usually a host that runs an exclusive service, sometimes the leader.
     ///
     /// # Errors
-    /// When nobody leads.
+    /// If there is no leader.
     pub fn victim(&self, rng: &mut Rng) -> Result<String, HarnessError> {
         if rng.percent(35) { self.cluster.api().leader() } else { self.busy(rng) }
     }
 
-    /// One of these.
+    /// A random one of `hosts`.
     ///
     /// # Panics
-    /// When there is none.
+    /// If `hosts` is empty.
     pub fn among(&self, rng: &mut Rng, hosts: &[String]) -> String {
         let names: Vec<&str> = hosts.iter().map(String::as_str).collect();
         rng.pick(&names).expect("a cluster has hosts").to_owned()
     }
 
-    /// A host for the story: who it is to the cluster.
+    /// Describes a host for the log: whether it is the leader, and which services it runs.
     #[must_use]
     pub fn describe(&self, host: &str) -> String {
         let leads = self.cluster.api().leader().is_ok_and(|leader| leader == host);

@@ -1,4 +1,4 @@
-//! Which fault comes when: decks of all kinds, shuffled by the seed, so that every kind comes equally often.
+//! The order of faults. All kinds are shuffled by the seed and drawn like a deck of cards, so that each occurs equally often.
 
 use super::fault::{self, Fault};
 use super::options::Options;
@@ -17,16 +17,15 @@ pub struct Schedule {
 pub struct Planned<'a> {
     /// Counts from 1.
     pub number: u64,
-    /// What breaks.
     pub fault: &'a dyn Fault,
-    /// What breaks on top of it.
+    /// A second, simultaneous fault.
     pub second: Option<&'a dyn Fault>,
-    /// Decides upon whom and for how long.
+    /// Determines the target and the duration.
     pub rng: Rng,
 }
 
 impl Schedule {
-    /// The plan of these options; faults that can't be done here are left out.
+    /// The schedule for these options, without the faults that this machine cannot inject.
     #[must_use]
     pub fn new(options: &Options) -> Self {
         let wanted = |name: &str| options.only.as_deref().is_none_or(|only| name.contains(only));
@@ -35,7 +34,7 @@ impl Schedule {
         Self { rng, kinds: kinds.collect(), deck: Vec::new(), number: 0, pairs_percent }
     }
 
-    /// How many kinds it has.
+    /// The number of kinds of faults.
     #[must_use]
     pub fn kinds(&self) -> usize {
         self.kinds.len()

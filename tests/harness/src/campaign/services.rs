@@ -1,30 +1,27 @@
-//! What the campaign's cluster runs.
+//! The services of the campaign's cluster.
 
 use std::path::Path;
 
 use crate::stamps;
 
-/// How many copies a service has.
+/// The number of instances of a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Copies {
-    /// One, never two.
+    /// Exactly one, never two.
     Exclusive,
-    /// So many.
     Replicated(usize),
     /// One on each host.
     Everywhere,
 }
 
-/// A service that stamps.
+/// A service that writes stamps.
 #[derive(Clone, Copy, Debug)]
 pub struct Service {
-    /// Its name.
     pub name: &'static str,
-    /// How many copies.
     pub copies: Copies,
 }
 
-/// All stamping services. Several exclusive ones, so that one host has more than one and each host has some.
+/// All stamping services. There are enough exclusive ones for every host to run one, and some host to run several.
 pub const SERVICES: [Service; 7] = [
     Service { name: "db-1", copies: Copies::Exclusive },
     Service { name: "db-2", copies: Copies::Exclusive },
@@ -36,7 +33,7 @@ pub const SERVICES: [Service; 7] = [
 ];
 
 impl Service {
-    /// Its declaration.
+    /// Its service file.
     #[must_use]
     pub fn file(&self, muster: &Path, directory: &Path) -> String {
         let head = match self.copies {
@@ -50,13 +47,12 @@ impl Service {
         stamps::service(muster, directory, self.name, &head)
     }
 
-    /// Whether it may never run twice.
     #[must_use]
     pub fn is_exclusive(&self) -> bool {
         self.copies == Copies::Exclusive
     }
 
-    /// How many copies a cluster of so many hosts runs.
+    /// The number of instances in a cluster of `hosts` hosts.
     #[must_use]
     pub fn wanted(&self, hosts: usize) -> usize {
         match self.copies {

@@ -1,8 +1,8 @@
-//! What happened, line by line, with the time since the beginning.
+//! The campaign's log, with the time since the start on each line.
 
 use crate::wait::{Moment, millis};
 
-/// The story of a campaign; printed as it happens when it is to be told.
+/// The log of a campaign. Lines are also printed immediately if `told` is set.
 #[derive(Debug)]
 pub struct Story {
     begun: Moment,
@@ -11,18 +11,17 @@ pub struct Story {
 }
 
 impl Story {
-    /// Begins.
     #[must_use]
     pub fn new(told: bool) -> Self {
         Self { begun: Moment::now(), told, lines: Vec::new() }
     }
 
-    /// Something happened.
+    /// Logs an event at the current time.
     pub fn tell(&mut self, what: &str) {
         self.tell_at(Moment::now(), what);
     }
 
-    /// Something happened then.
+    /// Logs an event at the given time.
     #[allow(clippy::print_stdout, reason = "the story is printed")]
     pub fn tell_at(&mut self, when: Moment, what: &str) {
         let line = format!("{:>9.3} s  {what}", millis(when.since(self.begun)) / 1000.0);

@@ -1,4 +1,4 @@
-//! What a campaign came to, in numbers.
+//! The statistics of a campaign.
 
 use std::collections::BTreeMap;
 
@@ -6,12 +6,12 @@ use serde::Serialize;
 
 use super::invariants::{Severity, Violation};
 
-/// One kind of fault.
+/// The statistics of one kind of fault.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Kind {
-    /// How often it was inflicted.
+    /// The number of injections.
     pub rounds: u64,
-    /// Why it was not, if it can't be here.
+    /// The reason why this machine cannot inject it, if any.
     pub skipped: Option<String>,
     /// Exclusive services that moved because of it.
     pub failovers: u64,
@@ -21,53 +21,50 @@ pub struct Kind {
     pub longest_recovery_ms: f64,
 }
 
-/// A violation with what plays it again.
+/// A violation, with the information needed to replay it.
 #[derive(Clone, Debug, Serialize)]
 pub struct Found {
-    /// What did not hold.
     #[serde(flatten)]
     pub violation: Violation,
     /// The campaign's seed.
     pub seed: u64,
     /// The round, counted from 1.
     pub round: u64,
-    /// What was broken.
+    /// The injected fault.
     pub fault: String,
-    /// The command that plays it again.
+    /// The command that replays it.
     pub replay: String,
 }
 
-/// All of it.
+/// The statistics of one or more campaigns.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Tally {
-    /// The seeds that were played, one for each cluster.
+    /// The seeds that were run, one for each cluster.
     pub seeds: Vec<u64>,
-    /// Rounds.
     pub rounds: u64,
-    /// Faults that took a host or its guard from the others, one for each such host.
+    /// Faults that isolated a host or its guard, counted once per affected host.
     pub host_faults: u64,
     /// By kind of fault.
     pub kinds: BTreeMap<String, Kind>,
-    /// Every failover within the formula's reach, in milliseconds.
+    /// The duration of every failover to which the formula applies, in milliseconds.
     pub failovers_ms: Vec<f64>,
-    /// Runs of services that were seen.
+    /// The number of observed service runs.
     pub runs: u64,
-    /// Registers whose history was judged.
+    /// The number of registers whose history was checked.
     pub registers: u64,
-    /// Calls of the API's clients with a known outcome.
+    /// API calls with a known outcome.
     pub calls: u64,
-    /// Calls without.
+    /// API calls with an unknown outcome.
     pub calls_unknown: u64,
-    /// Writes that were acknowledged, all of them found again.
+    /// Acknowledged writes, all of which were verified.
     pub writes_acknowledged: u64,
-    /// Counts that Redis acknowledged.
+    /// Increments that Redis acknowledged.
     pub counts_acknowledged: u64,
-    /// What did not hold.
     pub violations: Vec<Found>,
 }
 
 impl Tally {
-    /// Violations of that severity.
+    /// The number of violations of that severity.
     #[must_use]
     pub fn count(&self, severity: Severity) -> usize {
         self.violations.iter().filter(|found| found.violation.severity == severity).count()
@@ -81,7 +78,7 @@ impl Tally {
         Some((*sorted.get(sorted.len() / 2)?, *sorted.last()?))
     }
 
-    /// Adds another campaign's.
+    /// Adds the statistics of another campaign.
     pub fn add(&mut self, other: Self) {
         self.seeds.extend(other.seeds);
         self.rounds += other.rounds;

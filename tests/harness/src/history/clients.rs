@@ -1,4 +1,4 @@
-//! Concurrent clients of the operator's API, each by way of any agent, all the time.
+//! Concurrent clients that call the operator API continuously, through random agents.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -15,19 +15,19 @@ use crate::wait::{self, Moment};
 use crate::{Api, HarnessError};
 use muster_sim::rng::Rng;
 
-/// How many there are: enough that calls overlap, few enough for two processors.
+/// The number of clients: enough for calls to overlap, and few enough for two CPUs.
 const CLIENTS: usize = 4;
-/// Between two calls of a client, at most.
+/// The maximum pause between two calls of a client.
 const PAUSE_MS: u64 = 120;
-/// How long a write is tried again under its request id before its outcome counts as unknown.
+/// How long a write is retried under its request id before its outcome counts as unknown.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
-/// Between two tries.
+/// The pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Values that are written repeatedly, so that some writes change nothing. All other values are written once.
 const REPEATED: std::ops::Range<u64> = 1..3;
 
-/// The clients and what they have recorded.
+/// The clients and their recorded calls.
 #[derive(Debug)]
 pub struct Clients {
     shared: Arc<Shared>,
@@ -46,10 +46,10 @@ struct Shared {
 }
 
 impl Clients {
-    /// Makes the first registers and starts calling.
+    /// Creates the first registers and starts the clients.
     ///
     /// # Errors
-    /// When the registers can't be made.
+    /// If the registers cannot be created.
     pub fn start(api: Api, seed: u64) -> Result<Self, HarnessError> {
         let registers = Registers::new(0);
         registers.create(&api)?;
@@ -71,11 +71,10 @@ impl Clients {
         Ok(Self { shared, threads })
     }
 
-    /// Ends a generation of registers: looks at them for the last time, judges what was done with them, and makes
-    /// new ones. The cluster must be able to answer.
+    /// Ends a generation of registers: reads them a final time, checks their histories, and creates new ones.
     ///
     /// # Errors
-    /// When it can't.
+    /// If the cluster cannot serve these requests.
     pub fn turn(&self) -> Result<Judged, HarnessError> {
         let Shared { api, recorder, registers, .. } = &*self.shared;
         let mut current = registers.write().unwrap_or_else(PoisonError::into_inner);
@@ -123,12 +122,12 @@ struct Client {
     number: usize,
     shared: Arc<Shared>,
     rng: Rng,
-    /// Its number in request ids; a new one after each write of unknown outcome.
+    /// The client id in its request ids. It is replaced after each write with an unknown outcome.
     id: u64,
     seq: u64,
     /// The request id of its last write, if that had one.
     last_id: Option<v1::RequestId>,
-    /// The last declaration that it saw: generation, value, revision.
+    /// The last service spec that it read: generation, value, revision.
     seen: Option<(u64, Value, u64)>,
 }
 
@@ -169,7 +168,7 @@ impl Client {
         self.record(&registers.annotation(number), invoked, Call::Write(value), answer);
     }
 
-    /// Replaces the declaration that it saw last, or any.
+    /// Replaces the service spec, either conditionally on the last one that it read, or unconditionally.
     fn declare(&mut self, (generation, registers): &(u64, Registers)) {
         let new = self.new_value();
         // A repeated value does not identify a revision, so the checker could not predict a compare-and-set on it.
@@ -202,8 +201,8 @@ impl Client {
         Value(self.shared.values.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Tries a write until its outcome is known: with a request id at one agent after the other, so that it must
-    /// take effect once; without one at one agent only.
+    /// Performs a write. With a request id, it retries on random agents until the outcome is known, and the write must take
+    /// effect only once. Without one, it makes a single attempt.
     fn until_known(&mut self, write: impl Fn(&Shared, usize, Option<v1::RequestId>) -> Answer) -> Answer {
         let shared = Arc::clone(&self.shared);
         self.last_id = None;

@@ -1,10 +1,10 @@
-//! Whether the history of one register is linearizable: whether its calls can be put into an order, each at some
-//! moment between its begin and its end, in which every answer is right.
+//! Checks whether the history of one register is linearizable: whether each call can be assigned a moment between its start and
+//! its end such that every response is correct.
 //!
-//! The search of Wing and Gong with Lowe's memory of what was tried: depth first, a step takes one of the calls that
-//! may come next (those that began before any other open one ended); a set of taken calls with the value that they
-//! leave behind is tried once. Two steps need no alternative: a look that sees what the register holds costs
-//! nothing, and a write of unknown outcome whose value nobody ever saw may as well never have happened.
+//! This is Wing and Gong's depth-first search with Lowe's memoisation. Each step takes one of the calls that may come next, which
+//! are those that started before any other remaining call ended. Each pair of a set of taken calls and the resulting value is
+//! tried only once. Two cases need no branching: a read that matches the register's value can be taken at once, and a write with
+//! an unknown outcome whose value was never observed can be dropped.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -12,20 +12,20 @@ use std::fmt;
 use super::operation::{Operation, Value};
 use crate::wait::Moment;
 
-/// So many positions are tried before a history is given up as too hard. It takes a history with dozens of open
-/// writes at once; the clients make none.
+/// The number of search states after which a history is abandoned as too hard. Reaching it takes dozens of concurrent writes,
+/// which the clients never produce.
 const POSITIONS_MAX: usize = 4_000_000;
 /// How many calls around the failure a verdict shows.
 const SHOWN: usize = 12;
 
-/// What was found.
+/// The result of a check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// There is such an order.
+    /// A valid order exists.
     Linearizable,
-    /// There is none. The calls after the longest order that was found.
+    /// No valid order exists. Holds the calls that follow the longest valid prefix.
     Broken(Vec<Operation>),
-    /// The search was given up.
+    /// The search was abandoned.
     TooHard,
 }
 
@@ -44,7 +44,7 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// Judges the calls of one register that held `initial` at first.
+/// Checks the calls on one register whose initial value is `initial`.
 #[must_use]
 pub fn judge(calls: &[Operation], initial: Value) -> Verdict {
     let mut calls = relevant(calls);
@@ -52,7 +52,7 @@ pub fn judge(calls: &[Operation], initial: Value) -> Verdict {
     Search { tried: HashSet::new(), taken: Taken::none(calls.len()), calls }.run(initial)
 }
 
-/// Without the writes of unknown outcome whose value was never seen nor replaced.
+/// Drops the writes with an unknown outcome whose value was never read or expected by a compare-and-set.
 fn relevant(calls: &[Operation]) -> Vec<Operation> {
     use super::operation::Call;
     let mut seen = HashSet::new();
@@ -88,13 +88,13 @@ impl Taken {
 }
 
 struct Search {
-    /// By the moment of their begin.
+    /// Sorted by start time.
     calls: Vec<Operation>,
     taken: Taken,
     tried: HashSet<(Taken, Value)>,
 }
 
-/// One step of the order: what the register held before it, what may come next, and what did.
+/// One step of the search: the register's value before it, the remaining candidates, and the chosen call.
 struct Step {
     held: Value,
     open: Vec<usize>,
@@ -134,7 +134,7 @@ impl Search {
         if self.rest_is_optional() { Verdict::Linearizable } else { Verdict::Broken(deepest.1) }
     }
 
-    /// What may come next, the best choice last.
+    /// The calls that may come next, with the most promising one last.
     fn next(&self, held: Value) -> Vec<usize> {
         let mut first_end = Moment(u64::MAX);
         let mut open = Vec::new();
@@ -153,7 +153,7 @@ impl Search {
         if let Some(look) = open.iter().copied().find(free) {
             return vec![look];
         }
-        // What ends first had to happen first, most often.
+        // The call that ended first usually took effect first.
         open.sort_by_key(|number| std::cmp::Reverse(self.calls[*number].end()));
         open
     }

@@ -1,10 +1,10 @@
-//! One call of a client: what it asked, what it was told, and when.
+//! One call of a client: the request, the response, and their times.
 
 use std::fmt;
 
 use crate::wait::Moment;
 
-/// What a register holds. Every write of a history writes another value; 0: nothing was ever written.
+/// The value of a register. 0 is the initial value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Value(pub u64);
 
@@ -14,20 +14,18 @@ impl fmt::Display for Value {
     }
 }
 
-/// A call and what came of it.
+/// A call and its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call {
-    /// Saw this value.
+    /// Read this value.
     Read(Value),
     /// Wrote this value.
     Write(Value),
     /// Wrote `new` if the register held `expected`.
     CompareAndSet {
-        /// What it had to hold.
         expected: Value,
-        /// What was to be written.
         new: Value,
-        /// Whether it was; of no meaning while the outcome is unknown.
+        /// Whether the write took effect. Meaningless if the outcome is unknown.
         succeeded: bool,
     },
 }
@@ -35,18 +33,17 @@ pub enum Call {
 /// A call with its times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// Who called.
+    /// The number of the calling client.
     pub client: usize,
-    /// What.
     pub call: Call,
     /// Just before the call was sent.
     pub invoked: Moment,
-    /// Just after the answer was there; `None`: the outcome is unknown.
+    /// Just after the response arrived, or `None` if the outcome is unknown.
     pub returned: Option<Moment>,
 }
 
 impl Operation {
-    /// When it had surely taken effect; the end of time while its outcome is unknown.
+    /// The latest moment at which it can have taken effect. Infinite if its outcome is unknown.
     #[must_use]
     pub fn end(&self) -> Moment {
         self.returned.unwrap_or(Moment(u64::MAX))
@@ -62,7 +59,7 @@ impl Operation {
         }
     }
 
-    /// What the register holds if this takes effect while it holds `held`; `None`: it can't have happened then.
+    /// The register's value after this call takes effect on `held`, or `None` if the call's result rules that out.
     #[must_use]
     pub fn applied_to(&self, held: Value) -> Option<Value> {
         match self.call {
@@ -76,7 +73,7 @@ impl Operation {
         }
     }
 
-    /// Whether it leaves the register as it is whenever it can take effect.
+    /// Whether it never changes the register.
     #[must_use]
     pub fn only_looks(&self) -> bool {
         self.returned.is_some() && self.written().is_none()

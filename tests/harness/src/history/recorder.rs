@@ -1,4 +1,4 @@
-//! What all clients did, by register.
+//! Records the calls of all clients, by register.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -12,23 +12,22 @@ pub struct Recorder {
     calls: Mutex<BTreeMap<String, Vec<Operation>>>,
 }
 
-/// What histories came to.
+/// The results of checking histories.
 #[derive(Clone, Debug, Default)]
 pub struct Judged {
-    /// Registers.
     pub registers: u64,
     /// Calls whose outcome is known.
     pub known: u64,
     /// Writes that were acknowledged.
     pub acknowledged: u64,
-    /// Calls without an answer.
+    /// Calls without a response.
     pub unknown: u64,
-    /// What is not linearizable, or could not be judged.
+    /// The histories that are not linearizable, or could not be checked.
     pub violations: Vec<String>,
 }
 
 impl Judged {
-    /// Adds what other histories came to.
+    /// Adds the results of other histories.
     pub fn add(&mut self, other: Self) {
         self.registers += other.registers;
         self.known += other.known;
@@ -39,13 +38,12 @@ impl Judged {
 }
 
 impl Recorder {
-    /// Keeps a call.
     pub fn record(&self, register: &str, call: Operation) {
         let mut calls = self.calls.lock().unwrap_or_else(PoisonError::into_inner);
         calls.entry(register.to_owned()).or_default().push(call);
     }
 
-    /// Judges registers for which `is_over` holds, and forgets them.
+    /// Checks and removes the histories of the registers for which `is_over` holds.
     #[must_use]
     pub fn judge(&self, is_over: impl Fn(&str) -> bool) -> Judged {
         let over: BTreeMap<String, Vec<Operation>> = {

@@ -1,5 +1,5 @@
-//! Registers of a real cluster: the annotations of a service that is never started, and its declaration, which takes
-//! a compare-and-set by revision. One service is one generation of registers.
+//! Registers in a real cluster: the annotations of a service that is never started, and its spec, which supports a
+//! compare-and-set by revision. Each service is one generation of registers.
 
 use std::time::Duration;
 
@@ -9,13 +9,13 @@ use tonic::Status;
 use super::operation::Value;
 use crate::{Api, HarnessError, api, operator};
 
-/// Annotations that serve as registers.
+/// The number of annotations that serve as registers.
 pub const ANNOTATIONS: usize = 4;
-/// How long one agent may take to answer.
+/// The timeout of a call to one agent.
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
-/// The variable of the task that holds the declaration's value.
+/// The task's environment variable that holds the value of the spec register.
 const VARIABLE: &str = "VALUE";
-/// The code of a declaration that was refused because of its revision.
+/// The error code for a spec that is rejected because of its revision.
 const REVISION_MISMATCH: &str = "MU1021";
 
 /// The registers of one generation.
@@ -24,32 +24,31 @@ pub struct Registers {
     service: String,
 }
 
-/// What all registers of a generation held at one moment.
+/// The values of all registers of a generation at one moment.
 #[derive(Clone, Debug)]
 pub struct Sight {
     /// By annotation.
     pub annotations: [Value; ANNOTATIONS],
-    /// The declaration.
+    /// The value of the spec register.
     pub declaration: Value,
-    /// Of the declaration.
+    /// The revision of the spec.
     pub revision: u64,
 }
 
-/// What a write came to.
+/// The outcome of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// It took effect.
     Done,
-    /// The register held something else.
+    /// The register held another value.
     Mismatch,
-    /// Nobody knows.
+    /// The outcome is unknown.
     Unknown,
-    /// A refusal for which there is no reason.
+    /// An unexpected rejection.
     Surprise(String),
 }
 
 impl Registers {
-    /// Names a generation.
     #[must_use]
     pub fn new(generation: u64) -> Self {
         Self { service: format!("registers-{generation}") }
@@ -61,19 +60,19 @@ impl Registers {
         format!("{}/annotation-{number}", self.service)
     }
 
-    /// The name of the declaration's register in histories.
+    /// The name of the spec register in histories.
     #[must_use]
     pub fn declaration(&self) -> String {
         format!("{}/declaration", self.service)
     }
 
-    /// Whether a register's name is of this generation.
+    /// Whether the named register belongs to this generation.
     #[must_use]
     pub fn holds(&self, register: &str) -> bool {
         register.strip_prefix(&self.service).is_some_and(|rest| rest.starts_with('/'))
     }
 
-    /// Declares the value. No host has the label, so nothing is ever started.
+    /// The service spec that stores `value`. No host has the required label, so the service never starts.
     fn specs(&self, value: Value) -> Vec<v1::ServiceSpec> {
         let file = format!(
             "[[service]]\nname = {:?}\nmode = \"replicated\"\ncount = 1\n[service.placement]\n\
@@ -84,10 +83,10 @@ impl Registers {
         operator::declarations(&file).expect("the file is right")
     }
 
-    /// Makes them, with the value 0 everywhere.
+    /// Creates the registers with the value 0.
     ///
     /// # Errors
-    /// When nobody can.
+    /// If no agent can serve the request.
     pub fn create(&self, api: &Api) -> Result<(), HarnessError> {
         let request = v1::ApplyRequest { services: self.specs(Value(0)), ..v1::ApplyRequest::default() };
         api.ask("apply", |mut agent| {
@@ -97,15 +96,15 @@ impl Registers {
         api.act_on_service(&self.service, v1::act_on_service_request::Act::Wanted(false))
     }
 
-    /// Removes them.
+    /// Removes the registers.
     ///
     /// # Errors
-    /// When nobody can.
+    /// If no agent can serve the request.
     pub fn remove(&self, api: &Api) -> Result<(), HarnessError> {
         api.act_on_service(&self.service, v1::act_on_service_request::Act::Remove(true))
     }
 
-    /// Reads all of them at once by way of one agent; `None` without an answer.
+    /// Reads all registers at once through one agent. Returns `None` if there is no response.
     #[must_use]
     pub fn read(&self, api: &Api, agent: usize) -> Option<Sight> {
         let request =
@@ -121,7 +120,7 @@ impl Registers {
         Some(Sight { annotations, declaration, revision: service.status?.revision })
     }
 
-    /// Writes an annotation by way of one agent.
+    /// Writes an annotation through one agent.
     #[must_use]
     pub fn write(
         &self,
@@ -141,7 +140,7 @@ impl Registers {
         answer(api.ask_agent(agent, ANSWER_LIMIT, write))
     }
 
-    /// Declares a value by way of one agent, if the declaration is still the one of that revision.
+    /// Writes the spec register through one agent. With `if_revision`, it does so only if the spec still has that revision.
     #[must_use]
     pub fn declare(
         &self,
@@ -158,7 +157,7 @@ impl Registers {
     }
 }
 
-/// The agent gives up when the caller does.
+/// Sets a deadline, so that the agent gives up when the caller does.
 fn timed<T>(message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     request.set_timeout(ANSWER_LIMIT);

@@ -24,7 +24,7 @@ fn run(from_ms: u64, to_ms: u64) -> Run {
     Run { node: "n1".to_owned(), generation: 1, first_ns, last_ns, path: PathBuf::new() }
 }
 
-/// Behind headers of IP, without options, and of UDP.
+/// Prepends an IP header without options and a UDP header.
 fn packet(datagram: &[u8]) -> Vec<u8> {
     let mut packet = vec![0; 28];
     packet[0] = 0x45;

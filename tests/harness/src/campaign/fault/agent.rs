@@ -1,4 +1,4 @@
-//! An agent dies or stands still. The guard keeps the lease and the tasks, so it costs nothing.
+//! An agent is killed or frozen. The guard keeps the lease and the tasks, so no service is affected.
 
 use nix::sys::signal::Signal;
 
@@ -7,7 +7,7 @@ use crate::campaign::Scene;
 use crate::{HarnessError, processes};
 use muster_sim::rng::Rng;
 
-/// Any agent is killed and started again.
+/// A random agent is killed and restarted.
 pub struct Killed;
 
 impl Fault for Killed {
@@ -21,7 +21,7 @@ impl Fault for Killed {
     }
 }
 
-/// The leader's agent is.
+/// The leader's agent is killed and restarted.
 pub struct LeaderKilled;
 
 impl Fault for LeaderKilled {
@@ -43,7 +43,7 @@ fn kill(scene: &mut Scene, rng: &mut Rng, host: String) -> Result<Injury, Harnes
     Ok(Injury { told, lasts, cost: Cost::nothing(), heal })
 }
 
-/// Any agent stands still.
+/// A random agent is frozen.
 pub struct Frozen;
 
 impl Fault for Frozen {
@@ -57,7 +57,7 @@ impl Fault for Frozen {
     }
 }
 
-/// The leader's agent does.
+/// The leader's agent is frozen.
 pub struct LeaderFrozen;
 
 impl Fault for LeaderFrozen {

@@ -1,4 +1,4 @@
-//! Clocks: the wall clock of an agent jumps, its clocks run a little off, a host comes back with another uptime.
+//! Clock faults: an agent's wall clock jumps, its clocks drift, or a host reboots with a different uptime.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::machine::STRANGE_UPTIME_S;
 use crate::{Cluster, HarnessError};
 use muster_sim::rng::Rng;
 
-/// Where libfaketime's form for threads may be.
+/// The possible paths of the thread-safe variant of libfaketime.
 const LIBRARIES: [&str; 3] = [
     "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1",
     "/usr/lib/aarch64-linux-gnu/faketime/libfaketimeMT.so.1",
@@ -26,7 +26,7 @@ fn no_library() -> Option<String> {
     library().is_none().then(|| "libfaketime is not installed".to_owned())
 }
 
-/// The wall clock of an agent, mostly the leader's, is an hour off.
+/// The wall clock of an agent, usually the leader's, is off by an hour.
 pub struct WallClockJumped;
 
 impl Fault for WallClockJumped {
@@ -38,7 +38,7 @@ impl Fault for WallClockJumped {
         no_library()
     }
 
-    // Another fault may start the agent anew, with the true clock: then it could not be asked whether this one was felt.
+    // Another fault could restart the agent with the true clock, which would defeat the check that this fault took effect.
     fn is_alone(&self) -> bool {
         true
     }
@@ -51,7 +51,7 @@ impl Fault for WallClockJumped {
     }
 }
 
-/// All clocks of a voter run off by half of what the leases allow for.
+/// All clocks of a voter drift by half of the rate that leases tolerate.
 pub struct RateOff;
 
 impl Fault for RateOff {
@@ -76,7 +76,7 @@ impl Fault for RateOff {
     }
 }
 
-/// Restarts the agent alone: its guard goes on with the true clocks.
+/// Restarts only the agent under libfaketime. Its guard keeps running with the true clocks.
 fn under(
     scene: &mut Scene,
     rng: &mut Rng,
@@ -104,7 +104,7 @@ fn under(
     Ok(Injury { told, lasts: long(rng), cost: Cost::nothing(), heal })
 }
 
-/// A host crashes, and its clocks since boot have another past when it is back: no two hosts' clocks are comparable.
+/// A host crashes and returns with a different uptime, which checks that the clocks of two hosts are never compared.
 pub struct OtherUptime;
 
 impl Fault for OtherUptime {

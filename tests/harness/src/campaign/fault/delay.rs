@@ -1,5 +1,5 @@
-//! Packets of a host arrive late: all by the same time, or each by another, out of order and sometimes twice. Within
-//! the bounds for which the timing was chosen it costs nothing.
+//! A host's packets are delayed, either in order, or reordered and sometimes duplicated. Within the bounds of the timing profile,
+//! no service is affected.
 
 use super::{Cost, Fault, Injury, long};
 use crate::campaign::Scene;
@@ -7,7 +7,7 @@ use crate::relay::{Relay, Weather};
 use crate::{Cluster, HarnessError};
 use muster_sim::rng::Rng;
 
-/// Late, in order.
+/// Packets are delayed, but stay in order.
 pub struct Delayed;
 
 impl Fault for Delayed {
@@ -32,7 +32,7 @@ impl Fault for Delayed {
     }
 }
 
-/// Late, out of order, some twice.
+/// Packets are delayed and reordered, and some are duplicated.
 pub struct Reordered;
 
 impl Fault for Reordered {

@@ -1,5 +1,5 @@
-//! The disk of an agent's data fills up, stands still, or keeps only what was synced when the power goes. The host is
-//! restarted on a file system of its own for it, and back afterwards.
+//! An agent's data disk fills up, stalls, or loses its unsynced writes in a power cut. The host is restarted on a dedicated file
+//! system for the fault, and moved back afterwards.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::disk::Disk;
 use crate::{Cluster, HarnessError, wait};
 use muster_sim::rng::Rng;
 
-/// How long the host on its new disk may take to be whole.
+/// The time that the host gets to settle on its new disk.
 const SETTLED: Duration = Duration::from_secs(1);
 
 /// No space is left.
@@ -35,7 +35,7 @@ impl Fault for Full {
     }
 }
 
-/// Every write waits.
+/// Every write blocks.
 pub struct Stalled;
 
 impl Fault for Stalled {
@@ -58,7 +58,7 @@ impl Fault for Stalled {
     }
 }
 
-/// The host comes back with what the device held in the moment of the power cut.
+/// The host returns with the device's content at the moment of the power cut.
 pub struct PowerCut;
 
 impl Fault for PowerCut {
@@ -76,7 +76,7 @@ impl Fault for PowerCut {
 
     fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
         let (host, mut disk, told) = moved(scene, rng)?;
-        // Clients write all the time.
+        // Let the clients, which write continuously, produce some writes.
         wait::pass(span_ms(rng, 500, 2_000));
         disk.cut_power(scene.cluster.host(&host)?)?;
         Ok(injury(rng, host, disk, format!("power cut at {told}")))

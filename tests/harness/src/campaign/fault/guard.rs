@@ -1,4 +1,4 @@
-//! A guard dies or stands still. Its tasks die with it, or at the deadline of the lease that it no longer renews.
+//! A guard is killed or frozen. Its tasks die with it, or at the deadline of the lease that it no longer renews.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ impl Fault for Killed {
     }
 }
 
-/// A guard stands still for longer than its lease: the kernel kills for it.
+/// A guard is frozen for longer than its lease, so the kernel kills its tasks.
 pub struct Frozen;
 
 impl Fault for Frozen {
@@ -42,7 +42,7 @@ impl Fault for Frozen {
     }
 }
 
-/// A guard stands still for about its lease, more or less.
+/// A guard is frozen for about the length of its lease.
 pub struct FrozenBriefly;
 
 impl Fault for FrozenBriefly {

@@ -1,4 +1,4 @@
-//! A whole host crashes and returns, or stands still.
+//! A whole host crashes and returns, or is frozen.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use crate::campaign::Scene;
 use crate::{Cluster, HarnessError};
 use muster_sim::rng::Rng;
 
-/// Any host with something to lose crashes.
+/// A host that runs an exclusive service crashes.
 pub struct Crashed;
 
 impl Fault for Crashed {
@@ -21,7 +21,7 @@ impl Fault for Crashed {
     }
 }
 
-/// The leader's host does.
+/// The leader's host crashes.
 pub struct LeaderCrashed;
 
 impl Fault for LeaderCrashed {
@@ -37,7 +37,7 @@ impl Fault for LeaderCrashed {
 
 fn crash(scene: &mut Scene, rng: &mut Rng, host: String) -> Result<Injury, HarnessError> {
     let told = format!("power off at {}", scene.describe(&host));
-    // It may be back before anybody has noticed.
+    // The host may return before the failure is detected.
     let (lasts, fails_over) = if rng.percent(25) { (span_ms(rng, 0, 900), false) } else { (long(rng), true) };
     let cost = Cost { fails_over, ..Cost::host_lost(&host) }.with_recovery(Duration::from_secs(2));
     scene.cluster.host(&host)?.crash()?;
@@ -45,7 +45,7 @@ fn crash(scene: &mut Scene, rng: &mut Rng, host: String) -> Result<Injury, Harne
     Ok(Injury { told, lasts, cost, heal })
 }
 
-/// Every process of a host stands still for longer than a lease.
+/// Every process of a host is frozen for longer than a lease.
 pub struct Frozen;
 
 impl Fault for Frozen {
@@ -61,7 +61,7 @@ impl Fault for Frozen {
     }
 }
 
-/// For about a lease.
+/// Every process of a host is frozen for about the length of a lease.
 pub struct FrozenBriefly;
 
 impl Fault for FrozenBriefly {

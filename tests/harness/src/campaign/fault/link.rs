@@ -1,4 +1,4 @@
-//! Links fail: wholly, one way, or only between the leader and one host.
+//! Link failures: in both directions, in one direction, or only between the leader and one host.
 
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ impl Fault for CutBriefly {
     }
 }
 
-/// A host hears nobody, but all hear it.
+/// A host can send, but not receive.
 pub struct Deaf;
 
 impl Fault for Deaf {
@@ -58,7 +58,7 @@ impl Fault for Deaf {
     }
 }
 
-/// A host hears all, but nobody hears it.
+/// A host can receive, but not send.
 pub struct Mute;
 
 impl Fault for Mute {
@@ -74,7 +74,7 @@ impl Fault for Mute {
     }
 }
 
-/// Only the leader and one host don't hear each other: nobody else notices, and nothing stops.
+/// Only the link between the leader and one host fails. No other host is affected, and no service stops.
 pub struct LeaderSeparated;
 
 impl Fault for LeaderSeparated {

@@ -1,11 +1,11 @@
-//! Packets are lost, in both directions of one host or at all hosts. It costs nothing.
+//! Packet loss at one host or at all hosts. No service is affected.
 
 use super::{Cost, Fault, Injury, long};
 use crate::campaign::Scene;
 use crate::{Cluster, HarnessError};
 use muster_sim::rng::Rng;
 
-/// So many of a hundred packets.
+/// The percentage of packets that are lost.
 pub struct Loss(pub u8);
 
 impl Fault for Loss {
@@ -18,7 +18,7 @@ impl Fault for Loss {
     }
 
     fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
-        // A fifth lost at every host in both directions would be far more than a fifth of each exchange.
+        // A loss of 20 % at every host, in both directions, would lose far more than 20 % of the round trips.
         let hosts =
             if rng.percent(50) && self.0 <= 5 { scene.cluster.others(&[]) } else { vec![scene.victim(rng)?] };
         for host in &hosts {

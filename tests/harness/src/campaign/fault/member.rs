@@ -1,4 +1,4 @@
-//! A host leaves the cluster for good, in order, and joins it anew as another node, sometimes as a worker.
+//! A host leaves the cluster gracefully and rejoins as a new node, sometimes as a worker.
 
 use std::time::Duration;
 
@@ -7,12 +7,11 @@ use crate::campaign::Scene;
 use crate::{Cluster, HarnessError};
 use muster_sim::rng::Rng;
 
-/// How long its token lives.
+/// The lifetime of the join token.
 const TOKEN_TTL: Duration = Duration::from_secs(120);
-/// How long an orderly leave may take, in seconds.
+/// The timeout of a graceful leave, in seconds.
 const LEAVE_TIMEOUT_S: &str = "20";
 
-/// It.
 pub struct LeftAndJoined;
 
 impl Fault for LeftAndJoined {
@@ -28,7 +27,7 @@ impl Fault for LeftAndJoined {
         let host = scene.victim(rng)?;
         let told = format!("{} leaves", scene.describe(&host));
         let status = scene.cluster.api().status()?;
-        // Three of the others vote in its place; so at most one host may be a worker.
+        // Three of the other hosts must be able to vote, so at most one host may be a worker.
         let has_worker = status.nodes.iter().any(|node| node.name != host && node.wanted_role == "worker");
         let role = if !has_worker && rng.percent(40) { "worker" } else { "auto" };
         scene.cluster.host(&host)?.muster("leave", &["--timeout", LEAVE_TIMEOUT_S])?.success()?;

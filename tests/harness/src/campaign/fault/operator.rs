@@ -1,4 +1,4 @@
-//! What operators do on purpose: drains, moves, a change of the leader.
+//! Planned operations: drains, moves and leadership transfers.
 
 use super::{Cost, Fault, Injury, long, span_ms};
 use crate::campaign::Scene;
@@ -6,7 +6,7 @@ use crate::campaign::services::SERVICES;
 use crate::{Cluster, HarnessError};
 use muster_sim::rng::Rng;
 
-/// A host is drained, and gets nothing back by itself.
+/// A host is drained. Its services do not move back automatically.
 pub struct Drained;
 
 impl Fault for Drained {
@@ -24,7 +24,7 @@ impl Fault for Drained {
     }
 }
 
-/// The leader hands over.
+/// Leadership is transferred.
 pub struct LeaderMoved;
 
 impl Fault for LeaderMoved {
@@ -59,7 +59,7 @@ impl Fault for Moved {
         let from = living[service].first().map(|run| run.node.clone()).unwrap_or_default();
         let to = scene.among(rng, &scene.cluster.others(&[&from]));
         scene.cluster.api().move_service(service, &to, false)?;
-        // Only that service may stop there, but stamps of a host are judged together.
+        // Only that service may stop there, but the stamps of a host are checked together.
         let cost = Cost::moved_from(&from);
         let heal = Box::new(|_: &mut Cluster| Ok(()));
         Ok(Injury {

@@ -1,4 +1,4 @@
-//! Too few voters are left for a time: exclusive services may have to stop, nothing else.
+//! A temporary loss of quorum. Exclusive services may stop, but no others.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use crate::campaign::Scene;
 use crate::{Cluster, HarnessError, Host};
 use muster_sim::rng::Rng;
 
-/// All agents at once.
+/// All agents are killed at once.
 pub struct AgentsKilled;
 
 impl Fault for AgentsKilled {
@@ -25,7 +25,7 @@ impl Fault for AgentsKilled {
     }
 }
 
-/// Two of the three voters' hosts, the leader's among them or not.
+/// The hosts of two of the three voters crash, possibly including the leader's.
 pub struct MajorityCrashed;
 
 impl Fault for MajorityCrashed {

@@ -1,4 +1,4 @@
-//! Processors, memory and descriptors run short.
+//! Exhaustion of CPU, memory and file descriptors.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,16 +10,16 @@ use crate::{Cluster, HarnessError, wait};
 use muster_sim::rng::Rng;
 use muster_test_support::PATIENCE;
 
-/// What is left of one processor for a starved host.
+/// The share of one CPU that a starved host gets.
 const STARVED_PERCENT: u64 = 3;
-/// Too little for an agent to start in.
+/// Too little memory for an agent to start.
 const MEMORY_BYTES: u64 = 4 << 20;
-/// Too few for an agent to serve with.
+/// Too few file descriptors for an agent to serve requests.
 const DESCRIPTORS: &str = "--nofile=40:40";
-/// Processes that compute without end, on two processors.
+/// The number of busy-looping processes, chosen for two CPUs.
 const HOGS: usize = 8;
 
-/// A whole host gets 3 % of a processor, about twice what it needs when nothing happens.
+/// A whole host gets 3 % of a CPU, about twice its idle usage.
 pub struct ProcessorStarved;
 
 impl Fault for ProcessorStarved {
@@ -50,7 +50,7 @@ fn end(group: &ControlGroup) -> Result<(), HarnessError> {
     if was_felt { Ok(()) } else { Err(HarnessError::broken("a limit was never met")) }
 }
 
-/// The whole machine computes: guards and voters' halves have a better priority, so nothing stops.
+/// All CPUs are saturated. Guards and lease voters have a higher priority, so no service stops.
 pub struct MachineOverloaded;
 
 impl Fault for MachineOverloaded {
@@ -72,7 +72,7 @@ impl Fault for MachineOverloaded {
     }
 }
 
-/// An agent gets too little memory: it is killed as often as it starts.
+/// An agent gets too little memory, and is killed each time it starts.
 pub struct MemoryExhausted;
 
 impl Fault for MemoryExhausted {
@@ -91,7 +91,7 @@ impl Fault for MemoryExhausted {
         group.limit_memory(MEMORY_BYTES)?;
         let agent = scene.cluster.host(&host)?;
         agent.kill_agent()?;
-        // Inside the host no control group can be seen: it waits until it was put into one.
+        // Control groups are not visible inside the host, so the agent waits until the harness has moved it into one.
         let limited = agent.dir().join("limited");
         let wait = format!("until [ -e {} ]; do sleep 0.02; done; exec \"$@\"", limited.display());
         agent.start_under(&["/bin/sh", "-c", &wait, "sh"])?;
@@ -111,7 +111,7 @@ impl Fault for MemoryExhausted {
     }
 }
 
-/// An agent gets too few descriptors.
+/// An agent gets too few file descriptors.
 pub struct DescriptorsExhausted;
 
 impl Fault for DescriptorsExhausted {

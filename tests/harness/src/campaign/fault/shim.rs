@@ -1,5 +1,5 @@
-//! The shim, above all exclusive tasks of a host, dies or stands still: they die with it, or when its timer is not
-//! set anew.
+//! The shim, the parent of a host's exclusive tasks, is killed or frozen. The tasks die with it, or when its timer is not
+//! re-armed.
 
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
@@ -9,7 +9,7 @@ use crate::campaign::Scene;
 use crate::{Cluster, HarnessError, processes};
 use muster_sim::rng::Rng;
 
-/// It is killed.
+/// The shim is killed.
 pub struct Killed;
 
 impl Fault for Killed {
@@ -26,7 +26,7 @@ impl Fault for Killed {
     }
 }
 
-/// It stands still. The kernel's timer ends its tasks, but the guard, which sees its lease renewed, does not know.
+/// The shim is frozen. The kernel's timer kills its tasks, while the guard, whose lease is still renewed, does not notice.
 pub struct Frozen;
 
 impl Fault for Frozen {

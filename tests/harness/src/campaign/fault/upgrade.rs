@@ -1,4 +1,4 @@
-//! What an upgrade does: guards execute themselves anew, agents are restarted in turn. It costs nothing.
+//! The steps of an upgrade: guards re-execute themselves, and agents are restarted in turn. No service is affected.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use crate::campaign::Scene;
 use crate::{Cluster, HarnessError};
 use muster_sim::rng::Rng;
 
-/// Between two guards.
+/// The pause between the reloads of two guards.
 const GUARD_PAUSE: Duration = Duration::from_millis(300);
 
-/// Every guard executes its binary anew.
+/// Every guard re-executes its binary.
 pub struct GuardReloaded;
 
 impl Fault for GuardReloaded {
@@ -24,7 +24,7 @@ impl Fault for GuardReloaded {
             host.reload_guard()?;
             crate::wait::pass(GUARD_PAUSE);
         }
-        // At once: a second fault may take a host and its guard.
+        // Check immediately, because a second fault may take down a host and its guard.
         let after: Vec<_> = scene.cluster.hosts().iter().map(crate::Host::guard_pid).collect();
         if after != before {
             let told = format!("guards were {before:?} and are {after:?} after an upgrade");

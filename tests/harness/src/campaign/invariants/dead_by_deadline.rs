@@ -1,5 +1,5 @@
-//! Nothing exclusive runs beyond the lease of its host, whatever ended that: the host was lost, or the majority of the
-//! voters. The lease is judged by the acks that were seen on the wire (`harness::leases`).
+//! No exclusive task outlives its host's lease, whether the host or the majority of the voters was lost. The lease is derived
+//! from the acks seen on the wire (`harness::leases`).
 
 use super::{Round, Violation};
 use crate::campaign::services::SERVICES;
@@ -8,7 +8,6 @@ use crate::wait::{Moment, millis};
 
 const NAME: &str = "dead by the deadline";
 
-/// Judges a round.
 pub fn judge(round: &Round<'_>) -> Vec<Violation> {
     let mut found = Vec::new();
     for service in SERVICES.iter().filter(|service| service.is_exclusive()) {

@@ -1,6 +1,6 @@
-//! A failover takes no longer than the leases' formula: from the fault to the first stamp elsewhere, at most
-//! max(W, election) + close round and commit + the service's own start. A move that somebody wished takes far less: it
-//! waits for no lease.
+//! A failover takes no longer than the lease formula allows. From the fault to the first stamp elsewhere, that is max(W,
+//! election) + close round and commit + the service's own start. A planned move is much faster, because it does not wait for a
+//! lease to expire.
 
 use std::time::Duration;
 
@@ -11,29 +11,28 @@ use crate::campaign::services::SERVICES;
 use crate::wait::{Moment, millis};
 
 const NAME: &str = "failover time";
-/// W of the profile 'lan': the age at which a voter may give a session up.
+/// W of the 'lan' profile: the age at which a voter may promise to close a session.
 const CLOSING_AGE: Duration = Duration::from_millis(1031);
 /// The close round and one commit.
 const COMMIT: Duration = Duration::from_millis(40);
 /// Delivery, and the stamping program's own start when several services of a host start together.
 const START: Duration = Duration::from_millis(100);
-/// The formula, in all.
+/// The sum of the formula.
 pub const LIMIT: Duration = CLOSING_AGE.saturating_add(COMMIT).saturating_add(START);
 
-/// A planned move leaves a service without any copy for so long at most: half a lease, as no failover can. Measured are 8 ms on
-/// a quiet machine, and 200 where an agent has to connect anew after the fault before.
+/// The maximum downtime of a planned move: half a lease, which no failover can achieve. Measured downtimes are 8 ms on an idle
+/// machine, and 200 ms if an agent has to reconnect after the previous fault.
 pub const PLANNED_LIMIT: Duration = Duration::from_millis(500);
 
-/// A failover that was seen.
+/// An observed failover.
 #[derive(Clone, Debug)]
 pub struct Failover {
-    /// Of which service.
     pub service: &'static str,
-    /// From where to where.
+    /// The old and the new host.
     pub hosts: (String, String),
     /// From the fault to the first stamp elsewhere.
     pub took: Duration,
-    /// Without any copy.
+    /// The time without any running instance.
     pub gap: Duration,
     /// The first stamp elsewhere.
     pub at: Moment,
@@ -59,7 +58,6 @@ fn failover(round: &Round<'_>, service: &'static str, runs: &[Run]) -> Option<Fa
     })
 }
 
-/// Judges a round.
 pub fn judge(round: &Round<'_>) -> Vec<Violation> {
     let judged = |failover: Failover| {
         let (took, limit, what) = match (round.cost.is_planned, round.cost.fails_over) {

@@ -1,4 +1,4 @@
-//! The fencing token of a later run is higher; the same only where the same placement was started again.
+//! A later run has a higher fencing token. The token is equal only if the same placement was restarted.
 
 use muster_dev::demo_service::Run;
 
@@ -7,13 +7,12 @@ use crate::campaign::services::SERVICES;
 
 const NAME: &str = "generations only grow";
 
-/// Judges a round.
 pub fn judge(round: &Round<'_>) -> Vec<Violation> {
     let exclusive = SERVICES.iter().filter(|service| service.is_exclusive());
     exclusive.filter_map(|service| shrunk(service.name, round.runs.get(service.name)?)).collect()
 }
 
-/// A run whose token is not above that of the run before it.
+/// Reports the first run whose token is lower than the previous run's, or equal to it on another host.
 #[must_use]
 pub fn shrunk(service: &str, runs: &[Run]) -> Option<Violation> {
     let pair = runs.windows(2).find(|pair| {

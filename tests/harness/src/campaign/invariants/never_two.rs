@@ -7,16 +7,15 @@ use crate::campaign::services::SERVICES;
 use crate::wait::millis;
 
 const NAME: &str = "never two";
-/// The same as the client of a counter on shared storage sees it.
+/// The name of the same invariant when it is checked by the client of a counter on shared storage.
 pub const COUNTER: &str = "never two, nothing lost: the counter";
 
-/// Judges a round.
 pub fn judge(round: &Round<'_>) -> Vec<Violation> {
     let exclusive = SERVICES.iter().filter(|service| service.is_exclusive());
     exclusive.filter_map(|service| overlap(service.name, round.runs.get(service.name)?)).collect()
 }
 
-/// Two of these runs at once.
+/// Reports an overlap between any two of these runs.
 #[must_use]
 pub fn overlap(service: &str, runs: &[Run]) -> Option<Violation> {
     let overlap = demo_service::longest_overlap(runs);

@@ -1,5 +1,5 @@
-//! On a host without a fault nothing stops. A copy of a replicated service may go when enough others run: what
-//! replaced a copy that came back in time.
+//! No service stops on a host without a fault. An instance of a replicated service may stop if enough others are running, such as
+//! the replacement of an instance that came back in time.
 
 use muster_dev::demo_service::Run;
 
@@ -9,7 +9,6 @@ use crate::wait::{Moment, millis};
 
 pub(super) const NAME: &str = "nothing for nothing";
 
-/// Judges a round.
 pub fn judge(round: &Round<'_>) -> Vec<Violation> {
     let mut found = Vec::new();
     for service in &SERVICES {

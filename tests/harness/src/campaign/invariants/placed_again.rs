@@ -1,4 +1,4 @@
-//! After everything is healed every service runs again: within 5 s and what the fault itself needs.
+//! After healing, every service runs again within 5 s plus the fault's own recovery time.
 
 use std::time::Duration;
 
@@ -8,7 +8,6 @@ use crate::wait::millis;
 const NAME: &str = "placed after healing";
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// Judges a round.
 pub fn judge(round: &Round<'_>) -> Vec<Violation> {
     let took = round.placed.since(round.healed);
     let bound = LIMIT + round.cost.recovery;

@@ -1,4 +1,4 @@
-//! Agents that have applied the same tell the same, and each of them knows one holder for each exclusive slot at most.
+//! Agents at the same revision report the same state, with at most one holder for each exclusive slot.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use super::Violation;
 use crate::{Cluster, wait};
 
 const NAME: &str = "replicas agree";
-/// How long it may take until all agents have applied the same: new entries come all the time.
+/// The time limit for observing all agents at the same revision, while new entries keep arriving.
 const LIMIT: Duration = Duration::from_secs(10);
 
-/// Compares the copies of all agents.
+/// Compares the local states of all agents.
 #[must_use]
 pub fn judge(cluster: &Cluster) -> Vec<Violation> {
     let names = cluster.others(&[]);
@@ -30,7 +30,7 @@ pub fn judge(cluster: &Cluster) -> Vec<Violation> {
     }
 }
 
-/// What differs between copies of the same revision, and slots with two holders.
+/// Reports differences between states of the same revision, and slots with two holders.
 #[must_use]
 pub fn differences(copies: &[v1::ClusterStatus]) -> Vec<Violation> {
     let mut found = Vec::new();
@@ -56,7 +56,7 @@ pub fn differences(copies: &[v1::ClusterStatus]) -> Vec<Violation> {
     found
 }
 
-/// What of a status is replicated and not one agent's own view.
+/// The replicated part of a status, without the agent's local view.
 fn replicated(status: &v1::ClusterStatus) -> String {
     let nodes = status.nodes.iter().map(|n| format!("{} {} {:?} {}", n.name, n.role, n.session, n.cordoned));
     let services = status.services.iter().map(|s| {

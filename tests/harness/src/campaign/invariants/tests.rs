@@ -1,4 +1,4 @@
-//! Every invariant must see its violation.
+//! Every invariant must detect its violation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use crate::campaign::fault::Cost;
 use crate::leases::Lease;
 use crate::wait::Moment;
 
-/// A point far in the past, so that the metronome has nothing to say.
+/// A time far in the past, for which the metronome has recorded no stalls.
 const START: u64 = 1_000_000_000;
 const MS: u64 = 1_000_000;
 
@@ -48,7 +48,7 @@ fn judged(cost: &Cost, service: &'static str, runs: Vec<Run>) -> Vec<&'static st
     judge(&round).into_iter().map(|violation| violation.invariant).collect()
 }
 
-/// n1 got its last ack at 1000 ms, the others get theirs all the time.
+/// n1 got its last ack at 1000 ms. The other hosts get acks throughout.
 fn leases() -> BTreeMap<String, Vec<Lease>> {
     let of = |host: &str, end_ms| {
         let lease = Lease { session: end_ms, begun: at(0), end: at(end_ms), fenced: None };

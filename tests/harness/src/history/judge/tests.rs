@@ -1,4 +1,4 @@
-//! The judge must find every forged history guilty, and agree with another implementation on thousands of small ones.
+//! The checker must reject every invalid history, and agree with another implementation on thousands of small ones.
 
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 
@@ -44,7 +44,7 @@ fn one_after_the_other_is_judged_like_one_register() {
 fn a_stale_read_is_found() {
     let told = [call(0, write(1), 0, 10), call(0, write(2), 20, 30), call(1, read(1), 40, 50)];
     assert!(!is_linearizable(&told));
-    // While the second write is under way both values may be seen, but not the old one after the new one.
+    // While the second write is in progress, either value may be read, but not the old one after the new one.
     let during = [call(0, write(1), 0, 10), call(0, write(2), 20, 100)];
     assert!(is_linearizable(&[during[0], during[1], call(1, read(1), 30, 40), call(1, read(2), 50, 60)]));
     assert!(!is_linearizable(&[during[0], during[1], call(1, read(2), 30, 40), call(2, read(1), 50, 60)]));
@@ -64,7 +64,7 @@ fn an_acknowledged_write_that_vanished_is_found() {
 
 #[test]
 fn a_write_that_took_effect_twice_is_found() {
-    // The first write is under way all the time, and seen before and after the second one.
+    // The first write is in progress throughout, and its value is read both before and after the second write.
     let twice = [
         call(0, write(1), 0, 100),
         call(1, read(1), 10, 20),
@@ -87,7 +87,7 @@ fn an_unknown_write_may_come_late_or_never_but_not_go_again() {
     assert!(is_linearizable(&late));
     assert!(is_linearizable(&[late[0], late[1]]));
     assert!(!is_linearizable(&[late[0], late[1], late[2], call(1, read(0), 50, 60)]));
-    // Nor may it take effect before it was asked for.
+    // Nor may it take effect before it was sent.
     assert!(!is_linearizable(&[call(1, read(1), 0, 10), unknown(0, write(1), 20)]));
     let replaced = [unknown(0, replace(0, 1, false), 0), call(1, read(1), 10, 20)];
     assert!(is_linearizable(&replaced));
@@ -109,8 +109,7 @@ fn long_histories_of_many_clients_are_judged_in_time() {
     assert!(!is_linearizable(&bad));
 }
 
-/// A history of clients that each do one call after the other on a real register; a lying one sometimes answers at
-/// random.
+/// A history of sequential clients on a real register. With `lies`, some responses are random.
 fn history(rng: &mut Rng, clients: usize, length: usize, lies: bool) -> Vec<Operation> {
     let mut calls = Vec::new();
     let (mut held, mut now, mut written) = (Value(0), 0, 0);

@@ -1,8 +1,8 @@
-//! The figures of docs/reference/benchmarks.md, measured on real agents, guards and tasks, each host a network namespace; and those
-//! of the pure core alone, which need none.
+//! The benchmarks of docs/reference/benchmarks.md. Most run real agents, guards and tasks, with one network namespace per host.
+//! Those of the pure core need no hosts.
 //!
-//! One file a figure. Gaps are read from the stamps of the services themselves. Nothing here is a timed test: a
-//! missed target is printed, and only a broken promise (two copies at once) fails.
+//! Each benchmark has its own file. Gaps are measured from the services' own stamps. These are not timing tests: a missed target
+//! is only printed, and only a broken guarantee (split brain) is a failure.
 
 pub mod crowd;
 pub mod dashboard;
@@ -29,35 +29,35 @@ use drivers::Driver;
 use muster_harness::HarnessError;
 use muster_harness::engines::Brand;
 
-/// A group of figures that can be asked for by name.
+/// A group of measurements that can be selected by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Figure {
     /// A host crashes or is cut off.
     Failover,
-    /// A host crashes under the quickest timing.
+    /// A host crashes under the `fastest` timing profile.
     Fastest,
     /// Drains, moves, and restarts on the same host.
     Moves,
     /// Agents and guards are restarted under a running service.
     Restarts,
-    /// Writes a second, beside the disk and etcd.
+    /// Write throughput, compared with the raw disk and with etcd.
     Writes,
-    /// What an idle cluster costs.
+    /// The resource usage of an idle cluster.
     Idle,
-    /// What the leader's thinking costs, by the size of the cluster.
+    /// The cost of planning, by cluster size.
     Scale,
-    /// What the heartbeats of the largest cluster cost.
+    /// The cost of heartbeats in the largest cluster.
     Heartbeats,
-    /// A host crashes in a large cluster that never rests.
+    /// A host crashes in a large cluster that changes continuously.
     Busy,
     /// The dashboard in a browser, with a small and a large cluster.
     Dashboard,
-    /// Crashes, drains and ended leases under one driver.
+    /// Crashes, drains and lease expiries under one driver.
     Driver(Driver),
 }
 
 impl Figure {
-    /// All of them, in the order in which they are measured.
+    /// All groups, in the order in which they are measured.
     pub const ALL: [Self; 16] = [
         Self::Failover,
         Self::Fastest,
@@ -95,10 +95,10 @@ impl Figure {
         }
     }
 
-    /// Measures it.
+    /// Runs the measurements of this group.
     ///
     /// # Errors
-    /// When the cluster does not form or a promise is broken; what was measured until then is in the report.
+    /// If the cluster does not form or a guarantee is broken. The report keeps the results measured until then.
     pub fn measure(self, runs: usize, stop: &Interrupt, report: &mut Report) -> Result<(), HarnessError> {
         match self {
             Self::Failover => {
@@ -123,7 +123,7 @@ impl Figure {
     }
 }
 
-/// Says what is being done.
+/// Prints a progress message.
 pub fn say(text: &str) {
     eprintln!("{text}");
 }

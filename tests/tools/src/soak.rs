@@ -1,14 +1,13 @@
-//! The long forms of the tests, for a given time, and one table of what they counted.
+//! Runs the long forms of the tests for a given time, and collects their statistics in one table.
 //!
 //! ```text
 //!   first two thirds:  campaign, alone           ordinary priority
 //!   last third:        core simulation, …        one after the other; only what the others leave over
 //!   throughout:        quiet clusters            ordinary priority, hardly any load
 //! ```
-//! Alone, because the campaign judges times: a process that computes at the lowest priority may hold a lock of the
-//! kernel that every fork and exec of the machine waits for (decision 22). `--beside` runs both at once, for the whole
-//! time: that is such a machine, on which the promises hold as well, but not every bound in time. A further stage is
-//! one more `Stage` in [`stages`].
+//! The campaign runs alone because it checks time bounds: even a lowest-priority process may hold a kernel lock that blocks every
+//! fork and exec on the machine (decision 22). `--beside` runs both at once for the whole time. The guarantees still hold under
+//! that load, but not every time bound does. To add a stage, add a `Stage` to [`stages`].
 
 pub mod campaign;
 pub mod fuzz_targets;
@@ -44,10 +43,10 @@ pub fn stages(options: &Options) -> Vec<Box<dyn Stage>> {
     ]
 }
 
-/// Runs the stages that were asked for, and tells what they counted.
+/// Runs the selected stages, and returns their statistics.
 ///
 /// # Errors
-/// When a name is not a stage's.
+/// If no stage matches the name.
 pub fn run(options: &Options, is_interrupted: &(dyn Fn() -> bool + Sync)) -> Result<Report, HarnessError> {
     let mut all = stages(options);
     if let Some(only) = &options.only {
@@ -74,7 +73,7 @@ pub fn run(options: &Options, is_interrupted: &(dyn Fn() -> bool + Sync)) -> Res
     Ok(report)
 }
 
-/// What each thread plays, turn after turn.
+/// The sequence of turns for each thread.
 fn threads(all: Vec<Box<dyn Stage>>, beside: bool, begun: Moment, whole: Duration) -> Vec<Vec<Turn>> {
     let (mut foreground, mut background, mut threads) = (Vec::new(), Vec::new(), Vec::new());
     for stage in all {
@@ -98,12 +97,12 @@ fn threads(all: Vec<Box<dyn Stage>>, beside: bool, begun: Moment, whole: Duratio
     threads
 }
 
-/// Stages one after the other, each for its share of the time.
+/// Stages that run one after another, each for its share of the time.
 struct Turn {
     stages: Vec<Box<dyn Stage>>,
     begin: Moment,
     length: Duration,
-    /// At the lowest priority, for what the thread does from here on.
+    /// Whether the thread switches to the lowest priority, from this turn on.
     yields: bool,
 }
 

@@ -1,5 +1,5 @@
-//! Three real voters among many workers ([`Crowd`]): what their heartbeats cost, and how long a failover takes in a cluster that
-//! is large and never rests.
+//! Three real voters with many simulated workers ([`Crowd`]): the cost of their heartbeats, and the failover time in a large
+//! cluster that changes continuously.
 
 use std::time::Duration;
 
@@ -11,20 +11,20 @@ use muster_harness::crowd::Crowd;
 use muster_harness::wait::{self, Moment};
 use muster_harness::{HarnessError, Host};
 
-/// With the voters, as many nodes as a cluster may have.
+/// Together with the voters, the maximum number of nodes in a cluster.
 pub(super) const MOST: u16 = 997;
 const WATCH: Duration = Duration::from_secs(15);
-/// Target, of one core.
+/// The target, in percent of one core.
 const CPU_PERCENT: f64 = 40.0;
-/// The busy cluster: its workers, its services that wait, and the time between two changes.
+/// The busy cluster: its workers, its unplaceable services, and the interval between two changes.
 const BUSY: u16 = 57;
 const WAITING: usize = 4_500;
 const CHANGE_EVERY: Duration = Duration::from_millis(190);
 
-/// Measures what the heartbeats of 1,000 hosts cost each voter.
+/// Measures the cost of the heartbeats of 1,000 hosts on each voter.
 ///
 /// # Errors
-/// When a node is lost.
+/// If a node is lost.
 pub fn heartbeats(stop: &Interrupt, report: &mut Report) -> Result<(), HarnessError> {
     let scene = Scene::start("")?;
     say(&format!("  {MOST} workers join"));
@@ -46,7 +46,7 @@ pub fn heartbeats(stop: &Interrupt, report: &mut Report) -> Result<(), HarnessEr
     all_alive(&scene, MOST)
 }
 
-/// An agent's seconds of a processor and its answers, until now.
+/// The current time, an agent's CPU seconds, and the number of heartbeats that it has answered.
 fn counted(host: &Host) -> Result<(Moment, f64, f64), HarnessError> {
     let metrics = host.get("/metrics").map_err(HarnessError::broken)?;
     let answered =
@@ -56,10 +56,10 @@ fn counted(host: &Host) -> Result<(Moment, f64, f64), HarnessError> {
     Ok((Moment::now(), memory::cpu_s(agent), answered))
 }
 
-/// Measures failovers among 60 hosts with 4,500 services that wait, of which one changes five times a second.
+/// Measures failovers among 60 hosts with 4,500 unplaceable services, one of which changes five times per second.
 ///
 /// # Errors
-/// When a run fails.
+/// If a run fails.
 pub fn busy(runs: usize, stop: &Interrupt, report: &mut Report) -> Result<(), HarnessError> {
     let mut scene = Scene::start("")?;
     let _crowd = Crowd::join(&scene.cluster, BUSY)?;
@@ -86,7 +86,7 @@ pub fn busy(runs: usize, stop: &Interrupt, report: &mut Report) -> Result<(), Ha
     Ok(())
 }
 
-/// A service that no node suits.
+/// A service that no node can run.
 fn waiting(number: usize, change: u64) -> String {
     format!(
         "[[service]]\nname = \"waits-{number}\"\n[service.placement]\nrequire = [\"rack == r{change}\"]\n\
@@ -94,7 +94,7 @@ fn waiting(number: usize, change: u64) -> String {
     )
 }
 
-/// A worker of the crowd that was lost once stays so.
+/// Waits until all nodes are alive. A simulated worker never recovers once it is lost.
 pub(super) fn all_alive(scene: &Scene, workers: u16) -> Result<(), HarnessError> {
     for host in scene.cluster.hosts() {
         wait::until(RUN_TIMEOUT, "an agent to be ready", || host.ready())?;

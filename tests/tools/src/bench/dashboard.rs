@@ -15,14 +15,14 @@ use super::scene::SERVICE;
 use super::statistics::Samples;
 use super::{Interrupt, Scene, say};
 
-/// With the service that fails over, the most services that a cluster may have.
+/// Together with the service that fails over, the maximum number of services in a cluster.
 const FURTHER_SERVICES: usize = 4_999;
 /// The number of services in one `apply`.
 const BATCH: usize = 500;
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(120);
 /// The number of dashboards whose effect on a failover is measured.
 const DASHBOARDS: usize = 20;
-/// The most runs of each measurement.
+/// The maximum number of runs of each measurement.
 const MAX_RUNS: usize = 6;
 /// The pause before a crash, in which the dashboards display the previous one.
 const REST: Duration = Duration::from_millis(500);
@@ -35,7 +35,7 @@ const RATIO_PERCENT: f64 = 110.0;
 /// Runs the benchmark, or skips it if the Python environment of the black-box tests is missing.
 ///
 /// # Errors
-/// When a run fails.
+/// If a run fails.
 pub fn measure(runs: usize, stop: &Interrupt, report: &mut Report) -> Result<(), HarnessError> {
     let python = browser::python();
     if !python.exists() {

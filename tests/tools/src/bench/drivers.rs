@@ -1,7 +1,8 @@
-//! Each driver through crashes, drains and ended leases.
+//! Measures each driver during crashes, drains and lease expiries.
 //!
-//! The service has two tasks: a plain process that stamps, and behind it the driver's. The first is started before the second and
-//! stopped after it. So its gap is Muster's part, and the rest of the other gap is the driver's own stop and start.
+//! The service has two tasks: a plain process that stamps, followed by the driver's task. The first is started before the second
+//! and stopped after it. Its gap is therefore Muster's share, and the rest of the second task's gap is the driver's own stop and
+//! start.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -18,22 +19,21 @@ use muster_harness::wait::{self, Moment, millis};
 use muster_harness::{Cluster, HarnessError, Stamps, leases, processes, stamping, stamps};
 
 const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 50));
-/// Targets of the median and the largest, in milliseconds.
+/// The targets for the median and the maximum, in milliseconds.
 const CRASH_MS: (f64, f64) = (failover::MEDIAN_MS, failover::MAX_MS);
 const PLANNED_MS: (f64, f64) = (50.0, 50.0);
 
-/// What runs the task.
+/// The driver that runs the task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Driver {
     /// A process.
     Exec,
-    /// A unit of systemd's.
+    /// A systemd unit.
     Unit,
-    /// A resource agent.
+    /// An OCF resource agent.
     Ocf,
-    /// An address.
+    /// A virtual IP.
     Vip,
-    /// A container.
     Container(Brand),
 }
 
@@ -68,13 +68,13 @@ const EVENTS: [(Event, &str); 5] = [
     (Event::EngineFrozen, "guard and engine frozen"),
 ];
 
-/// What was measured, its targets, and the milliseconds.
+/// The name of a measurement, its targets, and the result in milliseconds.
 type Measured = (&'static str, Option<(f64, f64)>, f64);
 
 struct Play {
     client: Option<Knocking>,
     scene: Scene,
-    /// Those of the first task.
+    /// The stamps of the first task.
     marks: Stamps,
     brand: Option<Brand>,
 }
@@ -82,7 +82,7 @@ struct Play {
 /// Measures one driver.
 ///
 /// # Errors
-/// When a run fails, two copies ran at once, or one outlived its lease.
+/// If a run fails, two instances ran at the same time, or one outlived its lease.
 pub fn measure(
     driver: Driver,
     runs: usize,
@@ -135,7 +135,7 @@ pub fn measure(
 }
 
 impl Play {
-    /// Gives a host that was switched on its engine, which ends with it.
+    /// Starts the container engine on a booted host. The engine stops with the host.
     fn equip(&mut self, node: &str) -> Result<(), HarnessError> {
         let Some(brand) = self.brand else { return Ok(()) };
         let muster = self.scene.cluster.binaries().muster.clone();
@@ -174,7 +174,7 @@ impl Play {
         Ok(measured)
     }
 
-    /// It happens to the host of a run, and is over once the service runs elsewhere.
+    /// Applies the event to the host of a run, and undoes it once the service runs elsewhere.
     fn befall(&mut self, event: Event, old: &Run) -> Result<(), HarnessError> {
         let (cluster, node) = (&mut self.scene.cluster, &old.node);
         let mut frozen =

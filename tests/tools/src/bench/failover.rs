@@ -1,7 +1,8 @@
-//! The host of an exclusive service crashes, or loses its network: how long is the service away?
+//! Measures the downtime of an exclusive service whose host crashes or loses its network.
 //!
-//! After a crash that is the gap between the stamps of the two copies. A host that is cut off lets its copy run on,
-//! out of reach, until the lease ends, so there the time counts from the cut, and the gap alone is a row of its own.
+//! After a crash, the downtime is the gap between the stamps of the two instances. A partitioned host keeps its unreachable
+//! instance running until the lease expires, so the time is counted from the partition, and the gap is reported in a separate
+//! row.
 
 use super::report::{Report, Timing};
 use super::statistics::Samples;
@@ -11,24 +12,24 @@ use muster_harness::wait::{Moment, millis};
 
 #[derive(Clone, Copy)]
 enum Fault {
-    /// Agent and guard are killed at once, as if the host lost its power.
+    /// The agent and the guard are killed at once, as in a power loss.
     Crash,
-    /// The cable is pulled; the host itself goes on.
+    /// The host's link goes down, while the host keeps running.
     Cut,
 }
 
-/// Target of the median, in milliseconds.
+/// The target for the median, in milliseconds.
 pub const MEDIAN_MS: f64 = 1100.0;
-/// Target of the largest, in milliseconds.
+/// The target for the maximum, in milliseconds.
 pub const MAX_MS: f64 = 1500.0;
-/// Whether the host leads, and what the case is called.
+/// Whether the host is the leader, and the name of the case.
 pub const CRASHES: [(bool, &str); 2] =
     [(false, "host crash, a follower"), (true, "host crash, the Raft leader")];
 
 /// Measures all four cases.
 ///
 /// # Errors
-/// When a run fails.
+/// If a run fails.
 pub fn measure(runs: usize, stop: &Interrupt, report: &mut Report) -> Result<(), HarnessError> {
     let mut scene = Scene::start("")?;
     let cases = [
@@ -62,7 +63,7 @@ pub fn measure(runs: usize, stop: &Interrupt, report: &mut Report) -> Result<(),
 /// Measures crashes with the profile `fastest`.
 ///
 /// # Errors
-/// When a run fails.
+/// If a run fails.
 pub fn fastest(runs: usize, stop: &Interrupt, report: &mut Report) -> Result<(), HarnessError> {
     const TARGET_MS: f64 = 250.0;
     let mut scene = Scene::with_profile("", "fastest")?;
@@ -74,7 +75,7 @@ pub fn fastest(runs: usize, stop: &Interrupt, report: &mut Report) -> Result<(),
     Ok(())
 }
 
-/// How long the service was away.
+/// The downtime of the service.
 struct Away {
     since_fault_ms: f64,
     between_stamps_ms: f64,

@@ -1,4 +1,4 @@
-//! What a cluster costs that does nothing but keep 20 services: memory, processor, size, and a look at its status.
+//! The cost of an idle cluster with 20 services: memory, CPU, binary size, and the latency of a status request.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,9 +13,9 @@ use muster_harness::wait::{self, Moment, millis};
 use muster_harness::{Cluster, HarnessError, Host, network, processes, tool};
 
 const MIB: f64 = 1024.0 * 1024.0;
-/// How long the cluster settles before.
+/// The settling time before the measurement.
 const SETTLE: Duration = Duration::from_secs(5);
-/// How long the processor time is counted.
+/// The period over which CPU time is measured.
 const WATCH: Duration = Duration::from_secs(30);
 /// Targets.
 const AGENT_MIB: f64 = 38.0;
@@ -30,14 +30,14 @@ struct Group {
     agent: Pid,
     /// The guard and its shims.
     guards: Vec<Pid>,
-    /// Inits and the processes of logs, which come with the tasks.
+    /// The init and log processes that accompany the tasks.
     of_tasks: Vec<Pid>,
 }
 
-/// Measures it.
+/// Runs the benchmark.
 ///
 /// # Errors
-/// When the cluster does not come up.
+/// If the cluster does not start.
 pub fn measure(runs: usize, stop: &Interrupt, report: &mut Report) -> Result<(), HarnessError> {
     let mut cluster = Cluster::start(scene::HOSTS)?;
     cluster.api().apply(&services())?;
@@ -131,7 +131,7 @@ fn watch_cpu(
     Ok(())
 }
 
-/// `musterctl status` as an operator runs it, from the start of its process to its end.
+/// Times `musterctl status` as an operator runs it, from the start of the process to its exit.
 fn status_time(
     cluster: &Cluster,
     runs: usize,
@@ -142,7 +142,7 @@ fn status_time(
         (cluster.network().switch(), cluster.binaries().musterctl.display().to_string());
     let endpoints: Vec<String> = cluster.hosts().iter().map(Host::endpoint).collect();
     let (stop, context) = (stop.clone(), cluster.context().display().to_string());
-    // A thread of its own, since it stays in the namespace that it enters.
+    // Use a separate thread, because a thread stays in the namespace that it enters.
     let measured = std::thread::spawn(move || {
         network::enter(&namespace)?;
         let mut line: Vec<&str> = endpoints.iter().flat_map(|e| ["--endpoint", e]).collect();

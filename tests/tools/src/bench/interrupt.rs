@@ -1,4 +1,4 @@
-//! Ctrl-C: the run at hand is ended in order, so that every process and namespace it made is removed.
+//! Handles Ctrl-C by ending the current run cleanly, so that all its processes and namespaces are removed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,7 +7,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use muster_harness::HarnessError;
 
-/// Whether somebody wants the benchmark to end.
+/// Records whether the benchmark has been interrupted.
 #[derive(Clone, Debug, Default)]
 pub struct Interrupt(Arc<AtomicBool>);
 
@@ -15,7 +15,7 @@ impl Interrupt {
     /// Watches for SIGINT, SIGTERM and SIGHUP from now on.
     ///
     /// # Errors
-    /// When the handlers can't be installed.
+    /// If the handlers cannot be installed.
     pub fn watch() -> Result<Self, HarnessError> {
         let interrupt = Self::default();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -37,15 +37,15 @@ impl Interrupt {
         Ok(interrupt)
     }
 
-    /// Fails once the signal has come.
+    /// Checks for an interruption.
     ///
     /// # Errors
-    /// Then.
+    /// If a signal has been received.
     pub fn check(&self) -> Result<(), HarnessError> {
         if self.is_set() { Err(HarnessError::broken("interrupted")) } else { Ok(()) }
     }
 
-    /// Whether the signal has come.
+    /// Whether a signal has been received.
     #[must_use]
     pub fn is_set(&self) -> bool {
         self.0.load(Ordering::Relaxed)

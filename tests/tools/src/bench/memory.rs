@@ -1,18 +1,18 @@
-//! What the kernel says about a process.
+//! Process statistics from `/proc`.
 
 use nix::unistd::{Pid, SysconfVar, sysconf};
 
-/// The memory of processes; bytes.
+/// The memory usage of processes, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Memory {
-    /// Resident; pages that several processes share count for each.
+    /// The resident set size. Shared pages count in full for each process.
     pub rss_bytes: u64,
-    /// Resident; shared pages count in proportion.
+    /// The proportional set size. Shared pages are divided among their processes.
     pub pss_bytes: u64,
 }
 
 impl Memory {
-    /// Of a process; nothing when it has ended.
+    /// The memory usage of a process, or zero if it has exited.
     #[must_use]
     pub fn of(pid: Pid) -> Self {
         parse(&std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap_or_default())
@@ -37,7 +37,7 @@ fn parse(rollup: &str) -> Memory {
     Memory { rss_bytes: bytes("Rss:"), pss_bytes: bytes("Pss:") }
 }
 
-/// The processor time that a process has used so far, in seconds.
+/// The CPU time that a process has used so far, in seconds.
 #[must_use]
 #[allow(clippy::cast_precision_loss, reason = "ticks of a benchmark are far below 2^52")]
 pub fn cpu_s(pid: Pid) -> f64 {
@@ -47,7 +47,7 @@ pub fn cpu_s(pid: Pid) -> f64 {
 }
 
 fn cpu_ticks(stat: &str) -> u64 {
-    // Behind the name in brackets stands field 3; user and system time are fields 14 and 15.
+    // Field 3 follows the name in parentheses. User and system time are fields 14 and 15.
     let behind = stat.rsplit(')').next().unwrap_or_default();
     behind.split_whitespace().skip(11).take(2).filter_map(|t| t.parse::<u64>().ok()).sum()
 }

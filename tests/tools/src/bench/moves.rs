@@ -1,20 +1,20 @@
-//! Planned moves of an exclusive service. The stamping service stops as soon as it is asked to, so the gap is
-//! Muster's own work plus the start of the service, which is measured apart.
+//! Planned moves of an exclusive service. The stamping service stops immediately on request, so the gap is Muster's own work plus
+//! the service's start-up time, which is measured separately.
 
 use super::report::{Report, Timing};
 use super::{Interrupt, Scene};
 use crate::bench::scene::SERVICE;
 use muster_harness::HarnessError;
 
-/// Target of the median, in milliseconds.
+/// The target for the median, in milliseconds.
 const MEDIAN_MS: f64 = 30.0;
-/// Target of the largest, in milliseconds.
+/// The target for the maximum, in milliseconds.
 const MAX_MS: f64 = 100.0;
 
 /// Measures drains and moves.
 ///
 /// # Errors
-/// When a run fails.
+/// If a run fails.
 pub fn measure(runs: usize, stop: &Interrupt, report: &mut Report) -> Result<(), HarnessError> {
     let mut scene = Scene::start("")?;
     let row = Timing::new("planned", "drain of the host", MEDIAN_MS, MAX_MS);

@@ -1,4 +1,4 @@
-//! The task's process dies: for how long does it not run until it was restarted on the same host?
+//! Measures the downtime from the death of a task's process until its restart on the same host.
 
 use std::time::Duration;
 
@@ -9,19 +9,19 @@ use super::scene::SERVICE;
 use super::{Interrupt, Scene, memory};
 use muster_harness::{HarnessError, processes, wait};
 
-/// Target of the median, in milliseconds.
+/// The target for the median, in milliseconds.
 const MEDIAN_MS: f64 = 20.0;
-/// Target of the largest, in milliseconds.
+/// The target for the maximum, in milliseconds.
 const MAX_MS: f64 = 50.0;
-/// A restart is the first one when none was within this window, and the first one has no backoff.
+/// The first restart within this window has no backoff.
 const RESTART: &str = "[service.restart]\nwindow = \"1s\"";
-/// So long after a restart the next one is a first one again.
+/// This long after a restart, the next one counts as the first again.
 const WINDOW: Duration = Duration::from_millis(1100);
 
-/// Measures it.
+/// Runs the benchmark.
 ///
 /// # Errors
-/// When a run fails.
+/// If a run fails.
 pub fn measure(runs: usize, stop: &Interrupt, report: &mut Report) -> Result<(), HarnessError> {
     let mut scene = Scene::start(RESTART)?;
     let row = Timing::new("planned", "process killed, restarted on its host", MEDIAN_MS, MAX_MS);

@@ -1,4 +1,4 @@
-//! What was measured: a table for people, JSON for programs, Markdown for docs/reference/benchmarks.md.
+//! The benchmark results as a text table, as JSON, and as Markdown for docs/reference/benchmarks.md.
 
 use std::fmt::Write;
 
@@ -11,38 +11,35 @@ use super::statistics::Samples;
 pub struct Report {
     /// The machine and the build, since figures mean nothing without them.
     pub setting: String,
-    /// Times of repeated events.
+    /// The durations of repeated events.
     pub timings: Vec<Timing>,
-    /// Writes.
+    /// Write throughput.
     pub writes: Vec<Writes>,
-    /// `fdatasync` of 256 bytes, appended by one thread, a second.
+    /// The number of 256-byte appends with `fdatasync` that one thread completes per second.
     pub syncs_per_s: Option<f64>,
-    /// Single amounts.
+    /// Single values.
     pub amounts: Vec<Amount>,
 }
 
-/// A time that was measured again and again; milliseconds.
+/// The statistics of a repeatedly measured duration, in milliseconds.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Timing {
-    /// Which group it belongs to.
+    /// The group to which it belongs.
     pub figure: String,
-    /// What happened.
+    /// The measured event.
     pub case: String,
-    /// How often.
     pub runs: usize,
-    /// The middle.
     pub median_ms: f64,
     /// The 95th percentile.
     pub p95_ms: f64,
-    /// The largest.
     pub max_ms: f64,
-    /// What the median should not exceed.
+    /// The upper bound for the median.
     pub target_median_ms: Option<f64>,
-    /// What the largest should not exceed.
+    /// The upper bound for the maximum.
     pub target_max_ms: Option<f64>,
-    /// The longest time that two copies ran at once.
+    /// The longest time for which two instances ran at once.
     pub overlap_ms: f64,
-    /// In how many runs the service was restarted although nothing was to happen to it.
+    /// The number of runs in which the service was restarted although it should have been unaffected.
     pub touched: Option<usize>,
 }
 
@@ -57,7 +54,7 @@ impl Timing {
         }
     }
 
-    /// A row that is only for information.
+    /// An informational row without targets.
     #[must_use]
     pub fn untargeted(figure: &str, case: &str) -> Self {
         Self { figure: figure.to_owned(), case: case.to_owned(), ..Self::default() }
@@ -73,7 +70,7 @@ impl Timing {
         self
     }
 
-    /// Whether the targets are reached; without targets, whether nothing was touched.
+    /// Whether all targets are met, no instances overlapped, and the service was never restarted unexpectedly.
     #[must_use]
     pub fn is_met(&self) -> bool {
         let within = |value: f64, target: Option<f64>| target.is_none_or(|t| value <= t);
@@ -93,18 +90,16 @@ impl Timing {
     }
 }
 
-/// Throughput with so many clients, each with one call at a time.
+/// The throughput with a given number of clients, each with one outstanding call.
 #[derive(Clone, Debug, Serialize)]
 pub struct Writes {
     /// The call to Muster.
     pub call: &'static str,
-    /// Clients.
     pub clients: usize,
-    /// Muster.
     pub muster: Rate,
-    /// etcd on the same hosts, disk and network, encrypted as Muster is; absent when it is not installed.
+    /// etcd on the same hosts, disk and network, with TLS like Muster. `None` if it is not installed.
     pub etcd: Option<Rate>,
-    /// The same without encryption.
+    /// etcd without TLS.
     pub etcd_plain: Option<Rate>,
 }
 
@@ -116,45 +111,42 @@ impl Writes {
     }
 }
 
-/// A rate, and how long one call took.
+/// A throughput, and the latency of a single call.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct Rate {
-    /// Acknowledged writes a second.
+    /// Acknowledged writes per second.
     pub per_s: f64,
-    /// The middle.
+    /// The median latency.
     pub p50_ms: f64,
-    /// The 99th percentile.
+    /// The 99th percentile of the latency.
     pub p99_ms: f64,
-    /// Calls that failed; they count for nothing.
+    /// Failed calls, which are excluded from the other figures.
     pub failed: u64,
 }
 
-/// One amount.
+/// A single measured value.
 #[derive(Clone, Debug, Serialize)]
 pub struct Amount {
-    /// Of what.
+    /// The name of the measurement.
     pub what: String,
-    /// How much.
     pub value: f64,
-    /// In which unit.
     pub unit: &'static str,
-    /// What it should not exceed.
+    /// The upper bound for the value.
     pub target: Option<f64>,
 }
 
 impl Report {
-    /// Adds an amount.
     pub fn amount(&mut self, what: impl Into<String>, value: f64, unit: &'static str, target: Option<f64>) {
         self.amounts.push(Amount { what: what.into(), value, unit, target });
     }
 
-    /// A table of aligned columns.
+    /// The report as a text table with aligned columns.
     #[must_use]
     pub fn table(&self) -> String {
         self.sections().iter().map(|section| section.aligned()).collect::<Vec<_>>().join("\n")
     }
 
-    /// The same as Markdown.
+    /// The report as Markdown.
     #[must_use]
     pub fn markdown(&self) -> String {
         let sections = self.sections().iter().map(Section::markdown).collect::<Vec<_>>().join("\n");
@@ -218,7 +210,7 @@ fn verdict(met: bool) -> String {
     if met { "yes" } else { "NO" }.to_owned()
 }
 
-/// A head and rows of as many cells.
+/// A table header, and rows with the same number of cells.
 struct Section {
     head: Vec<String>,
     rows: Vec<Vec<String>>,

@@ -1,5 +1,5 @@
-//! Agents are killed or restarted and guards executed anew under a running service: it must not notice. Its
-//! stamps are a millisecond apart; the largest hole between two of them is compared with that of quiet times.
+//! Kills or restarts agents and re-executes guards under a running service, which must not be affected. Its stamps are a
+//! millisecond apart, and the largest gap between two of them is compared with that of an undisturbed run.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,16 +10,16 @@ use super::{Interrupt, Scene, say};
 use muster_harness::wait::{self, Moment, millis};
 use muster_harness::{HarnessError, stamps};
 
-/// What is done to the hosts.
+/// An operation on the hosts.
 type Act = fn(&mut Scene, &str) -> Result<(), HarnessError>;
 
-/// A lease that was not renewed in the act ends the service within this time.
+/// If the operation has prevented the renewal of a lease, the service is killed within this time.
 const AFTERWARDS: Duration = Duration::from_millis(1300);
 
 /// Measures all cases.
 ///
 /// # Errors
-/// When a run fails.
+/// If a run fails.
 pub fn measure(runs: usize, stop: &Interrupt, report: &mut Report) -> Result<(), HarnessError> {
     let mut scene = Scene::start("")?;
     let cases: [(&str, Act); 5] = [
@@ -46,7 +46,7 @@ pub fn measure(runs: usize, stop: &Interrupt, report: &mut Report) -> Result<(),
     Ok(())
 }
 
-/// The largest hole around one act in milliseconds, and whether the copy that ran before still does.
+/// Returns the largest gap around one operation, in milliseconds, and whether the original instance is still running.
 fn once(scene: &mut Scene, act: Act) -> Result<(f64, bool), HarnessError> {
     scene.rest()?;
     let before = scene.running()?;

@@ -1,4 +1,4 @@
-//! What the leader's thinking costs, in processor time of one thread: plans for clusters in memory, made by the pure core.
+//! The cost of planning, in CPU time of one thread. The pure core computes plans for in-memory clusters.
 
 mod busy;
 mod cluster;
@@ -20,13 +20,13 @@ use mix::Mix;
 use muster_harness::HarnessError;
 use muster_harness::wait::millis;
 
-/// Nodes and instances: a common size, and the largest that `docs/reference/limits.md` promises.
+/// Nodes and instances: a common size, and the largest that `docs/reference/limits.md` allows.
 const SIZES: [(u64, u64); 2] = [(100, 1_000), (1_000, 10_000)];
-/// What can be done again is repeated for so long.
+/// Repeatable measurements are repeated for this long.
 const REPEAT_FOR: Duration = Duration::from_millis(200);
 /// Longer than every wait for a lost host.
 const PATIENCE: Duration = Duration::from_secs(6);
-/// The loss of each node is thought through.
+/// The size of the cluster in which the loss of each node is simulated.
 const SURVIVE_NODES: u64 = 100;
 const UNPLACED: u64 = 1_000;
 
@@ -38,10 +38,10 @@ const LOST_ZONE_MS: f64 = 200.0;
 const SURVIVE_MS: f64 = 50.0;
 const EXPLAIN_MS: f64 = 100.0;
 
-/// Measures it.
+/// Runs the benchmark.
 ///
 /// # Errors
-/// When it is interrupted.
+/// If it is interrupted.
 pub fn measure(stop: &Interrupt, report: &mut Report) -> Result<(), HarnessError> {
     for (nodes, instances) in SIZES {
         for mix in Mix::ALL {
@@ -70,8 +70,8 @@ pub fn measure(stop: &Interrupt, report: &mut Report) -> Result<(), HarnessError
     Ok(())
 }
 
-/// Closes with their plans, the next plan, and the one after the wait for those that may come back. They are planned together, as
-/// the leader does with hosts that fall silent together.
+/// Times the closes with their plans, the next plan, and the plan after the wait for hosts that may return. The losses are
+/// planned together, as the leader does for hosts that fail at the same time.
 fn lose(cluster: &Cluster, nodes: &[NodeId]) -> f64 {
     let mut after = cluster.clone();
     let sessions: Vec<SessionId> =
@@ -90,7 +90,7 @@ fn lose(cluster: &Cluster, nodes: &[NodeId]) -> f64 {
     millis(closed - begin) + once(|| scheduler::plan(&after.state, after.now))
 }
 
-/// Why no node can take any instance of a service.
+/// Times the explanation for a service whose instances no node can run.
 fn explain(report: &mut Report) {
     let mut cluster = Cluster::new(SURVIVE_NODES);
     let service = mix::impossible(UNPLACED);
@@ -106,14 +106,14 @@ fn once<T>(work: impl FnOnce() -> T) -> f64 {
     timed(work).1
 }
 
-/// The outcome, and how many milliseconds it took.
+/// Returns the result and its CPU time in milliseconds.
 fn timed<T>(work: impl FnOnce() -> T) -> (T, f64) {
     let begin = processor_time();
     let outcome = black_box(work());
     (outcome, millis(processor_time() - begin))
 }
 
-/// The middle of several runs.
+/// The median of several runs.
 fn again<T>(mut work: impl FnMut() -> T) -> f64 {
     let end = processor_time() + REPEAT_FOR;
     let mut samples = Samples::default();
@@ -123,7 +123,7 @@ fn again<T>(mut work: impl FnMut() -> T) -> f64 {
     samples.median()
 }
 
-/// This thread's: what else runs on the machine matters less.
+/// The CPU time of this thread, which depends less on the machine's other load than elapsed time does.
 fn processor_time() -> Duration {
     clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).map(Duration::from).unwrap_or_default()
 }

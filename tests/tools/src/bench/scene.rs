@@ -10,33 +10,32 @@ use super::{Interrupt, say};
 use muster_harness::wait::{self, Moment, millis};
 use muster_harness::{Cluster, HarnessError, stamps};
 
-/// The service.
+/// The name of the service.
 pub const SERVICE: &str = "stamped";
-/// Hosts of the cluster, all of them voters.
+/// The number of hosts, all of which are voters.
 pub const HOSTS: usize = 3;
-/// How long the service may take to run anew, far beyond every target.
+/// The time limit for the service to run again, far above every target.
 pub const RUN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The cluster and its service.
 #[derive(Debug)]
 pub struct Scene {
-    /// The cluster.
     pub cluster: Cluster,
 }
 
 impl Scene {
-    /// A whole cluster on which the service runs. `head` are further keys of the service.
+    /// Starts a healthy cluster on which the service runs. `head` holds additional keys of the service.
     ///
     /// # Errors
-    /// When it does not come up.
+    /// If the cluster does not start.
     pub fn start(head: &str) -> Result<Self, HarnessError> {
         Self::with_profile(head, "lan")
     }
 
-    /// The same with that timing.
+    /// Like [`Scene::start`], with the given timing profile.
     ///
     /// # Errors
-    /// When it does not come up.
+    /// If the cluster does not start.
     pub fn with_profile(head: &str, profile: &str) -> Result<Self, HarnessError> {
         let mut cluster = Cluster::prepare(HOSTS)?;
         cluster.hosts()[0].reconfigure("[http]", &format!("[timing]\nprofile = {profile:?}\n\n[http]"))?;
@@ -49,28 +48,28 @@ impl Scene {
         Ok(scene)
     }
 
-    /// The copy that runs.
+    /// The running instance.
     ///
     /// # Errors
-    /// When none does.
+    /// If no instance is running.
     pub fn running(&self) -> Result<Run, HarnessError> {
         self.cluster.stamps().running(SERVICE, RUN_TIMEOUT)
     }
 
-    /// The copy that follows `before`, and the gap between them in milliseconds.
+    /// The instance that follows `before`, and the gap between them in milliseconds.
     ///
     /// # Errors
-    /// When there is none, or the two overlap.
+    /// If there is none, or the two overlap.
     pub fn next(&self, before: &Run) -> Result<(Run, f64), HarnessError> {
         let (new, gap) = self.cluster.stamps().next_run(SERVICE, before, RUN_TIMEOUT)?;
         Ok((new, millis(gap)))
     }
 
-    /// The first copy on another host after `before`, and the gap in milliseconds since the last stamp of the old
-    /// host, which may have started the service again before it gave up.
+    /// The first instance on another host after `before`, and the gap in milliseconds since the old host's last stamp. The old
+    /// host may have restarted the service before it gave up.
     ///
     /// # Errors
-    /// When there is none, or the two overlap.
+    /// If there is none, or the two overlap.
     pub fn next_elsewhere(&self, before: &Run) -> Result<(Run, f64), HarnessError> {
         let runs = || self.cluster.stamps().runs(SERVICE);
         let new = wait::until(RUN_TIMEOUT, "the service to start elsewhere", || {
@@ -90,10 +89,10 @@ impl Scene {
         Ok((new, gap_ms))
     }
 
-    /// Makes the Raft leader the host of the service, or another one.
+    /// Makes `host` the Raft leader if `leads` is set, and otherwise another host.
     ///
     /// # Errors
-    /// When the leadership does not move.
+    /// If the leadership does not move.
     pub fn place_leader(&self, host: &str, leads: bool) -> Result<(), HarnessError> {
         let leader = self.cluster.api().leader()?;
         if (leader == host) == leads {
@@ -104,18 +103,18 @@ impl Scene {
         self.cluster.api().make_leader(to)
     }
 
-    /// The longest time that two copies ran at once so far, in milliseconds.
+    /// The longest time so far for which two instances ran at once, in milliseconds.
     ///
     /// # Errors
-    /// When the stamps can't be read.
+    /// If the stamps cannot be read.
     pub fn overlap_ms(&self) -> Result<f64, HarnessError> {
         Ok(millis(demo_service::longest_overlap(&self.cluster.stamps().runs(SERVICE)?)))
     }
 
-    /// Repeats a measurement of milliseconds and makes a row of it. A failure shows the ends of the logs.
+    /// Repeats a measurement in milliseconds, and returns its row. On a failure, prints the ends of the logs.
     ///
     /// # Errors
-    /// The first one of a run, or an interruption.
+    /// The first error of a run, or an interruption.
     pub fn repeat(
         &mut self,
         runs: usize,
@@ -134,10 +133,10 @@ impl Scene {
         Ok(row.with(&samples))
     }
 
-    /// Waits until the cluster is whole, and a little longer, so that the next run begins at rest.
+    /// Waits until the cluster is healthy, and a little longer, so that the next run starts from an idle state.
     ///
     /// # Errors
-    /// When it does not become whole.
+    /// If it does not become healthy.
     pub fn rest(&mut self) -> Result<(), HarnessError> {
         self.cluster.whole()?;
         wait::pass(REST);
@@ -147,5 +146,5 @@ impl Scene {
 
 /// Lines of each log that a failure shows.
 pub const LOG_LINES: usize = 20;
-/// Between two runs.
+/// The pause between two runs.
 const REST: Duration = Duration::from_millis(200);

@@ -1,5 +1,5 @@
-//! The service's own start: from before its process is made until its first stamp, without any Muster around it.
-//! It is part of every gap, so it is printed beside them.
+//! The service's own start-up time without Muster, from before the process is created until its first stamp. It is part of every
+//! gap, so it is printed with them.
 
 use super::report::{Report, Timing};
 use super::statistics::Samples;
@@ -11,10 +11,10 @@ use muster_harness::{HarnessError, binaries::Binaries, tool};
 /// The name of its row.
 const FIGURE: &str = "own start";
 
-/// Measures it, unless it was measured already.
+/// Runs the measurement, unless the report already has it.
 ///
 /// # Errors
-/// When the service can't be started.
+/// If the service cannot be started.
 pub fn measure(runs: usize, stop: &Interrupt, report: &mut Report) -> Result<(), HarnessError> {
     if report.timings.iter().any(|row| row.figure == FIGURE) {
         return Ok(());

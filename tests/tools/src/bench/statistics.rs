@@ -5,19 +5,17 @@
 pub struct Samples(Vec<f64>);
 
 impl Samples {
-    /// Adds a sample.
     pub fn add(&mut self, sample: f64) {
         self.0.push(sample);
     }
 
-    /// How many there are.
     #[must_use]
     pub fn count(&self) -> usize {
         self.0.len()
     }
 
-    /// The smallest sample that at least `share` (0 to 1) of all samples do not exceed: the nearest rank, so always
-    /// something that was really measured. 0 without samples.
+    /// The smallest sample that at least `share` (0 to 1) of all samples do not exceed. This nearest-rank quantile is always a
+    /// measured value. Returns 0 if there are no samples.
     #[must_use]
     #[allow(
         clippy::cast_precision_loss,
@@ -33,13 +31,11 @@ impl Samples {
         sorted.get(at).copied().unwrap_or_default()
     }
 
-    /// The middle.
     #[must_use]
     pub fn median(&self) -> f64 {
         self.quantile(0.5)
     }
 
-    /// The largest.
     #[must_use]
     pub fn max(&self) -> f64 {
         self.quantile(1.0)

@@ -1,6 +1,6 @@
-//! Writes a second: each client makes one change, waits for the acknowledgement, and goes on. Muster and etcd
-//! get the same hosts, network, disk and generator, in turns, and the disk alone is measured before. etcd is
-//! measured with encrypted connections, as Muster's are, and without, as it comes.
+//! Write throughput. Each client makes one change, waits for the acknowledgement, and repeats. Muster and etcd take turns with
+//! the same hosts, network, disk and load generator, and the raw disk is measured first. etcd is measured both with TLS, like
+//! Muster, and without it, which is its default.
 
 mod disk;
 mod encrypted;
@@ -22,19 +22,19 @@ use load::{Door, Load, Turn};
 use muster_harness::{Cluster, HarnessError};
 use target::{Call, Muster};
 
-/// How many clients there are at a time.
+/// The numbers of concurrent clients.
 const CLIENTS: [usize; 4] = [1, 16, 64, 256];
-/// How often each has its turn: the speed of a shared machine changes within a minute.
+/// The number of turns for each contender. They alternate because the speed of a shared machine varies within a minute.
 const TURNS: usize = 4;
-/// Bytes of a value.
+/// The size of a value.
 const VALUE_BYTES: usize = 256;
-/// How long the disk alone is measured.
+/// The duration of the raw disk measurement.
 const DISK_TIME: Duration = Duration::from_secs(3);
 
-/// Measures it.
+/// Runs the benchmark.
 ///
 /// # Errors
-/// When a cluster does not come up.
+/// If a cluster does not start.
 pub fn measure(stop: &Interrupt, report: &mut Report) -> Result<(), HarnessError> {
     let mut contenders = muster(report)?;
     if etcd::is_installed() {
@@ -68,7 +68,7 @@ pub fn measure(stop: &Interrupt, report: &mut Report) -> Result<(), HarnessError
     Ok(())
 }
 
-/// Lets so many clients write for one turn. Its servers live as long as it does.
+/// Runs one turn with the given number of clients. It owns its servers.
 type Contender = Box<dyn Fn(usize) -> Result<Turn, HarnessError>>;
 
 /// Starts one cluster and returns a contender for each call.
@@ -115,7 +115,7 @@ fn etcd(wire: Wire) -> Result<Contender, HarnessError> {
     }))
 }
 
-/// A file system in memory would measure nothing.
+/// Rejects an in-memory file system, on which the results would be meaningless.
 fn real_disk(dir: &Path) -> Result<(), HarnessError> {
     let kind = statfs(dir).map_err(HarnessError::errno(format!("{}", dir.display())))?.filesystem_type();
     if kind == TMPFS_MAGIC {

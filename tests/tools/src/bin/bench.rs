@@ -9,14 +9,14 @@ const USAGE: &str = "usage: bench [FIGURE]… [--runs 20] [--json FILE] [--markd
                      figures: failover fastest moves restarts writes idle scale heartbeats busy dashboard drivers all\n\
                      one of the drivers: exec unit ocf vip podman docker\n\
                      it needs root for network namespaces, and the binaries: cargo build --profile dist -p muster -p musterctl";
-/// How often each event is repeated unless told otherwise.
+/// The default number of repetitions of each event.
 const RUNS: usize = 20;
 
-/// The agent's: what `scale` measures runs there.
+/// The agent's allocator, because the code that `scale` measures runs in the agent.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// What was asked for.
+/// The command-line options.
 struct Options {
     figures: Vec<Figure>,
     runs: usize,
@@ -46,7 +46,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Measures; prints also what was measured before something failed.
+/// Runs the benchmarks, and prints the results even after a failure.
 fn play(options: &Options) -> Result<(), HarnessError> {
     let stop = Interrupt::watch()?;
     let mut report = Report { setting: setting(), ..Report::default() };

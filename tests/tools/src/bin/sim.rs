@@ -1,5 +1,5 @@
-//! The core simulation by hand: `sim replay SEED [MUTANT]` tells one run, `sim survey [MINUTES] [FIRST_SEED]` runs seed
-//! after seed of the sound protocol for so long and prints what happened.
+//! Runs the core simulation manually. `sim replay SEED [MUTANT]` prints the trace of one run. `sim survey [MINUTES] [FIRST_SEED]`
+//! runs consecutive seeds of the sound protocol for the given time, and prints the statistics.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "what it prints is what it is for")]
 #![allow(clippy::disallowed_methods, reason = "a survey lasts for a time on the wall")]
@@ -28,7 +28,7 @@ fn main() -> ExitCode {
     })
 }
 
-/// Tells a run. `None`: there is no such seed or mutant.
+/// Prints the trace of a run. Returns `None` if the seed or the mutant is invalid.
 fn replay(seed: &str, name: &str) -> Option<ExitCode> {
     let protocol = mutants::named(name)?;
     let seed = seed.parse().ok()?;
@@ -39,7 +39,7 @@ fn replay(seed: &str, name: &str) -> Option<ExitCode> {
     Some(ExitCode::SUCCESS)
 }
 
-/// Runs the sound protocol. `None`: the numbers are none.
+/// Runs the sound protocol. Returns `None` if an argument is not a number.
 fn survey_for(minutes: &str, first: &str) -> Option<ExitCode> {
     let minutes: u64 = minutes.parse().ok()?;
     let first: u64 = first.parse().ok()?;

@@ -1,4 +1,4 @@
-//! The long forms of the tests, for a given time, with one table at the end: `soak [MINUTES]`.
+//! `soak [MINUTES]` runs the long forms of the tests for a given time, and prints a summary table.
 
 use std::process::ExitCode;
 
@@ -6,7 +6,7 @@ use muster_harness::HarnessError;
 use muster_tools::bench::Interrupt;
 use muster_tools::soak::{self, Options, Report};
 
-/// The exit status of wrong usage.
+/// The exit status for a usage error.
 const USAGE_STATUS: u8 = 64;
 
 fn main() -> ExitCode {

@@ -1,4 +1,4 @@
-//! The campaign of faults on real processes, cluster after cluster.
+//! The fault campaign on real processes, on one cluster after another.
 
 use super::options::Options;
 use super::report::Section;
@@ -8,7 +8,6 @@ use muster_harness::campaign::invariants::Severity;
 use muster_harness::campaign::options::ROUNDS_OF_A_CLUSTER;
 use muster_harness::campaign::{self, Tally};
 
-/// It.
 #[derive(Debug)]
 pub struct CampaignStage {
     options: campaign::Options,
@@ -16,7 +15,7 @@ pub struct CampaignStage {
 }
 
 impl CampaignStage {
-    /// As the command line says.
+    /// Creates the stage from the command-line options.
     #[must_use]
     pub fn new(options: &Options) -> Self {
         let Options { seed, fault, pairs, story, rounds, .. } = options.clone();
@@ -85,7 +84,7 @@ pub fn section(name: &str, tally: &Tally) -> Section {
     section.count("counts that Redis acknowledged", tally.counts_acknowledged);
     section.count("wrong", tally.count(Severity::Wrong) as u64);
     section.count("late", tally.count(Severity::Late) as u64);
-    // Where everything is required, a kind of fault that can't be inflicted is a failure.
+    // If all tests are required, a kind of fault that cannot be injected is a failure.
     let skipped = tally.kinds.iter().filter_map(|(kind, counts)| Some((kind, counts.skipped.as_ref()?)));
     let skipped =
         skipped.filter_map(|(kind, why)| muster_test_support::skip(&format!("{kind}: {why}")).err());

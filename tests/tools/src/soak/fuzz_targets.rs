@@ -1,17 +1,16 @@
-//! Hostile input: every target in turn, with changes of its corpus by ever new seeds.
+//! Runs every fuzz target in turn on mutations of its corpus, with a new seed for each pass.
 
 use super::report::Section;
 use super::stage::{Limit, Place, Stage};
 use muster_fuzz_targets::{TARGETS, corpus, mutated};
 use muster_sim::rng::Rng;
 
-/// How many inputs a target gets in one turn.
+/// The number of inputs per target in one turn.
 const TURN: u64 = 500;
 
-/// It.
 #[derive(Debug)]
 pub struct HostileInput {
-    /// Where its seeds begin.
+    /// The first seed.
     pub seed: u64,
 }
 
@@ -37,7 +36,7 @@ impl Stage for HostileInput {
                 }
                 let known: Vec<Vec<u8>> = read.into_iter().map(|(_, bytes)| bytes).collect();
                 let mut rng = Rng::new(seed);
-                // The slow ones have few rounds, and get as much less here.
+                // Slow targets have fewer rounds, and get correspondingly fewer inputs here.
                 for _ in 0..TURN.min(u64::from(target.rounds)) {
                     if limit.is_over() {
                         break;

@@ -1,31 +1,30 @@
 //! The command line.
 
-/// What `soak` takes.
 pub const USAGE: &str = "usage: soak [MINUTES] [--only STAGE] [--seed N] [--rounds N] [--fault NAME] [--pairs PERCENT] \
                          [--beside] [--story] [--json FILE]\n\
                          it needs root for network namespaces, and the binaries: cargo build --release -p muster -p musterctl";
 const MINUTES: u64 = 60;
 
-/// What was asked for.
+/// The command-line options.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// How long, in all.
+    /// The total duration.
     pub minutes: u64,
-    /// Only stages whose name contains this.
+    /// Selects only the stages whose name contains this.
     pub only: Option<String>,
-    /// The first seed; drawn by lot unless given.
+    /// The first seed, which is random by default.
     pub seed: u64,
-    /// At most so many rounds of the campaign.
+    /// The maximum number of campaign rounds.
     pub rounds: Option<u64>,
-    /// Only faults whose name contains this.
+    /// Selects only the faults whose name contains this.
     pub fault: Option<String>,
-    /// In so many of a hundred rounds a second fault comes on top; the campaign's own share unless given.
+    /// The percentage of rounds with a second, simultaneous fault. Defaults to the campaign's own value.
     pub pairs: Option<u64>,
-    /// Whether the stages that compute run beside those that judge times, instead of after them.
+    /// Whether the CPU-bound stages run alongside those that check time bounds, instead of after them.
     pub beside: bool,
-    /// Whether the campaign tells what happens while it does.
+    /// Whether the campaign prints its log as it runs.
     pub story: bool,
-    /// Where the report goes as JSON.
+    /// The file for the JSON report.
     pub json: Option<String>,
 }
 
@@ -47,10 +46,10 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Reads the words behind the program's name.
+    /// Parses the arguments after the program name.
     ///
     /// # Errors
-    /// What is wrong with them.
+    /// A description of the invalid argument.
     pub fn parse(mut words: impl Iterator<Item = String>) -> Result<Self, String> {
         let mut options = Self::default();
         while let Some(word) = words.next() {

@@ -1,4 +1,4 @@
-//! False kills: a cluster to which nothing happens but a share of packets lost, and every end of a service counts.
+//! Counts false kills: the only fault in this cluster is packet loss, so every stop of a service counts.
 
 use std::time::Duration;
 
@@ -9,23 +9,23 @@ use muster_harness::campaign::services::SERVICES;
 use muster_harness::wait::{self, Moment};
 use muster_harness::{Cluster, HarnessError, binaries};
 
-/// Hosts; all of them vote.
+/// The number of hosts, all of which are voters.
 const HOSTS: u8 = 3;
-/// Between two looks at whether the time is up.
+/// The interval between two checks of the time limit.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// How long the services may take to start.
+/// The time limit for the services to start.
 const START: Duration = Duration::from_secs(30);
-/// What may happen: no kill at all, but at a fifth lost one in a day of a node.
+/// No kill is allowed, except at 20 % packet loss, where one lease may lapse per node and day.
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// A quiet cluster.
 #[derive(Debug)]
 pub struct Quiet {
-    /// So many of a hundred packets are lost, in each direction between any two hosts.
+    /// The percentage of packets lost in each direction between any two hosts.
     pub loss_percent: u8,
 }
 
-/// What was seen.
+/// The observations of a run.
 struct Seen {
     watched: Duration,
     kills: usize,
@@ -74,7 +74,7 @@ impl Quiet {
             return 0;
         }
         let days = (watched.as_secs() * u64::from(HOSTS)).div_ceil(DAY.as_secs());
-        // A lapse ends every exclusive service of its host.
+        // A lapse kills every exclusive service of its host.
         usize::try_from(days).unwrap_or(1) * SERVICES.iter().filter(|service| service.is_exclusive()).count()
     }
 
@@ -107,7 +107,7 @@ impl Quiet {
         let runs = SERVICES
             .iter()
             .try_fold(0, |sum, service| Ok::<_, HarnessError>(sum + ledger.runs(service)?.len()))?;
-        // Whatever ended and was not started again counts as well.
+        // An instance that stopped and was not restarted counts as well.
         let kills = (runs - wanted).max(wanted.saturating_sub(living()?));
         Ok(Seen { watched, kills })
     }

@@ -1,4 +1,4 @@
-//! What a soak came to: one table for people, the same as JSON for programs.
+//! The results of a soak run, as a text table and as JSON.
 
 use std::fmt;
 
@@ -9,36 +9,35 @@ use super::options::Options;
 /// The counts of one stage.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Section {
-    /// The stage.
+    /// The name of the stage.
     pub name: String,
-    /// Why it did not run, if it did not.
+    /// The reason why the stage was skipped, if it was.
     pub skipped: Option<String>,
     /// Names and numbers, in the order of the table.
     pub counts: Vec<(String, f64)>,
-    /// What did not hold, with the command that plays it again.
+    /// The violations, each with the command that replays it.
     pub violations: Vec<String>,
 }
 
 impl Section {
-    /// An empty one.
     #[must_use]
     pub fn new(name: &str) -> Self {
         Self { name: name.to_owned(), ..Self::default() }
     }
 
-    /// Of a stage that did not run.
+    /// The section of a skipped stage.
     #[must_use]
     pub fn skipped(name: &str, why: &str) -> Self {
         Self { skipped: Some(why.to_owned()), ..Self::new(name) }
     }
 
-    /// Of a stage that failed as a whole.
+    /// The section of a stage that failed as a whole.
     #[must_use]
     pub fn broken(name: &str, why: &str) -> Self {
         Self { violations: vec![why.to_owned()], ..Self::new(name) }
     }
 
-    /// Whether it neither ran anything, by its first row, nor says why.
+    /// Whether the stage ran nothing, according to its first row, and reports no violation either.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.violations.is_empty() && self.counts.first().is_none_or(|(_, number)| *number <= 0.0)
@@ -50,33 +49,32 @@ impl Section {
         self.counts.push((name.to_owned(), number as f64));
     }
 
-    /// Adds a row of something measured.
+    /// Adds a row with a measured value.
     pub fn measure(&mut self, name: &str, number: f64) {
         self.counts.push((name.to_owned(), number));
     }
 }
 
-/// The whole.
+/// The results of all stages.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
     /// The first seed.
     pub seed: u64,
-    /// How long it was to take, in minutes.
+    /// The requested duration, in minutes.
     pub minutes: u64,
-    /// How long it took, in seconds.
+    /// The actual duration, in seconds.
     pub took_s: u64,
-    /// By stage.
+    /// One section per stage.
     pub sections: Vec<Section>,
 }
 
 impl Report {
-    /// Without any stage yet.
     #[must_use]
     pub fn new(options: &Options) -> Self {
         Self { seed: options.seed, minutes: options.minutes, took_s: 0, sections: Vec::new() }
     }
 
-    /// All violations.
+    /// The total number of violations.
     #[must_use]
     pub fn violations(&self) -> usize {
         self.sections.iter().map(|section| section.violations.len()).sum()

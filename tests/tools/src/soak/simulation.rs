@@ -1,12 +1,11 @@
-//! The core simulation, seed after seed.
+//! Runs consecutive seeds of the core simulation.
 
 use super::report::Section;
 use super::stage::{Limit, Place, Stage};
 
-/// It.
 #[derive(Debug)]
 pub struct Simulation {
-    /// Where its seeds begin.
+    /// The first seed.
     pub seed: u64,
 }
 
@@ -26,7 +25,7 @@ impl Stage for Simulation {
     fn run(&mut self, limit: &Limit<'_>) -> Section {
         let mut section = Section::new(&self.name());
         let survey = muster_sim::survey(self.seed..u64::MAX, || limit.is_over());
-        // The table has a line for violations of its own.
+        // The table has its own row for violations.
         for (name, count) in survey.tally.counts().into_iter().filter(|(name, _)| *name != "violations") {
             section.count(name, count);
         }

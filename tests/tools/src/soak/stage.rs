@@ -1,31 +1,30 @@
-//! One kind of long test.
+//! The interface of a soak stage.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::report::Section;
 use muster_harness::wait::Moment;
 
-/// What the processors owe a stage.
+/// The CPU requirements of a stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// It judges times: one at a time, at ordinary priority, with nothing that computes beside it, unless that was asked for.
+    /// Checks time bounds. These stages run one at a time at normal priority, without CPU-bound stages unless that is requested.
     Foreground,
-    /// It computes: it gets what the others leave over, one at a time.
+    /// Is CPU-bound. These stages run one at a time, on the CPU time that the others leave.
     Background,
-    /// It watches: beside the others from the beginning to the end.
+    /// Only observes. These stages run alongside the others for the whole time.
     Throughout,
 }
 
-/// When a stage has to end.
+/// The conditions that end a stage.
 pub struct Limit<'a> {
-    /// By time.
+    /// The deadline.
     pub end: Moment,
-    /// By Ctrl-C.
+    /// Whether Ctrl-C was pressed.
     pub is_interrupted: &'a (dyn Fn() -> bool + Sync),
 }
 
 impl Limit<'_> {
-    /// Whether it is over.
     #[must_use]
     pub fn is_over(&self) -> bool {
         Moment::now() >= self.end || (self.is_interrupted)()
@@ -37,24 +36,24 @@ pub trait Stage: Send {
     /// Its name in the table and on the command line.
     fn name(&self) -> String;
 
-    /// What it needs.
+    /// Its CPU requirements.
     fn place(&self) -> Place;
 
-    /// How much of the time of its place it gets, in proportion to the other stages there.
+    /// Its share of the time, relative to the other stages with the same place.
     fn share(&self) -> u32 {
         1
     }
 
-    /// Why it can't run here.
+    /// The reason why it cannot run here, if any.
     fn obstacle(&self) -> Option<String> {
         None
     }
 
-    /// Runs until the limit. The first row of its section counts what was run.
+    /// Runs until the limit. The first row of the section counts the work that was done.
     fn run(&mut self, limit: &Limit<'_>) -> Section;
 }
 
-/// Runs a stage; one that can't run or panics is told about as such.
+/// Runs a stage. If it cannot run or panics, its section reports that.
 pub fn play(mut stage: Box<dyn Stage>, limit: &Limit<'_>) -> Section {
     let name = stage.name();
     if let Some(obstacle) = stage.obstacle() {

@@ -1,4 +1,4 @@
-//! The whole stack on simulated hosts, seed after seed, each in a process of its own.
+//! Runs consecutive seeds of the full-stack simulation, each in its own process.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -9,19 +9,18 @@ use serde::Deserialize;
 use super::report::Section;
 use super::stage::{Limit, Place, Stage};
 
-/// It.
 #[derive(Debug)]
 pub struct WholeStack {
-    /// Where its seeds begin.
+    /// The first seed.
     pub seed: u64,
 }
 
-/// The same with one thing broken on purpose, for each such thing: a simulation that does not see it proves nothing. It
-/// takes as long as it takes, behind all others.
+/// Runs the full-stack simulation with each mutant, because a simulation that misses one proves nothing. This stage has no time
+/// limit, and runs after all others.
 #[derive(Debug)]
 pub struct Mutants;
 
-/// In so many seeds each must be seen: four times what the most hidden one needs.
+/// Each mutant must be caught within this many seeds: four times the number that the hardest one needs.
 const MUTANT_SEEDS: &str = "100";
 
 impl Stage for Mutants {
@@ -47,7 +46,7 @@ impl Stage for Mutants {
             Err(why) => return Section::broken(&self.name(), &why),
         };
         let mut section = Section::new(&self.name());
-        // A head, and a line for each.
+        // The output has a header and one line per mutant.
         let text = String::from_utf8_lossy(&output.stdout);
         section.count("mutants", (text.lines().count() as u64).saturating_sub(1));
         if !output.status.success() {
@@ -58,7 +57,7 @@ impl Stage for Mutants {
     }
 }
 
-/// What a run tells.
+/// The result that a run reports.
 #[derive(Debug, Deserialize)]
 struct Told {
     violations: Vec<(String, String)>,
@@ -118,7 +117,7 @@ impl Stage for WholeStack {
     }
 }
 
-/// The program stands beside this one.
+/// The path of the program, which is next to this executable.
 fn program() -> Option<PathBuf> {
     Some(std::env::current_exe().ok()?.with_file_name("fullstack"))
 }

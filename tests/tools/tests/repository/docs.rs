@@ -1,4 +1,4 @@
-//! The documents lead where they say, in the repository and where `deploy/install.sh` puts them.
+//! Checks the links in the documentation, both in the repository and as installed by `deploy/install.sh`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,7 +9,7 @@ use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
 use crate::repository;
 
-/// All pages below a directory, without what is built or hidden.
+/// All pages below a directory, except in hidden, build and corpus directories.
 fn pages(directory: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory).expect("a directory") {
@@ -24,7 +24,7 @@ fn pages(directory: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Where the links of a page lead, unless out of the documents.
+/// The targets of a page's links, except external ones.
 fn links(text: &str) -> Vec<String> {
     let target = |event| match event {
         Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) => {
@@ -36,7 +36,7 @@ fn links(text: &str) -> Vec<String> {
     targets.filter(|target| !target.contains("://") && !target.starts_with("mailto:")).collect()
 }
 
-/// The names that a page's headings have in links: as GitHub makes them.
+/// The anchors of a page's headings, as GitHub generates them.
 fn anchors(text: &str) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     let mut heading: Option<String> = None;
@@ -58,7 +58,7 @@ fn anchor(heading: &str) -> String {
     name.chars().filter(|c| c.is_alphanumeric() || matches!(c, '-' | '_')).collect()
 }
 
-/// Every link below a directory that leads nowhere, and how many were followed.
+/// The dead links below a directory, and the number of links checked.
 fn dead_links(root: &Path) -> (Vec<String>, usize) {
     let (mut dead, mut followed) = (Vec::new(), 0);
     for page in pages(root) {
@@ -113,7 +113,7 @@ fn every_link_of_an_installed_page_leads_somewhere() {
     }
 }
 
-/// The names of the recipes, as often as they are defined.
+/// The names of the recipes, including duplicates.
 fn recipes(justfile: &str) -> Vec<&str> {
     let heads = justfile.lines().filter(|line| line.starts_with(|c: char| c.is_ascii_lowercase()));
     let heads = heads.filter_map(|line| line.split_once(':')).filter(|(_, rest)| !rest.starts_with('='));

@@ -8,7 +8,7 @@ use muster_harness::tool::{self, Finished};
 use crate::packages::program;
 use crate::repository;
 
-/// Runs the build for a binary that has this size once it is stripped. Returns also whether a package was created.
+/// Runs the build for a binary that has this size once it is stripped. Also returns whether a package was created.
 fn build(record: &str, bytes: u64, binaries: &str) -> (Finished, bool) {
     let place = tempfile::tempdir().expect("a directory");
     let path = |name: &str| place.path().join(name);

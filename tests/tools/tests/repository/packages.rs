@@ -1,4 +1,4 @@
-//! What the packages bring, and what their scripts do to a host. `just try-packages` installs them on real ones.
+//! Checks the contents of the packages and the effects of their scripts. `just try-packages` installs them on real hosts.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use nix::fcntl::{Flock, FlockArg};
 use crate::repository;
 
 pub(crate) fn program(path: &Path, text: &str) {
-    // Another process writes what is executed: a child that a test beside this one starts may hold this one's files open.
+    // Let another process write the executable, because a child of a concurrent test may inherit this process's open files.
     let draft = path.with_extension("draft");
     fs::write(&draft, text).expect("a file");
     let (from, to) = (draft.display().to_string(), path.display().to_string());
@@ -17,7 +17,7 @@ pub(crate) fn program(path: &Path, text: &str) {
     fs::remove_file(draft).expect("to be removed");
 }
 
-/// A host where some units run; what is asked of it is written down.
+/// A fake host with some running units, which records the commands that it receives.
 struct Host(tempfile::TempDir);
 
 impl Host {
@@ -42,12 +42,12 @@ impl Host {
         self
     }
 
-    /// What a guard holds while it runs.
+    /// The lock file that a running guard holds.
     fn lock(&self) -> String {
         self.0.path().join("guard.lock").display().to_string()
     }
 
-    /// Runs the script that the packages call, and returns what was asked of the host.
+    /// Runs the script that the packages call, and returns its result and the commands that it issued.
     fn runs(&self, verb: &str) -> (Finished, Vec<String>) {
         let path = format!("PATH={}:/usr/bin:/bin", self.0.path().display());
         let script = repository().join("deploy/packages/host").display().to_string();
@@ -137,7 +137,7 @@ fn a_removal_is_refused_while_anything_runs() {
     assert!(calls.iter().all(|call| call.starts_with("--quiet disable ")), "{calls:?}");
 }
 
-/// Everything that `install.sh` installs, from the root on.
+/// All files that `install.sh` installs, relative to the root.
 fn installed() -> Vec<String> {
     fn below(directory: &Path, found: &mut Vec<PathBuf>) {
         for entry in fs::read_dir(directory).expect("a directory") {
@@ -147,7 +147,7 @@ fn installed() -> Vec<String> {
     }
     let place = tempfile::tempdir().expect("a directory");
     for name in ["muster", "musterctl"] {
-        // Stands for the real one, which writes its own man pages.
+        // A stand-in for the real binary, which writes its own man pages.
         let pages = "#!/bin/sh\n[ \"$1\" != man ] || : > \"$2/$(basename \"$0\").1\"\n";
         program(&place.path().join(name), pages);
     }
@@ -161,7 +161,7 @@ fn installed() -> Vec<String> {
     files.iter().map(|file| file.strip_prefix(&root).expect("below it").display().to_string()).collect()
 }
 
-/// Where the .rpm puts things, by pattern: `(source below the staged root, destination)`.
+/// The file patterns of the .rpm: `(source below the staged root, destination)`.
 fn assets(metadata: &toml::Value) -> Vec<(&str, &str)> {
     let assets = metadata["generate-rpm"]["assets"].as_array().expect("a list");
     let pairs = assets.iter().map(|asset| {

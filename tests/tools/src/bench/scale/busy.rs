@@ -1,4 +1,4 @@
-//! A cluster that never rests: something changes between each plan and its entry.
+//! A cluster whose state changes between each plan and its log entry.
 
 use muster_core::command::{Command, NodeChange};
 use muster_core::id::{NodeId, SlotId};
@@ -10,15 +10,15 @@ use super::mix::{self, Mix};
 use super::{Report, timed};
 
 const NODES: u64 = 60;
-/// Nine in ten wait for one that is not there.
+/// Nine in ten wait for a service that does not exist.
 const SERVICES: u64 = 5_000;
-/// A new service that needs more plans than this is never started.
+/// A new service that needs more plans than this counts as never started.
 const MOST_PLANS: u64 = 100;
 /// Targets, in milliseconds.
 const NEW_SERVICE_MS: f64 = 100.0;
 const LOST_HOST_MS: f64 = 20.0;
 
-/// Measures how long a new service waits for its place, and what the plan for a dead host takes.
+/// Measures the planning time until a new service is placed, and the planning time for a dead host.
 pub fn measure(report: &mut Report) {
     let mut cluster = Cluster::new(NODES);
     cluster.declare(Mix::Waiting.services(NODES, SERVICES - 1));
@@ -58,7 +58,7 @@ fn held(cluster: &Cluster, node: NodeId) -> Vec<SlotId> {
     cluster.state.placements_on(node).map(|(slot, _)| slot.clone()).collect()
 }
 
-/// Something small: an operator's label, on one node after the other.
+/// Makes a small change: sets a label on one node after another.
 fn change(cluster: &mut Cluster, number: u64) {
     let nodes = cluster.nodes();
     let node = nodes[usize::try_from(number).unwrap_or(0) % nodes.len()];
@@ -70,7 +70,7 @@ fn change(cluster: &mut Cluster, number: u64) {
 mod tests {
     use super::*;
 
-    /// Its times are not judged here, but what it asserts on its way is.
+    /// Checks the benchmark's assertions, but not its times.
     #[test]
     fn services_start_and_fail_over_while_something_always_changes() {
         let mut report = Report::default();

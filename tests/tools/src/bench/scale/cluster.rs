@@ -1,4 +1,4 @@
-//! A cluster in memory whose hosts always obey: a log of commands applied to one state.
+//! An in-memory cluster whose hosts always comply: a log of commands applied to one state.
 
 use std::collections::BTreeSet;
 
@@ -15,11 +15,11 @@ use muster_core::state::{State, features};
 use muster_core::time::{Timestamp, Timing};
 
 const TOKEN: [u8; 32] = [7; 32];
-/// The boot of every guard.
+/// The boot id of every guard.
 const GUARD: BootId = BootId(1);
 /// A zone has a tenth of all nodes.
 pub const ZONES: u64 = 10;
-/// Plans follow each other; more than this are a circle.
+/// More consecutive plans than this indicate a loop.
 const MOST_PLANS: usize = 1_000;
 
 #[derive(Clone)]
@@ -29,7 +29,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// One whose nodes have sessions.
+    /// A cluster in which every node has a session.
     pub fn new(nodes: u64) -> Self {
         let state = State { features: features::HIGHEST, ..State::default() };
         let mut cluster = Self { state, now: Timestamp(1_700_000_000_000) };
@@ -89,7 +89,7 @@ impl Cluster {
         assert!(reply.is_ok(), "{reply:?}");
     }
 
-    /// The entry of a plan, which may have come too late.
+    /// Applies a plan, which may be rejected as stale.
     pub fn propose(&mut self, plan: Plan) {
         let reply = self.apply(Command::ApplyPlan(plan));
         assert!(matches!(reply, Ok(_) | Err(Refusal::StalePlan { .. })), "{reply:?}");
@@ -105,7 +105,7 @@ impl Cluster {
         self.must(Command::PutServices { services, if_revision: None });
     }
 
-    /// Plans and obeys until nothing is left to do.
+    /// Plans, and applies the hosts' reports, until nothing is left to do.
     pub fn settle(&mut self) {
         for _ in 0..MOST_PLANS {
             let plan = scheduler::plan(&self.state, self.now);

@@ -1,33 +1,33 @@
-//! What runs on the clusters that are thought about.
+//! The workloads of the clusters in the planning benchmark.
 
 use muster_core::id::{ServiceName, TaskName};
 use muster_core::spec::{Driver, ExecSpec, Failback, Mode, Preference, Resources, ServiceSpec, TaskSpec};
 
 use super::cluster::ZONES;
 
-/// The most services that a cluster takes.
+/// The maximum number of services in a cluster.
 const MOST_SERVICES: u64 = 5_000;
 
-/// Kinds of services; each costs the scheduler something else.
+/// The kinds of workloads. Each stresses a different part of the scheduler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mix {
-    /// One instance a service.
+    /// One instance per service.
     Exclusive,
-    /// The same, each preferring a zone to which it returns.
+    /// One instance per service, with a preferred zone to which it fails back.
     Failback,
-    /// Three a group: one that follows another, and one that keeps apart from it.
+    /// Groups of three services, with one affinity and one anti-affinity each.
     Groups,
-    /// Ten instances a service.
+    /// Ten instances per service.
     Replicated,
-    /// A thousand instances a service, spread over the zones.
+    /// A thousand instances per service, spread over the zones.
     Large,
-    /// One instance a node.
+    /// One instance per node.
     Everywhere,
-    /// They wait for a service that nobody has declared; one in ten runs.
+    /// Services that wait for a nonexistent service. One in ten runs.
     Waiting,
-    /// They require what no node has; one in ten runs.
+    /// Services with a requirement that no node meets. One in ten runs.
     Unsuited,
-    /// They need more room than any node has; one in ten runs.
+    /// Services that need more capacity than any node has. One in ten runs.
     TooLarge,
 }
 
@@ -58,7 +58,7 @@ impl Mix {
         }
     }
 
-    /// Declarations that come to about so many instances, as far as the limit of services allows.
+    /// Service specs with about `instances` instances in total, as far as the limit on services allows.
     pub fn services(self, nodes: u64, instances: u64) -> Vec<ServiceSpec> {
         let single = instances.min(MOST_SERVICES);
         let all = |count: u64, mode, change: fn(u64, &mut ServiceSpec)| {
@@ -103,7 +103,7 @@ fn prefer_a_zone(number: u64, spec: &mut ServiceSpec) {
     spec.failback = Failback::Auto;
 }
 
-/// A database, an application on the same host, and a proxy on another one, each after the one before.
+/// A database, an application on the same host, and a proxy on another host, started in that order.
 fn group(number: u64) -> [ServiceSpec; 3] {
     let [db, app, proxy] = ["db", "app", "proxy"].map(|role| format!("{role}-{number:05}"));
     let [mut first, mut second, mut third] = [&db, &app, &proxy].map(|role| service(role, Mode::Exclusive));
@@ -115,7 +115,7 @@ fn group(number: u64) -> [ServiceSpec; 3] {
     [first, second, third]
 }
 
-/// A service with so many instances, none of which any node can take.
+/// A service with `count` instances that no node can run.
 pub fn impossible(count: u64) -> ServiceSpec {
     let count = u32::try_from(count).expect("a small number");
     let mut spec = service("impossible", Mode::Replicated { count });

@@ -1,4 +1,4 @@
-//! The disk alone.
+//! Measures the raw disk.
 
 use std::fs::File;
 use std::io::Write;
@@ -8,10 +8,10 @@ use std::time::Duration;
 use muster_harness::HarnessError;
 use muster_harness::wait::Moment;
 
-/// How often a second one thread can append so many bytes to a file in `dir` and have them on the disk.
+/// The number of synced appends of `bytes` bytes that one thread completes per second on a file in `dir`.
 ///
 /// # Errors
-/// When the file can't be written.
+/// If the file cannot be written.
 #[allow(clippy::cast_precision_loss, reason = "far fewer than 2^52 calls")]
 pub(super) fn syncs_per_s(dir: &Path, bytes: usize, time: Duration) -> Result<f64, HarnessError> {
     let failed = || HarnessError::io("measuring the disk");

@@ -1,4 +1,4 @@
-//! Encrypted connections to a server whose certificate nobody vouches for: etcd makes its own (`--auto-tls`).
+//! TLS connections to a server with a self-signed certificate, as etcd generates with `--auto-tls`.
 
 use std::sync::Arc;
 
@@ -15,10 +15,10 @@ use tonic::transport::{Channel, Endpoint};
 
 use muster_harness::HarnessError;
 
-/// What is spoken inside.
+/// The ALPN protocol.
 const HTTP2: &[u8] = b"h2";
 
-/// A channel that is encrypted as those to agents are: TLS 1.3, ring.
+/// A channel with the same encryption as those to agents: TLS 1.3 with ring.
 pub(super) fn channel(settings: &Endpoint, address: &str) -> Result<Channel, HarnessError> {
     let wrong = |e: &dyn std::fmt::Display| HarnessError::broken(format!("{address}: {e}"));
     let connector = TlsConnector::from(Arc::new(config().map_err(|e| wrong(&e))?));
@@ -47,7 +47,7 @@ fn config() -> Result<ClientConfig, rustls::Error> {
     Ok(config)
 }
 
-/// Believes every certificate: this is a benchmark inside one machine.
+/// Accepts every certificate, which is acceptable for a benchmark within one machine.
 #[derive(Debug)]
 struct Anybody(Arc<CryptoProvider>);
 
@@ -63,7 +63,7 @@ impl ServerCertVerifier for Anybody {
         Ok(ServerCertVerified::assertion())
     }
 
-    // Nor are signatures looked at: etcd makes keys (P-521) that ring knows nothing of.
+    // Signatures are not verified either, because ring does not support etcd's P-521 keys.
     fn verify_tls12_signature(
         &self,
         _message: &[u8],

@@ -1,5 +1,5 @@
-//! etcd with three members, one inside each host's namespace, with its default settings; and the two of its calls
-//! that are needed, written by hand.
+//! An etcd cluster with default settings and one member in each of the three hosts' namespaces, and hand-written clients for the
+//! two calls that the benchmark needs.
 
 use std::path::Path;
 use std::process::Child;
@@ -19,7 +19,7 @@ use muster_harness::{Cluster, HarnessError, tool};
 const PROGRAM: &str = "/usr/bin/etcd";
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
-/// How long it may take to elect a leader.
+/// The time limit for electing a leader.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Whether there is an etcd to compare with.
@@ -27,12 +27,12 @@ pub(super) fn is_installed() -> bool {
     Path::new(PROGRAM).is_file()
 }
 
-/// What goes over its connections.
+/// The encryption of etcd's connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wire {
-    /// TLS between members and with clients, with certificates that etcd makes itself.
+    /// TLS between members and with clients, with certificates that etcd generates.
     Encrypted,
-    /// Nothing is encrypted: its default.
+    /// No encryption, which is etcd's default.
     Plain,
 }
 
@@ -52,7 +52,7 @@ impl Wire {
     }
 }
 
-/// The members. They end when this is dropped, before the cluster whose hosts they use.
+/// The etcd members. They are killed when this is dropped, which must precede dropping the cluster whose hosts they use.
 pub(super) struct Etcd {
     members: Vec<Child>,
     endpoints: Vec<String>,
@@ -100,7 +100,7 @@ impl Etcd {
         Ok(etcd)
     }
 
-    /// Where the member listens that leads.
+    /// The client endpoint of the leader.
     pub(super) fn leader(&self, load: &Load) -> Result<String, HarnessError> {
         wait::until(START_TIMEOUT, "etcd to elect a leader", || {
             let mut last = String::new();
@@ -160,7 +160,7 @@ impl Target for Put {
     }
 }
 
-/// `etcdserverpb.PutRequest`, as far as it is used.
+/// The used fields of `etcdserverpb.PutRequest`.
 #[derive(Clone, PartialEq, prost::Message)]
 struct PutRequest {
     #[prost(bytes = "vec", tag = "1")]
@@ -169,18 +169,18 @@ struct PutRequest {
     value: Vec<u8>,
 }
 
-/// A message without fields, or of which none is of interest.
+/// A message whose fields, if any, are ignored.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Nothing {}
 
-/// `etcdserverpb.ResponseHeader`, as far as it is used.
+/// The used fields of `etcdserverpb.ResponseHeader`.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Header {
     #[prost(uint64, tag = "2")]
     member_id: u64,
 }
 
-/// `etcdserverpb.StatusResponse`, as far as it is used.
+/// The used fields of `etcdserverpb.StatusResponse`.
 #[derive(Clone, PartialEq, prost::Message)]
 struct StatusReply {
     #[prost(message, optional, tag = "1")]

@@ -1,4 +1,4 @@
-//! The generator: so many clients, each with one call outstanding.
+//! The load generator: a number of clients, each with one outstanding call.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,40 +14,40 @@ use crate::bench::statistics::Samples;
 use muster_harness::wait::{Moment, millis};
 use muster_harness::{HarnessError, Operator, network};
 
-/// Before anything is counted: connections are made and caches filled.
+/// The time before the measurement, in which connections are opened and caches filled.
 const WARM_UP: Duration = Duration::from_millis(500);
-/// How long is counted in each turn.
+/// The measured time in each turn.
 const MEASURE: Duration = Duration::from_millis(1500);
-/// Clients share connections beyond this.
+/// Beyond this number, clients share connections.
 const MAX_CONNECTIONS: usize = 16;
-/// Threads of the generator. The machine's processors are shared with the servers.
+/// The number of generator threads. They share the machine's CPUs with the servers.
 const THREADS: usize = 2;
-/// A call that takes longer failed.
+/// A call that takes longer counts as failed.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Clients that stand in a namespace.
+/// A load generator that runs in a network namespace.
 pub(super) struct Load {
     runtime: Runtime,
     door: Door,
 }
 
-/// What the servers want of a connection.
+/// The kind of connection that the servers require.
 pub(super) enum Door {
-    /// Agents: an operator's certificate.
+    /// TLS with an operator's certificate, for agents.
     Operator(Operator),
-    /// Encryption.
+    /// TLS without a client certificate.
     Encrypted,
-    /// Nothing.
+    /// No encryption.
     Plain,
 }
 
-/// What was counted in one turn.
+/// The results of one turn.
 pub(super) struct Turn {
     latencies: Vec<Duration>,
     failed: u64,
 }
 
-/// When calls are counted.
+/// The period in which calls are counted.
 #[derive(Clone, Copy)]
 struct Window {
     begin: Moment,
@@ -59,7 +59,7 @@ impl Load {
         Ok(Self { runtime: network::runtime(namespace, THREADS)?, door })
     }
 
-    /// A connection that is made at its first use.
+    /// A connection that is opened on first use.
     pub(super) fn connect(&self, endpoint: &str) -> Result<Channel, HarnessError> {
         let _inside = self.runtime.enter();
         let made = Endpoint::from_shared(format!("http://{endpoint}"));
@@ -72,7 +72,7 @@ impl Load {
         }
     }
 
-    /// Runs something on a thread of the namespace.
+    /// Runs a future on a thread inside the namespace.
     pub(super) fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
@@ -81,7 +81,7 @@ impl Load {
         done.map_err(|e| HarnessError::broken(format!("the generator failed: {e}")))
     }
 
-    /// Lets so many clients write to one agent.
+    /// Runs one turn in which `clients` clients write to one endpoint.
     pub(super) fn drive<T: Target>(
         &self,
         endpoint: &str,
@@ -109,7 +109,7 @@ fn after(moment: Moment, time: Duration) -> Moment {
     Moment(moment.0 + u64::try_from(time.as_nanos()).unwrap_or_default())
 }
 
-/// Returns how long each call took that ended in the window.
+/// Returns the latency of each call that completed within the window.
 async fn write_until_the_end<T: Target>(
     mut target: T,
     client: usize,
@@ -119,7 +119,7 @@ async fn write_until_the_end<T: Target>(
     let mut latencies = Vec::new();
     loop {
         let sent = Moment::now();
-        // The moment makes each value a new one: a write that changes nothing might cost less.
+        // The timestamp makes each value unique, because a write that changes nothing might be cheaper.
         let written = target.write(client, sent.0).await;
         let answered = Moment::now();
         if answered > window.end {

@@ -1,4 +1,4 @@
-//! What is written to.
+//! The targets of the write benchmark.
 
 use muster_proto::v1;
 use muster_proto::v1::cluster_client::ClusterClient;
@@ -8,7 +8,7 @@ use tonic::transport::Channel;
 use super::VALUE_BYTES;
 use muster_harness::{HarnessError, operator};
 
-/// Takes writes from one client.
+/// The destination of one client's writes.
 pub(super) trait Target: Send + 'static {
     /// Writes a value that is different for every `number`, and waits until it is acknowledged.
     fn write(&mut self, client: usize, number: u64) -> impl Future<Output = Result<(), Status>> + Send;

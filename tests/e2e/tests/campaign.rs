@@ -1,8 +1,7 @@
-//! The short forms of the campaign: eight faults on real processes, or twenty where all is required; see
-//! `muster_harness::campaign`.
+//! The fault campaign as a test: eight faults on real processes, or twenty in the long form; see `muster_harness::campaign`.
 //!
-//! `MUSTER_CAMPAIGN_SEED` chooses another plan, `MUSTER_CAMPAIGN_ROUNDS` another length, and
-//! `MUSTER_REQUIRE_ALL=1` makes it a failure when the campaign or one of its faults can't run here.
+//! `MUSTER_CAMPAIGN_SEED` selects another schedule, and `MUSTER_CAMPAIGN_ROUNDS` another length. With `MUSTER_REQUIRE_ALL=1`, the
+//! test fails if the campaign or one of its faults cannot run here.
 
 use std::process::ExitCode;
 
@@ -12,15 +11,15 @@ use muster_harness::{Cluster, HarnessError, binaries, processes, tool, wait};
 use muster_test_support::{PATIENCE, length, repeat_after_stall, safety_violation};
 use muster_tools::soak::{Report, campaign::section};
 
-/// The plan of every day.
+/// The default seed.
 const SEED: u64 = 5;
-/// Rounds, at about five seconds each: of the short form, and of the long one.
+/// The number of rounds, of about five seconds each, in the short and in the long form.
 const FEW_ROUNDS: u64 = 8;
 const ROUNDS: u64 = 20;
 
-/// Makes this program a test that is going to be killed.
+/// Makes this program act as the test that is going to be killed.
 const VICTIM: &str = "MUSTER_TEST_VICTIM";
-/// What the victim says when its cluster is there, before the names of its namespaces.
+/// The victim prints this, followed by the names of its namespaces, once its cluster is running.
 const READY: &str = "ready:";
 
 fn main() -> ExitCode {
@@ -45,7 +44,7 @@ fn skipped(obstacle: String) -> Result<Completion, Failed> {
     Ok(Completion::ignored_with(obstacle))
 }
 
-/// A test with a cluster that does not come to its end.
+/// A test that starts a cluster and never finishes.
 fn be_killed() -> ExitCode {
     let cluster = Cluster::start(1).expect("a cluster of one host");
     println!("{READY} {}", cluster.network().namespaces().join(" "));

@@ -1,4 +1,4 @@
-//! Hosts get other addresses, one after the other and all at once; what only a host itself can reach is no address.
+//! Hosts change their addresses, one at a time and all at once. Loopback addresses are rejected.
 
 use std::path::Path;
 
@@ -34,7 +34,7 @@ fn moving(cluster: &mut Cluster) -> Played {
         &[],
     )?;
     for (name, address) in cluster.others(&[&leader]).iter().zip(["10.77.0.101", "10.77.0.102"]) {
-        // Another leader than before would make new connections anyway.
+        // A new leader would open new connections anyway, so the term must not change.
         let term = raft(cluster)?.term;
         cluster.host(name)?.stop_agent()?;
         cluster.readdress(name, address)?;
@@ -52,7 +52,7 @@ fn moving(cluster: &mut Cluster) -> Played {
     cluster.stamps().never_two("moved")
 }
 
-/// Nobody knows anybody's address any more, but for what the operator tells them.
+/// All addresses change, so the hosts can find each other only through the configured peers.
 fn all_at_once(cluster: &mut Cluster) -> Played {
     let names = cluster.others(&[]);
     for name in &names {
@@ -92,7 +92,7 @@ fn loopback(cluster: &mut Cluster) -> Played {
     let refused = host.muster("join", &["--token", &token, &first])?;
     says(&refused, 78, &["agent.toml:", "reachable only from this host", &format!("listen = [\"{own}\"]")])?;
 
-    // A member that is started with such an address keeps its old one for the others. Corrected, it is back.
+    // A member that is started with a loopback address keeps advertising its old one. It rejoins once that is corrected.
     let leader = cluster.api().leader()?;
     let lost = cluster.others(&[&leader]).swap_remove(0);
     let own = cluster.host(&lost)?.endpoint();
@@ -108,14 +108,14 @@ fn loopback(cluster: &mut Cluster) -> Played {
     follows(cluster, &lost)?;
     cluster.whole()?;
 
-    // It can also leave from there.
+    // It can also leave the cluster in that state.
     restart_at(cluster, &own, here)?;
     unreachable(cluster, &lost)?;
     let left = cluster.host(&lost)?.muster("leave", &["--timeout", "40"])?;
     says(&left, 0, &[&format!("node {lost} has left")])
 }
 
-/// The agent runs, and the others miss it.
+/// Waits until the agent is running, but the others consider it down.
 fn unreachable(cluster: &mut Cluster, name: &str) -> Played {
     let host = cluster.host(name)?;
     wait::until(PATIENCE, &format!("the agent of {name} to answer on its host"), || {

@@ -1,4 +1,4 @@
-//! An agent stays away for longer than anything waits for it.
+//! An agent stays down for longer than any timeout.
 
 use std::time::Duration;
 
@@ -12,26 +12,26 @@ use muster_test_support::PATIENCE;
 use crate::scene::moved_in_time;
 use crate::stage::{Played, Stage};
 
-/// After that a host without an agent is asked to let its services go (docs/concepts/overview.md): the longest that anything waits.
+/// After this time, a host without an agent is asked to release its services (docs/concepts/overview.md). No timeout is longer.
 const GRACE: Duration = Duration::from_secs(60);
-/// How much later than that they may be gone: hosts are asked about their agents a few times in a lease.
+/// The allowed additional delay of the release, because hosts are polled about their agents only a few times per lease.
 const LATE: Duration = Duration::from_secs(2);
-/// How long the agent stays away even after that: several leases.
+/// How much longer the agent stays down: several leases.
 const LONGER: Duration = Duration::from_millis(2500);
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
     vec![stage.own("agent::away_for_longer_than_anything_waits_for_it", 3, away)]
 }
 
-/// Two agents are killed and not started again. A host in maintenance keeps its lease and all services, however long that
-/// takes, and the agent takes them over when it is back. The other host lets its exclusive service go, in order, when the time
-/// is up: so the case itself shows that the time was up, and waits no longer than that.
+/// Two agents are killed and not restarted. A host in maintenance keeps its lease and all services indefinitely, and the agent
+/// takes them over when it returns. The other host releases its exclusive service gracefully when the grace period expires. That
+/// proves the expiry, so the case need not wait any longer.
 fn away(cluster: &mut Cluster) -> Played {
     cluster.form()?;
     let worker = cluster.add_host()?;
     cluster.join(&worker, "worker")?;
     cluster.whole()?;
-    // With both agents gone there is a majority of voters.
+    // A majority of the voters remains when both agents are down.
     let leader = cluster.api().leader()?;
     let kept = cluster.others(&[&leader, &worker]).swap_remove(0);
     let exclusive = open(cluster, "kept", "", &kept)?;
@@ -69,7 +69,7 @@ fn away(cluster: &mut Cluster) -> Played {
     }
     cluster.whole()?;
     goes_on(cluster)?;
-    // It can do with them what an agent does.
+    // The restarted agent can manage these services normally.
     maintenance(cluster, false)?;
     cluster.api().move_service("kept", &leader, false)?;
     let (new, gap) = cluster.stamps().next_run("kept", &exclusive, PATIENCE)?;
@@ -78,7 +78,7 @@ fn away(cluster: &mut Cluster) -> Played {
     cluster.stamps().never_two("kept")
 }
 
-/// Declares a service that prefers a host, and waits until it runs there.
+/// Applies a service that prefers a host, and waits until it runs there.
 fn open(cluster: &Cluster, service: &str, head: &str, host: &str) -> Result<Run, HarnessError> {
     let prefer = format!("prefer = [{{ label = \"zone == {host}\", weight = 100 }}]");
     let head = format!("{head}\nstop_timeout = \"2s\"\n[service.placement]\n{prefer}");
@@ -96,7 +96,7 @@ fn session_of(cluster: &Cluster, host: &str) -> Result<Option<u64>, HarnessError
     Ok(status.nodes.iter().find(|node| node.name == host).and_then(|node| node.session))
 }
 
-/// Fails if the service had other runs than these, or the last of them has ended.
+/// Checks that the service had exactly these runs, and that the last one is still running.
 fn only_runs(cluster: &Cluster, service: &str, expected: &[&Run]) -> Played {
     let last = expected.last().ok_or_else(|| HarnessError::broken("no run is expected"))?;
     cluster.stamps().untouched(service, last)?;

@@ -164,7 +164,7 @@ fn schedule_to_a_command(cluster: &Cluster, files: &Files) -> Played {
     says(&cluster.musterctl(&["check"])?, 2, &["scheduled backup failed", "bucket is full"])?;
     wait_for_metric(cluster, LAST_FAILURE)?;
 
-    // A new schedule ends a command that hangs, including its children.
+    // A new schedule kills a hanging command, including its children.
     let (lock, started) = (files.path("lock"), files.path("started"));
     let hanging = format!("flock {lock} sh -c 'touch {started}; sleep 1000'; true");
     let line = [

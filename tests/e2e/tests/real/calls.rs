@@ -1,4 +1,4 @@
-//! What operators ask of instances that run, through whichever agent.
+//! Operator calls to running instances, through any agent.
 
 use libtest_mimic::Trial;
 use muster_harness::{Cluster, HarnessError, Host, wait};
@@ -7,7 +7,8 @@ use muster_test_support::PATIENCE;
 use crate::expect::{comes_to_say, says};
 use crate::stage::{Played, Stage};
 
-/// Two instances on different hosts, so that at least one is not on the host that is asked. Each says what it hears.
+/// Two instances on different hosts, so that at least one is remote to the contacted agent. Each logs the signals that it
+/// receives.
 const REACHED: &str = "[[service]]\nname = \"reached\"\nmode = \"replicated\"\ncount = 2\n\
                        [service.placement]\nspread = \"zone\"\n[[service.task]]\nname = \"main\"\n[service.task.exec]\n\
                        command = [\"/bin/sh\", \"-c\", \"trap 'echo heard it' HUP; echo is up; while :; do sleep 0.05; done\"]\n";
@@ -43,7 +44,7 @@ fn reached(cluster: &mut Cluster) -> Played {
         &["no-such-command"],
     )?;
 
-    // Its task goes on, and can't be asked.
+    // The task keeps running, but cannot be reached without its agent.
     cluster.host(&hosts[1])?.stop_agent()?;
     let said = cluster.musterctl(&["service", "signal", "reached", "HUP"])?;
     cluster.host(&hosts[1])?.start()?;
@@ -53,11 +54,11 @@ fn reached(cluster: &mut Cluster) -> Played {
     failing_reload(cluster)?;
     cluster.api().remove_service("reached")?;
     says(&cluster.musterctl(&["service", "signal", "reached", "HUP"])?, 105, &["reached"])?;
-    // The trail is told with a pause.
+    // Audit entries are written with a delay.
     for verb in ["service signal", "service reload", "service exec"] {
         wait::unless_wrong(PATIENCE, &format!("'{verb}' in the audit trail"), || {
             let trail = cluster.musterctl(&["audit"])?;
-            // A narrow table breaks lines.
+            // A narrow table wraps its lines.
             let told = trail.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
             Ok(if told.contains(verb) { Ok(()) } else { Err(trail.text()) })
         })?;
@@ -110,7 +111,7 @@ fn with_virtual_ip(cluster: &mut Cluster) -> Played {
     cluster.api().remove_service("front")
 }
 
-/// What the command said helps whoever has to mend it.
+/// The error must include the command's output, which the operator needs for the fix.
 fn failing_reload(cluster: &Cluster) -> Played {
     let command = "reload = [\"/bin/sh\", \"-c\", \"echo line 3 is wrong >&2; exit 1\"]\n";
     cluster.api().apply(&format!("{}{command}", REACHED.replace("reached", "faulty")))?;
@@ -120,7 +121,7 @@ fn failing_reload(cluster: &Cluster) -> Played {
     cluster.api().remove_service("faulty")
 }
 
-/// Waits until the instances have written this so often.
+/// Waits until the instances have logged this line `times` times.
 fn written(cluster: &Cluster, service: &str, line: &str, times: usize) -> Played {
     wait::unless_wrong(PATIENCE, &format!("'{line}' {times} times"), || {
         let logs = cluster.musterctl(&["service", "logs", service])?;
@@ -128,14 +129,14 @@ fn written(cluster: &Cluster, service: &str, line: &str, times: usize) -> Played
     })
 }
 
-/// The result is where the instances are.
+/// Checks the PIDs that `service show` reports, and returns the hosts of the instances.
 fn processes_are_told(cluster: &Cluster) -> Result<[String; 2], HarnessError> {
     let shown = cluster.musterctl(&["service", "show", "reached", "-o", "json"])?.success()?;
     let shown: serde_json::Value =
         serde_json::from_str(&shown.stdout).map_err(|error| HarnessError::broken(error.to_string()))?;
     let host = |index: usize| shown["instances"][index]["node"].as_str().unwrap_or_default().to_owned();
     for index in 0..2 {
-        // By the host's own count.
+        // The PID refers to the host's own PID namespace.
         let process = &shown["instances"][index]["processes"][0];
         let number = process["pid"].as_i64().and_then(|pid| i32::try_from(pid).ok()).unwrap_or_default();
         let found = cluster.hosts().iter().find(|known| known.name() == host(index));

@@ -27,7 +27,7 @@ fn crash(cluster: &mut Cluster, service: &'static str, leads: bool) -> Played {
     }
     scene.cluster.host(&old.node)?.start()?;
     scene.cluster.whole()?;
-    // A host that is back gets nothing back by itself.
+    // The service does not fail back automatically.
     scene.cluster.stamps().untouched(service, &new)?;
     scene.close()
 }

@@ -1,4 +1,4 @@
-//! `muster dev --netns`: its nodes can be cut off, and nothing of it is left at the end, however it ends.
+//! `muster dev --netns`: its nodes can be cut off, and it leaves nothing behind, regardless of how it exits.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -20,9 +20,9 @@ use crate::postgres;
 use crate::scene::failed_over_in_time;
 use crate::stage::{Played, Stage};
 
-/// How long a cluster may take to be up, including the failover of an example.
+/// The time limit for a cluster to start, including the failover of an example.
 const UP_LIMIT: Duration = Duration::from_secs(120);
-/// How long a write may wait at an agent that reaches no majority: far below `musterctl`'s own 30 s.
+/// The time limit for a write to fail at an agent without a quorum. It is far below `musterctl`'s own 30 s.
 const WRITE_LIMIT: Duration = Duration::from_secs(10);
 /// The service that `muster dev` writes as an example.
 const SERVICE: &str = "hello";
@@ -35,7 +35,8 @@ const EXAMPLE_OUTPUT: [&str; 5] = [
     "target_session_attrs=read-write",
 ];
 
-/// The next `muster dev` removes what a killed one left: whoever kills one writes this lock, and the others read it.
+/// The next `muster dev` removes the leftovers of a killed one. A case that kills one takes this lock for writing, and the others
+/// take it for reading.
 static KILLED: RwLock<()> = RwLock::new(());
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
@@ -54,7 +55,7 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
 fn cut_and_heal() -> Played {
     let _nobody_kills = KILLED.read().unwrap_or_else(PoisonError::into_inner);
     let mut dev = Dev::start(&["--netns"])?;
-    // Bridge and cables are none of the host's.
+    // The bridge and the links must not be in the host's network namespace.
     for name in ["sw0", "n1"] {
         if Path::new("/sys/class/net").join(name).exists() {
             return Err(HarnessError::broken(format!("the host has an interface {name}")));
@@ -64,7 +65,7 @@ fn cut_and_heal() -> Played {
     says(&dev.ctl(&["service", "apply", "-f", &example])?, 0, &[])?;
     let stamps = Stamps::new(dev.dir().join("stamps"));
     let old = stamps.running(SERVICE, PATIENCE)?;
-    // As the leader it would wait for ever for somebody to take a write.
+    // Make the node the leader, which could otherwise wait indefinitely to commit a write once it is cut off.
     wait::unless_wrong(PATIENCE, "the leadership transfer to be accepted", || {
         let finished = dev.ctl(&["raft", "transfer-leader", "--to", &old.node])?;
         Ok(if finished.status == 0 { Ok(()) } else { Err(finished.text()) })
@@ -77,7 +78,7 @@ fn cut_and_heal() -> Played {
     let (new, _gap) = stamps.next_run(SERVICE, &old, PATIENCE)?;
     let what = format!("{} cut off: {SERVICE} runs on {}", old.node, new.node);
     failed_over_in_time(&metronome, &what, &new, fault)?;
-    // Through any agent: the first of the context may be the one that is cut off.
+    // The request may use any agent, because the first one in the context may be cut off.
     dev.until_node(&old.node, "lost")?;
     let asked = wait::Moment::now();
     says(&dev.ctl_at(&old.node, &["node", "cordon", "n2"])?, 106, &["no quorum"])?;
@@ -122,7 +123,8 @@ fn loopback() -> Played {
     dev.nothing_is_left()
 }
 
-/// Also when the earlier one was killed, with its agents still there, and with more nodes than it had.
+/// An earlier cluster is resumed, even if its `muster dev` was killed, its agents are still running, and more nodes are
+/// requested.
 fn earlier() -> Played {
     let _alone = KILLED.write().unwrap_or_else(PoisonError::into_inner);
     let mut dev = Dev::start(&["--nodes", "1"])?;
@@ -179,17 +181,17 @@ fn unprivileged_example() -> Played {
     postgres::support::ensure(left.is_empty(), format!("left behind: {left:?}"))
 }
 
-/// A `muster dev`.
+/// A running `muster dev`.
 struct Dev {
     child: Child,
     pid: Pid,
     binaries: Binaries,
-    /// Its `--dir` is below this one.
+    /// The parent of its `--dir`.
     parent: tempfile::TempDir,
 }
 
 impl Dev {
-    /// Starts it, and waits until it says what to try.
+    /// Starts it, and waits until it prints its usage hints.
     fn start(args: &[&str]) -> Result<Self, HarnessError> {
         let binaries = Binaries::find()?;
         let parent = tempfile::Builder::new().prefix("muster-test-dev-").tempdir();
@@ -225,7 +227,7 @@ impl Dev {
         self.parent.path().join("dev")
     }
 
-    /// `musterctl` on the host itself, with the context that was written.
+    /// Runs `musterctl` on the host itself, with the generated context.
     fn ctl(&self, args: &[&str]) -> Result<Finished, HarnessError> {
         let context = self.dir().join("context.toml").display().to_string();
         let mut line = vec!["--context", &context];
@@ -233,7 +235,7 @@ impl Dev {
         tool::run(&self.binaries.musterctl.display().to_string(), &line)
     }
 
-    /// By the socket of one agent.
+    /// Runs `musterctl` through the socket of one agent.
     fn ctl_at(&self, node: &str, args: &[&str]) -> Result<Finished, HarnessError> {
         let socket = self.dir().join(node).join("run/api.sock").display().to_string();
         let mut line = vec!["--endpoint", &socket];
@@ -264,7 +266,7 @@ impl Dev {
         })
     }
 
-    /// Its agents, guards and tasks, by the directory in their command lines.
+    /// Its agents, guards and tasks, identified by the directory in their command lines.
     fn processes(&self) -> Result<Vec<String>, HarnessError> {
         let dir = self.dir().display().to_string();
         let entries = std::fs::read_dir("/proc").map_err(HarnessError::io("/proc"))?;
@@ -302,7 +304,7 @@ fn spawn(binaries: &Binaries, parent: &Path, args: &[&str]) -> Result<(Child, Pi
 impl Drop for Dev {
     fn drop(&mut self) {
         if matches!(self.child.try_wait(), Ok(None)) {
-            // A case that failed: the next 'muster dev' removes what one leaves that does not end in order.
+            // The case has failed. If this one does not exit cleanly, the next 'muster dev' removes its leftovers.
             processes::signal(self.pid, Signal::SIGTERM);
             if let Err(error) = self.ended() {
                 eprintln!("cleaning up: {error}");

@@ -1,4 +1,4 @@
-//! Records of failovers, drills, and the cursor of events.
+//! Failover records, drills, and the event cursor.
 
 use std::time::{Duration, SystemTime};
 
@@ -17,7 +17,8 @@ use crate::stage::{Played, Stage};
 const SERVICE: &str = "db";
 /// The health check of the service succeeds this long after the first one began.
 const WARM_UP_MS: u64 = 300;
-/// How far a recorded time may be from the same moment measured outside: one heartbeat period, and delays of a busy machine.
+/// The allowed difference between a recorded time and an external measurement: one heartbeat period, plus the delays of a busy
+/// machine.
 const TOLERANCE_MS: u64 = 400;
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
@@ -63,7 +64,7 @@ fn recovered(cluster: &Cluster, count: usize) -> Result<v1::Recovery, HarnessErr
     })
 }
 
-/// Declares the exclusive service, whose health check is slow, and waits until it is healthy.
+/// Applies the exclusive service, whose health check is slow, and waits until it is healthy.
 fn declare(cluster: &Cluster, rto: &str) -> Result<Run, HarnessError> {
     let head = format!("mode = \"exclusive\"\nrto = \"{rto}\"\n[service.update]\nmin_healthy = \"0s\"");
     let service = stamps::service(&cluster.binaries().muster, cluster.stamps().directory(), SERVICE, &head);

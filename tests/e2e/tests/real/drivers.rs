@@ -1,5 +1,5 @@
-//! What every driver keeps to: the life of a task is played with each, and judged by what somebody outside sees of it. What
-//! follows how quickly is measured with `exec` elsewhere.
+//! The behaviour that all drivers share. Each driver runs the same task life cycle, which is checked externally. Timing is
+//! measured elsewhere, with the `exec` driver.
 
 mod container;
 mod exec;
@@ -25,7 +25,7 @@ use nix::unistd::Pid;
 use crate::expect::says;
 use crate::stage::{Played, Stage};
 
-/// Long enough for whoever would touch a task after a change of its agent or guard.
+/// Long enough to reveal a task that is disturbed by a restart of its agent or guard.
 const QUIET: Duration = Duration::from_millis(500);
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
@@ -85,55 +85,55 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
     cases.into_iter().chain(container::restarts::trials(&untimed)).collect()
 }
 
-/// One start of a task, as seen from outside.
+/// One run of a task, as observed externally.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Sign {
     node: String,
-    /// Another one with each start.
+    /// Identifies the run. It changes with each start.
     run: String,
 }
 
-/// A driver with a task that works until it is stopped.
+/// A driver, with a task that runs until it is stopped.
 trait Actor {
     /// The driver's name in service files.
     fn driver(&self) -> &'static str;
 
-    /// What its service is called by.
+    /// The suffix of its service's name.
     fn called(&self) -> &'static str {
         self.driver()
     }
 
-    /// Brings to a host that was switched on what the driver needs there.
+    /// Installs the driver's prerequisites on a booted host.
     fn equip(&self, _cluster: &Cluster, _host: &Host) -> Played {
         Ok(())
     }
 
-    /// The lines of its table.
+    /// The lines of the driver's table in the service file.
     fn keys(&self, cluster: &Cluster) -> String;
 
-    /// A word that only the command line of the task itself has.
+    /// A word that appears only in the command line of the task itself.
     fn program(&self) -> &'static str;
 
-    /// What it writes when it begins.
+    /// The text that the task prints when it starts.
     fn greeting(&self) -> &'static str;
 
-    /// How long after a host is back it may take until it is known that the task can run there.
+    /// The time limit, after a host returns, for the cluster to learn that the task can run there.
     fn time_to_be_known(&self) -> Duration {
         Duration::ZERO
     }
 
-    /// How long it may take until a new start works.
+    /// The time limit for a new run to become functional.
     fn time_to_work_anew(&self) -> Duration {
         PATIENCE
     }
 
-    /// The start that works at this moment; or what there is instead.
+    /// The currently functional run, or a description of the current state.
     fn look(&self, cluster: &Cluster, service: &str) -> Result<Sign, String>;
 
-    /// Fails if two ever worked at once.
+    /// Checks that two runs were never functional at the same time.
     fn never_two(&self, cluster: &Cluster, service: &str) -> Played;
 
-    /// Tells what a host has left of it beside processes.
+    /// Reports any leftovers of the task on a host, other than processes.
     fn traces(&self, _host: &Host) -> Result<(), String> {
         Ok(())
     }
@@ -141,7 +141,7 @@ trait Actor {
 
 type Case = fn(&mut Scene) -> Played;
 
-/// What happens to the task, in this order.
+/// The events in the task's life cycle, in order.
 const ACTS: [(&str, Case); 9] = [
     ("its output is read", is_read),
     ("its agent is restarted, as by an upgrade, and killed", agent_goes),
@@ -158,7 +158,7 @@ struct Scene<'a> {
     cluster: &'a mut Cluster,
     actor: &'a dyn Actor,
     service: String,
-    /// Where this file is, the task is ill.
+    /// The health check fails while this file exists.
     illness: PathBuf,
 }
 
@@ -207,7 +207,7 @@ impl Scene<'_> {
         Err(HarnessError::broken(format!("it was touched: {old:?} became {seen:?}")))
     }
 
-    /// All processes of the service on a host, checks and what the task started included.
+    /// All processes of the service on a host, including health checks and the task's children.
     fn processes(&self, host: &Host) -> Result<Vec<Pid>, HarnessError> {
         let is_own =
             |pid: &Pid| processes::environment(*pid, "MUSTER_SERVICE").as_deref() == Some(&self.service);
@@ -308,7 +308,7 @@ fn is_killed(scene: &mut Scene) -> Played {
     scene.works_anew(&sign).map(drop)
 }
 
-/// The host that was cut off has nothing left of it while nobody can tell it anything.
+/// A host that is cut off removes everything of the task without any instruction from the cluster.
 fn lease_ends(scene: &mut Scene) -> Played {
     let sign = scene.works()?;
     scene.cluster.network().cut(&sign.node)?;
@@ -322,7 +322,7 @@ fn lease_ends(scene: &mut Scene) -> Played {
     scene.is_untouched(&new)
 }
 
-/// What the host that died has left of it on its disk does not keep it from working there again.
+/// Leftovers on the disk of a crashed host do not prevent the task from running there again.
 fn power_is_cut(scene: &mut Scene) -> Played {
     let sign = scene.works()?;
     scene.cluster.host(&sign.node)?.crash()?;

@@ -1,4 +1,4 @@
-//! What a command must say and how it must end.
+//! Assertions on the output and the exit status of commands.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use muster_harness::{HarnessError, wait};
 
 use crate::stage::Played;
 
-/// Fails unless the command ended with this status and said all of this, whatever the case of letters.
+/// Checks that the command exited with `status` and that its output contains all of `words`, ignoring case.
 pub fn says(finished: &Finished, status: i32, words: &[&str]) -> Played {
     let text = finished.text();
     said(&finished.command, finished.status, &text, status, words)
@@ -18,8 +18,8 @@ pub fn ensure_safe(holds: bool, otherwise: impl std::fmt::Display) -> Played {
     if holds { Ok(()) } else { Err(HarnessError::safety(otherwise)) }
 }
 
-/// Waits until a command says all of this. Before that it may say something else, or find nobody who can answer; whatever else
-/// it ends with is wrong at once.
+/// Repeats a command until its output contains all of `words`. Other output and transient failures are retried, and any other
+/// failure is fatal.
 pub fn comes_to_say(
     limit: Duration,
     words: &[&str],
@@ -28,7 +28,7 @@ pub fn comes_to_say(
     first_output_with(limit, words, ask).map(drop)
 }
 
-/// The same as [`comes_to_say`], and returns the output that has the words. A second call could see a later state.
+/// Like [`comes_to_say`], but returns the matching output, because a second call could see a later state.
 pub fn first_output_with(
     limit: Duration,
     words: &[&str],
@@ -47,7 +47,7 @@ pub fn first_output_with(
     })
 }
 
-/// The same for a program that ran on its own.
+/// Like [`says`], for a program whose status and output were collected separately.
 pub fn said(command: &str, actual: i32, text: &str, status: i32, words: &[&str]) -> Played {
     let normal = normalized(text);
     let missing: Vec<_> = words.iter().filter(|word| !normal.contains(&normalized(word))).collect();

@@ -1,4 +1,4 @@
-//! Fence agents that really kill a host, and agents that hang, fail or lie.
+//! Fence agents that really kill a host, and agents that hang, fail or report false success.
 
 mod rig;
 
@@ -53,7 +53,7 @@ fn mistakes(rig: &mut Rig<'_>, node: &str) -> Played {
     says(&rig.ctl(&format!("node fence {node} --confirm --yes"))?, 1, &["refuted", "still sends heartbeats"])
 }
 
-/// `fence_dummy` only writes a file. As a storage device that is all that Muster can check; as a power device it lies.
+/// `fence_dummy` only writes a file. For a storage device, Muster cannot check more. For a power device, its success is false.
 fn debian_agent(rig: &mut Rig<'_>, node: &str) -> Played {
     let file = rig.write("dummy.status", "on")?;
     let add = format!("fence add dummy --agent fence_dummy --node {node} --param status_file={file}");
@@ -94,7 +94,7 @@ fn broken_agents(rig: &mut Rig<'_>, node: &str) -> Played {
     require(leaked.is_none(), &format!("{leaked:?} was stored or logged"))
 }
 
-/// The heartbeats end, but only because the host cooperated.
+/// The heartbeats stop, but only because the host shut down gracefully.
 fn orderly_shutdown(rig: &mut Rig<'_>, node: &str) -> Played {
     rig.is_gentle = true;
     let test = rig.ctl(&format!("node fence {node} --test --device pdu --yes"))?;
@@ -105,7 +105,7 @@ fn orderly_shutdown(rig: &mut Rig<'_>, node: &str) -> Played {
 
 fn held_service(cluster: &mut Cluster) -> Played {
     let rig = &mut Rig::new(cluster)?;
-    // The leader has to hand over before it is switched off.
+    // The leader has to transfer its leadership before it is switched off.
     let (leader, [follower, _]) = (rig.cluster.api().leader()?, rig.followers()?);
     rig.pass_test(&leader)?;
     rig.pass_test(&follower)?;
@@ -132,7 +132,7 @@ fn stays_held(rig: &Rig<'_>, old: &Run, words: &[&str]) -> Played {
     ensure_safe(!is_placed, "the service was started before its previous host was fenced")
 }
 
-/// The host is cut off but runs. The device fails at first, and works at the next try.
+/// The host is cut off but still running. The device fails at first, and works at the next attempt.
 fn automatic_fence(rig: &mut Rig<'_>, old: &Run) -> Result<Run, HarnessError> {
     let node = old.node.as_str();
     rig.set_mode("fail")?;

@@ -254,7 +254,7 @@ fn one_voter(cluster: &mut Cluster) -> Played {
     cluster.make_operator()?;
     cluster.host("n2")?.join(&token, &first)?;
     cluster.host("n2")?.start()?;
-    // n3 founds another cluster, and one of its users keeps calling n1.
+    // n3 initialises another cluster, and one of its users keeps calling n1.
     let stray = cluster.host("n3")?;
     stray.init()?;
     stray.start()?;

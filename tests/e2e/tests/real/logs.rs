@@ -1,4 +1,4 @@
-//! Output of tasks, as an operator reads it.
+//! Task logs, as an operator reads them.
 
 use std::path::Path;
 use std::process::Child;
@@ -11,11 +11,11 @@ use muster_test_support::PATIENCE;
 use crate::expect::says;
 use crate::stage::{Played, Stage};
 
-/// A service that says where it runs, and goes on.
+/// A service that prints its node and keeps running.
 const TALKER: &str = "[[service]]\nname = \"talker\"\n[[service.task]]\nname = \"main\"\n[service.task.exec]\n\
                       command = [\"/bin/sh\", \"-c\", \"echo begins on $MUSTER_NODE; exec sleep 1000\"]\n";
 
-/// The first agent that `musterctl` asks.
+/// The first agent that `musterctl` contacts.
 const ASKED: &str = "n1";
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
@@ -37,7 +37,7 @@ fn remove_old_logs(cluster: &Cluster) -> Played {
 fn followed(cluster: &mut Cluster) -> Played {
     remove_old_logs(cluster)?;
     cluster.api().apply(TALKER)?;
-    // The follower asks n1 first: the crash takes the service's host and the agent that is asked at once.
+    // The follower contacts n1 first, so the crash takes down the service's host and the contacted agent at once.
     let mut first = place(cluster, None)?;
     if first == ASKED {
         cluster.api().move_service("talker", "n2", false)?;
@@ -57,7 +57,7 @@ fn followed(cluster: &mut Cluster) -> Played {
     cluster.host(&second)?.start()?;
     cluster.whole()?;
 
-    // Where it runs now, or where it ever ran.
+    // The logs of the current host, and then those of all hosts on which the service has run.
     let now = cluster.musterctl(&["service", "logs", "talker"])?;
     says(&now, 0, &[&begins_on(&third)])?;
     if third != first && now.text().contains(&begins_on(&first)) {
@@ -66,7 +66,7 @@ fn followed(cluster: &mut Cluster) -> Played {
     let all = ["service", "logs", "talker", "--all-hosts"];
     says(&cluster.musterctl(&all)?, 0, &[&begins_on(&first), &begins_on(&second), &begins_on(&third)])?;
 
-    // A stopped service has left its output where it ran.
+    // The output of a stopped service remains on its last host.
     cluster.api().act_on_service("talker", Act::Wanted(false))?;
     cluster.api().until(PATIENCE, "the service to be stopped", |status| {
         let found = status.services.iter().find(|service| service.name == "talker");
@@ -74,13 +74,13 @@ fn followed(cluster: &mut Cluster) -> Played {
     })?;
     says(&cluster.musterctl(&["service", "logs", "talker"])?, 0, &[&begins_on(&third)])?;
 
-    // Who follows a service that is removed has seen its end.
+    // A follower exits once the service is removed.
     cluster.api().remove_service("talker")?;
     follower.ends()?;
     sees(&log, &[&first, &second, &third])
 }
 
-/// What a service writes last is told also when its host's agent was away while it was removed.
+/// A service's last output is delivered even if its host's agent was down during the removal.
 fn told_to_the_end(cluster: &mut Cluster) -> Played {
     remove_old_logs(cluster)?;
     let last =
@@ -102,7 +102,7 @@ fn told_to_the_end(cluster: &mut Cluster) -> Played {
     cluster.whole()
 }
 
-/// An agent that was away asks the leader, rather than its own old copy.
+/// A restarted agent queries the leader instead of its own outdated state.
 fn known_at_once(cluster: &mut Cluster) -> Played {
     let elsewhere = format!("{TALKER}[service.placement]\nrequire = [\"zone in (n2, n3)\"]\n");
     cluster.host(ASKED)?.stop_agent()?;
@@ -117,7 +117,7 @@ fn known_at_once(cluster: &mut Cluster) -> Played {
     cluster.whole()
 }
 
-/// The first answer of the asked agent once it listens and has heard of a leader.
+/// Checks the contacted agent's first response after it has started listening and found a leader.
 fn answered(cluster: &mut Cluster, status: i32) -> Played {
     let host = cluster.host(ASKED)?;
     let first = wait::unless_wrong(PATIENCE, "the agent that was away to answer", || {
@@ -127,7 +127,7 @@ fn answered(cluster: &mut Cluster, status: i32) -> Played {
     says(&first, status, &["talker"])
 }
 
-/// What is left of the cluster tells what it knows.
+/// The remaining host serves its logs without a quorum.
 fn without_a_quorum(cluster: &mut Cluster) -> Played {
     cluster.form()?;
     cluster.api().apply(TALKER)?;
@@ -138,7 +138,7 @@ fn without_a_quorum(cluster: &mut Cluster) -> Played {
     says(&cluster.musterctl(&["service", "logs", "talker"])?, 0, &[&begins_on(&left)])
 }
 
-/// Does not outlive the case.
+/// A `musterctl service logs -f` process, which is killed when this is dropped.
 struct Follower(Child);
 
 impl Follower {
@@ -152,7 +152,7 @@ impl Follower {
 
 impl Drop for Follower {
     fn drop(&mut self) {
-        // It has ended, or nothing more can be done about it.
+        // Either it has already exited, or the error cannot be handled.
         let _ended = self.0.kill().and_then(|()| self.0.wait());
     }
 }
@@ -161,7 +161,7 @@ fn begins_on(host: &str) -> String {
     format!("begins on {host}")
 }
 
-/// Where the service runs, once that is not `old`.
+/// Waits until the service runs on a host other than `old`, and returns that host.
 fn place(cluster: &Cluster, old: Option<&str>) -> Result<String, HarnessError> {
     cluster.api().until(PATIENCE, "the service to run", |status| {
         let service = status.services.iter().find(|service| service.name == "talker");
@@ -171,7 +171,8 @@ fn place(cluster: &Cluster, old: Option<&str>) -> Result<String, HarnessError> {
     })
 }
 
-/// Waits until each of these beginnings was told, in this order, and none twice. Only the last ones may be missing for a while.
+/// Waits until the log has the start line of each of these hosts, in this order and without duplicates. Only trailing lines may
+/// be missing in the meantime.
 fn sees(log: &Path, hosts: &[&str]) -> Played {
     let wanted: Vec<String> = hosts.iter().map(|host| begins_on(host)).collect();
     wait::unless_wrong(PATIENCE, &format!("the follower to see {wanted:?}"), || {

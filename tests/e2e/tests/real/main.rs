@@ -1,7 +1,7 @@
 //! Real agents, guards and servers on hosts made of network namespaces; see `muster_harness`.
 //!
-//! Cases with hosts of their own run beside each other, and those on the two shared clusters one by one; see `stage`.
-//! `MUSTER_REQUIRE_ALL=1` makes it a failure when they can't run here, or when a filter leaves none.
+//! Cases with their own hosts run concurrently, and those on the two shared clusters run one at a time; see `stage`. With
+//! `MUSTER_REQUIRE_ALL=1`, the test fails if they cannot run here, or if a filter matches none.
 
 mod addresses;
 mod away;
@@ -41,7 +41,7 @@ use libtest_mimic::Arguments;
 use muster_harness::binaries;
 use stage::Stage;
 
-/// So many cases at most, of those that run beside each other, unless `--test-threads` is given.
+/// The maximum number of concurrent cases, unless `--test-threads` is given.
 const AT_ONCE: usize = 3;
 
 fn main() -> ExitCode {

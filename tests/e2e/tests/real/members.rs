@@ -1,4 +1,4 @@
-//! Hosts come and go: workers, leaving, removal of what is lost, a drain without a way out.
+//! Membership changes: workers, graceful leaves, the removal of lost nodes, and a drain that cannot complete.
 
 mod upgrade;
 mod witness;
@@ -45,7 +45,7 @@ pub fn catches_up(cluster: &Cluster, node: &str) -> Played {
     })
 }
 
-/// What it may run, and whom its agent asks, is the business of a leader that it never heard of.
+/// A replaced voter returns as a worker. It must get its work from a leader that it has never heard of.
 fn replaced_voter(cluster: &mut Cluster) -> Played {
     cluster.form()?;
     let fourth = cluster.add_host()?;
@@ -99,7 +99,7 @@ fn workers(cluster: &mut Cluster) -> Played {
     says(&cluster.musterctl(&["node", "remove", &old.node, "--yes"])?, 0, &[])?;
     cluster.api().remove_service("on-workers")?;
     cluster.stamps().never_two("on-workers")?;
-    // It leaves by the name that it joined with, whatever it is called by now.
+    // It leaves under the name with which it joined, regardless of its current name.
     cluster.host(&new.node)?.rename("renamed")?;
     let left = cluster.host(&new.node)?.muster("leave", &["--timeout", "20"])?;
     says(&left, 0, &[&format!("node {} has left", new.node)])?;
@@ -119,7 +119,7 @@ fn a_worker_that_is_cut_off_is_not_ready(cluster: &mut Cluster) -> Played {
     cluster.whole()
 }
 
-/// Whichever member a worker follows: it hears in time of what it has to take over, and a member that is cut off says
+/// A worker learns in time that it has to take over a service, whichever member it follows. A member that is cut off sends
 /// nothing and closes no connection.
 fn from_a_member_to_a_worker(cluster: &mut Cluster, member: &str) -> Played {
     let service = format!("from-{member}");
@@ -153,14 +153,14 @@ fn three_voters(cluster: &Cluster) -> Played {
     })
 }
 
-/// A drain that nothing can satisfy says what blocks it, and stops nothing.
+/// A drain that cannot complete reports the blocking service, and stops nothing.
 fn nowhere_to_go(cluster: &Cluster, host: &str) -> Played {
     let said = cluster.musterctl(&["drain", host, "--timeout", "2s"])?;
     says(&said, 124, &["on-workers"])?;
     cluster.api().undrain(host)
 }
 
-/// With a voter gone for good, removing it leaves a control plane that still works.
+/// Removing a permanently lost voter leaves a working control plane.
 fn a_lost_voter_is_removed(cluster: &mut Cluster) -> Played {
     let leader = cluster.api().leader()?;
     let lost = ["n1", "n2", "n3"].into_iter().find(|n| *n != leader).unwrap_or("n1");
@@ -179,7 +179,7 @@ fn a_lost_voter_is_removed(cluster: &mut Cluster) -> Played {
     })
 }
 
-/// The other one alone is no majority of two: who asks to leave hears it before anything of it ends.
+/// One of two voters is not a majority, so a leave is rejected before the node is drained or its session closed.
 fn of_two_voters_none_leaves(cluster: &mut Cluster) -> Played {
     let voter = |status: &v1::ClusterStatus| {
         let voter = status.nodes.iter().find(|n| n.role == "voter" && n.name != status.leader).cloned();

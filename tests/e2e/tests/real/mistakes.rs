@@ -71,7 +71,7 @@ fn data_directories(cluster: &mut Cluster) -> Played {
     edit(&format, &old)?;
 
     port_in_use(host)?;
-    // Nothing was lost by all that.
+    // None of these errors has lost any data.
     host.start()?;
     cluster.make_operator()?;
     cluster.whole()?;
@@ -81,7 +81,7 @@ fn data_directories(cluster: &mut Cluster) -> Played {
     twin(cluster.host("n1")?)
 }
 
-/// The cluster knows a start of this voter that its data directory does not.
+/// The cluster has recorded a boot of this voter that its data directory does not contain.
 fn twin(host: &mut muster_harness::Host) -> Played {
     host.stop_agent()?;
     let boots = host.data_dir().join("boots.json");
@@ -112,7 +112,7 @@ fn port_in_use(host: &mut muster_harness::Host) -> Played {
     said("muster agent without its port", status, &text, 1, &["10.77.0.1:7420", "another program"])
 }
 
-/// With two of three voters gone nothing is changed, everything says why, and all is well when they are back.
+/// With two of three voters down, nothing changes, every command reports the reason, and the cluster recovers when they return.
 fn without_a_quorum(cluster: &mut Cluster) -> Played {
     cluster.form()?;
     let leader = cluster.api().leader()?;
@@ -159,14 +159,14 @@ fn joining(cluster: &mut Cluster) -> Played {
     says(&join(&foreign, &first)?, 69, &["another cluster"])?;
     says(&join(&expiring, &first)?, 77, &["expired", "token create"])?;
     says(&host.muster_told("join", &[&first], &once)?, 0, &["joined"])?;
-    // The host belongs to a cluster now, whatever the token.
+    // The host now belongs to a cluster, regardless of the token.
     says(&join(&once, &first)?, 108, &["already belongs to node", "move it away"])?;
     host.forget()?;
     says(&join(&once, &first)?, 77, &["used up", "token create"])?;
     let fresh = cluster.api().create_token(Duration::from_secs(60), 1)?;
     let host = cluster.outside(&name)?;
     says(&host.muster("join", &["--token", &fresh, &first])?, 108, &["in the cluster already"])?;
-    // It never started: it can be removed as what it is, a node that is not there.
+    // The node never started, so it can be removed like any absent node.
     says(&cluster.musterctl(&["node", "remove", &name, "--yes"])?, 0, &[])
 }
 
@@ -177,7 +177,7 @@ pub fn unknown_token(real: &str) -> String {
     parts.map(|(at, part)| if at == 2 { turn(part) } else { part.to_owned() }).collect::<Vec<_>>().join(".")
 }
 
-/// A token as another cluster would make it: this cluster's CA has another pin.
+/// A token as another cluster would issue it, with a pin that does not match this cluster's CA.
 fn foreign_token(real: &str) -> String {
     let own = real.rsplit_once('.').map_or("", |(_, pin)| pin);
     real.replace(own, &"0123456789abcdef".repeat(2))
@@ -214,7 +214,7 @@ fn operators(cluster: &mut Cluster) -> Played {
     says(&ctl(&["service", "list", "-o", "name"])?, 0, &[])
 }
 
-/// Declared without an error, these can't run: Muster says so, and why.
+/// These services are accepted but cannot run. Muster must report that, with the reason.
 fn services(cluster: &mut Cluster) -> Played {
     let declare = |name: &str, placement: &str, exec: &str| {
         cluster.api().apply(&format!(

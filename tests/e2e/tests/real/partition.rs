@@ -1,4 +1,4 @@
-//! Cables are pulled, packets are lost, hosts freeze.
+//! Network partitions, packet loss and frozen hosts.
 
 use std::time::Duration;
 
@@ -10,12 +10,12 @@ use muster_test_support::PATIENCE;
 use crate::scene::{Scene, only_leads};
 use crate::stage::{Played, Stage};
 
-/// How long a fault lasts that must change nothing: several leases.
+/// The duration of a fault that must have no effect: several leases.
 const QUIET: Duration = Duration::from_secs(3);
-/// How long an old copy gets to show itself after its host is back: several leases.
+/// How long to watch for the old instance after its host has returned. This is longer than a lease.
 const HAUNT: Duration = Duration::from_millis(1500);
 
-/// How long a guard may take from the end of the clean-up to its word to the voters.
+/// The time limit from the end of the clean-up until the guard sends `Fenced`.
 const FENCED_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
@@ -46,8 +46,8 @@ fn cut(cluster: &mut Cluster, service: &'static str, leads: bool) -> Played {
     scene.close()
 }
 
-/// Everybody hears the host, the host hears nobody: its lease ends although its heartbeats arrive. Its own proof
-/// that all is dead moves the service.
+/// The host can send but not receive, so its lease expires although its heartbeats arrive. Its own `Fenced` triggers the
+/// failover.
 fn host_hears_nothing(cluster: &mut Cluster) -> Played {
     let scene = Scene::open(cluster, "deaf")?;
     let old = scene.run()?;
@@ -62,8 +62,8 @@ fn host_hears_nothing(cluster: &mut Cluster) -> Played {
     scene.close()
 }
 
-/// The voters are told that nothing of a lease is left when that is so, and not when its end has come: here the clean-up
-/// takes longer than any lease.
+/// The guard sends `Fenced` only once the clean-up has finished, not when the lease expires. Here the clean-up takes longer than
+/// any lease.
 fn not_clean(cluster: &mut Cluster) -> Played {
     let watch = cluster.watch_leases()?;
     let may_end = cluster.dir().join("may-end").display().to_string();
@@ -75,7 +75,7 @@ fn not_clean(cluster: &mut Cluster) -> Played {
     scene.lead(&old.node, false)?;
     wait::until(PATIENCE, "a renewal of the lease", || watch.under(&old).map_err(|e| e.to_string()))?;
     scene.cluster.network().deafen(&old.node)?;
-    // The voters hear it until its lease ends, and only then begin to count.
+    // The voters receive its heartbeats until its lease expires, and only then start to count.
     let unheard = Moment::now() + leases::TTL;
     let new = scene.failed_over(&old, "host neither hears nor is clean, its lease over", unheard)?;
     elsewhere(&old.node, &new.node)?;
@@ -129,7 +129,7 @@ fn freeze(cluster: &mut Cluster, service: &'static str, leads: bool) -> Played {
     scene.cluster.host(&old.node)?.freeze()?;
     let new = scene.failed_over(&old, "host frozen", Moment::now());
     wait::pass(QUIET);
-    // Also when the case has failed already: the next one needs its processes.
+    // Thaw the host even if the case has already failed, because the next case needs its processes.
     scene.cluster.host(&old.node)?.thaw()?;
     let new = new?;
     elsewhere(&old.node, &new.node)?;

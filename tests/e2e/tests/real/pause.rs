@@ -22,7 +22,7 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
     ]
 }
 
-/// Cuts every host off for so long.
+/// Cuts every host off for `length`.
 fn outage(cluster: &mut Cluster, length: Duration) -> Played {
     let hosts = cluster.others(&[]);
     hosts.iter().try_for_each(|host| cluster.network().cut(host))?;
@@ -50,7 +50,7 @@ fn network_maintenance(cluster: &mut Cluster) -> Played {
     scene.cluster.others(&[]).iter().try_for_each(|host| scene.cluster.network().heal(host))?;
     scene.cluster.whole()?;
 
-    // A host that never hears of the resume keeps its long lease, and the restarted voters still wait for it.
+    // A host that never learns of the resume keeps its long lease, and the restarted voters still wait for it.
     let (length, began) = (Duration::from_secs(8), Moment::now());
     says(&scene.cluster.musterctl(&["cluster", "pause", "--for", "8s"])?, 0, &["3 of 3 hosts covered"])?;
     scene.cluster.network().cut(&run.node)?;

@@ -1,4 +1,4 @@
-//! What an operator does on purpose.
+//! Planned operations: drains, moves and reboots.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -22,7 +22,7 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
     ]
 }
 
-/// A drained leader hands over first; the host's services follow; undrained, it gets nothing back by itself.
+/// A drained leader transfers its leadership before its services move. They do not move back when the drain is cancelled.
 fn drain_of_the_leader(cluster: &mut Cluster) -> Played {
     let scene = Scene::open(cluster, "drained")?;
     let old = scene.run()?;
@@ -69,8 +69,8 @@ fn move_and_failover(cluster: &mut Cluster) -> Played {
     scene.close()
 }
 
-/// A host that leads is rebooted, by what systemd runs there: the service is moved before anything of the host ends, and
-/// the drain is taken back when it is up again; an operator's own one is not.
+/// The leader's host is rebooted with the commands that systemd runs. The service moves before anything on the host stops. The
+/// reboot's drain is cancelled when the host is back, but an operator's drain is not.
 fn reboot(cluster: &mut Cluster) -> Played {
     let unit = Unit::read()?;
     let scene = Scene::open(cluster, "rebooted")?;
@@ -100,8 +100,8 @@ fn reboot(cluster: &mut Cluster) -> Played {
     scene.close()
 }
 
-/// Three hosts shut down, and the task on one of them needs several leases to stop. The other two have nothing to wait for of their
-/// own; each agent is stopped as soon as its hand-over has finished, as systemd does it.
+/// Three hosts shut down, and the task on one of them needs several leases to stop. The other two have no tasks to wait for. Each
+/// agent is stopped as soon as its hand-over has finished, as under systemd.
 fn site_shuts_down(cluster: &mut Cluster) -> Played {
     cluster.form()?;
     let unit = Unit::read()?;
@@ -163,7 +163,7 @@ fn is_drained(cluster: &Cluster, host: &str, expected: bool) -> Played {
 struct Unit(String);
 
 impl Unit {
-    /// Fails if systemd would stop it after what it needs: what starts last stops first.
+    /// Reads the unit, and checks that systemd stops it before its dependencies. Units stop in the reverse of their start order.
     fn read() -> Result<Self, HarnessError> {
         let path = directory().join("muster-handoff.service");
         let text = std::fs::read_to_string(&path).map_err(HarnessError::io(path.display().to_string()))?;
@@ -181,8 +181,8 @@ impl Unit {
         found.ok_or_else(|| HarnessError::broken(format!("the unit has no {key}")))
     }
 
-    /// The arguments of `env` for one of its commands on a host: the script lies where the repository has it, and finds this build's
-    /// `musterctl`, the host's own agent, and the programs in the host's directory.
+    /// The `env` arguments that run one of the unit's commands on a host. The script is taken from the repository, and uses this
+    /// build's `musterctl`, the host's own agent, and the programs in the host's directory.
     fn command(&self, cluster: &mut Cluster, host: &str, key: &str) -> Result<Vec<String>, HarnessError> {
         let installed = self.value(key)?.strip_prefix("/usr/lib/muster/");
         let words = installed.map(|line| line.split_whitespace().collect::<Vec<_>>()).unwrap_or_default();
@@ -208,7 +208,7 @@ impl Unit {
         let line = self.command(cluster, host, key)?;
         let line: Vec<_> = line.iter().map(String::as_str).collect();
         let done = cluster.host(host)?.machine().run(Path::new("env"), &line)?;
-        // It lets the host go down whatever happens, and says so.
+        // The script never blocks a shutdown, so its failures show only in its output.
         for excuse in ["nothing to do", "cannot be reached", "could not be moved in time"] {
             if done.text().contains(excuse) {
                 return Err(HarnessError::broken(done.text()));
@@ -218,7 +218,7 @@ impl Unit {
     }
 }
 
-/// Where the units are, and the script that `install.sh` puts into `/usr/lib/muster`.
+/// The directory with the units, and with the script that `install.sh` puts into `/usr/lib/muster`.
 fn directory() -> std::path::PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/systemd")
 }

@@ -15,9 +15,9 @@ use crate::expect::comes_to_say;
 use crate::scene::{Scene, moved_in_time};
 use crate::stage::{Played, Stage};
 
-/// How long an agent stays away: several leases.
+/// The downtime of an agent: several leases.
 const AWAY: Duration = Duration::from_millis(2500);
-/// For so long after it started a guard an agent starts no other one.
+/// After starting a guard, an agent does not start another one for this long.
 const GUARD_START_TIME: Duration = Duration::from_secs(2);
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
@@ -48,7 +48,7 @@ fn kill_agent(cluster: &mut Cluster, service: &'static str, leads: bool) -> Play
     scene.close()
 }
 
-/// What an upgrade of all agents does.
+/// Restarts all agents in turn, as an upgrade does.
 fn restart_in_turn(cluster: &mut Cluster) -> Played {
     let scene = Scene::open(cluster, "upgraded")?;
     let run = scene.run()?;
@@ -66,7 +66,7 @@ fn restart_in_turn(cluster: &mut Cluster) -> Played {
     scene.close()
 }
 
-/// Nothing that runs is stopped for a host on which nobody would start it.
+/// A running service is not stopped in order to move it to a host without an agent.
 fn give_nothing(cluster: &mut Cluster) -> Played {
     const SERVICE: &str = "needs-an-agent";
     let placement = "[service.placement]\nrequire = [\"zone in (n1, n2)\"]";
@@ -94,13 +94,13 @@ fn give_nothing(cluster: &mut Cluster) -> Played {
     cluster.whole()
 }
 
-/// Waits until `musterctl` says these words.
+/// Waits until the output of `musterctl` contains `words`.
 fn tells(cluster: &Cluster, args: &[&str], words: &str) -> Played {
     comes_to_say(PATIENCE, &[words], || cluster.musterctl(args))
 }
 
-/// Without any voter the exclusive service may have to stop, but no acknowledged write is lost, nothing runs
-/// twice, and what may go on without a quorum goes on.
+/// Without any voter, the exclusive service may have to stop. However, no acknowledged write is lost, nothing runs twice, and
+/// services that need no quorum keep running.
 fn kill_all_agents(cluster: &mut Cluster) -> Played {
     let file = stamps::service(
         &cluster.binaries().muster,
@@ -128,12 +128,12 @@ fn kill_all_agents(cluster: &mut Cluster) -> Played {
     scene.close()
 }
 
-/// Writes annotations, and kills all agents in the middle of it; the keys that were acknowledged.
+/// Kills all agents while annotations are being written, and returns the acknowledged keys.
 fn write_until_killed(cluster: &mut Cluster) -> Result<Vec<String>, HarnessError> {
-    /// Below the limit of annotations a service may have.
+    /// Below the maximum number of annotations of a service.
     const WRITES: usize = 60;
     let writer = cluster.second_api()?;
-    /// So many are acknowledged when the agents are killed.
+    /// The agents are killed after this many acknowledged writes.
     const KILL_AFTER: usize = 10;
     let written = Mutex::new(Vec::new());
     let so_far = || written.lock().unwrap_or_else(PoisonError::into_inner).clone();
@@ -156,7 +156,7 @@ fn write_until_killed(cluster: &mut Cluster) -> Result<Vec<String>, HarnessError
     killed.map(|()| so_far())
 }
 
-/// Tasks die with their guard; its successor, or another host, starts the service anew.
+/// Tasks die with their guard. Its successor, or another host, restarts the service.
 fn kill_guard(cluster: &mut Cluster) -> Played {
     let scene = Scene::open(cluster, "guard-killed")?;
     let old = scene.run()?;
@@ -187,7 +187,7 @@ fn reload_guard(cluster: &mut Cluster) -> Played {
     }
     wait::pass(AWAY);
     scene.cluster.stamps().untouched("guard-anew", &run)?;
-    // What was handed over is of use: the new binary can still move the service away.
+    // The state that was handed over is usable: the new binary can still move the service away.
     let to = scene.cluster.others(&[&run.node]).swap_remove(0);
     scene.cluster.api().move_service("guard-anew", &to, false)?;
     scene.moved(&run, "moved after that")?;
@@ -213,7 +213,7 @@ fn kill_task(cluster: &mut Cluster) -> Played {
     scene.close()
 }
 
-/// Each program has its signal for an orderly end; another one may mean the contrary.
+/// A task is stopped with its configured signal, because other signals may mean something else to the program.
 fn own_signal(cluster: &mut Cluster) -> Played {
     const SERVICE: &str = "asked-to-stop";
     let heard = cluster.dir().join("heard");
@@ -239,13 +239,13 @@ fn own_signal(cluster: &mut Cluster) -> Played {
     cluster.api().remove_service(SERVICE)
 }
 
-/// A task that forks as fast as its limit lets it costs its neighbour nothing, and none of its processes outlives its
-/// guard or its service.
+/// A fork bomb within its process limit does not affect another service, and none of its processes outlives its guard or its
+/// service.
 fn fork_without_end(cluster: &mut Cluster) -> Played {
     const BOMB: &str = "[[service]]\nname = \"bomb\"\nmode = \"exclusive\"\nstop_timeout = \"1s\"\n[[service.task]]\n\
                         name = \"bomb\"\n[service.task.exec]\nuser = \"nobody\"\nlimits = { processes = 40 }\n\
                         command = [\"/bin/bash\", \"-c\", \"bomb() { bomb | bomb & }; bomb; exec sleep infinity\"]\n";
-    /// Of the 40: some are always between a fork and their end.
+    /// Fewer than the limit of 40, because some processes are always starting or exiting.
     const MANY: usize = 20;
     let scene = Scene::open(cluster, "beside-a-bomb")?;
     let run = scene.run()?;

@@ -11,11 +11,11 @@ use muster_test_support::PATIENCE;
 use crate::scene::only_leads;
 use crate::stage::{Played, Stage};
 
-/// How long nothing may begin to run without a quorum: several leases.
+/// The period without a quorum in which no service may start: several leases.
 const QUIET: Duration = Duration::from_millis(2500);
-/// A copy whose last stamp is older than this has ended: it stamps every millisecond.
+/// An instance stamps every millisecond, so one whose last stamp is older than this has exited.
 const SILENT: Duration = Duration::from_millis(300);
-/// How long the services may take to run again once the voters are switched on: their agents start and elect, and every host
+/// The time limit for the services to run again after the voters have booted. The agents start and elect a leader, and every host
 /// opens a new session.
 const BACK_LIMIT: Duration = Duration::from_secs(5);
 
@@ -23,8 +23,8 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
     vec![stage.own("quorum::without_one_exclusive_services_stop_on_every_host", 3, lost_and_back)]
 }
 
-/// What is exclusive dies within its lease, on a voter that is left as on a worker; everything else runs on. With the
-/// voters it comes back.
+/// Exclusive services die within their lease, both on the remaining voter and on a worker. Other services keep running. The
+/// exclusive services return with the voters.
 fn lost_and_back(cluster: &mut Cluster) -> Played {
     cluster.form()?;
     let worker = cluster.add_host()?;
@@ -34,7 +34,7 @@ fn lost_and_back(cluster: &mut Cluster) -> Played {
     let voter = cluster.others(&[&leader, &worker]).swap_remove(0);
     let lost = cluster.others(&[&voter, &worker]);
 
-    // Before the services start: a lease that is not renewed any more would not be seen.
+    // Start watching before the services start, because a lease that is no longer renewed would not be seen.
     let leases = cluster.watch_leases()?;
     let goes_on = open(cluster, "goes-on", "mode = \"replicated\"\ncount = 1", &worker)?;
     let exclusive = [
@@ -86,7 +86,7 @@ fn open(cluster: &Cluster, service: &str, head: &str, host: &str) -> Result<Run,
     cluster.stamps().running(service, PATIENCE)
 }
 
-/// The run once it has ended, within a lease and what it takes to be sure.
+/// Waits until the run has ended, for one lease plus the time needed to detect that, and returns it.
 fn ended(cluster: &Cluster, service: &str, run: &Run) -> Result<Run, HarnessError> {
     wait::until(leases::TTL + 2 * SILENT, &format!("{service} to end"), || {
         let runs = cluster.stamps().runs(service).map_err(|e| e.to_string())?;

@@ -127,7 +127,8 @@ fn old_majority_returns(site: &mut Site<'_>) -> Played {
 
     says(&site.cluster.host("n2")?.muster("agent", &[])?, SUPERSEDED, &["muster recover --follow"])?;
     says(&site.recover("n2", &[])?, 107, &["already recovered", "--follow"])?;
-    // Without the mark, a starting agent learns it from its peers before it listens. A loaded machine can miss the time limit.
+    // Without the marker file, a starting agent learns from its peers that it is superseded, before it listens. A loaded machine
+    // can miss the time limit.
     wait::until(PATIENCE, "a starting agent to ask its peers", || {
         let host = site.cluster.host("n3").map_err(|error| error.to_string())?;
         std::fs::remove_file(host.data_dir().join("superseded.json")).map_err(|error| error.to_string())?;

@@ -1,4 +1,4 @@
-//! Services of which several copies run.
+//! Services with several instances.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use muster_test_support::PATIENCE;
 
 use crate::stage::{Played, Stage};
 
-/// A copy whose last stamp is older than this has ended: it stamps every millisecond.
+/// An instance stamps every millisecond, so one whose last stamp is older than this has exited.
 const SILENT: Duration = Duration::from_millis(500);
-/// How long the stamping program itself may take from its start to its first stamp. It has no health check, so
-/// Muster takes a copy that was started for one that serves.
+/// The allowed time from the stamping program's start to its first stamp. It has no health check, so Muster considers an instance
+/// healthy as soon as it has started.
 const OWN_START: Duration = Duration::from_millis(200);
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
@@ -32,7 +32,7 @@ fn open(cluster: &Cluster, service: &str, head: &str, copies: usize) -> Result<(
     running(cluster, service, copies).map(|_| ())
 }
 
-/// Waits until exactly so many copies stamp; these.
+/// Waits until exactly `copies` instances are stamping, and returns their runs.
 fn running(cluster: &Cluster, service: &str, copies: usize) -> Result<Vec<Run>, HarnessError> {
     wait::until(PATIENCE, &format!("{copies} copies of {service}"), || {
         let runs = living(cluster, service).map_err(|e| e.to_string())?;
@@ -67,7 +67,7 @@ fn drain_replaces_first(cluster: &mut Cluster) -> Played {
     cluster.api().remove_service("three")
 }
 
-/// Fails if fewer than `copies` ran at any moment since then. Only the end of a run makes them fewer.
+/// Checks that at least `copies` instances ran at every moment after `since`. The number can drop only at the end of a run.
 fn never_below(cluster: &Cluster, service: &str, copies: usize, since: Moment) -> Played {
     let now = Moment::now();
     let runs = cluster.stamps().runs(service)?;
@@ -102,7 +102,7 @@ fn everywhere(cluster: &mut Cluster) -> Played {
         let lost = status.nodes.iter().any(|n| n.name == host && n.state == "lost");
         if lost { Ok(()) } else { Err("it is not".to_owned()) }
     })?;
-    // A lost copy of such a service is never replaced elsewhere.
+    // A lost instance of such a service is never replaced elsewhere.
     wait::pass(SILENT * 2);
     let left = living(cluster, "each")?;
     if left.len() != 2 {

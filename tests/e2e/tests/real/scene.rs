@@ -1,4 +1,4 @@
-//! An exclusive service that stamps the clock, watched from outside.
+//! An exclusive service that writes stamps, and the checks on them.
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use muster_test_support::PATIENCE;
 use crate::members::make_leader;
 use crate::stage::Played;
 
-/// From a fault to the first stamp elsewhere: the formula of the leases.
+/// The limit from a fault to the first stamp elsewhere, according to the lease formula.
 pub const FAILOVER_LIMIT: Duration = failover_time::LIMIT;
-/// From the end of a guard to the first stamp under another one. Measured are 70 to 85 ms.
+/// The limit from the death of a guard to the first stamp under another one. Measured times are 70 to 85 ms.
 const SUCCESSION_LIMIT: Duration = Duration::from_millis(400);
-/// Without any copy while it is moved or started anew in place. Measured are 8 ms on a quiet machine and up to 60 where both
-/// processors are busy.
+/// The maximum downtime of a move or an in-place restart. Measured times are 8 ms on an idle machine, and up to 60 ms when both
+/// CPUs are busy.
 pub const PLANNED_LIMIT: Duration = Duration::from_millis(250);
 
 /// The service of a case.
@@ -27,12 +27,12 @@ pub struct Scene<'a> {
 }
 
 impl<'a> Scene<'a> {
-    /// Declares it and waits until it stamps.
+    /// Applies the service and waits until it stamps.
     pub fn open(cluster: &'a mut Cluster, service: &'static str) -> Result<Self, HarnessError> {
         Self::open_with(cluster, service, "")
     }
 
-    /// The same with more lines about how it is executed.
+    /// Like [`Scene::open`], with additional keys for the `exec` table.
     pub fn open_with(
         cluster: &'a mut Cluster,
         service: &'static str,
@@ -50,12 +50,12 @@ impl<'a> Scene<'a> {
         Ok(scene)
     }
 
-    /// The run that stamps now.
+    /// The run that is currently stamping.
     pub fn run(&self) -> Result<Run, HarnessError> {
         self.cluster.stamps().running(self.service, PATIENCE)
     }
 
-    /// Makes the host of the service the leader, or another one.
+    /// Makes `host` the leader if `leads` is set, and otherwise another host.
     pub fn lead(&self, host: &str, leads: bool) -> Result<(), HarnessError> {
         if leads {
             return make_leader(self.cluster, host);
@@ -67,14 +67,14 @@ impl<'a> Scene<'a> {
         Ok(())
     }
 
-    /// Waits for the next run after a wish, prints and judges the gap; the new run.
+    /// Waits for the next run after a planned operation, prints and checks the gap, and returns the new run.
     pub fn moved(&self, old: &Run, what: &str) -> Result<Run, HarnessError> {
         let (new, gap) = self.cluster.stamps().next_run(self.service, old, PATIENCE)?;
         moved_in_time(&self.metronome, &format!("{what}: {} -> {}", old.node, new.node), &new, gap)?;
         Ok(new)
     }
 
-    /// Waits for the next run after a fault, prints and judges the time since that; the new run.
+    /// Waits for the next run after a fault, prints and checks the time since the fault, and returns the new run.
     pub fn failed_over(&self, old: &Run, what: &str, fault: Moment) -> Result<Run, HarnessError> {
         let (new, gap) = self.cluster.stamps().next_run(self.service, old, PATIENCE)?;
         let what = format!("{what}: {} -> {}, gap {:.1} ms", old.node, new.node, millis(gap));
@@ -82,7 +82,8 @@ impl<'a> Scene<'a> {
         Ok(new)
     }
 
-    /// The same after the guard alone was killed: its successor proves that all is dead, and nobody waits for the lease.
+    /// Like [`Scene::failed_over`], after only the guard was killed. Its successor proves that all tasks are dead, so the
+    /// failover does not wait for the lease.
     pub fn succeeded(&self, old: &Run, what: &str, fault: Moment) -> Result<Run, HarnessError> {
         let (new, _gap) = self.cluster.stamps().next_run(self.service, old, PATIENCE)?;
         let what = format!("{what}: {} -> {}, after the fault", old.node, new.node);
@@ -90,7 +91,7 @@ impl<'a> Scene<'a> {
         Ok(new)
     }
 
-    /// Judges the whole time, and removes the service.
+    /// Checks the whole history for a split brain, and removes the service.
     pub fn close(self) -> Result<(), HarnessError> {
         self.cluster.stamps().never_two(self.service)?;
         self.cluster.api().remove_service(self.service)?;
@@ -98,7 +99,7 @@ impl<'a> Scene<'a> {
     }
 }
 
-/// Of all agents only the one of that host may tell a load balancer that the exclusive service runs there; `None`: none may.
+/// Checks that only the agent on the host `on` reports the exclusive service to a load balancer. With `None`, no agent may.
 pub fn only_leads(cluster: &Cluster, service: &str, on: Option<&str>) -> Played {
     let path = format!("/v1/services/{service}/leader");
     for host in cluster.hosts().iter().filter(|host| host.has_agent()) {
@@ -108,7 +109,7 @@ pub fn only_leads(cluster: &Cluster, service: &str, on: Option<&str>) -> Played 
             let says = |status: &str| answer.starts_with(&format!("HTTP/1.1 {status}"));
             match (on == Some(host.name()), says("200"), says("503")) {
                 (true, true, _) | (false, _, true) => Ok(Ok(())),
-                // It may not have heard yet that its own task runs.
+                // The agent may not know yet that its own task is running.
                 (true, _, true) => Ok(Err(answer)),
                 (false, true, _) => Err(HarnessError::safety(format!("{path} on {}: {answer}", host.name()))),
                 _ => Err(HarnessError::broken(format!("{path} on {}: {answer}", host.name()))),
@@ -118,18 +119,18 @@ pub fn only_leads(cluster: &Cluster, service: &str, on: Option<&str>) -> Played 
     Ok(())
 }
 
-/// Prints and judges the gap before a run that somebody wished for.
+/// Prints and checks the gap before a run that a planned operation has started.
 pub fn moved_in_time(metronome: &Metronome, what: &str, new: &Run, gap: Duration) -> Played {
     let begun = Moment(new.first_ns.saturating_sub(u64::try_from(gap.as_nanos()).unwrap_or(0)));
     in_time(metronome, &format!("{what}, gap"), begun, Moment(new.first_ns), PLANNED_LIMIT)
 }
 
-/// Prints and judges the time from a fault to the first sign of the run that replaces what it ended.
+/// Prints and checks the time from a fault to the first stamp of the replacement run.
 pub fn failed_over_in_time(metronome: &Metronome, what: &str, new: &Run, fault: Moment) -> Played {
     in_time(metronome, &format!("{what}, after the fault"), fault, Moment(new.first_ns), FAILOVER_LIMIT)
 }
 
-/// What the machine itself was late is taken off.
+/// Checks a duration against a limit, after subtracting the machine's own stalls.
 fn in_time(metronome: &Metronome, what: &str, from: Moment, to: Moment, limit: Duration) -> Played {
     let (took, late) = (to.since(from), metronome.late(from, to));
     println!("    {what} {:.1} ms", millis(took));

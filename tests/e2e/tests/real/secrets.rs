@@ -1,4 +1,4 @@
-//! A password that the service sees and nobody else: on a worker, after a failover, with another key, changed.
+//! A password that only its service can see: on a worker, after a failover, after a key rotation, and after a change.
 
 use std::path::{Path, PathBuf};
 
@@ -11,14 +11,14 @@ use crate::stage::{Played, Stage};
 
 const FIRST: &str = "correct-horse-battery-staple";
 const SECOND: &str = "another-horse-another-staple";
-/// What no file of any host and no answer may contain.
+/// Strings that no file on any host and no API response may contain.
 const MARKS: [&str; 2] = ["horse-battery", "another-horse"];
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
     vec![stage.own("secrets::a_password_goes_where_its_service_goes_and_nowhere_else", 3, password)]
 }
 
-/// The service writes what it sees where the case can look, outside of every host's own directory.
+/// The service writes the password that it receives into `seen`, which is outside every host's own directory.
 fn service(seen: &Path, secret: &str) -> String {
     let script = format!("printf %s \"$PASSWORD\" > {}/$MUSTER_NODE; exec sleep 100000", seen.display());
     format!(
@@ -61,26 +61,26 @@ fn password(cluster: &mut Cluster) -> Played {
     says(&cluster.musterctl(&["secret", "list"])?, 0, &["vault-password", "vault"])?;
     says(&cluster.musterctl(&["secret", "remove", "vault-password"])?, 107, &["used by: vault", "--force"])?;
 
-    // With another key, and with the loss of the host, it goes on.
+    // The secret survives a key rotation and the loss of the host.
     says(&cluster.musterctl(&["secret", "rotate-key"])?, 0, &["1 secrets are encrypted"])?;
     nowhere_else(cluster, &worker)?;
     cluster.host(&worker)?.crash()?;
     let new = successor(cluster, &worker)?;
     sees(&seen, &new, FIRST, "")?;
 
-    // A new value is seen from the next start on.
+    // A new value takes effect at the next start.
     let set = ["secret", "set", "vault-password", "--from-file", &second, "--restart"];
     says(&cluster.musterctl(&set)?, 0, &["restarted: vault"])?;
     sees(&seen, &new, SECOND, FIRST)?;
     nowhere_else(cluster, &worker)
 }
 
-/// Waits until the service wrote that value on that host, where it may have written another one before.
+/// Waits until the service has written `value` on that host. Until then, the file may contain `before`.
 fn sees(seen: &Path, host: &str, value: &str, before: &str) -> Played {
     wait::unless_wrong(PATIENCE, &format!("the service on {host} to see the value"), || {
         match std::fs::read_to_string(seen.join(host)) {
             Ok(text) if text == value => Ok(Ok(())),
-            // It is about to be written.
+            // The value is about to be written.
             Ok(text) if text.is_empty() || text == before => Ok(Err(format!("it sees '{text}'"))),
             Ok(text) => Err(HarnessError::broken(format!("the service on {host} sees '{text}'"))),
             Err(error) => Ok(Err(error.to_string())),
@@ -88,7 +88,7 @@ fn sees(seen: &Path, host: &str, value: &str, before: &str) -> Played {
     })
 }
 
-/// Where the service runs now that its host is gone.
+/// Waits until the service runs on a host other than `old`, and returns that host.
 fn successor(cluster: &Cluster, old: &str) -> Result<String, HarnessError> {
     cluster.api().until(PATIENCE, "the service to run elsewhere", |status| {
         let service = status.services.iter().find(|service| service.name == "vault");
@@ -98,7 +98,7 @@ fn successor(cluster: &Cluster, old: &str) -> Result<String, HarnessError> {
     })
 }
 
-/// No file of any host has the value, nor does any answer; a worker has no key.
+/// Checks that no file on any host and no API response contains the value, and that the worker has no key.
 fn nowhere_else(cluster: &Cluster, worker: &str) -> Played {
     for line in [
         &["status", "-o", "json"][..],
@@ -138,7 +138,7 @@ fn nowhere_else(cluster: &Cluster, worker: &str) -> Played {
 }
 
 fn has_no_mark(path: &Path) -> Played {
-    // A file that has just been removed has no value.
+    // A file that has just been removed counts as empty.
     let bytes = std::fs::read(path).unwrap_or_default();
     let found = MARKS.iter().find(|mark| bytes.windows(mark.len()).any(|part| part == mark.as_bytes()));
     match found {

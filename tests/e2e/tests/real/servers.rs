@@ -17,19 +17,20 @@ const REDIS: &str = "/usr/bin/redis-server";
 const NGINX: &str = "/usr/sbin/nginx";
 const REDIS_PORT: u16 = 6379;
 const NGINX_PORT: u16 = 8080;
-/// What a client itself takes to give a server up and to find the next one, and Redis to start.
+/// The time that a client needs to give up on a server and find the next one, plus the start-up time of Redis.
 const CLIENT: Duration = Duration::from_millis(450);
-/// For how long an exclusive server may not answer after a fault of its host, and when it is moved or only its guard died.
+/// The allowed downtime of an exclusive server: `LOST` after a fault of its host, and `MOVED` after a move or the death of only
+/// its guard.
 const LOST: Duration = FAILOVER_LIMIT.saturating_add(CLIENT);
 const MOVED: Duration = PLANNED_LIMIT.saturating_add(CLIENT);
-/// How long an agent or a host stays away: several leases.
+/// The downtime of an agent or a host: several leases.
 const AWAY: Duration = Duration::from_millis(2500);
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
     vec![stage.needing(&[REDIS, NGINX]).shared("servers::redis_and_nginx_through_every_fault", every_fault)]
 }
 
-/// Two services and those who watch them.
+/// The two services and their observers.
 struct Servers<'a> {
     cluster: &'a mut Cluster,
     redis: Client,
@@ -100,14 +101,14 @@ impl<'a> Servers<'a> {
         Ok(Self { cluster, redis, nginx, watch, metronome: Metronome::start(), rows: Vec::new() })
     }
 
-    /// The host whose Redis answers.
+    /// The host whose Redis responded last.
     fn host(&self) -> Result<String, HarnessError> {
         let seen = self.watch.sightings();
         seen.last().map(|s| s.node.clone()).ok_or_else(|| HarnessError::broken("no Redis has answered"))
     }
 
-    /// Does something to the host of Redis, and counts until all is well again. Redis may be silent for so long, nginx, of
-    /// which there are two, for no longer than a client needs to go to the other one.
+    /// Injects a fault on the host of Redis, and counts requests until the cluster has recovered. Redis may be down for `outage`.
+    /// nginx has two instances, so it may be down only for as long as a client needs to switch to the other.
     fn fault(
         &mut self,
         what: &str,
@@ -137,7 +138,7 @@ impl<'a> Servers<'a> {
         Ok(counted)
     }
 
-    /// The same for what must not be noticed.
+    /// Injects a fault that clients must not notice.
     fn quiet(&mut self, what: &str, inflict: impl FnOnce(&mut Cluster, &str) -> Played) -> Played {
         let before = self.watch.sightings().len();
         let (redis, nginx) = self.fault(what, CLIENT, inflict)?;

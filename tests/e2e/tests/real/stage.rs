@@ -1,8 +1,8 @@
-//! Where cases run: on one of two clusters that pass from case to case while they stay healthy, or on hosts of their own.
+//! Runs each case either on its own hosts, or on one of two shared clusters that are reused while they stay healthy.
 //!
-//! Cases with hosts of their own run beside each other, because they mostly wait. Cases on the first shared cluster are
-//! judged in milliseconds, so nothing else runs meanwhile. The second shared cluster takes the cases that assert no time
-//! limit; see [`Stage::untimed`].
+//! Cases with their own hosts run concurrently, because they mostly wait. Cases on the first shared cluster check times in
+//! milliseconds, so nothing else runs during them. The second shared cluster takes the cases that assert no time limit; see
+//! [`Stage::untimed`].
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,20 +14,21 @@ use muster_harness::{Cluster, HarnessError};
 
 /// Lines of each log that a failed case shows.
 const LOG_LINES: usize = 40;
-/// What stands between the logs of a failed case and its reason.
+/// The separator between the logs of a failed case and its reason.
 const REASON: &str = "--- why it failed\n";
-/// Hosts of a shared cluster.
+/// The number of hosts in a shared cluster.
 const HOSTS: usize = 3;
 
-/// The kind of the cases that are played beside each other.
+/// The kind of the cases that run concurrently.
 const BESIDE: &str = "beside";
 /// The kind of the cases that assert no time limit. `.ci/run` selects them with the filter `[untimed]`.
 const UNTIMED: &str = "untimed";
 
-/// What a case returns.
+/// The result of a case.
 pub type Played = Result<(), HarnessError>;
 
-/// Written by the case on the first shared cluster, and read by all others. It is locked before a cluster is.
+/// A case on the first shared cluster takes this lock for writing, and all others for reading. It is taken before a cluster's
+/// lock.
 static MACHINE: RwLock<()> = RwLock::new(());
 
 /// The shared clusters, each of which is started by the first case that needs it.
@@ -39,7 +40,7 @@ pub struct Stage {
     on_second: Arc<Mutex<Vec<String>>>,
     is_untimed: bool,
     obstacle: Option<String>,
-    /// Of the cases that failed, each with its name.
+    /// The name and the reason of each failed case.
     reasons: Arc<Mutex<Vec<String>>>,
 }
 
@@ -55,13 +56,13 @@ impl Stage {
         }
     }
 
-    /// The same for cases that assert no time limit and use nothing of the machine outside their hosts' namespaces. They
-    /// may run beside other test programs.
+    /// A stage for cases that assert no time limit and use nothing outside their hosts' namespaces. They may run alongside other
+    /// test programs.
     pub fn untimed(&self) -> Self {
         Self { is_untimed: true, ..self.clone() }
     }
 
-    /// The same for cases that need these programs of the machine.
+    /// A stage for cases that need these programs on the machine.
     pub fn needing(&self, programs: &[&str]) -> Self {
         let missing = programs.iter().find(|program| !Path::new(program).exists());
         let missing = missing.map(|program| format!("{program} is missing"));
@@ -86,7 +87,7 @@ impl Stage {
         })
     }
 
-    /// A case on hosts of its own that have neither joined nor started; it need not leave them whole.
+    /// A case on its own hosts, which have neither joined nor started. It need not leave them healthy.
     pub fn own(&self, name: &str, hosts: usize, case: fn(&mut Cluster) -> Played) -> Trial {
         self.beside(name, move || {
             let mut cluster = Cluster::prepare(hosts).map_err(|error| error.to_string())?;
@@ -142,7 +143,7 @@ impl Stage {
         ranked.into_iter().map(|(_, trial)| trial).collect()
     }
 
-    /// Ends the shared clusters, and says once more why cases failed: the logs of one hide the reason of the one before.
+    /// Stops the shared clusters, and repeats the reasons of all failures, because each case's logs bury the previous reason.
     pub fn close(&self) {
         stop(&self.first);
         stop(&self.second);
@@ -173,7 +174,7 @@ fn play_shared(
     })
 }
 
-/// Runs a case, a second time after a stall of the machine, and prints its duration.
+/// Runs a case, repeats it if it failed after a stall of the machine, and prints its duration.
 fn timed(name: &str, case: impl FnMut() -> Result<(), String>) -> Result<(), Failed> {
     let start = Moment::now();
     muster_test_support::repeat_after_stall(name, case)?;

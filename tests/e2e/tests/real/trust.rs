@@ -1,4 +1,4 @@
-//! Who belongs: users with roles, revocations, and a CA that is replaced under a running service.
+//! Access control: users with roles, revocations, and the replacement of the CA under a running service.
 
 use libtest_mimic::Trial;
 use muster_harness::tool::{self, Finished};
@@ -17,7 +17,7 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
     ]
 }
 
-/// Runs `musterctl` as a user with a context of its own, against the first host.
+/// Runs `musterctl` with a user's own context, against the first host.
 fn as_user(cluster: &Cluster, context: &str, args: &[&str]) -> Result<Finished, HarnessError> {
     let endpoint = cluster.hosts()[0].endpoint();
     let mut line = vec!["--context", context, "--endpoint", &endpoint];
@@ -46,7 +46,7 @@ fn users(cluster: &mut Cluster) -> Played {
     catches_up(cluster, "n1")?;
     says(&as_user(cluster, &context, &["status"])?, 77, &["the user no longer exists"])?;
     says(&cluster.musterctl(&["node", "label", "n1", "eve-"])?, 0, &[])?;
-    // Without any certificate nothing is said at all.
+    // A client without a certificate gets no information.
     let endpoint = cluster.hosts()[0].endpoint();
     let line = ["--endpoint", &endpoint, "status"];
     let naked = tool::run_inside(&cluster.network().switch(), &cluster.binaries().musterctl, &line)?;
@@ -60,7 +60,7 @@ fn replaced_ca(cluster: &mut Cluster) -> Played {
     let run = cluster.stamps().running("steady", PATIENCE)?;
     let old_token = cluster.token().to_owned();
     let context = cluster.context().display().to_string();
-    // The operator's own certificate is of the old CA, and holds its end up.
+    // The operator's own certificate is from the old CA, which therefore cannot be retired yet.
     says(&cluster.musterctl(&["cert", "rotate-ca"])?, 0, &["user operator", "cert renew"])?;
     says(&cluster.musterctl(&["cert", "rotate-ca"])?, 107, &["being replaced"])?;
     cluster.whole()?;
@@ -73,10 +73,10 @@ fn replaced_ca(cluster: &mut Cluster) -> Played {
     if shown["authorities"].as_array().is_none_or(|all| all.len() != 1) {
         return Err(HarnessError::broken(format!("there should be one CA: {shown}")));
     }
-    // A token of the old CA leads nowhere; a new one does.
+    // A token from the old CA is rejected, and a new one is accepted.
     let first = cluster.hosts()[0].endpoint();
     let new = cluster.add_host()?;
-    // Its secret is another one: until the first host shows its new chain, the token is refused as unknown.
+    // Use a different secret: until the first host presents its new chain, the token is rejected as unknown.
     let stale = unknown_token(&old_token);
     let host = cluster.host(&new)?;
     wait::unless_wrong(PATIENCE, "the old CA to be shown no longer", || {
@@ -88,7 +88,7 @@ fn replaced_ca(cluster: &mut Cluster) -> Played {
     })?;
     let token = cluster.musterctl(&["-q", "token", "create"])?.success()?.text();
     says(&cluster.host(&new)?.muster("join", &["--token", token.trim(), &first])?, 0, &["joined"])?;
-    // Every agent comes back with what it has kept.
+    // Every agent restarts with its stored credentials.
     for name in ["n1", "n2", "n3"] {
         let host = cluster.host(name)?;
         host.stop_agent()?;

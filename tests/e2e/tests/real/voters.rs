@@ -55,7 +55,7 @@ fn five_voters(cluster: &mut Cluster) -> Played {
     let fault = crash_together(scene.cluster, [&run.node, &leader])?;
     let moved = scene.failed_over(&run, "two of five voters crashed", fault)?;
 
-    // With both still down, the three that are up remain.
+    // With both still down, the three running nodes remain as the voters.
     set(scene.cluster, 3)?;
     says(&scene.cluster.musterctl(&["status"])?, 0, &["quorum 3/3"])?;
     scene.cluster.stamps().untouched("orders", &moved)?;

@@ -1,4 +1,4 @@
-//! A container that stamps the clock, run by a real engine.
+//! A container that writes stamps, run by a real engine.
 
 pub mod options;
 pub mod restarts;
@@ -18,12 +18,12 @@ use super::{Actor, Sign, exec, play};
 use crate::expect::comes_to_say;
 use crate::stage::Played;
 
-/// Limits of a container: the controller that they need, their line, and what engines know them as.
+/// Container limits: the required controller, the line in the service file, and the engine's field name and value.
 const LIMITS: [(&str, &str, &str, u64); 2] = [
     ("memory", "memory_max = \"64M\"\n", "Memory", 64 << 20),
     ("cpu", "cpu_max = \"50%\"\n", "NanoCpus", 500_000_000),
 ];
-/// The lease of these clusters. What hangs on it is dead before its end.
+/// The lease of these clusters. Lease-bound tasks are dead before it expires.
 const LEASE: Duration = Duration::from_secs(1);
 
 pub struct Container {
@@ -36,10 +36,10 @@ impl Container {
         Self { brand, engines: Mutex::default() }
     }
 
-    /// Later cases on these hosts have no use for the engines.
+    /// Later cases on these hosts do not need the engines.
     fn remove_engines(&self) -> Played {
         let mut engines = self.engines.lock().unwrap_or_else(PoisonError::into_inner);
-        // One went with its host's power.
+        // One of them has already died with its host.
         engines.drain(..).try_for_each(|mut engine| engine.kill())?;
         engines::remove_groups();
         Ok(())
@@ -106,7 +106,7 @@ pub fn lives(cluster: &mut Cluster, brand: Brand) -> Played {
     container.remove_engines()
 }
 
-/// Nobody who could end it in order does anything any more: neither the guard nor the engine.
+/// The container dies in time even if both the guard and the engine, which could stop it gracefully, are frozen.
 pub fn ends_in_time(cluster: &mut Cluster, brand: Brand) -> Played {
     with(brand, cluster, freeze)
 }
@@ -124,7 +124,7 @@ fn freeze(cluster: &mut Cluster, brand: Brand) -> Played {
     frozen.push(guard);
     frozen.iter().for_each(|pid| processes::signal(*pid, Signal::SIGSTOP));
     let fault = Moment::now();
-    // It fails if the two ever ran at once.
+    // This fails if the two runs overlap.
     let next = cluster.stamps().next_run(SERVICE, &old, PATIENCE);
     frozen.iter().for_each(|pid| processes::signal(*pid, Signal::SIGCONT));
     next?;
@@ -139,7 +139,7 @@ fn freeze(cluster: &mut Cluster, brand: Brand) -> Played {
     cluster.api().remove_service(SERVICE)
 }
 
-/// Two containers of an instance know each other by name, one is reached from outside, and secrets are there for them alone.
+/// Two containers of an instance resolve each other by name, one is reachable from outside, and only they see their secrets.
 pub fn keeps_company(cluster: &mut Cluster, brand: Brand) -> Played {
     with(brand, cluster, company)
 }
@@ -163,7 +163,7 @@ fn company(cluster: &mut Cluster, brand: Brand) -> Played {
         "mkdir /tmp/www; cat /run/secrets/word > /tmp/www/index.html; exec httpd -f -p 8080 -h /tmp/www";
     let client = "until wget -q -O - http://db:8080/ > /tmp/heard; do sleep 0.1; done; echo heard $(cat /tmp/heard) as $(id -u); \
                   exec httpd -f -p 8081 -h /tmp";
-    // All hosts have those of this machine. Where one is missing, podman drops the limit, and Docker may refuse the container.
+    // All hosts have this machine's controllers. If one is missing, Podman drops the limit, and Docker may reject the container.
     let controllers = engines::controllers(&cluster.hosts()[0])?;
     let limits: Vec<_> = LIMITS.into_iter().filter(|(needed, ..)| controllers.contains(needed)).collect();
     println!("    {} is told limits of: {controllers:?}", brand.name());
@@ -213,7 +213,7 @@ fn company(cluster: &mut Cluster, brand: Brand) -> Played {
     cluster.musterctl(&["secret", "remove", "company-word"])?.success().map(drop)
 }
 
-/// An engine that hangs ends nothing that runs, starts nothing, and is named.
+/// A hung engine does not stop running tasks, starts no new ones, and is reported.
 pub fn engine_hangs(cluster: &mut Cluster, brand: Brand) -> Played {
     with(brand, cluster, hang)
 }
@@ -248,10 +248,10 @@ fn hang(cluster: &mut Cluster, brand: Brand) -> Played {
 
 fn is_named(cluster: &Cluster, service: &str, run: &Run) -> Played {
     cluster.stamps().untouched(service, run)?;
-    // Its end needs no engine, its start does.
+    // Stopping the task does not need the engine, but starting it does.
     cluster.musterctl(&["--timeout", "1s", "service", "restart", service])?;
     comes_to_say(PATIENCE, &["does not respond"], || {
-        // In lines of no width.
+        // JSON output is not wrapped.
         cluster.musterctl(&["--output", "json", "service", "explain", service])
     })
 }

@@ -1,4 +1,4 @@
-//! A process that stamps the clock.
+//! A process that writes stamps.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use muster_harness::{Cluster, stamping};
 use super::{Actor, Sign};
 use crate::stage::Played;
 
-/// Within that time one that works has stamped.
+/// A running task writes a stamp within this time.
 const SOON: Duration = Duration::from_millis(100);
 
 pub struct Process;

@@ -1,4 +1,4 @@
-//! Tasks of several drivers in one instance, and services that belong together whatever drivers they use.
+//! Tasks of several drivers in one instance, and placement constraints between services with different drivers.
 
 use muster_harness::{Cluster, HarnessError, Host, processes, stamps, wait};
 use muster_test_support::PATIENCE;
@@ -14,8 +14,8 @@ fn address_task(address: &str) -> String {
     format!("[[service.task]]\nname = \"address\"\n[service.task.vip]\naddress = {address:?}\n")
 }
 
-/// A task that fails takes along those after it and none before it, all of them or the whole instance, as declared. Others go where
-/// this one is, or stay away from there.
+/// Depending on `on_failure`, a failed task restarts the tasks after it, restarts all tasks, or moves the instance. Other
+/// services follow their affinity or anti-affinity to this one.
 pub fn hold_together(cluster: &mut Cluster) -> Played {
     let apply = |cluster: &Cluster, on_failure: &str| {
         let (muster, stamps) = (&cluster.binaries().muster, cluster.stamps().directory());
@@ -64,7 +64,7 @@ pub fn hold_together(cluster: &mut Cluster) -> Played {
     cluster.api().remove_service(SERVICE)
 }
 
-/// `with`, `after` and `apart` of services that are addresses alone, beside one with a process.
+/// Checks `with`, `after` and `apart` for services that consist only of a virtual IP, relative to one with a process.
 fn belong(cluster: &Cluster, node: &str) -> Played {
     let others = [("beside", "with", "10.77.0.52"), ("away", "apart", "10.77.0.53")];
     let file = others.map(|(name, key, address)| {
@@ -81,7 +81,7 @@ fn belong(cluster: &Cluster, node: &str) -> Played {
     others.iter().try_for_each(|(name, _, _)| cluster.api().remove_service(name))
 }
 
-/// Which host holds the address of a service, and by which process.
+/// The host and the process that hold a service's virtual IP.
 fn holds(cluster: &Cluster, service: &str) -> Result<(String, Pid), HarnessError> {
     wait::until(PATIENCE, &format!("{service} to hold its address"), || {
         let held = |host: &Host| Some((host.name().to_owned(), holder(host, service).ok().flatten()?));

@@ -1,4 +1,4 @@
-//! File systems that go with their service, on loop devices.
+//! File systems that move with their service, on loop devices.
 
 use std::fs::File;
 use std::io::Write;
@@ -17,12 +17,12 @@ use crate::expect::comes_to_say;
 use crate::stage::Played;
 
 const MIB: u64 = 1 << 20;
-/// What the service leaves unwritten each time it starts.
+/// The amount of unsynced data that the service writes at each start.
 const UNWRITTEN: u64 = 64 * MIB;
-/// The kernel asks so long whether another host has a file system mounted that tells it.
+/// The time limit for the kernel's multiple mount protection (MMP) to check whether another host has mounted a file system.
 const ASKED: Duration = Duration::from_secs(60);
 
-/// A file with a file system, as a block device.
+/// An image file with a file system, attached as a block device.
 struct Disk {
     file: PathBuf,
     device: String,
@@ -48,7 +48,7 @@ impl Disk {
         Ok(Self { file, device })
     }
 
-    /// How many bytes were ever written to it.
+    /// The total number of bytes written to the device.
     fn written(&self) -> Result<u64, HarnessError> {
         let path = self.device.replace("/dev/", "/sys/block/") + "/stat";
         let stat = std::fs::read_to_string(&path).map_err(HarnessError::io(path))?;
@@ -59,14 +59,14 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // Whoever still uses it keeps it until then.
+        // A device that is still in use is detached once it is released.
         if let Err(error) = tool::run("losetup", &["--detach", &self.device]) {
             eprintln!("{}: {error}", self.file.display());
         }
     }
 }
 
-/// One disk at the same path of all hosts, each with a kernel of its own between, as far as that goes.
+/// Attaches one image at the same path on all hosts, through a separate loop device each, to approximate separate kernels.
 fn share(cluster: &Cluster, file: &Path) -> Result<(Vec<Disk>, String), HarnessError> {
     let path = file.with_extension("shared");
     File::create(&path).map_err(HarnessError::io(format!("{}", path.display())))?;
@@ -86,9 +86,8 @@ fn directory(cluster: &Cluster, name: &str) -> Result<String, HarnessError> {
     Ok(path.display().to_string())
 }
 
-/// Its data is where the service is, for all of its tasks and for nobody else. When it is moved all is
-/// written, even if its tasks have used up the time; when its host is cut off nothing more is. Whoever kills
-/// what holds it has all of it started anew.
+/// The data follows the service, and is visible only to its tasks. A move flushes all data, even if the tasks use up their stop
+/// timeout. A host that is cut off writes nothing more. Killing the mount's holder restarts all tasks.
 pub fn go_along(cluster: &mut Cluster, engine: Option<Brand>) -> Played {
     let service = &format!("files-{}", engine.map_or("exec", Brand::name));
     let (disks, device) = share(cluster, &Disk::format(cluster, &format!("{service}.img"), &[])?)?;
@@ -160,7 +159,7 @@ fn users_of(cluster: &Cluster, service: &str, (device, path): (&str, &str), engi
             )
         }
     };
-    // What a program has told to be written is there after a cut-off; the rest is not.
+    // Synced data survives a partition, and unsynced data does not.
     let writer = stamping::shell(&format!(
         "cd {path} && echo >> starts && /usr/bin/sync starts && echo start $(wc -l < starts) && cd {folder} && rm -f big && \
          head -c {UNWRITTEN} /dev/zero > big && {}",
@@ -174,7 +173,7 @@ fn users_of(cluster: &Cluster, service: &str, (device, path): (&str, &str), engi
     )
 }
 
-/// Waits until so many hosts have something in their own mounts that is lent for a container.
+/// Waits until exactly `hosts` hosts have a temporary bind mount for a container in their own mount table.
 fn lent_on(cluster: &Cluster, hosts: usize) -> Played {
     wait::until(PATIENCE, &format!("{hosts} hosts to see what is lent"), || {
         let sees = |host: &&Host| {
@@ -186,7 +185,7 @@ fn lent_on(cluster: &Cluster, hosts: usize) -> Played {
     })
 }
 
-/// A container's task is killed while its engine hangs, and the host has its mount.
+/// A container's task is killed while its engine hangs and its temporary bind mount is still on the host.
 pub fn are_taken_back(cluster: &mut Cluster, brand: Brand) -> Played {
     const SERVICE: &str = "lent";
     let (path, table) = (directory(cluster, SERVICE)?, stamping::container(brand, cluster));
@@ -198,7 +197,7 @@ pub fn are_taken_back(cluster: &mut Cluster, brand: Brand) -> Played {
     lent_on(cluster, 0)?;
     let to = cluster.others(&[&old.node]).swap_remove(0);
     let engine = engines::processes(cluster.host(&to)?)?;
-    // Until it has found the image.
+    // Wait until every host has found the image.
     let could_move = || cluster.musterctl(&["--output", "json", "service", "explain", SERVICE]);
     wait::unless_wrong(PATIENCE, "all hosts to have the image", || {
         Ok(Some(could_move()?.text()).filter(|text| text.contains(engines::IMAGE)).map_or(Ok(()), Err))
@@ -216,7 +215,7 @@ pub fn are_taken_back(cluster: &mut Cluster, brand: Brand) -> Played {
     cluster.api().remove_service(SERVICE)
 }
 
-/// Whatever keeps a file system from being mounted is named.
+/// Every reason that prevents a mount is reported.
 pub fn are_refused(cluster: &mut Cluster) -> Played {
     const SERVICE: &str = "refused";
     cluster.form()?;
@@ -309,7 +308,7 @@ impl Drop for Holder {
 pub fn lingering_mount_writes_nothing(cluster: &mut Cluster, kind: &str) -> Played {
     const NAMES: [&str; 2] = ["old", "new"];
     let image = cluster.dir().join("shared.img");
-    // The smallest xfs has 300 MB.
+    // The minimum size of an XFS file system is 300 MB.
     File::create(&image).and_then(|file| file.set_len(320 * MIB)).map_err(HarnessError::io("the image"))?;
     tool::run(&format!("mkfs.{kind}"), &["-q", &image.display().to_string()])?.success()?;
     let (old_disk, new_disk) = (Disk::attach(image.clone())?, Disk::attach(image.clone())?);

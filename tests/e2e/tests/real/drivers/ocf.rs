@@ -1,4 +1,4 @@
-//! Resource agents: one of the test's own that stamps the clock, and Debian's for Redis.
+//! OCF resource agents: a test agent that writes stamps, and Debian's agent for Redis.
 
 pub use muster_harness::stamping::Agent;
 use muster_harness::{Cluster, processes};
@@ -9,7 +9,7 @@ use super::{Actor, Sign};
 use crate::expect::says;
 use crate::stage::Played;
 
-/// What the real one needs on this machine.
+/// The prerequisites of Debian's agent.
 pub const PROGRAMS: [&str; 3] =
     ["/usr/lib/ocf/resource.d/heartbeat/redis", "/usr/bin/redis-server", "/usr/bin/redis-cli"];
 
@@ -39,7 +39,7 @@ impl Actor for Agent {
     }
 }
 
-/// Debian's agent for Redis: what it takes is checked, it starts, is watched, and stops.
+/// Debian's agent for Redis: its parameters are validated, and it starts, is monitored, and stops.
 pub fn redis(cluster: &mut Cluster) -> Played {
     let file = |parameters: &str| {
         format!(

@@ -1,4 +1,4 @@
-//! Images from a real registry, which each host finds at its own address.
+//! Images from a real registry, which each host reaches at a local address.
 
 use std::path::Path;
 
@@ -15,7 +15,7 @@ pub const PROGRAM: &str = "/usr/bin/docker-registry";
 const DIGEST_CHARS: usize = "sha256:".len() + 64;
 const USER: &str = "test";
 const PASSWORD: &str = "opens";
-/// The two as a registry keeps them (bcrypt), and as an engine is told them (JSON in base64).
+/// The same credentials as the registry stores them (bcrypt), and as an engine receives them (JSON in base64).
 const HTPASSWD: &str = "test:$2b$04$tohpOgrtUrPuQjVDJjtjcu6NGD9EvQoTqEIWaVzobyGwUWQ2qsfZa\n";
 const AUTH_HEADER: &str = "X-Registry-Auth: eyJ1c2VybmFtZSI6InRlc3QiLCJwYXNzd29yZCI6Im9wZW5zIn0=";
 
@@ -48,8 +48,8 @@ fn pinned_digest(cluster: &Cluster, service: &str) -> Result<String, HarnessErro
     })
 }
 
-/// Every host fetches the image when it is declared, so a failover needs no registry. One that is not there is named, and so is
-/// a missing login, which only podman can have.
+/// Every host pulls the image when the service is applied, so a failover needs no registry. A missing image is reported, and so
+/// is a missing login, which only Podman supports.
 pub fn is_asked_beforehand(cluster: &mut Cluster, brand: Brand) -> Played {
     let service = &format!("fetched-{}", brand.name());
     let (name, store) = (format!("{REGISTRY}/{service}"), cluster.dir().join("registry"));

@@ -1,4 +1,4 @@
-//! Units of systemd's: one of the test's own that stamps the clock, and those that Debian ships.
+//! systemd units: a test unit that writes stamps, and units that Debian ships.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,14 +11,13 @@ use super::{Actor, Sign};
 use crate::expect::{comes_to_say, says};
 use crate::stage::Played;
 
-/// What the real ones need on this machine.
+/// The prerequisites of Debian's units.
 pub const PROGRAMS: [&str; 5] =
     ["/usr/bin/redis-server", "/usr/bin/redis-cli", "/usr/sbin/nginx", "/usr/sbin/haproxy", "/usr/bin/curl"];
 pub const RABBITMQ: &str = "/usr/sbin/rabbitmq-server";
-/// How long a move may take. It is below the default `stop_timeout` of 30 s, so a server that ends only when it is killed
-/// fails the case.
+/// The time limit for a move. It is below the default `stop_timeout` of 30 s, so a server that has to be killed fails the case.
 const MOVE_LIMIT: Duration = Duration::from_secs(10);
-/// Erlang takes seconds of a processor for each start.
+/// Erlang needs seconds of CPU time for each start.
 const BROKER_LIMIT: Duration = Duration::from_secs(90);
 
 pub struct Unit;
@@ -49,7 +48,7 @@ impl Actor for Unit {
     }
 }
 
-/// A host without the unit is not chosen, and it is said why. Once it is there it runs.
+/// A host without the unit is not chosen, and the reason is reported. The service starts once the unit exists.
 pub fn is_missing(cluster: &mut Cluster) -> Played {
     const SERVICE: &str = "missing-unit";
     let path = cluster.dir().join("late.service");
@@ -68,7 +67,7 @@ pub fn is_missing(cluster: &mut Cluster) -> Played {
     cluster.api().remove_service(SERVICE)
 }
 
-/// Says what an earlier life left to it, and wants more time than its unit gives it.
+/// Prints the contents of its runtime directory, and requests more start-up time than its unit allows.
 const SLOW: &str = r#"
 import os, socket, time
 print("finds", os.listdir(os.environ["RUNTIME_DIRECTORY"]), flush=True)
@@ -81,7 +80,7 @@ notify.send(b"READY=1")
 time.sleep(1000)
 "#;
 
-/// It begins with an empty runtime directory, and has the time that it asks for.
+/// The unit starts with an empty runtime directory, and gets the additional time that it requests.
 pub fn is_slow(cluster: &mut Cluster) -> Played {
     const SERVICE: &str = "slow-unit";
     const DIRECTORY: &str = "muster-test-slow";
@@ -103,7 +102,7 @@ pub fn is_slow(cluster: &mut Cluster) -> Played {
     std::fs::remove_dir_all(directory).map_err(HarnessError::io("removing what was left"))
 }
 
-/// Debian's Redis, nginx and HAProxy by their own units: they answer, move, reload, and come back when they are killed.
+/// Debian's Redis, nginx and HAProxy with their own units: they respond, move, reload, and restart when they are killed.
 pub fn of_debian(cluster: &mut Cluster) -> Played {
     let servers = [
         REDIS,
@@ -140,7 +139,7 @@ pub fn of_debian(cluster: &mut Cluster) -> Played {
         let (status, told) = server.reload;
         says(&cluster.musterctl(&["service", "reload", server.name])?, status, &[told])?;
         if status == 0 {
-            // A stop does not wait for it.
+            // Wait for the reload to finish, because a stop would not.
             comes_to_say(PATIENCE, &["  reloaded"], || cluster.musterctl(&["service", "logs", server.name]))?;
         }
         let to = cluster.others(&[&here]).swap_remove(0);
@@ -157,8 +156,8 @@ pub fn of_debian(cluster: &mut Cluster) -> Played {
     servers.iter().try_for_each(|server| cluster.api().remove_service(server.name))
 }
 
-/// Debian's RabbitMQ by its own unit: what it was told is there after a move, and all of it ends with the lease, the port mapper
-/// that Erlang starts as a daemon too.
+/// Debian's RabbitMQ with its own unit. Its data survives a move, and all its processes die with the lease, including the port
+/// mapper that Erlang starts as a daemon.
 pub fn of_rabbitmq(cluster: &mut Cluster) -> Played {
     const SERVICE: &str = "rabbitmq-server";
     let data = cluster.dir().join("rabbitmq");
@@ -166,7 +165,7 @@ pub fn of_rabbitmq(cluster: &mut Cluster) -> Played {
         .success()?;
     for host in cluster.hosts() {
         cover(host, &data, "/var/lib/rabbitmq")?;
-        // Its data goes by its name, which must be the same on all hosts.
+        // Its data is stored under its node name, which must be the same on all hosts.
         cover(
             host,
             &host.write("rabbitmq-env.conf", "NODENAME=rabbit@localhost\n")?,
@@ -203,7 +202,7 @@ pub fn of_rabbitmq(cluster: &mut Cluster) -> Played {
     cluster.api().remove_service(SERVICE)
 }
 
-/// On this host alone, something else stands in the place of a file or folder of the machine.
+/// Bind-mounts `with` over a file or directory of the machine, on this host only.
 fn cover(host: &Host, with: &Path, place: &str) -> Played {
     host.machine()
         .run(Path::new("mount"), &["--bind", &with.display().to_string(), place])?
@@ -211,12 +210,12 @@ fn cover(host: &Host, with: &Path, place: &str) -> Played {
         .map(drop)
 }
 
-/// Who asks whether a server answers.
+/// A server, and the command that checks whether it responds.
 pub struct Server {
     pub name: &'static str,
     pub ask: &'static [&'static str],
     pub says: &'static str,
-    /// How its reload ends, and what is said of it.
+    /// The expected exit status and output of its reload.
     pub reload: (i32, &'static str),
 }
 
@@ -228,7 +227,7 @@ pub const REDIS: Server = Server {
 };
 
 impl Server {
-    /// The one host on which it answers.
+    /// Waits until the server responds on exactly one host, and returns that host.
     pub fn answers(&self, cluster: &Cluster) -> Result<String, HarnessError> {
         wait::until(PATIENCE, &format!("{} to answer", self.name), || self.answering_host(cluster))
     }

@@ -1,4 +1,4 @@
-//! An address, seen by a client on the switch.
+//! A virtual IP, as seen by a client on the switch.
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,9 +17,9 @@ use crate::stage::Played;
 const ADDRESS: &str = "10.77.0.50";
 const ADDRESS_V6: &str = "fd77::50";
 const ANSWER_TIME: Duration = Duration::from_millis(100);
-/// How soon clients reach an address on its new host. Those who are not told miss it for many seconds.
+/// The time limit for clients to reach an address on its new host. Without an announcement, they would need many seconds.
 const FOLLOWED: Duration = Duration::from_millis(50);
-/// How long they may miss one of two that are moved. Measured are up to 240 ms beside a build.
+/// The allowed downtime of each of two moved addresses. Up to 240 ms was measured during a concurrent build.
 const MOVED: Duration = Duration::from_millis(500);
 /// How long a new holder may take to be reached. After this time the client's neighbour entry can expire, and the client
 /// would find the holder without an announcement.
@@ -91,7 +91,7 @@ pub fn holder(host: &Host, service: &str) -> Result<Option<Pid>, HarnessError> {
     Ok(processes::inside(host.namespace())?.into_iter().find(is_it))
 }
 
-/// Whether a host answers there to a client in that namespace.
+/// Checks that a host responds at the address to a client in that namespace.
 pub fn answers(namespace: &str, address: &str) -> Result<(), String> {
     let namespace = namespace.to_owned();
     let address: IpAddr = address.parse().map_err(|error| format!("{address}: {error}"))?;
@@ -102,7 +102,7 @@ pub fn answers(namespace: &str, address: &str) -> Result<(), String> {
     asking.join().map_err(|_| "the thread panicked".to_owned())?
 }
 
-/// Whom the switch takes for the owner of an address.
+/// The MAC address that the switch's neighbour table has for an IP address.
 fn learnt(cluster: &Cluster, address: &str) -> Result<String, String> {
     word_behind("lladdr", &["-n", &cluster.network().switch(), "neigh", "show", address])
 }
@@ -117,7 +117,7 @@ fn word_behind(key: &str, ip: &[&str]) -> Result<String, String> {
     found.ok_or_else(|| format!("no {key}: {said}"))
 }
 
-/// Addresses of both families go with their service, and a client that never stops to ask loses them for a moment only.
+/// IPv4 and IPv6 addresses move with their service, and a continuously probing client loses them only briefly.
 pub fn moves(cluster: &mut Cluster) -> Played {
     const SERVICE: &str = "addresses";
     for (at, host) in cluster.hosts().iter().enumerate() {
@@ -157,8 +157,8 @@ pub fn moves(cluster: &mut Cluster) -> Played {
     cluster.api().remove_service(SERVICE)
 }
 
-/// What somebody else has is left to them, and the operator is told who that is. Without the conflict check it is taken,
-/// as it must be where the network answers for a failed host.
+/// An address that another machine has is not taken, and its owner is reported. Without the conflict check it is taken, which is
+/// necessary in networks that respond on behalf of a failed host.
 pub fn is_taken(cluster: &mut Cluster) -> Played {
     const SERVICE: &str = "taken";
     let switch = cluster.network().switch();

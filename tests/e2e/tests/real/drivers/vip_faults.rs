@@ -1,4 +1,4 @@
-//! Virtual IPs on a client network of their own (`eth1`), with faults of that network while the cluster's is fine.
+//! Virtual IPs on a separate client network (`eth1`), which fails while the cluster network stays healthy.
 
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ fn port(cluster: &Cluster, host: &str, change: &str) -> Played {
     tool::ip(&format!("-n {} link set {host}-1 {change}", cluster.network().switch()))
 }
 
-/// Declares a server, followed by one `vip` task for each address with its further keys.
+/// Applies a service with a server, followed by one `vip` task for each address with its additional keys.
 fn apply(cluster: &Cluster, vips: &[(&str, &str)]) -> Played {
     let task = |(at, (address, keys)): (usize, &(&str, &str))| {
         format!("[[service.task]]\nname = \"vip{at}\"\n[service.task.vip]\naddress = {address:?}\n{keys}\n")
@@ -164,7 +164,8 @@ pub fn follows_the_gateway(cluster: &mut Cluster) -> Played {
     }
 }
 
-/// Addresses outside the host's subnets need a prefix length. The holder then restores whatever is taken from it.
+/// Addresses outside the host's subnets need a prefix length. The holder then restores any part of its configuration that is
+/// removed.
 pub fn repairs_itself(cluster: &mut Cluster) -> Played {
     form(cluster)?;
     apply(cluster, &[(OUTSIDE[0], "interface = \"eth1\"")])?;

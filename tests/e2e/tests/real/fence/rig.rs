@@ -1,4 +1,4 @@
-//! A cluster whose hosts hang on a simulated power strip. The strip works while the test waits through [`Rig`].
+//! A cluster whose hosts are plugged into a simulated power strip. The strip operates only while the test waits through [`Rig`].
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ const HUNG_TOOL: &str = "hung-fence-tool";
 pub struct Rig<'a> {
     pub cluster: &'a mut Cluster,
     directory: PathBuf,
-    /// Whether the strip shuts a host down in an orderly way instead of cutting its power.
+    /// Whether the strip shuts a host down gracefully instead of cutting its power.
     pub is_gentle: bool,
 }
 
@@ -58,7 +58,7 @@ impl<'a> Rig<'a> {
         ))
     }
 
-    /// Selects the agent's behavior: `work`, `fail`, `hang`, or `stuck` (reports success and stays on).
+    /// Selects the agent's behaviour: `work`, `fail`, `hang`, or `stuck` (reports success and stays on).
     pub fn set_mode(&self, mode: &str) -> Played {
         self.write("mode", mode).map(drop)
     }
@@ -149,7 +149,7 @@ impl<'a> Rig<'a> {
         self.cluster.whole()
     }
 
-    /// Declares an exclusive service that stamps the clock. `head` holds further keys.
+    /// Applies an exclusive service that writes stamps. `head` holds additional keys.
     pub fn declare(&self, service: &str, head: &str) -> Played {
         let (cluster, head) = (&self.cluster, format!("mode = \"exclusive\"\nstop_timeout = \"2s\"\n{head}"));
         cluster.api().apply(&stamps::service(
@@ -166,7 +166,7 @@ impl<'a> Rig<'a> {
         other.ok_or_else(|| HarnessError::broken("the cluster has only one host"))
     }
 
-    /// Returns the two nodes that do not lead.
+    /// Returns the two nodes other than the leader.
     pub fn followers(&self) -> Result<[String; 2], HarnessError> {
         let others = self.cluster.others(&[&self.cluster.api().leader()?]);
         others.try_into().map_err(|_| HarnessError::broken("the cluster does not have three hosts"))

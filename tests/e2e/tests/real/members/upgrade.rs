@@ -97,7 +97,7 @@ fn snapshots(cluster: &mut Cluster, released: &Binaries) -> Played {
     write_and_read(cluster, &mut written, "finished")
 }
 
-/// Forms a cluster of the release and declares an exclusive service.
+/// Forms a cluster of the release and applies an exclusive service.
 fn form_with_release(cluster: &mut Cluster, released: &Binaries) -> Played {
     for host in cluster.hosts_mut() {
         host.install(released.clone());
@@ -132,7 +132,7 @@ fn runs(pid: Option<Pid>, program: &Path) -> Played {
     })
 }
 
-/// Writes one more annotation through each voter. Every earlier one must be there, also in each voter's own replica.
+/// Writes one more annotation through each voter. Every earlier one must still exist, including in each voter's own replica.
 fn write_and_read(cluster: &Cluster, written: &mut BTreeMap<String, String>, step: &str) -> Played {
     let nodes = cluster.api().until(PATIENCE, "the status", |status| Ok(status.nodes.clone()))?;
     let votes = |host: &&Host| nodes.iter().any(|node| node.name == host.name() && node.role == "voter");
@@ -154,7 +154,7 @@ fn write_and_read(cluster: &Cluster, written: &mut BTreeMap<String, String>, ste
     Ok(())
 }
 
-/// Appends so many entries on the first host, which leads, and waits until it has written a new snapshot.
+/// Appends `entries` entries through the first host, which is the leader, and waits until it has written a new snapshot.
 fn fill_log(cluster: &Cluster, entries: u64) -> Played {
     cluster.api().leader()?;
     let leader = &cluster.hosts()[0];

@@ -11,7 +11,7 @@ use crate::stage::Played;
 
 /// The virtual IP of the primary.
 const ADDRESS: &str = "10.77.0.50";
-/// The name under which the hosts that have the address record that.
+/// The service name under which the hosts stamp while they have the address.
 const STAMPS: &str = "address";
 
 pub fn primary_fails(cluster: &mut Cluster) -> Played {

@@ -10,7 +10,7 @@ use super::support::{Database, Keys, PORT, Replication, Writer};
 use crate::expect::ensure_safe;
 use crate::stage::Played;
 
-/// How often a case repeats its faults.
+/// The number of times that a case repeats its faults.
 pub fn rounds() -> u64 {
     length::number("MUSTER_POSTGRES_ROUNDS", 1, 5)
 }
@@ -92,7 +92,7 @@ impl<'a> Scene<'a> {
         self.cluster.host(node)?.start()
     }
 
-    /// Runs a program on a host. Its exit status is returned.
+    /// Runs a program on a host. Its exit status is not checked.
     pub fn run(&mut self, node: &str, program: &str, args: &[&str]) -> Result<tool::Finished, HarnessError> {
         self.cluster.host(node)?.machine().run(Path::new(program), args)
     }
@@ -119,7 +119,7 @@ impl<'a> Scene<'a> {
         ensure_safe(late.is_none(), format!("a row was acknowledged without a standby: {late:?}"))
     }
 
-    /// Waits until the election is blocked for a reason that contains all of `words`. Fails if anybody is promoted.
+    /// Waits until the election is blocked for a reason that contains all of `words`. Fails if any instance is promoted.
     pub fn nobody_is_promoted(&self, words: &[&str]) -> Played {
         self.db.until(self.cluster, "an election", |status| (status.state == "electing").then_some(()))?;
         let promoted = self.db.until(self.cluster, &format!("an obstacle with {words:?}"), |status| {

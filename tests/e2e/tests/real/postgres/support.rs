@@ -166,7 +166,7 @@ impl Database {
         let result = wait::until(PATIENCE, what, || {
             let seen = Replication::read(cluster)
                 .and_then(|status| look(&status).ok_or_else(|| status.json.to_string()));
-            // Each look starts a process, which competes with the servers.
+            // Each poll starts a process, which competes with the servers.
             seen.inspect_err(|_| wait::pass(Duration::from_millis(100)))
         });
         result.map_err(|error| self.with_logs(cluster, &error))

@@ -58,7 +58,7 @@ fn reload(cluster: &Cluster, db: &Database) -> Played {
     )
 }
 
-/// `ALTER SYSTEM` cannot turn synchronous replication off for good.
+/// `ALTER SYSTEM` cannot turn synchronous replication off permanently.
 fn restore_quorum(cluster: &Cluster, db: &Database) -> Played {
     let primary = db.primary(cluster)?;
     let names = db.sql(cluster, &primary, "SHOW synchronous_standby_names")?;

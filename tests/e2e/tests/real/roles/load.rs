@@ -1,4 +1,4 @@
-//! Clients that try to write to every host all the time, whatever its role.
+//! Clients that continuously try to write to every host, regardless of its role.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,7 +15,7 @@ use crate::stage::Played;
 
 /// The rows that one run of a client inserts.
 const BATCH: u64 = 100;
-/// The pause of a writer whose server took no row.
+/// The pause of a writer whose server accepted no row.
 const PAUSE: Duration = Duration::from_millis(250);
 
 #[derive(Default)]

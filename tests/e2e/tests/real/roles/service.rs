@@ -115,7 +115,7 @@ impl Service {
         self.primary_when(cluster, &what, |status| status.primary.as_deref() != Some(old))
     }
 
-    /// Checks that the service becomes healthy, takes writes, and has lost none. Returns the primary's node.
+    /// Checks that the service becomes healthy, accepts writes, and has lost none. Returns the primary's node.
     pub fn verify(&self, cluster: &Cluster, load: &Load) -> Result<String, HarnessError> {
         let primary = self.healthy(cluster)?;
         let checked = load.progress(&primary).and_then(|()| load.check(cluster, &primary));

@@ -1,4 +1,4 @@
-//! What a container keeps over its restarts and its engine's, and what is reported when it can't start.
+//! The state that a container keeps across its own and its engine's restarts, and the error reported when it cannot start.
 
 use std::fs;
 use std::path::Path;
@@ -18,14 +18,14 @@ const WITH_VOLUME: &str = "localhost/muster-volume:1";
 const SERVER: &str = "open $f, '>>', '/data/runs' or die; print $f 'x'; close $f; $runs = -s '/data/runs'; \
                       $s = IO::Socket::INET->new(LocalPort => 53, Proto => 'udp') or die; \
                       $s->send(qq(run $runs)) while defined $s->recv($b, 9)";
-/// Its source port is fixed: to the kernel all of its calls are one flow.
+/// The source port is fixed, so the kernel treats all its requests as one flow.
 const CLIENT: &str = "$s = IO::Socket::INET->new(PeerAddr => shift, LocalPort => 40053, Proto => 'udp') or die; \
                       alarm 1; $s->send('x'); $s->recv($b, 9); print $b";
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
     let perl = stage.needing(&[PERL]);
     vec![
-        // In this order, Podman's container meets a flow that Docker's proxy began.
+        // In this order, Podman's container encounters a flow that Docker's proxy has created.
         perl.shared("drivers::container_docker_restarts", |c| with_engine(c, Brand::Docker, restarts)),
         perl.shared("drivers::container_podman_restarts", |c| with_engine(c, Brand::Podman, restarts)),
         stage.shared("drivers::container_podman_reason", |c| with_engine(c, Brand::Podman, reason)),
@@ -63,7 +63,7 @@ fn service(host: &Host, brand: Brand, image: &str, keys: &str) -> String {
 fn restarts(cluster: &Cluster, brand: Brand, engine: &mut Installed) -> Played {
     let (host, client) = (&cluster.hosts()[0], &cluster.hosts()[1]);
     engines::import(host, brand, WITH_VOLUME, "VOLUME /data")?;
-    // Docker refuses more than the host's cores.
+    // Docker rejects a limit above the host's number of cores.
     let has_cpu = brand == Brand::Docker && engines::controllers(host)?.contains(&"cpu");
     let file = |version: u32| {
         let keys = format!(
@@ -104,7 +104,7 @@ fn restarts(cluster: &Cluster, brand: Brand, engine: &mut Installed) -> Played {
         let all = all.map_err(|error| error.to_string())?;
         if all.contains(SERVICE) { Err(all) } else { Ok(()) }
     })?;
-    // It outlives its service, until the operator removes it.
+    // The volume outlives its service until the operator removes it.
     engines::ask(host, brand, &["-X", "DELETE", &format!("http://engine/volumes/{volume}")]).map(drop)
 }
 
@@ -119,7 +119,7 @@ fn reason(cluster: &Cluster, brand: Brand, _: &mut Installed) -> Played {
     let keys = "entrypoint = [\"/missing/s3cret\\u001b[2J\"]\nsecrets = { word = \"keeper-word\" }\n";
     let file = write("keeper.toml", &service(&cluster.hosts()[0], brand, IMAGE, keys))?;
     let expected = ["/missing/***", "no such file"];
-    // JSON has lines of any width.
+    // JSON output is not wrapped.
     let apply = ["-o", "json", "--timeout", "60s", "service", "apply", "-f", &file];
     says(&cluster.musterctl(&apply)?, 1, &expected)?;
     // The instance is retried after a backoff. During a retry, the general remedy of `status` mentions the logs.

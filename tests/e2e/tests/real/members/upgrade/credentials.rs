@@ -73,7 +73,7 @@ impl Credentials {
         Ok(())
     }
 
-    /// Declares a service with the released `musterctl`, and checks that its new task on each host receives the secret.
+    /// Applies a service with the released `musterctl`, and checks that its new task on each host receives the secret.
     pub fn verify_secret(&self, cluster: &Cluster, voter: &Host, stage: &str) -> Played {
         let service = format!("reader-{stage}");
         let seen = |node: &str| cluster.dir().join(format!("{service}.{node}"));

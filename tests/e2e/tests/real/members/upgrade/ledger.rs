@@ -1,4 +1,4 @@
-//! Write load. Every write has a key of its own, so a later write cannot hide the loss of an earlier one.
+//! Write load. Every write has its own key, so a later write cannot hide the loss of an earlier one.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -111,7 +111,7 @@ fn entry(number: usize) -> (String, String, String) {
     (format!("ledger-{}", number / WRITES_PER_SERVICE), format!("write{number}"), number.to_string())
 }
 
-/// Declares and stops the service of a write. It matches no host, so it never runs.
+/// Applies and stops the service of a write. It matches no host, so it never runs.
 fn declare(api: &Api, number: usize) -> Played {
     let (service, ..) = entry(number);
     api.apply(&format!(

@@ -1,4 +1,4 @@
-//! The services that must not notice an upgrade, and a client of one of them.
+//! The services that an upgrade must not affect, and a client of one of them.
 
 use std::net::SocketAddr;
 
@@ -12,7 +12,7 @@ use crate::stage::Played;
 
 pub const REDIS: &str = "/usr/bin/redis-server";
 const REDIS_PORT: u16 = 6379;
-/// Has a task under every guard.
+/// The service that has a task under every guard.
 const EVERYWHERE: &str = "on-every-host";
 
 /// An exclusive Redis server with a client, and a task on every host.
@@ -23,7 +23,7 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// Declares the services, and waits until all of them run.
+    /// Applies the services, and waits until all of them run.
     pub fn start(cluster: &Cluster, muster: &std::path::Path) -> Result<Self, HarnessError> {
         let redis = format!(
             "[[service]]\nname = \"redis\"\nstop_timeout = \"5s\"\n[[service.task]]\nname = \"server\"\n\

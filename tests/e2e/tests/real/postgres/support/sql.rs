@@ -10,7 +10,7 @@ use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
 use super::PORT;
 
-/// How often a waiting session asks whether to give up.
+/// The interval at which a waiting session checks whether to give up.
 const POLL: Duration = Duration::from_millis(50);
 
 /// The rows of a result as text. NULL is an empty string.

@@ -44,7 +44,7 @@ fn text(value: &Value) -> String {
 }
 
 impl Replication {
-    /// Asks the cluster once.
+    /// Queries the cluster once.
     pub fn read(cluster: &Cluster) -> Result<Self, String> {
         let shown = cluster.musterctl(&["-o", "json", "service", "show", SERVICE]);
         let shown = shown.and_then(|shown| shown.success()).map_err(|error| error.to_string())?;

@@ -143,7 +143,7 @@ impl Writer {
     /// Waits for new rows, then checks that the primary has every acknowledged row and that there never were two primaries.
     pub fn verify(&self, cluster: &Cluster, db: &Database) -> Played {
         let progress = self.progress();
-        // A lack of progress may be repeated after a stall, so it must not hide two primaries.
+        // A case that fails for lack of progress may be repeated after a stall, so that failure must not hide two primaries.
         self.never_two()?;
         let primary = progress.map_err(|error| db.with_logs(cluster, &error))?;
         let missing = self.missing_on(cluster, &primary)?;

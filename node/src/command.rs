@@ -46,7 +46,7 @@ pub struct Cli {
     pub command: Command,
 }
 
-/// What `muster` can do.
+/// The subcommands of `muster`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Create a cluster with this host as its first node
@@ -277,7 +277,7 @@ pub struct Agent {
     pub start_guard: StartGuard,
 }
 
-/// Who starts the guard.
+/// Whether the agent starts the guard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum StartGuard {
     /// Start a guard unless systemd started the agent
@@ -348,10 +348,7 @@ pub enum CommandError {
     NoSystemd,
     /// The configuration cannot be written.
     #[error("cannot write {}: {source}", path.display())]
-    WriteConfig {
-        path: PathBuf,
-        source: std::io::Error,
-    },
+    WriteConfig { path: PathBuf, source: std::io::Error },
     /// systemctl failed.
     #[error("systemctl could not {action} the units: {detail}")]
     Systemctl {

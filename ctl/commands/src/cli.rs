@@ -71,7 +71,6 @@ pub struct Cli {
     /// Options that apply to every subcommand.
     #[command(flatten)]
     pub global: Global,
-    /// What to do.
     #[command(subcommand)]
     pub verb: Verb,
 }
@@ -122,13 +121,11 @@ pub enum Verb {
     },
     /// Show or change cluster settings, or pause the cluster for maintenance
     Cluster {
-        /// What to do.
         #[command(subcommand)]
         verb: ClusterVerb,
     },
     /// Manage nodes: inspect, label, cordon, promote, fence, remove
     Node {
-        /// What to do.
         #[command(subcommand)]
         verb: NodeVerb,
     },
@@ -145,7 +142,6 @@ pub enum Verb {
     Uncordon(conditions::Conditional<Nodes>),
     /// Manage services: apply, inspect, start, stop
     Service {
-        /// What to do.
         #[command(subcommand)]
         verb: ServiceVerb,
     },
@@ -205,25 +201,21 @@ pub enum Verb {
     Wait(WaitArgs),
     /// Manage secrets for services, such as passwords and keys
     Secret {
-        /// What to do.
         #[command(subcommand)]
         verb: SecretVerb,
     },
     /// Manage join tokens for new hosts; for API tokens, see 'user token'
     Token {
-        /// What to do.
         #[command(subcommand)]
         verb: TokenVerb,
     },
     /// Manage the certificates of nodes and users, and the cluster's CA
     Cert {
-        /// What to do.
         #[command(subcommand)]
         verb: CertVerb,
     },
     /// Manage users: people and programs with remote access to the cluster
     User {
-        /// What to do.
         #[command(subcommand)]
         verb: UserVerb,
     },
@@ -254,7 +246,6 @@ pub enum Verb {
     },
     /// Inspect the Raft control plane or transfer its leadership
     Raft {
-        /// What to do.
         #[command(subcommand)]
         verb: RaftVerb,
     },

@@ -80,10 +80,7 @@ impl Endpoint {
 pub enum ContextError {
     /// The file cannot be read.
     #[error("{}: {source}", path.display())]
-    Read {
-        path: PathBuf,
-        source: std::io::Error,
-    },
+    Read { path: PathBuf, source: std::io::Error },
     /// The file has a syntax error.
     #[error("{}:{line}: {message}", path.display())]
     Syntax {
@@ -94,21 +91,13 @@ pub enum ContextError {
     },
     /// The file has an invalid endpoint.
     #[error("{}: endpoints: {message}", path.display())]
-    Endpoint {
-        path: PathBuf,
-        message: String,
-    },
+    Endpoint { path: PathBuf, message: String },
     /// A file without endpoints.
     #[error("{}: 'endpoints' is empty", path.display())]
-    Empty {
-        path: PathBuf,
-    },
+    Empty { path: PathBuf },
     /// The file has an invalid key or certificate.
     #[error("{}: {message}", path.display())]
-    Credentials {
-        path: PathBuf,
-        message: String,
-    },
+    Credentials { path: PathBuf, message: String },
     /// No context of that name.
     #[error("there is no context '{name}' in {}{}", path.display(), .nearest.as_ref().map(|n| format!("; did you mean '{n}'?")).unwrap_or_default())]
     Unknown {

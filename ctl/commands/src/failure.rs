@@ -51,15 +51,10 @@ pub enum Failure {
     },
     /// An agent on another host requires a certificate.
     #[error("{endpoint} requires a client certificate, but none is configured")]
-    NoCertificate {
-        endpoint: String,
-    },
+    NoCertificate { endpoint: String },
     /// An agent does not accept the certificate.
     #[error("{endpoint}: {why}")]
-    Rejected {
-        endpoint: String,
-        why: String,
-    },
+    Rejected { endpoint: String, why: String },
     /// The timeout expired.
     #[error("timed out after {}, still waiting for {}", time_format::limit(time_format::as_ms(*.limit)), .waiting_for.join("; "))]
     TimedOut {

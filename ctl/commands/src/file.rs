@@ -31,10 +31,7 @@ const MAX_BYTES: u64 = 16 * 1024 * 1024;
 pub enum FileError {
     /// The file cannot be read.
     #[error("{file}: {source}")]
-    Read {
-        file: String,
-        source: std::io::Error,
-    },
+    Read { file: String, source: std::io::Error },
     /// The file is not valid TOML, JSON or YAML, or has an invalid key or value.
     #[error("{file}:{}: {}", .wrong.line, told(.wrong))]
     Syntax {
@@ -65,9 +62,7 @@ pub enum FileError {
     },
     /// The file has no services.
     #[error("{file}:1: service: the file defines no service")]
-    Empty {
-        file: String,
-    },
+    Empty { file: String },
 }
 
 /// Formats a parse error like an error in a service spec.

@@ -51,16 +51,10 @@ pub struct Part {
 pub enum ImportError {
     /// The source cannot be read.
     #[error("{source_name}: {source}")]
-    Read {
-        source_name: String,
-        source: std::io::Error,
-    },
+    Read { source_name: String, source: std::io::Error },
     /// The source is malformed.
     #[error("{source_name}: {problem}")]
-    Invalid {
-        source_name: String,
-        problem: String,
-    },
+    Invalid { source_name: String, problem: String },
     /// The options do not suit the source.
     #[error("{source_name}: {problem}")]
     Options {

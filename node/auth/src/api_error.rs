@@ -77,10 +77,7 @@ pub enum ApiError {
     },
     /// A service has several instances and the call names none.
     #[error("service {service} has {instances} instances: specify one of them")]
-    WhichInstance {
-        service: String,
-        instances: usize,
-    },
+    WhichInstance { service: String, instances: usize },
     /// A voter can't be taken out of the control plane safely now.
     #[error("node {node} cannot be removed from the control plane now: {why}")]
     UnsafeRemoval {
@@ -108,9 +105,7 @@ pub enum ApiError {
     LocalOnly(&'static str),
     /// Too many streams are open.
     #[error("this agent has reached its limit of {limit} open streams")]
-    TooManyStreams {
-        limit: usize,
-    },
+    TooManyStreams { limit: usize },
     /// Dry runs are processed one at a time.
     #[error("this agent is busy with another dry run")]
     Busy,
@@ -122,10 +117,7 @@ pub enum ApiError {
     TimedOut(String),
     /// Another agent could not be reached.
     #[error("node {node} could not be reached: {why}")]
-    Unreachable {
-        node: String,
-        why: String,
-    },
+    Unreachable { node: String, why: String },
     /// The caller may not do this.
     #[error("permission denied for {who}: this operation requires {needs}")]
     NotAllowed {
@@ -173,10 +165,7 @@ pub enum ApiError {
     },
     /// A host cannot rejoin as the node that it claims to have been.
     #[error("this host cannot rejoin as node {name}: {why}")]
-    NotReturned {
-        name: String,
-        why: String,
-    },
+    NotReturned { name: String, why: String },
     /// An HTTP request has no valid credentials.
     #[error("authentication failed: {0}")]
     Unauthenticated(&'static str),
@@ -188,9 +177,7 @@ pub enum ApiError {
     CrossSite(&'static str),
     /// The agent has reached its limit of authenticated connections.
     #[error("this agent has reached its limit of {limit} connections")]
-    TooManyConnections {
-        limit: usize,
-    },
+    TooManyConnections { limit: usize },
     /// No dashboard listener is configured.
     #[error("node {0} does not serve a dashboard")]
     NoDashboard(String),

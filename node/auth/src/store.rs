@@ -35,10 +35,7 @@ pub enum StoreError {
         "{}: {source}. Restore this file, or move the data directory away and join as a new node",
         path.display()
     )]
-    Unusable {
-        path: PathBuf,
-        source: CertificateError,
-    },
+    Unusable { path: PathBuf, source: CertificateError },
 }
 
 /// The directory with the credentials.

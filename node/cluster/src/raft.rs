@@ -131,14 +131,10 @@ pub enum StartError {
     Read(#[source] std::io::Error),
     /// The timing is invalid for Raft.
     #[error("invalid timing: {detail}")]
-    Timing {
-        detail: String,
-    },
+    Timing { detail: String },
     /// The state cannot be restored: the log has a command that this version does not know, or the store is inconsistent.
     #[error("the state cannot be restored: {detail}")]
-    Restore {
-        detail: String,
-    },
+    Restore { detail: String },
 }
 
 /// Opens the stores, restores the state up to the last entry known to be committed, and starts Raft. Peers are served once the

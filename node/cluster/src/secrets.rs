@@ -44,10 +44,7 @@ pub enum SecretError {
     NoKey(SecretKeyId),
     /// Encryption or decryption failed.
     #[error("secret {name}: {source}")]
-    Seal {
-        name: SecretName,
-        source: SealError,
-    },
+    Seal { name: SecretName, source: SealError },
 }
 
 impl From<SecretError> for ApiError {

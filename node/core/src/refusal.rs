@@ -111,10 +111,7 @@ pub enum Refusal {
     },
     /// R11: the old session is not closed yet.
     #[error("session {session} of node {node} is still open")]
-    SessionOpen {
-        node: NodeId,
-        session: SessionId,
-    },
+    SessionOpen { node: NodeId, session: SessionId },
     /// The session is not open.
     #[error("session {0} is not open")]
     NoSuchSession(SessionId),

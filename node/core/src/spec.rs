@@ -120,9 +120,7 @@ pub enum Mode {
     /// One instance, never two.
     Exclusive,
     /// A given number of instances.
-    Replicated {
-        count: u32,
-    },
+    Replicated { count: u32 },
     /// One on each eligible node.
     Everywhere,
     /// Copies of a database, of which one is the primary.

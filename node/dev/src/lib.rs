@@ -123,9 +123,7 @@ pub enum DevError {
          and start it with 'muster dev --netns'",
         dir.display()
     )]
-    NotNamespaces {
-        dir: PathBuf,
-    },
+    NotNamespaces { dir: PathBuf },
     /// No node of that name.
     #[error("there is no node {name} in the development cluster; its nodes are {nodes}")]
     NoNode {
@@ -135,19 +133,13 @@ pub enum DevError {
     },
     /// Another development cluster uses the directory.
     #[error("another 'muster dev' is running in {}", dir.display())]
-    InUse {
-        dir: PathBuf,
-    },
+    InUse { dir: PathBuf },
     /// The directory has a user's file with the same name as one of the cluster's.
     #[error("{} exists, and 'muster dev' would overwrite or delete it: use another --dir", path.display())]
-    WouldDelete {
-        path: PathBuf,
-    },
+    WouldDelete { path: PathBuf },
     /// The directory must be unused, because the tour takes its measurements from the files in it.
     #[error("{} contains the cluster of an earlier run: a tour or an example needs its own directory", dir.display())]
-    NotEmpty {
-        dir: PathBuf,
-    },
+    NotEmpty { dir: PathBuf },
     /// The cluster was created with the other network mode, so its nodes would not have their recorded addresses.
     #[error(
         "the cluster in {} was created {}: start it the same way, or use another directory",

@@ -124,32 +124,21 @@ pub enum Cause {
     #[error("{0}: not executable")]
     NotExecutable(String),
     #[error("user {user} does not exist on {node}")]
-    NoSuchUser {
-        user: String,
-        node: NodeName,
-    },
+    NoSuchUser { user: String, node: NodeName },
     #[error("group {group} does not exist on {node}")]
-    NoSuchGroup {
-        group: String,
-        node: NodeName,
-    },
+    NoSuchGroup { group: String, node: NodeName },
     /// The working directory does not exist or is inaccessible.
     #[error("directory {0} does not exist or can't be entered")]
     NoSuchDirectory(String),
     /// The guard has no privileges.
     #[error("the guard on {node} lacks the privilege to switch to user {user}")]
-    MayNotBecome {
-        user: String,
-        node: NodeName,
-    },
+    MayNotBecome { user: String, node: NodeName },
     /// The guard does not support all of the task's settings.
     #[error(
         "the guard on {node} is an older version that does not support all settings of this task; \
          upgrade it in place on that host: systemctl reload muster-guard"
     )]
-    GuardTooOld {
-        node: NodeName,
-    },
+    GuardTooOld { node: NodeName },
     /// The stop signal is not a signal.
     #[error("{0} is not a signal")]
     NoSuchSignal(String),

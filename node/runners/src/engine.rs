@@ -76,10 +76,7 @@ pub enum EngineError {
     },
     /// The connection broke, or the response was malformed.
     #[error("the connection to {} was lost: {problem}", engine.name())]
-    Broken {
-        engine: Kind,
-        problem: String,
-    },
+    Broken { engine: Kind, problem: String },
 }
 
 impl EngineError {

@@ -24,10 +24,7 @@ use muster_base::clock;
 pub enum ForegroundError {
     /// The unit cannot be read.
     #[error("unit {unit}: {source}")]
-    NoUnit {
-        unit: String,
-        source: io::Error,
-    },
+    NoUnit { unit: String, source: io::Error },
     /// The unit needs systemd.
     #[error("{unit} can't be run without systemd: {source}")]
     Unfit {
@@ -46,10 +43,7 @@ pub enum ForegroundError {
     },
     /// The resource agent does not support the spec.
     #[error("{agent} cannot be used with these settings: {why}")]
-    Misused {
-        agent: String,
-        why: String,
-    },
+    Misused { agent: String, why: String },
     /// It failed to start.
     #[error("it did not come up: {0}")]
     NotUp(String),

@@ -34,7 +34,7 @@ const LOOKED_EVERY: Duration = Duration::from_millis(2);
 /// How long a device may be in use before that is logged.
 const SAID_AFTER: Duration = Duration::from_secs(1);
 
-/// What to mount.
+/// The description of a mount.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Order {
     /// Device, directory, or other source that the file system type accepts

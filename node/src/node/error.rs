@@ -41,10 +41,7 @@ pub enum NodeError {
     },
     /// The runtime directory, which holds the sockets.
     #[error("cannot use the run directory {}: {source}", path.display())]
-    RunDir {
-        path: PathBuf,
-        source: std::io::Error,
-    },
+    RunDir { path: PathBuf, source: std::io::Error },
     /// The log or a snapshot.
     #[error("{0}")]
     Raft(#[from] raft::StartError),

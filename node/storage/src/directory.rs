@@ -64,9 +64,7 @@ pub enum DirectoryError {
          or give a second agent its own data_dir",
         path.display()
     )]
-    InUse {
-        path: PathBuf,
-    },
+    InUse { path: PathBuf },
     /// A later version wrote it.
     #[error(
         "{} has format {found}, but this version of Muster reads formats up to {FORMAT}: start the version that \
@@ -80,10 +78,7 @@ pub enum DirectoryError {
     },
     /// A file cannot be parsed.
     #[error("{} is damaged ({detail}): restore this file, or move the directory away and join again as a new node", path.display())]
-    Damaged {
-        path: PathBuf,
-        detail: String,
-    },
+    Damaged { path: PathBuf, detail: String },
     /// The directory was created on another host.
     #[error(
         "{} belongs to node '{node}' on the host with machine-id {recorded}, but this host has {actual}: \

@@ -35,9 +35,7 @@ pub enum OpenError {
     File(#[from] FileError),
     /// Another process has the log open.
     #[error("the log in {} is in use by another process", directory.display())]
-    InUse {
-        directory: PathBuf,
-    },
+    InUse { directory: PathBuf },
     /// The files are corrupt.
     #[error(
         "the log in {} is damaged: {detail}. Nothing was changed. This node may have acknowledged entries that \

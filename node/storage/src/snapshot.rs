@@ -37,10 +37,7 @@ pub enum SnapshotError {
     File(#[from] FileError),
     /// The content is corrupt.
     #[error("the snapshot {} is damaged: {detail}", path.display())]
-    Damaged {
-        path: PathBuf,
-        detail: String,
-    },
+    Damaged { path: PathBuf, detail: String },
     /// A later version of Muster wrote it.
     #[error(
         "the snapshot {} has format {format}, but this version of Muster reads formats up to {SNAPSHOT_FORMAT}: \
@@ -66,9 +63,7 @@ pub enum SnapshotError {
     },
     /// The part of the program that owns a record could not encode or decode it.
     #[error("a record of the snapshot is invalid: {detail}")]
-    Record {
-        detail: String,
-    },
+    Record { detail: String },
 }
 
 /// The directory of the snapshots.

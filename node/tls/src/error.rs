@@ -112,10 +112,7 @@ pub enum ConnectError {
     Tls(String),
     /// The peer at that address is not the expected one.
     #[error("the address belongs to {found}, not {expected}")]
-    SomebodyElse {
-        expected: String,
-        found: String,
-    },
+    SomebodyElse { expected: String, found: String },
     /// The peer's certificate was rejected.
     #[error("the remote agent's certificate was rejected: {0}")]
     Certificate(#[from] CertificateError),

@@ -62,7 +62,7 @@ struct Keys {
 
 fn keys(entry: &ServiceEntry) -> Keys {
     let mut found = Keys::default();
-    // What is read from a cluster can always be written.
+    // A spec that was read from a cluster can always be serialised.
     if let Ok(value) = serde_json::to_value(entry) {
         collect(String::new(), value, &mut found);
     }

@@ -27,25 +27,16 @@ pub enum DecodeError {
     UnknownRules,
     /// A required field is missing.
     #[error("{field} is missing")]
-    Missing {
-        field: &'static str,
-    },
+    Missing { field: &'static str },
     /// A name is invalid.
     #[error("{field} is invalid")]
-    Name {
-        field: &'static str,
-        source: NameError,
-    },
+    Name { field: &'static str, source: NameError },
     /// A string is not a valid address.
     #[error("{field} is not an IP address")]
-    Address {
-        field: &'static str,
-    },
+    Address { field: &'static str },
     /// A string is not a valid pair of ports.
     #[error("{field} is not a valid port mapping")]
-    Ports {
-        field: &'static str,
-    },
+    Ports { field: &'static str },
     /// A string does not follow the syntax of its field.
     #[error("{field} is invalid: {why}")]
     Invalid {
@@ -55,10 +46,7 @@ pub enum DecodeError {
     },
     /// An enumeration's value is not known to this version.
     #[error("{field} has the value {value}, which this version of Muster does not support")]
-    UnknownValue {
-        field: &'static str,
-        value: i64,
-    },
+    UnknownValue { field: &'static str, value: i64 },
     /// A field of fixed size has another size.
     #[error("{field} has {actual} bytes instead of {expected}")]
     Length {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 
-/// What to do with secrets.
+/// The subcommands of `secret`.
 #[derive(Debug, Subcommand)]
 pub enum SecretVerb {
     /// Create a secret from a file or stdin; its value is never shown

@@ -207,7 +207,6 @@ Examples:
     /// Manage rolling updates: show status, resume, revert
     #[command(subcommand_required = true, arg_required_else_help = true)]
     Rollout {
-        /// What to do.
         #[command(subcommand)]
         verb: RolloutVerb,
     },

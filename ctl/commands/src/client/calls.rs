@@ -28,7 +28,7 @@ macro_rules! writes {
 }
 
 reads! {
-    /// The main processes of a service's tasks.
+    /// Returns the main processes of a service's tasks.
     list_processes(ListProcessesRequest) -> ListProcessesReply;
     /// Returns the endpoints of services.
     list_endpoints(ListEndpointsRequest) -> ListEndpointsReply;
@@ -36,17 +36,17 @@ reads! {
     list_files(ListFilesRequest) -> ListFilesReply;
     /// Returns routes with their certificates, and the ingress nodes.
     list_routes(ListRoutesRequest) -> ListRoutesReply;
-    /// The control plane.
+    /// Returns the state of Raft.
     get_raft(GetRaftRequest) -> RaftView;
-    /// Join tokens.
+    /// Returns the join tokens.
     list_tokens(ListTokensRequest) -> ListTokensReply;
-    /// Where a service's instances are, and why not elsewhere.
+    /// Explains the placement of a service's instances.
     explain(ExplainRequest) -> PlanReply;
-    /// CAs, and everybody with a certificate.
+    /// Returns the CAs and the holders of certificates.
     list_certificates(ListCertificatesRequest) -> ListCertificatesReply;
-    /// Secrets, without their values.
+    /// Returns the secrets, without their values.
     list_secrets(ListSecretsRequest) -> ListSecretsReply;
-    /// Who did what.
+    /// Reads the audit trail.
     read_audit(ReadAuditRequest) -> ReadAuditReply;
     /// Returns the backup schedule and the latest results.
     get_backups(GetBackupsRequest) -> BackupsView;
@@ -66,12 +66,12 @@ reads! {
     list_hooks(ListHooksRequest) -> ListHooksReply;
     /// Delivers a test event to a hook.
     test_hook(TestHookRequest) -> TestHookReply;
-    /// What a loss would do.
+    /// Simulates the loss of nodes.
     simulate(SimulateRequest) -> PlanReply;
 }
 
 writes! {
-    /// Starts, stops, scales and so on.
+    /// Performs an operation on a service, such as a start or a stop.
     act_on_service(ActOnServiceRequest) -> ActReply;
     /// Requests or cancels a run of a job, or sets its schedule back.
     act_on_job(ActOnJobRequest) -> ActReply;
@@ -85,31 +85,31 @@ writes! {
     configure_ingress(ConfigureIngressRequest) -> ActReply;
     /// Sets or removes a note on a service.
     annotate(AnnotateRequest) -> ActReply;
-    /// Wants an instance elsewhere.
+    /// Moves an instance to another node.
     r#move(MoveRequest) -> ActReply;
-    /// Cordon, maintenance, labels, undrain, removal.
+    /// Performs an operation on a node, such as a cordon or its removal.
     act_on_node(ActOnNodeRequest) -> ActReply;
-    /// Empties a node.
+    /// Drains a node.
     drain(DrainRequest, dry_run) -> PlanReply;
-    /// Makes a join token.
+    /// Creates a join token.
     create_token(CreateTokenRequest) -> CreateTokenReply;
-    /// Ends a join token.
+    /// Revokes a join token.
     revoke_token(RevokeTokenRequest) -> ActReply;
     /// Changes the cluster's timing.
     set_timing(SetTimingRequest) -> ActReply;
-    /// Makes a user, or gives one another certificate.
+    /// Creates a user, or issues another certificate to one.
     issue_user(IssueUserRequest) -> IssuedUser;
     /// Creates a user without credentials, or changes the role of one.
     put_user(PutUserRequest) -> ActReply;
-    /// Takes a user out.
+    /// Removes a user.
     remove_user(RemoveUserRequest) -> ActReply;
-    /// Ends the certificates of a node or user.
+    /// Revokes the certificates of a node or user.
     revoke_certificates(RevokeCertificatesRequest) -> ActReply;
     /// Replaces the CA.
     rotate_authority(RotateAuthorityRequest) -> RotateAuthorityReply;
-    /// Makes a secret, or gives one another value.
+    /// Creates or updates a secret.
     put_secret(PutSecretRequest) -> PutSecretReply;
-    /// Takes a secret away.
+    /// Removes a secret.
     remove_secret(RemoveSecretRequest) -> ActReply;
     /// Sets the number of voters.
     set_voters(SetVotersRequest) -> ActReply;

@@ -19,14 +19,10 @@ pub enum ProposeError {
     Retry,
     /// The command is larger than [`MAX_COMMAND_BYTES`].
     #[error("the command has {bytes} bytes, more than the {MAX_COMMAND_BYTES} allowed")]
-    TooLarge {
-        bytes: usize,
-    },
+    TooLarge { bytes: usize },
     /// Raft has stopped on this node; the agent must exit.
     #[error("Raft has stopped: {reason}")]
-    Fatal {
-        reason: String,
-    },
+    Fatal { reason: String },
     /// No quorum within the time. The command may still be applied.
     #[error("no quorum responded in time")]
     TimedOut,
@@ -46,9 +42,7 @@ pub enum ReadError {
     NoQuorum,
     /// Raft has stopped on this node.
     #[error("Raft has stopped: {reason}")]
-    Fatal {
-        reason: String,
-    },
+    Fatal { reason: String },
 }
 
 /// Why the members were not changed.
@@ -59,14 +53,10 @@ pub enum ChangeError {
     Propose(#[from] ProposeError),
     /// Another change is in progress, or the leader's term has only just begun. Retry later.
     #[error("the membership cannot be changed right now: {detail}")]
-    Busy {
-        detail: String,
-    },
+    Busy { detail: String },
     /// The change itself is impossible or unsafe.
     #[error("refused: {detail}")]
-    Refused {
-        detail: String,
-    },
+    Refused { detail: String },
 }
 
 /// Why openraft refused a proposal.

@@ -1,6 +1,6 @@
 //! Parses unit files according to systemd.syntax(7).
 
-/// One setting: its section, key, value, and the line from 1.
+/// One setting of a unit file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setting {
     /// Without its brackets.

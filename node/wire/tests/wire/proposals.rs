@@ -30,7 +30,7 @@ proptest! {
         prop_assert_eq!(decode_proposal(&bytes).unwrap(), proposal);
     }
 
-    /// The direct way of the frequent commands writes what the generated code would write.
+    /// The fast path for frequent commands writes the same bytes as the generated code.
     #[test]
     fn both_ways_of_encoding_agree(proposal in frequent_proposal()) {
         prop_assert_eq!(encode_proposal(&proposal), proposal_to_proto(&proposal).encode_to_vec());

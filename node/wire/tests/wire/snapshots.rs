@@ -61,7 +61,7 @@ proptest! {
         prop_assert_eq!(redacted, state);
     }
 
-    /// What `apply` makes is always whole: none of its states is refused by a reader.
+    /// A snapshot of any state that `apply` produces is accepted by the reader.
     #[test]
     fn every_applied_state_comes_back_equal(proposals in prop::collection::vec(proposal(), 0..20)) {
         let mut state = State::default();

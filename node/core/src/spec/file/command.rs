@@ -38,7 +38,7 @@ impl<'de> Deserialize<'de> for CommandEntry {
     }
 }
 
-/// What a command line means as a list. What only a shell understands is left to one.
+/// Converts a command line to a list of arguments. A line with shell syntax is run by a shell.
 fn as_list(text: &str) -> String {
     let needs_shell =
         text.contains(['"', '\'', '\\', '$', '`', '|', '&', ';', '<', '>', '(', '*', '~', '\n']);

@@ -80,7 +80,7 @@ macro_rules! table {
 }
 pub(in crate::spec) use table;
 
-/// A field's name without the mark of one that is a word of the language.
+/// A field's name without the prefix of a raw identifier.
 pub(in crate::spec) const fn key(field: &'static str) -> &'static str {
     match field.as_bytes() {
         [b'r', b'#', ..] => field.split_at(2).1,
@@ -161,7 +161,7 @@ impl<'de, T: Named> Deserialize<'de> for Choice<T> {
     }
 }
 
-/// What is part of the file format but not of this version.
+/// The keys of the file format that this version does not support.
 const LATER: &[(&str, &[&str], &str)] = &[("health", &["grpc"], "check")];
 
 /// Names that users expect a driver to have, and its real name.

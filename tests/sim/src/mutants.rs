@@ -1,4 +1,4 @@
-//! The mutants: each removes or weakens one rule of LEASES.md that is marked *(m)*, or one named in TESTING.md.
+//! The mutants: each removes or weakens one rule of LEASES.md. `docs/internals/proof.md` lists them.
 
 use muster_core::lease::{Rules, Sound};
 use muster_core::time::HostInstant;

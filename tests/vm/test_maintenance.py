@@ -1,14 +1,10 @@
 """Planned changes of services, hosts and the cluster."""
 
-import shutil
-
 import pytest
 
-from cluster import run
-from lab import PORT
+from backup import Backup
 from ledger import MOUNT, Ledger, is_suspended, server_pid, service_file
-from machines import HARNESS_IP, Guest, in_parallel, wait_for
-from support import binary
+from machines import Guest, in_parallel, wait_for
 
 
 def test_planned_move(lab):
@@ -101,9 +97,7 @@ def test_recovery_from_a_backup_that_predates_a_growth_and_an_exclusion(lab, tmp
     """V10."""
     with Ledger(lab) as ledger:
         primary, secondary = ledger.hosts()
-        key, backup = str(tmp_path / "key"), str(tmp_path / "backup")
-        recipient = run(binary("musterctl"), "--quiet", "snapshot", "keygen", key).stdout.strip()
-        lab.run("snapshot", "save", backup, "--recipient", recipient)
+        backup = Backup(lab, tmp_path)
         lab.apply(service_file(size="128MiB"))
         size = f"stat --file-system --format '%b * %S' /proc/$(pgrep --exact ledger-server)/root{MOUNT}"
         wait_for(lambda: int(primary.run(f"echo $(($({size})))")) > 100 << 20, "the file system to grow")
@@ -111,20 +105,7 @@ def test_recovery_from_a_backup_that_predates_a_growth_and_an_exclusion(lab, tmp
         ledger.wait_stale(secondary)
         ledger.wait_writes(primary)
 
-        lab.voter.kill()
-        shutil.rmtree(lab.voter.dir / "data")
-        run(binary("muster"), "recover", "--config", lab.voter.config, "--from", backup, "--key", key, input="muster")
-        lab.voter.start()
-        token = wait_for(
-            lambda: lab.run("-q", "token", "create", "--uses", "2", "--role", "worker").stdout, "the voter"
-        )
-        wait_for(
-            lambda: all(guest.execute("systemctl is-failed muster")[0] == 0 for guest in lab.guests),
-            "the old agents to exit",
-        )
-        follow = f"muster recover --now --follow {HARNESS_IP}:{PORT}; sync"
-        in_parallel(lambda guest: guest.run(follow, token), lab.guests)
-        lab.ctl("recover", "finish", "--confirm-off", "v", "--detach")
+        backup.restore()
         ledger.wait_explained("must be compared")
         ledger.assert_no_writes()
         lab.repair()

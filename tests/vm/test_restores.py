@@ -1,10 +1,11 @@
-"""Data that returns to an earlier time: by a disk image, by `volume restore`, or by a resynchronisation."""
+"""Data that returns to an earlier time, by a disk image, a restore or a resynchronisation, and damaged pools."""
 
 import re
 
 import pytest
 
-from ledger import MOUNT, POOL, Ledger, server_pid
+from backup import Backup
+from ledger import MOUNT, POOL, Ledger, fail_disk, repair_disk, server_pid, service_file
 from machines import wait_for
 
 
@@ -80,3 +81,49 @@ def test_both_versions_of_a_difference_survive_a_reconnection(lab):
         assert "--forget" in " ".join(lab.run("check", check=False).stdout.split())
         lab.ctl("volume", "verify", "ledger", "--forget")
         lab.ctl("volume", "verify", "ledger")
+
+
+def test_lost_files_are_replaced_on_the_same_host(lab):
+    with Ledger(lab, service_file(service='replace_after = "20s"')) as ledger:
+        primary, secondary = ledger.hosts()
+        secondary.run(f"rm {POOL}/muster_*; sync")
+        secondary.power_off()
+        ledger.wait_stale(secondary)
+        secondary.power_on()
+        ledger.wait_redundant()
+        assert ledger.hosts() == (primary, secondary)
+
+
+def test_a_failed_deletion_does_not_block_the_pool(lab):
+    with Ledger(lab):
+        guest = lab.guests[0]
+        [old_copy] = guest.run(f"ls {POOL}/muster_*_data.ledger").split()
+    lab.ctl("service", "remove", "ledger")
+    fail_disk(guest)
+    lab.clear()
+    wait_for(lambda: "cannot delete" in " ".join(lab.run("check", check=False).stdout.split()), "the problem")
+    with Ledger(lab):
+        guest.run(f"test -e {old_copy}")
+    repair_disk(guest)
+    wait_for(lambda: guest.execute(f"test -e {old_copy}")[0] != 0, "the old copy to be deleted")
+
+
+def test_a_backup_that_predates_the_volume_leads_to_the_newer_copy(lab, tmp_path):
+    lab.clear()
+    backup = Backup(lab, tmp_path)
+    stale, newer = lab.guests
+    with Ledger(lab) as ledger:
+        pass
+    if ledger.hosts()[0] != newer:
+        lab.run("move", "ledger", "--to", newer.name)
+    newer.cut(stale)
+    ledger.wait_stale(stale)
+    on_volume(newer, "echo later > file; sync file .")
+
+    backup.restore()
+    lab.apply(service_file(), "--detach")
+    ledger.wait_explained(f"on {newer.name} has all writes")
+    warned = lab.run("volume", "import", "ledger/data", "--node", stale.name, "--from", "/mnt")
+    assert f"the unknown copy on {stale.name} is stale" in " ".join(warned.stderr.split())
+    # The unknown copies would obstruct the next case.
+    lab.down()

@@ -164,6 +164,9 @@ fn wrong_clocks(cluster: &mut Cluster) -> Played {
     is_reported(cluster, &leader, "clock_skew", "behind the voters' clocks")?;
 
     // With all clocks ahead, the cluster time jumps and the certificates are renewed with a start in the future.
+    // The leader's clock must jump first, because no certificate starts later than that clock.
+    set(&leader, "+20d")?;
+    is_reported(cluster, &leader, "clock_skew", "ahead of the voters' clocks")?;
     nodes.iter().try_for_each(|node| set(node, "+20d"))?;
     let now_ms = muster_base::clock::wall_now().0;
     wait::until(REPORT_LIMIT, "certificates from the future", || {

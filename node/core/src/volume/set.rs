@@ -1,0 +1,288 @@
+//! The queries and state transitions of one set of volumes. The rule numbers are those of VOLUMES.md.
+
+use super::report::{CopyReport, Disk, Link};
+use super::rules::Rules;
+use super::{CopyId, Denied, FIRST_MINOR, FIRST_PORT, Kept, Restore, Volume, VolumeCopy, VolumeSet};
+use crate::id::{NodeId, VolumeName};
+use crate::spec::volume::MAX_VOLUMES;
+use crate::time::Timestamp;
+
+impl VolumeSet {
+    /// A set whose hosts are not chosen yet.
+    #[must_use]
+    pub fn new(index: u8, volumes: Vec<Volume>) -> Self {
+        Self {
+            index,
+            volumes,
+            copies: Vec::new(),
+            epoch: 0,
+            is_initialized: false,
+            forced: None,
+            moving: None,
+            retired: Vec::new(),
+            verifying: None,
+            verified: None,
+            kept: None,
+        }
+    }
+
+    /// The TCP port of the replication.
+    #[must_use]
+    pub fn port(&self) -> u16 {
+        FIRST_PORT + u16::from(self.index)
+    }
+
+    /// The volumes with their DRBD minors.
+    pub fn minors(&self) -> impl Iterator<Item = (u32, &Volume)> {
+        let per_set = u32::try_from(MAX_VOLUMES).unwrap_or(u32::MAX);
+        (FIRST_MINOR + u32::from(self.index) * per_set..).zip(&self.volumes)
+    }
+
+    /// The volume of that name.
+    #[must_use]
+    pub fn volume(&self, name: &VolumeName) -> Option<&Volume> {
+        self.volumes.iter().find(|volume| volume.name == *name)
+    }
+
+    /// The space that one copy takes, without DRBD's metadata.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.volumes.iter().map(|volume| volume.wanted_bytes).fold(0, u64::saturating_add)
+    }
+
+    /// The copy on a node.
+    #[must_use]
+    pub fn copy_on(&self, node: NodeId) -> Option<&VolumeCopy> {
+        self.copies.iter().find(|copy| copy.id.node == node)
+    }
+
+    /// The copy that is not on this node.
+    #[must_use]
+    pub fn peer_of(&self, node: NodeId) -> Option<&VolumeCopy> {
+        self.copies.iter().find(|copy| copy.id.node != node)
+    }
+
+    /// V12: the node that has to finish a restore before the service can start anywhere else.
+    #[must_use]
+    pub fn restoring_node(&self) -> Option<NodeId> {
+        self.volumes
+            .iter()
+            .find_map(|volume| volume.snapshot.filter(|it| it.restore.is_some()))
+            .map(|it| it.node)
+    }
+
+    /// Forgets the restores of the snapshots that are not on this node.
+    fn cancel_restores(&mut self, except: NodeId) {
+        let snapshots = self.volumes.iter_mut().filter_map(|volume| volume.snapshot.as_mut());
+        snapshots.filter(|snapshot| snapshot.node != except).for_each(|snapshot| snapshot.restore = None);
+    }
+
+    /// V13: the request for a snapshot of this copy, unless the copy is newer.
+    #[must_use]
+    pub fn kept_of(&self, copy: &VolumeCopy) -> Option<Kept> {
+        self.kept.filter(|kept| copy.id.number < kept.request)
+    }
+
+    /// Whether the copies still differ, according to the latest reports.
+    #[must_use]
+    pub fn has_differences(&self) -> bool {
+        self.copies.iter().filter_map(|copy| copy.report.as_ref()).any(|report| report.has_differences)
+    }
+
+    /// The number of current copies.
+    #[must_use]
+    pub fn current_count(&self) -> usize {
+        self.copies.iter().filter(|copy| copy.is_current()).count()
+    }
+
+    /// V11: whether the copies must not connect.
+    #[must_use]
+    pub fn has_rollback(&self) -> bool {
+        self.copies.iter().any(|copy| copy.is_rolled_back)
+    }
+
+    /// V9: whether a copy replaces another one, and has not reported any data.
+    #[must_use]
+    pub fn is_empty_replacement(&self, copy: &VolumeCopy) -> bool {
+        let is_newer = self.peer_of(copy.id.node).is_some_and(|peer| peer.id.number < copy.id.number);
+        let has_data = copy.report.as_ref().is_some_and(|report| report.seen.disk.has_data());
+        self.is_initialized && !self.retired.is_empty() && is_newer && !has_data
+    }
+
+    /// V1: whether the service may be placed on a node.
+    #[must_use]
+    pub fn allows_placement<R: Rules>(&self, node: NodeId) -> bool {
+        self.copy_on(node).is_some_and(|copy| copy.is_current() || !R::PLACES_ON_CURRENT)
+    }
+
+    /// Whether the primary on `node` has to wait for the other copy, if the service has `when_alone = "wait"`.
+    #[must_use]
+    pub fn waits_for_peer(&self, node: NodeId) -> bool {
+        self.peer_of(node).is_some_and(|peer| {
+            peer.is_current() && self.moving.is_none_or(|moving| moving.from != peer.id.node)
+        })
+    }
+
+    /// V3: makes the copy on `node` the only current one. `is_placed`: the request is from the current placement. `waits`: the
+    /// service has `when_alone = "wait"`.
+    ///
+    /// # Errors
+    /// If the primary must not write alone.
+    pub fn exclude_peer<R: Rules>(
+        &mut self,
+        node: NodeId,
+        is_placed: bool,
+        waits: bool,
+        now: Timestamp,
+    ) -> Result<(), Denied> {
+        let own = self.copy_on(node).ok_or(Denied::NoCopy)?;
+        if !is_placed && R::EXCLUSION_NEEDS_PLACEMENT {
+            return Err(Denied::NotPlaced);
+        }
+        if !own.is_current() && R::EXCLUSION_NEEDS_CURRENT {
+            return Err(Denied::NotCurrent);
+        }
+        if waits && self.waits_for_peer(node) {
+            return Err(Denied::Waits);
+        }
+        self.keep_only(node, now);
+        Ok(())
+    }
+
+    /// Overrides V1, V5 and V11 for the copy on `node`.
+    pub fn accept_loss<R: Rules>(&mut self, node: NodeId, now: Timestamp) {
+        if self.copy_on(node).is_some_and(|copy| copy.is_rolled_back) {
+            for copy in &mut self.copies {
+                (copy.mark, copy.is_rolled_back) = (0, copy.id.node != node && R::ROLLBACK_SEPARATES);
+            }
+        }
+        self.keep_only(node, now);
+        self.cancel_restores(node);
+        (self.forced, self.moving) = (Some(node), None);
+    }
+
+    pub(crate) fn keep_only(&mut self, node: NodeId, now: Timestamp) {
+        for copy in &mut self.copies {
+            copy.stale_since = (copy.id.node != node).then(|| copy.stale_since.unwrap_or(now));
+        }
+        self.epoch = self.epoch.saturating_add(1);
+    }
+
+    /// V4: updates the current copies from a report of the copy on `node`. `is_placed`: its holder is the current placement.
+    pub fn observe<R: Rules>(&mut self, node: NodeId, report: &CopyReport, is_placed: bool, now: Timestamp) {
+        let (Some(own), Some(peer)) = (self.copy_on(node), self.peer_of(node)) else { return };
+        let (seen, is_current, peer_id, peer_is_current) =
+            (report.seen, own.is_current(), peer.id, peer.is_current());
+        let peer_agrees =
+            peer.report.as_ref().is_some_and(|it| it.epoch == self.epoch && it.seen.is_in_sync());
+        if report.epoch != self.epoch && R::REPORT_NEEDS_EPOCH {
+            return;
+        }
+        if seen.is_rolled_back {
+            return self.note_rollback(node, now);
+        }
+        if self.forced == Some(node) && seen.is_primary {
+            self.forced = None;
+        }
+        if seen.peer_number != Some(peer_id.number) && R::REPORT_NEEDS_PEER_NUMBER {
+            return;
+        }
+        // V10: without a current copy, DRBD's own comparison decides. One host alone may have missed the loss of the connection.
+        let is_compared = !peer_is_current && (peer_agrees || !R::COMPARISON_NEEDS_BOTH);
+        if seen.is_in_sync() && (is_current || is_compared) && !self.has_rollback() {
+            self.copies.iter_mut().for_each(|copy| copy.stale_since = None);
+            (self.is_initialized, self.forced) = (true, None);
+        } else if is_placed && seen.is_primary && is_current {
+            // DRBD continues without its handler in these two cases. V5 keeps them safe; the record only improves placement.
+            if peer_is_current && seen.disk == Disk::UpToDate && seen.peer_disk.is_behind() {
+                self.keep_only(node, now);
+            } else if seen.disk == Disk::Diskless
+                && seen.link == Link::Connected
+                && seen.peer_disk == Disk::UpToDate
+            {
+                self.keep_only(peer_id.node, now);
+            }
+        }
+    }
+
+    /// V11. The host of a forced copy has yet to attach it again.
+    fn note_rollback(&mut self, node: NodeId, now: Timestamp) {
+        let own = self.copies.iter_mut().find(|copy| copy.id.node == node && !copy.is_rolled_back);
+        let Some(own) = own.filter(|_| self.forced != Some(node)) else { return };
+        (own.is_rolled_back, own.stale_since) = (true, own.stale_since.or(Some(now)));
+        (self.moving, self.verifying) = (None, None);
+        self.epoch = self.epoch.saturating_add(1);
+    }
+
+    /// V8: checks that the copy on `node` may format a volume, or record that it has.
+    ///
+    /// # Errors
+    /// If the volume may hold data, or the request is not from the current placement.
+    pub fn may_format<R: Rules>(
+        &self,
+        node: NodeId,
+        is_placed: bool,
+        name: &VolumeName,
+    ) -> Result<(), Denied> {
+        let (own, volume) = self.copy_on(node).zip(self.volume(name)).ok_or(Denied::NoCopy)?;
+        if volume.is_formatted && R::FORMATS_ONCE {
+            Err(Denied::Formatted)
+        } else if !is_placed {
+            Err(Denied::NotPlaced)
+        } else if own.is_current() {
+            Ok(())
+        } else {
+            Err(Denied::NotCurrent)
+        }
+    }
+
+    /// V9: checks that the copy on `from` can be replaced now.
+    ///
+    /// # Errors
+    /// If it may be the only one that has all acknowledged writes.
+    pub fn may_replace<R: Rules>(&self, from: NodeId) -> Result<(), Denied> {
+        let (old, source) = self.copy_on(from).zip(self.peer_of(from)).ok_or(Denied::NoCopy)?;
+        if old.is_current() && R::REPLACES_ONLY_STALE {
+            Err(Denied::Current)
+        } else if self.is_initialized && !source.is_current() {
+            Err(Denied::NoSource)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// V9: replaces the copy on `from` by a new one, which is not current.
+    ///
+    /// # Errors
+    /// See [`Self::may_replace`].
+    pub fn replace<R: Rules>(&mut self, from: NodeId, new: CopyId, now: Timestamp) -> Result<(), Denied> {
+        self.may_replace::<R>(from)?;
+        for copy in self.copies.iter_mut().filter(|copy| copy.id.node == from) {
+            self.retired.push(copy.id);
+            *copy = VolumeCopy::new(new, now);
+            copy.stale_since.take_if(|_| !R::REPLACEMENT_IS_STALE);
+        }
+        for volume in &mut self.volumes {
+            volume.snapshot.take_if(|snapshot| snapshot.node == from);
+        }
+        (self.moving, self.verifying, self.verified) = (None, None, None);
+        self.epoch = self.epoch.saturating_add(1);
+        Ok(())
+    }
+
+    /// V10: forgets everything that may have changed since a backup was taken.
+    pub fn distrust<R: Rules>(&mut self, now: Timestamp) {
+        if self.copies.is_empty() || !R::RECOVERY_DISTRUSTS {
+            return;
+        }
+        for copy in &mut self.copies {
+            (copy.stale_since, copy.is_allocated, copy.report) = (Some(now), true, None);
+        }
+        self.volumes.iter_mut().for_each(|volume| volume.is_formatted = true);
+        for snapshot in self.volumes.iter_mut().filter_map(|volume| volume.snapshot.as_mut()) {
+            snapshot.restore = snapshot.restore.map(|_| Restore::Unknown);
+        }
+        (self.is_initialized, self.forced, self.moving, self.verifying) = (true, None, None, None);
+        self.epoch = self.epoch.saturating_add(1);
+    }
+}

@@ -31,7 +31,7 @@ impl From<Timing> for LeaseTiming {
 }
 
 /// The properties of a pause that affect leases.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PauseWindow {
     /// The wall-clock time at which the pause expires.
     pub until: Timestamp,
@@ -40,7 +40,7 @@ pub struct PauseWindow {
 }
 
 /// The replicated terms of one session.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Terms {
     /// Identifies these terms.
     pub epoch: Epoch,

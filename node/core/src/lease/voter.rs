@@ -20,6 +20,8 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 pub use self::promise::{AgeReport, AgeReports, AgentHeard, CloseRequest, GuardReport, Promise, Refusal};
 use self::session::{AgentSeen, Tracked};
 use super::message::{Ack, Answer, Closed, Fenced, Heartbeat, SessionIdentity, VoterList};
@@ -32,7 +34,7 @@ use crate::time::{HostInstant, Timestamp};
 pub const STALL: Duration = Duration::from_millis(50);
 
 /// The identity of a voter.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VoterIdentity {
     /// The cluster.
     pub cluster: ClusterId,
@@ -45,7 +47,7 @@ pub struct VoterIdentity {
 }
 
 /// One session that is open in the applied state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenSession {
     /// The session.
     pub session: SessionId,
@@ -175,6 +177,17 @@ impl<R: Rules> VoterLease<R> {
     /// R2(b): the log was truncated, and holds no entry at or above `from`.
     pub fn log_truncated(&mut self, from: u64) {
         self.pending.retain(|id| id.0 < from);
+    }
+
+    /// R2(b): replaces the set of membership entries that the log holds. Those that are already applied are ignored.
+    pub fn set_pending(&mut self, pending: &BTreeSet<MembershipId>) {
+        self.pending = pending.iter().copied().filter(|id| id.0 > self.revision.0).collect();
+    }
+
+    /// The membership entries that suspend acks and promises.
+    #[must_use]
+    pub fn pending(&self) -> &BTreeSet<MembershipId> {
+        &self.pending
     }
 
     /// A membership entry was applied, or an address of one of its voters changed. Only a new membership resets
@@ -398,6 +411,22 @@ impl<R: Rules> VoterLease<R> {
         known.promised = Some(request.reopens);
         let CloseRequest { session, membership, reopens } = request;
         Ok(Promise { session, membership, reopens, voter, boot })
+    }
+
+    /// R28: the promises that a successor with the same boot must keep, each with its reopen count.
+    #[must_use]
+    pub fn promises(&self) -> Vec<(SessionId, Reopens)> {
+        self.sessions.iter().filter_map(|(session, known)| Some((*session, known.promised?))).collect()
+    }
+
+    /// R28: keeps the promises of a predecessor with the same boot, except those that a `Reopen` has voided since. The
+    /// predecessor must have stopped, and this voter must have applied at least the same entries.
+    pub fn keep_promises(&mut self, promises: &[(SessionId, Reopens)]) {
+        for (session, reopens) in promises {
+            if let Some(known) = self.sessions.get_mut(session).filter(|known| *reopens >= known.reopens) {
+                known.promised = Some(*reopens);
+            }
+        }
     }
 
     fn take_over(&mut self, now: HostInstant, applied: Applied) {

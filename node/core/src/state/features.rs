@@ -20,7 +20,7 @@
 //! | 12 | [`LEVEL_12_ENDPOINTS`], [`LEVEL_12_AUTOSCALING`], [`LEVEL_12_FILES`], [`LEVEL_12_CONTAINER_OPTIONS`] |
 //! | 13 | [`LEVEL_13_SANDBOX`], [`LEVEL_13_MONITOR_TIMEOUT`], [`LEVEL_13_CONTAINER_GROUPS`], [`LEVEL_13_JOBS`] |
 //! | 14 | [`LEVEL_14_VERIFIED_POSITIONS`], [`LEVEL_14_SAFE_PLACEMENT`], [`LEVEL_14_SAFE_OPERATIONS`], [`LEVEL_14_AWAITED_HOSTS`], [`LEVEL_14_PORTABLE_DATA`], [`LEVEL_14_STABLE_RECOVERIES`], [`LEVEL_14_PUT_USER`], [`LEVEL_14_VOLUMES`], [`LEVEL_14_INGRESS`], [`LEVEL_14_CLAIMS`], [`LEVEL_14_READ_ONLY_STANDBYS`], [`LEVEL_14_POSTGRES_STORAGE`], [`LEVEL_14_MAJOR_UPGRADES`], [`LEVEL_14_POSTGRES_SLOTS`], [`LEVEL_14_POSTGRES_ROTATION`], [`LEVEL_14_SERVICE_LABELS`], [`LEVEL_14_SCOPED_TOKENS`], [`LEVEL_14_NEAR`], [`LEVEL_14_PINNED`], [`LEVEL_14_MIN_READY`], [`LEVEL_14_PRIMARY_FAILBACK`] |
-//! | 15 | [`LEVEL_15_PINNED_MIN_READY`], [`LEVEL_15_ALLOWED_SETTINGS`], [`LEVEL_15_DISK_MARKS`], [`LEVEL_15_LOST_COPIES`], [`LEVEL_15_VOLUME_CHECKS`] |
+//! | 15 | [`LEVEL_15_PINNED_MIN_READY`], [`LEVEL_15_ALLOWED_SETTINGS`], [`LEVEL_15_DISK_MARKS`], [`LEVEL_15_LOST_COPIES`], [`LEVEL_15_VOLUME_CHECKS`], [`LEVEL_15_VOTER_PROCESS`] |
 
 use super::State;
 use super::bearer::BearerCommand;
@@ -149,6 +149,8 @@ pub const LEVEL_15_LOST_COPIES: u32 = 15;
 /// Hosts report sector sizes, unknown data, rollbacks, differences and mounted snapshots of volumes, and `apply` acts on them.
 /// A volume can be restored from its snapshot.
 pub const LEVEL_15_VOLUME_CHECKS: u32 = 15;
+/// A voter process holds the heartbeat port (LEASES.md R28). An older agent could not start beside it.
+pub const LEVEL_15_VOTER_PROCESS: u32 = 15;
 
 impl Command {
     /// The level that must be active before this command is proposed, because older agents stop at a command that they do not

@@ -338,3 +338,27 @@ fn the_wall_clock_chooses_the_grant_and_never_shortens_the_wait() {
         assert_eq!(wait_ms(&mut voter, 0), 10_213);
     }
 }
+
+#[test]
+fn a_successor_keeps_promises_unless_the_session_was_reopened() {
+    let mut first = voter();
+    pass(&mut first, 0, W_MS + 9);
+    first.promise(at(W_MS + 9), request()).expect("the session has expired");
+    let successor = |reopens| {
+        let mut voter: VoterLease =
+            VoterLease::new(at(2000), identity(), Applied { sessions: vec![open(reopens)], ..applied() });
+        voter.keep_promises(&first.promises());
+        voter.on_heartbeat(at(2001), &beat(SESSION, 1))
+    };
+    assert_eq!(successor(0), None);
+    assert!(successor(1).is_some());
+}
+
+#[test]
+fn only_unapplied_membership_entries_close_the_gate() {
+    let mut voter = voter();
+    voter.set_pending(&[MembershipId(5), MembershipId(31)].into());
+    assert_eq!(voter.readiness(), Err(Refusal::MembershipPending));
+    voter.set_pending(&[MembershipId(5)].into());
+    assert_eq!(voter.readiness(), Ok(()));
+}

@@ -25,6 +25,8 @@
 //! | R10, R11 assignments and sessions | the replicated state; the lease check before a task starts: [`host::HostLease::may_start`] |
 //! | R14 outgoing voters vouch | [`voter::VoterLease::on_heartbeat`]; the steps: [`crate::control_plane`] |
 //! | R15, R16 epochs, grants, pause | [`terms`], [`voter::VoterLease::terms_applied`], [`host::HostLease::confirm_epoch`] |
+//! | R28 voter process | [`voter::VoterLease::set_pending`], [`voter::VoterLease::keep_promises`] |
+//! | R29 suspension | [`host::HostLease::tasks_frozen`], [`host::HostLease::probe`], [`voter::VoterLease::validate_probe`] |
 //!
 //! The rules are a parameter ([`rules::Rules`]); production uses [`rules::Sound`].
 
@@ -39,7 +41,8 @@ pub mod voter;
 pub use host::{Grant, HostEffect, HostLease, HostLeaseState, Phase, Target};
 pub use membership::Membership;
 pub use message::{
-    Ack, Answer, Closed, Fenced, Heartbeat, ListVersion, SessionIdentity, VoterAddresses, VoterList,
+    Ack, Answer, Closed, Fenced, Heartbeat, ListVersion, Probe, ProbeReply, SessionIdentity, VoterAddresses,
+    VoterList,
 };
 pub use rules::{Rules, Sound};
 pub use terms::{AckTerms, LeaseReport, LeaseTiming, PauseWindow, Terms};

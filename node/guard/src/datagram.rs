@@ -16,7 +16,7 @@ mod rejection;
 use std::sync::Arc;
 
 use muster_core::id::{BootId, ClusterId, Incarnation, NodeId, SessionId};
-use muster_core::lease::{Ack, Answer, Closed, Fenced, Heartbeat, SessionIdentity};
+use muster_core::lease::{Ack, Answer, Closed, Fenced, Heartbeat, Probe, ProbeReply, SessionIdentity};
 
 pub use self::rejection::{Rejection, Rejections};
 use crate::key::SessionKey;
@@ -45,6 +45,8 @@ pub enum FromGuard {
     Heartbeat(Heartbeat),
     /// No exclusive task of the session remains.
     Fenced(Fenced),
+    /// The host's tasks are suspended, and it asks whether a heartbeat would be acked.
+    Probe(Probe),
 }
 
 /// The header of every datagram.
@@ -60,7 +62,7 @@ pub struct Header {
     pub session: SessionId,
 }
 
-/// The kinds of datagrams; the first two go to voters, the others to guards.
+/// The kinds of datagrams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
@@ -72,6 +74,10 @@ pub enum Kind {
     Ack = 3,
     /// [`Answer::Closed`].
     Closed = 4,
+    /// [`FromGuard::Probe`], which is longer than both of its responses.
+    Probe = 5,
+    /// [`Answer::ProbeReply`].
+    ProbeReply = 6,
 }
 
 impl Kind {
@@ -81,6 +87,8 @@ impl Kind {
             2 => Self::Fenced,
             3 => Self::Ack,
             4 => Self::Closed,
+            5 => Self::Probe,
+            6 => Self::ProbeReply,
             _ => return None,
         })
     }
@@ -94,8 +102,8 @@ impl Kind {
     /// 1 towards voters, 2 towards guards.
     const fn direction(self) -> u8 {
         match self {
-            Self::Heartbeat | Self::Fenced => 1,
-            Self::Ack | Self::Closed => 2,
+            Self::Heartbeat | Self::Fenced | Self::Probe => 1,
+            Self::Ack | Self::Closed | Self::ProbeReply => 2,
         }
     }
 }
@@ -166,6 +174,10 @@ pub fn encode_from_guard(message: &FromGuard, key: &SessionKey, buffer: &mut Buf
         FromGuard::Fenced(fenced) => seal(Kind::Fenced, &fenced.tenure, key, buffer, |writer| {
             writer.pad(CLOSED_BYTES - TAG_BYTES);
         }),
+        FromGuard::Probe(probe) => seal(Kind::Probe, &probe.tenure, key, buffer, |writer| {
+            writer.u64(probe.seq);
+            writer.version(probe.list);
+        }),
     }
 }
 
@@ -190,6 +202,10 @@ pub fn encode_answer(answer: &Answer, key: &SessionKey, buffer: &mut Buffer) -> 
         Answer::Closed(closed) => {
             seal(Kind::Closed, &closed.tenure, key, buffer, |writer| writer.u64(closed.voter.0))
         }
+        Answer::ProbeReply(reply) => seal(Kind::ProbeReply, &reply.tenure, key, buffer, |writer| {
+            writer.u64(reply.voter.0);
+            writer.u64(reply.seq);
+        }),
     }
 }
 
@@ -209,7 +225,8 @@ pub fn open_from_guard(datagram: &[u8], key: &SessionKey) -> Result<FromGuard, D
             lease: reader.lease_report()?,
         })),
         Kind::Fenced => Ok(FromGuard::Fenced(Fenced { tenure })),
-        Kind::Ack | Kind::Closed => Err(DatagramError::Direction(header.kind as u8)),
+        Kind::Probe => Ok(FromGuard::Probe(Probe { tenure, seq: reader.u64()?, list: reader.version()? })),
+        Kind::Ack | Kind::Closed | Kind::ProbeReply => Err(DatagramError::Direction(header.kind as u8)),
     }
 }
 
@@ -233,7 +250,8 @@ pub fn open_answer(datagram: &[u8], key: &SessionKey) -> Result<Answer, Datagram
             terms: reader.terms()?,
         })),
         Kind::Closed => Ok(Answer::Closed(Closed { tenure, voter })),
-        Kind::Heartbeat | Kind::Fenced => Err(DatagramError::Direction(header.kind as u8)),
+        Kind::ProbeReply => Ok(Answer::ProbeReply(ProbeReply { tenure, voter, seq: reader.u64()? })),
+        Kind::Heartbeat | Kind::Fenced | Kind::Probe => Err(DatagramError::Direction(header.kind as u8)),
     }
 }
 

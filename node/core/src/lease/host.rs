@@ -1,4 +1,4 @@
-//! The host side of a lease, held by the guard: R1, R3, R4, R15 and 'Lapse' of LEASES.md.
+//! The host side of a lease, held by the guard: R1, R3, R4, R15, R29 and 'Lapse' of LEASES.md.
 //!
 //! ```text
 //!            majority of acks            deadline − K, Closed,           nothing_left()        Closed
@@ -8,7 +8,8 @@
 //!     └── no majority within 2·TTL of the grant, Closed, end() ───┘
 //! ```
 //!
-//! No transition is reversible: killing is irrevocable, and a lapsed session is never renewed. One thread owns the value.
+//! If the guard has frozen its tasks, `deadline − K` leads to `Suspended` instead (`suspension.rs`), and a new majority of acks leads
+//! back to `Active`. No other transition is reversible: killing is irrevocable. One thread owns the value.
 //! Sending, recording an ack and querying the phase do not allocate; only a new voter list does.
 //!
 //! The guard's loop must read the clocks, call [`HostLease::heartbeat`] (which records the send time), and only *then* send to
@@ -21,6 +22,7 @@ mod epochs;
 mod renewal;
 mod saved;
 mod sends;
+mod suspension;
 #[cfg(test)]
 mod tests;
 mod timer;
@@ -36,6 +38,7 @@ use self::adoption::Offers;
 pub use self::epochs::HeldEpoch;
 pub use self::saved::{HostLeaseState, SavedInstant, SavedPhase};
 use self::sends::SendTimes;
+use self::suspension::Suspension;
 use self::votes::{Vote, Votes};
 use super::message::{Answer, Fenced, Heartbeat, SessionIdentity, VoterList};
 use super::rules::{Rules, Sound};
@@ -68,6 +71,8 @@ pub enum Phase {
     Waiting,
     /// Exclusive tasks may run until the deadline.
     Active,
+    /// The lease has expired, and every exclusive task must be frozen or killed. The guard sends probes (R29).
+    Suspended,
     /// Every exclusive task must be killed now. This is irrevocable.
     Killing,
     /// No exclusive task remains. The guard sends `Fenced` until a voter responds with `Closed`.
@@ -118,6 +123,8 @@ pub struct HostLease<R: Rules = Sound> {
     offers: Offers,
     targets: Vec<Target>,
     fenced_at: Option<HostInstant>,
+    /// Set while tasks are frozen.
+    suspension: Option<Suspension>,
     rules: PhantomData<R>,
 }
 
@@ -137,6 +144,7 @@ impl<R: Rules> HostLease<R> {
             offers: Offers::default(),
             targets: Vec::new(),
             fenced_at: None,
+            suspension: None,
             rules: PhantomData,
             grant,
         };
@@ -164,27 +172,33 @@ impl<R: Rules> HostLease<R> {
 
     /// Returns the phase at `now`. Once it has returned [`Phase::Killing`], it never returns an earlier phase (R4).
     pub fn phase(&mut self, now: HostInstant) -> Phase {
-        let over = match (self.phase, self.kill_at()) {
+        let is_over = match (self.phase, self.kill_at()) {
             (Phase::Waiting, _) => now.longest_since(self.granted_at) >= self.ttl() * WAITING_TTLS,
             (Phase::Active, Some(kill_at)) => reached(now, kill_at),
-            (Phase::Active | Phase::Killing | Phase::Fencing | Phase::Ended, _) => false,
+            (Phase::Active | Phase::Suspended | Phase::Killing | Phase::Fencing | Phase::Ended, _) => false,
         };
-        if over {
-            self.phase = Phase::Killing;
+        if is_over || self.phase == Phase::Suspended {
+            self.phase = self.phase_without_lease(now);
         }
         self.phase
     }
 
     /// Whether an exclusive task may be started at `now` (R10: only with a valid lease).
     pub fn may_start(&mut self, now: HostInstant) -> bool {
-        self.phase(now) == Phase::Active
+        self.phase(now) == Phase::Active && self.suspension.is_none()
     }
 
     /// Returns the next heartbeat and records its send time, so it must be sent to every target *after* this call (R1). Returns
-    /// `None` once killing has begun: a lapsed session sends no heartbeats.
+    /// `None` once killing has begun, and during a suspension unless a majority has just answered probes.
     pub fn heartbeat(&mut self, now: HostInstant, agent_present: bool) -> Option<Heartbeat> {
-        match self.phase(now) {
-            Phase::Waiting | Phase::Active => Some(Heartbeat {
+        let is_allowed = match self.phase(now) {
+            Phase::Waiting | Phase::Active => true,
+            Phase::Suspended => self.is_majority_reachable() || !R::HEARTBEATS_FOLLOW_PROBES,
+            Phase::Killing | Phase::Fencing | Phase::Ended => false,
+        };
+        is_allowed.then(|| {
+            self.forget_probe_replies();
+            Heartbeat {
                 tenure: self.grant.tenure,
                 seq: self.sends.record(now),
                 list: self.grant.list.version(),
@@ -193,9 +207,8 @@ impl<R: Rules> HostLease<R> {
                     epoch: self.held.map_or(Epoch(0), |held| held.confirmed),
                     remaining_ms: u32::try_from(self.remaining(now).as_millis()).unwrap_or(u32::MAX),
                 }),
-            }),
-            Phase::Killing | Phase::Fencing | Phase::Ended => None,
-        }
+            }
+        })
     }
 
     /// The epoch held; `None` while the session has the terms with which it was opened.
@@ -224,10 +237,11 @@ impl<R: Rules> HostLease<R> {
         self.grant.heartbeat_ms
     }
 
-    /// Returns the time until the next heartbeat or `Fenced` is due; zero if it is due now. `None` in phases that send neither.
+    /// Returns the time until the next heartbeat, probe or `Fenced` is due; zero if it is due now. `None` in phases that send none.
     pub fn send_due_in(&mut self, now: HostInstant) -> Option<Duration> {
         let last = match self.phase(now) {
-            Phase::Waiting | Phase::Active => self.sends.last().map(|(_, sent)| sent),
+            Phase::Suspended if self.is_majority_reachable() => None,
+            Phase::Waiting | Phase::Active | Phase::Suspended => self.sends.last().map(|(_, sent)| sent),
             Phase::Fencing => self.fenced_at,
             Phase::Killing | Phase::Ended => return None,
         };
@@ -239,10 +253,13 @@ impl<R: Rules> HostLease<R> {
         let phase = self.phase(now);
         match answer {
             Answer::Closed(closed) if closed.tenure == self.grant.tenure => self.on_closed(phase),
-            Answer::Ack(ack) if ack.tenure == self.grant.tenure && phase <= Phase::Active => {
+            Answer::Ack(ack) if ack.tenure == self.grant.tenure && phase <= Phase::Suspended => {
                 self.on_ack(now, ack)
             }
-            Answer::Closed(_) | Answer::Ack(_) => HostEffect::default(),
+            Answer::ProbeReply(reply) if reply.tenure == self.grant.tenure && phase == Phase::Suspended => {
+                self.on_probe_reply(now, reply)
+            }
+            Answer::Closed(_) | Answer::Ack(_) | Answer::ProbeReply(_) => HostEffect::default(),
         }
     }
 
@@ -273,9 +290,15 @@ impl<R: Rules> HostLease<R> {
     pub fn remaining(&mut self, now: HostInstant) -> Duration {
         match (self.phase(now), self.deadline) {
             (Phase::Active, Some(deadline)) => deadline.shortest_since(now),
-            (Phase::Waiting | Phase::Active | Phase::Killing | Phase::Fencing | Phase::Ended, _) => {
-                Duration::ZERO
-            }
+            (
+                Phase::Waiting
+                | Phase::Active
+                | Phase::Suspended
+                | Phase::Killing
+                | Phase::Fencing
+                | Phase::Ended,
+                _,
+            ) => Duration::ZERO,
         }
     }
 
@@ -292,7 +315,7 @@ impl<R: Rules> HostLease<R> {
 
     /// Abandons the session: killing begins, and `Fenced` follows. This is also the last step of a graceful stop.
     pub fn end(&mut self, now: HostInstant) {
-        if self.phase(now) <= Phase::Active {
+        if self.phase(now) <= Phase::Suspended {
             self.phase = Phase::Killing;
         }
     }
@@ -314,7 +337,7 @@ impl<R: Rules> HostLease<R> {
         Some(Fenced { tenure: self.grant.tenure })
     }
 
-    /// Returns the lease's state as plain data, for the guard's re-exec.
+    /// Returns the lease's state as plain data, for the guard's re-exec. A suspension is not saved.
     #[must_use]
     pub fn save(&self) -> HostLeaseState {
         // The deadline already includes the other votes, and the next heartbeat replaces them.
@@ -324,7 +347,7 @@ impl<R: Rules> HostLease<R> {
             granted_at: self.granted_at.into(),
             phase: match self.phase {
                 Phase::Waiting | Phase::Active => SavedPhase::Alive,
-                Phase::Killing => SavedPhase::Killing,
+                Phase::Suspended | Phase::Killing => SavedPhase::Killing,
                 Phase::Fencing => SavedPhase::Fencing,
                 Phase::Ended => SavedPhase::Ended,
             },
@@ -364,9 +387,10 @@ impl<R: Rules> HostLease<R> {
     }
 
     fn on_closed(&mut self, phase: Phase) -> HostEffect {
-        self.closed_seen = true;
+        // After a suspension `Fenced` is still sent, because a held slot may wait for it (R21).
+        self.closed_seen |= self.suspension.is_none();
         match phase {
-            Phase::Waiting | Phase::Active => {
+            Phase::Waiting | Phase::Active | Phase::Suspended => {
                 self.phase = Phase::Killing;
                 return HostEffect { kill: true, ..HostEffect::default() };
             }

@@ -3,6 +3,7 @@
 //! ```text
 //! guard ── Heartbeat ──▶ voter        every h, to each address of every known voter, under E's key
 //! guard ◀── Answer ───── voter        Ack, or Closed once E is closed in the voter's applied state
+//! guard ── Probe ──────▶ voter        instead of heartbeats during a suspension; answered by ProbeReply or Closed
 //! guard ── Fenced ─────▶ voter        after a lapse, when nothing exclusive is left; every h until Closed
 //! ```
 
@@ -98,6 +99,28 @@ pub struct Heartbeat {
     pub lease: Option<LeaseReport>,
 }
 
+/// R29: a suspended guard asks whether a heartbeat would be acked. Neither a probe nor its reply renews anything.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Probe {
+    /// The sender's session.
+    pub tenure: SessionIdentity,
+    /// The sequence number, from the same counter as those of heartbeats.
+    pub seq: u64,
+    /// The version of the guard's voter list.
+    pub list: ListVersion,
+}
+
+/// R29: the voter would have acked a heartbeat in place of the probe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ProbeReply {
+    /// The session that was probed.
+    pub tenure: SessionIdentity,
+    /// The responding voter.
+    pub voter: NodeId,
+    /// The sequence number of the probe.
+    pub seq: u64,
+}
+
 /// R4: nothing exclusive of this session remains on the host. Only the guard that held the session can send this, because it
 /// requires the session key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -143,4 +166,6 @@ pub enum Answer {
     Ack(Ack),
     /// The session is closed.
     Closed(Closed),
+    /// The response to a probe.
+    ProbeReply(ProbeReply),
 }

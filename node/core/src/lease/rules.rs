@@ -88,6 +88,11 @@ pub trait Rules: Copy + Debug + Default + Send + Sync + 'static {
     const NEW_EPOCH_SHORTENS_LEASE: bool = true;
     /// R15: acks of older epochs count for at most the smallest limit that the guard has held.
     const OLD_ACKS_ARE_CAPPED: bool = true;
+
+    /// R29: a suspended guard sends heartbeats only while a majority answers its probes.
+    const HEARTBEATS_FOLLOW_PROBES: bool = true;
+    /// R29: the reply to a probe does not count as an ack.
+    const PROBE_RENEWS_NOTHING: bool = true;
 }
 
 /// The rules as LEASES.md states them: the only ones that production uses.

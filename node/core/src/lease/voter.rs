@@ -24,7 +24,9 @@ use serde::{Deserialize, Serialize};
 
 pub use self::promise::{AgeReport, AgeReports, AgentHeard, CloseRequest, GuardReport, Promise, Refusal};
 use self::session::{AgentSeen, Tracked};
-use super::message::{Ack, Answer, Closed, Fenced, Heartbeat, SessionIdentity, VoterList};
+use super::message::{
+    Ack, Answer, Closed, Fenced, Heartbeat, ListVersion, Probe, ProbeReply, SessionIdentity, VoterList,
+};
 use super::rules::{Rules, Sound};
 use super::terms::Terms;
 use crate::id::{BootId, ClusterId, Incarnation, MembershipId, NodeId, Reopens, Revision, SessionId};
@@ -302,19 +304,10 @@ impl<R: Rules> VoterLease<R> {
         if self.is_closed(session) && R::UNKNOWN_IS_NOT_OPEN {
             return Ok(Answer::Closed(self.closed(heartbeat.tenure)));
         }
-        let votes = match self.readiness() {
-            Ok(()) => true,
-            // R14: a standby vouches for a newer voter list. No lease counts its ack, because that list does not name it.
-            Err(Refusal::NotVoter) if self.up && heartbeat.list < self.list.version() => false,
-            Err(_) => return Err(NoAnswer::NotNow),
-        };
+        let votes = self.votes_for(heartbeat.list)?;
         let (is_new, release, terms) = match self.sessions.get_mut(&session) {
-            Some(known) if known.node != node => return Err(NoAnswer::OtherNode),
-            Some(known) if votes && R::PROMISE_ENDS_ACKS && known.promised.is_some() => {
-                return Err(NoAnswer::NotNow);
-            }
-            Some(known) if known.is_behind(heartbeat.seq) => return Err(NoAnswer::Replayed),
             Some(known) => {
+                check_sender::<R>(known, node, heartbeat.seq, votes)?;
                 let is_new = heartbeat.seq > known.highest_seq;
                 if is_new {
                     record_heartbeat::<R>(known, now, self.wall, heartbeat);
@@ -341,6 +334,35 @@ impl<R: Rules> VoterLease<R> {
             release,
             terms,
         }))
+    }
+
+    /// R29: responds to a probe whose MAC the caller has verified, if it would ack a heartbeat. The session's age is unchanged.
+    ///
+    /// # Errors
+    /// [`NoAnswer`]: the reason why a heartbeat would not be acknowledged.
+    pub fn validate_probe(&mut self, probe: &Probe) -> Result<Answer, NoAnswer> {
+        let Probe { tenure, seq, list } = *probe;
+        if !self.is_ours(tenure) {
+            return Err(NoAnswer::OtherCluster);
+        }
+        if self.is_closed(tenure.session) {
+            return Ok(Answer::Closed(self.closed(tenure)));
+        }
+        let votes = self.votes_for(list)?;
+        let known = self.sessions.get_mut(&tenure.session).ok_or(NoAnswer::NotNow)?;
+        check_sender::<R>(known, tenure.node, seq, votes)?;
+        known.highest_probe = known.highest_probe.max(seq);
+        Ok(Answer::ProbeReply(ProbeReply { tenure, voter: self.identity.node, seq }))
+    }
+
+    /// Returns whether the response to a guard with this voter list is that of a voter, or of a standby.
+    fn votes_for(&self, list: ListVersion) -> Result<bool, NoAnswer> {
+        match self.readiness() {
+            Ok(()) => Ok(true),
+            // R14: a standby vouches for a newer voter list. No lease counts its ack, because that list does not name it.
+            Err(Refusal::NotVoter) if self.up && list < self.list.version() => Ok(false),
+            Err(_) => Err(NoAnswer::NotNow),
+        }
     }
 
     /// R4, 'Lapse': processes a `Fenced` whose MAC the caller has verified under the session key. It is never acked as a heartbeat.
@@ -374,7 +396,7 @@ impl<R: Rules> VoterLease<R> {
             age: known.age(now),
             promised: known.promised,
             agent: known.agent.told(),
-            seq: known.highest_seq,
+            seq: known.newest_seq(),
             wait: Some(known.wait(now)),
             guard: known.guard,
         };
@@ -482,12 +504,26 @@ fn tracked<R: Rules>(now: HostInstant, open: OpenSession) -> Tracked {
         reopens: open.reopens,
         last_ack: now,
         highest_seq: 0,
+        highest_probe: 0,
         promised: None,
         agent: AgentSeen::default(),
         release: false,
     };
     known.reset::<R>(now);
     known
+}
+
+/// The conditions on an open session that heartbeats and probes share.
+fn check_sender<R: Rules>(known: &Tracked, node: NodeId, seq: u64, votes: bool) -> Result<(), NoAnswer> {
+    if known.node != node {
+        Err(NoAnswer::OtherNode)
+    } else if votes && R::PROMISE_ENDS_ACKS && known.promised.is_some() {
+        Err(NoAnswer::NotNow)
+    } else if known.is_behind(seq) {
+        Err(NoAnswer::Replayed)
+    } else {
+        Ok(())
+    }
 }
 
 /// R2, R15: records a new heartbeat, and chooses and covers the grant before the ack is sent.

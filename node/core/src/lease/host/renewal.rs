@@ -80,7 +80,7 @@ impl<R: Rules> HostLease<R> {
 
     /// R3, R15: extends the deadline to the latest time that a majority of the membership held covers, each voter up to the
     /// send time of its newest acked heartbeat plus its grant. Returns whether the deadline moved.
-    fn renew(&mut self, now: HostInstant) -> bool {
+    pub(super) fn renew(&mut self, now: HostInstant) -> bool {
         let membership = &self.grant.list.membership;
         let covers = |vote: &Vote| {
             let (epoch, grant_ms) = vote.grant.unwrap_or((Epoch(0), self.grant.ttl_ms));

@@ -11,11 +11,11 @@ use std::sync::Arc;
 
 const START_MS: u64 = 1_000_000;
 
-fn at(ms: u64) -> HostInstant {
+pub(super) fn at(ms: u64) -> HostInstant {
     HostInstant::both((START_MS + ms) * 1_000_000)
 }
 
-fn tenure() -> SessionIdentity {
+pub(super) fn tenure() -> SessionIdentity {
     SessionIdentity {
         cluster: ClusterId(1),
         incarnation: Incarnation(1),
@@ -71,12 +71,12 @@ fn offer(voter: u64, seq: u64, list: &VoterList) -> Answer {
     })
 }
 
-fn closed() -> Answer {
+pub(super) fn closed() -> Answer {
     Answer::Closed(Closed { tenure: tenure(), voter: NodeId(1) })
 }
 
 /// A lease with its first heartbeat, sent at 0, acked by 1 and 2 of three voters.
-fn active() -> HostLease {
+pub(super) fn active() -> HostLease {
     let mut lease = lease(uniform(5, &[1, 2, 3]));
     assert_eq!(lease.heartbeat(at(0), true).map(|beat| beat.seq), Some(1));
     assert!(!lease.on_answer(at(10), &ack(1, 1, 5)).renewed, "one ack is no majority");

@@ -79,7 +79,7 @@ pub struct AgeReport {
     pub promised: Option<Reopens>,
     /// The presence of the host's agent, according to the heartbeats.
     pub agent: AgentHeard,
-    /// The highest heartbeat sequence number that the voter has seen. If two voters disagree, the higher number wins.
+    /// The highest number of a heartbeat or probe that the voter has seen. If two voters disagree, the higher number wins.
     pub seq: u64,
     /// The time until the voter may promise. `None` from an older voter, which waits until the age is W.
     pub wait: Option<Duration>,

@@ -32,6 +32,8 @@ pub(super) struct Tracked {
     pub(super) last_ack: HostInstant,
     /// The highest heartbeat number seen in this boot of the voter.
     pub(super) highest_seq: u64,
+    /// The highest probe number. It is separate, because a heartbeat below `highest_seq` is acked without extending the wait.
+    pub(super) highest_probe: u64,
     /// The reopen count in the voter's promise; `None` if it has not promised. After a promise, the session is not acked until
     /// a `Reopen` to a higher count.
     pub(super) promised: Option<Reopens>,
@@ -111,9 +113,14 @@ impl Tracked {
         }
     }
 
-    /// Whether a heartbeat with this sequence number is too old to be answered.
+    /// The number of the newest heartbeat or probe.
+    pub(super) fn newest_seq(&self) -> u64 {
+        self.highest_seq.max(self.highest_probe)
+    }
+
+    /// Whether a heartbeat or probe with this sequence number is too old to be answered.
     pub(super) fn is_behind(&self, seq: u64) -> bool {
-        self.highest_seq.saturating_sub(seq) >= REPLAY_WINDOW
+        self.newest_seq().saturating_sub(seq) >= REPLAY_WINDOW
     }
 
     /// Excludes a stall of the voter from the session's age and wait, using each clock's own measure of the stall (R6).

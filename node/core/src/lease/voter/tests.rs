@@ -362,3 +362,20 @@ fn only_unapplied_membership_entries_close_the_gate() {
     voter.set_pending(&[MembershipId(5)].into());
     assert_eq!(voter.readiness(), Ok(()));
 }
+
+#[test]
+fn a_probe_is_answered_like_a_heartbeat_but_renews_nothing() {
+    let mut voter = voter();
+    let probe = |seq| Probe { tenure: beat(SESSION, seq).tenure, seq, list: ListVersion::default() };
+    pass(&mut voter, 0, 500);
+    assert!(matches!(voter.validate_probe(&probe(8)), Ok(Answer::ProbeReply(ProbeReply { seq: 8, .. }))));
+    let report = voter.ages(at(500)).sessions[0];
+    assert_eq!((report.age, report.seq), (Duration::from_millis(500), 8));
+    voter.on_heartbeat(at(500), &beat(SESSION, 7)).expect("an ack");
+    assert_eq!(voter.age(at(500), SESSION), Some(Duration::ZERO), "the probe has overtaken this heartbeat");
+    pass(&mut voter, 500, 509 + W_MS);
+    voter.promise(at(509 + W_MS), request()).expect("the session has expired");
+    assert_eq!(voter.validate_probe(&probe(9)), Err(NoAnswer::NotNow));
+    voter.session_closed(SESSION);
+    assert!(matches!(voter.validate_probe(&probe(10)), Ok(Answer::Closed(_))));
+}

@@ -1,9 +1,9 @@
 //! Scheduling priority for code that must not wait for a CPU: the guard, its shims and inits, and the voter's ack thread.
 
-use nix::sys::resource::{Resource, getrlimit};
+use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit, setrlimit};
 use nix::unistd::Pid;
 
-use crate::kernel;
+use crate::{kernel, memory};
 
 /// The highest real-time priority, for the guard, its shims and its inits. A runaway task with a higher priority could keep them
 /// from killing tasks at lease expiry. None of them runs for long.
@@ -18,6 +18,18 @@ const URGENT_NICE: i32 = -20;
 /// permitted. Returns whether it got real-time priority.
 pub fn raise_this_thread() -> bool {
     raise(VOTER)
+}
+
+/// Prepares the voter process before it drops its privileges: real-time priority, which its threads inherit, locked memory, and
+/// exemption from the OOM killer. Each step is skipped where it is not permitted.
+pub fn protect_voter_process() {
+    raise(VOTER);
+    let _refused = std::fs::write("/proc/self/oom_score_adj", "-1000");
+    memory::give_back_program();
+    // Without its privileges, a process with locked memory could not allocate beyond this limit.
+    if setrlimit(Resource::RLIMIT_MEMLOCK, RLIM_INFINITY, RLIM_INFINITY).is_ok() {
+        kernel::lock_memory();
+    }
 }
 
 /// Like [`raise_this_thread`], with the guard's priority. Shims and inits inherit it.

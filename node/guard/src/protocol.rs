@@ -41,7 +41,8 @@ pub const PROTOCOL_LOWEST: u32 = 1;
 /// - Version 2 adds [`TaskSpec::clean_up`] and [`Request::MendCleanUp`].
 /// - Version 3 adds [`TaskSpec::env_files`] and the other fields marked "Version 3".
 /// - Version 4 adds [`TaskSpec::release_signal`] and the other fields marked "Version 4".
-pub const PROTOCOL_HIGHEST: u32 = 4;
+/// - Version 5 adds [`TaskSpec::stops_last`] and the other fields marked "Version 5".
+pub const PROTOCOL_HIGHEST: u32 = 5;
 /// The maximum number of paths in one [`Request::Look`]. Each takes one bit of an exit status, below the values that shells reserve.
 pub const LOOK_PATHS_MAX: usize = 6;
 /// The largest frame, in bytes, in either direction.

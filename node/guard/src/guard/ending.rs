@@ -112,7 +112,7 @@ impl Guard {
     /// Advances a shutdown. Returns true when the guard may exit.
     pub(super) fn tend_stopping(&mut self, now: HostInstant) -> bool {
         let Some(grace_ms) = self.stopping.as_ref().map(|stopping| stopping.grace_ms) else { return false };
-        if !self.stop_in_order(now, grace_ms, |_| true) {
+        if !self.stop_in_order(now, grace_ms, |task| !task.order.spec.stops_last) {
             self.tasks.all.iter_mut().for_each(|task| task.limit_writing(now.boottime_ns));
             return false;
         }
@@ -126,12 +126,15 @@ impl Guard {
         if !is_told && unclean.is_none() && now.boottime_ns < give_up_at_ns {
             return false;
         }
+        if !self.stop_in_order(now, Some(0), |_| true) {
+            return false;
+        }
         if unclean.is_some() {
             report!(
                 "exiting without notifying the voters: the next guard on this host continues the clean-up"
             );
         }
-        let asked = stopping.asked.take();
+        let asked = self.stopping.as_mut().and_then(|stopping| stopping.asked.take());
         self.disarm_watchdog();
         self.answer(asked, unclean.map_or(Ok(Reply::Ok), |running| Err(Refusal::SlotBusy { running })));
         for shim in &self.shims.all {

@@ -97,6 +97,9 @@ pub struct TaskSpec {
     /// watchdog. Older guards ignore this field, but they cannot take over a session that has a watchdog.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub watchdog: bool,
+    /// Whether a guard that shuts down keeps the task until its other tasks have stopped and its session has ended. Version 5.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stops_last: bool,
 }
 
 fn is_usual(mode: &KillMode) -> bool {

@@ -16,6 +16,7 @@ mod client;
 mod crash_recovery;
 mod ending;
 mod epochs;
+mod freezer;
 pub(crate) mod handover;
 mod leftovers;
 mod links;
@@ -26,6 +27,8 @@ mod session;
 mod shims;
 mod spec;
 pub(crate) mod starting;
+mod suspended_task;
+mod suspension;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -50,7 +53,7 @@ use crate::key::SessionKey;
 use crate::launch::{Isolation, Ordinary};
 use crate::notify::WatchdogPing;
 use crate::options::Options;
-use crate::protocol::{Enforcement, Event, GuardFrame, LeasePhase, LeaseStatus};
+use crate::protocol::{Enforcement, Event, GuardFrame, LeasePhase, LeaseStatus, Suspensions};
 use crate::report::report;
 use cgroup::Cgroups;
 use client::{CLIENTS_MAX, Client};
@@ -61,6 +64,7 @@ use handover::Reload;
 use network::Network;
 use session::Session;
 use shims::Shims;
+use suspension::Suspension;
 use tasks::Tasks;
 use watch::Watch;
 use watchdog::Watchdog;
@@ -93,6 +97,11 @@ pub(crate) struct Guard {
     /// All processes that were bound to the lease have exited, but a clean-up command has not succeeded yet.
     #[serde(skip)]
     awaits_clean_up: bool,
+    /// An upgrade is refused while this is set.
+    #[serde(skip)]
+    suspension: Option<Suspension>,
+    #[serde(default)]
+    suspensions: Suspensions,
     cgroups: Cgroups,
     #[serde(rename = "succession")]
     crash_recovery: CrashRecovery,
@@ -120,6 +129,7 @@ enum Source {
     Shim(u64),
     Wire(u64),
     TaskEnd(u64),
+    Freezer(u64),
 }
 
 /// The settings and resources that start-up prepares for the event loop.
@@ -159,6 +169,8 @@ impl Guard {
             shims: Shims::default(),
             tasks: Tasks::inherited(unclean),
             awaits_clean_up: false,
+            suspension: None,
+            suspensions: Suspensions::default(),
             crash_recovery,
             watchdog: Watchdog::inherited(watchdog),
             stopping: None,
@@ -228,6 +240,7 @@ impl Guard {
             Source::Shim(number) => self.hear_shim(number),
             Source::Wire(number) => self.hear_init(number),
             Source::TaskEnd(number) => self.task_ended(number),
+            Source::Freezer(number) => self.hear_freezer(number),
         }
     }
 
@@ -247,31 +260,41 @@ impl Guard {
         }
     }
 
-    /// Sends a heartbeat or `Fenced` if one is due, and kills the bound tasks from `deadline − K` on (R4). Runs in every iteration
+    /// Sends the datagram that is due, and suspends or kills the bound tasks as the lease expires (R4, R29). Runs in every iteration
     /// of the loop, so it does not allocate while the phase stays valid.
     fn keep_lease(&mut self, now: HostInstant) {
         self.confirm_epoch(now);
         let agent_present = self.clients.iter().any(Client::is_agent);
         let Some(session) = &mut self.session else { return };
         let timers_are_old = session.send_due(now, agent_present, &self.network);
-        let phase = session.phase(now);
         if timers_are_old {
             self.arm_bound_shims(now);
         }
-        if phase == LeasePhase::Killing {
+        self.tend_suspension(now);
+        if self.phase(now) == LeasePhase::Killing {
+            self.abandon_suspension(now);
             self.kill_bound(now);
         }
         self.tell_phase(now);
     }
 
+    /// The phase that clients see. A suspension lasts from the freeze to the thaw, and the lease is valid at both of its ends.
+    fn phase(&mut self, now: HostInstant) -> LeasePhase {
+        match self.session.as_mut().map_or(LeasePhase::None, |session| session.phase(now)) {
+            LeasePhase::Valid if self.suspension.is_some() => LeasePhase::Suspended,
+            phase => phase,
+        }
+    }
+
     fn tell_phase(&mut self, now: HostInstant) {
+        let phase = self.phase(now);
         let Some(session) = &mut self.session else { return };
-        let (phase, id) = (session.phase(now), session.id());
+        let id = session.id();
         if session.told == phase {
             return;
         }
         session.told = phase;
-        if phase == LeasePhase::Killing {
+        if matches!(phase, LeasePhase::Suspended | LeasePhase::Killing) {
             report!("session {id}: {phase:?}, last acks: {}", session.last_acks(now));
         } else {
             report!("session {id}: {phase:?}");
@@ -316,7 +339,7 @@ impl Guard {
         let Some(timer_ns) = self.session.as_mut().and_then(|session| session.timer_boottime_ns(now)) else {
             return;
         };
-        for shim in self.shims.bound().filter(|shim| !shim.dead) {
+        for shim in self.shims.bound().filter(|shim| !shim.dead && !shim.is_postponed()) {
             // If the shim has stopped reading its socket, its timer fires at the previous value.
             if shim.arm(timer_ns, false).unwrap_or(false) {
                 self.tasks.wake_inits(shim.number);
@@ -336,6 +359,7 @@ impl Guard {
         for task in self.tasks.with_cleaners() {
             watch.add(task.wire_fd(), false, Source::Wire(task.number));
             watch.add(task.pidfd_fd(), false, Source::TaskEnd(task.number));
+            task.freezer_fds().for_each(|fd| watch.add_urgent(fd, Source::Freezer(task.number)));
         }
         for shim in self.shims.all.iter().filter(|shim| !shim.dead) {
             watch.add(shim.wire.as_raw_fd(), false, Source::Shim(shim.number));
@@ -351,7 +375,7 @@ impl Guard {
 
     /// Returns the time until the next scheduled action, or `None` if there is none.
     fn next_look(&mut self, now: HostInstant) -> Option<Duration> {
-        let mut next: Option<Duration> = None;
+        let mut next = self.suspension_due_in(now);
         let mut sooner = |at: Option<Duration>| next = next.into_iter().chain(at).min();
         if let Some(session) = &mut self.session {
             let phase = session.phase(now);
@@ -364,7 +388,7 @@ impl Guard {
             }
         }
         for task in self.tasks.with_cleaners().filter(|task| task.is_alive()) {
-            let at_ns = task.kill_at_ns.into_iter().chain(task.kill_init_at_ns).min();
+            let at_ns = task.grace_ends_ns().into_iter().chain(task.kill_init_at_ns).min();
             sooner(at_ns.map(|at_ns| clock::until(now, at_ns)));
         }
         sooner(self.tasks.next_timeout_ns().map(|at_ns| clock::until(now, at_ns)));
@@ -420,13 +444,14 @@ impl Guard {
 
     fn lease_status(&mut self, now: HostInstant) -> LeaseStatus {
         let mut status = LeaseStatus {
+            phase: self.phase(now),
+            suspensions: self.suspension_status(now),
             realtime: self.realtime,
             overflowed: self.network.overflowed,
             watchdog: self.watchdog.config().map(|config| config.device.display().to_string()),
             ..LeaseStatus::default()
         };
         if let Some(session) = &mut self.session {
-            status.phase = session.phase(now);
             status.session = Some(session.id());
             status.remaining_ms = u64::try_from(session.lease.remaining(now).as_millis()).unwrap_or(u64::MAX);
             status.headroom_ms = if session.headroom_ms == u64::MAX { 0 } else { session.headroom_ms };

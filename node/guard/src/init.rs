@@ -97,6 +97,8 @@ struct Init {
     alarm: Alarm,
     /// The timer page, which sets the kill time. `None` until the guard sends it: older guards and shims without a timer have none.
     timer: Option<TimerView>,
+    /// The command's standard input, until it is started.
+    input: Option<OwnedFd>,
     main: Option<Pid>,
     /// A pipe from the command's process, open until its exec. It delivers the error if the start fails, and EOF otherwise.
     starting: Option<OwnedFd>,
@@ -169,6 +171,7 @@ impl Init {
             signals,
             alarm: Alarm::new()?,
             timer: None,
+            input: None,
             main: None,
             starting: None,
             ended: None,
@@ -249,6 +252,7 @@ impl Init {
                     ToInit::Go => return Some(()),
                     ToInit::Kill | ToInit::KillNow => return None,
                     ToInit::Deadline => self.take_timer(&message)?,
+                    ToInit::Input => self.input = Some(message.fds.into_iter().next()?),
                     ToInit::Signal { .. }
                     | ToInit::Stop { .. }
                     | ToInit::SignalAll { .. }
@@ -299,10 +303,12 @@ impl Init {
             // The forks above may have blocked until after the kill time.
             return Err(failed("start before the lease deadline")(Errno::ETIME));
         }
+        let input = self.input.take();
         let command = Command {
             launch: &self.launch,
             argv: &self.launch.spec.argv,
             program: None,
+            input: input.as_ref().map(AsFd::as_fd),
             output: writing.as_ref().map(AsFd::as_fd),
             wire: Some(self.wire.as_fd()),
             stdio: None,
@@ -420,7 +426,7 @@ impl Init {
                     self.tell(&FromInit::Checked { id, how: None });
                 }
             }
-            Some(ToInit::Deadline | ToInit::Go) | None => {}
+            Some(ToInit::Deadline | ToInit::Go | ToInit::Input) | None => {}
         }
         Ok(None)
     }

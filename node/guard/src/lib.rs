@@ -44,6 +44,12 @@
 //! waiting. After a crash, the next guard does this (`guard/crash_recovery.rs`). An optional hardware watchdog resets the host if a
 //! task that it covers cannot be killed or cleaned up (`guard/watchdog.rs`, R22).
 //!
+//! # Suspension
+//!
+//! Shortly before killing would start, the guard freezes the tasks that permit it, and postpones their shims' timers once it has
+//! proof that nothing of them runs (R29, `guard/suspension.rs`). They continue if the session regains its lease, and are otherwise
+//! killed without running again. If the guard stalls or the proof is missing, the layers above act as usual.
+//!
 //! # Clocks and VM pauses
 //!
 //! The guard measures the lease on `CLOCK_BOOTTIME`, which counts a suspend but can be slewed, and on `CLOCK_MONOTONIC_RAW`, which
@@ -96,6 +102,7 @@ mod title;
 mod upgrade;
 pub mod version;
 mod watchdog_device;
+pub mod withdrawal;
 pub mod within;
 
 use std::path::Path;

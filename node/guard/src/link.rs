@@ -84,6 +84,8 @@ pub(crate) enum ToInit {
     /// With a descriptor: map this [`crate::timer_page::TimerPage`]. Without one: read the page again, because its time has moved
     /// earlier. Requires `takes_deadline` in the hello.
     Deadline,
+    /// Use the attached socket as the command's standard input ([`crate::withdrawal`]). Sent only before [`Self::Go`].
+    Input,
     /// Run a health check.
     Check { id: u64, argv: Vec<String>, timeout_ms: u64 },
 }

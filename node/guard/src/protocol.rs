@@ -355,7 +355,7 @@ pub struct InventoryEntry {
     pub exclusive: bool,
 }
 
-/// The phase of the lease. The variants are in the order in which a session passes through them.
+/// The phase of the lease. The variants are in the order in which a session passes through them. Only `Suspended` can lead back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LeasePhase {
@@ -366,6 +366,9 @@ pub enum LeasePhase {
     Waiting,
     /// Exclusive tasks may run.
     Valid,
+    /// The lease is expiring or has expired, and tasks are frozen (R29). Nothing that needs the lease starts. The session returns
+    /// to `Valid` if the lease is renewed in time. Only tasks with [`TaskSpec::suspend_ms`] cause this phase.
+    Suspended,
     /// The lease is expiring or was given up, and exclusive tasks are being killed. This is irrevocable.
     Killing,
     /// No exclusive task remains, and Fenced is being sent.
@@ -406,6 +409,23 @@ pub struct LeaseStatus {
     /// The links to the voters. Older guards report none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub links: Vec<LinkStatus>,
+    /// The suspensions since the guard started.
+    #[serde(default)]
+    pub suspensions: Suspensions,
+}
+
+/// The suspensions of a guard (R29). Those that ended with a kill are not counted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Suspensions {
+    /// The duration so far of the suspension in progress.
+    pub current_ms: Option<u64>,
+    /// The number of suspensions after which the tasks were resumed.
+    pub resumed: u64,
+    /// The duration of the last of those.
+    pub last_ms: u64,
+    /// The total duration of those.
+    pub total_ms: u64,
 }
 
 /// A notification that the guard pushes to subscribed clients.
@@ -441,6 +461,9 @@ pub enum Event {
         /// Whether the kernel killed one of its processes for lack of memory. Known only for a task with a cgroup.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         out_of_memory: bool,
+        /// As in [`TaskReport::lapsed`].
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        lapsed: bool,
     },
     /// The lease's phase changed.
     LeasePhase {

@@ -65,6 +65,7 @@ impl Step {
             launch: &launch,
             argv: &self.spec.argv,
             program: Some(&self.program),
+            input: None,
             output: Some(output),
             wire: None,
             stdio: None,

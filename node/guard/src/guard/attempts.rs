@@ -20,6 +20,9 @@ pub(crate) struct Attempt {
     generation: Generation,
     /// By `CLOCK_BOOTTIME`.
     deadline_ns: Option<u64>,
+    /// The remaining time, which replaces the deadline during a suspension (R29).
+    #[serde(skip)]
+    paused_ns: Option<u64>,
     started: Vec<TaskName>,
     succeeded: Vec<TaskName>,
     verdict: Option<Verdict>,
@@ -34,6 +37,10 @@ impl Attempt {
     /// Whether the task belongs to this attempt. The helpers that write the tasks' files share the slot, but are not exclusive.
     fn has(&self, order: &StartTask) -> bool {
         order.binding == Binding::Exclusive && order.generation == self.generation && order.slot == self.slot
+    }
+
+    fn remaining_ns(&self, now_ns: u64) -> Option<u64> {
+        self.deadline_ns.map(|at_ns| at_ns.saturating_sub(now_ns)).or(self.paused_ns)
     }
 
     fn check_deadline(&mut self, now_ns: u64) {
@@ -101,6 +108,7 @@ impl Tasks {
             slot: order.slot.clone(),
             generation: order.generation,
             deadline_ns: order.timeout_ms.map(|ms| now_ns.saturating_add(ms.saturating_mul(NS_PER_MS))),
+            paused_ns: None,
             started: Vec::new(),
             succeeded: Vec::new(),
             verdict: None,
@@ -124,7 +132,7 @@ impl Tasks {
             succeeded: attempt.succeeded.iter().filter(is_gone).cloned().collect(),
             verdict: attempt.verdict.clone(),
             is_alive: !alive.is_empty(),
-            remaining_ms: attempt.deadline_ns.map(|at_ns| at_ns.saturating_sub(now_ns).div_ceil(NS_PER_MS)),
+            remaining_ms: attempt.remaining_ns(now_ns).map(|remaining_ns| remaining_ns.div_ceil(NS_PER_MS)),
             is_session_ending: false,
         })
     }
@@ -165,6 +173,21 @@ impl Tasks {
             if attempt.verdict.is_some() {
                 attempt.stop_tasks(&mut self.all, now_ns);
             }
+        }
+    }
+
+    /// Stops the clocks of all attempts for a suspension.
+    pub(super) fn pause_attempts(&mut self, now_ns: u64) {
+        for attempt in &mut self.attempts {
+            (attempt.paused_ns, attempt.deadline_ns) = (attempt.remaining_ns(now_ns), None);
+        }
+    }
+
+    pub(super) fn continue_attempts(&mut self, now_ns: u64) {
+        for attempt in &mut self.attempts {
+            let deadline_ns =
+                attempt.paused_ns.take().map(|remaining_ns| now_ns.saturating_add(remaining_ns));
+            attempt.deadline_ns = attempt.deadline_ns.or(deadline_ns);
         }
     }
 

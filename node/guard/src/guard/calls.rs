@@ -21,6 +21,9 @@ impl Guard {
         if !task.is_running() {
             return Err(Refusal::NoSuchTask);
         }
+        if task.suspended.is_some() {
+            return Err(Refusal::NoValidLease);
+        }
         may_be_called(task)?;
         task.tell(&message).map_err(|_| Refusal::NoSuchTask)
     }

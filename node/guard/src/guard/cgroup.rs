@@ -1,9 +1,10 @@
 //! Creates a cgroup for each task, if the cgroup v2 hierarchy is writable. It enforces the task's resource limits and provides an
-//! additional way to kill it. The lease guarantee does not depend on cgroups.
+//! additional way to kill it. The lease guarantee depends on cgroups only during a suspension (`freezer.rs`).
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use nix::errno::Errno;
 use nix::unistd::Pid;
@@ -171,14 +172,22 @@ fn make(path: &Path) -> Option<()> {
 
 /// The directory of this process's cgroup in the unified hierarchy.
 fn own_cgroup() -> Option<PathBuf> {
-    let membership = fs::read_to_string("/proc/self/cgroup").ok()?;
-    let own = membership.lines().find_map(|line| line.strip_prefix("0::/"))?;
-    let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
-    let mount_point = mounts.lines().find_map(|line| {
-        let (before, after) = line.split_once(" - ")?;
-        after.starts_with("cgroup2 ").then(|| before.split(' ').nth(4))?
-    })?;
-    Some(Path::new(mount_point).join(own))
+    directory_of(&fs::read_to_string("/proc/self/cgroup").ok()?)
+}
+
+/// The directory in the unified hierarchy that the contents of a `/proc/PID/cgroup` file name.
+pub(super) fn directory_of(membership: &str) -> Option<PathBuf> {
+    static MOUNT_POINT: OnceLock<PathBuf> = OnceLock::new();
+    let path = membership.lines().find_map(|line| line.strip_prefix("0::/"))?;
+    if MOUNT_POINT.get().is_none() {
+        let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
+        let found = mounts.lines().find_map(|line| {
+            let (before, after) = line.split_once(" - ")?;
+            after.starts_with("cgroup2 ").then(|| before.split(' ').nth(4))?
+        })?;
+        MOUNT_POINT.get_or_init(|| found.into());
+    }
+    Some(MOUNT_POINT.get()?.join(path))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use nix::errno::Errno;
 use super::Guard;
 use super::clean_up::Traces;
 use super::starting::refusal_of;
-use super::tasks::Asked;
+use super::tasks::{Asked, Task};
 use crate::clock;
 use crate::kernel;
 use crate::launch::Isolation;
@@ -120,12 +120,19 @@ impl Guard {
     }
 
     /// Handles an init that has killed its task at the deadline, just before the shim's timer. If the task was bound, the lease
-    /// ends even if acks have arrived since, because killing is irrevocable (R4).
+    /// lapses even if acks have arrived since, because killing is irrevocable (R4).
     fn init_has_killed(&mut self, number: u64) {
-        let bound = self.tasks.all.iter().any(|task| task.number == number && task.is_bound());
-        if bound && let Some(session) = &mut self.session {
+        // A suspension has already dealt with a task that it killed, and may have ended since.
+        let is_it = |task: &&Task| task.number == number && task.is_bound() && !task.lapsed;
+        let Some(slot) = self.tasks.all.iter().find(is_it).map(|task| task.order.slot.clone()) else {
+            return;
+        };
+        if self.suspension.is_some() {
+            self.kill_lapsed(&slot);
+        }
+        if let Some(session) = &mut self.session {
             let now = clock::now();
-            session.lease.end(now);
+            session.lease.lapse(now);
             self.keep_lease(now);
         }
     }
@@ -151,6 +158,7 @@ impl Guard {
             }
             return;
         }
+        let is_suspending = self.suspension.is_some();
         let Some(task) = self.tasks.numbered(number) else { return };
         if task.cleans.is_some() {
             return self.cleaner_ended(number);
@@ -160,6 +168,9 @@ impl Guard {
         }
         (task.wire, task.pidfd, task.init) = (None, None, None);
         (task.kill_at_ns, task.kill_init_at_ns) = (None, None);
+        // An init reports no exit status if it was killed with its shim.
+        task.lapsed |= is_suspending && task.is_bound() && task.how.is_none() && !task.doomed;
+        task.forget_suspension();
         if let Some(cgroup) = task.cgroup.take() {
             if let killed @ 1.. = cgroup.killed_for_memory() {
                 let (name, slot) = (&task.order.task, &task.order.slot);
@@ -195,15 +206,24 @@ impl Guard {
         if let Some(killed) = &killed {
             report!("killed the remaining processes of task {name} of {slot}: {killed}");
         }
-        let out_of_memory = task.out_of_memory;
-        let event =
-            Event::TaskExited { slot, generation, task: name, how, at_boottime_ns, killed, out_of_memory };
+        let (out_of_memory, lapsed) = (task.out_of_memory, task.lapsed);
+        let event = Event::TaskExited {
+            slot,
+            generation,
+            task: name,
+            how,
+            at_boottime_ns,
+            killed,
+            out_of_memory,
+            lapsed,
+        };
         if asked.is_some() || is_inherited {
             // A start request that is still pending means that the command never ran, so there is no exit to report later.
             self.tasks.all.remove(index);
         }
         if asked.is_some() {
-            self.answer(asked, Err(refusal.unwrap_or(Refusal::KilledAtStart)));
+            let cause = if lapsed { Refusal::NoValidLease } else { Refusal::KilledAtStart };
+            self.answer(asked, Err(refusal.unwrap_or(cause)));
         } else {
             self.push(&event);
         }
@@ -215,7 +235,7 @@ impl Guard {
     pub(super) fn tend_tasks(&mut self, now: HostInstant) {
         let (mut late, mut hanging) = (Vec::new(), Vec::new());
         for task in self.tasks.with_cleaners_mut().filter(|task| task.is_alive()) {
-            if task.kill_at_ns.is_some_and(|at| at <= now.boottime_ns) {
+            if task.grace_ends_ns().is_some_and(|at| at <= now.boottime_ns) {
                 task.kill_at_ns = None;
                 if task.is_path_probe() {
                     late.extend(task.started_for.take());

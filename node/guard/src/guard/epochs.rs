@@ -14,7 +14,7 @@ impl Guard {
     pub(super) fn confirm_epoch(&mut self, now: HostInstant) {
         let Some(session) = &mut self.session else { return };
         let Some(epoch) = session.lease.unconfirmed_epoch() else { return };
-        if session.phase(now) != LeasePhase::Valid {
+        if session.phase(now) != LeasePhase::Valid || self.suspension.is_some() {
             return;
         }
         let mut all_armed = true;

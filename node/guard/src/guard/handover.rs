@@ -37,6 +37,8 @@ const FORMS: std::ops::RangeInclusive<u32> = 1..=5;
 const TRY_NS: u64 = 10_000_000_000;
 /// The descriptor in which `--check-handover` receives the state.
 const TRIED_FD: i32 = 3;
+/// The handover state does not include a suspension.
+const SUSPENDED: &str = "this host's tasks are suspended; try again when it has reached the voters";
 
 /// An upgrade in progress, during which the new binary runs `--check-handover`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -104,6 +106,9 @@ impl Guard {
         if self.reload.is_some() {
             return Err(Refusal::TooMany { what: "concurrent upgrades".to_owned(), limit: 1 });
         }
+        if self.suspension.is_some() {
+            return Err(cannot(&exe, SUSPENDED));
+        }
         let refused = |error: std::io::Error| cannot(&exe, &error.to_string());
         let state = self.save().map_err(refused)?;
         let arguments = arguments(&exe, "--check-handover", TRIED_FD).map_err(refused)?;
@@ -144,6 +149,9 @@ impl Guard {
         let Some(reload) = self.reload.take_if(|reload| reload.pid() == pid) else { return };
         if !well {
             return self.no_upgrade(reload, "it cannot read this guard's state");
+        }
+        if self.suspension.is_some() {
+            return self.no_upgrade(reload, SUSPENDED);
         }
         if self.form() > reload.form {
             // The state now needs a newer form, so check again. A binary that failed to read it after the exec would exit and kill

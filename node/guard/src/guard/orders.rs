@@ -216,6 +216,9 @@ impl Guard {
         if order.binding == Binding::Exclusive || order.stop_on_quorum_loss {
             self.check_lease(order.session)?;
         }
+        if order.binding == Binding::Promotable && self.is_primary_suspended(&order.slot) {
+            return Err(Refusal::NoValidLease);
+        }
         if order.spec.watchdog {
             self.watchdog.working()?;
         }
@@ -257,6 +260,9 @@ impl Guard {
         if !task.is_running() {
             return Err(Refusal::NoSuchTask);
         }
+        if task.suspended.is_some() {
+            return Err(Refusal::NoValidLease);
+        }
         if task.checks.len() >= CHECKS_MAX {
             return Err(Refusal::TooMany { what: "checks of one task".to_owned(), limit: CHECKS_MAX as u64 });
         }
@@ -278,6 +284,9 @@ impl Guard {
     ) -> Result<(), Refusal> {
         if primary {
             self.check_lease(session)?;
+        }
+        if self.is_primary_suspended(slot) {
+            return Err(Refusal::NoValidLease);
         }
         // A task that awaits its clean-up keeps the role that it had when it exited.
         let is_of_slot = |task: &Task| task.order.slot == *slot && task.is_alive() && !task.is_unclean();
@@ -328,6 +337,7 @@ impl Guard {
             log_dropped_bytes: task.log_dropped_bytes,
             clean_up_failure: task.clean_up_failure().cloned(),
             killed: task.killed.clone(),
+            lapsed: task.lapsed,
         };
         self.tasks.all.iter().map(report).collect()
     }

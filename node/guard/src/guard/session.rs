@@ -82,6 +82,7 @@ impl Session {
         match self.lease.phase(now) {
             Phase::Waiting => LeasePhase::Waiting,
             Phase::Active => LeasePhase::Valid,
+            Phase::Suspended => LeasePhase::Suspended,
             Phase::Killing => LeasePhase::Killing,
             Phase::Fencing => LeasePhase::Lapsed,
             Phase::Ended => LeasePhase::Ended,
@@ -103,17 +104,17 @@ impl Session {
         self.timer_boottime_ns
     }
 
-    /// Called when a bound shim has exited. Ends the lease if the shim's timer was due.
+    /// Called when a bound shim has exited. The lease has lapsed if the shim's timer was due.
     ///
     /// The timer fires before the guard's own `deadline − K`, by the allowance for clock slew. Killing has then begun and is
     /// irrevocable (R4). If the lease still counted as valid, the tasks would be restarted only to be killed again.
     pub(crate) fn end_if_timer_fired(&mut self, now: HostInstant) {
         if self.timer_boottime_ns.is_some_and(|timer_ns| now.boottime_ns >= timer_ns) {
-            self.lease.end(now);
+            self.lease.lapse(now);
         }
     }
 
-    /// Sends the heartbeat or `Fenced` that is due at `now`. The caller must read `now` before this call (R1).
+    /// Sends the heartbeat, probe or `Fenced` that is due at `now`. The caller must read `now` before this call (R1).
     ///
     /// Returns true if the shims' timers must be re-armed because no renewal has done so since the last heartbeat. A timer fires
     /// early by a fraction of the time that remained when it was armed, to allow for clock slew; re-arming reduces that loss.
@@ -126,9 +127,10 @@ impl Session {
                 self.links.sent(now.boottime_ns, heartbeat.seq, self.lease.targets());
                 FromGuard::Heartbeat(heartbeat)
             }
-            None => match self.lease.fenced(now) {
-                Some(fenced) => FromGuard::Fenced(fenced),
-                None => return false,
+            None => match (self.lease.probe(now), self.lease.fenced(now)) {
+                (Some(probe), _) => FromGuard::Probe(probe),
+                (None, Some(fenced)) => FromGuard::Fenced(fenced),
+                (None, None) => return false,
             },
         };
         let length = datagram::encode_from_guard(&message, &self.key, &mut self.buffer);

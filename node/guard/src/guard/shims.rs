@@ -1,4 +1,4 @@
-//! The guard's shims: one for all exclusive tasks, one for the others, and one for each promotable slot.
+//! The guard's shims: two for exclusive tasks, one for tasks without a lease, and one for each promotable slot.
 
 use std::os::fd::AsFd;
 
@@ -22,6 +22,8 @@ use crate::timer_page::{INIT_KILLS_WITHIN_NS, TimerPage};
 pub(crate) enum ShimKind {
     /// Exclusive tasks; its timer follows the lease.
     Leased,
+    /// Exclusive tasks that can be suspended. They are apart because a timer is postponed only if all of its tasks are frozen.
+    Suspendable,
     /// Tasks that are not bound to the lease; it has no timer.
     Free,
     /// One promotable slot; its timer follows the lease while the slot is primary.
@@ -74,6 +76,12 @@ pub(crate) struct Shim {
     /// The newest epoch of the current session for which it has confirmed its timer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     armed_epoch: Option<Epoch>,
+    /// R29: its timer was last set for the end of a suspension.
+    #[serde(skip)]
+    is_postponed: bool,
+    /// R29: it was asked to re-arm for a resume and has not replied yet.
+    #[serde(skip)]
+    requested_resume: bool,
 }
 
 impl Shim {
@@ -84,7 +92,7 @@ impl Shim {
     /// Whether the shim is killed when the lease expires.
     pub(crate) fn is_bound(&self) -> bool {
         match &self.kind {
-            ShimKind::Leased => true,
+            ShimKind::Leased | ShimKind::Suspendable => true,
             ShimKind::Free => false,
             ShimKind::Promotable { primary, .. } => *primary,
         }
@@ -125,7 +133,7 @@ impl Shim {
 
     /// Whether a confirmation is outstanding. Replies carry no ID, so an epoch is requested only while none is.
     pub(crate) fn owes_reply(&self) -> bool {
-        self.requested_epoch.is_some() || self.confirm_to.is_some()
+        self.requested_epoch.is_some() || self.confirm_to.is_some() || self.requested_resume
     }
 
     /// Like [`Self::arm`], for a value that was computed while `epoch` was held. The shim confirms it.
@@ -135,11 +143,47 @@ impl Shim {
         Ok(is_earlier)
     }
 
-    /// Handles one confirmation. Returns the client and request that it answers, unless it was for an epoch.
+    /// Handles one confirmation. Returns the client and request that it answers, unless it was for an epoch or a resume.
     pub(crate) fn take_reply(&mut self) -> Option<(u64, u64)> {
+        if std::mem::take(&mut self.requested_resume) {
+            return None;
+        }
         let Some(epoch) = self.requested_epoch.take() else { return self.confirm_to.take() };
         self.armed_epoch = Some(epoch);
         None
+    }
+
+    pub(crate) fn is_postponed(&self) -> bool {
+        self.is_postponed
+    }
+
+    /// Whether it is being killed.
+    pub(crate) fn is_ending(&self) -> bool {
+        !self.dead && self.kill_shim_at_ns.is_some()
+    }
+
+    pub(crate) fn may_be_postponed(&self) -> bool {
+        self.is_bound() && !self.dead && !self.is_postponed && !self.is_ending()
+    }
+
+    /// R29: sets the timer for the end of a suspension. Every process under the shim must be proven not to run.
+    pub(crate) fn postpone(&mut self, boottime_ns: u64) -> nix::Result<()> {
+        self.arm(boottime_ns, false)?;
+        self.is_postponed = true;
+        Ok(())
+    }
+
+    /// Like [`Self::arm`], for the lease under which its tasks will resume. The shim must not owe a reply: confirmations carry no
+    /// ID, so an earlier one would be taken for this one.
+    pub(crate) fn arm_for_resume(&mut self, boottime_ns: u64) -> nix::Result<bool> {
+        let is_earlier = self.arm(boottime_ns, true)?;
+        (self.is_postponed, self.requested_resume) = (false, true);
+        Ok(is_earlier)
+    }
+
+    /// Whether its timer is known to follow the lease, or it has exited.
+    pub(crate) fn allows_resume(&self) -> bool {
+        self.dead || !(self.is_postponed || self.requested_resume || self.is_ending())
     }
 
     /// Marks the timer page as expired, and kills the shim once its inits have had [`INIT_KILLS_WITHIN_NS`] to kill their tasks.
@@ -216,6 +260,8 @@ impl Shims {
                     version: PROTOCOL_HIGHEST,
                     requested_epoch: None,
                     armed_epoch: None,
+                    is_postponed: false,
+                    requested_resume: false,
                 });
                 self.all.len() - 1
             }

@@ -98,7 +98,10 @@ impl Guard {
         let (ours, theirs) = link::pair().map_err(failed("create a socket pair"))?;
         link::with_credentials(&ours).map_err(failed("create a socket pair"))?;
         let spawn = ToShim::Spawn { isolation, leased };
-        let kind = ShimKind::of(order.binding, &order.slot);
+        let kind = match ShimKind::of(order.binding, &order.slot) {
+            ShimKind::Leased if order.spec.suspend_ms > 0 && cgroup.is_some() => ShimKind::Suspendable,
+            kind => kind,
+        };
         let shim = self.shims.get_or_fork(&kind).map_err(failed("fork the shim"))?;
         if leased {
             // The timer is armed before the task starts (R4), because the shim handles its messages in order.
@@ -126,6 +129,8 @@ impl Guard {
         let now = clock::now();
         let may_start = self.may_start_bound(now);
         let Some(task) = self.tasks.numbered(number) else { return };
+        let is_under_suspended_shim =
+            self.suspension.is_some() && self.shims.bound().any(|shim| shim.number == task.shim);
         task.notes.extend(notes);
         task.takes_deadline = takes_deadline;
         if let Err(errno) = pid.ok_or(Errno::ESRCH).and_then(|pid| task.note_init(pid)) {
@@ -134,7 +139,7 @@ impl Guard {
             task.wire = None;
             return self.task_ended(number);
         }
-        if task.ends_with_lease() && !may_start {
+        if (task.ends_with_lease() && !may_start) || is_under_suspended_shim {
             task.refusal = Some(Refusal::NoValidLease);
             task.doomed = true;
         }
@@ -143,6 +148,13 @@ impl Guard {
             && let Err(errno) = self.shims.show_timer(task)
         {
             task.refusal = Some(failed("share the deadline with the task's init")(errno));
+            task.doomed = true;
+        }
+        if !task.doomed
+            && task.order.spec.withdraws
+            && let Err(errno) = connect_withdrawal(task)
+        {
+            task.refusal = Some(failed("connect the task to the guard")(errno));
             task.doomed = true;
         }
         if task.doomed {
@@ -170,8 +182,16 @@ impl Guard {
 
     /// Whether the lease allows a task that depends on it to start at `now` (R10).
     pub(super) fn may_start_bound(&mut self, now: HostInstant) -> bool {
-        self.session.as_mut().is_some_and(|session| session.lease.may_start(now))
+        self.suspension.is_none() && self.session.as_mut().is_some_and(|session| session.lease.may_start(now))
     }
+}
+
+/// Gives the init the socket on which its command receives the orders of [`crate::withdrawal`].
+fn connect_withdrawal(task: &mut Task) -> nix::Result<()> {
+    let (ours, theirs) = link::pair()?;
+    task.tell_with(&ToInit::Input, theirs.as_fd())?;
+    task.withdrawal = Some(ours.into());
+    Ok(())
 }
 
 fn failed(step: &'static str) -> impl Fn(Errno) -> Refusal {

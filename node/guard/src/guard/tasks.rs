@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::attempts::Attempt;
 use super::cgroup::Cgroup;
 use super::clean_up::{Traces, Unclean};
+use super::suspended_task::Suspended;
 use crate::handle::Handle;
 use crate::kernel;
 use crate::link::{self, ToInit};
@@ -94,6 +95,14 @@ pub(crate) struct Task {
     /// For a cleaner, the number of the task that it cleans up. For a path probe, `NO_TASK`.
     #[serde(default)]
     pub(crate) cleans: Option<u64>,
+    /// The socket to a command that withdraws its resource during a suspension.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) withdrawal: Option<Handle>,
+    #[serde(skip)]
+    pub(crate) suspended: Option<Suspended>,
+    /// See [`crate::protocol::TaskReport::lapsed`].
+    #[serde(default)]
+    pub(crate) lapsed: bool,
 }
 
 impl Task {
@@ -127,6 +136,9 @@ impl Task {
             takes_calls: false,
             traces: Traces::None,
             cleans: None,
+            withdrawal: None,
+            suspended: None,
+            lapsed: false,
         }
     }
 

@@ -70,6 +70,11 @@ impl<S: Copy + PartialEq> Watch<S> {
         self.busy.push(Entry { fd, events: libc::POLLIN, source });
     }
 
+    /// Adds a file that reports its changes as `POLLPRI`. It is polled directly.
+    pub(super) fn add_urgent(&mut self, fd: RawFd, source: S) {
+        self.busy.push(Entry { fd, events: libc::POLLPRI, source });
+    }
+
     /// Adds a descriptor to watch for reading and, if `write` is set, for writing. A negative descriptor is ignored.
     pub(super) fn add(&mut self, fd: RawFd, write: bool, source: S) {
         if fd >= 0 {

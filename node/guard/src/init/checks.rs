@@ -322,8 +322,15 @@ impl Runner<'_> {
     }
 
     fn start(&mut self, id: u64, argv: &[String], timeout_ms: u64) {
-        let command =
-            Command { launch: self.launch, argv, program: None, output: None, wire: None, stdio: None };
+        let command = Command {
+            launch: self.launch,
+            argv,
+            program: None,
+            input: None,
+            output: None,
+            wire: None,
+            stdio: None,
+        };
         let started =
             pipe2(OFlag::O_CLOEXEC).ok().and_then(|(_, failing)| command.fork(failing.as_fd()).ok());
         match started {

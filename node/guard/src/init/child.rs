@@ -59,11 +59,13 @@ pub(crate) struct Command<'a> {
     pub(crate) argv: &'a [String],
     /// The executable; `None` means `argv[0]`.
     pub(crate) program: Option<&'a str>,
+    /// Standard input; `None` means `/dev/null`.
+    pub(crate) input: Option<BorrowedFd<'a>>,
     /// The destination of standard output and error; `None` means `/dev/null`.
     pub(crate) output: Option<BorrowedFd<'a>>,
     /// The socket on which the process reports its PID to the guard before the exec. `None` except for a task's main process.
     pub(crate) wire: Option<BorrowedFd<'a>>,
-    /// Standard input, output and error. Overrides `output`.
+    /// Standard input, output and error. Overrides `input` and `output`.
     pub(crate) stdio: Option<[BorrowedFd<'a>; 3]>,
 }
 
@@ -89,13 +91,18 @@ impl Command<'_> {
 
     /// Forks directly into the task's cgroup, because a later migration can block in the kernel for a long time.
     fn fork_where_it_belongs(&self) -> nix::Result<Fork> {
-        let directory = self.launch.cgroup.as_deref().and_then(|path| {
-            open(path, OFlag::O_DIRECTORY | OFlag::O_RDONLY | OFlag::O_CLOEXEC, Mode::empty()).ok()
-        });
-        match directory.map(|directory| kernel::fork_into_cgroup(directory.as_fd())) {
-            Some(Ok(side)) => Ok(side),
+        let Some(path) = self.launch.cgroup.as_deref() else { return kernel::fork(0) };
+        let directory = open(path, OFlag::O_DIRECTORY | OFlag::O_RDONLY | OFlag::O_CLOEXEC, Mode::empty());
+        match directory.and_then(|directory| kernel::fork_into_cgroup(directory.as_fd())) {
+            // After a transient error the task's other processes are in the cgroup, and may just have been frozen (R29).
+            Err(errno @ (Errno::EAGAIN | Errno::ENOMEM | Errno::EMFILE | Errno::ENFILE))
+                if self.launch.spec.suspend_ms > 0 =>
+            {
+                Err(errno)
+            }
             // The PID namespace is enough to contain the task without a cgroup.
-            Some(Err(_)) | None => kernel::fork(0),
+            Err(_) => kernel::fork(0),
+            side => side,
         }
     }
 
@@ -155,7 +162,7 @@ impl Command<'_> {
         }
         let null: OwnedFd = open("/dev/null", OFlag::O_RDWR | OFlag::O_CLOEXEC, Mode::empty())?;
         let output = self.output.unwrap_or(null.as_fd());
-        kernel::place_fd(null.as_fd(), 0)?;
+        kernel::place_fd(self.input.unwrap_or(null.as_fd()), 0)?;
         kernel::place_fd(output, 1)?;
         kernel::place_fd(output, 2)
     }

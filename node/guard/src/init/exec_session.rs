@@ -92,6 +92,7 @@ fn run(
         launch: &launch,
         argv: &order.argv,
         program: None,
+        input: None,
         output: None,
         wire: None,
         stdio: Some(stdio.each_ref().map(AsFd::as_fd)),

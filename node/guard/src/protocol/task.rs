@@ -100,6 +100,17 @@ pub struct TaskSpec {
     /// Whether a guard that shuts down keeps the task until its other tasks have stopped and its session has ended. Version 5.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stops_last: bool,
+    /// R29: how long the task may stay suspended after the lease has expired, in milliseconds. With 0 it is killed instead. A slot
+    /// is suspended only if all of its tasks that are bound to the lease can be. A task with `notify` can be once it is ready. Version 5.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub suspend_ms: u64,
+    /// R29: the command is not frozen, but withdraws its resource on request; see [`crate::withdrawal`]. Version 5.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub withdraws: bool,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 fn is_usual(mode: &KillMode) -> bool {
@@ -245,6 +256,9 @@ pub struct TaskReport {
     /// exited with status 0 and left them running. A generic phrase if their names are unavailable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub killed: Option<String>,
+    /// R29: whether it was killed for lack of a lease during a suspension. If the session resumes, its exit is no failure.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lapsed: bool,
 }
 
 #[cfg(test)]

@@ -16,6 +16,8 @@ pub(in crate::guard) fn shim(kind: ShimKind, pid: i32) -> Shim {
         version: PROTOCOL_HIGHEST,
         requested_epoch: None,
         armed_epoch: None,
+        is_postponed: false,
+        requested_resume: false,
     }
 }
 
@@ -102,4 +104,18 @@ fn replies_for_an_epoch_and_for_a_role_change_are_told_apart() {
     shims.forget_epochs();
     shims.all[0].take_reply();
     assert!(shims.all[0].may_outlast(Epoch(1)), "the reply was for the previous session");
+}
+
+#[test]
+fn the_confirmation_of_an_earlier_resume_allows_no_thaw() {
+    let (wire, _shims) = link::pair().expect("a wire");
+    let mut shim = Shim { wire: wire.into(), ..shim(ShimKind::Suspendable, i32::MAX) };
+    shim.postpone(9000).expect("it is sent");
+    shim.arm_for_resume(1000).expect("it is sent");
+    assert!(!shim.allows_resume(), "the timer may still be postponed");
+    shim.postpone(9000).expect("it is sent");
+    assert!(shim.owes_reply() && shim.take_reply().is_none() && !shim.allows_resume());
+    shim.arm_for_resume(2000).expect("it is sent");
+    shim.take_reply();
+    assert!(shim.allows_resume());
 }

@@ -1,0 +1,178 @@
+//! Freezes a task with the cgroup v2 freezer, and proves that none of its processes can run (LEASES.md R29).
+//!
+//! The task's PID namespace defines its processes, not its cgroup: a container engine moves containers into cgroups of its own.
+//! Those are frozen too, provided that they contain nothing else.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::os::fd::{AsRawFd, RawFd};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use nix::unistd::Pid;
+
+use super::cgroup::directory_of;
+use crate::process::is_gone;
+
+/// The processes that the init keeps beside the task. They run only Muster's code, and fork into the task's cgroup.
+const HELPERS: [&str; 4] = ["muster-init", "muster-check", "muster-log", "muster-exec"];
+/// The maximum number of cgroups that are frozen for one task.
+const CGROUPS_MAX: usize = 16;
+
+/// The frozen cgroups of one task. Dropping the value does not thaw them.
+#[derive(Debug)]
+pub(crate) struct Freezer {
+    init: Pid,
+    cgroups: Vec<Frozen>,
+}
+
+#[derive(Debug)]
+struct Frozen {
+    path: PathBuf,
+    /// `cgroup.events`, which reports `POLLPRI` when it has changed since it was last read.
+    events: File,
+}
+
+/// Processes, as directories of the task's `/proc`, by the cgroup that they are in.
+type Processes = BTreeMap<PathBuf, Vec<PathBuf>>;
+
+impl Freezer {
+    /// Starts to freeze the cgroup of the task that has this init.
+    pub(crate) fn freeze(init: Pid, cgroup: &Path) -> io::Result<Self> {
+        Ok(Self { init, cgroups: vec![Frozen::freeze(cgroup)?] })
+    }
+
+    /// Returns whether every process of the task has stopped, and starts to freeze the other cgroups that it finds.
+    ///
+    /// # Errors
+    /// If the task's processes cannot be listed, or one is in a cgroup that cannot be frozen.
+    pub(crate) fn prove(&mut self) -> io::Result<bool> {
+        // This comes first: a process that still runs could fork after the list below has passed it.
+        let mut have_stopped = true;
+        for cgroup in &self.cgroups {
+            have_stopped &= cgroup.has_stopped()?;
+        }
+        for (path, processes) in self.outside()? {
+            have_stopped = false;
+            if self.cgroups.len() >= CGROUPS_MAX || !contains_only(&path, &namespaces(&processes))? {
+                return Err(io::Error::other(format!("one of its processes is in {}", path.display())));
+            }
+            self.cgroups.push(Frozen::freeze(&path)?);
+        }
+        Ok(have_stopped)
+    }
+
+    /// Checks that no other program has thawed the task or moved one of its processes.
+    ///
+    /// # Errors
+    /// The reason why the task may be running.
+    pub(crate) fn verify(&self) -> io::Result<()> {
+        for cgroup in &self.cgroups {
+            // The result does not count: it is briefly false while a killed process exits, such as a late health check.
+            cgroup.has_stopped()?;
+            if fs::read_to_string(cgroup.path.join("cgroup.freeze"))?.trim() != "1" {
+                return Err(io::Error::other(format!(
+                    "another program has thawed {}",
+                    cgroup.path.display()
+                )));
+            }
+        }
+        match self.outside()?.keys().next() {
+            Some(path) => {
+                Err(io::Error::other(format!("one of its processes has moved to {}", path.display())))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Thaws all cgroups, and returns the first error.
+    pub(crate) fn thaw(self) -> io::Result<()> {
+        let results: Vec<_> = self.cgroups.iter().map(|cgroup| set_freeze(&cgroup.path, b"0")).collect();
+        results.into_iter().collect()
+    }
+
+    /// The descriptors that report `POLLPRI` when a cgroup stops or runs. [`Self::prove`] and [`Self::verify`] reset them.
+    pub(crate) fn event_fds(&self) -> impl Iterator<Item = RawFd> {
+        self.cgroups.iter().map(|cgroup| cgroup.events.as_raw_fd())
+    }
+
+    /// The processes of the PID namespace that are neither in a frozen cgroup nor the init's helpers.
+    fn outside(&self) -> io::Result<Processes> {
+        let init = PathBuf::from(format!("/proc/{}", self.init));
+        let inside = init.join("root/proc");
+        if fs::read_link(inside.join("1/ns/pid"))? != fs::read_link(init.join("ns/pid"))? {
+            return Err(io::Error::other("it has no private /proc"));
+        }
+        let of_helpers = cgroup_of(&init)?;
+        let mut found = Processes::new();
+        for entry in fs::read_dir(&inside)? {
+            let entry = entry?;
+            if !entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit) {
+                continue;
+            }
+            match self.unfrozen_cgroup(&entry.path(), &of_helpers) {
+                Ok(Some(cgroup)) => found.entry(cgroup).or_default().push(entry.path()),
+                Ok(None) => {}
+                Err(error) if is_gone(&error) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(found)
+    }
+
+    fn unfrozen_cgroup(&self, process: &Path, of_helpers: &Path) -> io::Result<Option<PathBuf>> {
+        let cgroup = cgroup_of(process)?;
+        let is_harmless = self.cgroups.iter().any(|frozen| cgroup.starts_with(&frozen.path))
+            || (cgroup == of_helpers && HELPERS.contains(&fs::read_to_string(process.join("comm"))?.trim()));
+        Ok((!is_harmless).then_some(cgroup))
+    }
+}
+
+impl Frozen {
+    fn freeze(path: &Path) -> io::Result<Self> {
+        let events = File::open(path.join("cgroup.events"))?;
+        set_freeze(path, b"1")?;
+        Ok(Self { path: path.to_owned(), events })
+    }
+
+    /// A process stops only when it leaves the kernel, so a write in progress completes first.
+    fn has_stopped(&self) -> io::Result<bool> {
+        let mut bytes = [0; 256];
+        let length = self.events.read_at(&mut bytes, 0)?;
+        Ok(bytes[..length].split(|byte| *byte == b'\n').any(|line| line == b"frozen 1"))
+    }
+}
+
+fn set_freeze(cgroup: &Path, value: &[u8]) -> io::Result<()> {
+    OpenOptions::new().write(true).open(cgroup.join("cgroup.freeze"))?.write_all(value)
+}
+
+fn cgroup_of(process: &Path) -> io::Result<PathBuf> {
+    let membership = fs::read_to_string(process.join("cgroup"))?;
+    directory_of(&membership).ok_or_else(|| io::Error::other("one of its processes is in no cgroup"))
+}
+
+/// The PID namespaces of these processes. A container may have nested its own in that of the task.
+fn namespaces(processes: &[PathBuf]) -> BTreeSet<PathBuf> {
+    processes.iter().filter_map(|process| fs::read_link(process.join("ns/pid")).ok()).collect()
+}
+
+/// Whether every process in the cgroup and its descendants is in one of these PID namespaces.
+fn contains_only(cgroup: &Path, namespaces: &BTreeSet<PathBuf>) -> io::Result<bool> {
+    for pid in fs::read_to_string(cgroup.join("cgroup.procs"))?.lines() {
+        match fs::read_link(format!("/proc/{pid}/ns/pid")) {
+            Ok(namespace) if namespaces.contains(&namespace) => {}
+            // A process that this guard cannot see is listed as 0.
+            Err(error) if is_gone(&error) && pid != "0" => {}
+            Ok(_) | Err(_) => return Ok(false),
+        }
+    }
+    for entry in fs::read_dir(cgroup)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() && !contains_only(&entry.path(), namespaces)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}

@@ -1,0 +1,122 @@
+//! Suspends and resumes a single task (LEASES.md R29).
+
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd, RawFd};
+
+use super::freezer::Freezer;
+use super::tasks::Task;
+use crate::protocol::TaskState;
+use crate::report::report;
+use crate::withdrawal::{self, Order};
+
+/// The state of a task that was told to stop running.
+#[derive(Debug)]
+pub(crate) struct Suspended {
+    /// `None` for a task that withdraws its resource instead.
+    freezer: Option<Freezer>,
+    /// Whether it is known to be frozen, or has confirmed the withdrawal.
+    is_proven: bool,
+    /// Whether an obstacle to the proof has been logged.
+    is_reported: bool,
+}
+
+impl Task {
+    /// Whether any of its processes may exist.
+    pub(crate) fn has_processes(&self) -> bool {
+        self.is_alive() && !self.is_unclean()
+    }
+
+    /// Whether its spec and its state allow a suspension.
+    pub(crate) fn can_be_suspended(&self) -> bool {
+        let spec = &self.order.spec;
+        let has_means = if spec.withdraws { self.withdrawal.is_some() } else { self.cgroup.is_some() };
+        let has_started = self.has_processes() && self.state != TaskState::Starting && self.init.is_some();
+        // Until a task is ready, another program may be starting processes for it, as a container engine does.
+        let is_complete = self.is_ready || !spec.notify;
+        spec.suspend_ms > 0 && !spec.watchdog && has_means && has_started && is_complete && !self.doomed
+    }
+
+    /// Whether it was told to stop running, and is not being killed.
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.suspended.is_some() && !self.doomed
+    }
+
+    /// Whether it is proven not to run, so that it may outlast the lease.
+    pub(crate) fn is_proven(&self) -> bool {
+        self.suspended.as_ref().is_some_and(|suspended| suspended.is_proven)
+    }
+
+    /// Starts to freeze the task, or orders it to withdraw. `number` identifies the suspension.
+    pub(crate) fn suspend(&mut self, number: u64) -> io::Result<()> {
+        let freezer = if self.order.spec.withdraws {
+            withdrawal::send(self.withdrawal_socket()?, Order::Withdraw(number))?;
+            None
+        } else {
+            let (init, cgroup) = self.init.zip(self.cgroup.as_ref()).ok_or(io::ErrorKind::NotFound)?;
+            Some(Freezer::freeze(init.pid(), &cgroup.path)?)
+        };
+        self.suspended = Some(Suspended { freezer, is_proven: false, is_reported: false });
+        Ok(())
+    }
+
+    /// Looks for the proof that the task has stopped, or checks that the proof still holds.
+    ///
+    /// # Errors
+    /// If the proof no longer holds. The task then counts as running.
+    pub(crate) fn inspect(&mut self, number: u64) -> io::Result<()> {
+        let Some(Suspended { freezer, is_proven, is_reported }) = &mut self.suspended else { return Ok(()) };
+        let found = match (freezer, *is_proven) {
+            // The obstacle may pass, and the lease may still be renewed.
+            (Some(freezer), false) => Ok(freezer.prove().unwrap_or_else(|error| {
+                if !std::mem::replace(is_reported, true) {
+                    report!("cannot freeze task {} of {}: {error}", self.order.task, self.order.slot);
+                }
+                false
+            })),
+            (Some(freezer), true) => freezer.verify().map(|()| true),
+            (None, false) => Ok(self
+                .withdrawal
+                .as_ref()
+                .is_some_and(|socket| withdrawal::is_confirmed(socket.as_fd(), number))),
+            (None, true) => Ok(true),
+        };
+        *is_proven = matches!(found, Ok(true));
+        found.map(drop)
+    }
+
+    /// Lets the task run again. The grace period of a stop in progress is extended by the duration of the suspension.
+    pub(crate) fn resume(&mut self, duration_ns: u64) -> io::Result<()> {
+        self.kill_at_ns = self.kill_at_ns.map(|at_ns| at_ns.saturating_add(duration_ns));
+        match self.suspended.take() {
+            Some(Suspended { freezer: Some(freezer), .. }) => freezer.thaw(),
+            Some(Suspended { freezer: None, .. }) => {
+                Ok(withdrawal::send(self.withdrawal_socket()?, Order::Restore)?)
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Thaws the cgroups of a task whose processes have all exited, so that a container engine can reuse or remove its own.
+    pub(crate) fn forget_suspension(&mut self) {
+        self.withdrawal = None;
+        if let Some(freezer) = self.suspended.take().and_then(|suspended| suspended.freezer) {
+            // The engine may have removed them already.
+            let _removed = freezer.thaw();
+        }
+    }
+
+    /// When a graceful stop escalates to SIGKILL. That time does not pass during a suspension.
+    pub(crate) fn grace_ends_ns(&self) -> Option<u64> {
+        self.kill_at_ns.filter(|_| self.suspended.is_none())
+    }
+
+    /// See [`Freezer::event_fds`].
+    pub(crate) fn freezer_fds(&self) -> impl Iterator<Item = RawFd> {
+        let suspended = self.suspended.as_ref().filter(|_| !self.doomed);
+        suspended.and_then(|suspended| suspended.freezer.as_ref()).into_iter().flat_map(Freezer::event_fds)
+    }
+
+    fn withdrawal_socket(&self) -> io::Result<BorrowedFd<'_>> {
+        self.withdrawal.as_ref().map(AsFd::as_fd).ok_or_else(|| io::ErrorKind::NotConnected.into())
+    }
+}

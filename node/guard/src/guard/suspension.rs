@@ -1,0 +1,296 @@
+//! Suspends the bound tasks instead of killing them, and resumes them if the session regains its lease (LEASES.md R29).
+//!
+//! ```text
+//!   lease about to expire ──▶ freeze ──▶ proof ──▶ postpone the shim's timer
+//!   lease valid again ──▶ arm the timer for it ──▶ the shim confirms ──▶ thaw
+//! ```
+//! The order of these steps is the safety argument: whenever the guard stalls, a task is either frozen or has a timer that kills
+//! it before its lease expires. A slot is suspended or killed as a whole.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use muster_core::id::SlotId;
+use muster_core::lease::Phase;
+use muster_core::time::HostInstant;
+
+use super::Guard;
+use super::tasks::Task;
+use crate::clock;
+use crate::launch::Isolation;
+use crate::protocol::Suspensions;
+use crate::report::report;
+
+const NS_PER_MS: u64 = 1_000_000;
+/// The polling interval while a proof, a confirmation or the exit of a shim is outstanding.
+const HURRIED_LOOK: Duration = Duration::from_millis(2);
+/// The interval at which frozen tasks are searched for processes that were moved, which causes no event, in nanoseconds.
+const VERIFY_EVERY_NS: u64 = 100_000_000;
+/// The searches take at most one part in this many of the guard's time.
+const VERIFY_SHARE: u64 = 20;
+/// The time that shims get to confirm their timers, in nanoseconds. Meanwhile the lease prevents a failover of frozen tasks.
+const RESUME_WITHIN_NS: u64 = 1_000_000_000;
+/// A postponed timer fires this long after the guard would have killed the tasks, in nanoseconds.
+const TIMER_DELAY_NS: u64 = 1_000_000_000;
+
+/// A suspension in progress.
+#[derive(Debug)]
+pub(super) struct Suspension {
+    /// Distinguishes its orders to withdraw from those of earlier suspensions.
+    number: u64,
+    began: HostInstant,
+    /// When tasks without a proof are killed, so that the others under their shim survive. On `CLOCK_BOOTTIME`.
+    give_up_at_ns: u64,
+    verify_at_ns: u64,
+    /// Since when the lease has allowed a resume.
+    resuming_since_ns: Option<u64>,
+}
+
+impl Suspension {
+    fn duration_ns(&self, now: HostInstant) -> u64 {
+        now.boottime_ns.saturating_sub(self.began.boottime_ns)
+    }
+
+    fn ends_ns(&self, task: &Task) -> u64 {
+        self.began.boottime_ns.saturating_add(task.order.spec.suspend_ms.saturating_mul(NS_PER_MS))
+    }
+}
+
+impl Guard {
+    /// Begins, continues or ends a suspension. Does nothing while the lease has time left.
+    pub(super) fn tend_suspension(&mut self, now: HostInstant) {
+        let Some(session) = &mut self.session else { return };
+        if session.lease.phase(now) >= Phase::Killing {
+            return;
+        }
+        let (must_suspend, may_resume) = (session.lease.must_suspend(now), session.lease.may_resume(now));
+        if self.suspension.is_none() && must_suspend && self.has_suspendable_tasks() {
+            self.begin_suspension(now);
+        }
+        if self.suspension.is_none() {
+            return;
+        }
+        if may_resume { self.resume(now) } else { self.hold(now) }
+    }
+
+    /// The time until [`Self::tend_suspension`] has something to do.
+    pub(super) fn suspension_due_in(&mut self, now: HostInstant) -> Option<Duration> {
+        let Some(suspension) = &self.suspension else {
+            let has_tasks = self.has_suspendable_tasks();
+            let lease = &mut self.session.as_mut().filter(|_| has_tasks)?.lease;
+            let is_active = lease.phase(now) == Phase::Active;
+            return lease.suspend_at().filter(|_| is_active).map(|at| at.shortest_since(now));
+        };
+        let is_unsettled = |task: &Task| task.is_suspended() && !task.is_proven();
+        let is_hurried = suspension.resuming_since_ns.is_some()
+            || now.boottime_ns <= suspension.give_up_at_ns
+            || self.tasks.all.iter().any(is_unsettled)
+            || self.shims.bound().any(super::shims::Shim::is_ending);
+        Some(if is_hurried { HURRIED_LOOK } else { clock::until(now, suspension.verify_at_ns) })
+    }
+
+    pub(super) fn suspension_status(&self, now: HostInstant) -> Suspensions {
+        let current_ms = self.suspension.as_ref().map(|suspension| suspension.duration_ns(now) / NS_PER_MS);
+        Suspensions { current_ms, ..self.suspensions }
+    }
+
+    /// Whether the slot has a shim whose timer may be postponed, so that nothing may start under it and its role may not change.
+    pub(super) fn is_primary_suspended(&mut self, slot: &SlotId) -> bool {
+        self.suspension.is_some() && self.shims.of_slot(slot).is_some_and(|shim| shim.is_bound())
+    }
+
+    /// Handles a change in one of the task's frozen cgroups.
+    pub(super) fn hear_freezer(&mut self, number: u64) {
+        self.inspect(|task| task.number == number);
+    }
+
+    /// Kills the tasks of a slot that depend on the lease, without thawing them.
+    pub(super) fn kill_lapsed(&mut self, slot: &SlotId) {
+        let (now_ns, bound) = (clock::now().boottime_ns, self.bound_shims());
+        let depends = |task: &Task| task.ends_with_lease() || bound.contains(&task.shim);
+        for task in &mut self.tasks.all {
+            if task.order.slot == *slot && task.is_alive() && depends(task) {
+                task.lapsed = true;
+                task.kill(now_ns);
+            }
+        }
+    }
+
+    fn has_suspendable_tasks(&self) -> bool {
+        self.isolation != Isolation::Nothing
+            && self.tasks.all.iter().any(|task| task.is_bound() && task.can_be_suspended())
+    }
+
+    fn bound_shims(&self) -> BTreeSet<u64> {
+        self.shims.bound().map(|shim| shim.number).collect()
+    }
+
+    /// The slots that have a task with processes for which `which` is true.
+    fn slots(&self, which: impl Fn(&Task) -> bool) -> BTreeSet<SlotId> {
+        let tasks = self.tasks.all.iter().filter(|task| task.has_processes() && which(task));
+        tasks.map(|task| task.order.slot.clone()).collect()
+    }
+
+    fn kill_slots(&mut self, slots: BTreeSet<SlotId>, why: &str) {
+        for slot in slots {
+            self.kill_lapsed(&slot);
+            report!("killing {slot}: {why}");
+        }
+    }
+
+    fn begin_suspension(&mut self, now: HostInstant) {
+        let Some(session) = &self.session else { return };
+        let half_lead_ns = u64::try_from(session.lease.suspension_lead().as_nanos() / 2).unwrap_or(0);
+        let give_up_at_ns = now.boottime_ns.saturating_add(half_lead_ns);
+        let number = now.boottime_ns;
+        self.suspension =
+            Some(Suspension { number, began: now, give_up_at_ns, verify_at_ns: 0, resuming_since_ns: None });
+        // The timers fire early by a share of the time that remained when they were armed.
+        self.arm_bound_shims(now);
+        self.tasks.pause_attempts(now.boottime_ns);
+        let bound = self.bound_shims();
+        let excluded = self.slots(|task| bound.contains(&task.shim) && !task.can_be_suspended());
+        let is_included = |task: &&mut Task| {
+            task.has_processes() && bound.contains(&task.shim) && !excluded.contains(&task.order.slot)
+        };
+        for task in self.tasks.all.iter_mut().filter(is_included) {
+            if let Err(error) = task.suspend(number) {
+                report!("cannot suspend task {} of {}: {error}", task.order.task, task.order.slot);
+            }
+        }
+    }
+
+    /// Looks for the proofs of the selected tasks, or verifies them, and kills the tasks whose proof no longer holds.
+    fn inspect(&mut self, which: impl Fn(&Task) -> bool) {
+        let Some(number) = self.suspension.as_ref().map(|suspension| suspension.number) else { return };
+        let tasks = self.tasks.all.iter_mut().filter(|task| task.is_suspended() && which(task));
+        let failed = tasks.filter_map(|task| Some((task.inspect(number).err()?, task.order.slot.clone())));
+        for (error, slot) in failed.collect::<Vec<_>>() {
+            self.kill_slots([slot].into(), &format!("it is not frozen: {error}"));
+        }
+    }
+
+    /// Keeps the tasks suspended while the lease is about to expire or has expired.
+    fn hold(&mut self, now: HostInstant) {
+        let Some(suspension) = &mut self.suspension else { return };
+        suspension.resuming_since_ns = None;
+        let (is_due, is_late) =
+            (suspension.verify_at_ns <= now.boottime_ns, suspension.give_up_at_ns <= now.boottime_ns);
+        self.inspect(|task| is_due || !task.is_proven());
+        let then = clock::now();
+        if is_due && let Some(suspension) = &mut self.suspension {
+            let pause_ns =
+                VERIFY_EVERY_NS.max(VERIFY_SHARE * then.boottime_ns.saturating_sub(now.boottime_ns));
+            suspension.verify_at_ns = then.boottime_ns.saturating_add(pause_ns);
+        }
+        self.postpone_timers();
+        if is_late {
+            let shims: BTreeSet<u64> =
+                self.tasks.all.iter().filter(|task| task.is_suspended()).map(|task| task.shim).collect();
+            let late = self.slots(|task| shims.contains(&task.shim) && !task.is_proven() && !task.doomed);
+            self.kill_slots(late, "it has not stopped in time for the suspension");
+        }
+        let Some(suspension) = &self.suspension else { return };
+        let expired = self.slots(|task| task.is_suspended() && suspension.ends_ns(task) <= then.boottime_ns);
+        self.kill_slots(expired, "its suspension has reached the limit");
+        self.enforce_lapse(then);
+    }
+
+    /// Postpones the timer of each shim under which no process can run.
+    fn postpone_timers(&mut self) {
+        let (Some(session), Some(suspension)) = (&mut self.session, &self.suspension) else { return };
+        for shim in self.shims.all.iter_mut().filter(|shim| shim.may_be_postponed()) {
+            let tasks = self.tasks.all.iter().filter(|task| task.shim == shim.number && task.has_processes());
+            let limit_ms =
+                tasks.clone().filter(|task| task.is_suspended()).map(|task| task.order.spec.suspend_ms).max();
+            let Some(limit_ms) = limit_ms.filter(|_| tasks.clone().all(Task::is_proven)) else { continue };
+            let until = suspension.began.plus_ms(limit_ms);
+            if session.lease.tasks_frozen(clock::now(), until) {
+                // If the message cannot be sent, the timer fires at its previous value.
+                let _unread = shim.postpone(until.boottime_ns.saturating_add(TIMER_DELAY_NS));
+            }
+        }
+    }
+
+    /// Once the lease has expired, kills everything that is not suspended, and ends the session if nothing is.
+    fn enforce_lapse(&mut self, now: HostInstant) {
+        if self.session.as_mut().is_none_or(|session| session.lease.phase(now) != Phase::Suspended) {
+            return;
+        }
+        let (bound, shims) = (self.bound_shims(), &self.shims);
+        let is_postponed =
+            |task: &Task| shims.bound().any(|shim| shim.number == task.shim && shim.is_postponed());
+        let depends = |task: &Task| task.ends_with_lease() || bound.contains(&task.shim);
+        let running = self.slots(|task| depends(task) && !task.lapsed && !is_postponed(task));
+        self.kill_slots(running, "the lease has expired, and it is not suspended");
+        for shim in self.shims.all.iter_mut().filter(|shim| shim.is_bound() && !shim.is_postponed()) {
+            shim.end(now.boottime_ns, self.tasks.have_an_init_that_kills(shim.number));
+        }
+        if (self.stopping.is_some() || !self.tasks.all.iter().any(Task::is_suspended))
+            && let Some(session) = &mut self.session
+        {
+            session.lease.end(now);
+        }
+    }
+
+    /// Arms the postponed timers for the new lease, and thaws the tasks once all of them are confirmed.
+    fn resume(&mut self, now: HostInstant) {
+        let (Some(session), Some(suspension)) = (&mut self.session, &mut self.suspension) else { return };
+        let since_ns = *suspension.resuming_since_ns.get_or_insert(now.boottime_ns);
+        let Some(timer_ns) = session.timer_boottime_ns(now) else { return };
+        for shim in self.shims.all.iter_mut().filter(|shim| !shim.dead) {
+            if shim.is_ending() {
+                shim.end(now.boottime_ns, self.tasks.have_an_init_that_kills(shim.number));
+            } else if shim.is_postponed()
+                && !shim.owes_reply()
+                && shim.arm_for_resume(timer_ns).unwrap_or(false)
+            {
+                self.tasks.wake_inits(shim.number);
+            }
+        }
+        if !self.shims.all.iter().all(super::shims::Shim::allows_resume) {
+            if now.boottime_ns.saturating_sub(since_ns) >= RESUME_WITHIN_NS {
+                report!(
+                    "session {}: a shim has not confirmed its timer, so the tasks cannot resume",
+                    session.id()
+                );
+                session.lease.end(now);
+            }
+            return;
+        }
+        if session.lease.resume(clock::now()) {
+            let duration_ns = suspension.duration_ns(now);
+            self.thaw(now, duration_ns);
+        }
+    }
+
+    fn thaw(&mut self, now: HostInstant, duration_ns: u64) {
+        // A dead shim may have had a postponed timer, and its inits may not have exited yet.
+        let alive: BTreeSet<u64> =
+            self.shims.bound().filter(|shim| !shim.dead).map(|shim| shim.number).collect();
+        let orphaned = self.slots(|task| task.is_suspended() && !alive.contains(&task.shim));
+        self.kill_slots(orphaned, "its shim has exited");
+        let tasks = self.tasks.all.iter_mut().filter(|task| task.is_suspended());
+        let failed =
+            tasks.filter_map(|task| Some((task.resume(duration_ns).err()?, task.order.slot.clone())));
+        for (error, slot) in failed.collect::<Vec<_>>() {
+            self.kill_slots([slot].into(), &format!("it cannot be resumed: {error}"));
+        }
+        self.suspension = None;
+        self.tasks.continue_attempts(now.boottime_ns);
+        let Suspensions { resumed, last_ms, total_ms, .. } = &mut self.suspensions;
+        *last_ms = duration_ns / NS_PER_MS;
+        (*resumed, *total_ms) = (*resumed + 1, total_ms.saturating_add(*last_ms));
+        report!("resumed after a suspension of {last_ms} ms");
+    }
+
+    /// Killing has begun. The tasks stay frozen until they are dead.
+    pub(super) fn abandon_suspension(&mut self, now: HostInstant) {
+        if self.suspension.take().is_some() {
+            for slot in self.slots(Task::is_suspended) {
+                self.kill_lapsed(&slot);
+            }
+            self.tasks.continue_attempts(now.boottime_ns);
+        }
+    }
+}

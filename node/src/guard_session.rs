@@ -10,7 +10,7 @@ use muster_guard::protocol::{
     Binding, ClientRole, GuardFrame, Hello, LeasePhase, Outcome, PROTOCOL_HIGHEST, PROTOCOL_LOWEST, Reply,
     Request, RequestFrame, TaskReport, TaskState,
 };
-use muster_host::agent::balancer::Proxy;
+use muster_host::agent::daemons::Daemon;
 use muster_host::guard_link::door::{GuardDoor, GuardStream, LocalGuard};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -65,7 +65,7 @@ pub(crate) async fn stop_balancer(guard: &dyn GuardDoor) -> io::Result<()> {
     };
     let mut result = Ok(());
     for TaskReport { slot, task, state, .. } in tasks {
-        if (slot.is_balancer() || slot == Proxy::Ingress.slot()) && !matches!(state, TaskState::Exited { .. })
+        if (slot.is_balancer() || slot == Daemon::Ingress.slot()) && !matches!(state, TaskState::Exited { .. })
         {
             let grace_ms = 2 * u64::from(muster_balancer::program::STOP_TIME_MS);
             let stopped = connection.call(Request::StopTask { slot, task, grace_ms }).await;

@@ -7,9 +7,10 @@
 //! **Architecture invariant:** nothing here reads or writes Raft; this module is given a state to watch and an
 //! interface for submitting commands.
 
-pub mod balancer;
+
 mod calls;
 mod claims;
+pub mod daemons;
 mod draining;
 pub mod files;
 mod guard_lock;

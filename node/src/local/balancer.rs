@@ -18,7 +18,7 @@ use muster_core::command::Role;
 use muster_core::id::Revision;
 use muster_core::problem::{Problem, kind};
 use muster_core::state::State;
-use muster_host::agent::balancer::Proxy;
+use muster_host::agent::daemons::Daemon;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -191,7 +191,7 @@ impl Supervisor {
 
     /// Describes why the goal is not reached.
     fn failure(&self, now: Instant) -> String {
-        let log = self.handles.agent.proxy_log(Proxy::Balancer);
+        let log = self.handles.agent.daemon_log(Daemon::Balancer);
         if self.launcher.is_crash_looping(now) {
             format!("keeps exiting; see {} on that host", log.display())
         } else if let Some(error) = &self.launcher.error {

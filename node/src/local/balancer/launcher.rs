@@ -10,7 +10,7 @@ use muster_config::Config;
 use muster_core::id::{BootId, TaskName};
 use muster_guard::protocol::ExitHow;
 use muster_host::agent::AgentHandle;
-use muster_host::agent::balancer::{Proxy, ProxyCommand};
+use muster_host::agent::daemons::{Daemon, DaemonCommand};
 use muster_host::guard_link::GuardError;
 use tokio::time::Instant;
 
@@ -85,10 +85,10 @@ impl Launcher {
     /// Brings `processes` in line with the guard's tasks, and kills those that hang.
     pub async fn discover(&mut self, processes: &mut Processes) -> Result<(), GuardError> {
         let boot = self.agent.guard_view().boot.ok_or(GuardError::Unreachable)?;
-        let (tasks, now) = (self.agent.proxy_tasks(Proxy::Balancer).await?, clock::monotonic());
+        let (tasks, now) = (self.agent.daemon_tasks(Daemon::Balancer).await?, clock::monotonic());
         for (task, how) in &tasks.exited {
             if processes.all.contains_key(task) && *how != ExitHow::Code(0) {
-                tracing::warn!(?how, log = %self.agent.proxy_log(Proxy::Balancer).display(), "the load balancer has exited");
+                tracing::warn!(?how, log = %self.agent.daemon_log(Daemon::Balancer).display(), "the load balancer has exited");
                 self.crashes.extend(now);
             }
         }
@@ -98,7 +98,7 @@ impl Launcher {
             match processes.all.get_mut(&task) {
                 Some(known) if known.is_hung(now) => {
                     tracing::warn!(pid, "killing a load balancer process that does not respond");
-                    self.agent.stop_proxy(Proxy::Balancer, task, 0).await?;
+                    self.agent.stop_daemon(Daemon::Balancer, task, 0).await?;
                 }
                 Some(known) => known.relocate(found),
                 None => drop(processes.all.insert(task, found)),
@@ -130,15 +130,15 @@ impl Launcher {
                     connections,
                     "killing a retiring load balancer process to make room for a new one"
                 );
-                self.agent.stop_proxy(Proxy::Balancer, task.clone(), 0).await?;
+                self.agent.stop_daemon(Daemon::Balancer, task.clone(), 0).await?;
             }
         }
         let task = self.free_name(processes).ok_or(GuardError::Unexpected)?;
         let socket = socket_name(boot, &task);
         let arguments =
             [format!("--agent-user={}", nix::unistd::geteuid()), format!("--label={}", processes.label)];
-        let command = ProxyCommand {
-            proxy: Proxy::Balancer,
+        let command = DaemonCommand {
+            daemon: Daemon::Balancer,
             task: task.clone(),
             argv: [self.program.display().to_string(), "balance".to_owned()]
                 .into_iter()
@@ -151,10 +151,10 @@ impl Launcher {
         };
         // Even a start without an answer may have happened. The next discovery finds its process ID, or removes it.
         processes.all.insert(task.clone(), Process::new(socket, 0, clock::monotonic()));
-        let result = self.agent.start_proxy(&command).await;
+        let result = self.agent.start_daemon(&command).await;
         match &result {
             Ok(()) => {
-                tracing::info!(log = %self.agent.proxy_log(Proxy::Balancer).display(), "started the load balancer")
+                tracing::info!(log = %self.agent.daemon_log(Daemon::Balancer).display(), "started the load balancer")
             }
             Err(GuardError::Refused(_)) => drop(processes.all.remove(&task)),
             Err(_) => {}

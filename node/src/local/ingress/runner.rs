@@ -10,7 +10,7 @@ use muster_core::id::{BootId, NodeId, TaskName};
 use muster_core::state::State;
 use muster_guard::account::HostUser;
 use muster_host::agent::AgentHandle;
-use muster_host::agent::balancer::{Proxy, ProxyCommand};
+use muster_host::agent::daemons::{Daemon, DaemonCommand};
 use muster_host::guard_link::GuardError;
 use muster_runners::ingress::protocol::{self, Report, Request};
 use muster_runners::ingress::{SOCKET_VARIABLE, STOP_TIME_MS};
@@ -65,7 +65,7 @@ impl Runner {
     }
 
     pub fn log(&self) -> PathBuf {
-        self.agent.proxy_log(Proxy::Ingress)
+        self.agent.daemon_log(Daemon::Ingress)
     }
 
     /// Sends a request. Returns `None` if no task runs, or it does not respond.
@@ -83,7 +83,7 @@ impl Runner {
 
     async fn discover(&mut self) {
         let Some(guard) = self.agent.guard_view().boot else { return };
-        let Ok(tasks) = self.agent.proxy_tasks(Proxy::Ingress).await else { return };
+        let Ok(tasks) = self.agent.daemon_tasks(Daemon::Ingress).await else { return };
         let found = tasks.alive.into_iter().next();
         self.task = found.map(|(name, pid)| Task { socket: socket_name(guard, &name), name, pid });
         self.is_absent = self.task.is_none();
@@ -143,8 +143,8 @@ impl Runner {
         // Each start has another name, and so another socket.
         let task =
             TaskName::new(&format!("process-{}", clock::wall_now().0)).map_err(|_| GuardError::Unexpected)?;
-        let mut command = ProxyCommand {
-            proxy: Proxy::Ingress,
+        let mut command = DaemonCommand {
+            daemon: Daemon::Ingress,
             argv: vec![
                 self.program.display().to_string(),
                 "run-ingress".to_owned(),
@@ -158,13 +158,13 @@ impl Runner {
             stop_grace_ms: STOP_GRACE_MS,
             journal: self.journal,
         };
-        let mut result = self.agent.start_proxy(&command).await;
+        let mut result = self.agent.start_daemon(&command).await;
         if let Err(GuardError::Refused(refusal)) = &result
             && self.section.user.is_none()
             && command.user.take().is_some()
         {
             tracing::warn!("the ingress cannot run as {PACKAGE_USER}: {refusal}");
-            result = self.agent.start_proxy(&command).await;
+            result = self.agent.start_daemon(&command).await;
         }
         result.inspect(|()| tracing::info!(log = %self.log().display(), "started the ingress"))
     }
@@ -180,7 +180,7 @@ impl Runner {
 
     async fn stop_task(&mut self, grace_ms: u64) {
         if let Some(task) = self.task.take()
-            && let Err(error) = self.agent.stop_proxy(Proxy::Ingress, task.name, grace_ms).await
+            && let Err(error) = self.agent.stop_daemon(Daemon::Ingress, task.name, grace_ms).await
         {
             tracing::debug!(%error, "cannot stop the ingress");
         }

@@ -1,4 +1,4 @@
-//! Runs this node's load balancer and ingress under the guard. Each has a slot of its own, and is not bound to the lease.
+//! Runs Muster's own long-lived programs under the guard. Each has a slot of its own, and is not bound to the lease.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -21,16 +21,16 @@ const DEFAULT_USER: &str = "nobody";
 /// Guards of earlier protocol versions ignore [`TaskSpec::low_ports`].
 const LOW_PORTS_VERSION: u32 = 3;
 
-/// A program that carries the traffic of services.
+/// A program that outlives the agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Proxy {
+pub enum Daemon {
     /// `muster balance`.
     Balancer,
     /// `muster run-ingress`.
     Ingress,
 }
 
-impl Proxy {
+impl Daemon {
     /// The slot of its tasks. No service has a slot with this index.
     #[must_use]
     pub fn slot(self) -> SlotId {
@@ -50,9 +50,9 @@ impl Proxy {
     }
 }
 
-/// The tasks of a [`Proxy`], as the guard lists them.
+/// The tasks of a [`Daemon`], as the guard lists them.
 #[derive(Clone, Debug, Default)]
-pub struct ProxyTasks {
+pub struct DaemonTasks {
     /// The tasks that have not exited, with their process IDs; 0 while there is no process.
     pub alive: BTreeMap<TaskName, i32>,
     /// The tasks that have exited.
@@ -61,9 +61,9 @@ pub struct ProxyTasks {
 
 /// A process to be started.
 #[derive(Clone, Debug)]
-pub struct ProxyCommand {
+pub struct DaemonCommand {
     /// Its kind.
-    pub proxy: Proxy,
+    pub daemon: Daemon,
     /// Its task, which must not be alive.
     pub task: TaskName,
     /// The program and its arguments.
@@ -79,22 +79,22 @@ pub struct ProxyCommand {
 }
 
 impl AgentHandle {
-    /// The log file of a proxy.
+    /// The log file of a daemon.
     #[must_use]
-    pub fn proxy_log(&self, proxy: Proxy) -> PathBuf {
-        self.data_dir.join(format!("logs/{}.log", proxy.name()))
+    pub fn daemon_log(&self, daemon: Daemon) -> PathBuf {
+        self.data_dir.join(format!("logs/{}.log", daemon.name()))
     }
 
-    /// Lists the tasks of a proxy. The guard forgets them once all have exited.
+    /// Lists the tasks of a daemon. The guard forgets them once all have exited.
     ///
     /// # Errors
     /// If the guard does not respond.
-    pub async fn proxy_tasks(&self, proxy: Proxy) -> Result<ProxyTasks, GuardError> {
+    pub async fn daemon_tasks(&self, daemon: Daemon) -> Result<DaemonTasks, GuardError> {
         let Reply::Tasks(reports) = self.guard.call(Request::ListTasks, ORDER_TIME).await? else {
             return Err(GuardError::Unexpected);
         };
-        let mut tasks = ProxyTasks::default();
-        let slot = proxy.slot();
+        let mut tasks = DaemonTasks::default();
+        let slot = daemon.slot();
         for report in reports.into_iter().filter(|report| report.slot == slot) {
             match report.state {
                 TaskState::Exited { how, .. } => tasks.exited.extend([(report.task, how)]),
@@ -114,19 +114,19 @@ impl AgentHandle {
     ///
     /// # Errors
     /// If the guard refuses or does not respond.
-    pub async fn start_proxy(&self, command: &ProxyCommand) -> Result<(), GuardError> {
-        let (is_root, name) = (nix::unistd::geteuid().is_root(), command.proxy.name());
+    pub async fn start_daemon(&self, command: &DaemonCommand) -> Result<(), GuardError> {
+        let (is_root, name) = (nix::unistd::geteuid().is_root(), command.daemon.name());
         if command.user.is_some() || !is_root {
-            return self.start_proxy_as(command, command.user.as_deref(), is_root).await;
+            return self.start_daemon_as(command, command.user.as_deref(), is_root).await;
         }
         if self.guard.version() < LOW_PORTS_VERSION {
             tracing::warn!(
                 "the {name} runs as root, because the guard is too old to let {DEFAULT_USER} bind low ports; \
                  upgrade the guard"
             );
-            return self.start_proxy_as(command, None, false).await;
+            return self.start_daemon_as(command, None, false).await;
         }
-        match self.start_proxy_as(command, Some(DEFAULT_USER), true).await {
+        match self.start_daemon_as(command, Some(DEFAULT_USER), true).await {
             Err(GuardError::Refused(
                 refusal @ (Refusal::NoSuchUser { .. }
                 | Refusal::MayNotBecome { .. }
@@ -134,36 +134,36 @@ impl AgentHandle {
                 | Refusal::BadSpec { .. }),
             )) => {
                 tracing::warn!("the {name} runs as root, because it cannot run as {DEFAULT_USER}: {refusal}");
-                self.start_proxy_as(command, None, false).await
+                self.start_daemon_as(command, None, false).await
             }
             result => result,
         }
     }
 
-    async fn start_proxy_as(
+    async fn start_daemon_as(
         &self,
-        command: &ProxyCommand,
+        command: &DaemonCommand,
         user: Option<&str>,
         low_ports: bool,
     ) -> Result<(), GuardError> {
-        let path = self.proxy_log(command.proxy).display().to_string();
+        let path = self.daemon_log(command.daemon).display().to_string();
         let journal = command
             .journal
-            .then(|| ("SYSLOG_IDENTIFIER".to_owned(), format!("muster-{}", command.proxy.name())));
+            .then(|| ("SYSLOG_IDENTIFIER".to_owned(), format!("muster-{}", command.daemon.name())));
         let spec = TaskSpec {
             argv: command.argv.clone(),
             env: command.env.iter().map(|(name, value)| (name.clone(), value.as_str().into())).collect(),
             user: user.map(str::to_owned),
             low_ports,
             // The ingress stops its children itself.
-            kill_mode: if command.proxy == Proxy::Ingress { KillMode::Main } else { KillMode::All },
+            kill_mode: if command.daemon == Daemon::Ingress { KillMode::Main } else { KillMode::All },
             stop_grace_ms: command.stop_grace_ms,
             log: Some(LogSpec { path, max_bytes: LOG_BYTES_MAX, keep: LOG_FILES_KEPT }),
             log_lines: LogLines { times: true, journal: journal.into_iter().collect() },
             ..TaskSpec::default()
         };
         let start = StartTask {
-            slot: command.proxy.slot(),
+            slot: command.daemon.slot(),
             task: command.task.clone(),
             // The guard runs several tasks of a slot only if they have the same generation.
             generation: Generation(1),
@@ -182,7 +182,7 @@ impl AgentHandle {
     ///
     /// # Errors
     /// If it has already exited, or the guard does not respond.
-    pub async fn stop_proxy(&self, proxy: Proxy, task: TaskName, grace_ms: u64) -> Result<(), GuardError> {
-        self.guard.order(Request::StopTask { slot: proxy.slot(), task, grace_ms }, ORDER_TIME).await
+    pub async fn stop_daemon(&self, daemon: Daemon, task: TaskName, grace_ms: u64) -> Result<(), GuardError> {
+        self.guard.order(Request::StopTask { slot: daemon.slot(), task, grace_ms }, ORDER_TIME).await
     }
 }

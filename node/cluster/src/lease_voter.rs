@@ -1,164 +1,174 @@
-//! The voter side of all leases: responds to heartbeats on its own thread, and holds the single lock of LEASES.md R2.
+//! The voter side of all leases, as the rest of the agent sees it.
 //!
-//! [`muster_core::lease::voter::VoterLease`] makes the decisions. This module reads datagrams and clocks. The replica
-//! notifies it of applied entries, and the log store of entries that are about to be appended.
+//! [`muster_core::lease::voter::VoterLease`] makes the decisions. It runs in the voter process, which outlives the agent
+//! (LEASES.md R28, `program.rs`), or in a thread of the agent while there is no such process. [`LeaseVoter`] hides the difference
+//! from the replica, the log store and the controller, and `moves.rs` changes it.
 
+mod acks;
+mod control;
+mod moves;
+pub mod program;
 mod socket;
+#[cfg(test)]
+mod tests;
+mod view;
+mod voter;
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
-use std::net::UdpSocket;
-use std::os::fd::AsFd;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use muster_core::command::SessionKey;
-use muster_core::id::{MembershipId, NodeId, Reopens, Revision, SessionId};
-use muster_core::lease::Answer;
-use muster_core::lease::voter::{
-    AgeReports, Applied, CloseRequest, FencedEffect, NoAnswer, Promise, Refusal, VoterIdentity, VoterLease,
-};
+use futures::future::BoxFuture;
+use muster_core::id::{BootId, MembershipId, Revision, SessionId};
+use muster_core::lease::voter::{AgeReports, CloseRequest, Promise, Refusal, VoterIdentity};
 use muster_core::state::State;
-use muster_core::state::session::Session;
-use muster_core::time::HostInstant;
-use muster_guard::datagram::{self, Buffer, DATAGRAM_BYTES_MAX, FromGuard, Rejection};
-use muster_guard::key::SessionKey as DatagramKey;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use tokio::sync::mpsc;
+use muster_guard::datagram::Buffer;
+use tokio::sync::{mpsc, watch};
 
-use self::socket::{Listening, Reply, Space};
+pub use self::acks::AckThread;
+pub use self::control::Connection;
+use self::control::{Reply, Request};
+pub use self::socket::bind;
+pub use self::view::AppliedEntry;
+use self::view::View;
+pub use self::voter::Counters;
+use self::voter::{Legacy, Start, Status, Update, Voter};
 use crate::raft::VoterGate;
-use muster_base::clock;
 
-/// The longest wait for datagrams between two calls of `tick`. It is well below R6's stall threshold of 50 ms.
-const TICK: Duration = Duration::from_millis(20);
-/// The number of closed sessions whose keys are kept, so that their guards can still receive `Closed`.
-const KEPT_CLOSED_KEYS: usize = 1024;
-/// The maximum number of datagrams read from one socket before the other sockets are served.
-const BATCH: usize = 64;
-/// With this many open sessions, waking up for each heartbeat costs more than answering it, so heartbeats are batched.
-const CROWD: usize = 100;
-/// The delay during which a batch accumulates. It extends no lease, because a lease counts from the heartbeat's send time.
-const GATHER: Duration = Duration::from_millis(1);
+/// The process in which the voter runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Place {
+    /// In the agent, so that it stops with the agent.
+    Agent,
+    /// In the voter process.
+    Process,
+    /// A voter process may be running, but does not respond.
+    Unknown,
+}
 
-/// The voter side of the leases, shared by the datagram thread, the replica, the log store and the controller.
+/// The state of the voter that its agent must react to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Standing {
+    /// The voter's boot (R8); 0 while it is not known.
+    pub boot: BootId,
+    pub place: Place,
+    /// Whether the voter is older than this agent, and [`LeaseVoter::caught_up`] has not been called yet.
+    pub is_inherited: bool,
+}
+
+/// The agent's handle to its voter; cheap to clone.
 #[derive(Clone)]
 pub struct LeaseVoter {
+    /// Its boot is the first one; `standing` has the current one.
     identity: VoterIdentity,
-    inner: Arc<Mutex<Inner>>,
-    counters: Arc<Counters>,
+    shared: Arc<Mutex<Shared>>,
+    standing: watch::Sender<Standing>,
 }
 
-struct Inner {
-    lease: VoterLease,
-    keys: HashMap<SessionId, SessionKey>,
-    closed: VecDeque<SessionId>,
-    /// Membership entries that the log holds and the state machine has not applied (R2b).
+struct Shared {
+    /// The agent's own view. While it replays its log, that of an inherited voter is newer.
+    view: View,
+    /// The membership entries that the log holds and the state machine has not applied (R2b).
     pending: BTreeSet<MembershipId>,
-    applied: Revision,
-    /// The session whose datagrams are dropped for a drill.
-    drilled: Option<SessionId>,
-    /// The closed sessions for whose `Fenced` a slot still waits (R21).
-    awaited: BTreeSet<SessionId>,
-    /// When a heartbeat of any session was last acknowledged.
-    last_ack: Option<HostInstant>,
+    /// The entries for which an earlier agent closed the gate. The log may lack them because it was rolled back.
+    inherited: BTreeSet<MembershipId>,
+    link: Link,
 }
 
-/// The datagram thread's counters since it started.
-#[derive(Debug, Default)]
-pub struct Counters {
-    /// Datagrams that were answered.
-    pub answered: AtomicU64,
-    /// Rejected datagrams by reason, in the order of [`Rejection::ALL`].
-    rejected: [AtomicU64; Rejection::ALL.len()],
-    /// Datagrams that the kernel dropped because a receive buffer was full.
-    pub overflowed: AtomicU64,
-}
-
-impl Counters {
-    /// Returns the number of datagrams rejected for this reason.
-    #[must_use]
-    pub fn rejected(&self, rejection: Rejection) -> u64 {
-        self.rejected[rejection as usize].load(Ordering::Relaxed)
-    }
-
-    fn reject(&self, rejection: Rejection) {
-        self.rejected[rejection as usize].fetch_add(1, Ordering::Relaxed);
-    }
+enum Link {
+    Local(Voter),
+    Remote { connection: Connection, label: String },
+    Broken,
 }
 
 impl LeaseVoter {
-    /// Creates a voter that has applied no entries yet.
+    /// Creates a voter in this process that has applied no entries yet.
     #[must_use]
     pub fn new(identity: VoterIdentity) -> Self {
-        let lease = VoterLease::new(clock::host_now(), identity, Applied::default());
-        let inner = Inner {
-            lease,
-            keys: HashMap::new(),
-            closed: VecDeque::new(),
+        let mut shared = Shared {
+            view: View::default(),
             pending: BTreeSet::new(),
-            applied: Revision::default(),
-            drilled: None,
-            awaited: BTreeSet::new(),
-            last_ack: None,
+            inherited: BTreeSet::new(),
+            link: Link::Broken,
         };
-        Self { identity, inner: Arc::new(Mutex::new(inner)), counters: Arc::default() }
+        shared.link = Link::Local(Voter::new(shared.start(identity, Legacy::default())));
+        let standing = Standing { boot: identity.boot, place: Place::Agent, is_inherited: false };
+        Self { identity, shared: Arc::new(Mutex::new(shared)), standing: watch::Sender::new(standing) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Shared> {
+        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the voter's identity, including its current boot.
     #[must_use]
     pub fn identity(&self) -> VoterIdentity {
-        self.identity
+        VoterIdentity { boot: self.standing.borrow().boot, ..self.identity }
     }
 
-    /// Returns the datagram thread's counters.
+    /// Returns the voter's state, and notifies of its changes.
     #[must_use]
-    pub fn counters(&self) -> &Counters {
-        &self.counters
+    pub fn standing(&self) -> watch::Receiver<Standing> {
+        self.standing.subscribe()
+    }
+
+    /// Whether `state` names the voter's boot, and includes everything that happened before this agent started.
+    #[must_use]
+    pub fn is_up_in(&self, state: &State) -> bool {
+        let Standing { boot, is_inherited, .. } = *self.standing.borrow();
+        !is_inherited && state.nodes.get(&self.identity.node).is_some_and(|node| node.boot == Some(boot))
+    }
+
+    /// Returns the datagram counters; `None` if the voter does not respond.
+    #[must_use]
+    pub fn counters(&self) -> Option<Counters> {
+        self.status(&mut self.lock()).map(|status| status.counters)
     }
 
     // ---- called by the replica ----------------------------------------------------------------------------
 
-    /// Runs `tell` under the lock. The replica calls this for each applied entry that affects leases.
-    pub fn applied(&self, tell: impl FnOnce(&mut AppliedEntry<'_>)) {
-        let mut inner = self.lock();
-        tell(&mut AppliedEntry { inner: &mut inner });
+    /// Passes on the effects that `tell` collects for the entry at `revision`.
+    pub fn applied(&self, revision: Revision, tell: impl FnOnce(&mut AppliedEntry<'_>)) {
+        let mut shared = self.lock();
+        let mut entry = AppliedEntry { me: self.identity.node, before: &shared.view, changes: Vec::new() };
+        tell(&mut entry);
+        let changes = entry.changes;
+        changes.iter().for_each(|change| shared.view.apply(change));
+        shared.view.revision = Some(revision);
+        // Most entries concern no lease, and do not wake the voter.
+        if shared.forget_applied() || !changes.is_empty() {
+            self.update(&mut shared, Update::Entry(revision, changes));
+        }
     }
 
     /// Reloads the sessions and the voter list after a snapshot has replaced the state, and resets all ages (R6).
     pub fn snapshot_installed(&self, state: &State) {
-        let mut inner = self.lock();
-        inner.applied_to(state.revision);
-        let me = inner.lease.identity().node;
-        let applied = Applied {
-            revision: state.revision,
-            list: Arc::new(state.voter_list()),
-            sessions: state.sessions.values().map(Session::tracked).collect(),
-            own_boot: state.nodes.get(&me).and_then(|n| n.boot).unwrap_or_default(),
-            pending: inner.pending.clone(),
-        };
-        inner.lease.snapshot_installed(clock::host_now(), applied);
-        inner.keys = state.sessions.values().map(|s| (s.id, s.key)).collect();
-        inner.closed.clear();
-        inner.note_drill_and_holds(state);
+        let mut shared = self.lock();
+        shared.view = View::of(state, self.identity.node);
+        shared.forget_applied();
+        let snapshot = Update::Snapshot(Box::new(shared.view.clone()));
+        self.update(&mut shared, snapshot);
     }
 
     // ---- called by the controller and by other voters -----------------------------------------------------
 
-    /// The ages of all open sessions.
+    /// The ages of all open sessions. Empty if the voter does not respond.
     #[must_use]
     pub fn ages(&self) -> AgeReports {
-        self.lock().lease.ages(clock::host_now())
+        let mut shared = self.lock();
+        if let Link::Local(voter) = &shared.link {
+            return voter.ages();
+        }
+        match self.call(&mut shared, &Request::Ages) {
+            Some(Reply::Ages(ages)) => ages,
+            _ => AgeReports { voter: self.identity.node, boot: self.identity().boot, sessions: Vec::new() },
+        }
     }
 
     /// The time since this voter last acknowledged a heartbeat of any session; `None` if it has not since its start.
     #[must_use]
     pub fn since_last_ack(&self) -> Option<Duration> {
-        self.lock().last_ack.map(|at| clock::host_now().longest_since(at))
+        self.status(&mut self.lock())?.since_last_ack
     }
 
     /// Promises never to acknowledge the session again (R5).
@@ -166,276 +176,142 @@ impl LeaseVoter {
     /// # Errors
     /// [`Refusal`] names the first condition that is not met.
     pub fn promise(&self, request: CloseRequest) -> Result<Promise, Refusal> {
-        self.lock().lease.promise(clock::host_now(), request)
-    }
-
-    // ---- called by the datagram thread ---------------------------------------------------------------------
-
-    /// Records that the voter is running, and updates its wall clock. A long gap between calls counts as a stall (R6).
-    pub fn tick(&self) {
-        let mut inner = self.lock();
-        inner.lease.tick(clock::host_now());
-        inner.lease.set_wall_clock(clock::wall_now());
-    }
-
-    /// Returns the response to a datagram, if any. An invalid datagram is counted by reason and gets no response. Sessions
-    /// whose guard has sent `Fenced` are passed to `fenced`.
-    #[must_use]
-    pub fn answer(&self, datagram: &[u8], fenced: &mpsc::Sender<SessionId>) -> Option<(Buffer, usize)> {
-        let (answer, key) = match self.judge(datagram, fenced) {
-            Ok(answered) => answered?,
-            Err(rejection) => {
-                self.counters.reject(rejection);
-                return None;
-            }
-        };
-        let mut buffer = [0u8; DATAGRAM_BYTES_MAX];
-        let length = datagram::encode_answer(&answer, &key, &mut buffer);
-        Some((buffer, length))
-    }
-
-    /// Validates a datagram, cheapest checks first. The MAC is computed only for known sessions and outside the lock, so a
-    /// flood of datagrams that name a known session blocks no other thread.
-    fn judge(
-        &self,
-        datagram: &[u8],
-        fenced: &mpsc::Sender<SessionId>,
-    ) -> Result<Option<(Answer, DatagramKey)>, Rejection> {
-        let header = datagram::Header::read(datagram)?;
-        if !header.kind.goes_to_voters() {
-            return Err(Rejection::Direction);
+        let mut shared = self.lock();
+        if let Link::Local(voter) = &shared.link {
+            return voter.promise(request);
         }
-        if (header.cluster, header.incarnation) != (self.identity.cluster, self.identity.incarnation) {
-            return Err(Rejection::Cluster);
+        match self.call(&mut shared, &Request::Promise(request)) {
+            Some(Reply::Promise(result)) => result,
+            _ => Err(Refusal::NotUp),
         }
-        let (key, is_awaited) = {
-            let inner = self.lock();
-            if inner.drilled == Some(header.session) {
-                return Ok(None);
-            }
-            let key = inner.keys.get(&header.session).ok_or(Rejection::Session)?;
-            (DatagramKey(key.0), inner.awaited.contains(&header.session))
-        };
-        let answer = match datagram::open_from_guard(datagram, &key)? {
-            FromGuard::Heartbeat(heartbeat) => {
-                let mut inner = self.lock();
-                let now = clock::host_now();
-                match inner.lease.validate_heartbeat(now, &heartbeat) {
-                    Ok(answer) => {
-                        if matches!(answer, Answer::Ack(_)) {
-                            inner.last_ack = Some(now);
-                        }
-                        Some(answer)
-                    }
-                    Err(NoAnswer::OtherCluster) => return Err(Rejection::Cluster),
-                    Err(NoAnswer::OtherNode) => return Err(Rejection::Node),
-                    Err(NoAnswer::Replayed) => return Err(Rejection::Replayed),
-                    Err(NoAnswer::NotNow) => None,
-                }
-            }
-            FromGuard::Fenced(proof) => match self.lock().lease.on_fenced(&proof) {
-                FencedEffect::Answer(closed) if !is_awaited => Some(Answer::Closed(closed)),
-                FencedEffect::Answer(_) | FencedEffect::Forward(_) => {
-                    // A full queue may drop it, because the guard repeats `Fenced` every heartbeat period.
-                    let _queued = fenced.try_send(header.session);
-                    None
-                }
-                FencedEffect::Ignore => return Err(Rejection::Node),
-            },
-        };
-        Ok(answer.map(|answer| (answer, key)))
     }
 
     /// Sets `release`, the request for a graceful stop, in the acks of these sessions, and clears it for all others.
     pub fn set_release(&self, sessions: &BTreeSet<SessionId>) {
-        let mut inner = self.lock();
-        let all: Vec<SessionId> = inner.keys.keys().copied().collect();
-        for session in all {
-            inner.lease.set_release(session, sessions.contains(&session));
+        self.update(&mut self.lock(), Update::Release(sessions.clone()));
+    }
+
+    // ---- called by a caller that has its own socket --------------------------------------------------------
+
+    /// Records that a voter in this process is running. A long gap between calls counts as a stall (R6).
+    pub fn tick(&self) {
+        self.local().inspect(Voter::tick);
+    }
+
+    /// Returns the response of a voter in this process to a datagram, if any. Sessions whose guard has sent `Fenced` are
+    /// passed to `fenced`.
+    #[must_use]
+    pub fn answer(&self, datagram: &[u8], fenced: &mpsc::Sender<SessionId>) -> Option<(Buffer, usize)> {
+        self.local()?.answer(datagram, &|session| queue(fenced, session))
+    }
+
+    fn local(&self) -> Option<Voter> {
+        if let Link::Local(voter) = &self.lock().link { Some(voter.clone()) } else { None }
+    }
+
+    // ---- the link ------------------------------------------------------------------------------------------
+
+    /// A voter that misses an update is only slow, which is safe. It gets the whole view when the link is restored.
+    fn update(&self, shared: &mut Shared, update: Update) {
+        match &mut shared.link {
+            Link::Local(voter) => voter.update(update),
+            Link::Remote { connection, .. } => {
+                if let Err(error) = connection.send(&Request::Update(update)) {
+                    self.break_link(shared, &error);
+                }
+            }
+            Link::Broken => {}
         }
     }
+
+    fn call(&self, shared: &mut Shared, request: &Request) -> Option<Reply> {
+        let Link::Remote { connection, .. } = &mut shared.link else { return None };
+        connection.call(request).inspect_err(|error| self.break_link(shared, error)).ok()
+    }
+
+    fn status(&self, shared: &mut Shared) -> Option<Status> {
+        if let Link::Local(voter) = &shared.link {
+            return Some(voter.status());
+        }
+        if let Reply::Status(status) = self.call(shared, &Request::Status)? { Some(status) } else { None }
+    }
+
+    /// Sends the gate, and breaks the link unless the voter confirms it.
+    fn send_gate(&self, shared: &mut Shared) {
+        let gate = Update::Gate(shared.gate());
+        self.update(shared, gate);
+        self.status(shared);
+    }
+
+    fn break_link(&self, shared: &mut Shared, error: &std::io::Error) {
+        tracing::warn!(%error, "the voter process does not respond");
+        self.set_link(shared, Link::Broken);
+    }
+
+    fn set_link(&self, shared: &mut Shared, link: Link) {
+        let place = match link {
+            Link::Local(_) => Place::Agent,
+            Link::Remote { .. } => Place::Process,
+            Link::Broken => Place::Unknown,
+        };
+        shared.link = link;
+        self.standing.send_modify(|standing| standing.place = place);
+    }
+}
+
+/// A full queue may drop the session, because the guard repeats `Fenced` every heartbeat period.
+fn queue(fenced: &mpsc::Sender<SessionId>, session: SessionId) {
+    let _queued = fenced.try_send(session);
 }
 
 /// R2b: the voter stops acknowledging before a membership entry is written to disk.
 impl VoterGate for LeaseVoter {
     fn appended_membership(&self, index: u64) {
-        self.lock().hold_back(index);
+        let mut shared = self.lock();
+        shared.hold_back(index);
+        self.send_gate(&mut shared);
+    }
+
+    /// The link leaves [`Place::Unknown`] only when the voter has the current gate.
+    fn confirmed(&self) -> BoxFuture<'static, ()> {
+        let (voter, mut standing) = (self.clone(), self.standing());
+        Box::pin(async move {
+            // The sender is part of `voter`, so the wait cannot fail.
+            let _known = standing.wait_for(|standing| standing.place != Place::Unknown).await.is_ok();
+            drop(voter);
+        })
     }
 
     fn truncated(&self, last_unapplied_membership: Option<u64>) {
-        let mut inner = self.lock();
+        let mut shared = self.lock();
         let from = last_unapplied_membership.map_or(0, |index| index + 1);
-        inner.pending.retain(|id| id.0 < from);
-        inner.lease.log_truncated(from);
-        if let Some(index) = last_unapplied_membership {
-            inner.hold_back(index);
-        }
+        shared.pending.retain(|id| id.0 < from);
+        last_unapplied_membership.into_iter().for_each(|index| shared.hold_back(index));
+        self.send_gate(&mut shared);
     }
 }
 
-impl Inner {
-    fn is_crowded(&self) -> bool {
-        self.keys.len() >= self.closed.len() + CROWD
+impl Shared {
+    fn gate(&self) -> BTreeSet<MembershipId> {
+        self.pending.union(&self.inherited).copied().collect()
     }
 
-    fn note_drill_and_holds(&mut self, state: &State) {
-        self.drilled = state.failovers.drilled.map(|(session, _)| session);
-        self.awaited = state.fencing.holds.values().map(|hold| hold.session).collect();
+    fn start(&self, identity: VoterIdentity, legacy: Legacy) -> Start {
+        Start { identity, view: self.view.clone(), pending: self.gate(), legacy }
     }
 
     fn hold_back(&mut self, index: u64) {
-        if index > self.applied.0 {
+        if index > self.view.revision.unwrap_or_default().0 {
             self.pending.insert(MembershipId(index));
-            self.lease.membership_appended(MembershipId(index));
         }
     }
 
-    fn applied_to(&mut self, revision: Revision) {
-        self.applied = self.applied.max(revision);
+    /// Removes the applied entries from the gate, and returns whether there were any.
+    fn forget_applied(&mut self) -> bool {
+        let (revision, before) =
+            (self.view.revision.unwrap_or_default(), self.pending.len() + self.inherited.len());
         self.pending.retain(|id| id.0 > revision.0);
-        self.lease.applied_to(revision);
+        self.inherited.retain(|id| id.0 > revision.0);
+        self.pending.len() + self.inherited.len() < before
     }
 }
-
-/// Passes the effects of one applied entry to the voter while its lock is held.
-pub struct AppliedEntry<'a> {
-    inner: &'a mut Inner,
-}
-
-impl AppliedEntry<'_> {
-    /// Updates the voter list after the membership or an address has changed.
-    pub fn list(&mut self, state: &State) {
-        self.inner.lease.list_applied(clock::host_now(), Arc::new(state.voter_list()));
-    }
-
-    /// Records an applied `VoterUp` (R8).
-    pub fn voter_up(&mut self, voter: NodeId, boot: muster_core::id::BootId) {
-        self.inner.lease.voter_up_applied(voter, boot);
-    }
-
-    /// Starts tracking a new session, which counts as just acked (R6).
-    pub fn opened(&mut self, session: &Session) {
-        self.inner.lease.session_opened(clock::host_now(), session.tracked());
-        self.inner.keys.insert(session.id, session.key);
-    }
-
-    /// Records that a session is closed. Its key is kept for a while, so that its guard receives `Closed`.
-    pub fn closed(&mut self, session: SessionId) {
-        if !self.inner.lease.session_closed(session) {
-            return;
-        }
-        self.inner.closed.push_back(session);
-        if self.inner.closed.len() > KEPT_CLOSED_KEYS
-            && let Some(oldest) = self.inner.closed.pop_front()
-        {
-            self.inner.keys.remove(&oldest);
-        }
-    }
-
-    /// Reloads the lease terms of all sessions (R15).
-    pub fn terms(&mut self, state: &State) {
-        for (session, terms) in
-            state.sessions.values().filter_map(|session| Some((session.id, session.terms?)))
-        {
-            self.inner.lease.terms_applied(clock::host_now(), session, terms);
-        }
-    }
-
-    /// Reloads the drilled session and the held slots.
-    pub fn drill_and_holds(&mut self, state: &State) {
-        self.inner.note_drill_and_holds(state);
-    }
-
-    /// Records an applied `Reopen` (R9).
-    pub fn reopened(&mut self, session: SessionId, reopens: Reopens) {
-        self.inner.lease.session_reopened(clock::host_now(), session, reopens);
-    }
-
-    /// Records that all entries up to `revision` are applied.
-    pub fn up_to(&mut self, revision: Revision) {
-        self.inner.applied_to(revision);
-    }
-}
-
-/// The handle of the datagram thread. Dropping it stops the thread.
-pub struct AckThread {
-    stop: Arc<AtomicBool>,
-    thread: Option<std::thread::JoinHandle<()>>,
-}
-
-impl Drop for AckThread {
-    fn drop(&mut self) {
-        self.stop.store(true, Ordering::Relaxed);
-        if let Some(thread) = self.thread.take() {
-            // A panic in the thread would already have terminated the process.
-            let _ended = thread.join();
-        }
-    }
-}
-
-/// Starts one thread that answers heartbeats on all `sockets`. Sessions whose guard has sent `Fenced` are passed to `fenced`.
-///
-/// # Errors
-/// If a socket cannot be configured or the thread cannot be started.
-pub fn serve(
-    lease_voter: LeaseVoter,
-    sockets: Vec<UdpSocket>,
-    fenced: mpsc::Sender<SessionId>,
-) -> std::io::Result<AckThread> {
-    let mut sockets = sockets.into_iter().map(Listening::new).collect::<std::io::Result<Vec<_>>>()?;
-    let stop = Arc::new(AtomicBool::new(false));
-    let seen = Arc::clone(&stop);
-    let thread = std::thread::Builder::new().name("acks".to_owned()).spawn(move || {
-        raise_priority();
-        let mut spaces = vec![[0; _]; BATCH];
-        while !seen.load(Ordering::Relaxed) {
-            wait_readable(&sockets);
-            lease_voter.tick();
-            let most =
-                sockets.iter_mut().map(|socket| drain(&lease_voter, socket, &mut spaces, &fenced)).max();
-            if most < Some(BATCH) && lease_voter.lock().is_crowded() {
-                std::thread::sleep(GATHER);
-            }
-        }
-    })?;
-    Ok(AckThread { stop, thread: Some(thread) })
-}
-
-fn wait_readable(sockets: &[Listening]) {
-    let mut fds: Vec<PollFd<'_>> =
-        sockets.iter().map(|s| PollFd::new(s.socket.as_fd(), PollFlags::POLLIN)).collect();
-    let timeout = PollTimeout::try_from(TICK).unwrap_or(PollTimeout::ZERO);
-    // An interrupted or failed poll only shortens the wait, because the sockets are non-blocking.
-    let _ready = poll(&mut fds, timeout);
-}
-
-/// Answers one batch of datagrams and returns its size.
-fn drain(
-    lease_voter: &LeaseVoter,
-    listening: &mut Listening,
-    spaces: &mut [Space],
-    fenced: &mpsc::Sender<SessionId>,
-) -> usize {
-    // An error means that no datagram is queued, or concerns an earlier datagram.
-    let batch = listening.receive(spaces).unwrap_or_default();
-    let count = batch.len();
-    let mut replies = Vec::with_capacity(count);
-    for (to, datagram) in batch.into_iter().zip(spaces) {
-        lease_voter.counters.overflowed.fetch_add(u64::from(to.dropped), Ordering::Relaxed);
-        if let Some((bytes, length)) = lease_voter.answer(&datagram[..to.length], fenced) {
-            replies.push(Reply { to, bytes, length });
-        }
-    }
-    // Failed sends are not retried: the protocol tolerates lost responses.
-    lease_voter.counters.answered.fetch_add(listening.answer(&replies) as u64, Ordering::Relaxed);
-    count
-}
-
-/// Raises this thread to real-time priority where permitted. CPU contention harms leases more than packet loss does.
-fn raise_priority() {
-    let raised = muster_guard::priority::raise_this_thread();
-    tracing::debug!(raised, "priority of the heartbeat thread");
-}
-
-#[cfg(test)]
-mod tests;

@@ -136,10 +136,7 @@ impl NodeReplica {
     pub fn apply_members(&mut self, index: u64, configs: Vec<BTreeSet<NodeId>>, standbys: BTreeSet<NodeId>) {
         let content = follow_membership(&configs, &standbys);
         let events = self.state.apply_membership(Revision(index), configs, standbys);
-        self.lease_voter.applied(|entry| {
-            entry.list(&self.state);
-            entry.up_to(self.state.revision);
-        });
+        self.lease_voter.applied(self.state.revision, |entry| entry.list(&self.state));
         self.entries.push(index, content);
         self.tell_events(events);
     }
@@ -147,7 +144,7 @@ impl NodeReplica {
     /// Applies an entry without content.
     pub fn apply_nothing(&mut self, index: u64) {
         self.state.apply_blank(Revision(index));
-        self.lease_voter.applied(|entry| entry.up_to(Revision(index)));
+        self.lease_voter.applied(Revision(index), |_| {});
         self.entries.push(index, v1::follow_entry::Content::Blank(true));
     }
 
@@ -201,7 +198,7 @@ impl NodeReplica {
 
     /// LEASES.md R2: the lease voter is notified of an entry before any part of the next entry is applied.
     fn tell_acks(&self, proposal: &Proposal, accepted: bool) {
-        self.lease_voter.applied(|entry| {
+        self.lease_voter.applied(self.state.revision, |entry| {
             if accepted {
                 match &proposal.command {
                     Command::VoterUp { voter, boot, .. } => entry.voter_up(*voter, *boot),
@@ -237,7 +234,6 @@ impl NodeReplica {
                     entry.drill_and_holds(&self.state);
                 }
             }
-            entry.up_to(self.state.revision);
         });
     }
 }

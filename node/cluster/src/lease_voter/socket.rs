@@ -9,9 +9,41 @@ use muster_guard::datagram::{Buffer, DATAGRAM_BYTES_MAX};
 use nix::cmsg_space;
 use nix::libc::{in_addr, in_pktinfo, in6_pktinfo};
 use nix::sys::socket::{
-    ControlMessage, ControlMessageOwned, MsgFlags, MultiHeaders, SockaddrStorage, recvmmsg, sendmmsg,
-    setsockopt, sockopt,
+    ControlMessage, ControlMessageOwned, MsgFlags, MultiHeaders, SockaddrStorage, getsockopt, recvmmsg,
+    sendmmsg, setsockopt, sockopt,
 };
+
+/// Absorbs bursts of heartbeats while the thread is not running.
+const BUFFER_BYTES: usize = 4 << 20;
+
+/// Binds a heartbeat socket with a large receive buffer.
+///
+/// # Errors
+/// If the address is in use or unavailable.
+pub fn bind(address: SocketAddr) -> std::io::Result<UdpSocket> {
+    let socket = UdpSocket::bind(address)?;
+    match receive_buffer(&socket) {
+        Ok(granted) if granted < BUFFER_BYTES => tracing::info!(
+            %address,
+            granted,
+            wished = BUFFER_BYTES,
+            "the kernel limits the receive buffer for heartbeats: raise net.core.rmem_max in large clusters"
+        ),
+        Ok(_) => {}
+        Err(error) => tracing::info!(%address, %error, "cannot resize the receive buffer for heartbeats"),
+    }
+    Ok(socket)
+}
+
+/// Requests a large receive buffer, and returns the granted size.
+fn receive_buffer(socket: &UdpSocket) -> nix::Result<usize> {
+    // Without privileges, the kernel silently caps it at net.core.rmem_max.
+    if setsockopt(socket, sockopt::RcvBufForce, &BUFFER_BYTES).is_err() {
+        setsockopt(socket, sockopt::RcvBuf, &BUFFER_BYTES)?;
+    }
+    // The kernel doubles the granted size for its own overhead (socket(7)).
+    Ok(getsockopt(socket, sockopt::RcvBuf)? / 2)
+}
 
 /// A receive buffer for one datagram. The extra byte reveals an oversized datagram.
 pub(super) type Space = [u8; DATAGRAM_BYTES_MAX + 1];

@@ -1,18 +1,25 @@
 //! Sends unauthenticated datagrams to the real lease voter over a loopback socket. They must have no effect, get no
 //! response, and be counted by kind.
 
-use std::net::SocketAddr;
+mod process;
 
-use muster_core::id::{BootId, ClusterId, Incarnation};
+use std::net::{SocketAddr, UdpSocket};
+
+use muster_base::clock;
+use muster_core::id::{ClusterId, Incarnation, NodeId, Reopens};
+use muster_core::lease::voter::OpenSession;
 use muster_core::lease::{
-    Ack, Closed, Fenced, Heartbeat, ListVersion, Membership, SessionIdentity, VoterList,
+    Ack, Answer, Closed, Fenced, Heartbeat, ListVersion, Membership, SessionIdentity, VoterList,
 };
-use muster_guard::datagram::Kind;
+use muster_guard::datagram::{self, DATAGRAM_BYTES_MAX, FromGuard, Kind, Rejection};
+use muster_guard::key::SessionKey as DatagramKey;
 use muster_test_support::PATIENCE;
 use nix::sys::socket::{setsockopt, sockopt};
 
+use super::acks::{BATCH, drain};
+use super::socket::Listening;
+use super::view::{Change, Key};
 use super::*;
-use muster_core::lease::voter::OpenSession;
 
 const IDENTITY: VoterIdentity =
     VoterIdentity { cluster: ClusterId(7), incarnation: Incarnation(1), node: NodeId(1), boot: BootId(11) };
@@ -23,6 +30,33 @@ const SESSION_IDENTITY: SessionIdentity = SessionIdentity {
     session: SessionId(20),
 };
 const KEY: DatagramKey = DatagramKey([3; 32]);
+
+fn apply(voter: &LeaseVoter, index: u64, change: Change) {
+    voter.applied(Revision(index), |entry| entry.changes.push(change));
+}
+
+fn membership(index: u64) -> Change {
+    let membership = Membership::uniform(MembershipId(index), [NodeId(1)]);
+    Change::List(Arc::new(VoterList { membership, ..VoterList::default() }))
+}
+
+/// Applies a log that leaves session 12 closed and session 20 open.
+fn replay(voter: &LeaseVoter) {
+    let opened = |session| {
+        let node = SESSION_IDENTITY.node;
+        let open =
+            OpenSession { session: SessionId(session), node, ttl_ms: 20, reopens: Reopens(0), terms: None };
+        Change::Opened(open, Key(KEY.0))
+    };
+    let log = [
+        (5, membership(5)),
+        (6, Change::OwnBoot(IDENTITY.boot)),
+        (12, opened(12)),
+        (13, Change::Closed(SessionId(12))),
+        (20, opened(20)),
+    ];
+    log.into_iter().for_each(|(index, change)| apply(voter, index, change));
+}
 
 /// A lease voter running on its thread, and a socket that acts as the guard.
 struct Voter {
@@ -36,34 +70,18 @@ struct Voter {
 impl Voter {
     fn start() -> Self {
         let lease_voter = LeaseVoter::new(IDENTITY);
-        {
-            let mut inner = lease_voter.lock();
-            let membership = Membership::uniform(MembershipId(5), [NodeId(1)]);
-            let applied = Applied {
-                revision: Revision(30),
-                list: Arc::new(VoterList { membership, ..VoterList::default() }),
-                sessions: vec![OpenSession {
-                    session: SESSION_IDENTITY.session,
-                    node: SESSION_IDENTITY.node,
-                    ttl_ms: 1000,
-                    reopens: Reopens(0),
-                    terms: None,
-                }],
-                own_boot: IDENTITY.boot,
-                pending: BTreeSet::new(),
-            };
-            inner.lease.snapshot_installed(clock::host_now(), applied);
-            inner.keys.insert(SESSION_IDENTITY.session, SessionKey(KEY.0));
-            // A closed session whose key is kept, so that its guard can receive `Closed`.
-            inner.keys.insert(SessionId(12), SessionKey(KEY.0));
-        }
+        replay(&lease_voter);
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         let address = socket.local_addr().unwrap();
         let (sender, fenced) = mpsc::channel(4);
-        let thread = serve(lease_voter.clone(), vec![socket], sender).unwrap();
+        let thread = lease_voter.serve(vec![socket], sender).unwrap();
         let guard = UdpSocket::bind("127.0.0.1:0").unwrap();
         guard.set_read_timeout(Some(PATIENCE)).unwrap();
         Self { lease_voter, address, guard, _thread: thread, fenced }
+    }
+
+    fn rejected(&self, rejection: Rejection) -> u64 {
+        self.lease_voter.counters().unwrap().rejected.of(rejection)
     }
 
     fn send(&self, bytes: &[u8]) {
@@ -78,10 +96,10 @@ impl Voter {
 
     /// Asserts that `bytes` gets no response. A valid heartbeat follows it, whose ack must be the first datagram received.
     fn is_passed_over(&self, bytes: &[u8], rejection: Rejection, seq: u64) {
-        let (age, seen) = (self.lease_voter.ages(), self.lease_voter.counters().rejected(rejection));
+        let (age, seen) = (self.lease_voter.ages(), self.rejected(rejection));
         self.send(bytes);
         let until = clock::monotonic() + PATIENCE;
-        while self.lease_voter.counters().rejected(rejection) == seen {
+        while self.rejected(rejection) == seen {
             assert!(clock::monotonic() < until, "{rejection:?} is not counted");
             std::thread::yield_now();
         }
@@ -91,11 +109,7 @@ impl Voter {
         let Ok(Answer::Ack(ack)) = datagram::open_answer(&self.receive(), &KEY) else {
             panic!("{rejection:?} was answered")
         };
-        assert_eq!(
-            (ack.seq, self.lease_voter.counters().rejected(rejection)),
-            (seq, seen + 1),
-            "{rejection:?}"
-        );
+        assert_eq!((ack.seq, self.rejected(rejection)), (seq, seen + 1), "{rejection:?}");
     }
 }
 
@@ -182,7 +196,7 @@ fn a_recorded_datagram_makes_nothing_younger_and_gets_no_more_than_it_is_long() 
     voter.send(&heartbeat(SESSION_IDENTITY, 100, KEY));
     voter.receive();
     voter.is_passed_over(&recorded, Rejection::Replayed, 101);
-    assert_eq!(voter.lease_voter.counters().rejected(Rejection::Replayed), 1);
+    assert_eq!(voter.rejected(Rejection::Replayed), 1);
 }
 
 #[test]
@@ -218,14 +232,13 @@ fn what_the_kernel_drops_is_counted() {
     let (address, sender) = (socket.local_addr().unwrap(), UdpSocket::bind("127.0.0.1:0").unwrap());
     let mut listening = Listening::new(socket).unwrap();
     (0..200).for_each(|_| drop(sender.send_to(&[0; 1000], address)));
-    let (fenced, _proofs) = mpsc::channel(1);
+    let (voter, fenced) = (lease_voter.local().unwrap(), |_| {});
     // The kernel reports the drop count with the next datagram that fits in the buffer.
-    drain(&lease_voter, &mut listening, &mut [[0; _]; BATCH], &fenced);
+    drain(&voter, &mut listening, &mut [[0; _]; BATCH], &fenced);
     sender.send_to(&[0; 10], address).unwrap();
-    drain(&lease_voter, &mut listening, &mut [[0; _]; BATCH], &fenced);
-    let counters = lease_voter.counters();
-    let (dropped, seen) =
-        (counters.overflowed.load(Ordering::Relaxed), counters.rejected(Rejection::Foreign));
+    drain(&voter, &mut listening, &mut [[0; _]; BATCH], &fenced);
+    let counters = lease_voter.counters().unwrap();
+    let (dropped, seen) = (counters.overflowed, counters.rejected.of(Rejection::Foreign));
     assert_eq!(dropped + seen, 201, "{dropped} dropped, {seen} seen");
     assert!(dropped > 100);
 }

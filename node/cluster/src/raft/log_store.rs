@@ -7,6 +7,7 @@ use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use futures::future::BoxFuture;
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
@@ -31,6 +32,10 @@ const SHORT_READ: u64 = 512;
 pub trait VoterGate: Send + Sync + 'static {
     /// A membership entry is about to be written at `index`: called *before* it goes to the disk.
     fn appended_membership(&self, index: u64);
+    /// Resolves once the entries that were reported to [`Self::appended_membership`] may be written (R28).
+    fn confirmed(&self) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::ready(()))
+    }
     /// The log was opened or truncated, and this is the highest membership entry that it still holds. The truncation is already
     /// durable.
     fn truncated(&self, last_unapplied_membership: Option<u64>);
@@ -182,16 +187,18 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let mut entries = entries.into_iter().map(|entry| {
+        let entries: Vec<Entry> = entries.into_iter().collect();
+        for entry in &entries {
             if let Some(membership) = entry.get_membership() {
                 self.rollback.set_voters(membership.get_joint_config().clone());
                 // Before the entry can reach the disk: from then on it may be counted for its commit.
                 self.gate.appended_membership(entry.log_id.index());
+                self.gate.confirmed().await;
                 self.memberships().insert(entry.log_id.index());
             }
             self.rollback.stores(0, Some(position(&entry.log_id)));
-            wire::entry_to_disk(entry)
-        });
+        }
+        let mut entries = entries.into_iter().map(wire::entry_to_disk);
         self.log.append(&mut entries, Completion::new(|outcome| callback.io_completed(outcome)))
     }
 

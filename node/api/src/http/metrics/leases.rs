@@ -1,9 +1,7 @@
 //! Metrics about sessions, leases and heartbeats.
 
-use std::sync::atomic::Ordering;
-
 use muster_core::state::State;
-use muster_guard::datagram::Rejection;
+use muster_guard::datagram::{Rejection, Rejections};
 use muster_guard::protocol::LeaseStatus;
 
 use super::count;
@@ -33,11 +31,6 @@ pub(super) fn record(page: &Page, handles: &Handles, state: &State, guard: Optio
 }
 
 fn heartbeats(page: &Page, handles: &Handles, guard: Option<&LeaseStatus>) {
-    let voter = handles.lease_voter.counters();
-    page.counter("muster_heartbeats_answered_total", "Heartbeats acknowledged by this voter.")
-        .set(voter.answered.load(Ordering::Relaxed));
-    page.counter("muster_heartbeats_rejected_total", "Datagrams that failed verification.")
-        .set(Rejection::ALL.iter().map(|kind| voter.rejected(*kind)).sum());
     let rejected = page.counter(
         "muster_heartbeat_rejected_total",
         "Datagrams dropped without a response, by receiving side of the lease (label half) and reason.",
@@ -46,14 +39,20 @@ fn heartbeats(page: &Page, handles: &Handles, guard: Option<&LeaseStatus>) {
         "muster_heartbeat_overflowed_total",
         "Datagrams that the kernel dropped because a receive buffer was full.",
     );
-    for kind in Rejection::ALL {
-        rejected.set_for(&[("half", "voter"), ("reason", kind.as_str())], voter.rejected(*kind));
-        if let Some(guard) = guard {
-            rejected.set_for(&[("half", "guard"), ("reason", kind.as_str())], guard.rejections.of(*kind));
+    let record = |half: &str, rejections: &Rejections, dropped: u64| {
+        for kind in Rejection::ALL {
+            rejected.set_for(&[("half", half), ("reason", kind.as_str())], rejections.of(*kind));
         }
+        overflowed.set_for(&[("half", half)], dropped);
+    };
+    if let Some(voter) = handles.lease_voter.counters() {
+        page.counter("muster_heartbeats_answered_total", "Heartbeats acknowledged by this voter.")
+            .set(voter.answered);
+        page.counter("muster_heartbeats_rejected_total", "Datagrams that failed verification.")
+            .set(Rejection::ALL.iter().map(|kind| voter.rejected.of(*kind)).sum());
+        record("voter", &voter.rejected, voter.overflowed);
     }
-    overflowed.set_for(&[("half", "voter")], voter.overflowed.load(Ordering::Relaxed));
     if let Some(guard) = guard {
-        overflowed.set_for(&[("half", "guard")], guard.overflowed);
+        record("guard", &guard.rejections, guard.overflowed);
     }
 }

@@ -118,6 +118,12 @@ pub enum Command {
     /// Balance the connections of published ports (internal; started by the agent)
     #[command(hide = true)]
     Balance(muster_balancer::program::Arguments),
+    /// Acknowledge heartbeats (internal; started by the agent)
+    #[command(hide = true)]
+    RunVoter {
+        /// Path of the Unix socket on which the agent connects
+        socket: PathBuf,
+    },
     /// Run HAProxy for the routes (internal; started by the agent)
     #[command(hide = true)]
     RunIngress(muster_runners::ingress::Arguments),

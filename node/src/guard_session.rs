@@ -1,10 +1,12 @@
-//! Ends the session of this host's guard while no agent controls it (LEASES.md R18).
+//! Ends the session and the daemons of this host's guard while no agent controls it (LEASES.md R18, R28).
 
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use muster_cluster::lease_voter;
 use muster_config::Config;
+use muster_core::id::SlotId;
 use muster_guard::protocol::codec::{FrameDecoder, encode_frame};
 use muster_guard::protocol::{
     Binding, ClientRole, GuardFrame, Hello, LeasePhase, Outcome, PROTOCOL_HIGHEST, PROTOCOL_LOWEST, Reply,
@@ -57,17 +59,40 @@ pub(crate) async fn end(guard: &dyn GuardDoor, limit: Duration) -> io::Result<()
     tokio::time::timeout(limit, ending).await.map_err(|_| late())?
 }
 
+/// Stops the voter process, which would otherwise keep renewing the leases of this host's cluster.
+pub(crate) async fn stop_voter(guard: &dyn GuardDoor) -> io::Result<()> {
+    let Some(path) = guard.run_dir().map(|run_dir| run_dir.join(crate::node::VOTER_SOCKET)) else {
+        return Ok(());
+    };
+    let Some(process) = lease_voter::Connection::open(&path).transpose() else { return Ok(()) };
+    if matches!(muster_base::blocking::run(move || process?.stop()).await, Ok(Ok(()))) {
+        return Ok(());
+    }
+    // The process may have exited meanwhile, which the wait shows.
+    let _killed = stop_daemons(guard, &[Daemon::Voter.slot()], 0).await;
+    let exit = async {
+        while !matches!(lease_voter::Connection::open(&path), Ok(None)) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let late = |_| io::Error::other("the voter process does not stop; kill 'muster run-voter'");
+    tokio::time::timeout(CALL_TIMEOUT, exit).await.map_err(late)
+}
+
 /// Stops the load balancer and the ingress, which no agent will update any more.
 pub(crate) async fn stop_balancer(guard: &dyn GuardDoor) -> io::Result<()> {
+    let grace_ms = 2 * u64::from(muster_balancer::program::STOP_TIME_MS);
+    stop_daemons(guard, &[Daemon::Balancer.slot(), Daemon::Ingress.slot()], grace_ms).await
+}
+
+async fn stop_daemons(guard: &dyn GuardDoor, slots: &[SlotId], grace_ms: u64) -> io::Result<()> {
     let Some(mut connection) = Connection::open(guard, ClientRole::Agent).await? else { return Ok(()) };
     let Reply::Tasks(tasks) = connection.call(Request::ListTasks).await? else {
         return Err(io::Error::other("the guard's response does not match the request"));
     };
     let mut result = Ok(());
     for TaskReport { slot, task, state, .. } in tasks {
-        if (slot.is_balancer() || slot == Daemon::Ingress.slot()) && !matches!(state, TaskState::Exited { .. })
-        {
-            let grace_ms = 2 * u64::from(muster_balancer::program::STOP_TIME_MS);
+        if slots.contains(&slot) && !matches!(state, TaskState::Exited { .. }) {
             let stopped = connection.call(Request::StopTask { slot, task, grace_ms }).await;
             result = result.and(stopped.map(drop));
         }

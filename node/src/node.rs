@@ -7,6 +7,7 @@ mod parts;
 mod registration;
 mod sockets;
 mod supersession;
+mod voter;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -30,17 +31,23 @@ use muster_storage::directory::{DataDirectory, Identity};
 use muster_storage::keys::{self, KeyError};
 use muster_storage::seed::Seed;
 use muster_storage::switch::FOLLOW_FILE;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use self::boots::Boots;
 pub use self::error::NodeError;
 use self::node_io::NodeIo;
-use self::parts::{Parts, Started};
+use self::parts::{Parts, Started, Voting};
+use self::voter::Supervisor;
 
 /// How long the components may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The capacity of the queue of guards' `Fenced` messages for the controller. There is at most one per session, and guards repeat
+/// them.
+const FENCED_QUEUE: usize = 256;
+/// The control socket of the voter process, in the run directory.
+pub(crate) const VOTER_SOCKET: &str = "voter.sock";
 
 /// The options for running an agent.
 #[derive(Clone, Debug)]
@@ -94,17 +101,23 @@ async fn run_from(
     origin: Origin,
     options: RunOptions,
     directory: DataDirectory,
-    node_io: NodeIo,
+    mut node_io: NodeIo,
     stop: CancellationToken,
 ) -> Result<(), NodeError> {
-    let boot = random_boot()?;
-    let boots = Boots::begin(directory.path(), origin.me, boot);
     let lease_voter = LeaseVoter::new(VoterIdentity {
         cluster: origin.cluster,
         incarnation: origin.incarnation,
         node: origin.me,
-        boot,
+        boot: random_boot()?,
     });
+    let (sender, fenced) = mpsc::channel(FENCED_QUEUE);
+    let voting = match node_io.heartbeats.take() {
+        Some(serve) => Voting::Custom(serve),
+        None => Voting::Supervised(Box::new(
+            Supervisor::start(&options, lease_voter.clone(), sender.clone()).await?,
+        )),
+    };
+    let boots = Boots::begin(directory.path(), origin.me, lease_voter.identity().boot);
     let (replica, published) = NodeReplica::new(lease_voter.clone(), node_io.history.clone());
     let bystander = LeaseVoter::new(VoterIdentity { boot: BootId(0), ..lease_voter.identity() });
     let follower = replica.beside(bystander);
@@ -124,6 +137,7 @@ async fn run_from(
         directory,
         boots,
         lease_voter,
+        fenced: sender,
         history,
         raft,
         published,
@@ -133,7 +147,7 @@ async fn run_from(
         superseded: watch::Sender::default(),
     };
     let guard = Arc::clone(&node_io.guard);
-    let started = parts.start(node_io, service, follower, &running, &tasks)?;
+    let started = parts.start(node_io, service, follower, (voting, fenced), &running, &tasks)?;
     run_until_stopped(&parts, started, guard.as_ref(), &running, &tasks, &stop).await
 }
 
@@ -151,7 +165,7 @@ async fn run_until_stopped(
         _received = notices.wait_for(Option::is_some) => Ok(()),
         () = stop.cancelled() => Ok(()),
         why = parts.raft.stopped() => Err(NodeError::RaftStopped(why)),
-        () = parts.boots.twin(parts.published.structural_changes.clone()) => Err(NodeError::Twin(parts.origin.name.clone())),
+        () = parts.boots.twin(parts.published.structural_changes.clone(), || parts.lease_voter.identity().boot) => Err(NodeError::Twin(parts.origin.name.clone())),
     };
     notify::stopping();
     let state = parts.published.state.borrow().clone();
@@ -164,6 +178,11 @@ async fn run_until_stopped(
         let peers = state.nodes.values().filter(|node| node.id != parts.origin.me);
         let peers = peers.flat_map(|node| node.description.addresses.clone()).collect();
         supersession::accept(parts.directory.path(), guard, notice, peers).await;
+    } else if matches!(ended, Err(NodeError::Twin(_))) {
+        drop(heartbeats);
+        registration::hand_over(&parts.raft, &state).await;
+        agent.stop().await;
+        stop_voter(guard).await;
     } else {
         registration::hand_over(&parts.raft, &state).await;
         agent.stop().await;
@@ -175,6 +194,12 @@ async fn run_until_stopped(
     }
     parts.raft.shutdown().await;
     notice.map_or(ended, |notice| Err(NodeError::Superseded(notice.superseded)))
+}
+
+async fn stop_voter(guard: &dyn GuardDoor) {
+    if let Err(error) = crate::guard_session::stop_voter(guard).await {
+        tracing::error!(%error, "cannot confirm that the voter process has stopped; stop the guard");
+    }
 }
 
 impl Origin {

@@ -1,6 +1,7 @@
 //! The main function of the `muster` binary. It is in the library because async code is compiled again in every crate
 //! that awaits it, so the binary would otherwise contain most of the agent twice.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -46,6 +47,12 @@ pub fn main() -> ExitCode {
             ExitCode::from(error.exit_status())
         }
     }
+}
+
+/// Identifies this executable, so that an agent can replace the daemons of another one.
+pub(crate) fn label() -> String {
+    let file = std::fs::metadata("/proc/self/exe").map(|file| (file.ino(), file.mtime())).unwrap_or_default();
+    format!("muster {}, file {}-{}", muster_guard::version::get(), file.0, file.1)
 }
 
 /// Help is not an error; a usage error exits with status 64.
@@ -96,6 +103,8 @@ fn run_own(command: Command) -> Result<(), CommandError> {
             .map_err(|source| CommandError::Io { what: "running the claim".to_owned(), source }),
         Command::Balance(arguments) => muster_balancer::program::run(arguments)
             .map_err(|source| CommandError::Io { what: "running the load balancer".to_owned(), source }),
+        Command::RunVoter { socket } => muster_cluster::lease_voter::program::run(&socket, command::say)
+            .map_err(|source| CommandError::Io { what: "running the voter process".to_owned(), source }),
         Command::RunIngress(arguments) => muster_runners::ingress::run(arguments)
             .map_err(|source| CommandError::Io { what: "running the ingress".to_owned(), source }),
         Command::RunResourceAgent { agent, interval_ms, stop_ms } => {

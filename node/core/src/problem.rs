@@ -140,6 +140,8 @@ pub mod kind {
     pub const DNS: &str = "dns";
     /// A node's load balancer is not running, cannot listen on a published port, or is refusing connections.
     pub const BALANCER: &str = "balancer";
+    /// A voter process cannot be started or does not respond, so leases depend on that voter's agent or on other voters.
+    pub const VOTER_PROCESS: &str = "voter_process";
     /// A node's HAProxy is missing, is not running, cannot listen or has rejected its configuration.
     pub const INGRESS: &str = "ingress";
     /// There are routes, and no node can serve them.

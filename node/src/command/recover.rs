@@ -179,6 +179,7 @@ fn confirm(args: &Recover, cluster: &str) -> Result<(), CommandError> {
 async fn end_old_session(config: &Config) -> Result<(), RecoverError> {
     say("ending the old session of this host's guard");
     let guard = guard_session::local_guard(config);
+    guard_session::stop_voter(&guard).await.map_err(RecoverError::Guard)?;
     guard_session::end(&guard, CLEAN_UP_TIMEOUT).await.map_err(RecoverError::Guard)?;
     guard_session::check_nothing_is_left(&guard).await.map_err(RecoverError::Guard)
 }

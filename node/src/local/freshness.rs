@@ -30,17 +30,11 @@ pub(crate) fn interval(handles: &Handles) -> Duration {
 /// is read after this call.
 pub(crate) fn has_caught_up(handles: &Handles) -> bool {
     let state = handles.published.state.borrow();
-    // A member's state includes the announcement of this start only if it is newer than the start.
-    let announced = state.nodes.get(&handles.me).map(|node| node.boot);
-    let is_member = state.is_in_raft(handles.me);
-    drop(state);
-    announced.is_some_and(|boot| {
-        if is_member {
-            boot == Some(handles.lease_voter.identity().boot)
-        } else {
-            *handles.is_in_touch.borrow()
-        }
-    })
+    if state.is_in_raft(handles.me) {
+        handles.lease_voter.is_up_in(&state)
+    } else {
+        state.nodes.contains_key(&handles.me) && *handles.is_in_touch.borrow()
+    }
 }
 
 /// Returns the deadline that follows `previous`; `None` until the state has been current once.
@@ -62,7 +56,7 @@ async fn contact_deadline(
     previous: Option<Instant>,
     lease: Duration,
 ) -> Option<Instant> {
-    let node = state.nodes.get(&handles.me)?;
+    state.nodes.get(&handles.me)?;
     if handles.report.borrow().problems.iter().any(Problem::stops_the_log) {
         return None;
     }
@@ -72,8 +66,7 @@ async fn contact_deadline(
         return handles.is_in_touch.borrow().then_some(now + lease / 2);
     }
     let remaining = lease.checked_sub(handles.raft.since_leader_contact()?)?;
-    // The entry that records this start of the agent is newer than everything that happened while it was down.
-    let is_starting = previous.is_none() && node.boot != Some(handles.lease_voter.identity().boot);
+    let is_starting = previous.is_none() && !handles.lease_voter.is_up_in(state);
     if is_starting || handles.raft.status().apply_backlog().is_some() {
         return None;
     }

@@ -27,38 +27,45 @@ struct Record {
     announced: Vec<BootId>,
 }
 
-/// The record of this start.
+/// The record of this agent.
 #[derive(Clone, Debug)]
 pub(super) struct Boots {
     path: PathBuf,
     me: NodeId,
-    now: BootId,
     /// The contents that the file has, or will have once it is written.
     record: Arc<Mutex<Record>>,
+    /// Changed only under the lock of `record`.
     is_written: Arc<AtomicBool>,
 }
 
 impl Boots {
-    /// Records this start.
-    pub(super) fn begin(data_dir: &Path, me: NodeId, now: BootId) -> Self {
+    /// Reads the file, and records the voter's first boot under this agent.
+    pub(super) fn begin(data_dir: &Path, me: NodeId, boot: BootId) -> Self {
         let path = data_dir.join(FILE);
         // The file is replaced atomically, so a crash cannot leave it half-written. An unreadable file counts as empty.
         let known = std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        let mut record: Record = known.unwrap_or_default();
-        if record.announced.len() >= MAX_ANNOUNCED {
-            record = Record::default();
-        }
-        record.announced.push(now);
-        let boots = Self { path, me, now, record: Arc::new(Mutex::new(record)), is_written: Arc::default() };
-        boots.is_noted();
+        let boots = Self {
+            path,
+            me,
+            record: Arc::new(Mutex::new(known.unwrap_or_default())),
+            is_written: Arc::default(),
+        };
+        boots.note(boot);
         boots
     }
 
-    /// Whether this start is in the file. It must not be announced before that, or the next start would mistake it for a
-    /// duplicate's. Retries the write if it failed, for example on a full disk.
-    pub(super) fn is_noted(&self) -> bool {
+    /// Records a boot, and returns whether it is in the file. It must not be announced before that, or the next start would
+    /// mistake it for a duplicate's. Retries the write if it failed, for example on a full disk.
+    pub(super) fn note(&self, boot: BootId) -> bool {
+        let mut record = self.record.lock().unwrap_or_else(PoisonError::into_inner);
+        if !record.announced.contains(&boot) && record.seen.is_none_or(|(_, seen)| seen != boot) {
+            if record.announced.len() >= MAX_ANNOUNCED {
+                *record = Record::default();
+            }
+            record.announced.push(boot);
+            self.is_written.store(false, Ordering::Release);
+        }
         if !self.is_written.load(Ordering::Acquire) {
-            let record = self.record.lock().unwrap_or_else(PoisonError::into_inner);
             match self.write(&record) {
                 Ok(()) => self.is_written.store(true, Ordering::Release),
                 Err(error) => {
@@ -91,17 +98,18 @@ impl Boots {
         }
     }
 
-    /// Returns once a duplicate is detected.
-    pub(super) async fn twin(&self, mut states: watch::Receiver<Arc<State>>) {
-        let mut noted = false;
+    /// Returns once a duplicate is detected. `boot` returns the voter's current boot.
+    pub(super) async fn twin(&self, mut states: watch::Receiver<Arc<State>>, boot: impl Fn() -> BootId) {
+        let mut noted = None;
         loop {
             let state = Arc::clone(&states.borrow_and_update());
-            if self.has_twin(&state) {
+            let own = state.nodes.get(&self.me).and_then(|node| node.boot).filter(|known| *known == boot());
+            if own.is_none() && self.has_twin(&state) {
                 return;
             }
-            if !noted && state.nodes.get(&self.me).and_then(|node| node.boot) == Some(self.now) {
-                noted = true;
-                self.note_seen(state.revision);
+            if let Some(own) = own.filter(|own| noted != Some(*own)) {
+                noted = Some(own);
+                self.note_seen(state.revision, own);
             }
             if states.changed().await.is_err() {
                 // The agent is stopping, so no further state will arrive.
@@ -110,13 +118,16 @@ impl Boots {
         }
     }
 
-    fn note_seen(&self, at: Revision) {
-        let record = Record { seen: Some((at, self.now)), announced: Vec::new() };
+    fn note_seen(&self, at: Revision, boot: BootId) {
+        let mut record = self.record.lock().unwrap_or_else(PoisonError::into_inner);
+        // The voter may have restarted since.
+        let earlier = record.announced.iter().position(|known| *known == boot).map_or(0, |index| index + 1);
+        record.announced.drain(..earlier);
+        record.seen = Some((at, boot));
         if let Err(error) = self.write(&record) {
             // The older record covers the same boots, and more.
             tracing::warn!(%error, "boots.json can't be written");
         }
-        *self.record.lock().unwrap_or_else(PoisonError::into_inner) = record;
     }
 }
 
@@ -152,7 +163,7 @@ mod tests {
         announce(&mut state, 8);
         let (tell, states) = watch::channel(Arc::new(state.clone()));
         let watching = first.clone();
-        let twin = tokio::spawn(async move { watching.twin(states).await });
+        let twin = tokio::spawn(async move { watching.twin(states, || BootId(8)).await });
         while begin(9).record.lock().unwrap().seen.is_none() {
             tokio::task::yield_now().await;
         }

@@ -19,7 +19,7 @@ use muster_auth::listen::Acceptor;
 use muster_auth::rejections::Rejections;
 use muster_auth::store::Store;
 use muster_base::blocking;
-use muster_cluster::lease_voter::{self, AckThread, LeaseVoter};
+use muster_cluster::lease_voter::LeaseVoter;
 use muster_cluster::raft::{self, StartError};
 use muster_controller::planner::{BackgroundPlanner, Planner};
 use muster_host::guard_link::door::{GuardDoor, LocalGuard};
@@ -61,8 +61,8 @@ pub struct NodeIo {
     pub unix: Option<UnixListener>,
     /// For probes and metrics.
     pub http: Vec<TcpListener>,
-    /// The heartbeats of guards.
-    pub heartbeats: ServeHeartbeats,
+    /// Replaces the voter process and the UDP sockets of this host.
+    pub heartbeats: Option<ServeHeartbeats>,
     /// The planner with which the leader computes placements.
     pub planner: Arc<dyn Planner>,
     /// Whether there is a real disk, wall clock and process table to monitor.
@@ -82,7 +82,7 @@ pub(super) async fn on_this_host(
     let reserve = Reserve::new(&directory.raft());
     let log = blocking::run(move || Log::open_with_reserve(&path, reserve)).await;
     let log = log.map_err(|panic| StartError::Restore { detail: panic.to_string() })?;
-    let Sockets { tcp, udp, http, unix } = sockets;
+    let Sockets { tcp, http, unix } = sockets;
     Ok(NodeIo {
         log: Arc::new(log.map_err(StartError::from)?),
         snapshot_every: raft::SNAPSHOT_EVERY,
@@ -109,10 +109,7 @@ pub(super) async fn on_this_host(
         live: Some(live),
         unix,
         http,
-        heartbeats: Box::new(move |lease_voter, fenced| {
-            lease_voter::serve(lease_voter, udp, fenced)
-                .map(|thread: AckThread| Box::new(thread) as Box<dyn Send>)
-        }),
+        heartbeats: None,
         planner: Arc::new(BackgroundPlanner::default()),
         is_real_host: true,
     })

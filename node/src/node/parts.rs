@@ -36,17 +36,20 @@ use muster_storage::history::History;
 use muster_storage::seed;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use super::boots::Boots;
-use super::node_io::NodeIo;
+use super::node_io::{NodeIo, ServeHeartbeats};
+use super::voter::Supervisor;
 use super::{NodeError, Origin, RunOptions, registration};
 use crate::local::{self, Monitor};
 use crate::{leader, notices, web};
 
-/// The capacity of the queue of guards' `Fenced` messages for the controller. There is at most one per session, and guards repeat
-/// them.
-const FENCED_QUEUE: usize = 256;
+/// The component that answers heartbeats.
+pub(super) enum Voting {
+    Supervised(Box<Supervisor>),
+    Custom(ServeHeartbeats),
+}
 
 pub(super) struct Parts {
     pub(super) options: RunOptions,
@@ -54,6 +57,7 @@ pub(super) struct Parts {
     pub(super) directory: DataDirectory,
     pub(super) boots: Boots,
     pub(super) lease_voter: LeaseVoter,
+    pub(super) fenced: mpsc::Sender<SessionId>,
     pub(super) history: History,
     pub(super) raft: RaftHandle,
     pub(super) published: Published,
@@ -68,12 +72,27 @@ pub(super) struct Started {
     pub(super) heartbeats: Box<dyn Send>,
 }
 
+impl Voting {
+    /// Returns a handle that stops the component when it is dropped. A voter process keeps running.
+    fn start(self, handles: &Handles) -> Result<Box<dyn Send>, NodeError> {
+        match self {
+            Self::Supervised(supervisor) => {
+                Ok(Box::new(AbortOnDropHandle::new(tokio::spawn(supervisor.run(handles.clone())))))
+            }
+            Self::Custom(serve) => {
+                serve(handles.lease_voter.clone(), handles.fenced.clone()).map_err(NodeError::Thread)
+            }
+        }
+    }
+}
+
 impl Parts {
     pub(super) fn start(
         &self,
         node_io: NodeIo,
         service: RaftService,
         follower: NodeReplica,
+        (voting, fenced): (Voting, mpsc::Receiver<SessionId>),
         running: &CancellationToken,
         tasks: &TaskTracker,
     ) -> Result<Started, NodeError> {
@@ -84,10 +103,7 @@ impl Parts {
         let leader_view = LeaderView::new(me, self.raft.clone(), state.clone());
         let proposer =
             Proposer::new(me, name, self.raft.clone(), leader_view.clone(), peers.clone(), state.clone());
-        let (fenced_tx, fenced) = mpsc::channel(FENCED_QUEUE);
         let (healths, healths_rx) = watch::channel(Healths::default());
-        let heartbeats =
-            (node_io.heartbeats)(self.lease_voter.clone(), fenced_tx.clone()).map_err(NodeError::Thread)?;
         let (agent, problems) = self.start_agent(self.agent_options(node_io.guard, &peers), &proposer);
         let followers = Followers::default();
         let controller =
@@ -112,7 +128,7 @@ impl Parts {
             healths: healths_rx,
             stalled,
             report: report.subscribe(),
-            fenced: fenced_tx,
+            fenced: self.fenced.clone(),
             agent: agent.clone(),
             warnings: self.warnings().into(),
             authorizer: Authorizer::new(me, state.clone(), rejections.clone(), recorder.clone()),
@@ -130,6 +146,7 @@ impl Parts {
             recorder: recorder.clone(),
             superseded: self.superseded.clone(),
         };
+        let heartbeats = voting.start(&handles)?;
         tasks.spawn(recorder.run(me, Arc::new(proposer.clone()), running.clone()));
         if let Some(live) = node_io.live {
             tasks.spawn(self.renewal(live, &handles).run(running.clone()));
@@ -267,7 +284,7 @@ impl Parts {
         let undone = self.origin.seed.bootstrap.clone();
         tasks.spawn(seed::keep(data_dir, me, undone, state.clone(), running.clone()));
         tasks.spawn(registration::announce_voter(
-            self.lease_voter.identity(),
+            self.lease_voter.clone(),
             self.boots.clone(),
             state.clone(),
             proposer.clone(),

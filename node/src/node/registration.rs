@@ -7,7 +7,7 @@ use muster_core::command::{
     self, AuthorityKey, Bootstrap, Command, NewAuthority, NodeDescription, TokenGrant,
 };
 use muster_core::control_plane::successor;
-use muster_core::id::{ClusterId, Incarnation, NodeId, NodeName, RequestId};
+use muster_core::id::{BootId, ClusterId, Incarnation, NodeId, NodeName, RequestId};
 use muster_core::lease::voter::VoterIdentity;
 use muster_core::refusal::Refusal;
 use muster_core::state::{State, features};
@@ -19,6 +19,7 @@ use super::boots::Boots;
 use muster_auth::store::Store;
 use muster_base::loopback::{are_loopback, has_others_elsewhere};
 use muster_base::submit::{Submit, SubmitError};
+use muster_cluster::lease_voter::LeaseVoter;
 use muster_cluster::proposer::{Proposer, SUBMIT_TIMEOUT};
 use muster_cluster::raft::{Peer, RaftHandle, Role};
 use muster_config::Config;
@@ -33,24 +34,31 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 /// How long a leader that stops waits for a successor.
 const HAND_OVER_LIMIT: Duration = Duration::from_millis(400);
 
-/// LEASES.md R8: after every start a voter or standby commits its `VoterUp` before it acks or promises anything.
+/// LEASES.md R8: a voter or standby commits the `VoterUp` of each boot before it acks or promises anything.
 pub(super) async fn announce_voter(
-    identity: VoterIdentity,
+    voter: LeaseVoter,
     boots: Boots,
     state: watch::Receiver<Arc<State>>,
     proposer: Proposer,
     stop: CancellationToken,
 ) {
-    let wanted = |state: &State| {
-        let current = state.nodes.get(&identity.node)?.boot;
-        let is_due = state.is_in_raft(identity.node) && current != Some(identity.boot);
-        (is_due && !boots.has_twin(state) && boots.is_noted()).then_some(Command::VoterUp {
-            voter: identity.node,
-            boot: identity.boot,
-            replaces: current,
-        })
-    };
-    tell(wanted, state, proposer, stop).await;
+    let mut standing = voter.standing();
+    loop {
+        let VoterIdentity { node, boot, .. } = voter.identity();
+        let wanted = |state: &State| {
+            let replaces = state.nodes.get(&node)?.boot;
+            let is_due = state.is_in_raft(node) && boot != BootId(0) && replaces != Some(boot);
+            (is_due && boots.note(boot) && !boots.has_twin(state)).then_some(Command::VoterUp {
+                voter: node,
+                boot,
+                replaces,
+            })
+        };
+        tokio::select! {
+            () = tell(wanted, state.clone(), proposer.clone(), stop.clone()) => return,
+            _ = standing.wait_for(|standing| standing.boot != boot) => {}
+        }
+    }
 }
 
 /// The details of a host that are registered with the cluster.

@@ -3,20 +3,16 @@
 use std::net::{SocketAddr, UdpSocket};
 use std::os::unix::fs::PermissionsExt;
 
-use nix::sys::socket::{getsockopt, setsockopt, sockopt};
 use tokio::net::{TcpListener, UnixListener};
 
 use super::NodeError;
 use muster_auth::principal::ListenerKind;
+use muster_cluster::lease_voter;
 use muster_config::Config;
-
-/// Absorbs bursts of heartbeats while the thread is not running.
-const UDP_BUFFER_BYTES: usize = 4 << 20;
 
 /// The listeners.
 pub(super) struct Sockets {
     pub(super) tcp: Vec<(TcpListener, ListenerKind)>,
-    pub(super) udp: Vec<UdpSocket>,
     pub(super) http: Vec<TcpListener>,
     pub(super) unix: Option<UnixListener>,
 }
@@ -30,9 +26,8 @@ impl Sockets {
             tcp.extend(bind_all(addresses).await?.into_iter().map(|listener| (listener, door)));
         }
         let http = bind_all(&config.http.listen).await?;
-        let udp = config.node.listen.iter().map(bind_udp).collect::<Result<_, _>>()?;
         let unix = Some(bind_unix(config)?);
-        Ok(Self { tcp, udp, http, unix })
+        Ok(Self { tcp, http, unix })
     }
 }
 
@@ -56,29 +51,12 @@ fn listen_error(address: SocketAddr, source: std::io::Error) -> NodeError {
     NodeError::Listen { address: address.to_string(), source, hint }
 }
 
-fn bind_udp(address: &SocketAddr) -> Result<UdpSocket, NodeError> {
-    let socket = UdpSocket::bind(address).map_err(|e| listen_error(*address, e))?;
-    match receive_buffer(&socket) {
-        Ok(granted) if granted < UDP_BUFFER_BYTES => tracing::info!(
-            %address,
-            granted,
-            wished = UDP_BUFFER_BYTES,
-            "the kernel limits the receive buffer for heartbeats: raise net.core.rmem_max in large clusters"
-        ),
-        Ok(_) => {}
-        Err(error) => tracing::info!(%address, %error, "cannot resize the receive buffer for heartbeats"),
-    }
-    Ok(socket)
-}
-
-/// Requests a large receive buffer, and returns the granted size.
-fn receive_buffer(socket: &UdpSocket) -> nix::Result<usize> {
-    // Without privileges, the kernel silently caps it at net.core.rmem_max.
-    if setsockopt(socket, sockopt::RcvBufForce, &UDP_BUFFER_BYTES).is_err() {
-        setsockopt(socket, sockopt::RcvBuf, &UDP_BUFFER_BYTES)?;
-    }
-    // The kernel doubles the granted size for its own overhead (socket(7)).
-    Ok(getsockopt(socket, sockopt::RcvBuf)? / 2)
+/// Binds the heartbeat sockets, which fails while a voter process holds them.
+pub(super) fn bind_udp(addresses: &[SocketAddr]) -> Result<Vec<UdpSocket>, NodeError> {
+    addresses
+        .iter()
+        .map(|address| lease_voter::bind(*address).map_err(|e| listen_error(*address, e)))
+        .collect()
 }
 
 fn bind_unix(config: &Config) -> Result<UnixListener, NodeError> {

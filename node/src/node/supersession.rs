@@ -56,6 +56,7 @@ pub(super) async fn accept(
 }
 
 async fn end_session(guard: &dyn GuardDoor) {
+    super::stop_voter(guard).await;
     if let Err(error) = guard_session::end(guard, CLEAN_UP_TIMEOUT).await {
         tracing::error!(%error, "cannot confirm that the guard has ended its session");
     }

@@ -139,11 +139,11 @@ pub async fn run(setting: Setting) -> Exit {
         live: None,
         unix: None,
         http: Vec::new(),
-        heartbeats: Box::new(move |acks, fenced| {
+        heartbeats: Some(Box::new(move |acks, fenced| {
             let socket = network.datagrams(place.agent())?;
             let answering = tokio::spawn(answer_heartbeats(acks, fenced, socket));
             Ok(Box::new(AbortOnDropHandle::new(answering)) as Box<dyn Send>)
-        }),
+        })),
         planner: Arc::new(setting.thinking.clone()),
         is_real_host: false,
     };

@@ -2,10 +2,11 @@
 
 use axum::extract::State;
 use axum::http::StatusCode;
-use muster_core::id::{BootId, NodeId};
+use muster_core::id::NodeId;
 use muster_core::state::State as ClusterState;
 
 use crate::handles::Handles;
+use muster_cluster::lease_voter::Standing;
 use muster_cluster::raft::{RaftStatus, Role};
 
 pub(super) async fn ready(State(handles): State<Handles>) -> (StatusCode, String) {
@@ -18,14 +19,8 @@ pub(super) async fn ready(State(handles): State<Handles>) -> (StatusCode, String
 /// Returns why this agent's copy of the state may be out of date.
 pub(super) fn why_not_ready(handles: &Handles) -> Option<String> {
     let state = handles.published.state.borrow().clone();
-    let is_in_touch = *handles.is_in_touch.borrow();
-    not_ready_reason(
-        &state,
-        &handles.raft.status(),
-        is_in_touch,
-        handles.me,
-        handles.lease_voter.identity().boot,
-    )
+    let (is_in_touch, voter) = (*handles.is_in_touch.borrow(), *handles.lease_voter.standing().borrow());
+    not_ready_reason(&state, &handles.raft.status(), is_in_touch, handles.me, voter)
 }
 
 fn not_ready_reason(
@@ -33,7 +28,7 @@ fn not_ready_reason(
     raft: &RaftStatus,
     is_in_touch: bool,
     me: NodeId,
-    boot: BootId,
+    voter: Standing,
 ) -> Option<String> {
     let Some(node) = state.nodes.get(&me) else {
         return Some("the local state does not contain this node yet".to_owned());
@@ -51,9 +46,12 @@ fn not_ready_reason(
         };
         return Some(why.to_owned());
     }
-    if node.boot != Some(boot) {
+    if node.boot != Some(voter.boot) {
         // LEASES.md R8: until its VoterUp is applied it acknowledges no heartbeat.
         return Some("the start of this voter is not committed yet, so it grants no leases".to_owned());
+    }
+    if voter.is_inherited {
+        return Some("this agent has not caught up with the leader since its start".to_owned());
     }
     raft.apply_backlog().map(|behind| format!("{behind} log entries are not applied yet"))
 }

@@ -20,6 +20,8 @@ const LOG_FILES_KEPT: u32 = 2;
 const DEFAULT_USER: &str = "nobody";
 /// Guards of earlier protocol versions ignore [`TaskSpec::low_ports`].
 const LOW_PORTS_VERSION: u32 = 3;
+/// Guards of earlier protocol versions ignore [`TaskSpec::stops_last`].
+const STOPS_LAST_VERSION: u32 = 5;
 
 /// A program that outlives the agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +30,8 @@ pub enum Daemon {
     Balancer,
     /// `muster run-ingress`.
     Ingress,
+    /// `muster run-voter`.
+    Voter,
 }
 
 impl Daemon {
@@ -39,6 +43,9 @@ impl Daemon {
             Self::Ingress => {
                 SlotId { service: ServiceName::new("muster-ingress").expect("a valid name"), index: u64::MAX }
             }
+            Self::Voter => {
+                SlotId { service: ServiceName::new("muster-voter").expect("a valid name"), index: u64::MAX }
+            }
         }
     }
 
@@ -46,6 +53,7 @@ impl Daemon {
         match self {
             Self::Balancer => "balancer",
             Self::Ingress => "ingress",
+            Self::Voter => "voter",
         }
     }
 }
@@ -85,6 +93,12 @@ impl AgentHandle {
         self.data_dir.join(format!("logs/{}.log", daemon.name()))
     }
 
+    /// Whether a guard is connected that keeps the voter process until its other tasks have stopped.
+    #[must_use]
+    pub fn can_run_voter(&self) -> bool {
+        self.view.borrow().boot.is_some() && self.guard.version() >= STOPS_LAST_VERSION
+    }
+
     /// Lists the tasks of a daemon. The guard forgets them once all have exited.
     ///
     /// # Errors
@@ -116,6 +130,10 @@ impl AgentHandle {
     /// If the guard refuses or does not respond.
     pub async fn start_daemon(&self, command: &DaemonCommand) -> Result<(), GuardError> {
         let (is_root, name) = (nix::unistd::geteuid().is_root(), command.daemon.name());
+        if command.daemon == Daemon::Voter {
+            // It raises its priority first, and then drops its privileges itself.
+            return self.start_daemon_as(command, None, false).await;
+        }
         if command.user.is_some() || !is_root {
             return self.start_daemon_as(command, command.user.as_deref(), is_root).await;
         }
@@ -158,6 +176,7 @@ impl AgentHandle {
             // The ingress stops its children itself.
             kill_mode: if command.daemon == Daemon::Ingress { KillMode::Main } else { KillMode::All },
             stop_grace_ms: command.stop_grace_ms,
+            stops_last: command.daemon == Daemon::Voter,
             log: Some(LogSpec { path, max_bytes: LOG_BYTES_MAX, keep: LOG_FILES_KEPT }),
             log_lines: LogLines { times: true, journal: journal.into_iter().collect() },
             ..TaskSpec::default()

@@ -1,6 +1,5 @@
 //! Starts the load balancer's processes, and finds those that the guard already runs.
 
-use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -72,10 +71,8 @@ impl Launcher {
 
     /// Identifies this agent's executable and the settings that a running process cannot change.
     pub fn label(&self) -> String {
-        let file =
-            std::fs::metadata("/proc/self/exe").map(|file| (file.ino(), file.mtime())).unwrap_or_default();
         let user = self.user.as_ref().map(|user| format!(", user {user}")).unwrap_or_default();
-        format!("muster {}, file {}-{}{user}", muster_guard::version::get(), file.0, file.1)
+        format!("{}{user}", crate::program::label())
     }
 
     pub fn is_crash_looping(&self, now: Instant) -> bool {

@@ -1,5 +1,6 @@
 //! Metrics about sessions, leases and heartbeats.
 
+use muster_cluster::lease_voter::Place;
 use muster_core::state::State;
 use muster_guard::datagram::{Rejection, Rejections};
 use muster_guard::protocol::LeaseStatus;
@@ -26,6 +27,13 @@ pub(super) fn record(page: &Page, handles: &Handles, state: &State, guard: Optio
             "Smallest remaining time of any lease. Reported only by the leader.",
         )
         .set(least.as_secs_f64());
+    }
+    if state.is_in_raft(handles.me) {
+        page.gauge(
+            "muster_voter_process",
+            "1 if the voter process acknowledges heartbeats, so that leases outlast this agent.",
+        )
+        .set(u8::from(handles.lease_voter.standing().borrow().place == Place::Process));
     }
     heartbeats(page, handles, guard);
 }

@@ -44,10 +44,12 @@ enum Agent {
 
 impl Controller {
     pub(super) fn look_after_agents(&self, leading: &mut Leading, state: &State, healths: &Healths) {
-        // A pause stops no service, whatever happens to its agent.
-        let due = if state.pause.is_some() { BTreeSet::new() } else { to_release(state, healths) };
-        leading.released = self.releasable(&mut leading.replaceable, state, due);
         let at = clock::monotonic();
+        // A pause stops no service, whatever happens to its agent. After an outage of all agents, the voter processes report
+        // long absences to the first leader, while the other agents are still starting.
+        let waits = state.pause.is_some() || at - leading.since < AGENT_GRACE;
+        let due = if waits { BTreeSet::new() } else { to_release(state, healths) };
+        leading.released = self.releasable(&mut leading.replaceable, state, due);
         // An agent that has just returned gets time to find the other nodes.
         let is_there = |node: NodeId| {
             let health = state.session_of(node).and_then(|session| healths.get(&session.id));

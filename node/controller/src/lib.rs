@@ -137,6 +137,7 @@ struct Controller {
 
 /// The state of one leadership.
 struct Leading {
+    since: tokio::time::Instant,
     detector: Detector,
     failovers: failover::Failovers,
     synced: Option<Revision>,
@@ -355,6 +356,7 @@ impl Leading {
     fn new(state: &State, failovers: failover::Failovers, contacts: contact::Contacts) -> Self {
         let timing = state.cluster.as_ref().map_or(muster_core::time::Timing::LAN, |c| c.timing);
         Self {
+            since: muster_base::clock::monotonic(),
             detector: Detector::new(timing, state.membership.clone()),
             failovers,
             synced: None,

@@ -21,6 +21,7 @@ pub mod replication;
 pub mod route;
 pub mod scale;
 pub mod selector;
+pub mod suspension;
 pub mod task;
 pub mod task_file;
 mod update;
@@ -78,6 +79,8 @@ pub struct ServiceSpec {
     pub stop_timeout: Duration,
     /// The behaviour of instances on hosts that lose the quorum. Exclusive services always stop.
     pub on_quorum_loss: OnQuorumLoss,
+    /// The declared limit of a suspension; see [`Self::suspension_limit`] for the effective one.
+    pub suspend_for: Option<Duration>,
     /// The enforcement that a placement of an exclusive slot requires.
     pub enforcement: Enforcement,
     /// Whether the operator fences the work that the tasks delegate, by means unknown to Muster ([`delegate`]).
@@ -299,6 +302,7 @@ impl ServiceSpec {
             priority: 50,
             stop_timeout: Duration::from_secs(30),
             on_quorum_loss: if mode.is_exclusive() { OnQuorumLoss::Stop } else { OnQuorumLoss::Continue },
+            suspend_for: None,
             enforcement: Enforcement::Kernel,
             fenced_by_operator: false,
             fence: None,
@@ -388,6 +392,7 @@ impl ServiceSpec {
             || self.placement.max_per_node.is_some()
             || !self.ports.is_empty();
         let own = match self.fenced_by_operator {
+            _ if self.suspend_for.is_some() => features::LEVEL_15_SUSPENSION,
             _ if self.pinned || self.files().any(|file| !file.members.is_empty()) => {
                 features::LEVEL_14_PINNED
             }
@@ -413,10 +418,11 @@ impl ServiceSpec {
         self.tasks.iter().map(TaskSpec::features).fold(own, u32::max)
     }
 
-    /// Whether a change from `self` to `new` requires restarting the instances. Changes to placement, counts and timeouts do not.
+    /// Whether a change from `self` to `new` requires restarting the instances. Changes to placement, counts and most
+    /// timeouts do not.
     #[must_use]
     pub fn needs_rollout(&self, new: &Self) -> bool {
-        // The guard learns at the start of an instance that the watchdog covers it.
+        // The guard learns at the start of an instance that the watchdog covers it, and how long it may be suspended.
         let has_watchdog = |spec: &Self| spec.fence == Some(Fence::Watchdog);
         !self
             .tasks
@@ -425,6 +431,7 @@ impl ServiceSpec {
             .eq(new.tasks.iter().map(TaskSpec::without_live_settings))
             || self.mode.is_exclusive() != new.mode.is_exclusive()
             || has_watchdog(self) != has_watchdog(new)
+            || self.suspend_for_or_default() != new.suspend_for_or_default()
     }
 }
 

@@ -13,6 +13,8 @@ mod promotable;
 mod routes;
 #[path = "service_file/strategy.rs"]
 mod strategy;
+#[path = "service_file/suspension.rs"]
+mod suspension;
 #[path = "service_file/volumes.rs"]
 mod volumes;
 
@@ -166,6 +168,7 @@ fn every_key_is_read() {
         priority: 60,
         stop_timeout: Duration::from_secs(90),
         on_quorum_loss: OnQuorumLoss::Stop,
+        suspend_for: None,
         enforcement: Enforcement::User,
         fenced_by_operator: true,
         replace_after: Duration::from_secs(7),

@@ -94,6 +94,9 @@ table!(
         /// Whether instances stop or continue when their host loses the quorum. Exclusive instances always stop. Default:
         /// `continue` for the others.
         on_quorum_loss: Option<Choice<OnQuorumLoss>>,
+        /// Exclusive and promotable services and jobs: how long the tasks stay frozen on a host that has lost its lease,
+        /// before they are killed. At most `1h`; `0s` kills them at once. Default: `60s` if the service can be suspended.
+        suspend_for: Option<Time>,
         /// Exclusive and promotable services and jobs: `user` also allows nodes and containers whose tasks only the guard,
         /// not the kernel, kills. Default: `kernel`.
         enforcement: Option<Choice<Enforcement>>,

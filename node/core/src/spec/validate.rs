@@ -86,6 +86,7 @@ pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
     super::replication::check(spec)?;
     super::read_only::check(spec)?;
     super::volume::check(spec)?;
+    super::suspension::check(spec)?;
     mount::check(spec)
 }
 

@@ -460,6 +460,7 @@ pub fn spec() -> BoxedStrategy<ServiceSpec> {
                 replace_after,
                 failback,
                 rto,
+                suspend_for: rto.map(|_| stop_timeout),
                 placement,
                 resources,
                 ports,

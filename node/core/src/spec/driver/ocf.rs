@@ -101,6 +101,11 @@ impl OcfSpec {
         &self.agent
     }
 
+    /// Whether the agent is known to start nothing but its own child processes.
+    pub(in crate::spec) fn is_contained(&self) -> bool {
+        unsuited::is_contained(&self.agent)
+    }
+
     fn kind(&self) -> &str {
         self.agent.split_once(':').map_or("", |(_, kind)| kind)
     }
@@ -197,7 +202,7 @@ impl DriverTable for OcfSpec {
     }
 
     fn own_work_warning(&self, at: &str) -> Option<String> {
-        let is_known = unsuited::is_contained(&self.agent) || unsuited::delegate(self.kind()).is_some();
+        let is_known = self.is_contained() || unsuited::delegate(self.kind()).is_some();
         (!is_known).then(|| {
             format!(
                 "{at}.agent: {} is not known to be safe for an exclusive service: its processes stop with the lease, but anything \

@@ -49,6 +49,7 @@ impl From<&ServiceSpec> for ServiceEntry {
             priority: unless(spec.priority, &base.priority),
             stop_timeout: unless(spec.stop_timeout, &base.stop_timeout).map(Time),
             on_quorum_loss: unless(spec.on_quorum_loss, &base.on_quorum_loss).map(Choice),
+            suspend_for: spec.suspend_for.map(Time),
             enforcement: enforcement.map(Choice),
             fenced_by_operator: spec.fenced_by_operator && spec.mode.is_exclusive(),
             fence: spec.fence.filter(|_| spec.mode.is_exclusive()).map(Choice),

@@ -60,6 +60,7 @@ impl TryFrom<ServiceEntry> for ServiceSpec {
             priority: entry.priority.unwrap_or(base.priority),
             stop_timeout: entry.stop_timeout.map_or(base.stop_timeout, |t| t.0),
             on_quorum_loss: entry.on_quorum_loss.map_or(base.on_quorum_loss, |c| c.0),
+            suspend_for: entry.suspend_for.map(|t| t.0),
             enforcement: entry.enforcement.map_or(base.enforcement, |c| c.0),
             fenced_by_operator: entry.fenced_by_operator,
             fence: entry.fence.map(|c| c.0),

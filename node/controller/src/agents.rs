@@ -276,6 +276,7 @@ pub(super) mod tests {
                     agent_not_replicating: false,
                     missing: BTreeSet::new(),
                     looked: Revision(0),
+                    last_suspension: None,
                     terms: None,
                     watchdog: None,
                 };

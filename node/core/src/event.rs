@@ -71,6 +71,8 @@ event_kinds! {
     NodeLost,
     /// A node whose lease had expired on only a minority of voters was reinstated.
     NodeTakenBack,
+    /// A node regained its lease and resumed its suspended tasks.
+    NodeResumed,
     /// A node's agent is down or not replicating the log, while its guard keeps running.
     AgentGone,
     /// A node's agent is available again.

@@ -36,6 +36,13 @@ pub(crate) fn command_to_proto(command: &LeaseCommand) -> v1::LeaseCommand {
             session: session.0,
             guard_exited: *guard_exited,
         }),
+        LeaseCommand::NoteSuspension { node, session, duration_ms } => {
+            Change::NoteSuspension(v1::NoteSuspension {
+                node: node.0,
+                session: session.0,
+                duration_ms: *duration_ms,
+            })
+        }
         LeaseCommand::AwaitHosts(is_waiting) => Change::AwaitHosts(*is_waiting),
     };
     v1::LeaseCommand { change: Some(change) }
@@ -60,6 +67,11 @@ pub(crate) fn command_from_proto(command: v1::LeaseCommand) -> Result<LeaseComma
             node: NodeId(note.node),
             session: SessionId(note.session),
             guard_exited: note.guard_exited,
+        },
+        Change::NoteSuspension(note) => LeaseCommand::NoteSuspension {
+            node: NodeId(note.node),
+            session: SessionId(note.session),
+            duration_ms: note.duration_ms,
         },
     })
 }

@@ -166,6 +166,7 @@ impl Command {
                 Some(LEVEL_14_SAFE_PLACEMENT)
             }
             Self::Lease(LeaseCommand::AwaitHosts(_)) => Some(LEVEL_14_AWAITED_HOSTS),
+            Self::Lease(LeaseCommand::NoteSuspension { .. }) => Some(LEVEL_15_SUSPENSION),
             Self::Lease(_) => Some(LEVEL_9_LEASE_EPOCHS),
             Self::Backup(_) | Self::Restore(_) => Some(LEVEL_9_BACKUPS),
             Self::Drill(_) => Some(LEVEL_9_FAILOVER_RECORDS),

@@ -1,5 +1,5 @@
 //! Changes to the lease terms of open sessions: new timing and pauses (LEASES.md R15, R16), and notes
-//! about their heartbeats (R25, R26).
+//! about their heartbeats (R25, R26) and suspensions (R29).
 
 use crate::id::{Epoch, NodeId, SessionId};
 use crate::lease::terms::PauseWindow;
@@ -55,5 +55,14 @@ pub enum LeaseCommand {
         session: SessionId,
         /// The agent has proof that the session's guard has exited.
         guard_exited: bool,
+    },
+    /// An agent's report that its host has resumed its tasks after a suspension (R29).
+    NoteSuspension {
+        /// The reporting node.
+        node: NodeId,
+        /// Its open session.
+        session: SessionId,
+        /// How long the tasks were frozen.
+        duration_ms: u64,
     },
 }

@@ -28,7 +28,16 @@ pub enum Contact {
     Restarted,
 }
 
-/// One uninterrupted period in which a node holds a lease.
+/// A period in which a host had no lease and kept its tasks frozen (LEASES.md R29).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Suspension {
+    /// When the host reported that its tasks had resumed.
+    pub ended: Timestamp,
+    /// How long the tasks were frozen.
+    pub duration_ms: u64,
+}
+
+/// One period in which a node holds a lease, interrupted only by suspensions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Session {
     /// E in LEASES.md.
@@ -60,6 +69,8 @@ pub struct Session {
     pub missing: BTreeSet<HostPath>,
     /// The newest spec ([`Service::declared`]) whose requirements the agent had probed at that time.
     pub looked: Revision,
+    /// The latest suspension from which its tasks have resumed.
+    pub last_suspension: Option<Suspension>,
 }
 
 impl Session {

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use muster_core::command::Command;
-use muster_core::id::{Epoch, SessionId};
+use muster_core::event::EventKind;
+use muster_core::id::{Epoch, NodeId, SessionId};
 use muster_core::lease::Terms;
 use muster_core::lease::terms::MAX_LEASE_MS;
 use muster_core::plan::ActionKind;
 use muster_core::spec::Mode;
 use muster_core::state::pause::LeaseCommand;
-use muster_core::state::session::Contact;
+use muster_core::state::session::{Contact, Suspension};
 use muster_core::time::{Timestamp, Timing};
 
 use super::world::{World, slot, spec};
@@ -151,4 +152,42 @@ fn only_a_proven_exit_shortens_the_lease_of_a_restarted_host() {
     let other = *world.state.nodes.keys().next_back().unwrap();
     assert!(world.apply(restart(other, true)).reply.is_err());
     assert_eq!(after(&mut world, restart(node, true)), (Contact::Restarted, 1000));
+}
+
+fn resumed(node: NodeId, session: SessionId, duration_ms: u64) -> Command {
+    Command::Lease(LeaseCommand::NoteSuspension { node, session, duration_ms })
+}
+
+#[test]
+fn a_suspension_is_recorded_without_a_new_plan() {
+    let mut world = World::new(3, 3);
+    let id = first(&world).0;
+    let (node, topology) = (world.state.sessions[&id].node, world.state.topology);
+    for (duration_ms, length) in [(5240, "5.2 s"), (350, "350 ms")] {
+        let outcome = world.must(resumed(node, id, duration_ms));
+        let [event] = outcome.events.as_slice() else { panic!("{:?}", outcome.events) };
+        assert_eq!(event.kind, EventKind::NodeResumed);
+        assert!(event.message.ends_with(&format!("resumed its tasks after a suspension of {length}")));
+        assert!(event.fields.contains(&("duration_ms", duration_ms.to_string())));
+        assert!(outcome.audit.is_empty());
+        assert_eq!(
+            world.state.sessions[&id].last_suspension,
+            Some(Suspension { ended: event.time, duration_ms })
+        );
+    }
+    assert_eq!(world.state.topology, topology);
+}
+
+#[test]
+fn a_suspension_is_noted_only_for_the_open_session_of_the_node() {
+    let mut world = World::new(3, 3);
+    let id = first(&world).0;
+    let node = world.state.sessions[&id].node;
+    let other = *world.state.nodes.keys().next_back().unwrap();
+    assert!(world.apply(resumed(other, id, 1)).reply.is_err());
+    assert_eq!(world.state.sessions[&id].last_suspension, None);
+    world.close(id);
+    let late = world.apply(resumed(node, id, 1));
+    assert!(late.reply.is_err() && late.events.is_empty());
+    assert!(World::with_features(3, 3, 14).apply(resumed(node, id, 1)).reply.is_err());
 }

@@ -8,7 +8,7 @@ use muster_core::state::client::ClientRecord;
 use muster_core::state::node::{Drain, Lost, LostCause, Node};
 use muster_core::state::pinning::Pinning;
 use muster_core::state::service::{Former, Halt, Progress, Service};
-use muster_core::state::session::{Contact, Session};
+use muster_core::state::session::{Contact, Session, Suspension};
 use muster_core::state::slot::{Failure, Observed, Phase, Placement, Slot};
 use muster_core::time::Timestamp;
 use muster_proto::v1;
@@ -123,6 +123,9 @@ pub(super) fn session_to_proto(session: &Session, keys: SessionKeys) -> v1::Stor
         missing_images: missing.images,
         unusable_vips: missing.vips,
         timed_out_paths: missing.timed_out,
+        last_suspension: session
+            .last_suspension
+            .map(|last| v1::StoredSuspension { ended_ms: last.ended.0, duration_ms: last.duration_ms }),
     }
 }
 
@@ -156,6 +159,9 @@ pub(super) fn session_from_proto(session: v1::StoredSession) -> Result<Session, 
         .into(),
         looked: Revision(session.looked),
         agent_not_replicating: session.agent_deaf,
+        last_suspension: session
+            .last_suspension
+            .map(|last| Suspension { ended: Timestamp(last.ended_ms), duration_ms: last.duration_ms }),
     })
 }
 

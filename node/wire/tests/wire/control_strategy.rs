@@ -74,6 +74,9 @@ fn lease_command() -> impl Strategy<Value = LeaseCommand> {
         (node_id(), session_id(), any::<bool>()).prop_map(|(node, session, guard_exited)| {
             LeaseCommand::NoteRestart { node, session, guard_exited }
         }),
+        (node_id(), session_id(), number()).prop_map(|(node, session, duration_ms)| {
+            LeaseCommand::NoteSuspension { node, session, duration_ms }
+        }),
     ]
 }
 

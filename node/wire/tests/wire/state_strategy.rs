@@ -16,7 +16,7 @@ use muster_core::state::modified_revision::ModifiedRevisions;
 use muster_core::state::node::{Drain, Lost, LostCause, Node};
 use muster_core::state::secret::{Secret, SecretKey};
 use muster_core::state::service::{Former, Halt, Progress, Service};
-use muster_core::state::session::{Contact, Session};
+use muster_core::state::session::{Contact, Session, Suspension};
 use muster_core::state::slot::{Failure, Observed, Phase, Placement, Slot};
 use muster_core::state::trust::{Authority, Certificates, User};
 use muster_core::state::{Cluster, State};
@@ -115,7 +115,8 @@ fn node() -> impl Strategy<Value = Node> {
 fn session() -> impl Strategy<Value = Session> {
     let contact = prop::sample::select(vec![Contact::Heard, Contact::Overdue, Contact::Restarted]);
     let agent = (contact, prop::option::of(stamp()), any::<bool>()).boxed();
-    let paths = (host_paths(), number());
+    let suspension = (stamp(), number()).prop_map(|(ended, duration_ms)| Suspension { ended, duration_ms });
+    let paths = (host_paths(), number(), option::of(suspension).boxed());
     let lease = (timing(), option::of(terms()), option::of(watchdog())).boxed();
     (number(), any::<[u8; 32]>(), lease, enforcement(), number(), stamp(), agent, paths).prop_map(
         |(
@@ -126,7 +127,7 @@ fn session() -> impl Strategy<Value = Session> {
             reopens,
             opened,
             (contact, agent_gone, agent_not_replicating),
-            (missing, looked),
+            (missing, looked, last_suspension),
         )| {
             Session {
                 id: SessionId(0),
@@ -144,6 +145,7 @@ fn session() -> impl Strategy<Value = Session> {
                 agent_not_replicating,
                 missing,
                 looked: Revision(looked),
+                last_suspension,
             }
         },
     )

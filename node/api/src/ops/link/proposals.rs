@@ -45,7 +45,9 @@ fn origin(command: &Command) -> Origin {
         Command::HoldSecretKey { node, .. } | Command::FilesChanged { node, .. } => Origin::Node(*node),
         Command::RecordCalls(told) => Origin::Node(told.node),
         Command::Fence(FenceCommand::ReportWatchdog { node, .. })
-        | Command::Lease(LeaseCommand::NoteRestart { node, .. }) => Origin::Node(*node),
+        | Command::Lease(
+            LeaseCommand::NoteRestart { node, .. } | LeaseCommand::NoteSuspension { node, .. },
+        ) => Origin::Node(*node),
         Command::Hook(HookCommand::Progress { .. })
         | Command::Scaling { command: ScalingCommand::Set { .. }, .. }
         | Command::Job { command: JobCommand::Fire(_), .. } => Origin::Leader,

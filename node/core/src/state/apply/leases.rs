@@ -1,4 +1,5 @@
-//! Commands that change the lease terms of open sessions (LEASES.md R15, R16), or record their contact (R25, R26).
+//! Commands that change the lease terms of open sessions (LEASES.md R15, R16), or record their contact (R25, R26) and
+//! their suspensions (R29).
 
 use super::{Applied, Effect};
 use crate::event::{Event, EventKind};
@@ -9,7 +10,7 @@ use crate::refusal::Refusal;
 use crate::scheduler::span;
 use crate::state::State;
 use crate::state::pause::{LeaseCommand, MAX_REASON_BYTES, Pause};
-use crate::state::session::Contact;
+use crate::state::session::{Contact, Suspension};
 use crate::time::Timestamp;
 
 impl State {
@@ -24,6 +25,9 @@ impl State {
             LeaseCommand::NoteContact { overdue, heard } => Ok(self.note_contact(overdue, heard)),
             LeaseCommand::NoteRestart { node, session, guard_exited } => {
                 self.note_restart(*node, *session, *guard_exited, events)
+            }
+            LeaseCommand::NoteSuspension { node, session, duration_ms } => {
+                self.note_suspension(*node, *session, *duration_ms, events)
             }
         }
     }
@@ -70,6 +74,28 @@ impl State {
             events.push(event.with("lease_ttl_ms", terms.timing.ttl_ms));
         }
         Ok(Effect::TOPOLOGY)
+    }
+
+    /// R29. The scheduler does not read the record, so the topology is unchanged.
+    fn note_suspension(
+        &mut self,
+        node: NodeId,
+        id: SessionId,
+        duration_ms: u64,
+        events: &mut Vec<Event>,
+    ) -> Applied {
+        let ended = self.now;
+        let session = self.sessions.get_mut(&id).filter(|session| session.node == node);
+        let session = session.ok_or(Refusal::NoSuchSession(id))?;
+        session.last_suspension = Some(Suspension { ended, duration_ms });
+        let length = match duration_ms / 1000 {
+            0 => format!("{duration_ms} ms"),
+            seconds => format!("{seconds}.{} s", duration_ms % 1000 / 100),
+        };
+        let message = format!("node {} resumed its tasks after a suspension of {length}", self.name_of(node));
+        let event = self.node_event(EventKind::NodeResumed, node, message);
+        events.push(event.with("session", id).with("duration_ms", duration_ms));
+        Ok(Effect::CHANGED)
     }
 
     fn start_pause(&mut self, length_ms: u32, reason: &str, events: &mut Vec<Event>) -> Applied {

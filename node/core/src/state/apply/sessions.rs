@@ -63,6 +63,7 @@ impl State {
             agent_not_replicating: false,
             missing: BTreeSet::new(),
             looked: Revision(0),
+            last_suspension: None,
         };
         self.sessions.insert(id, session);
         if self.pause.is_some() {

@@ -19,8 +19,9 @@ groups:
         annotations:
           summary: The cluster has no leader with a majority of the voters
           description: >-
-            Exclusive services stop within one lease, unless the cluster is paused; other services keep running, and no changes
-            are possible. Restore a majority of the voters (docs/runbooks/lost-quorum.md).
+            Nothing can fail over, and no changes are possible. If only agents have failed, services keep running. If hosts or
+            the network have failed, exclusive services are suspended or stopped, unless the cluster is paused. Restore a
+            majority of the voters (docs/runbooks/lost-quorum.md).
       - alert: MusterClustersMixed
         expr: count by (cluster) (group by (cluster, cluster_id) (muster_agent_info)) > 1
         for: 5m
@@ -145,7 +146,24 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The agent on {{ $labels.instance }} does not respond"
-          description: The host's guard keeps its services running. Exclusive services may move after 60 s without an agent.
+          description: >-
+            The host's guard keeps its services running. Exclusive services may move after 60 s without an agent. A voter
+            without its agent cannot take part in a failover.
+      - alert: MusterNoVoterProcess
+        expr: muster_voter_process == 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The voter on {{ $labels.instance }} renews leases only while its agent runs"
+          description: >-
+            Finish the upgrade of all agents, and run 'muster guard --upgrade' on that host. 'musterctl check' shows other causes.
+      - alert: MusterHostSuspended
+        # Most suspensions end between two scrapes.
+        expr: muster_suspended == 1 or increase(muster_suspensions_total[15m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "The exclusive tasks on {{ $labels.instance }} are suspended, or were within 15 minutes"
+          description: "The host could not renew its lease. Check its network; 'musterctl status' shows the duration."
       - alert: MusterServiceDegraded
         expr: max by (cluster, service) (muster_service_running < muster_service_wanted and on (cluster, instance) muster_raft_is_leader == 1)
         for: 1m

@@ -29,6 +29,9 @@ HEALTHY = {
     'muster_nodes{state="alive"}': 3,
     "muster_lease_duration_seconds": 1,
     "muster_lease_headroom_min_seconds": 0.95,
+    "muster_voter_process": 1,
+    "muster_suspended": 0,
+    "muster_suspensions_total": 4,
     "muster_backup_interval_seconds": 3600,
     "muster_backup_last_success_timestamp_seconds": 2 * DAY,
     "muster_backup_last_failure_timestamp_seconds": 0,
@@ -125,6 +128,9 @@ CASES = [
         "one",
     ),
     Case("MusterAgentDown", {"up": 0}, AGENT, "one"),
+    Case("MusterNoVoterProcess", {"muster_voter_process": 0}, AGENT, "one"),
+    Case("MusterHostSuspended", {"muster_suspended": 1}, AGENT, "one"),
+    Case("MusterHostSuspended", {"muster_suspensions_total": GROWING}, AGENT, "one"),
     Case(
         "MusterServiceDegraded", {f"muster_service_{name}{DB}": 2 for name in ("running", "healthy")}, {"service": "db"}
     ),

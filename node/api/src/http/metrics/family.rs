@@ -11,6 +11,7 @@ type Labels<'a> = &'a [(&'static str, &'a str)];
 #[derive(Default)]
 pub(super) struct Page {
     counters: Families<u64>,
+    time_counters: Families<f64>,
     gauges: Families<f64>,
 }
 
@@ -34,12 +35,19 @@ impl Page {
         Metric { families: &self.counters, name, help }
     }
 
+    /// Declares a counter of seconds, whose values have fractions.
+    pub(super) fn time_counter(&self, name: &'static str, help: &'static str) -> Metric<'_, f64> {
+        Metric { families: &self.time_counters, name, help }
+    }
+
     pub(super) fn render(self) -> String {
-        render("counter", self.counters) + &render("gauge", self.gauges)
+        render("counter", self.counters)
+            + &render("counter", self.time_counters)
+            + &render("gauge", self.gauges)
     }
 }
 
-/// A gauge, with values of type `f64`, or a counter, with values of type `u64`.
+/// A gauge or a counter of seconds, with values of type `f64`, or another counter, with values of type `u64`.
 pub(super) struct Metric<'a, V> {
     families: &'a Families<V>,
     name: &'static str,

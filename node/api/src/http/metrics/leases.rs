@@ -3,10 +3,10 @@
 use muster_cluster::lease_voter::Place;
 use muster_core::state::State;
 use muster_guard::datagram::{Rejection, Rejections};
-use muster_guard::protocol::LeaseStatus;
+use muster_guard::protocol::{LeasePhase, LeaseStatus};
 
-use super::count;
 use super::family::Page;
+use super::{count, flag, float};
 use crate::handles::Handles;
 
 /// `guard` is `None` if the guard did not respond; its series are then absent.
@@ -35,7 +35,22 @@ pub(super) fn record(page: &Page, handles: &Handles, state: &State, guard: Optio
         )
         .set(u8::from(handles.lease_voter.standing().borrow().place == Place::Process));
     }
+    if let Some(guard) = guard {
+        suspensions(page, guard);
+    }
     heartbeats(page, handles, guard);
+}
+
+fn suspensions(page: &Page, guard: &LeaseStatus) {
+    page.gauge("muster_suspended", "1 while the exclusive tasks of this host are suspended.")
+        .set(flag(guard.phase == LeasePhase::Suspended));
+    page.counter("muster_suspensions_total", "Suspensions after which the tasks were resumed.")
+        .set(guard.suspensions.resumed);
+    page.time_counter(
+        "muster_suspended_seconds_total",
+        "Total duration of the suspensions after which the tasks were resumed.",
+    )
+    .set(float(guard.suspensions.total_ms) / 1000.0);
 }
 
 fn heartbeats(page: &Page, handles: &Handles, guard: Option<&LeaseStatus>) {

@@ -271,8 +271,8 @@ impl Failure {
             }
             Self::NoSuch { .. } => Some("list the services with 'musterctl service list'".to_owned()),
             Self::NoQuorum(_) => Some(
-                "restore a majority of the voters; '--stale' shows one agent's local state; if the voters are \
-                 permanently lost, see 'muster recover --help'"
+                "nothing can fail over until you restore a majority of the voters; '--stale' shows one agent's \
+                 local state; if the voters are permanently lost, see 'muster recover --help'"
                     .to_owned(),
             ),
             Self::Unreadable(_) => Some("use the same version of musterctl as the agents".to_owned()),

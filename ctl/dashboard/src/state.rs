@@ -147,6 +147,7 @@ pub fn node(node: &Node) -> (Tone, &str) {
         NodeState::Left => (Tone::Plain, label),
         NodeState::Joining => (Tone::Info, label),
         NodeState::Alive => match &node.drain {
+            _ if node.suspended_ms.is_some() => (Tone::Bad, "suspended"),
             _ if node.agent == AgentState::Down => (Tone::Warn, "agent down"),
             _ if node.lease_is_short() => (Tone::Warn, "lease low"),
             Some(drain) if !drain.blocked.is_empty() => (Tone::Warn, "drain blocked"),
@@ -176,7 +177,7 @@ pub fn event(event: &Event) -> Tone {
     match event.kind.as_str() {
         "NodeLost" | "AgentGone" | "InstanceLost" | "InstanceFailed" | "PrimaryLost" => Tone::Bad,
         EVENTS_MISSING | "BackupFailed" | "PlanRefused" | "JobFailed" | "CertificateOrderFailed" => Tone::Bad,
-        "JobSkipped" | "JobRetried" | "VolumeCopyStale" | "VolumeLossAccepted" => Tone::Warn,
+        "NodeResumed" | "JobSkipped" | "JobRetried" | "VolumeCopyStale" | "VolumeLossAccepted" => Tone::Warn,
         "ProblemFound" | "RolloutPaused" | "SwitchoverAbandoned" | "ReplicationSlotLost" | "FenceAwaited" => {
             Tone::Warn
         }

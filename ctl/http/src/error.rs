@@ -121,7 +121,7 @@ fn hint_for_http(failure: &Failure) -> Option<&'static str> {
     Some(match failure.code() {
         "MU1021" => "review the current state with dry_run=true, then retry with the new revision",
         "MU2002" | "MU9009" => {
-            "restore a majority of the voters; a read with stale=true returns this agent's local state"
+            "nothing can fail over until you restore a majority of the voters; a read with stale=true returns this agent's local state"
         }
         "MU2009" => "close other streams or dashboards, or use another agent",
         "MU2010" => "retry with a longer 'wait'; the operation may still be in progress",

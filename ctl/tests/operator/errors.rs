@@ -21,6 +21,9 @@ fn without_an_agent_the_status_is_69_and_all_tries_are_named() {
     let message = error["message"].as_str().unwrap();
     assert!(message.contains(&one) && message.contains(&two) && message.contains("refused"), "{message}");
     assert!(error["hint"].as_str().unwrap().contains("--endpoint"));
+    assert!(
+        error["hint"].as_str().unwrap().contains("services may still be running, but nothing can fail over")
+    );
 }
 
 #[test]

@@ -50,7 +50,7 @@ fn tell(cluster: &Entry, node: &str, is_cut: bool, was_cut: bool) -> Result<(), 
     });
     if is_cut {
         say(&format!(
-            "\nwatch the failover (exclusive services stop on {node} before its lease expires, then \
+            "\nwatch the failover (exclusive services are suspended or killed on {node} before its lease expires, then \
              start on another node if a majority of the voters is still connected):\n  {ctl} status\n  {ctl} events --since 1m\n  {}      # as {node} \
              sees it\n\nreconnect it:\n  {} dev heal {node}{}",
             stale_line(&exe, dir, node),

@@ -13,7 +13,7 @@ pub(super) fn of_cluster(status: &ClusterStatus) -> Enforcement {
 pub(super) fn describe(enforcement: Enforcement) -> &'static str {
     match enforcement {
         Enforcement::Kernel => {
-            "Enforcement: kernel. The kernel kills an exclusive service before its host's lease expires."
+            "Enforcement: kernel. The kernel freezes or kills an exclusive service before its host's lease expires."
         }
         Enforcement::User => {
             "Enforcement: user. This user cannot create namespaces, so Muster's guard process, not the kernel, kills an exclusive\n\

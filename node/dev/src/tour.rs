@@ -120,7 +120,7 @@ async fn cut_round(
     let margin = report("  margin between old and new instance", &old, &new, gaps)?;
     let alive = Duration::from_nanos(old.last_ns.saturating_sub(cut_ns));
     say(&format!(
-        "  the instance on {host} was killed {} ms after the cut, {:.1} ms before the new one started",
+        "  the instance on {host} stopped running {} ms after the cut, {:.1} ms before the new one started",
         alive.as_millis(),
         millis(margin)
     ));

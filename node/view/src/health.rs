@@ -17,7 +17,7 @@ pub use self::check::Check;
 use crate::node::Node;
 use crate::service::Service;
 use crate::some;
-use crate::state::{AgentState, NodeRole, NodeState, ServiceState};
+use crate::state::{AgentState, LocalLease, NodeRole, NodeState, ServiceState};
 use crate::status::{Problem, Quorum, Status};
 
 /// The maximum number of nodes or services that one message names.
@@ -101,11 +101,11 @@ pub(crate) fn findings(status: &Status) -> Vec<Finding> {
     found.extend(others.map(|warning| Finding::new(Severity::Warning, kind::OTHER, warning.clone())));
     if !status.has_quorum() {
         // The lost quorum names these services, and their own remedies would not help.
-        let stopped: BTreeSet<&str> = stopped_services(status).collect();
+        let down: BTreeSet<&str> = down_services(status).collect();
         let effects = [kind::SERVICE_DOWN, kind::NO_PRIMARY, kind::REPLICA_STALE];
         found.retain(|finding| {
-            let is_stopped = finding.service.as_deref().is_some_and(|name| stopped.contains(name));
-            !(is_stopped && effects.contains(&finding.kind.as_str()))
+            let is_down = finding.service.as_deref().is_some_and(|name| down.contains(name));
+            !(is_down && effects.contains(&finding.kind.as_str()))
         });
     }
     found.sort_by_key(|finding| finding.severity);
@@ -130,13 +130,17 @@ fn services_with<'a>(status: &'a Status, kinds: &[&str]) -> BTreeSet<&'a str> {
     status.cluster.problems.iter().filter(matches).filter_map(|problem| problem.service.as_deref()).collect()
 }
 
-fn stopped_services(status: &Status) -> impl Iterator<Item = &str> {
-    let stopped = status.services.iter().filter(|service| service.state == ServiceState::Down);
-    stopped.map(|service| service.name.as_str())
+fn down_services(status: &Status) -> impl Iterator<Item = &str> {
+    let down = status.services.iter().filter(|service| service.state == ServiceState::Down);
+    down.map(|service| service.name.as_str())
+}
+
+fn is_voter(node: &Node) -> bool {
+    [NodeRole::Voter, NodeRole::Witness].contains(&node.role)
 }
 
 fn is_missing_voter(node: &Node) -> bool {
-    [NodeRole::Voter, NodeRole::Witness].contains(&node.role) && node.state.is_unresponsive()
+    is_voter(node) && node.state.is_unresponsive()
 }
 
 /// Joins the first names and counts the rest; `None` if there are none.
@@ -181,18 +185,51 @@ fn lost_quorum(status: &Status) -> Finding {
     let mut message = format!("the quorum is lost: {alive} of {voters} voters are alive");
     let missing = status.nodes.iter().filter(|node| is_missing_voter(node)).map(|node| node.name.as_str());
     message.extend(named(missing).map(|names| format!("; not responding: {names}")));
+    message.push_str("; nothing can fail over; ");
     let mut remedy = "start or reconnect the missing voters; if they are lost for good, follow the runbook";
-    match (named(stopped_services(status)), &status.cluster.pause) {
-        (Some(names), _) => message.push_str(&format!("; stopped services: {names}")),
+    match (named(down_services(status)), &status.cluster.pause) {
         (None, Some(pause)) => {
-            message.push_str(&format!("; services keep running under the pause until {}", pause.until));
+            message.push_str(&format!("services keep running under the pause until {}", pause.until));
             remedy = "reconnect the voters before the pause ends, and do not start services by hand";
         }
-        (None, None) => {}
+        (Some(names), Some(_)) if status.cluster.local_lease == Some(LocalLease::Valid) => {
+            message
+                .push_str(&format!("not all hosts hold the lease of the pause; affected services: {names}"));
+        }
+        (names, _) => {
+            message.push_str(&effect_on_services(status));
+            message.extend(names.map(|names| format!("; affected services: {names}")));
+        }
     }
     Finding::new(Severity::Critical, kind::QUORUM_LOST, message)
         .with_remedy(remedy)
         .with_runbook(runbook::LOST_QUORUM)
+}
+
+/// Without a quorum, the lease of the responding host is the only evidence about services.
+fn effect_on_services(status: &Status) -> String {
+    let host = status.cluster.answered_by.as_deref().unwrap_or("this host");
+    match &status.cluster.local_lease {
+        Some(LocalLease::Valid) => {
+            "services keep running because the voter processes still renew leases".to_owned()
+        }
+        Some(LocalLease::Suspended) => match status.nodes.iter().find_map(|node| node.suspended_ms) {
+            Some(ms) => {
+                format!(
+                    "the exclusive tasks on {host} have been suspended for {}.{} s",
+                    ms / 1000,
+                    ms % 1000 / 100
+                )
+            }
+            None => format!("the exclusive tasks on {host} are suspended"),
+        },
+        Some(LocalLease::Ended) => {
+            format!("the lease of {host} has ended, so its exclusive tasks are stopped")
+        }
+        Some(LocalLease::Unknown(_)) | None => {
+            "it is unknown whether exclusive services still run".to_owned()
+        }
+    }
 }
 
 fn of_node(status: &Status, node: &Node) -> Vec<Finding> {
@@ -221,7 +258,9 @@ fn of_node(status: &Status, node: &Node) -> Vec<Finding> {
         && node.state == NodeState::Alive
         && !status.cluster.problems.iter().any(is_stall)
     {
-        let message = format!("the agent on {name} is not responding; the guard keeps its services running");
+        let vote = if is_voter(node) { ", but this voter cannot take part in a failover" } else { "" };
+        let message =
+            format!("the agent on {name} is not responding; the guard keeps its services running{vote}");
         let remedy = format!("run 'systemctl status muster' on {name}");
         found.push(warning(kind::AGENT_DOWN, message).with_remedy(remedy));
     }

@@ -9,7 +9,7 @@ use serde::Serialize;
 use crate::service::Instance;
 use crate::state::{AgentState, LeaseState, LinkState, NodeRole, NodeState};
 use crate::usage::Usage;
-use crate::{Resources, some, time};
+use crate::{Resources, iso, some, time};
 
 /// A node.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
@@ -48,6 +48,10 @@ pub struct Node {
     pub lease: Lease,
     /// Whether its guard holds the configured lease: current, pending or old-guard; null without a session, or if the responding agent does not know.
     pub lease_state: Option<LeaseState>,
+    /// The duration so far of a suspension of its exclusive tasks; null if there is none, or if another node responded.
+    pub suspended_ms: Option<u64>,
+    /// The last suspension in the open session; null if there was none.
+    pub last_suspension: Option<Suspension>,
     /// voter or non-voter if an operator has pinned the node; otherwise null.
     pub vote_pin: Option<String>,
     /// The links from this node to the other voters that have several addresses.
@@ -88,6 +92,18 @@ pub struct Lease {
     pub headroom_ms: Option<i64>,
     /// Lowest time remaining in the last ten minutes, as seen by the leader; null if the responding agent does not have this value.
     pub least_ms: Option<i64>,
+}
+
+/// A suspension of a node's exclusive tasks, after which they were resumed.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub struct Suspension {
+    /// Time at which the cluster recorded its end.
+    pub ended: String,
+    /// Its duration.
+    pub duration_ms: u64,
+    /// `ended` in milliseconds since the Unix epoch.
+    #[serde(skip)]
+    pub ended_ms: u64,
 }
 
 /// The heartbeat path from a node to one address of a voter.
@@ -156,6 +172,10 @@ impl From<pb::NodeStatus> for Node {
                 least_ms: wire.lease_least_ms,
             },
             lease_state: some(&wire.lease_state).as_deref().map(LeaseState::from),
+            suspended_ms: wire.suspended_ms,
+            last_suspension: wire.last_suspension.map(|pb::SuspensionStatus { ended_ms, duration_ms }| {
+                Suspension { ended: iso(ended_ms), duration_ms, ended_ms }
+            }),
             vote_pin: some(&wire.vote_pin),
             links: wire
                 .links

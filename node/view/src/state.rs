@@ -143,6 +143,13 @@ status_enums! {
         OldGuard = "old-guard",
     }
 
+    /// The lease of the responding agent's host.
+    enum LocalLease {
+        Valid = "valid",
+        Suspended = "suspended",
+        Ended = "ended",
+    }
+
     /// The state of the link from a guard to one address of a voter.
     enum LinkState in LinkStatus {
         Up = "up",

@@ -8,6 +8,7 @@ use crate::health::{self, Finding};
 use crate::node::Node;
 use crate::route::{self, AcmeSettings, IngressSettings};
 use crate::service::Service;
+use crate::state::LocalLease;
 use crate::volume::{VolumePool, VolumeSet};
 use crate::{iso, some};
 
@@ -47,6 +48,8 @@ pub struct Cluster {
     pub answered_by: Option<String>,
     /// Whether this is the responding agent's local state, which may be out of date.
     pub stale: bool,
+    /// The lease of the responding agent's host: valid, suspended or ended; null if it is unknown, or valid but no longer renewed.
+    pub local_lease: Option<LocalLease>,
     /// All problems of the cluster, its nodes and its services, worst first.
     pub health: Vec<Finding>,
     /// Warnings for the operator. They are also in `health`.
@@ -190,6 +193,7 @@ impl From<pb::ClusterStatus> for Status {
             timing: wire.timing.as_ref().map(Timing::from),
             answered_by: some(&wire.answered_by),
             stale: wire.stale,
+            local_lease: some(&wire.local_lease).as_deref().map(LocalLease::from),
             health: Vec::new(),
             warnings: wire.warnings,
             problems: wire.problems.into_iter().map(Problem::from).collect(),

@@ -16,7 +16,8 @@ const DENIED: &str = "only root and the agent's user can open the socket: run th
                       (--context NAME|FILE)";
 const NO_CLUSTER: &str = "this host is in no cluster: run 'muster init' or 'muster join', or specify the agent of another \
                           host with --endpoint HOST:PORT or --context NAME|FILE";
-const NOT_RUNNING: &str = "start the agent (systemctl start muster), or specify one with --endpoint HOST:PORT or \
+const NOT_RUNNING: &str = "services may still be running, but nothing can fail over unless most voters have a running agent; \
+                           start the agent (systemctl start muster), or specify one with --endpoint HOST:PORT or \
                            --context NAME|FILE; if the agent does not start, see 'journalctl -u muster'";
 
 /// `tried` has each endpoint and the cause of its failure.

@@ -18,6 +18,7 @@ fn paint(event: &Event) -> Paint {
         "NodeLost" | "AgentGone" | "InstanceLost" | "InstanceFailed" | "PlanRefused" => Paint::Bad,
         EVENTS_MISSING | "BackupFailed" | "JobFailed" => Paint::Bad,
         "NodeAlive" | "AgentBack" | "InstanceRunning" | "InstanceRecovered" | "JobSucceeded" => Paint::Good,
+        "NodeResumed" => Paint::Warn,
         _ => Paint::Plain,
     }
 }

@@ -1,11 +1,14 @@
 //! Nodes as text.
 
-use muster_view::node::{Node, NodeDetail, NodeDetails, NodeList};
+use muster_view::node::{Node, NodeDetail, NodeDetails, NodeList, Suspension};
 use muster_view::state::{AgentState, LinkState, NodeRole, NodeState};
 
 use crate::output::table::Cell;
 use crate::output::{Paint, Screen, Table, View};
 use crate::time_format;
+
+/// How long tables of nodes show a past suspension.
+const RECENT_SUSPENSION_MS: u64 = 10 * 60_000;
 
 /// Formats the node's status flags.
 fn flags(node: &Node) -> String {
@@ -27,12 +30,39 @@ fn flags(node: &Node) -> String {
     flags.join(", ")
 }
 
+/// The flags, preceded by a current or recent suspension.
+fn flags_cell(node: &Node, screen: &Screen) -> Cell {
+    let is_recent = |last: &&Suspension| screen.now_ms.saturating_sub(last.ended_ms) < RECENT_SUSPENSION_MS;
+    let suspension = match (node.suspended_ms, node.last_suspension.as_ref().filter(is_recent)) {
+        (Some(ms), _) => format!("suspended for {}", time_format::limit(ms)),
+        (None, Some(last)) => format!("was suspended {}", past_suspension(last, screen)),
+        (None, None) => String::new(),
+    };
+    let parts: Vec<String> = [suspension, flags(node)].into_iter().filter(|part| !part.is_empty()).collect();
+    Cell::painted(parts.join(", "), Paint::Warn)
+}
+
+fn past_suspension(last: &Suspension, screen: &Screen) -> String {
+    let ended = time_format::relative(last.ended_ms, screen.now_ms);
+    format!("for {} until {ended}", time_format::limit(last.duration_ms))
+}
+
+fn add_suspensions(table: &mut Table, node: &Node, screen: &Screen) {
+    if let Some(ms) = node.suspended_ms {
+        table.row(["suspended".into(), Cell::painted(format!("for {}", time_format::limit(ms)), Paint::Bad)]);
+    }
+    if let Some(last) = &node.last_suspension {
+        table.row(["last suspension".into(), past_suspension(last, screen).into()]);
+    }
+}
+
 /// Whether the node needs no attention.
 pub fn is_fine(node: &Node) -> bool {
     node.state == NodeState::Alive
         && node.agent == AgentState::Up
         && flags(&Node { vote_pin: None, ..node.clone() }).is_empty()
         && !node.lease_is_short()
+        && node.suspended_ms.is_none()
 }
 
 fn lease_cell(node: &Node) -> Cell {
@@ -101,7 +131,7 @@ fn draw(nodes: &[Node], leader: &str, screen: &Screen, with_versions: bool) -> S
             node.addresses.join(",").into(),
             labels(node).into(),
             node.guard_version.clone().unwrap_or_default().into(),
-            Cell::painted(flags(node), Paint::Warn),
+            flags_cell(node, screen),
         ]);
     }
     table.draw(screen)
@@ -135,6 +165,7 @@ impl View for NodeDetail {
         let enforcement = node.enforcement.as_ref().map(|e| format!(", {e} enforcement")).unwrap_or_default();
         table.row(["session".into(), format!("{session}{enforcement}").into()]);
         table.row(["lease left".into(), lease_cell(node)]);
+        add_suspensions(&mut table, node, screen);
         table.row(["agent".into(), format!("{}, version {}", node.agent, node.version).into()]);
         if let Some(version) = &node.guard_version {
             table.row(["guard".into(), format!("version {version}").into()]);

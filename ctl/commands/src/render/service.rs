@@ -43,10 +43,10 @@ fn place(service: &Service, screen: &Screen) -> String {
         .paused()
         .or_else(|| service.reason.clone())
         .or_else(|| service.instances.iter().find_map(|i| i.message.clone()));
-    // A running service has a reason only under a pause without a quorum.
-    let is_paused =
+    // A running service has a reason only without a quorum.
+    let lacks_quorum =
         service.state == ServiceState::Running && service.reason.is_some() && service.job.is_none();
-    match why.filter(|_| is_paused || !service.is_in_desired_state()) {
+    match why.filter(|_| lacks_quorum || !service.is_in_desired_state()) {
         // The reason may concern another host than those listed, so it comes first and stands apart.
         Some(why) if !nodes.is_empty() => format!("{why} (placed: {})", nodes.trim_start_matches("on ")),
         Some(why) => why,

@@ -65,10 +65,6 @@ fn remarks(status: &Status, screen: &Screen) -> String {
         let by = status.cluster.answered_by.as_deref().unwrap_or("one agent");
         let note = format!("this is the local state of {by}; it may be out of date");
         text.push_str(&format!("{}\n", Paint::Warn.on(&note, screen)));
-        if !status.has_quorum() && status.cluster.pause.is_none() {
-            let note = "exclusive services have stopped on every host whose lease expired";
-            text.push_str(&format!("{}\n", Paint::Warn.on(note, screen)));
-        }
     }
     let (listed, more) = status.cluster.health.split_at(status.cluster.health.len().min(PROBLEMS_LISTED));
     if !listed.is_empty() {

@@ -101,12 +101,17 @@ fn details(context: &Context<'_>, node: &Node) -> Markup {
         node.watchdog.as_ref().map(|w| format!("{}, {}", w.identity, text::duration(w.timeout_ms.into())));
     let links: Vec<String> =
         node.links.iter().map(|l| format!("{} ({}): {}", l.voter, l.address, l.state)).collect();
+    let last_suspension = node.last_suspension.as_ref().map(|last| {
+        format!("{}, ended {}", text::duration(last.duration_ms), text::ago(last.ended_ms, context.now_ms))
+    });
     let texts = [
         ("Addresses", Some(node.addresses.join(", "))),
         ("Service address", Some(node.service_addresses.join(", ")).filter(|text| !text.is_empty())),
         ("Agent", Some(format!("{}, version {}", node.agent, node.version))),
         ("Guard version", node.guard_version.clone()),
         ("Lease enforcement", node.enforcement.clone()),
+        ("Suspended for", node.suspended_ms.map(text::duration)),
+        ("Last suspension", last_suspension),
         ("Watchdog", watchdog),
         ("Pinned as", node.vote_pin.clone()),
         ("Links to voters", (!links.is_empty()).then(|| links.join("; "))),

@@ -72,12 +72,25 @@ fn a_lost_quorum_is_the_first_card_and_is_named_on_every_page() {
     });
     assert_eq!(first_card(&cluster), "outage");
     let html = render(&cluster, "/", true);
-    for text in ["<h2>The quorum is lost</h2>", "n0001, n0002", "stopped services: s0000", "lost-quorum.md"] {
+    for text in ["<h2>The quorum is lost</h2>", "n0001, n0002", "affected services: s0000", "lost-quorum.md"]
+    {
         assert!(html.contains(text), "{text}: {html}");
     }
     assert!(!html.contains("data-section=\"failover\""), "{html}");
     for address in PAGES.iter().filter(|address| !address.starts_with("/part/")) {
         assert!(render(&cluster, address, true).contains("data-outage=\"The quorum is lost\""), "{address}");
+    }
+}
+
+#[test]
+fn the_page_of_a_node_shows_its_suspensions() {
+    let cluster = recovered(|status| {
+        status.nodes[0].suspended_ms = Some(2500);
+        status.nodes[0].last_suspension = Some(pb::SuspensionStatus { ended_ms: 1, duration_ms: 1200 });
+    });
+    let (suspended, other) = (render(&cluster, "/nodes/n0000", true), render(&cluster, "/nodes/n0001", true));
+    for text in ["Suspended for", "Last suspension"] {
+        assert!(suspended.contains(text) && !other.contains(text), "{text}: {suspended}");
     }
 }
 

@@ -81,6 +81,7 @@ fn cluster_only(status: &pb::ClusterStatus) -> pb::ClusterStatus {
         nodes: Vec::new(),
         services: Vec::new(),
         answered_by: status.answered_by.clone(),
+        local_lease: status.local_lease.clone(),
         warnings: status.warnings.clone(),
         problems: status.problems.clone(),
         voting: status.voting.clone(),

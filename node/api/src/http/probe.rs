@@ -1,16 +1,20 @@
-//! `/readyz`: reports whether this agent follows a leader or leads a quorum, and has caught up with the log.
+//! `/readyz`: reports whether this agent follows a leader or leads a quorum, has caught up with the log, and has no
+//! suspended tasks.
 
 use axum::extract::State;
 use axum::http::StatusCode;
 use muster_core::id::NodeId;
 use muster_core::state::State as ClusterState;
+use muster_guard::protocol::LeasePhase;
 
 use crate::handles::Handles;
 use muster_cluster::lease_voter::Standing;
 use muster_cluster::raft::{RaftStatus, Role};
 
 pub(super) async fn ready(State(handles): State<Handles>) -> (StatusCode, String) {
-    match why_not_ready(&handles) {
+    let is_suspended = handles.agent.guard_view().phase == LeasePhase::Suspended;
+    let suspended = is_suspended.then(|| "the exclusive tasks of this node are suspended".to_owned());
+    match why_not_ready(&handles).or(suspended) {
         None => (StatusCode::OK, "ready\n".to_owned()),
         Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n")),
     }

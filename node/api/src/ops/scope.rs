@@ -161,6 +161,7 @@ impl Operations {
             answered_by: first.answered_by,
             stale: first.stale,
             leader_contact_ms: first.leader_contact_ms,
+            local_lease: first.local_lease,
             services: first.services.into_iter().filter(is_included).collect(),
             volume_sets: first.volume_sets.into_iter().filter(|set| scope.includes(&set.service)).collect(),
             ..Default::default()

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use muster_core::check;
 use muster_core::id::NodeId;
@@ -9,6 +10,7 @@ use muster_core::refusal::Refusal;
 use muster_core::scheduler;
 use muster_core::state::State;
 use muster_core::state::secret::SecretKey;
+use muster_guard::protocol::{LeasePhase, LeaseStatus};
 use muster_proto::v1;
 
 use super::forward::CallKind;
@@ -18,6 +20,9 @@ use muster_auth::api_error::ApiError;
 use muster_base::blocking;
 use muster_base::clock;
 use muster_cluster::raft::{RaftStatus, Role};
+
+/// How long a status waits for the guard.
+const GUARD_PATIENCE: Duration = Duration::from_millis(250);
 
 impl Operations {
     /// Returns a page of the cluster status, or the part of the status that a scoped token may read.
@@ -133,6 +138,9 @@ impl Operations {
         let stalled = self.handles.stalled.borrow().clone();
         let own_report = Some((self.handles.me, Arc::clone(&self.handles.report.borrow())));
         let autoscaler = self.handles.autoscaler.borrow().clone();
+        let voters_alive = self.voters_alive(state, &raft).await;
+        // The probe of the voters takes time, so the lease is read after it.
+        let lease = self.local_lease(leader.is_some()).await;
         LiveStatus {
             autoscaler,
             supplied: Default::default(),
@@ -142,12 +150,25 @@ impl Operations {
             answered_by: self.handles.name.to_string(),
             term: raft.term,
             leader,
-            voters_alive: self.voters_alive(state, &raft).await,
+            voters_alive,
+            lease,
             healths: self.handles.healths.borrow().as_ref().clone(),
             leader_contact: self.handles.raft.since_leader_contact(),
             now: self.handles.proposer.now(state),
             stale,
             warnings,
+        }
+    }
+
+    /// Asks the guard only during an outage, so that an ordinary status never waits for it.
+    async fn local_lease(&self, has_leader: bool) -> Option<LeaseStatus> {
+        let guard = self.handles.agent.guard_view();
+        if guard.boot.is_none() {
+            None
+        } else if has_leader && guard.phase != LeasePhase::Suspended {
+            Some(LeaseStatus { phase: guard.phase, ..LeaseStatus::default() })
+        } else {
+            tokio::time::timeout(GUARD_PATIENCE, Box::pin(self.handles.agent.status())).await.ok()?.lease
         }
     }
 
@@ -163,8 +184,10 @@ impl Operations {
         if raft.role == Role::Leader || raft.leader.is_none() {
             return self.reachable_voters(state).await.into_iter().collect();
         }
-        let has_session = |id: &NodeId| state.nodes.get(id).is_some_and(|node| node.session.is_some());
-        voters.into_iter().filter(has_session).collect()
+        // A voter without its agent still renews leases, but cannot take part in a failover.
+        let has_agent =
+            |id: &NodeId| state.session_of(*id).is_some_and(|session| session.agent_gone.is_none());
+        voters.into_iter().filter(has_agent).collect()
     }
 }
 

@@ -5,6 +5,7 @@ mod endpoints;
 mod job;
 mod leases;
 mod list;
+mod local_lease;
 mod node;
 mod page;
 mod problems;
@@ -28,6 +29,7 @@ use muster_core::problem::HostReport;
 use muster_core::spec::{Labels, Resources};
 use muster_core::state::State;
 use muster_core::time::Timestamp;
+use muster_guard::protocol::LeaseStatus;
 use muster_proto::v1;
 
 pub(super) use self::endpoints::service_endpoints;
@@ -51,7 +53,7 @@ pub(super) struct LiveStatus {
     /// The leader.
     pub leader: Option<NodeId>,
     /// The voters that are up. On the leader, those that responded within the last second; on a node without a leader, those that
-    /// responded to a probe; elsewhere, those with a session.
+    /// responded to a probe; elsewhere, those with a session and an agent.
     pub voters_alive: BTreeSet<NodeId>,
     /// On the leader: the members whose log does not advance.
     pub stalled: BTreeSet<NodeId>,
@@ -67,6 +69,8 @@ pub(super) struct LiveStatus {
     pub supplied: Supplied,
     /// The time since this node last heard from a leader.
     pub leader_contact: Option<std::time::Duration>,
+    /// The lease of this node's guard. Only the phase is filled while there is a leader and no suspension.
+    pub lease: Option<LeaseStatus>,
     /// The scheduler's time.
     pub now: Timestamp,
     /// Whether the response comes from the local copy of the state.
@@ -140,6 +144,7 @@ impl<'a> View<'a> {
             voting: Some(self.voting()),
             pause: self.pause(),
             leader_contact_ms: None,
+            local_lease: self.local_lease().map(|lease| lease.to_string()).unwrap_or_default(),
             volume_sets: if page.after.is_empty() { self.volume_sets() } else { Vec::new() },
             volume_pools: if page.after.is_empty() { self.volume_pools() } else { Vec::new() },
             ingress: page.after.is_empty().then(|| self.ingress_settings()),

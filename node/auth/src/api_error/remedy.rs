@@ -124,7 +124,10 @@ pub const REMEDIES: &[(&str, &str)] = &[
     ),
     ("MU1088", "upgrade musterctl and use --selector, or run 'musterctl service remove SERVICE'"),
     ("MU2001", "try again in a second; 'musterctl raft status --stale' shows this agent's local view"),
-    ("MU2002", "bring the other voters back; to read this agent's local state, use --stale"),
+    (
+        "MU2002",
+        "nothing can fail over, but services may still be running; bring the other voters back; to read this agent's local state, use --stale",
+    ),
     ("MU2003", "check the names and values in the request"),
     (
         "MU2004",

@@ -73,6 +73,10 @@ pub(super) fn finding(status: &Status, problem: &Problem) -> Finding {
             "start the missing hosts, and see 'musterctl volume show {service}' before you accept a loss of writes"
         )),
         kind::NO_INGRESS => Some("see 'musterctl route list' for the state of each ingress node".to_owned()),
+        kind::VOTER_PROCESS => Some(
+            "correct the cause before you stop agents, because leases may depend on the agent of this host"
+                .to_owned(),
+        ),
         kind::STOP_BLOCKED => Some(format!(
             "restore the other instances (see 'musterctl service show {service}'), or lower or remove min_ready"
         )),

@@ -64,6 +64,10 @@ impl View<'_> {
             watchdog: session
                 .and_then(|session| session.watchdog.as_ref())
                 .map(muster_wire::watchdog_to_proto),
+            last_suspension: session
+                .and_then(|session| session.last_suspension.as_ref())
+                .map(|last| v1::SuspensionStatus { ended_ms: last.ended.0, duration_ms: last.duration_ms }),
+            suspended_ms: self.suspended_ms(node.id),
         }
     }
 

@@ -18,6 +18,7 @@ use muster_proto::v1;
 use muster_view::state::{ReplicaRole, ReplicaState, ReplicationState};
 
 use super::View;
+use super::local_lease::BoundTask;
 use super::problems::cluster_problem;
 
 impl<'a> View<'a> {
@@ -49,13 +50,18 @@ impl<'a> View<'a> {
         all.flatten().filter(move |problem| !(self.lacks_quorum && effects.contains(&problem.kind.as_str())))
     }
 
-    /// Why the primary does not run although the log says so.
-    fn primary_outage(&self, assessment: &Assessment<'_>) -> Option<String> {
+    /// Why the primary is not known to run although the log says so.
+    fn primary_outage(&self, spec: &ServiceSpec, assessment: &Assessment<'_>) -> Option<String> {
         let primary = assessment.set.primary()?.member;
         let node = assessment.set.members.get(&primary)?.node?;
         if self.lacks_quorum {
-            let has_stopped = self.paused_until(node).is_none();
-            return has_stopped.then(|| "the cluster has no quorum, so the primary has stopped".to_owned());
+            let effect = match self.bound_task(spec, node) {
+                BoundTask::Running => return None,
+                BoundTask::Suspended => "the primary is suspended",
+                BoundTask::Stopped => "the primary has stopped",
+                BoundTask::Undetermined => "the state of the primary is unknown",
+            };
+            return Some(format!("the cluster has no quorum, so {effect}"));
         }
         self.outlasts_lease(node).then(|| {
             format!("the host of the primary ({}) is not responding", assessment.context.name(primary))
@@ -65,7 +71,7 @@ impl<'a> View<'a> {
     /// Returns `None` if the service is not promotable.
     pub(super) fn replication(&self, service: &Service) -> Option<v1::ReplicationStatus> {
         let assessment = self.assess(service)?;
-        let (set, outage) = (assessment.set, self.primary_outage(&assessment));
+        let (set, outage) = (assessment.set, self.primary_outage(&service.spec, &assessment));
         let primary = set.primary().map(|primary| primary.member).filter(|_| outage.is_none());
         let is_serving = outage.is_none() && assessment.open_primary().is_some();
         let is_stopping = set.primary().is_some_and(|primary| primary.is_stopping);

@@ -15,9 +15,10 @@ use muster_core::state::slot::{InstanceState, Phase, Placement, Slot};
 use muster_core::time::Timestamp;
 use muster_proto::v1;
 use muster_view::state::{
-    HasState, InstanceState as ShownState, ReplicationState, RolloutState, ServiceState,
+    HasState, InstanceState as ShownState, LocalLease, ReplicationState, RolloutState, ServiceState,
 };
 
+use super::local_lease::BoundTask;
 use super::{View, count, endpoints};
 
 /// A program that cannot run, or that daemonises, has usually exited by this time.
@@ -61,7 +62,7 @@ impl View<'_> {
             healthy: count(healthy),
             state: tally.state().to_string(),
             reason: match tally.state() {
-                ServiceState::Running => self.pause_note(&slots).unwrap_or_default(),
+                ServiceState::Running => self.no_quorum_note(&slots).unwrap_or_default(),
                 ServiceState::Ended => String::new(),
                 ServiceState::Degraded
                 | ServiceState::Starting
@@ -142,15 +143,19 @@ impl View<'_> {
         })
     }
 
-    /// Why an instance no longer runs although the state says that it does, because the change cannot be written to the log.
+    /// Why an instance is not known to run although the state says that it does, because the change cannot be written to the log.
     fn is_over(&self, service: &Service, placement: &Placement) -> Option<&'static str> {
         let node = placement.node;
         let answers = !self.state.membership.contains(node) || self.live_status.voters_alive.contains(&node);
-        match service.spec.on_quorum_loss {
-            _ if !self.lacks_quorum => self.outlasts_lease(node).then_some(HOST_SILENT),
-            _ if self.paused_until(node).is_some() => None,
-            OnQuorumLoss::Stop => Some("stopped: no quorum"),
-            OnQuorumLoss::Continue => (!answers).then_some(HOST_SILENT),
+        if !self.lacks_quorum {
+            return self.outlasts_lease(node).then_some(HOST_SILENT);
+        }
+        match (self.bound_task(&service.spec, node), &service.spec.on_quorum_loss) {
+            (BoundTask::Running, _) => None,
+            (_, OnQuorumLoss::Continue) => (!answers).then_some(HOST_SILENT),
+            (BoundTask::Suspended, OnQuorumLoss::Stop) => Some("suspended: no quorum"),
+            (BoundTask::Stopped, OnQuorumLoss::Stop) => Some("stopped: no quorum"),
+            (BoundTask::Undetermined, OnQuorumLoss::Stop) => Some("state unknown: no quorum"),
         }
     }
 
@@ -166,9 +171,15 @@ impl View<'_> {
     }
 
     /// Explains why a service still runs although the cluster has no quorum.
-    fn pause_note(&self, slots: &[(&SlotId, &Slot)]) -> Option<String> {
+    fn no_quorum_note(&self, slots: &[(&SlotId, &Slot)]) -> Option<String> {
         let nodes = || slots.iter().filter_map(|(_, slot)| Some(slot.current()?.node));
-        let until = nodes().filter(|_| self.lacks_quorum).filter_map(|node| self.paused_until(node)).min()?;
+        if !self.lacks_quorum {
+            return None;
+        }
+        let Some(until) = nodes().filter_map(|node| self.paused_until(node)).min() else {
+            let is_renewed = self.local_lease() == Some(LocalLease::Valid);
+            return is_renewed.then(|| "last known state: no quorum".to_owned());
+        };
         let is_observed = nodes().all(|node| self.live_status.voters_alive.contains(&node));
         let caveat = if is_observed { "" } else { " (last known state)" };
         Some(format!("running under the pause until {}{caveat}", UtcTime(until.0)))
@@ -318,7 +329,7 @@ struct Tally {
     wanted: usize,
     healthy: usize,
     left: bool,
-    /// Every instance has stopped because the quorum is lost.
+    /// No instance is known to run, because the quorum is lost.
     is_down: bool,
     /// A task of some instance keeps failing.
     is_crashing: bool,

@@ -22,6 +22,7 @@ use muster_core::state::service::Service;
 use muster_core::state::slot::InstanceState;
 use muster_core::state::{State, features};
 use muster_core::time::{Timestamp, Timing};
+use muster_guard::protocol::{LeasePhase, LeaseStatus, Suspensions};
 use muster_proto::v1;
 
 use super::{LiveStatus, Page, View};
@@ -377,7 +378,42 @@ fn without_a_quorum_nothing_dead_is_listed_as_running() {
     let status = View::new(&log.state, &live_status).cluster(&Page::default());
     assert_eq!(Vec::from_iter(status.nodes.iter().map(|node| &node.state)), ["alive", "suspect", "suspect"]);
     let db = service(&status, "db");
-    assert_eq!((db.reason.as_str(), db.instances[0].state.as_str()), ("stopped: no quorum", "lost"));
+    assert_eq!((db.reason.as_str(), db.instances[0].state.as_str()), ("state unknown: no quorum", "lost"));
+}
+
+#[test]
+fn without_a_quorum_the_local_lease_shows_whether_services_run() {
+    let mut log = Log::of_three();
+    log.declare("db", Mode::Exclusive);
+    log.report("db/0", InstanceState::Running);
+    let home = log.state.slots[&slot("db/0")].current().unwrap().node;
+    let other = *log.state.nodes.keys().find(|node| **node != home).unwrap();
+    let seen = |from: NodeId, phase: LeasePhase, remaining_ms: u64| {
+        let current_ms = (phase == LeasePhase::Suspended).then_some(2500);
+        let suspensions = Suspensions { current_ms, ..Suspensions::default() };
+        let session = log.state.nodes[&from].session;
+        let live_status = LiveStatus {
+            answered_by: log.state.name_of(from),
+            leader: None,
+            voters_alive: [from].into(),
+            leader_contact: Some(Duration::from_millis(600)),
+            lease: Some(LeaseStatus { session, phase, remaining_ms, suspensions, ..LeaseStatus::default() }),
+            ..log.live_status()
+        };
+        let status = View::new(&log.state, &live_status).cluster(&Page::default());
+        let suspended: Vec<u64> = status.nodes.iter().filter_map(|node| node.suspended_ms).collect();
+        let db = service(&status, "db");
+        format!("{}; {suspended:?}; {}; {}", status.local_lease, db.state, db.reason)
+    };
+    let ttl_ms = u64::from(log.state.session_of(home).unwrap().current_terms().timing.ttl_ms);
+    assert_eq!(
+        seen(other, LeasePhase::Valid, ttl_ms - 50),
+        "valid; []; running; last known state: no quorum"
+    );
+    assert_eq!(seen(home, LeasePhase::Valid, ttl_ms - 550), "; []; down; state unknown: no quorum");
+    assert_eq!(seen(home, LeasePhase::Suspended, 0), "suspended; [2500]; down; suspended: no quorum");
+    assert_eq!(seen(home, LeasePhase::Lapsed, 0), "ended; []; down; stopped: no quorum");
+    assert_eq!(seen(other, LeasePhase::Lapsed, 0), "ended; []; down; state unknown: no quorum");
 }
 
 #[test]

@@ -12,6 +12,7 @@ use muster_core::spec::driver::container;
 use serde_json::Value;
 
 use crate::registry::Credentials;
+use crate::task_clock;
 pub use http::{Duplex, Stream};
 
 /// An engine that was not in use may have to be started first.
@@ -156,7 +157,7 @@ impl Engine {
         let (step, limit) = (question.step, question.limit);
         let answering = async { self.open(question).await?.whole().await };
         let silent = |_| EngineError::Silent { engine: self.kind, step, limit };
-        let bytes = tokio::time::timeout(limit, answering).await.map_err(silent)??;
+        let bytes = task_clock::timeout(limit, answering).await.map_err(silent)??;
         if bytes.is_empty() {
             return Ok(Value::Null);
         }
@@ -195,7 +196,7 @@ impl Engine {
                 answer => answer,
             }
         };
-        tokio::time::timeout(limit, asking).await.map_err(silent)?
+        task_clock::timeout(limit, asking).await.map_err(silent)?
     }
 
     /// The same engine, addressed with another API version. Podman's own endpoints have their own versions.
@@ -211,7 +212,7 @@ impl Engine {
     pub async fn upgrade(&self, question: EngineRequest<'_>) -> Result<Duplex, EngineError> {
         let silent =
             |_| EngineError::Silent { engine: self.kind, step: question.step, limit: question.limit };
-        tokio::time::timeout(question.limit, http::upgrade(*self, &question)).await.map_err(silent)?
+        task_clock::timeout(question.limit, http::upgrade(*self, &question)).await.map_err(silent)?
     }
 
     fn broken(&self, problem: &dyn std::fmt::Display) -> EngineError {

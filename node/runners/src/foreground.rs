@@ -15,9 +15,8 @@ use std::time::Duration;
 use muster_core::spec::driver::{NOT_UP, UNFIT};
 use muster_guard::protocol::ExitHow;
 use muster_unit_ocf::unit::Unsupported;
-use tokio::time::Instant;
 
-use muster_base::clock;
+use crate::task_clock::{self, Instant};
 
 /// Why a unit or resource agent could not be run, or has stopped running.
 #[derive(Debug, thiserror::Error)]
@@ -89,7 +88,7 @@ pub(crate) fn status_of(how: ExitHow) -> u8 {
 
 /// The deadline `time` from now; `None` means no deadline.
 pub(crate) fn after(time: Option<Duration>) -> Option<Instant> {
-    time.and_then(|time| clock::monotonic().checked_add(time))
+    time.and_then(|time| task_clock::now().checked_add(time))
 }
 
 pub(crate) fn told(how: ExitHow) -> String {

@@ -9,6 +9,7 @@
 //!   `tests/blackbox/unit_cases.py`.
 //! - Containers: networks in `container/group/`, `service exec` in `container/session.rs`, and credentials in `registry/`.
 //! - Starts and reloads of HAProxy: `ingress/`. The agent generates its configuration.
+//! - A time limit in a task that can be suspended: use `task_clock.rs`.
 //! - Validation and writing of a task's files: `files/`.
 
 #![forbid(unsafe_code)]
@@ -27,6 +28,7 @@ pub mod reload_socket;
 pub mod replica;
 pub mod sandbox;
 pub mod signal;
+mod task_clock;
 pub mod unit;
 pub mod vip;
 pub mod volume;

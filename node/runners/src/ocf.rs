@@ -13,13 +13,12 @@ use muster_guard::within::Step;
 use muster_unit_ocf::agent::{MetaData, path_of};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use tokio::time::Instant;
 
 use self::environment::ProcessEnvironment;
 use crate::foreground::children::{Children, News};
 use crate::foreground::reloads::Reloads;
 use crate::foreground::{ForegroundError, after, failed, told};
-use muster_base::clock;
+use crate::task_clock::{self, Instant};
 use muster_base::notify;
 
 /// The variable that holds the time limit of `monitor` in milliseconds, if the service sets one.
@@ -169,7 +168,7 @@ impl Agent {
 
     /// Monitors the resource until it stops running.
     fn watch(&mut self) -> Result<(), Halt> {
-        let mut looked = clock::monotonic();
+        let mut looked = task_clock::now();
         let mut look_at = looked + self.interval;
         let mut was_degraded = false;
         loop {
@@ -197,11 +196,11 @@ impl Agent {
                         }
                         how => return Err(Halt::Ended(failure("monitor", how))),
                     }
-                    looked = clock::monotonic();
+                    looked = task_clock::now();
                     look_at = looked + self.interval;
                 }
                 // It may have been the resource's main process.
-                News::Ended(..) => look_at = look_at.min(clock::monotonic().max(looked + LOOK_PAUSE)),
+                News::Ended(..) => look_at = look_at.min(task_clock::now().max(looked + LOOK_PAUSE)),
                 news => self.take(&news)?,
             }
         }

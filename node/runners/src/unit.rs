@@ -16,14 +16,13 @@ use muster_unit_ocf::unit::run_plan::{Kind, Line};
 use muster_unit_ocf::unit::{RunPlan, load, values};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use tokio::time::Instant;
 
 use crate::foreground::children::{Children, News};
 use crate::foreground::environment::ProcessEnvironment;
 use crate::foreground::reloads::Reloads;
 use crate::foreground::{ForegroundError, after, failed, status_of, told};
 use crate::signal::signal_number;
-use muster_base::clock;
+use crate::task_clock::{self, Instant};
 use muster_base::notify;
 
 /// If this variable is set, the sandbox settings of the unit are ignored.
@@ -339,7 +338,7 @@ impl Life {
             if !self.children.are_left() {
                 return Err(Halt::Failed(format!("it exited before writing {path}")));
             }
-            if self.extended(deadline).is_some_and(|deadline| clock::monotonic() >= deadline) {
+            if self.extended(deadline).is_some_and(|deadline| task_clock::now() >= deadline) {
                 return Err(Halt::Failed(format!("it did not write its process id to {path} in time")));
             }
             let news = self.children.next(after(Some(PID_FILE_PAUSE)))?;

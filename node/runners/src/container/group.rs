@@ -11,13 +11,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use hyper::Method;
-use muster_base::clock;
 use muster_core::spec::driver::container::Engine as Wanted;
 use serde_json::{Value, json};
 
 use super::order::{GROUP_LABEL, Group, Order};
 use super::{HoldError, RETRY_PAUSE, ask, failed, leftovers};
 use crate::engine::{Engine, EngineError, Kind, escaped};
+use crate::task_clock;
 use locks::{Setup, User};
 use networks::Endpoint;
 
@@ -159,7 +159,7 @@ async fn networks(engine: &Engine, label: &str) -> Result<Vec<Value>, EngineErro
 
 /// Removes the containers, the holder and the networks of an instance that has no running task.
 async fn remove(engine: &Engine, instance: &str) -> Result<(), EngineError> {
-    let (begin, label) = (clock::monotonic(), format!("{GROUP_LABEL}={instance}"));
+    let (begin, label) = (task_clock::now(), format!("{GROUP_LABEL}={instance}"));
     loop {
         let mut refusal = None;
         let mut note = |outcome| match outcome {
@@ -180,7 +180,7 @@ async fn remove(engine: &Engine, instance: &str) -> Result<(), EngineError> {
         match refusal {
             None => return Ok(()),
             Some(refusal) if begin.elapsed() >= REMOVAL_PATIENCE => return Err(refusal),
-            Some(_) => tokio::time::sleep(RETRY_PAUSE).await,
+            Some(_) => task_clock::sleep(RETRY_PAUSE).await,
         }
     }
 }

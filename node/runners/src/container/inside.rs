@@ -11,6 +11,7 @@ use super::namespace::reveal_host;
 use super::order::Order;
 use super::{HoldError, ask, failed, in_runtime, leftovers, processes};
 use crate::engine::{Engine, EngineError, EngineRequest};
+use crate::task_clock;
 
 /// The exit status that timeout(1) uses.
 const TIMED_OUT: i32 = 124;
@@ -51,7 +52,7 @@ async fn execute(Inside { command, limit }: &Inside, order: &Order) -> Result<i3
         while output.next().await?.is_some() {}
         Ok::<(), EngineError>(())
     };
-    let ended = tokio::time::timeout(*limit, running).await;
+    let ended = task_clock::timeout(*limit, running).await;
     let known = inspect(&engine, &id).await?;
     match ended {
         Ok(outcome) => outcome?,

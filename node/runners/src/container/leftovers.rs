@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::order::{Order, TASK_LABEL};
 use super::{STEP_TIME, ask};
 use crate::engine::{Engine, EngineError, EngineRequest, escaped};
+use crate::task_clock;
 use muster_base::clock;
 
 /// How long a removal is retried while the engine reports the container as running: it may still have its ports.
@@ -24,7 +25,7 @@ const NAME_LABEL: &str = "muster.name";
 /// Removes the earlier containers of this task, and of the later tasks that share its network. Their processes are gone: the guard
 /// starts nothing before that.
 pub(super) async fn remove_earlier(engine: &Engine, order: &Order) -> Result<(), EngineError> {
-    let begin = clock::monotonic();
+    let begin = task_clock::now();
     loop {
         let listed = match list(engine, &json!({ "label": order.leftovers }), true).await {
             // podman refuses the whole list if one container is half removed, but still removes that one by name.
@@ -54,7 +55,7 @@ pub(super) async fn remove_earlier(engine: &Engine, order: &Order) -> Result<(),
             eprintln!("muster: an earlier container can't be removed and is ignored: {refusal}");
             return Ok(());
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
+        task_clock::sleep(RETRY_PAUSE).await;
     }
 }
 
@@ -116,7 +117,7 @@ pub(super) async fn command(
         Ok(())
     };
     let silent = |_| EngineError::Silent { engine: engine.kind, step, limit: STEP_TIME };
-    tokio::time::timeout(STEP_TIME, sending).await.map_err(silent)?
+    task_clock::timeout(STEP_TIME, sending).await.map_err(silent)?
 }
 
 pub(super) async fn list(

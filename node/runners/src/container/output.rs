@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 use crate::engine::{Engine, EngineError, EngineRequest, Stream};
+use crate::task_clock;
 
 /// A restarting engine is available again within seconds.
 const ATTACH_PAUSE: Duration = Duration::from_secs(1);
@@ -38,7 +39,7 @@ impl Output {
             loop {
                 heard.send_replace(false);
                 // Output is not received while the engine restarts.
-                tokio::time::sleep(ATTACH_PAUSE).await;
+                task_clock::sleep(ATTACH_PAUSE).await;
                 match attach(engine, &id).await {
                     Ok(stream) => {
                         heard.send_replace(true);
@@ -55,7 +56,7 @@ impl Output {
 
     /// Waits at most `limit` for the remaining output. Returns its last lines.
     pub async fn finish(mut self, limit: Duration) -> Vec<u8> {
-        let _late = tokio::time::timeout(limit, self.is_heard.wait_for(|is_heard| !is_heard)).await;
+        let _late = task_clock::timeout(limit, self.is_heard.wait_for(|is_heard| !is_heard)).await;
         self.passing.abort();
         self.tail.borrow().clone()
     }

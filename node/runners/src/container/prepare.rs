@@ -32,6 +32,7 @@ use super::populate::Volumes;
 use super::resolver::{self, Resolver};
 use super::{ask, runtime};
 use crate::engine::{Engine, EngineError, Kind};
+use crate::task_clock;
 
 const DIRECTORY: &str = "/dev/.muster";
 const RESOLV_CONF: &str = "/etc/resolv.conf";
@@ -95,7 +96,7 @@ impl Preparation {
             report(resolver.map(|resolver| resolver.map_or((), Resolver::serve)));
         });
         report(thread.map(drop));
-        let _late = tokio::time::timeout(limit, is_done).await;
+        let _late = task_clock::timeout(limit, is_done).await;
     }
 
     /// Changes the namespaces of this thread. If it returns a resolver, the thread is in the container's network namespace.

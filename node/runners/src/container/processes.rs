@@ -14,6 +14,8 @@ use nix::sys::signal::Signal;
 use nix::unistd::{Gid, Uid, setfsgid, setfsuid};
 use serde_json::Value;
 
+use crate::task_clock;
+
 /// The number of attempts to kill a command that keeps forking, or that waits for a disk.
 const MAX_ROUNDS: usize = 50;
 const ROUND_PAUSE: Duration = Duration::from_millis(10);
@@ -54,7 +56,7 @@ pub(super) async fn kill(leader: Option<i32>, marker: Option<&str>) -> io::Resul
             // It may have exited just now.
             process.signal(Signal::SIGKILL).ok();
         }
-        tokio::time::sleep(ROUND_PAUSE).await;
+        task_clock::sleep(ROUND_PAUSE).await;
     }
     Ok(())
 }

@@ -17,6 +17,7 @@ use super::release::PidFile;
 use super::signals::{self, Signals};
 use super::{HoldError, RETRY_PAUSE, ask, failed, forget_udp_flows, init_system, limits};
 use crate::engine::{Engine, EngineError, EngineRequest, Kind, escaped};
+use crate::task_clock;
 
 /// How long after the exit the engine may take to report the status and deliver the last output.
 const STATUS_TIME: Duration = Duration::from_secs(5);
@@ -55,7 +56,7 @@ pub(super) struct Begun {
 
 /// The exit of a task does not depend on the engine. If this fails, the next start removes the container.
 pub(super) async fn remove_ended(engine: &Engine, id: &str) {
-    let _left = tokio::time::timeout(STATUS_TIME, remove(engine, id)).await;
+    let _left = task_clock::timeout(STATUS_TIME, remove(engine, id)).await;
 }
 
 impl Begun {
@@ -71,7 +72,7 @@ impl Begun {
         let Self { engine, id, told, output, status, place } = self;
         let last_lines = output.finish(STATUS_TIME).await;
         // The container has exited even if its status is unknown.
-        let Ok(Ok(Some(status))) = tokio::time::timeout(STATUS_TIME, status).await else {
+        let Ok(Ok(Some(status))) = task_clock::timeout(STATUS_TIME, status).await else {
             if is_job {
                 eprintln!("muster: {} did not report the container's exit status", engine.kind.name());
                 // The agent records the attempt of a killed runner as lost.
@@ -179,7 +180,7 @@ impl Begun {
         loop {
             let signal = tokio::select! {
                 exited = &mut exit => return exited.map(|()| has_lost_network),
-                () = tokio::time::sleep(grace), if has_lost_network => Ok(Signal::SIGKILL),
+                () = task_clock::sleep(grace), if has_lost_network => Ok(Signal::SIGKILL),
                 signal = signals.next() => if signal == Signal::SIGTERM { stop.clone() } else { Ok(signal) },
                 _ = &mut holder_exit, if !has_lost_network => {
                     has_lost_network = true;
@@ -223,7 +224,7 @@ async fn wait(engine: Engine, id: &str, mut condition: &'static str) -> Option<i
             }
             Err(error) if error.is_not_found() => return None,
             // The engine is restarting.
-            Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+            Err(_) => task_clock::sleep(RETRY_PAUSE).await,
         }
         condition = NOT_RUNNING;
     }

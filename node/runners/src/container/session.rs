@@ -28,6 +28,7 @@ use super::namespace::reveal_host;
 use super::order::Order;
 use super::{HoldError, failed, in_runtime, runtime};
 use crate::engine::{Duplex, Engine, EngineError, EngineRequest, Kind};
+use crate::task_clock;
 use output::Output;
 use terminal::RawMode;
 
@@ -165,7 +166,7 @@ impl<'a> Session<'a> {
             }
             Ok::<(), HoldError>(())
         };
-        tokio::time::timeout(ENGINE_TIME, killing).await.unwrap_or(Ok(()))?;
+        task_clock::timeout(ENGINE_TIME, killing).await.unwrap_or(Ok(()))?;
         Ok(ended?.unwrap_or(Ended { status: FAILED, message: None }))
     }
 
@@ -210,14 +211,14 @@ impl<'a> Session<'a> {
                 if let Some(status) = known["ExitCode"].as_i64().filter(|_| known["Running"] == false) {
                     return Ok(Some(u8::try_from(status).map_or(FAILED, i32::from)));
                 }
-                tokio::time::sleep(POLL_INTERVAL).await;
+                task_clock::sleep(POLL_INTERVAL).await;
             }
         };
-        tokio::time::timeout(ENGINE_TIME, polling).await.unwrap_or(Ok(None))
+        task_clock::timeout(ENGINE_TIME, polling).await.unwrap_or(Ok(None))
     }
 
     async fn kill(&self) -> Result<(), HoldError> {
-        let known = tokio::time::timeout(INSPECT_TIME, inspect(&self.engine, &self.id)).await;
+        let known = task_clock::timeout(INSPECT_TIME, inspect(&self.engine, &self.id)).await;
         let known = known.ok().and_then(Result::ok).unwrap_or(Value::Null);
         kill(&self.engine, self.order, &known, Some(&self.marker)).await
     }

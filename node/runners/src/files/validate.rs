@@ -4,14 +4,13 @@ use std::io::{self, PipeReader, Read};
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use muster_base::clock;
 use muster_guard::protocol::ExitHow;
 use muster_guard::within::{self, Step};
 use nix::unistd::Pid;
 use rustix::fs::{Mode, OFlags, fchmod, fcntl_setfl};
-use tokio::time::Instant;
 
 use super::{Failure, Job, VALIDATION_TIME};
+use crate::task_clock::{self, Instant};
 
 /// The beginning of a command's output that is kept. The rest is discarded.
 const MAX_OUTPUT_BYTES: usize = 64 << 10;
@@ -20,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Runs the commands in order, until one fails.
 pub(super) fn run(job: &Job) -> Result<(), Failure> {
-    let deadline = clock::monotonic() + VALIDATION_TIME;
+    let deadline = task_clock::now() + VALIDATION_TIME;
     for validation in &job.validations {
         let mut spec = validation.command.clone();
         if job.account.unit.is_some() {
@@ -53,7 +52,7 @@ fn execute(step: &Step, deadline: Instant, output: &mut Vec<u8>) -> io::Result<O
     loop {
         let ended = exit_of(pid)?;
         read_available(&mut reader, output);
-        if ended.is_some() || clock::monotonic() >= deadline {
+        if ended.is_some() || task_clock::now() >= deadline {
             return Ok(ended);
         }
         std::thread::sleep(POLL_INTERVAL);

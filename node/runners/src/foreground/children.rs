@@ -12,10 +12,9 @@ use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
 use nix::unistd::Pid;
-use tokio::time::Instant;
 
 use super::relay::Relay;
-use muster_base::clock;
+use crate::task_clock::{self, Instant};
 
 /// The signals that this process handles.
 const HEARD: [Signal; 7] = [
@@ -107,7 +106,7 @@ impl Children {
                     _ => continue,
                 }
             }
-            let left = until.map(|until| until.saturating_duration_since(clock::monotonic()));
+            let left = until.map(|until| (until - task_clock::now()).min(task_clock::SLICE));
             if left.is_some_and(|left| left.is_zero()) {
                 return Ok(News::Nothing);
             }
@@ -126,7 +125,7 @@ impl Children {
 
     /// Kills all remaining processes. Any that take too long to exit are killed with the task.
     pub fn kill_all(&self) -> io::Result<()> {
-        let deadline = clock::monotonic() + KILLED_WITHIN;
+        let deadline = task_clock::now() + KILLED_WITHIN;
         if self.are_left() {
             within::kill_all();
         }
@@ -163,7 +162,7 @@ mod tests {
     #[test]
     fn a_child_that_ends_just_after_the_look_is_looked_for_again() {
         let (children, mut looks) = (Children::listen().unwrap(), 0);
-        let news = children.next_by(Some(clock::monotonic()), None, || {
+        let news = children.next_by(Some(task_clock::now()), None, || {
             looks += 1;
             if looks == 1 {
                 raise(Signal::SIGCHLD).unwrap();
@@ -181,7 +180,7 @@ mod tests {
             SocketAddr::from_abstract_name(children.notify_socket.name.trim_start_matches('@')).unwrap();
         let says_and_ends =
             || UnixDatagram::unbound().unwrap().send_to_addr(b"READY=1", &notify_socket).is_ok();
-        let news = children.next_by(Some(clock::monotonic()), None, says_and_ends);
+        let news = children.next_by(Some(task_clock::now()), None, says_and_ends);
         assert_eq!(news.unwrap(), News::Said("READY=1".to_owned()));
     }
 }

@@ -9,17 +9,17 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use muster_base::clock;
 use muster_core::promotion::{Activity, Directive, Report};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::backend::Error;
 use super::external::{self, External};
 use super::process::{self, Job};
 use super::{data_dir, process_tree, say};
+use crate::task_clock::{self, timeout};
 
 /// The pause between two test writes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(3);
@@ -143,14 +143,14 @@ impl Monitor {
         command.args(["bs=512", "count=1", "conv=notrunc,fsync"]).stdin(Stdio::piped());
         let Ok(mut job) = Job::spawn(command.arg(format!("of={}", file.display()))) else { return false };
         let Some(mut input) = job.0.stdin.take() else { return false };
-        let (is_sent, started) = (input.write_all(content).await.is_ok(), clock::monotonic());
+        let (is_sent, started) = (input.write_all(content).await.is_ok(), task_clock::now());
         drop(input);
         loop {
             if let Ok(status) = timeout(TICK, job.0.wait()).await {
                 self.change(Disk::Stalled, Disk::Working);
                 return is_sent && status.is_ok_and(|status| status.success());
             }
-            let waited = clock::monotonic() - started;
+            let waited = task_clock::now() - started;
             if waited >= SLOW_WRITE && self.change(Disk::Working, Disk::Stalled) {
                 say(format_args!("a write to {} is overdue", file.display()));
             }

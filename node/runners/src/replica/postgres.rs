@@ -34,7 +34,6 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use muster_base::clock;
 use muster_core::promotion::upgrade::UpgradeReport;
 use muster_core::promotion::{Activity, Directive, Password, Position, Report};
 use muster_core::spec::PostgresSpec;
@@ -44,6 +43,7 @@ use super::backend::{Backend, Error, Observation, Progress, Response};
 use super::external::External;
 use super::process::Server;
 use super::{Config, PASSWORD_VARIABLE, SUPERUSER_PASSWORD_VARIABLE, data_dir, say};
+use crate::task_clock;
 use config::Role;
 
 /// The role with which standbys connect to the primary.
@@ -100,7 +100,7 @@ pub struct Postgres {
     session: sql::Session,
     role: Role,
     /// The short retry interval of a failover applies until then.
-    urgent_until: tokio::time::Instant,
+    urgent_until: task_clock::Instant,
     /// That interval. It grows while the startup process is too slow to be seen waiting.
     urgent_retry: Duration,
     running: server::Running,
@@ -152,7 +152,7 @@ impl Postgres {
             stop_timeout,
             server: Server::default(),
             role: Role::Detached,
-            urgent_until: clock::monotonic(),
+            urgent_until: task_clock::now(),
             urgent_retry: config::URGENT_RETRY,
             running: server::Running::default(),
             settings: settings::State::default(),

@@ -11,6 +11,7 @@ use tokio::process::{Child, Command};
 
 use super::backend::Error;
 use super::{CONFIG_VARIABLE, PASSWORD_VARIABLE, SUPERUSER_PASSWORD_VARIABLE};
+use crate::task_clock;
 
 /// The end of each output stream that is kept.
 const MAX_OUTPUT_BYTES: usize = 64 * 1024;
@@ -101,8 +102,8 @@ pub async fn run(command: &mut Command, limit: Duration) -> Result<Output, Error
     let streams = async { tokio::join!(tail(job.0.stdout.take()), tail(job.0.stderr.take())) };
     let timed_out =
         || Error::Failed(format!("{} did not finish within {} s", name_of(command), limit.as_secs()));
-    let (stdout, stderr) = tokio::time::timeout(limit, streams).await.map_err(|_| timed_out())?;
-    let status = tokio::time::timeout(limit, job.0.wait()).await.map_err(|_| timed_out())?;
+    let (stdout, stderr) = task_clock::timeout(limit, streams).await.map_err(|_| timed_out())?;
+    let status = task_clock::timeout(limit, job.0.wait()).await.map_err(|_| timed_out())?;
     let status =
         status.map_err(|error| Error::Failed(format!("cannot wait for {}: {error}", name_of(command))))?;
     Ok(Output { status, stdout, stderr })
@@ -169,7 +170,7 @@ impl Server {
     pub async fn stop(&mut self, signal: Signal, limit: Duration) -> bool {
         self.signal(signal);
         if let Some(child) = &mut self.child
-            && tokio::time::timeout(limit, child.wait()).await.is_err()
+            && task_clock::timeout(limit, child.wait()).await.is_err()
         {
             return false;
         }

@@ -6,17 +6,16 @@ mod output;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use muster_base::clock;
 use muster_core::promotion::instance::Sample;
 use muster_core::promotion::{Activity, Directive, Order, Position, Quorum};
 use muster_core::spec::RoleSpec;
 use nix::sys::signal::Signal;
-use tokio::time::Instant;
 
 use super::backend::{Backend, Error, Observation, Progress, Response};
 use super::data_dir::write_durably;
 use super::process::Server;
 use super::{Config, say};
+use crate::task_clock::{self, Instant};
 use commands::{Commands, Outcome, Verb};
 use output::Reading;
 
@@ -150,7 +149,7 @@ impl RoleCommands {
     /// Records a fault of the standby, and returns whether it has lasted long enough to be a problem.
     fn note_fault(&mut self, directive: &Directive) -> bool {
         let (now, known) =
-            (clock::monotonic(), self.fault.filter(|(timeline, _)| *timeline == directive.timeline));
+            (task_clock::now(), self.fault.filter(|(timeline, _)| *timeline == directive.timeline));
         let (_, since) = *self.fault.insert(known.unwrap_or((directive.timeline, now)));
         now >= since + FAULT_GRACE
     }
@@ -286,7 +285,7 @@ impl Backend for RoleCommands {
                 Err(Error::Pending("loading the primary's data".to_owned()))
             }
             Err(Error::Failed(fault)) if !self.note_fault(directive) => {
-                tokio::time::sleep(FAULT_PAUSE).await;
+                task_clock::sleep(FAULT_PAUSE).await;
                 Err(Error::Pending(fault))
             }
             result => result,

@@ -14,7 +14,6 @@ use muster_core::promotion::{Activity, Data, Directive, DiskMark, Order, Positio
 use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::backend::{Backend, Error, Progress};
@@ -22,6 +21,7 @@ use super::channel::Endpoint;
 use super::data_dir::{self, DataDir};
 use super::disk::{self, Disk};
 use super::{Config, say};
+use crate::task_clock::{self, Instant, sleep};
 
 /// The time between two measurements.
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
@@ -190,7 +190,7 @@ impl<B: Backend> Supervisor<B> {
             instance: Instance::new(run, copy, data),
             reports,
             progress,
-            urgent_until: clock::monotonic(),
+            urgent_until: task_clock::now(),
             retry: None,
             failed_resync: None,
             unresponsive_since: None,
@@ -212,7 +212,7 @@ impl<B: Backend> Supervisor<B> {
         self.check_rollback()?;
         self.backend.server().check()?;
         self.serve_upgrade().await;
-        let now = clock::monotonic();
+        let now = task_clock::now();
         let step = self.instance.next();
         let not_before = step.and_then(|step| self.retry_of(step)).map(|retry| retry.at);
         if let Some(step) = step.filter(|_| not_before.is_none_or(|at| at <= now)) {
@@ -230,7 +230,7 @@ impl<B: Backend> Supervisor<B> {
                 directives.mark_changed();
                 Ok(())
             }
-            () = sleep_until(wake) => if step.is_none() { self.measure().await } else { Ok(()) },
+            () = sleep(wake - task_clock::now()) => if step.is_none() { self.measure().await } else { Ok(()) },
         }
     }
 
@@ -253,7 +253,7 @@ impl<B: Backend> Supervisor<B> {
         // A database with writes gets a new mark every few seconds.
         let Directive { revision, disk_mark, .. } = *self.instance.directive();
         if *self.instance.directive() != (Directive { revision, disk_mark, ..directive.clone() }) {
-            self.urgent_until = clock::monotonic() + URGENT_TIME;
+            self.urgent_until = task_clock::now() + URGENT_TIME;
         }
         self.instance.direct(directive);
     }
@@ -381,7 +381,7 @@ impl<B: Backend> Supervisor<B> {
         };
         self.progress.send_replace(None);
         self.take_record();
-        let (now, before) = (clock::monotonic(), self.retry_of(step));
+        let (now, before) = (task_clock::now(), self.retry_of(step));
         self.urgent_until = now + URGENT_TIME;
         let is_alive = matches!(result, Err(Error::Pending(_) | Error::Full(_)));
         let is_resync = matches!(step, Step::Copy | Step::Rewind);
@@ -428,7 +428,7 @@ impl<B: Backend> Supervisor<B> {
     }
 
     fn note_unresponsive(&mut self, cause: &str) -> Result<(), Error> {
-        let now = clock::monotonic();
+        let now = task_clock::now();
         if now - *self.unresponsive_since.get_or_insert(now) >= UNRESPONSIVE_TIME {
             let seconds = UNRESPONSIVE_TIME.as_secs();
             return Err(Error::Fatal(format!("the server has been unresponsive for {seconds} s: {cause}")));
@@ -556,7 +556,7 @@ impl<B: Backend> Supervisor<B> {
         {
             self.dir.complete()?;
         }
-        if self.old_directories > 0 && clock::monotonic() >= self.urgent_until {
+        if self.old_directories > 0 && task_clock::now() >= self.urgent_until {
             self.old_directories = self.dir.old_directories().len();
         }
         self.unresponsive_since = None;

@@ -8,12 +8,12 @@ use muster_guard::within;
 use muster_unit_ocf::unit::run_plan::{KillMode, Kind, Line};
 use muster_unit_ocf::unit::{RunPlan, values};
 use nix::sys::signal::{Signal, kill};
-use tokio::time::Instant;
 
 use super::{Halt, Life, Outcome, signal_of};
 use crate::foreground::after;
 use crate::foreground::children::News;
 use crate::signal::signal_number;
+use crate::task_clock::Instant;
 
 /// The signals that systemd counts as a clean exit.
 const CLEAN_SIGNALS: [Signal; 4] = [Signal::SIGHUP, Signal::SIGINT, Signal::SIGTERM, Signal::SIGPIPE];

@@ -6,13 +6,13 @@
 use std::path::Path;
 
 use hyper::Method;
-use muster_base::clock;
 use serde_json::{Value, json};
 
 use super::REMOVAL_PATIENCE;
 use crate::container::order::{GROUP_LABEL, Holder, NETWORK_LABEL};
 use crate::container::{RETRY_PAUSE, ask, forget_udp_flows, leftovers};
 use crate::engine::{Engine, EngineError};
+use crate::task_clock;
 
 const IMAGE: &str = "localhost/muster-network:1";
 /// The host directories that `sleep` needs.
@@ -30,10 +30,10 @@ pub(super) async fn provide(engine: &Engine, instance: &str, holder: Holder) -> 
     {
         return Ok(id.to_owned());
     }
-    let begin = clock::monotonic();
+    let begin = task_clock::now();
     // Podman keeps a stopped holder until the containers that used it are removed.
     while leftovers::remove(engine, &holder.name).await.is_err() && begin.elapsed() < REMOVAL_PATIENCE {
-        tokio::time::sleep(RETRY_PAUSE).await;
+        task_clock::sleep(RETRY_PAUSE).await;
     }
     provide_image(engine).await?;
     let description = description(instance, holder.network);

@@ -7,12 +7,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use muster_base::clock;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 
 use crate::container::release::{RUN_DIRECTORY, run_directory};
 use crate::engine::Kind;
+use crate::task_clock;
 
 /// How long a runner waits while another one creates or removes the networks.
 const WAIT_TIME: Duration = Duration::from_secs(120);
@@ -73,11 +73,11 @@ pub(super) fn announce_removal() -> Option<Flock<File>> {
 
 /// Waits, for a limited time, until the agent is removing no networks.
 pub(super) async fn wait_for_removals() {
-    let (path, begin) = (Path::new(RUN_DIRECTORY).join(REMOVAL_FILE), clock::monotonic());
+    let (path, begin) = (Path::new(RUN_DIRECTORY).join(REMOVAL_FILE), task_clock::now());
     while matches!(try_lock(&path, FlockArg::LockExclusiveNonblock), Ok(None))
         && begin.elapsed() < REMOVAL_WAIT_TIME
     {
-        tokio::time::sleep(WAIT_PAUSE).await;
+        task_clock::sleep(WAIT_PAUSE).await;
     }
 }
 
@@ -87,13 +87,13 @@ impl Setup {
             loop {
                 match Self::try_acquire(engine, instance)? {
                     Some(setup) => return Ok(setup),
-                    None => tokio::time::sleep(WAIT_PAUSE).await,
+                    None => task_clock::sleep(WAIT_PAUSE).await,
                 }
             }
         };
         let late =
             |_| io::Error::other("another of its tasks has been waiting for the engine for two minutes");
-        tokio::time::timeout(WAIT_TIME, waiting).await.map_err(late)?
+        task_clock::timeout(WAIT_TIME, waiting).await.map_err(late)?
     }
 
     pub fn try_acquire(engine: Kind, instance: &str) -> io::Result<Option<Self>> {

@@ -11,6 +11,7 @@ use tokio_util::codec::{Decoder, FramedRead};
 
 use super::standard_stream;
 use crate::engine::Duplex;
+use crate::task_clock;
 
 /// Without a terminal, each frame starts with its stream, three zeros and its length.
 const HEADER_BYTES: usize = 8;
@@ -93,7 +94,7 @@ impl Output {
             return None;
         }
         let rest = async { while self.held.len() <= MAX_ERROR_PIECES && self.read().await {} };
-        tokio::time::timeout(ERROR_TIME, rest).await.ok()?;
+        task_clock::timeout(ERROR_TIME, rest).await.ok()?;
         self.has_ended.then_some(text)
     }
 
@@ -119,7 +120,7 @@ impl Output {
                 self.held.clear();
             }
         };
-        tokio::time::timeout(limit, discarding).await.is_ok()
+        task_clock::timeout(limit, discarding).await.is_ok()
     }
 }
 

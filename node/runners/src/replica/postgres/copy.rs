@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures::StreamExt;
 use muster_core::promotion::Directive;
 use tokio::io::AsyncRead;
-use tokio::time::timeout;
 use tokio_util::codec::{AnyDelimiterCodec, FramedRead};
 
 use super::tools::{self, ControlData, MAX_LINE_BYTES, QUICK_TIME};
@@ -17,6 +16,7 @@ use crate::replica::data_dir::remove;
 use crate::replica::external::{self, Link};
 use crate::replica::process::{self, Job, Output};
 use crate::replica::say;
+use crate::task_clock::timeout;
 
 /// The time limit of `pg_rewind`.
 const REWIND_TIME: Duration = Duration::from_secs(24 * 3600);

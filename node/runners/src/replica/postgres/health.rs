@@ -3,12 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use muster_base::clock;
-use tokio::time::Instant;
-
 use super::config::Role;
 use super::{Postgres, collations, tablespaces};
 use crate::replica::backend::{Error, Observation};
+use crate::task_clock::{self, Instant};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// A disk is nearly full if both less than this and less than a twentieth of it is free.
@@ -47,13 +45,13 @@ impl State {
 
     /// Keeps the checks out of a failover.
     pub fn postpone(&mut self) {
-        self.due = Some(clock::monotonic() + CHECK_INTERVAL);
+        self.due = Some(task_clock::now() + CHECK_INTERVAL);
     }
 }
 
 impl Postgres {
     pub(super) async fn add_health(&mut self, observation: &mut Observation) -> Result<(), Error> {
-        if self.health.due.is_none_or(|due| clock::monotonic() >= due) {
+        if self.health.due.is_none_or(|due| task_clock::now() >= due) {
             self.check_health().await?;
             self.health.postpone();
         }

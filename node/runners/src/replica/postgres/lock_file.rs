@@ -11,6 +11,7 @@ use nix::unistd::Pid;
 use super::remove_file;
 use crate::replica::backend::Error;
 use crate::replica::say;
+use crate::task_clock;
 
 const LOCK_FILE: &str = "postmaster.pid";
 /// The line with the key and ID of the shared memory segment, counted from 0.
@@ -54,7 +55,7 @@ pub(super) async fn release(data: &Path) -> Result<(), Error> {
         return Ok(());
     }
     if line(data, SEGMENT_LINE).is_none_or(|segment| segment.is_empty()) {
-        tokio::time::sleep(STARTUP_TIME).await;
+        task_clock::sleep(STARTUP_TIME).await;
     }
     let table = fs::read_to_string(SEGMENTS).map_err(Error::io("read", Path::new(SEGMENTS)))?;
     if attached(&table, &line(data, SEGMENT_LINE).unwrap_or_default()) > 0 {

@@ -9,15 +9,14 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::time::Duration;
 
-use muster_base::clock;
 use muster_core::promotion::{Directive, Order, Password, Passwords};
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 use postgres_protocol::password::scram_sha_256;
-use tokio::time::Instant;
 
 use super::{Layout, Postgres, REPLICATION_ROLE, remove_file};
 use crate::replica::backend::Error;
 use crate::replica::say;
+use crate::task_clock::{self, Instant};
 
 /// The start of the comment.
 const COMMENT: &str = "Muster has set the passwords from the secrets of revisions ";
@@ -74,10 +73,10 @@ impl Postgres {
         // The preparation of the first primary sets the passwords with which it began.
         let passwords = directive.passwords.as_ref().filter(|_| is_source || !is_first);
         let passwords = passwords.filter(|it| self.passwords.applied != Some(revisions(it)))?;
-        if self.passwords.failure.as_ref().is_none_or(|(_, retry)| clock::monotonic() >= *retry) {
+        if self.passwords.failure.as_ref().is_none_or(|(_, retry)| task_clock::now() >= *retry) {
             self.passwords.failure = self.alter_roles(passwords, is_first).await.err().map(|error| {
                 let problem = format!("cannot set the password from the changed secret, so standbys may be unable to reconnect: {error}");
-                (problem, clock::monotonic() + RETRY_PAUSE)
+                (problem, task_clock::now() + RETRY_PAUSE)
             });
         }
         self.passwords.failure.as_ref().map(|(problem, _)| problem.clone())

@@ -22,6 +22,7 @@ use crate::replica::backend::{Error, Progress};
 use crate::replica::data_dir::{remove, write_durably};
 use crate::replica::process::{self, Job};
 use crate::replica::{external, say};
+use crate::task_clock;
 use catalog::{Backup, Choice, Primary};
 
 const NAME: &str = "pgbackrest";
@@ -140,7 +141,7 @@ impl Restore<'_> {
             tokio::try_join!(stdout.read_to_string(&mut json), stderr.read_to_string(&mut errors))?;
             std::io::Result::Ok((json, errors))
         };
-        let result = tokio::time::timeout(REQUEST_TIME, read).await.unwrap_or_else(|late| Err(late.into()));
+        let result = task_clock::timeout(REQUEST_TIME, read).await.unwrap_or_else(|late| Err(late.into()));
         let (json, errors) = result.map_err(|error| Error::Failed(format!("{NAME} info failed: {error}")))?;
         copy::finish(job, NAME, errors).await.map(|()| json)
     }

@@ -5,10 +5,8 @@ mod switchover;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use muster_base::clock;
 use muster_core::promotion::{Directive, Order, Position};
 use postgres_protocol::escape::escape_identifier;
-use tokio::time::{sleep, timeout};
 
 use super::config::{self, Role, STANDBY_PREFIX};
 use super::passwords::verifier;
@@ -18,6 +16,7 @@ use super::{
 };
 use crate::replica::backend::{Error, Observation};
 use crate::replica::say;
+use crate::task_clock::{self, sleep, timeout};
 
 /// The time limit of the end of recovery, and of the start that may follow it.
 const PROMOTION_TIME: Duration = Duration::from_secs(60);
@@ -155,10 +154,10 @@ impl Postgres {
             FROM pg_stat_replication JOIN pg_stat_activity USING (pid) \
             WHERE coalesce(wait_event_type, '') NOT IN ('Activity', 'Client', 'IO', 'Timeout') \
             AND pg_stat_replication.state IN ('streaming', 'catchup', 'stopping')";
-        let deadline = clock::monotonic() + SENDER_TIME;
+        let deadline = task_clock::now() + SENDER_TIME;
         let mut busy = self.session.rows(BUSY).await?;
         while !busy.is_empty() {
-            if clock::monotonic() >= deadline {
+            if task_clock::now() >= deadline {
                 return Err(Error::Failed("a WAL sender has not loaded the new quorum".to_owned()));
             }
             sleep(POLL_INTERVAL).await;

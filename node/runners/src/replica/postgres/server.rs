@@ -17,6 +17,7 @@ use super::{
 use crate::replica::backend::Error;
 use crate::replica::data_dir::write_durably;
 use crate::replica::{process_tree, say};
+use crate::task_clock;
 
 /// The time limit of an immediate shutdown.
 const ABORT_TIME: Duration = Duration::from_secs(10);
@@ -74,7 +75,7 @@ impl Postgres {
             return Ok(());
         }
         // The short retry interval cannot be ended on a server that accepts no connections.
-        self.urgent_until = muster_base::clock::monotonic();
+        self.urgent_until = task_clock::now();
         let layout = self.layout.clone();
         adopt::check_autostart(&layout.data)?;
         let was_killed = layout.data.join("postmaster.pid").exists();

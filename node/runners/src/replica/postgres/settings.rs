@@ -6,16 +6,15 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use muster_base::clock;
 use muster_core::promotion::{Directive, Settings};
 use nix::sys::signal::Signal;
-use tokio::time::{Instant, sleep, timeout};
 
 use super::config::{self, Inputs};
 use super::{POLL_INTERVAL, Postgres, archive, replace_file, tools};
 use crate::replica::backend::Error;
 use crate::replica::data_dir::write_durably;
 use crate::replica::{process_tree, say};
+use crate::task_clock::{self, Instant, sleep, timeout};
 
 /// The last valid settings, in the state directory.
 const ACCEPTED_FILE: &str = "settings.json";
@@ -68,7 +67,7 @@ impl State {
 
     /// Host names are resolved here: with a name in `pg_hba.conf`, the server would look up every client's address.
     async fn resolve_peers(&mut self, directive: &Directive) {
-        let now = clock::monotonic();
+        let now = task_clock::now();
         self.peers.retain(|host, _| directive.peers.values().any(|peer| peer == host));
         for host in directive.peers.values() {
             let (addresses, due) = self.peers.entry(host.clone()).or_insert((Vec::new(), now));
@@ -123,7 +122,7 @@ impl Postgres {
             quorum: &directive.quorum,
             delay: directive.delay(),
             slots: self.slots.parameters(directive, &self.role),
-            urgent_retry: (clock::monotonic() < self.urgent_until).then_some(self.urgent_retry),
+            urgent_retry: (task_clock::now() < self.urgent_until).then_some(self.urgent_retry),
             reads_archive: archive::is_gate_open(&self.layout),
             version: self.running.version,
         };
@@ -257,10 +256,10 @@ impl Postgres {
         self.running.note_standby_names(config::standby_names(&directive.quorum, &self.role));
         self.write_files(&files)?;
         self.session.rows("SELECT pg_reload_conf()").await?;
-        let deadline = clock::monotonic() + RELOAD_TIME;
+        let deadline = task_clock::now() + RELOAD_TIME;
         let query = format!("SELECT current_setting('{REVISION}', true) AS revision");
         while self.session.row(&query).await?.number("revision") != Some(self.settings.revision) {
-            if clock::monotonic() >= deadline {
+            if task_clock::now() >= deadline {
                 return Err(self.reload_error().await);
             }
             sleep(POLL_INTERVAL / 2).await;

@@ -7,18 +7,17 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use muster_base::clock;
 use muster_core::promotion::slots::{SlotOrder, SlotReport};
 use muster_core::promotion::{Directive, MemberId, Order, Quorum};
 use nix::sys::signal::{Signal, kill};
 use postgres_protocol::escape::escape_literal;
-use tokio::time::Instant;
 
 use super::config::{Role, STANDBY_PREFIX};
 use super::sql::Row;
 use super::{Postgres, tools};
 use crate::replica::backend::{Error, Observation};
 use crate::replica::say;
+use crate::task_clock::{self, Instant};
 
 /// The first version that synchronizes slots.
 const SYNC_VERSION: u32 = 17;
@@ -160,7 +159,7 @@ impl Postgres {
         directive: &Directive,
         observation: &mut Observation,
     ) -> Result<(), Error> {
-        let now = clock::monotonic();
+        let now = task_clock::now();
         let is_recent = |(role, at): &(Role, Instant)| *role == self.role && now < *at + CHECK_INTERVAL;
         if self.running.is_ready && !self.slots.checked.as_ref().is_some_and(is_recent) {
             let mut slots = self.session.rows(QUERY).await?;
@@ -276,7 +275,7 @@ impl Postgres {
         let is_current =
             |slot: &Row| order.failover.contains(slot.text("slot_name")) && !slot.is_true("is_invalid");
         let differs = copies.clone().count() != order.failover.len() || !copies.into_iter().all(is_current);
-        let (is_awaited, now) = (differs && self.slots.synchronizes(directive), clock::monotonic());
+        let (is_awaited, now) = (differs && self.slots.synchronizes(directive), task_clock::now());
         self.slots.awaited.take_if(|(names, _)| !is_awaited || *names != order.failover);
         if is_awaited
             && now < self.slots.awaited.get_or_insert_with(|| (order.failover.clone(), now)).1 + PROMPT_TIME

@@ -9,13 +9,13 @@ use bytes::BytesMut;
 use postgres_protocol::message::{backend, frontend};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
-use tokio::time::timeout;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::fallible_iterator::FallibleIterator;
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage, SimpleQueryRow};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::replica::backend::Error;
+use crate::task_clock::timeout;
 
 /// The time limit of an ordinary query, including the connection.
 const QUERY_TIME: Duration = Duration::from_secs(5);

@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use muster_base::clock;
 use muster_core::promotion::instance::Sample;
 use muster_core::promotion::{Directive, Order, Position};
-use tokio::time::{Instant, sleep};
 
 use super::config::{Role, URGENT_RETRY};
 use super::sql::Row;
@@ -13,6 +11,7 @@ use super::tools::{self, Source};
 use super::{Background, POLL_INTERVAL, Postgres, archive, history, pgbackrest, unlogged, upstream, wal_end};
 use crate::replica::backend::{Backend, Error, Observation};
 use crate::replica::say;
+use crate::task_clock::{self, Instant, sleep};
 
 /// How long the short retry interval applies after a change of role.
 const URGENT_TIME: Duration = Duration::from_secs(2);
@@ -69,7 +68,7 @@ struct Idle {
 impl Idle {
     /// Whether it has searched for WAL again since then. On a busy host, the elapsed time alone does not prove that.
     fn has_retried(&self, sleeps: Option<u64>, retry: Duration) -> bool {
-        clock::monotonic() >= self.since + 3 * retry
+        task_clock::now() >= self.since + 3 * retry
             && self.sleeps.zip(sleeps).is_none_or(|(before, now)| now >= before + 2)
     }
 }
@@ -124,7 +123,7 @@ impl Postgres {
             Err(Error::Pending(message)) => self.read_wal_end().await?.ok_or(Error::Pending(message))?,
             Err(error) => return Err(error),
             Ok(()) => {
-                self.urgent_until = clock::monotonic() + URGENT_TIME.max(5 * self.urgent_retry);
+                self.urgent_until = task_clock::now() + URGENT_TIME.max(5 * self.urgent_retry);
                 self.configure(directive).await?;
                 // From here on, the startup process reloads its configuration before it can start another receiver.
                 self.session.ping().await?;
@@ -159,7 +158,7 @@ impl Postgres {
         }
         let startup = self.processes("startup").pop();
         let (sleeps, now) =
-            (startup.and_then(|(pid, _)| count_sleeps_if_asleep(&pid.to_string())), clock::monotonic());
+            (startup.and_then(|(pid, _)| count_sleeps_if_asleep(&pid.to_string())), task_clock::now());
         let unchanged = self.standby.asleep.filter(|(before, _)| Some(*before) == sleeps);
         self.standby.asleep = unchanged.or(sleeps.map(|sleeps| (sleeps, now)));
         if self.standby.asleep.take_if(|(_, since)| now >= *since + ASLEEP_TIME).is_some() {
@@ -173,7 +172,7 @@ impl Postgres {
 
     /// Waits until every complete record has been replayed, and returns the end of the last one.
     async fn finish_replay(&mut self, directive: &Directive) -> Result<u64, Error> {
-        let deadline = clock::monotonic() + DETACH_TIME.max(5 * self.urgent_retry);
+        let deadline = task_clock::now() + DETACH_TIME.max(5 * self.urgent_retry);
         let (mut idle, mut first): (Option<Idle>, _) = (None, None);
         loop {
             let row = self.status().await?;
@@ -188,12 +187,12 @@ impl Postgres {
                 // If more was received, either the last record is incomplete, or the startup process has not read it yet.
                 let sleeps = count_sleeps(row.text("pid"));
                 idle.take_if(|idle| idle.replayed != replayed);
-                let idle = idle.get_or_insert(Idle { replayed, since: clock::monotonic(), sleeps });
+                let idle = idle.get_or_insert(Idle { replayed, since: task_clock::now(), sleeps });
                 if replayed >= received || idle.has_retried(sleeps, self.urgent_retry) {
                     return Ok(replayed);
                 }
             }
-            if clock::monotonic() >= deadline {
+            if task_clock::now() >= deadline {
                 if idle.is_none() && replayed == first {
                     // The startup process waits only if a search for WAL takes less than the retry interval.
                     self.urgent_retry = (2 * self.urgent_retry).min(LONGEST_URGENT_RETRY);
@@ -211,7 +210,7 @@ impl Postgres {
         {
             self.discard_abandoned_wal(directive, response).await?;
         }
-        let now = clock::monotonic();
+        let now = task_clock::now();
         self.role = Role::Following(upstream(directive)?.to_owned());
         let followed_from =
             self.standby.response.map(|position| position.offset).filter(|_| self.server.is_started());
@@ -242,7 +241,7 @@ impl Postgres {
             }
             _ => None,
         };
-        let is_due = self.standby.next_probe.is_some_and(|due| clock::monotonic() >= due);
+        let is_due = self.standby.next_probe.is_some_and(|due| task_clock::now() >= due);
         // The archive is often slow, and the server would try it before the primary.
         if let Some(forks) = forks.filter(|_| is_due && self.layout.spec.archive.is_some())
             && !archive::is_gate_open(&self.layout)
@@ -291,7 +290,7 @@ impl Postgres {
             observation.sample.is_streaming = true;
             observation.sample.position = position.map(|(timeline, offset)| Position { timeline, offset });
         } else if directive.delay().is_some() && self.has_wal_to_apply(&row) {
-            let next_probe = Some(clock::monotonic() + PROBE_INTERVAL);
+            let next_probe = Some(task_clock::now() + PROBE_INTERVAL);
             self.standby = State { next_probe, replayed: self.standby.replayed, ..State::default() };
             // It may read the archive indefinitely.
             if self.hold.take_if(|_| archive::is_gate_open(&self.layout)).is_some() {
@@ -314,7 +313,7 @@ impl Postgres {
         offset: u64,
         is_waiting: bool,
     ) -> Result<(), Error> {
-        let now = clock::monotonic();
+        let now = task_clock::now();
         match Background::take(&mut self.standby.probe).await {
             Some(Ok(source)) if source.timeline == Some(directive.timeline) => {
                 self.compare(&source, directive, offset, is_waiting).await

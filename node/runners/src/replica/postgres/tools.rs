@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::Command;
-use tokio::time::timeout;
 
 use super::sql::parse_lsn;
 use super::{Layout, config};
 use crate::replica::backend::Error;
 use crate::replica::process::{self, Job, Output};
+use crate::task_clock::timeout;
 use muster_core::promotion::Position;
 use muster_core::spec::driver::postgres::OLDEST_VERSION;
 

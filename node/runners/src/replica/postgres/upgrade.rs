@@ -13,17 +13,16 @@ mod trial;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use muster_base::clock;
 use muster_core::promotion::upgrade::{UpgradeOrder, UpgradeReport, UpgradeResult, UpgradeTask};
 use muster_core::promotion::{Activity, Data, Directive, Report};
 use muster_core::spec::driver::postgres::PgBackRest;
-use tokio::time::Instant;
 
 use super::config::{self, Role};
 use super::tools::ControlData;
 use super::{Background, Layout, Postgres};
 use crate::replica::backend::{Backend, Error, Progress};
 use crate::replica::{data_dir, process, say};
+use crate::task_clock::{self, Instant};
 
 /// The time limit of `pgbackrest stanza-upgrade`.
 const STANZA_TIME: Duration = Duration::from_secs(300);
@@ -88,7 +87,7 @@ impl Postgres {
         // `--finish` cannot be requested again after the cause is corrected.
         let is_repeated = order.task == UpgradeTask::Delete
             && report.result == UpgradeResult::Failed
-            && self.upgrade.failed_at.is_some_and(|at| clock::monotonic() >= at + DELETE_PAUSE);
+            && self.upgrade.failed_at.is_some_and(|at| task_clock::now() >= at + DELETE_PAUSE);
         let is_due = (report.result == UpgradeResult::Running || is_repeated) && self.upgrade.work.is_none();
         let is_replicated =
             own.data == Data::Present && matches!(own.activity, Activity::Primary | Activity::Streaming);
@@ -130,7 +129,7 @@ impl Postgres {
                 if order.task != UpgradeTask::Watch && report.text != error.to_string() {
                     say(&error);
                 }
-                self.upgrade.failed_at = Some(clock::monotonic());
+                self.upgrade.failed_at = Some(task_clock::now());
                 (report.result, report.text) = (UpgradeResult::Failed, error.to_string());
             }
             None => {}

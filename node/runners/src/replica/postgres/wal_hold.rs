@@ -9,7 +9,6 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{ChildStdin, ChildStdout};
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::sql::parse_lsn;
@@ -17,6 +16,7 @@ use super::{Layout, tools};
 use crate::replica::backend::Error;
 use crate::replica::process::Job;
 use crate::replica::{data_dir, say};
+use crate::task_clock::{sleep, timeout};
 
 /// The most WAL that is kept for one copy if the primary has no `max_slot_wal_keep_size`.
 const MAX_KEPT_BYTES: u64 = 8 << 30;

@@ -11,6 +11,7 @@ use tokio::process::Command;
 use super::output::{self, printable};
 use crate::replica::backend::Error;
 use crate::replica::process;
+use crate::task_clock;
 
 /// The exit status of a command that is to be run again (`EX_TEMPFAIL`).
 const NOT_READY: i32 = 75;
@@ -101,7 +102,7 @@ impl Commands {
         let reason = output.stderr.lines().map(printable).rfind(|line| !line.is_empty());
         if output.status.code() == Some(NOT_READY) {
             // The runner repeats a pending step at once, and each attempt starts several processes.
-            tokio::time::sleep(self.pause).await;
+            task_clock::sleep(self.pause).await;
             self.pause = (self.pause + NOT_READY_PAUSES.0).min(NOT_READY_PAUSES.1);
             return Err(Error::Pending(reason.unwrap_or_else(|| format!("{verb} is not ready"))));
         }

@@ -5,12 +5,11 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use muster_base::clock;
-
 use crate::replica::backend::Error;
 use crate::replica::postgres::Postgres;
 use crate::replica::postgres::sql::Session;
 use crate::replica::say;
+use crate::task_clock;
 
 /// After a checkpoint that is this short, the shutdown has little left to write.
 const SHORT_CHECKPOINT: Duration = Duration::from_millis(50);
@@ -23,11 +22,11 @@ const MAX_LEFT_SEGMENTS: usize = 3;
 
 /// Writes the dirty pages while clients are still served. They change more pages meanwhile, so this takes several checkpoints.
 pub(super) async fn flush(mut session: Session) -> Result<(), Error> {
-    let deadline = clock::monotonic() + REPEAT_TIME;
+    let deadline = task_clock::now() + REPEAT_TIME;
     for _ in 0..MAX_CHECKPOINTS {
-        let started = clock::monotonic();
+        let started = task_clock::now();
         session.checkpoint().await?;
-        let now = clock::monotonic();
+        let now = task_clock::now();
         if now - started <= SHORT_CHECKPOINT || now >= deadline {
             break;
         }

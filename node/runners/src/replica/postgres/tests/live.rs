@@ -1,5 +1,7 @@
 //! One real server, with the history files and control data that it writes itself.
 
+use muster_base::clock;
+
 use super::*;
 
 const BIN: &str = "/usr/lib/postgresql/15/bin";

@@ -16,6 +16,7 @@ use crate::replica::data_dir::remove;
 use crate::replica::postgres::tools::{self, ControlData};
 use crate::replica::postgres::{Layout, collations, lock_file};
 use crate::replica::{external, process};
+use crate::task_clock;
 
 /// The programs that the upgrade and the driver run.
 const PROGRAMS: &str = "postgres initdb pg_upgrade pg_dump pg_dumpall pg_restore pg_resetwal vacuumdb psql pg_basebackup \
@@ -159,7 +160,7 @@ pub(super) async fn run(
         Ok(warnings)
     };
     let late = |_| Err(Error::Failed(format!("the checks did not finish within {} s", CHECK_TIME.as_secs())));
-    let result = tokio::time::timeout(CHECK_TIME, checks).await.unwrap_or_else(late);
+    let result = task_clock::timeout(CHECK_TIME, checks).await.unwrap_or_else(late);
     drop(trial);
     remove(&work).await?;
     result.map(|warnings: Vec<String>| {

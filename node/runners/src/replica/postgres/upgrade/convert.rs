@@ -6,7 +6,6 @@ use std::time::Duration;
 use muster_core::promotion::Directive;
 use muster_core::promotion::upgrade::{UpgradeOrder, UpgradeReport, UpgradeResult};
 use tokio::sync::watch;
-use tokio::time::sleep;
 
 use super::check::{self, Source};
 use super::pg_upgrade::{self, UPGRADE_TIME};
@@ -16,6 +15,7 @@ use crate::replica::backend::{Backend, Error, Progress};
 use crate::replica::data_dir::{DataDir, remove};
 use crate::replica::postgres::{Layout, Postgres, remove_file, tools, unlogged};
 use crate::replica::{external, process, say};
+use crate::task_clock::sleep;
 
 /// The pause between two measurements of the new directory.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);

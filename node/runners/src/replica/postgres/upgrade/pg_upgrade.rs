@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use tokio::io::AsyncReadExt;
-use tokio::time::timeout;
 
 use super::trial::{Trial, last_lines};
 use crate::replica::backend::Error;
 use crate::replica::postgres::{Layout, lock_file, tools};
 use crate::replica::process::Job;
 use crate::replica::say;
+use crate::task_clock::timeout;
 
 /// The time limit of `pg_upgrade`, which copies all data.
 pub(super) const UPGRADE_TIME: Duration = Duration::from_secs(72 * 3600);

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use muster_core::promotion::Directive;
 use nix::sys::signal::Signal;
-use tokio::time::{sleep, timeout};
 
 use super::check::Source;
 use crate::replica::backend::Error;
@@ -16,6 +15,7 @@ use crate::replica::data_dir::write_durably;
 use crate::replica::postgres::config::{self, Role};
 use crate::replica::postgres::{Layout, Postgres, adopt, lock_file, replace_file, tools};
 use crate::replica::process::{self, Server};
+use crate::task_clock::{sleep, timeout};
 
 /// The port of the private servers, which only names their sockets. It is also `pg_upgrade`'s default.
 const PORT: u16 = 50432;

@@ -3,11 +3,14 @@
 //! The address is assigned to a device that the kernel removes when this process exits. This process answers the
 //! neighbours' requests instead of the kernel, so host settings such as `arp_ignore` do not matter, IPv6 needs no
 //! settings, and nothing is left behind (decision 31).
+//!
+//! The holder is not frozen during a suspension. It removes the address instead, on the guard's order (LEASES.md R29).
 
 mod device;
 mod holder;
 mod interfaces;
 mod link;
+mod orders;
 mod unannounced;
 
 use std::io;
@@ -22,8 +25,14 @@ use nix::sys::signal::{SigSet, Signal};
 use self::holder::Holder;
 pub use self::interfaces::Interfaces;
 use self::link::{Link, Received};
+use self::orders::Orders;
+use crate::task_clock;
 use muster_base::clock;
 use muster_base::notify;
+
+/// The environment variable that holds the lease's TTL in milliseconds. A holder that can be suspended tolerates a fault of the
+/// network for that long, because a fault of the whole network leads to a suspension within that time.
+pub const LEASE_VARIABLE: &str = "MUSTER_LEASE_TTL_MS";
 
 /// The signal of a graceful stop.
 const STOP: Signal = Signal::SIGTERM;
@@ -171,8 +180,9 @@ fn failed<E: Into<io::Error>>(step: &'static str) -> impl Fn(E) -> HoldError {
 /// # Errors
 /// [`HoldError`].
 pub fn run(vip: &VipSpec, said: impl Fn(&str)) -> Result<(), HoldError> {
+    let orders = Orders::from_standard_input()?;
     if !vip.announce {
-        return unannounced::hold(vip.address, &said);
+        return unannounced::hold(vip.address, &orders, &said);
     }
     let (interfaces, address) = (Interfaces::read()?, vip.address);
     let link = Link::open(vip, interfaces.check(vip)?, interfaces.macs())?;
@@ -183,8 +193,9 @@ pub fn run(vip: &VipSpec, said: impl Fn(&str)) -> Result<(), HoldError> {
             link.interface.name
         ));
     }
-    until_free(GONE_WITHIN, || is_free(&link, vip), || pass(&link, LOOKED_EVERY))?;
-    let mut holder = Holder::take(vip, link, &said)?;
+    let look = || orders.check_before_start(|| is_free(&link, vip, &orders), || link.discard(&orders));
+    until_free(GONE_WITHIN, look, || pass(&link, LOOKED_EVERY, &orders))?;
+    let mut holder = Holder::take(vip, link, &orders, &said)?;
     notify::ready();
     let stop = SigSet::from(STOP);
     stop.thread_block().map_err(failed("install signal handlers"))?;
@@ -204,7 +215,7 @@ fn until_free(
     look: impl Fn() -> Result<(), HoldError>,
     pause: impl Fn() -> Result<(), HoldError>,
 ) -> Result<(), HoldError> {
-    let begin = clock::monotonic();
+    let begin = task_clock::now();
     loop {
         match look() {
             Err(HoldError::Own { .. } | HoldError::Taken { .. }) if begin.elapsed() < limit => pause()?,
@@ -214,9 +225,9 @@ fn until_free(
 }
 
 /// Waits, and discards the replies that arrive meanwhile because they are outdated.
-fn pass(link: &Link, time: Duration) -> Result<(), HoldError> {
+fn pass(link: &Link, time: Duration, orders: &Orders) -> Result<(), HoldError> {
     let begin = clock::monotonic();
-    while link.receive(time.saturating_sub(begin.elapsed()))?.is_some() {}
+    while link.receive(time.saturating_sub(begin.elapsed()), orders)?.is_some() {}
     Ok(())
 }
 
@@ -228,7 +239,7 @@ fn is_absent(address: IpAddr) -> Result<(), HoldError> {
     }
 }
 
-fn is_free(link: &Link, vip: &VipSpec) -> Result<(), HoldError> {
+fn is_free(link: &Link, vip: &VipSpec, orders: &Orders) -> Result<(), HoldError> {
     let address = vip.address;
     is_absent(address)?;
     if !vip.conflict_check {
@@ -237,7 +248,7 @@ fn is_free(link: &Link, vip: &VipSpec) -> Result<(), HoldError> {
     for time in ANSWER_TIMES {
         let begin = clock::monotonic();
         link.send(&frame::question(address, link.interface.mac))?;
-        while let Some(received) = link.receive(time.saturating_sub(begin.elapsed()))? {
+        while let Some(received) = link.receive(time.saturating_sub(begin.elapsed()), orders)? {
             if let Received::Vip(Heard::Claim { by }) = received {
                 return Err(HoldError::Taken { address, by });
             }

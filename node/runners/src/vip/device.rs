@@ -18,6 +18,7 @@ use super::{HoldError, failed};
 
 const NEW_LINK: u16 = 16;
 const NEW_ADDRESS: u16 = 20;
+const DELETE_ADDRESS: u16 = 21;
 /// `NLM_F_REQUEST | NLM_F_ACK`.
 const FLAGS: u16 = 1 | 4;
 const NEW_ROUTE: u16 = 24;
@@ -48,6 +49,8 @@ const ANSWER_BYTES: usize = 20;
 #[derive(Debug)]
 pub struct Device {
     pub name: String,
+    address: IpAddr,
+    index: u32,
     _file: File,
 }
 
@@ -57,10 +60,28 @@ impl Device {
         let (file, name) = lan::make_device().map_err(HoldError::NoTun)?;
         let index = if_nametoindex(name.as_str()).map_err(failed("find the TUN device"))?;
         let kernel = Kernel::open().map_err(failed("access the kernel's network configuration"))?;
-        kernel.ask(NEW_ADDRESS, 0, &new_address(address, index)).map_err(failed("set the address"))?;
+        kernel.ask(NEW_ADDRESS, 0, &address_message(address, index)).map_err(failed("set the address"))?;
         let up = [&[0; 4][..], &index.to_ne_bytes(), &UP.to_ne_bytes(), &UP.to_ne_bytes()].concat();
         kernel.ask(NEW_LINK, 0, &up).map_err(failed("bring the TUN device up"))?;
-        Ok(Self { name, _file: file })
+        Ok(Self { name, address, index, _file: file })
+    }
+
+    /// Removes the address, which is much faster than closing the device. Its TCP connections stay open.
+    pub fn withdraw(&self) -> Result<(), HoldError> {
+        let is_gone = |errno| matches!(errno, Errno::EADDRNOTAVAIL | Errno::ENODEV | Errno::ENXIO);
+        match self.change_address(DELETE_ADDRESS) {
+            Err(error) if error.raw_os_error().map(Errno::from_raw).is_some_and(is_gone) => Ok(()),
+            removed => removed.map_err(failed("remove the address")),
+        }
+    }
+
+    /// Adds the address again. After a failure, the holder's next check replaces the device.
+    pub fn restore(&self) {
+        let _left_to_the_check = self.change_address(NEW_ADDRESS);
+    }
+
+    fn change_address(&self, request: u16) -> io::Result<()> {
+        Kernel::open()?.ask(request, 0, &address_message(self.address, self.index))
     }
 }
 
@@ -96,7 +117,7 @@ pub fn ensure_route(vip: &VipSpec, interface: u32) -> Result<(), HoldError> {
 }
 
 /// `ifaddrmsg` and its attributes.
-fn new_address(address: IpAddr, index: u32) -> Vec<u8> {
+fn address_message(address: IpAddr, index: u32) -> Vec<u8> {
     let (family, bytes) = family_and_bytes(address);
     let whole = u8::try_from(bytes.len() * 8).unwrap_or(u8::MAX);
     let head = [[family, whole, NO_QUESTIONS, 0], index.to_ne_bytes()].concat();

@@ -1,21 +1,28 @@
 //! The holder's loop: answers and announces, verifies that clients can reach the address, and repairs faults where possible.
 
+#[cfg(test)]
+mod tests;
+
 use std::time::Duration;
 
 use muster_core::spec::VipSpec;
 use muster_guard::lan::frame::{self, Heard, Mac};
+use muster_guard::withdrawal::Order;
 use tokio::time::Instant;
 
-use super::HoldError;
 use super::device::{self, Device};
 use super::interfaces::Interfaces;
 use super::link::{Link, Received};
+use super::orders::Orders;
+use super::{HoldError, LEASE_VARIABLE};
 use muster_base::{clock, pause_file};
 
 /// How often the interface, the address and the route are verified.
 pub(super) const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// A fault that lasts this long ends the task. A shorter one, such as a bond changing its port, is cheaper than a failover.
 const FAULT_GRACE: Duration = Duration::from_secs(1);
+/// No fault ends the task for this long after a suspension. The ports of a switch do not all return at the same time.
+const RESUME_GRACE: Duration = Duration::from_secs(3);
 /// A gateway that answers is probed this often; one that does not, at every check.
 const PROBE_EVERY: Duration = Duration::from_millis(450);
 /// This many unanswered probes in a row end the task. They are counted, so that a stalled holder does not blame the gateway.
@@ -44,18 +51,29 @@ fn is_paused() -> bool {
     std::env::var_os(pause_file::VARIABLE).is_some_and(|path| pause_file::is_paused(path.as_ref()))
 }
 
+/// See [`LEASE_VARIABLE`].
+fn lease() -> Duration {
+    let ms = std::env::var(LEASE_VARIABLE).ok().and_then(|text| text.parse().ok());
+    Duration::from_millis(ms.unwrap_or(0))
+}
+
 /// A virtual IP that this process holds.
 pub(super) struct Holder<'a> {
     vip: &'a VipSpec,
     log: &'a dyn Fn(&str),
+    orders: &'a Orders,
     link: Link,
     device: Device,
+    lease: Duration,
+    resumed: Option<Instant>,
     started: Instant,
     announcements: Announcements,
     defended: Option<Instant>,
     faulty_since: Option<Instant>,
     probed: Instant,
     probes_lost: u32,
+    /// The time of the first of those probes.
+    silent_since: Instant,
 }
 
 /// A series of announcements according to [`TOLD_AT`].
@@ -83,7 +101,12 @@ impl Announcements {
 
 impl<'a> Holder<'a> {
     /// Configures the address on the host.
-    pub fn take(vip: &'a VipSpec, link: Link, log: &'a dyn Fn(&str)) -> Result<Self, HoldError> {
+    pub fn take(
+        vip: &'a VipSpec,
+        link: Link,
+        orders: &'a Orders,
+        log: &'a dyn Fn(&str),
+    ) -> Result<Self, HoldError> {
         let device = Device::with(vip.address)?;
         device::ensure_route(vip, link.interface.index)?;
         log(&format!("{} is held on {}, as {}", vip.address, link.interface.name, device.name));
@@ -91,14 +114,18 @@ impl<'a> Holder<'a> {
         Ok(Self {
             vip,
             log,
+            orders,
             link,
             device,
+            lease: lease(),
+            resumed: None,
             started: now,
             announcements: Announcements::starting(now),
             defended: None,
             faulty_since: None,
             probed: now,
             probes_lost: 0,
+            silent_since: now,
         })
     }
 
@@ -106,6 +133,9 @@ impl<'a> Holder<'a> {
     pub fn serve(&mut self) -> Result<(), HoldError> {
         let mut check_at = self.started + CHECK_EVERY;
         loop {
+            if let Some(Order::Withdraw(number)) = self.orders.take() {
+                self.suspend(number)?;
+            }
             let now = clock::monotonic();
             if now >= check_at {
                 check_at = now + CHECK_EVERY;
@@ -115,7 +145,7 @@ impl<'a> Holder<'a> {
                 self.announce()?;
             }
             let limit = check_at.min(self.announcements.next).saturating_duration_since(clock::monotonic());
-            match self.link.receive(limit)? {
+            match self.link.receive(limit, self.orders)? {
                 None => {}
                 Some(Received::Gateway) => self.probes_lost = 0,
                 Some(Received::Vip(Heard::Question { by, from })) => {
@@ -129,6 +159,25 @@ impl<'a> Holder<'a> {
     /// Closes the socket. The address stays until the returned device is dropped.
     pub fn into_device(self) -> Device {
         self.device
+    }
+
+    /// Gives up the address until the guard orders it to be restored.
+    fn suspend(&mut self, number: u64) -> Result<(), HoldError> {
+        self.device.withdraw()?;
+        self.orders.stay_withdrawn(number, || self.link.discard(self.orders))?;
+        self.device.restore();
+        let now = clock::monotonic();
+        self.announcements = Announcements::starting(now);
+        (self.resumed, self.faulty_since, self.probes_lost) = (Some(now), None, 0);
+        (self.log)(&format!("{} is held again after a suspension", self.vip.address));
+        // The route to the subnet was removed with the address, or has expired.
+        self.verify(now)
+    }
+
+    /// Whether a fault that began at `since` may be one of the whole network, before or after a suspension.
+    fn may_be_blackout(&self, since: Instant, now: Instant) -> bool {
+        (self.orders.socket().is_some() && now - since < self.lease)
+            || self.resumed.is_some_and(|resumed| now - resumed < RESUME_GRACE)
     }
 
     fn announce(&self) -> Result<(), HoldError> {
@@ -163,6 +212,7 @@ impl<'a> Holder<'a> {
                 self.faulty_since = Some(now);
                 Ok(())
             }
+            (Err(_), Some(since)) if self.may_be_blackout(since, now) => Ok(()),
             (Err(fault), Some(since)) if now - since >= FAULT_GRACE && !is_paused() => Err(fault),
             (Err(_), Some(_)) => Ok(()),
         }
@@ -193,10 +243,13 @@ impl<'a> Holder<'a> {
             // The switch may have forgotten the address meanwhile.
             (self.probes_lost, self.announcements) = (0, Announcements::starting(now));
         }
-        if self.probes_lost >= PROBES_LOST_MAX {
+        if self.probes_lost >= PROBES_LOST_MAX && !self.may_be_blackout(self.silent_since, now) {
             return Err(HoldError::NoGateway { gateway, interface: self.link.interface.name.clone() });
         }
         if self.probes_lost > 0 || now - self.probed >= PROBE_EVERY {
+            if self.probes_lost == 0 {
+                self.silent_since = now;
+            }
             (self.probed, self.probes_lost) = (now, self.probes_lost + 1);
             self.link.send(&frame::request(gateway, self.link.interface.mac, self.vip.address))?;
         }

@@ -13,6 +13,7 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::socket::{MsgFlags, recv, send};
 
 use super::interfaces::Interface;
+use super::orders::{IDLE_WAIT, Orders};
 use super::{HoldError, STOP, failed};
 use muster_base::clock;
 
@@ -62,16 +63,16 @@ impl Link {
         }
     }
 
-    /// The next frame about the address or from the gateway, unless `limit` expires first.
-    pub fn receive(&self, limit: Duration) -> Result<Option<Received>, HoldError> {
+    /// The next frame about the address or from the gateway, unless `limit` expires or an order arrives first.
+    pub fn receive(&self, limit: Duration, orders: &Orders) -> Result<Option<Received>, HoldError> {
         let begin = clock::monotonic();
         let mut bytes = [0; frame::BYTES_MAX];
-        loop {
+        while !orders.is_pending() {
             let left = limit.saturating_sub(begin.elapsed());
             // Round up, because waking too early would cause repeated polling.
             let left_ms = u16::try_from(left.as_micros().div_ceil(1000)).unwrap_or(u16::MAX);
-            let mut wanted =
-                [self.socket.as_fd(), self.stop.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
+            let sockets = [self.socket.as_fd(), self.stop.as_fd()].into_iter().chain(orders.socket());
+            let mut wanted: Vec<_> = sockets.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
             match poll(&mut wanted, PollTimeout::from(left_ms)) {
                 Ok(_) if wanted[1].any() == Some(true) => return Err(HoldError::Stopped),
                 Ok(_) | Err(Errno::EINTR) => {}
@@ -87,6 +88,12 @@ impl Link {
                 return Ok(received);
             }
         }
+        Ok(None)
+    }
+
+    /// Waits for an order or a frame, and discards the frame.
+    pub fn discard(&self, orders: &Orders) -> Result<(), HoldError> {
+        self.receive(IDLE_WAIT, orders).map(drop)
     }
 
     fn read(&self, bytes: &[u8]) -> Option<Received> {

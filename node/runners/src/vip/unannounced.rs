@@ -1,27 +1,32 @@
 //! Holds an address whose packets a router or a cloud delivers to this host. No link is involved.
 
 use std::net::IpAddr;
-use std::thread::sleep;
 
 use muster_base::notify;
+use muster_guard::withdrawal::Order;
 
 use super::device::Device;
 use super::holder::CHECK_EVERY;
+use super::orders::{IDLE_WAIT, Orders};
 use super::{GONE_WITHIN, HoldError, Interfaces, LOOKED_EVERY, is_absent, until_free};
 
 /// Holds the address until a signal ends this process, and restores it if it is removed.
-pub(super) fn hold(address: IpAddr, log: &dyn Fn(&str)) -> Result<(), HoldError> {
+pub(super) fn hold(address: IpAddr, orders: &Orders, log: &dyn Fn(&str)) -> Result<(), HoldError> {
     Interfaces::read()?.check_unused(address)?;
-    let pause = || {
-        sleep(LOOKED_EVERY);
-        Ok(())
-    };
-    until_free(GONE_WITHIN, || is_absent(address), pause)?;
+    let idle = || orders.wait(IDLE_WAIT);
+    let look = || orders.check_before_start(|| is_absent(address), idle);
+    until_free(GONE_WITHIN, look, || orders.wait(LOOKED_EVERY))?;
     let mut device = Device::with(address)?;
     log(&format!("{address} is held as {}, and is not announced", device.name));
     notify::ready();
     loop {
-        sleep(CHECK_EVERY);
+        orders.wait(CHECK_EVERY)?;
+        if let Some(Order::Withdraw(number)) = orders.take() {
+            device.withdraw()?;
+            orders.stay_withdrawn(number, idle)?;
+            device.restore();
+            log(&format!("{address} is held again after a suspension"));
+        }
         if !Interfaces::read()?.is_configured(&device.name, address) {
             let old = std::mem::replace(&mut device, Device::with(address)?);
             log(&format!("{} lost {address} or was down: restored as {}", old.name, device.name));

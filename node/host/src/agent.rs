@@ -7,7 +7,6 @@
 //! **Architecture invariant:** nothing here reads or writes Raft; this module is given a state to watch and an
 //! interface for submitting commands.
 
-
 mod calls;
 mod claims;
 pub mod daemons;
@@ -22,6 +21,7 @@ mod paths;
 mod reconcile;
 mod replica;
 mod report;
+mod resumes;
 mod running_order;
 mod session;
 mod unclean;
@@ -110,9 +110,8 @@ pub struct AgentStatus {
 pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<dyn Submit>) -> AgentHandle {
     log_start(&options);
     let (guard, events, link) = GuardLink::new(Arc::clone(&options.guard));
-    let files = files::Files::new(&options, &state, &submit, driver(&options, guard.clone()));
+    let files = files::Files::new(&options, &state, &submit, driver(&options, guard.clone(), &state));
     let driver: Arc<dyn Driver> = Arc::new(files.driver());
-    let tidying = task_logs::removed::tidy(options.data_dir.clone(), state.clone());
     let (health_sender, health_reports) = mpsc::channel(HEALTH_REPORTS_MAX);
     let (unknown_sender, unknown) = watch::channel(Vec::new());
     let (view_sender, view) = watch::channel(GuardView::default());
@@ -154,9 +153,10 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
     let run = |part: BoxFuture<'static, ()>| drop(parts.spawn(stop.clone().run_until_cancelled_owned(part)));
     run(Box::pin(reconciler.run()));
     run(Box::pin(cleaning));
-    run(Box::pin(tidying));
+    run(Box::pin(task_logs::removed::tidy(options.data_dir.clone(), keeper.state.clone())));
     run(Box::pin(looking));
     run(claiming);
+    run(Box::pin(resumes::ResumeReporter::new(&keeper).run()));
     run(Box::pin(keeper.run()));
     run(Box::pin(arming));
     run(Box::pin(reporter.run(submit)));
@@ -199,10 +199,12 @@ fn session_keeper(
     SessionKeeper { node: options.node, guard, lock, state, view, submit }
 }
 
-fn driver(options: &Options, guard: GuardLink) -> UnderGuard {
+fn driver(options: &Options, guard: GuardLink, state: &watch::Receiver<Arc<State>>) -> UnderGuard {
     let muster = options.guard.program().map(PathBuf::from).unwrap_or_default();
     let logs = Logs { data_dir: options.data_dir.clone(), journal: options.journal };
-    UnderGuard::new(guard, logs, Arc::clone(&options.secrets), muster).with_dns(options.dns.clone())
+    UnderGuard::new(guard, logs, Arc::clone(&options.secrets), muster)
+        .with_dns(options.dns.clone())
+        .with_state(state.clone())
 }
 
 /// A handle to the per-node part of the agent; cheap to clone.

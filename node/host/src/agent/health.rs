@@ -10,7 +10,7 @@ use std::time::Duration;
 use muster_core::scheduler::span;
 use muster_core::spec::task::DEFAULT_START_TIMEOUT;
 use muster_core::spec::{Check, HealthSpec, TaskSpec};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
@@ -59,6 +59,7 @@ struct Watched {
     run: u64,
     spec: HealthSpec,
     task: AbortHandle,
+    is_suspended: watch::Sender<bool>,
 }
 
 impl Drop for Watched {
@@ -94,8 +95,16 @@ impl HealthChecks {
             driver: Arc::clone(&self.driver),
             reports: self.reports.clone(),
         };
-        let task = tokio::spawn(watcher.run()).abort_handle();
-        self.watchers.insert(id.clone(), Watched { run, spec: spec.clone(), task });
+        let (is_suspended, suspensions) = watch::channel(false);
+        let task = tokio::spawn(watcher.run(suspensions)).abort_handle();
+        self.watchers.insert(id.clone(), Watched { run, spec: spec.clone(), task, is_suspended });
+    }
+
+    /// Interrupts or continues the checks of a task. A check in progress is discarded, and the time does not count.
+    pub fn set_suspended(&self, id: &TaskId, is_suspended: bool) {
+        if let Some(watched) = self.watchers.get(id) {
+            watched.is_suspended.send_if_modified(|old| std::mem::replace(old, is_suspended) != is_suspended);
+        }
     }
 
     /// Stops watching a task.
@@ -114,19 +123,43 @@ struct Watcher {
 }
 
 impl Watcher {
-    async fn run(self) {
+    async fn run(self, mut is_suspended: watch::Receiver<bool>) {
         let mut tally = Tally::new(&self.spec, self.was_healthy, clock::monotonic());
+        let mut due = None;
         loop {
-            let began = clock::monotonic();
-            let result = probe::probe(&self.spec, &self.id, self.driver.as_ref()).await;
+            let checked = tokio::select! {
+                biased;
+                changed = is_suspended.changed() => if changed.is_ok() { None } else { return },
+                checked = self.check_at(due) => Some(checked),
+            };
+            let Some((began, result)) = checked else {
+                let since = clock::monotonic();
+                if is_suspended.wait_for(|is_suspended| !is_suspended).await.is_err() {
+                    return;
+                }
+                let now = clock::monotonic();
+                tally.exclude(now - since);
+                // A virtual IP is restored shortly after the resume.
+                due = Some(now + tally.pace(now));
+                continue;
+            };
             if let Some(verdict) = result.and_then(|health| tally.count(health, clock::monotonic())) {
                 let report = HealthReport { id: self.id.clone(), run: self.run, verdict };
                 if self.reports.send(report).await.is_err() {
                     return;
                 }
             }
-            tokio::time::sleep_until(began + tally.pace(began)).await;
+            due = Some(began + tally.pace(began));
         }
+    }
+
+    /// Runs one check, immediately unless `due` is given. Returns when it began, and its result.
+    async fn check_at(&self, due: Option<Instant>) -> (Instant, Option<Result<(), String>>) {
+        if let Some(due) = due {
+            tokio::time::sleep_until(due).await;
+        }
+        let began = clock::monotonic();
+        (began, probe::probe(&self.spec, &self.id, self.driver.as_ref()).await)
     }
 }
 
@@ -154,6 +187,13 @@ impl<'a> Tally<'a> {
             tell_pause: SLOW_AFTER,
             told: None,
         }
+    }
+
+    /// Excludes a suspension from the start. Failures are forgotten, because the last may have been caused by the freeze.
+    fn exclude(&mut self, duration: Duration) {
+        self.began += duration;
+        self.tell_at += duration;
+        self.failures = 0;
     }
 
     fn count(&mut self, result: Result<(), String>, now: Instant) -> Option<Verdict> {
@@ -284,6 +324,21 @@ pub(super) mod tests {
         let mut tally = Tally::new(&spec, true, now);
         let verdicts: Vec<_> = (0..3).filter_map(|_| tally.count(bad(), now)).collect();
         assert_eq!(verdicts, [Verdict::Unhealthy("refused".to_owned())]);
+    }
+
+    #[test]
+    fn a_suspension_counts_neither_against_the_start_nor_as_a_failure() {
+        let (spec, begin) = (spec(), Instant::now());
+        let at = |seconds| begin + Duration::from_secs(seconds);
+        let mut tally = Tally::new(&spec, false, begin);
+        tally.exclude(Duration::from_secs(50));
+        assert!(matches!(tally.count(bad(), at(109)), Some(Verdict::NotYet(_))));
+        assert!(matches!(tally.count(bad(), at(110)), Some(Verdict::Unhealthy(_))));
+        let mut tally = Tally::new(&spec, true, begin);
+        for _ in 0..2 {
+            assert_eq!([1, 2].map(|seconds| tally.count(bad(), at(seconds))), [None, None]);
+            tally.exclude(Duration::ZERO);
+        }
     }
 
     /// A driver that counts check commands, all of which succeed.

@@ -7,6 +7,7 @@ mod drain;
 mod life;
 mod role;
 mod steps;
+mod suspension;
 mod wanted;
 
 use std::net::IpAddr;
@@ -17,7 +18,7 @@ use muster_core::lifecycle::{Happened, Report as Seen, TaskState};
 use muster_core::promotion::{self, Activity};
 use muster_core::spec::Restart;
 use muster_core::state::slot::InstanceState;
-use muster_guard::protocol::{Event, TaskReport};
+use muster_guard::protocol::{Event, ExitHow, TaskReport};
 use tokio::time::Instant;
 
 use self::life::Life;
@@ -46,6 +47,8 @@ pub struct LocalInstance {
     pub pids: Vec<(TaskName, i32)>,
     /// Its `exec` tasks that have a sandbox.
     pub sandboxed: Vec<TaskName>,
+    /// Whether its tasks may be frozen (R29). `state` is then that from before the suspension.
+    pub is_suspended: bool,
     /// Promotable: the session of its primary role, while clients may be sent to it.
     pub primary_session: Option<SessionId>,
     /// Promotable: whether it is a standby that replicates from a primary.
@@ -185,9 +188,16 @@ impl Instance {
         life.attempt.invalidate();
         match event {
             Event::TaskStarted { pid, .. } => life.started(index, Some(*pid), now),
+            Event::TaskExited { lapsed: true, at_boottime_ns, .. } => {
+                life.lapsed(index, *at_boottime_ns, now)
+            }
             Event::TaskExited { how, at_boottime_ns, killed, out_of_memory, .. } => {
                 let placed = self.wanted.placed.as_ref().filter(|placed| placed.generation == *generation);
-                if placed.is_some_and(|placed| placed.may_end_with_lease() && !placed.has_lease(view)) {
+                // A task that completed just before the freeze must not run again after the resume.
+                let has_completed = view.is_suspended() && *how == ExitHow::Code(0);
+                if !has_completed
+                    && placed.is_some_and(|placed| placed.may_end_with_lease() && !placed.has_lease(view))
+                {
                     // A task that was killed because the lease ended has not failed.
                     life.expect_end(index, now);
                 }
@@ -264,6 +274,7 @@ impl Instance {
             match (checks.spec_of(task), state) {
                 (Some(health), TaskState::Running { healthy }) if is_wanted => {
                     checks.watch(&id, known.run, &health, healthy.is_some());
+                    checks.set_suspended(&id, self.is_suspended());
                 }
                 _ => checks.forget(&id),
             }
@@ -335,7 +346,8 @@ impl Instance {
             message: seen.and_then(|seen| seen.message),
             pids: pids.filter_map(|(spec, known)| Some((spec.name.clone(), known.pid?))).collect(),
             sandboxed: sandboxed.map(|task| task.name.clone()).collect(),
-            primary_session: self.open_primary(),
+            is_suspended: self.is_suspended(),
+            primary_session: self.open_primary().filter(|_| !self.is_suspended()),
             is_streaming: !placed.is_revoked
                 && self.replica_report().is_some_and(|report| report.activity == Activity::Streaming),
             loopback_address: self.wanted.loopback_address,

@@ -200,7 +200,7 @@ impl Reconciler {
             }
             Event::LeasePhase { .. } => {
                 let changed = self.view.send_if_modified(|view| view.take(event));
-                // Instances may be waiting for a lease. Evaluating those that wait for something else is harmless.
+                // Instances may be waiting for a lease, and must see both ends of even the shortest suspension.
                 if changed { self.instances.keys().cloned().collect() } else { BTreeSet::new() }
             }
             Event::ReleaseRequested { session } => {
@@ -226,7 +226,7 @@ impl Reconciler {
             let Some(instance) = self.instances.get_mut(slot) else { continue };
             let next = instance.next(clock::monotonic(), &view, &self.node_name);
             instance.watch_health(&mut self.health);
-            self.links.keep(slot, instance.runner());
+            self.links.keep(slot, instance.runner(), instance.is_suspended());
             self.drainer.keep(slot, instance.drain_subject());
             if let Some(command) = instance.primary_exit(self.node, &view) {
                 self.reporter.report(Report::PrimaryExited(slot.clone(), Box::new(command)));

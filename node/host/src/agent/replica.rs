@@ -2,6 +2,7 @@
 
 mod passwords;
 mod reports;
+mod silence;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,11 +22,12 @@ use muster_core::state::{State, features};
 use muster_guard::protocol::Request;
 use muster_runners::replica::channel::{self, Connection};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::passwords::PasswordFetcher;
 use self::reports::Reports;
+use self::silence::{SILENCE_LIMIT, Silence};
 use super::Options;
 use super::health::{HealthReport, Verdict};
 use super::reconcile::HEALTH_REPORTS_MAX;
@@ -40,8 +42,6 @@ const CONNECT_PAUSES: (Duration, Duration) = (Duration::from_millis(2), Duration
 const APPLY_TIME: Duration = Duration::from_secs(2);
 /// The pause after a report or a request to the guard has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// A runner reports every second. One that is silent for this long is restarted.
-const SILENCE_LIMIT: Duration = Duration::from_secs(30);
 
 /// A running runner.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,7 +69,7 @@ struct Shared {
 /// The links to all runners of this host.
 pub(super) struct Links {
     shared: Shared,
-    links: BTreeMap<SlotId, (Runner, AbortOnDropHandle<()>)>,
+    links: BTreeMap<SlotId, (Runner, watch::Sender<bool>, AbortOnDropHandle<()>)>,
 }
 
 impl Links {
@@ -93,16 +93,21 @@ impl Links {
         (Self { shared, links: BTreeMap::new() }, receiver)
     }
 
-    /// Keeps a link to a slot's runner, or to none.
-    pub fn keep(&mut self, slot: &SlotId, runner: Option<Runner>) {
-        if self.links.get(slot).map(|(known, _)| known) == runner.as_ref() {
+    /// Keeps a link to a slot's runner, or to none. `is_suspended`: the runner may be frozen.
+    pub fn keep(&mut self, slot: &SlotId, runner: Option<Runner>, is_suspended: bool) {
+        if let Some((known, sender, _)) = self.links.get(slot)
+            && Some(known) == runner.as_ref()
+        {
+            sender.send_if_modified(|old| std::mem::replace(old, is_suspended) != is_suspended);
             return;
         }
         self.links.remove(slot);
         if let Some(runner) = runner {
-            let link =
-                Link { shared: self.shared.clone(), runner: runner.clone(), heard: clock::monotonic() };
-            self.links.insert(slot.clone(), (runner, AbortOnDropHandle::new(tokio::spawn(link.run()))));
+            let (sender, is_suspended) = watch::channel(is_suspended);
+            let silence = Silence::new(is_suspended, clock::monotonic());
+            let link = Link { shared: self.shared.clone(), runner: runner.clone(), silence };
+            self.links
+                .insert(slot.clone(), (runner, sender, AbortOnDropHandle::new(tokio::spawn(link.run()))));
         }
     }
 }
@@ -110,7 +115,7 @@ impl Links {
 struct Link {
     shared: Shared,
     runner: Runner,
-    heard: Instant,
+    silence: Silence,
 }
 
 impl Link {
@@ -122,14 +127,14 @@ impl Link {
                 Ok(connection) => self.exchange(connection).await.unwrap_or_else(|error| error),
                 Err(error) => error,
             };
-            if clock::monotonic() >= self.heard + SILENCE_LIMIT {
+            if self.silence.is_too_long(clock::monotonic()) {
                 let verdict = Verdict::Unhealthy(format!(
                     "it has not reported for {} s: {error}",
                     SILENCE_LIMIT.as_secs()
                 ));
                 let report = HealthReport { id: self.runner.id.clone(), run: self.runner.start, verdict };
                 let _agent_stops = self.shared.health.send(report).await;
-                self.heard = clock::monotonic();
+                self.silence.restart(clock::monotonic());
             }
             sleep(pause).await;
             pause = (2 * pause).min(CONNECT_PAUSES.1);
@@ -143,7 +148,7 @@ impl Link {
         let mut passwords = PasswordFetcher::new();
         loop {
             let (state, now) = (Arc::clone(&self.shared.state.borrow_and_update()), clock::monotonic());
-            let mut wake = reports.wake(now).unwrap_or(self.heard + SILENCE_LIMIT);
+            let mut wake = reports.wake(now).unwrap_or(self.silence.deadline());
             if let Some(report) = reports.take_for_host(now) {
                 self.shared.reports.send((self.runner.clone(), report)).await.map_err(io::Error::other)?;
             }
@@ -180,12 +185,12 @@ impl Link {
                     let reported = report.disk_mark.filter(|_| state.has_features(features::LEVEL_15_DISK_MARKS));
                     report.disk_mark = DiskMark::later(self.recorded(&state).and_then(|it| it.disk_mark), reported);
                     reports.receive(report, clock::monotonic());
-                    self.heard = clock::monotonic();
+                    self.silence.restart(clock::monotonic());
                 }
                 changed = self.shared.state.changed() => changed.map_err(io::Error::other)?,
                 () = &mut recording, if !recording.is_terminated() => reports.finish_submission(),
                 () = passwords.finished() => {}
-                () = sleep_until(wake) => if clock::monotonic() >= self.heard + SILENCE_LIMIT {
+                () = sleep_until(wake) => if self.silence.is_too_long(clock::monotonic()) {
                     return Ok(io::ErrorKind::TimedOut.into());
                 },
             }

@@ -49,12 +49,20 @@ enum Step {
     Open,
     /// Hand the open session to the guard.
     Grant(Box<SessionGrant>),
+    /// Make the guard give up a suspended session that the cluster has closed (R29).
+    Close(SessionId),
     /// Report that the overdue session belongs to another guard (R26).
     NoteRestart { session: SessionId, holder: BootId, is_noted: bool },
 }
 
 fn next_step(state: &State, node: NodeId, view: &GuardView) -> Step {
     let Some(boot) = view.boot else { return Step::Rest };
+    // The guard's probes may not reach the voters, and its frozen tasks would then remain until the limit.
+    if let Some(held) = view.session.filter(|held| view.is_suspended() && held.0 <= state.revision.0)
+        && state.session_of(node).is_none_or(|open| open.id != held)
+    {
+        return Step::Close(held);
+    }
     if !state.nodes.contains_key(&node) {
         return Step::Rest;
     }
@@ -186,6 +194,7 @@ impl SessionKeeper {
                     let note = LeaseCommand::NoteRestart { node: self.node, session, guard_exited };
                     self.note(note, patience).await.map(|next| patience = next)
                 }
+                Step::Close(session) => self.close(session).await,
                 Step::Grant(grant) => self.grant(*grant).await.map(|held| {
                     granted = Some(held);
                     in_vain.count();
@@ -242,6 +251,15 @@ impl SessionKeeper {
     async fn note(&mut self, note: LeaseCommand, patience: Duration) -> Result<Duration, StepError> {
         let reply = self.submit.submit(Command::Lease(note)).await?;
         Ok(catch_up(&mut self.state, patience, reply.revision).await)
+    }
+
+    /// Closes the guard's session, and waits until the view shows that.
+    async fn close(&mut self, session: SessionId) -> Result<(), StepError> {
+        self.guard.order(Request::CloseSession { session }, GUARD_TIME).await?;
+        tracing::warn!(%session, "the cluster has closed the session, so its suspended tasks are killed");
+        let has_ended = self.view.wait_for(|view| !view.is_suspended());
+        let _has_ended = tokio::time::timeout(GUARD_TIME, has_ended).await.is_ok();
+        Ok(())
     }
 
     async fn grant(&self, grant: SessionGrant) -> Result<(BootId, SessionId), StepError> {

@@ -5,6 +5,7 @@ mod fake_guard;
 mod host;
 mod leases;
 mod safe;
+mod suspension;
 
 use muster_core::command::Command;
 use muster_core::id::{Generation, TaskName};

@@ -45,6 +45,12 @@ impl GuardView {
     pub fn valid_session(&self) -> Option<SessionId> {
         self.session.filter(|_| self.boot.is_some() && self.phase == LeasePhase::Valid)
     }
+
+    /// Whether tasks were frozen when the guard was last heard (R29). The session may become valid again.
+    #[must_use]
+    pub fn is_suspended(&self) -> bool {
+        self.phase == LeasePhase::Suspended
+    }
 }
 
 #[cfg(test)]

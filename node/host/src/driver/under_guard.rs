@@ -12,8 +12,10 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use muster_core::calendar::UtcTime;
 use muster_core::spec;
+use muster_core::state::{State, features};
 use muster_guard::protocol::{self as guard, EnvText, ExitHow, LogLines, LogSpec, Refusal, Reply, Request};
 use nix::errno::Errno;
+use tokio::sync::watch;
 
 use super::calls::ORDER_TIME;
 use super::files::{self, TaskFiles};
@@ -75,18 +77,24 @@ pub struct UnderGuard {
     muster: PathBuf,
     files: Option<Arc<TaskFiles>>,
     dns: Option<ClusterDns>,
+    state: Option<watch::Receiver<Arc<State>>>,
 }
 
 impl UnderGuard {
     /// Creates a driver that runs tasks under this guard and gets their secrets from `secrets`.
     #[must_use]
     pub fn new(guard: GuardLink, logs: Logs, secrets: Arc<dyn SecretSource>, muster: PathBuf) -> Self {
-        Self { guard, logs, secrets, muster, files: None, dns: None }
+        Self { guard, logs, secrets, muster, files: None, dns: None, state: None }
     }
 
     /// Lets containers resolve the names of services.
     pub(crate) fn with_dns(self, dns: Option<ClusterDns>) -> Self {
         Self { dns, ..self }
+    }
+
+    /// Enables the task settings that depend on the cluster's feature level.
+    pub(crate) fn with_state(self, state: watch::Receiver<Arc<State>>) -> Self {
+        Self { state: Some(state), ..self }
     }
 
     /// Enables tasks with files.
@@ -111,6 +119,7 @@ impl UnderGuard {
             None => return Err(cannot(Cause::File("this host has no run directory for files".to_owned()))),
         };
         let spec = exec::sandboxed(spec, &order.spec.driver, &self.muster).map_err(cannot)?;
+        let spec = self.with_suspension(spec, &order);
         let start = guard::StartTask {
             slot: order.id.slot.clone(),
             task: task.clone(),
@@ -135,6 +144,28 @@ impl UnderGuard {
             }
             Err(error) => Err(refused(error, |refusal| cannot(cause_of(refusal, node.clone())))),
         }
+    }
+
+    /// R29: lets the guard suspend a task that is, or can become, bound to the lease. This comes last, so that the settings reach
+    /// neither the task's own processes nor its validation commands.
+    fn with_suspension(&self, task: guard::TaskSpec, order: &StartOrder) -> guard::TaskSpec {
+        let Some(state) = self.state.as_ref().map(|state| Arc::clone(&state.borrow())) else { return task };
+        let suspend_ms = u64::try_from(order.service.suspension_limit().as_millis()).unwrap_or(u64::MAX);
+        if !state.has_features(features::LEVEL_15_SUSPENSION)
+            || order.binding == guard::Binding::Free
+            || suspend_ms == 0
+        {
+            return task;
+        }
+        let mut task = guard::TaskSpec { suspend_ms, ..task };
+        // The engine could complete a start after the freeze, so the guard must know when the container is running.
+        task.notify |= matches!(order.spec.driver, spec::Driver::Container(_));
+        task.withdraws = matches!(order.spec.driver, spec::Driver::Vip(_));
+        if let Some(cluster) = state.cluster.as_ref().filter(|_| task.withdraws) {
+            let ttl_ms = cluster.timing.lease_ttl_ms.to_string();
+            task.env.insert(muster_runners::vip::LEASE_VARIABLE.to_owned(), ttl_ms.into());
+        }
+        task
     }
 
     /// Whether the guard supports this protocol version. A guard that was upgraded in place keeps its connection, and reports its

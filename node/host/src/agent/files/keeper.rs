@@ -196,6 +196,11 @@ impl Keeper {
         Some((*pid, matches!(instance.state, InstanceState::Placed | InstanceState::Starting)))
     }
 
+    /// Whether the task may be frozen, and so cannot reload.
+    fn is_suspended(&self) -> bool {
+        self.agent.local_instances().iter().any(|it| it.slot == self.id.slot && it.is_suspended)
+    }
+
     fn wanted(&self, state: &State) -> Option<Wanted> {
         let (pid, is_starting) = self.running()?;
         let service = state.services.get(&self.id.slot.service)?;
@@ -297,6 +302,7 @@ impl Keeper {
         let lock = self.store.lock(&self.id.slot.service).await;
         // A restart writes the files itself.
         let check_process = || match self.running() {
+            Some(_) if self.is_suspended() => Err(FileError::Guard(DriverError::NoLease)),
             Some((pid, _)) if pid == round.wanted.pid => Ok(()),
             _ => Err(FileError::Guard(DriverError::NotRunning)),
         };

@@ -60,6 +60,11 @@ impl Attempt {
     pub fn invalidate(&mut self) {
         self.is_current = false;
     }
+
+    /// Extends the time for which a start may wait.
+    pub fn postpone(&mut self, duration: Duration) {
+        self.waits_since = self.waits_since.map(|since| since + duration);
+    }
 }
 
 impl Instance {
@@ -74,6 +79,10 @@ impl Instance {
         let attempt = &mut life.attempt;
         // Only the guard that holds the session can know which tasks have run. Another one waits for the session to be closed.
         if attempt.cause.is_some() || placed.session.is_none() || view.session != placed.session {
+            return Next::Wait;
+        }
+        // The time limit starts when the record is opened, and nothing can start during a suspension.
+        if view.is_suspended() && attempt.record.is_none() && !placed.is_revoked {
             return Next::Wait;
         }
         let is_due = attempt.read_at.is_some_and(|at| at <= now);
@@ -152,6 +161,7 @@ impl Instance {
         let cause = outcome::of(&life.spec, record, placed.is_revoked, node);
         life.attempt.cause = match cause {
             // The end of the session records the loss. A report would let the next attempt be placed under that session.
+            // If the session resumes instead, a later read of the record leads to the report.
             StopCause::Finished(RunResult { outcome: RunOutcome::Lost, .. }) if record.is_session_ending => {
                 life.attempt.read_at = Some(now + LATER);
                 self.wake = life.attempt.read_at;

@@ -61,6 +61,13 @@ enum Decision {
 }
 
 impl Drain {
+    /// Extends the time limits of a drain in progress.
+    pub fn postpone(&mut self, duration: Duration) {
+        if let Self::Waiting(wait) = self {
+            wait.routed_at += duration;
+        }
+    }
+
     /// Describes the connections that were left when a time limit ended the drain.
     pub fn timeout_message(&self) -> Option<String> {
         match self {

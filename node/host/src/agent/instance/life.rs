@@ -50,6 +50,8 @@ pub(super) struct Life {
     is_leftover: bool,
     /// The zero point of the life cycle's clock.
     origin: Instant,
+    /// When that clock was stopped for a suspension.
+    suspended_since: Option<Instant>,
 }
 
 /// The details of a task beyond its life cycle state.
@@ -94,6 +96,7 @@ impl Life {
             attempt: Attempt::default(),
             is_leftover: false,
             origin: now,
+            suspended_since: None,
         }
     }
 
@@ -156,6 +159,9 @@ impl Life {
                     // This exit is already known, so any start that was requested since then never happened.
                     self.cancel(task, now);
                 }
+                Some(guard::TaskState::Exited { at_boottime_ns, .. }) if report.is_some_and(|r| r.lapsed) => {
+                    self.lapsed(task, at_boottime_ns, now);
+                }
                 Some(guard::TaskState::Exited { how, at_boottime_ns }) => {
                     let killed = report.and_then(|r| r.killed.clone());
                     self.ended(task, how, killed, at_boottime_ns, now);
@@ -175,7 +181,23 @@ impl Life {
 
     /// Converts an instant to a time on the life cycle's clock.
     pub fn at(&self, now: Instant) -> Duration {
-        now.duration_since(self.origin)
+        self.suspended_since.unwrap_or(now).duration_since(self.origin)
+    }
+
+    pub fn is_suspended(&self) -> bool {
+        self.suspended_since.is_some()
+    }
+
+    /// Stops the life cycle's clock, unless it is stopped already.
+    pub fn suspend(&mut self, now: Instant) {
+        self.suspended_since.get_or_insert(now);
+    }
+
+    /// Restarts the life cycle's clock. Returns the duration of the suspension that has ended, if any.
+    pub fn resume(&mut self, now: Instant) -> Option<Duration> {
+        let duration = now.duration_since(self.suspended_since.take()?);
+        self.origin += duration;
+        Some(duration)
     }
 
     /// Converts a time on the life cycle's clock to an instant.
@@ -257,6 +279,13 @@ impl Life {
         (known.unexplained, known.explained) = (why.clone().filter(|why| reason::is_in_log(why)), None);
         let exit = why.map_or_else(|| exit_of(how), Exit::NotStarted);
         self.on(Happened::Exited(task, exit), now);
+    }
+
+    /// Records that the guard killed a task for lack of a lease (R29). It has neither failed nor completed, so it runs again.
+    pub fn lapsed(&mut self, task: usize, at_boottime_ns: u64, now: Instant) {
+        let known = &mut self.tasks[task];
+        (known.ended_at_ns, known.killed, known.how) = (Some(at_boottime_ns), None, None);
+        self.cancel(task, now);
     }
 
     /// Whether a task that exited successfully has daemonised: the processes that it `left` running include its own program. A

@@ -69,7 +69,8 @@ impl Instance {
     /// Returns the next step, if one is due. The caller runs it and passes the result back.
     pub fn next(&mut self, now: Instant, view: &GuardView, node: &NodeName) -> Next {
         self.wake = None;
-        if self.is_busy || !self.is_known {
+        self.follow_suspension(view, now);
+        if self.is_busy || !self.is_known || self.is_suspended() {
             return Next::Wait;
         }
         if let Some(at) = self.retry_at.filter(|at| *at > now) {

@@ -7,6 +7,7 @@ mod found;
 mod life;
 mod role;
 mod steps;
+mod suspension;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -59,6 +60,7 @@ fn running() -> TaskReport {
         log_dropped_bytes: 0,
         clean_up_failure: None,
         killed: None,
+        lapsed: false,
     }
 }
 
@@ -122,6 +124,7 @@ fn what_the_guard_runs_goes_by_its_declaration_once_that_is_known() {
             at_boottime_ns: 7,
             killed: None,
             out_of_memory: false,
+            lapsed: false,
         };
         instance.take_event(&exited, &leased(), now);
         let later = now + Duration::from_secs(60);
@@ -199,6 +202,7 @@ fn what_had_to_be_killed_is_told_with_the_end() {
             at_boottime_ns: 7,
             killed,
             out_of_memory: false,
+            lapsed: false,
         };
         instance.take_event(&exited, &leased(), now);
         assert!(matches!(instance.next(now, &leased(), &node), Next::Do(PLACED_AT, Step::Revoke)));
@@ -301,6 +305,7 @@ fn what_led_to_a_restart_is_told_with_it() {
         at_boottime_ns: 7,
         killed: None,
         out_of_memory: false,
+        lapsed: false,
     };
     instance.take_event(&exited, &leased(), now);
     starts(&mut instance, now, Ok(()));

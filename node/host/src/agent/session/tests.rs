@@ -78,6 +78,14 @@ fn only_the_guard_that_asked_gets_the_grant_and_only_once() {
 }
 
 #[test]
+fn a_suspended_session_is_closed_only_if_the_state_shows_its_end() {
+    let (state, session) = opened();
+    let step = |held| next_step(&state, NODE, &view(Some(held), LeasePhase::Suspended));
+    let (older, unseen) = (SessionId(session.0 - 1), SessionId(state.revision.0 + 1));
+    assert_eq!([older, session, unseen].map(step), [Step::Close(older), Step::Rest, Step::Rest]);
+}
+
+#[test]
 fn another_guard_is_reported_once_the_session_is_overdue() {
     let (mut state, session) = opened();
     let successor = GuardView { boot: Some(BootId(6)), ..view(None, LeasePhase::None) };

@@ -46,6 +46,7 @@ struct Inner {
     /// How long a path probe takes.
     look_time: Duration,
     looks: usize,
+    checks: usize,
     hellos: usize,
     clock_ns: u64,
     out: Option<mpsc::Sender<GuardFrame>>,
@@ -160,16 +161,32 @@ impl FakeGuard {
 
     /// Expires the lease, which kills all exclusive tasks.
     pub fn lapse(&self) {
+        self.inner.lock().unwrap().lapse();
+    }
+
+    pub fn suspend(&self) {
+        self.inner.lock().unwrap().set_phase(LeasePhase::Suspended);
+    }
+
+    /// Ends a suspension, and records this as its duration.
+    pub fn resume(&self, duration_ms: u64) {
         let mut inner = self.inner.lock().unwrap();
-        inner.set_phase(LeasePhase::Killing);
-        let exclusive: Vec<_> = inner
-            .tasks
-            .iter()
-            .filter(|(_, t)| t.binding == Binding::Exclusive)
-            .map(|(k, _)| k.clone())
-            .collect();
-        exclusive.iter().for_each(|key| inner.exit(key, ExitHow::Signal(9)));
-        inner.set_phase(LeasePhase::Lapsed);
+        inner.lease.suspensions.resumed += 1;
+        inner.lease.suspensions.last_ms = duration_ms;
+        inner.set_phase(LeasePhase::Valid);
+    }
+
+    /// Kills a task that could not be suspended.
+    pub fn kill_lapsed(&self, slot: &SlotId, task: &str) {
+        let key = (slot.clone(), TaskName::new(task).unwrap());
+        let mut inner = self.inner.lock().unwrap();
+        inner.tasks.get_mut(&key).unwrap().lapsed = true;
+        inner.exit(&key, ExitHow::Signal(9));
+    }
+
+    /// The number of check commands that were requested.
+    pub fn checks(&self) -> usize {
+        self.inner.lock().unwrap().checks
     }
 
     /// Simulates a task whose processes have exited, but whose clean-up fails.
@@ -240,6 +257,36 @@ impl Inner {
         self.tell(Event::LeasePhase { session, phase });
     }
 
+    fn lapse(&mut self) {
+        self.set_phase(LeasePhase::Killing);
+        let exclusive: Vec<_> = self
+            .tasks
+            .iter()
+            .filter(|(_, t)| t.binding == Binding::Exclusive)
+            .map(|(k, _)| k.clone())
+            .collect();
+        exclusive.iter().for_each(|key| self.exit(key, ExitHow::Signal(9)));
+        self.set_phase(LeasePhase::Lapsed);
+    }
+
+    fn open_session(&mut self, grant: &SessionGrant) -> Result<Reply, Refusal> {
+        if grant.guard_boot != self.boot {
+            return Err(Refusal::WrongBoot { boot: self.boot });
+        }
+        self.lease.session = Some(grant.grant.tenure.session);
+        self.set_phase(LeasePhase::Waiting);
+        self.set_phase(LeasePhase::Valid);
+        Ok(Reply::Ok)
+    }
+
+    fn close_session(&mut self, session: SessionId) -> Result<Reply, Refusal> {
+        if self.lease.session != Some(session) {
+            return Err(Refusal::WrongSession { held: self.lease.session });
+        }
+        self.lapse();
+        Ok(Reply::Ok)
+    }
+
     fn run(&mut self, slot: &SlotId, task: &TaskName, generation: Generation, binding: Binding) -> i32 {
         self.clock_ns += 1;
         let pid = i32::try_from(self.clock_ns).unwrap();
@@ -254,6 +301,7 @@ impl Inner {
             log_dropped_bytes: 0,
             clean_up_failure: None,
             killed: None,
+            lapsed: false,
         };
         self.tasks.insert((slot.clone(), task.clone()), report);
         pid
@@ -267,7 +315,7 @@ impl Inner {
             return;
         }
         report.state = TaskState::Exited { how, at_boottime_ns };
-        let generation = report.generation;
+        let (generation, lapsed) = (report.generation, report.lapsed);
         let (slot, task) = key.clone();
         self.tell(Event::TaskExited {
             slot,
@@ -277,6 +325,7 @@ impl Inner {
             at_boottime_ns,
             killed: None,
             out_of_memory: false,
+            lapsed,
         });
     }
 
@@ -310,15 +359,8 @@ impl Inner {
                 enforcement: Enforcement::Kernel,
                 inventory: self.inventory(),
             })),
-            Request::OpenSession(grant) => {
-                if grant.guard_boot != self.boot {
-                    return Err(Refusal::WrongBoot { boot: self.boot });
-                }
-                self.lease.session = Some(grant.grant.tenure.session);
-                self.set_phase(LeasePhase::Waiting);
-                self.set_phase(LeasePhase::Valid);
-                Ok(Reply::Ok)
-            }
+            Request::OpenSession(grant) => self.open_session(&grant),
+            Request::CloseSession { session } => self.close_session(session),
             Request::StartTask(start) => self.start(*start),
             Request::StopTask { slot, task, grace_ms } => {
                 let key = (slot, task);
@@ -352,7 +394,10 @@ impl Inner {
                 Ok(Reply::Ok)
             }
             Request::Look { paths, .. } => Ok(self.look(&paths)),
-            Request::RunCheck { .. } => Ok(Reply::Checked { how: self.check }),
+            Request::RunCheck { .. } => {
+                self.checks += 1;
+                Ok(Reply::Checked { how: self.check })
+            }
             Request::IsReady { .. } => Ok(Reply::Ready(self.check == Some(ExitHow::Code(0)))),
             Request::MendCleanUp { slot, task, clean_up } => {
                 let own = self.started.last().and_then(|start| start.spec.clean_up.clone());

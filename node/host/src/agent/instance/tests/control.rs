@@ -53,6 +53,7 @@ fn a_task_that_exits_during_a_pause_is_restarted() {
         at_boottime_ns: 7,
         killed: None,
         out_of_memory: false,
+        lapsed: false,
     };
     instance.take_event(&exited, &leased(), Instant::now());
     assert!(matches!(next(&mut instance), Next::Do(_, Step::Start(_))));
@@ -98,6 +99,7 @@ fn a_unit_gets_its_sandbox_only_when_the_cluster_accepts_the_opt_out() {
             at_boottime_ns: 7,
             killed: None,
             out_of_memory: false,
+            lapsed: false,
         };
         instance.take_event(&exited, &leased(), Instant::now());
         let later = Instant::now() + Duration::from_secs(60);

@@ -81,6 +81,7 @@ impl Scene {
             at_boottime_ns: 7,
             killed: None,
             out_of_memory: false,
+            lapsed: false,
         };
         self.instance.take_event(&event, &self.view, self.at(second));
     }

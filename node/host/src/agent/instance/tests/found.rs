@@ -34,6 +34,7 @@ fn exit(how: ExitHow, at_boottime_ns: u64) -> Event {
         at_boottime_ns,
         killed: None,
         out_of_memory: false,
+        lapsed: false,
     }
 }
 

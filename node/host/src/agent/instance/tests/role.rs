@@ -52,6 +52,7 @@ fn exits(instance: &mut Instance, task: &str) {
         at_boottime_ns: 1,
         killed: None,
         out_of_memory: false,
+        lapsed: false,
     };
     instance.take_event(&event, &leased(), Instant::now());
 }

@@ -102,6 +102,7 @@ fn a_restart_tells_its_reason_and_what_had_to_be_killed() {
         at_boottime_ns: 7,
         killed,
         out_of_memory: false,
+        lapsed: false,
     };
     instance.take_event(&exited, &leased(), now);
     starts(&mut instance, now, Ok(()));
@@ -173,6 +174,7 @@ fn a_program_that_went_to_the_background_has_not_ended_in_order() {
             at_boottime_ns: 7,
             killed,
             out_of_memory: false,
+            lapsed: false,
         };
         instance.take_event(&exited, &leased(), now + Duration::from_secs(seconds));
         let life = instance.life.as_ref().unwrap();

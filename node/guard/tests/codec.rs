@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use muster_core::id::{BootId, ClusterId, Epoch, Incarnation, MembershipId, NodeId, Revision, SessionId};
 use muster_core::lease::{
-    Ack, AckTerms, Answer, Closed, Fenced, Heartbeat, LeaseReport, ListVersion, Membership, SessionIdentity,
-    VoterAddresses, VoterList,
+    Ack, AckTerms, Answer, Closed, Fenced, Heartbeat, LeaseReport, ListVersion, Membership, Probe,
+    ProbeReply, SessionIdentity, VoterAddresses, VoterList,
 };
 use muster_guard::datagram::{self, DATAGRAM_BYTES_MAX, DatagramError, FromGuard};
 use muster_guard::key::SessionKey;
@@ -51,6 +51,12 @@ fn list(voters: usize, addresses: usize) -> impl Strategy<Value = VoterList> {
         })
 }
 
+prop_compose! {
+    fn probe()(tenure in tenure(), seq: u64, list in version()) -> Probe {
+        Probe { tenure, seq, list }
+    }
+}
+
 fn from_guard() -> impl Strategy<Value = FromGuard> {
     let heartbeat = (tenure(), version(), any::<(u64, bool, Option<(u64, u32)>)>()).prop_map(
         |(tenure, list, (seq, agent_present, lease))| {
@@ -58,7 +64,11 @@ fn from_guard() -> impl Strategy<Value = FromGuard> {
             FromGuard::Heartbeat(Heartbeat { tenure, seq, list, agent_present, lease })
         },
     );
-    prop_oneof![heartbeat, tenure().prop_map(|tenure| FromGuard::Fenced(Fenced { tenure }))]
+    prop_oneof![
+        heartbeat,
+        probe().prop_map(FromGuard::Probe),
+        tenure().prop_map(|tenure| FromGuard::Fenced(Fenced { tenure }))
+    ]
 }
 
 fn ack_terms(epoch: u64, [grant_ms, limit_ms, heartbeat_ms, kill_budget_ms]: [u32; 4]) -> AckTerms {
@@ -80,7 +90,10 @@ prop_compose! {
 fn answer(voters: usize, addresses: usize) -> impl Strategy<Value = Answer> {
     let closed = (tenure(), any::<u64>())
         .prop_map(|(tenure, voter)| Answer::Closed(Closed { tenure, voter: NodeId(voter) }));
-    prop_oneof![ack(voters, addresses), closed]
+    let reply = (tenure(), any::<(u64, u64)>()).prop_map(|(tenure, (voter, seq))| {
+        Answer::ProbeReply(ProbeReply { tenure, voter: NodeId(voter), seq })
+    });
+    prop_oneof![ack(voters, addresses), closed, reply]
 }
 
 fn sealed_answer(answer: &Answer, key: &SessionKey) -> Vec<u8> {
@@ -110,6 +123,17 @@ proptest! {
         let bytes = sealed_answer(&answer, &key);
         prop_assert_eq!(datagram::open_answer(&bytes, &key), Ok(answer));
         prop_assert!(datagram::open_from_guard(&bytes, &key).is_err());
+    }
+
+    /// This prevents traffic amplification through a spoofed source address.
+    #[test]
+    fn no_response_is_longer_than_a_probe(probe in probe(), voter: u64) {
+        let (key, tenure, voter) = (SessionKey([7; 32]), probe.tenure, NodeId(voter));
+        let reply = Answer::ProbeReply(ProbeReply { tenure, voter, seq: probe.seq });
+        let length = sealed(&FromGuard::Probe(probe), &key).len();
+        for response in [reply, Answer::Closed(Closed { tenure, voter })] {
+            prop_assert!(sealed_answer(&response, &key).len() <= length);
+        }
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! The test harness: runs a guard in a separate process.
 
+mod cgroups;
 mod processes;
 
 use std::path::{Path, PathBuf};
@@ -19,6 +20,7 @@ use muster_guard::protocol::{
 };
 use muster_test_support::{PATIENCE, repeat_after_stall, safety_violation};
 
+pub use self::cgroups::{Cgroup, cgroup_of, is_frozen};
 pub use self::processes::{descendants, parent_of, processor_time, runs, scheduling, signal};
 use crate::voter::Voter;
 
@@ -87,6 +89,9 @@ pub fn task_role(arguments: &[String]) -> Option<ExitCode> {
             Some(ExitCode::from(u8::from(status.is_err())))
         }
         [role, path] if role == "hold" => Some(crate::crowd::hold(Path::new(path))),
+        [role, path] if role.starts_with("withdraw-") => {
+            Some(crate::suspension::withdraw(role, Path::new(path)))
+        }
         _ => None,
     }
 }

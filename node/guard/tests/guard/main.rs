@@ -22,6 +22,7 @@ mod runaway;
 mod standstill;
 mod starting;
 mod stopping;
+mod suspension;
 mod systemd;
 mod unanswering;
 mod upgrading;
@@ -66,6 +67,7 @@ fn main() -> ExitCode {
         runaway::trials(),
         standstill::trials(),
         crash_recovery::trials(),
+        suspension::trials(),
         systemd::trials(),
         unanswering::trials(),
         upgrading::trials(),

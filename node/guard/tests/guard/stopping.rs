@@ -1,12 +1,15 @@
 //! Graceful stops: which processes are signalled and waited for, and how those that do not exit in time are reported.
 
 use std::path::Path;
+use std::sync::atomic::Ordering;
 
 use libtest_mimic::{Failed, Trial};
 use muster_guard::protocol::{Binding, Event, ExitHow, KillMode, LogSpec, Reply, Request, TaskSpec};
 use nix::sys::signal::Signal;
 
-use crate::harness::{Host, TestResult, eventually, shell, slot, task_name, trial};
+use crate::harness::{
+    Host, TestResult, assert_dead, eventually, runs, shell, signal, slot, task_name, trial,
+};
 
 const LONG_MS: u64 = 1_000_000;
 
@@ -22,6 +25,7 @@ pub fn trials() -> Vec<Trial> {
         trial("what_did_not_end_in_time_is_named", false, what_did_not_end_in_time_is_named),
         trial("what_goes_to_the_background_is_told", false, what_goes_to_the_background_is_told),
         trial("a_stop_that_goes_on_may_get_less_time", false, a_stop_that_goes_on_may_get_less_time),
+        trial("a_marked_task_outlives_the_session", false, a_marked_task_outlives_the_session),
     ]
 }
 
@@ -112,5 +116,25 @@ fn a_stop_that_goes_on_may_get_less_time() -> TestResult {
     host.call(Request::StopTask { slot: slot("db"), task: task_name(), grace_ms: 100 })?;
     let (_, killed) = stop(&mut host, LONG_MS)?;
     assert!(killed.is_some());
+    Ok(())
+}
+
+/// A voter process must respond to the `Fenced` of its own host.
+fn a_marked_task_outlives_the_session() -> TestResult {
+    let mut host = Host::start()?;
+    host.open_session()?;
+    let exclusive = host.start_stamping("db", "stamp")?;
+    let mut start = |name: &str, stops_last| {
+        let order = host.order(name, 3, Binding::Free, TaskSpec { stops_last, ..shell("exec sleep 1000") });
+        host.start_task(order)
+    };
+    let (free, last) = (start("web", false)?, start("voter", true)?);
+    signal(host.pid(), Signal::SIGTERM);
+    eventually("Fenced is repeated", || (host.voter.fenced.load(Ordering::Relaxed) > 2).then_some(()))?;
+    assert_dead(exclusive, "Fenced was sent");
+    assert!(!runs(free) && runs(last));
+    host.voter.closed.store(true, Ordering::Relaxed);
+    assert!(host.wait_for_guard()?);
+    assert_dead(last, "its guard has exited");
     Ok(())
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use muster_core::id::{BootId, MembershipId, NodeId, Revision, SessionId};
 use muster_core::lease::terms::{AckTerms, LeaseReport};
-use muster_core::lease::{Ack, Answer, Closed, Membership, VoterAddresses, VoterList};
+use muster_core::lease::{Ack, Answer, Closed, Membership, ProbeReply, VoterAddresses, VoterList};
 use muster_guard::datagram::{self, DATAGRAM_BYTES_MAX, FromGuard};
 use muster_guard::key::SessionKey;
 
@@ -17,10 +17,13 @@ use muster_guard::key::SessionKey;
 pub struct Voter {
     pub address: SocketAddr,
     pub acks: Arc<AtomicBool>,
+    /// Replies to probes even while acks are switched off.
+    pub probe_replies: Arc<AtomicBool>,
     /// Responds to every datagram with `Closed`.
     pub closed: Arc<AtomicBool>,
     pub release: Arc<AtomicBool>,
     pub heartbeats: Arc<AtomicU64>,
+    pub probes: Arc<AtomicU64>,
     pub fenced: Arc<AtomicU64>,
     pub agent_present: Arc<AtomicBool>,
     pub keys: Arc<Mutex<BTreeMap<SessionId, SessionKey>>>,
@@ -38,9 +41,11 @@ impl Voter {
         let mut voter = Self {
             address: socket.local_addr().expect("bound"),
             acks: flag(true),
+            probe_replies: flag(false),
             closed: flag(false),
             release: flag(false),
             heartbeats: Arc::default(),
+            probes: Arc::default(),
             fenced: Arc::default(),
             agent_present: flag(false),
             keys: Arc::default(),
@@ -58,9 +63,11 @@ impl Voter {
         Self {
             address: self.address,
             acks: Arc::clone(&self.acks),
+            probe_replies: Arc::clone(&self.probe_replies),
             closed: Arc::clone(&self.closed),
             release: Arc::clone(&self.release),
             heartbeats: Arc::clone(&self.heartbeats),
+            probes: Arc::clone(&self.probes),
             fenced: Arc::clone(&self.fenced),
             agent_present: Arc::clone(&self.agent_present),
             keys: Arc::clone(&self.keys),
@@ -97,6 +104,18 @@ impl Voter {
                             release: self.release.load(Ordering::Relaxed),
                             terms: *self.terms.lock().expect("not poisoned"),
                         })
+                    } else {
+                        continue;
+                    }
+                }
+                FromGuard::Probe(probe) => {
+                    self.probes.fetch_add(1, Ordering::Relaxed);
+                    let (tenure, voter) = (probe.tenure, NodeId(1));
+                    if self.closed.load(Ordering::Relaxed) {
+                        Answer::Closed(Closed { tenure, voter })
+                    } else if self.acks.load(Ordering::Relaxed) || self.probe_replies.load(Ordering::Relaxed)
+                    {
+                        Answer::ProbeReply(ProbeReply { tenure, voter, seq: probe.seq })
                     } else {
                         continue;
                     }

@@ -129,7 +129,7 @@ class Node:
         self._kill(self.pids())
 
     def kill_agent(self) -> None:
-        """Kills only the agent. The guard keeps the lease and the tasks."""
+        """Kills only the agent. The guard keeps the lease, the tasks and the voter process."""
         self._kill([pid] if (pid := self.agent_pid()) else [])
 
     def _kill(self, pids: list[int]) -> None:

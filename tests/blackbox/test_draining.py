@@ -90,7 +90,8 @@ class Web:
         self.settings.update(changes)
         settings = self.settings.copy()
         drain, on_failure = settings.pop("drain"), settings.pop("on_failure")
-        update = f'[service.update]\nmin_healthy = "1s"\non_failure = "{on_failure}"'
+        keys = settings.pop("keys", "")
+        update = f'{keys}\n[service.update]\nmin_healthy = "1s"\non_failure = "{on_failure}"'
         return backend_service(
             self.name, port=self.port, publish=self.published, extra=update, port_extra=f'drain = "{drain}"', **settings
         )
@@ -340,7 +341,7 @@ def test_every_planned_stop_waits_for_a_connection(hosts: Hosts, web: Web, cause
 
 @pytest.mark.long
 def test_a_drain_does_not_outlast_the_lease(hosts: Hosts, web: Web) -> None:
-    web.apply(mode="exclusive", count=1, drain="1h")
+    web.apply(mode="exclusive", count=1, drain="1h", keys='suspend_for = "0s"')
     [node] = web.nodes()
     with web.connect(node) as connection:
         pid = next(pid for pid in node.namespace.pids() if str(web.port) in support.arguments_of(pid))

@@ -380,7 +380,8 @@ def test_thousands_of_runs_leave_nothing_behind() -> None:
         (guard_before, agent_before), (guard, agent) = samples[0], samples[-1]
         assert guard[0] <= guard_before[0] + 256 and guard[1] <= guard_before[1] + 4
         assert agent[1] <= agent_before[1] + 16
-        assert len(process_tree(node.guard_pid() or 0)) <= 5
+        # Three of these are the voter process, its init and its log writer.
+        assert len(process_tree(node.guard_pid() or 0)) <= 8
         wait_for(lambda: len(list(node.data_dir.glob("logs/busy*/0/*"))) == 10 * 101, "old logs to be deleted")
         for job, numbers in runs.items():
             assert job.marks() == list(map(str, numbers))

@@ -12,6 +12,7 @@ from ledger import Ledger, service_file
 from machines import DIRECTORY, Guest, in_parallel, wait_for
 
 WEB_PORT = 8000
+AGENT_OUTAGE_SECONDS = 20
 HOST = "shop.example.com"
 GREETING = "a secret greeting"
 SECRETS = {"replication": "password-of-the-standbys", "password": PASSWORD, "greeting": GREETING}
@@ -189,6 +190,27 @@ def upgrade(cluster, package, writes):
     passed(f"no process was replaced, and none of {len(writes.succeeded) + len(pages.succeeded)} requests failed")
 
 
+def kill_all_agents(cluster, writes):
+    has_moved = "journalctl -b -u muster | grep 'the voter process acknowledges heartbeats'"
+    for guest in cluster.guests:
+        wait_for(lambda guest=guest: guest.run(has_moved), f"the voter process of {guest}")
+    before = in_parallel(lasting_processes, cluster.guests)
+    # The stop keeps systemd from restarting the agent.
+    kill = "systemctl kill --kill-whom=main --signal=KILL muster; systemctl stop muster"
+    with Requests(cluster.guests, read_page) as pages:
+        in_parallel(lambda guest: guest.run(kill), cluster.guests)
+        end = time.monotonic() + AGENT_OUTAGE_SECONDS
+        while time.monotonic() < end:
+            writes.wait_successes(cluster.guests)
+            pages.wait_successes(cluster.guests)
+        in_parallel(lambda guest: guest.run("systemctl start muster"), cluster.guests)
+        cluster.wait_healthy()
+        writes.wait_successes(cluster.guests)
+    assert in_parallel(lasting_processes, cluster.guests) == before
+    assert not writes.failures + pages.failures
+    passed(f"no request failed in {AGENT_OUTAGE_SECONDS} s without agents")
+
+
 def lose_power(cluster, writes):
     def wait_for_service(guests):
         ledger.wait_writes()
@@ -227,6 +249,7 @@ def test_the_previous_release_is_upgraded_and_loses_power(cluster, tmp_path):
     passed("the services run")
     with inserting(cluster) as writes:
         upgrade(cluster, new, writes)
+        kill_all_agents(cluster, writes)
         use_old_musterctl(cluster, "after-the-upgrade")
         passed("the old musterctl works")
         lose_power(cluster, writes)

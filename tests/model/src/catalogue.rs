@@ -1,6 +1,7 @@
 //! All cases: the sound protocol in every configuration, and each weakened rule in the smallest configuration that exposes it.
 
 mod control;
+mod outages;
 
 use std::fmt::Debug;
 use std::hash::Hash;

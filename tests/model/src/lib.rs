@@ -13,6 +13,8 @@
 //! | [`takeover`] | the old cluster while the recovered one takes over | R18, R19 |
 //! | [`evidence`] | fence attempts and held slots | R20, R21 |
 //! | [`watchdog`] | a task that cannot be killed, and the watchdog | R22 |
+//! | [`voter_process`] | a voter that outlives its agent, and moves between a thread and a process | R28 |
+//! | [`suspension`] | a frozen task, its postponed timer, and a lease that is regained | R29 |
 //!
 //! Each model accepts a [`Weakened`] rule; the checker must then find a [`Violation`]. Time is discrete and unbounded: only ages
 //! are stored, and each saturates at the value beyond which it no longer matters. The leader is not modelled: a promise, once
@@ -27,9 +29,11 @@ pub mod membership;
 pub mod pause;
 pub mod restore;
 pub mod sessions;
+pub mod suspension;
 pub mod takeover;
 pub mod tokens;
 pub mod verdict;
+pub mod voter_process;
 pub mod voters;
 pub mod watchdog;
 pub mod weakened;

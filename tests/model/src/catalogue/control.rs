@@ -1,5 +1,6 @@
 //! The cases of rules R14 to R22: voter changes, timing changes, pauses, recovery and fencing.
 
+use super::outages::{suspension, voter_process};
 use super::{Case, Expected};
 use crate::evidence::{Device, Evidence};
 use crate::grants::Grants;
@@ -14,10 +15,22 @@ use crate::{Violation, Weakened as W};
 
 const TWO_HOLDERS: Expected = Expected::Violates(Violation::TwoHolders);
 
-/// The cases of rules R14 to R22, by model.
+/// The cases of rules R14 to R22, R28 and R29, by model.
 #[must_use]
 pub fn control_cases() -> Vec<Case> {
-    let models = [vouching, voters, grants, pause, tokens, restore, takeover, evidence, watchdog];
+    let models = [
+        vouching,
+        voters,
+        grants,
+        pause,
+        tokens,
+        restore,
+        takeover,
+        evidence,
+        watchdog,
+        voter_process,
+        suspension,
+    ];
     models.into_iter().flat_map(|cases| cases()).collect()
 }
 

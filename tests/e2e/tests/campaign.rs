@@ -67,8 +67,7 @@ fn killed() -> Result<Completion, Failed> {
         line.ok_or(text)
     });
     let before = ready.and_then(|names| left(&names).map(|left| (names, left)));
-    victim.kill()?;
-    victim.wait()?;
+    tool::end(&mut victim)?;
     let (names, before) = before?;
     if before == 0 {
         return Err("the victim's cluster had no processes".into());

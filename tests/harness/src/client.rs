@@ -121,8 +121,8 @@ impl Repeated {
 impl Drop for Repeated {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
-        if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
-            eprintln!("a client of a case panicked");
+        if let Some(thread) = self.thread.take() {
+            wait::join_or_report(thread, "a client of a case");
         }
     }
 }

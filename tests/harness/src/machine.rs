@@ -52,7 +52,7 @@ impl Machine {
         match found {
             Ok(init) => Ok(Self { namespace: namespace.to_owned(), keeper, init, is_on: true }),
             Err(error) => {
-                end_child(&mut keeper)?;
+                tool::end(&mut keeper)?;
                 Err(error)
             }
         }
@@ -109,7 +109,7 @@ impl Machine {
         // Signal the init only once, because its PID may be reused after it has been reaped.
         if std::mem::take(&mut self.is_on) {
             processes::signal(self.init, Signal::SIGKILL);
-            end_child(&mut self.keeper)?;
+            tool::end(&mut self.keeper)?;
         }
         Ok(())
     }
@@ -139,10 +139,6 @@ impl Drop for Machine {
 /// The namespaces are complete once the init has become the shell.
 fn is_ready(init: Pid) -> bool {
     std::fs::read_to_string(format!("/proc/{init}/comm")).is_ok_and(|name| name.trim() == "sh")
-}
-
-fn end_child(child: &mut Child) -> Result<(), HarnessError> {
-    child.kill().and_then(|()| child.wait()).map(drop).map_err(HarnessError::io("ending a host's keeper"))
 }
 
 /// A program on a host. The child of this process is only a shell that waits for it.

@@ -96,3 +96,29 @@ pub fn describe(pid: Pid) -> String {
         |name: &str| status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().trim();
     format!("{pid} {} ({}, child of {})", field("Name:"), field("State:"), field("PPid:"))
 }
+
+/// A process and its descendants, each after its parent and with its depth below `root`.
+#[must_use]
+pub fn tree(root: Pid) -> Vec<(usize, Pid)> {
+    let (mut found, mut pending) = (Vec::new(), vec![(0, root)]);
+    while let Some((depth, pid)) = pending.pop() {
+        found.push((depth, pid));
+        for thread in std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
+            let text = std::fs::read_to_string(thread.path().join("children")).unwrap_or_default();
+            let children = text.split_whitespace().filter_map(|number| number.parse().ok());
+            pending.extend(children.map(|child| (depth + 1, Pid::from_raw(child))));
+        }
+    }
+    found
+}
+
+/// Describes a process and its descendants, one per line, with the kernel function in which each waits and its command line.
+#[must_use]
+pub fn describe_tree(root: Pid) -> String {
+    let line = |(depth, pid): (usize, Pid)| {
+        let waits_in = std::fs::read_to_string(format!("/proc/{pid}/wchan")).unwrap_or_default();
+        let command = arguments(pid).collect::<Vec<_>>().join(" ");
+        format!("{}{} in {waits_in}: {command:.200}", "  ".repeat(depth), describe(pid))
+    };
+    tree(root).into_iter().map(line).collect::<Vec<_>>().join("\n")
+}

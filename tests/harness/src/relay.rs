@@ -132,7 +132,7 @@ impl Relay {
         wait::until(PATIENCE, "the kernel lets go of a device", || {
             tool::ip(&back).map_err(|error| error.to_string())
         })?;
-        deletion.join().map_err(|_| HarnessError::broken("deleting a device panicked"))??;
+        wait::join(deletion, "the deletion of a device")??;
         tool::ip(&format!("-n {switch} link del {host}-o"))?;
         if self.carried.load(Ordering::Relaxed) > 0 {
             return Ok(());
@@ -143,9 +143,7 @@ impl Relay {
     fn end_threads(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
-            if thread.join().is_err() {
-                eprintln!("a relay panicked");
-            }
+            wait::join_or_report(thread, "a relay");
         }
         for node in self.nodes.drain(..) {
             if let Err(error) = std::fs::remove_file(&node) {

@@ -1,8 +1,10 @@
 //! Waiting for conditions, on the one clock that all namespaces share.
 
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 pub use muster_test_support::Moment;
+use muster_test_support::PATIENCE;
 
 use super::HarnessError;
 
@@ -40,6 +42,24 @@ pub fn unless_wrong<T>(
             }
             Err(_) => std::thread::sleep(LOOK_EVERY),
         }
+    }
+}
+
+/// Waits for a thread that is about to finish, and returns its result.
+///
+/// # Errors
+/// If it has panicked, or does not finish. It is then left running.
+pub fn join<T>(thread: JoinHandle<T>, name: &str) -> Result<T, HarnessError> {
+    until(PATIENCE, &format!("{name} to finish"), || {
+        if thread.is_finished() { Ok(()) } else { Err("it runs".to_owned()) }
+    })?;
+    thread.join().map_err(|_| HarnessError::broken(format!("{name} panicked")))
+}
+
+/// Like [`join`], during a clean-up: an error is only printed.
+pub fn join_or_report(thread: JoinHandle<()>, name: &str) {
+    if let Err(error) = join(thread, name) {
+        eprintln!("cleaning up: {error}");
     }
 }
 

@@ -153,7 +153,7 @@ impl Follower {
 impl Drop for Follower {
     fn drop(&mut self) {
         // Either it has already exited, or the error cannot be handled.
-        let _ended = self.0.kill().and_then(|()| self.0.wait());
+        let _ended = muster_harness::tool::end(&mut self.0);
     }
 }
 

@@ -11,7 +11,7 @@ use std::os::unix::net::UnixStream;
 
 use libtest_mimic::Trial;
 use muster_harness::{Cluster, HarnessError, Host};
-use muster_test_support::length;
+use muster_test_support::{PATIENCE, length};
 
 use crate::expect::ensure_safe;
 use crate::postgres::support::ensure;
@@ -100,6 +100,7 @@ fn fill_connections(cluster: &Cluster, service: &Service, load: &Load) -> Played
     let primary = service.healthy(cluster)?;
     let socket = service.data(&primary).join("muster.sock");
     let mut admin = UnixStream::connect(socket).map_err(HarnessError::io("connecting to Redis"))?;
+    admin.set_write_timeout(Some(PATIENCE)).map_err(HarnessError::io("setting a timeout"))?;
     let mut set_limit = |limit: u32| {
         let login = format!("*2\r\n$4\r\nAUTH\r\n${}\r\n{}\r\n", engine::PASSWORD.len(), engine::PASSWORD);
         write!(admin, "{login}CONFIG SET maxclients {limit}\r\n")

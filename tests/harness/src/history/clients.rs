@@ -100,9 +100,7 @@ impl Drop for Clients {
     fn drop(&mut self) {
         self.shared.stop.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
-            if thread.join().is_err() {
-                eprintln!("a client of the API panicked");
-            }
+            wait::join_or_report(thread, "a client of the API");
         }
     }
 }

@@ -300,7 +300,7 @@ impl Holder {
 
 impl Drop for Holder {
     fn drop(&mut self) {
-        let _exited = self.process.kill().and_then(|()| self.process.wait());
+        let _exited = tool::end(&mut self.process);
     }
 }
 

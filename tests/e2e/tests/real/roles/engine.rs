@@ -95,7 +95,7 @@ impl Engine {
             }
         };
         let script = format!(
-            r#"printf %s "$1" | REDISCLI_AUTH=$2 MYSQL_PWD=app timeout {seconds} {client} -h {address}"#
+            r#"printf %s "$1" | REDISCLI_AUTH=$2 MYSQL_PWD=app timeout -k 1 {seconds} {client} -h {address}"#
         );
         run_inside(namespace, Path::new("sh"), &["-c", &script, "sh", input, PASSWORD])
     }
@@ -144,7 +144,20 @@ impl Engine {
     fn as_owner(self, cluster: &Cluster, data: &Path, script: &str) -> Played {
         let (user, data) = (self.example().user, data.display());
         let script = format!("set -e; mkdir -p {data}; cd {data}; {script}");
-        let args = ["--reuid", user, "--regid", user, "--clear-groups", "timeout", "60", "sh", "-c", &script];
+        let args = [
+            "--reuid",
+            user,
+            "--regid",
+            user,
+            "--clear-groups",
+            "timeout",
+            "-k",
+            "1",
+            "60",
+            "sh",
+            "-c",
+            &script,
+        ];
         run_inside(&cluster.network().switch(), Path::new("setpriv"), &args)?.success().map(drop)
     }
 

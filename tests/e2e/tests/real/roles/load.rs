@@ -91,7 +91,7 @@ impl Load {
     pub fn stop(&mut self) -> usize {
         self.shared.is_stopped.store(true, Ordering::Relaxed);
         for writer in self.writers.drain(..) {
-            writer.join().expect("a writer does not panic");
+            wait::join_or_report(writer, "a writer");
         }
         self.shared.rows().values().map(Vec::len).sum()
     }

@@ -114,13 +114,17 @@ fn logical_client(scene: &Scene) -> Played {
     let (target, old) = (scene.settle()?.standbys().swap_remove(0), scene.primary()?);
     scene.sql(&old, "SELECT pg_create_logical_replication_slot('cdc', 'test_decoding')")?;
     let (namespace, address) = (scene.cluster.network().switch(), scene.cluster.network().address(&old)?);
-    let args = ["-c", CONSUMER, &address];
-    std::thread::scope(|scope| {
-        scope.spawn(|| tool::run_inside(&namespace, Path::new(PYTHON), &args));
+    let (args, log) = (["-c", CONSUMER, &address], scene.cluster.dir().join("consumer.log"));
+    let mut consumer = tool::spawn_inside(&namespace, Path::new(PYTHON), &args, &log)?;
+    let switch_over = || {
         scene.db.until_sql(scene.cluster, &old, "SELECT active FROM pg_replication_slots", "t")?;
         scene.verify()?;
         scene.command("switchover", &["--to", &target])
-    })?;
+    };
+    let outcome = switch_over();
+    // The client exits by itself only if the old primary has shut down.
+    tool::end(&mut consumer)?;
+    outcome?;
     scene.settle()?;
     let logs = scene.db.command(scene.cluster, "logs", &["--tail", "5000"])?.text();
     ensure(!logs.contains("exceeded stop_timeout"), "the shutdown waited for the logical client")?;

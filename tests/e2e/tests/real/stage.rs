@@ -6,11 +6,15 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::time::Duration;
 
 use libtest_mimic::{Completion, Failed, Trial};
-use muster_harness::wait::{Moment, millis};
-use muster_harness::{Cluster, HarnessError};
+use muster_harness::wait::{self, Moment, millis};
+use muster_harness::{Cluster, HarnessError, processes};
+use muster_test_support::length;
+use nix::unistd::Pid;
 
 /// Lines of each log that a failed case shows.
 const LOG_LINES: usize = 40;
@@ -18,6 +22,10 @@ const LOG_LINES: usize = 40;
 const REASON: &str = "--- why it failed\n";
 /// The number of hosts in a shared cluster.
 const HOSTS: usize = 3;
+/// A case that runs for this long has hung.
+const HUNG_AFTER: Duration = Duration::from_secs(600);
+/// The same in the long form, in which cases repeat their faults.
+const LONG_FORM_HUNG_AFTER: Duration = Duration::from_secs(3600);
 
 /// The kind of the cases that run concurrently.
 const BESIDE: &str = "beside";
@@ -176,10 +184,26 @@ fn play_shared(
 
 /// Runs a case, repeats it if it failed after a stall of the machine, and prints its duration.
 fn timed(name: &str, case: impl FnMut() -> Result<(), String>) -> Result<(), Failed> {
-    let start = Moment::now();
+    let (start, _watched) = (Moment::now(), exit_if_hung(name));
     muster_test_support::repeat_after_stall(name, case)?;
     println!("    {name} took {:.1} s", millis(start.elapsed()) / 1000.0);
     Ok(())
+}
+
+/// Ends this program, and with it all hosts, unless the result is dropped in time. A blocked thread cannot be cancelled.
+fn exit_if_hung(name: &str) -> SyncSender<()> {
+    let limit = if length::is_long() { LONG_FORM_HUNG_AFTER } else { HUNG_AFTER };
+    let (name, (watched, finished)) = (name.to_owned(), sync_channel(0));
+    std::thread::spawn(move || {
+        if finished.recv_timeout(limit) == Err(RecvTimeoutError::Timeout) {
+            eprintln!("\nFAILED: {name} has hung");
+            // Reading the command line of a blocked process can block too.
+            let tree = std::thread::spawn(|| eprintln!("{}", processes::describe_tree(Pid::this())));
+            wait::join_or_report(tree, "the list of processes");
+            std::process::exit(1);
+        }
+    });
+    watched
 }
 
 fn play(cluster: &mut Cluster, case: fn(&mut Cluster) -> Played) -> Result<(), String> {

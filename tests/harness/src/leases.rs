@@ -27,9 +27,9 @@ use nix::sys::socket::{
 use nix::sys::time::TimeSpec;
 use nix::time::{ClockId, clock_gettime};
 
-use super::HarnessError;
 use super::client::Repeated;
 use super::wait::{self, Moment, millis};
+use super::{HarnessError, stamps};
 
 /// The TTL of the 'lan' profile, which all clusters of the harness use.
 pub const TTL: Duration = Duration::from_millis(1000);
@@ -52,6 +52,8 @@ pub struct Lease {
     pub end: Moment,
     /// The time at which the first `Fenced` reached a voter.
     pub fenced: Option<Moment>,
+    /// The periods before `end` in which the lease had expired. Its tasks must have been frozen or dead (R29).
+    pub lapses: Vec<(Moment, Moment)>,
 }
 
 /// Watches the leases of all hosts.
@@ -164,7 +166,7 @@ pub fn of_run<'a>(leases: &'a [Lease], run: &Run) -> Option<&'a Lease> {
     leases.iter().rfind(|lease| lease.begun.0 <= run.first_ns).or(leases.first())
 }
 
-/// Describes the violation if an exclusive run ended too late.
+/// Describes the violation if an exclusive run ended too late, or ran while its lease had lapsed.
 #[must_use]
 pub fn outlived(lease: &Lease, run: &Run) -> Option<String> {
     let last = Moment(run.last_ns);
@@ -172,8 +174,21 @@ pub fn outlived(lease: &Lease, run: &Run) -> Option<String> {
     if let Some(ms) = beyond(lease.end) {
         return Some(format!("outlived its lease by {ms:.1} ms"));
     }
+    if let Some(ms) = lease.lapses.iter().find_map(|lapse| ran_during(*lapse, run)).map(millis) {
+        return Some(format!("ran {ms:.1} ms after its lease had lapsed"));
+    }
     let ms = lease.fenced.and_then(beyond)?;
     Some(format!("still ran {ms:.1} ms after the voters were told that nothing is left"))
+}
+
+/// The time from the beginning of a lapse to the run's last stamp in it, if there is one.
+fn ran_during((from, to): (Moment, Moment), run: &Run) -> Option<Duration> {
+    if run.last_ns <= from.0 || run.first_ns >= to.0 {
+        return None;
+    }
+    // Without its stamps, nothing proves that the run was frozen.
+    let Ok(stamps) = stamps::read(&run.path) else { return Some(to.since(from)) };
+    stamps.into_iter().rfind(|stamp| from < *stamp && *stamp < to).map(|stamp| stamp.since(from))
 }
 
 impl Seen {
@@ -210,10 +225,15 @@ impl Seen {
             match leases.iter_mut().find(|lease| lease.session == ack.session) {
                 None => {
                     let fenced = self.fenced.get(&ack.session).copied();
-                    leases.push(Lease { session: ack.session, begun: sent, end, fenced });
+                    leases.push(Lease { session: ack.session, begun: sent, end, fenced, lapses: Vec::new() });
                 }
-                // An expired lease is never renewed.
                 Some(lease) if ack.at <= lease.end => lease.end = lease.end.max(end),
+                // An expired lease is regained only by a later heartbeat, and never after `Fenced`.
+                Some(lease) if ack.at < end && lease.fenced.is_none_or(|fenced| ack.at < fenced) => {
+                    // The ack's time can appear later than the first stamp after the thaw, so the send is preferred.
+                    lease.lapses.push((lease.end, if sent > lease.end { sent } else { ack.at }));
+                    lease.end = end;
+                }
                 Some(_) => {}
             }
         }
@@ -283,6 +303,6 @@ fn read(packet: &[u8]) -> Option<Datagram> {
         Kind::Heartbeat => Some(Datagram::Heartbeat { session, seq: number(0)? }),
         Kind::Ack => Some(Datagram::Ack { session, voter: number(0)?, seq: number(16)? }),
         Kind::Fenced => Some(Datagram::Fenced { session }),
-        Kind::Closed => None,
+        Kind::Closed | Kind::Probe | Kind::ProbeReply => None,
     }
 }

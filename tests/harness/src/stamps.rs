@@ -144,7 +144,7 @@ fn of_this_clock(stamp_ns: u64) -> u64 {
 pub fn read(path: &Path) -> Result<Vec<Moment>, HarnessError> {
     let bytes = std::fs::read(path).map_err(HarnessError::io(format!("{}", path.display())))?;
     let stamps = bytes.chunks_exact(size_of::<u64>()).filter_map(|chunk| chunk.try_into().ok());
-    Ok(stamps.map(u64::from_le_bytes).map(Moment).collect())
+    Ok(stamps.map(u64::from_le_bytes).map(of_this_clock).map(Moment).collect())
 }
 
 fn line(run: &Run) -> String {

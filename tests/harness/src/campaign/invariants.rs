@@ -3,7 +3,7 @@
 //! | # | file | invariant |
 //! |---|---|---|
 //! | 1 | `never_two` | an exclusive service never runs twice at once |
-//! | 2 | `dead_by_deadline` | no exclusive task outlives its host's lease, according to the acks on the wire |
+//! | 2 | `dead_by_deadline` | no exclusive task runs without its host's lease, according to the acks on the wire |
 //! | 3 | `replicas_agree` | agents at the same revision report the same state, with one holder for each exclusive slot |
 //! | 4 | `generations_grow` | a later run has a higher fencing token |
 //! | 5 | (`history`) | the operator's API is linearizable |

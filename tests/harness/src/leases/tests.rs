@@ -90,17 +90,34 @@ fn a_lease_lasts_a_ttl_from_the_last_heartbeat_that_a_majority_acked() {
 }
 
 #[test]
-fn a_lease_that_is_over_is_not_renewed() {
+fn a_lease_is_regained_after_a_lapse_but_not_after_fenced() {
     const SILENCE: &[u64] = &[];
     let mut acked: Vec<&[u64]> = vec![&[1, 2]];
     acked.extend([SILENCE; 12]);
     acked.push(&[1, 2]);
-    assert_eq!(ends(&acked), [at(1100)]);
+    let mut seen = seen(&acked);
+    let lease = seen.leases(&seen.acks["n1"]).remove(0);
+    assert_eq!((lease.end, lease.lapses), (at(2400), vec![(at(1100), at(1400))]));
+    seen.note("n2", Datagram::Fenced { session: 4 }, at(1060));
+    assert_eq!(seen.leases(&seen.acks["n1"])[0].end, at(1100));
+}
+
+#[test]
+fn a_run_may_outlast_a_lapse_only_without_a_stamp_in_it() {
+    let lapses = vec![(at(1100), at(1400))];
+    let lease = Lease { session: 4, begun: at(100), end: at(2400), fenced: None, lapses };
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let judge = |stamps_ms: [u64; 3]| {
+        std::fs::write(file.path(), stamps_ms.map(|ms| (ms * MS).to_le_bytes()).concat()).unwrap();
+        outlived(&lease, &Run { path: file.path().to_owned(), ..run(200, 1500) })
+    };
+    assert_eq!(judge([200, 1000, 1500]), None);
+    assert!(judge([200, 1101, 1500]).is_some_and(|why| why.contains("1.0 ms after its lease had lapsed")));
 }
 
 #[test]
 fn who_outlives_a_lease_or_the_word_that_nothing_is_left_is_seen() {
-    let lease = Lease { session: 4, begun: at(100), end: at(1100), fenced: None };
+    let lease = Lease { session: 4, begun: at(100), end: at(1100), fenced: None, lapses: Vec::new() };
     assert_eq!(outlived(&lease, &run(200, 1100)), None);
     assert!(
         outlived(&lease, &run(200, 1101)).is_some_and(|why| why.contains("outlived its lease by 1.0 ms"))
@@ -112,7 +129,13 @@ fn who_outlives_a_lease_or_the_word_that_nothing_is_left_is_seen() {
 
 #[test]
 fn a_run_belongs_to_the_lease_in_which_it_began() {
-    let lease = |session, begun| Lease { session, begun: at(begun), end: at(begun + 1000), fenced: None };
+    let lease = |session, begun| Lease {
+        session,
+        begun: at(begun),
+        end: at(begun + 1000),
+        fenced: None,
+        lapses: Vec::new(),
+    };
     let leases = [lease(4, 100), lease(9, 5000)];
     let of = |from| of_run(&leases, &run(from, from + 1)).map(|lease| lease.session);
     assert_eq!((of(50), of(200), of(5001)), (Some(4), Some(4), Some(9)));

@@ -1,4 +1,4 @@
-//! No exclusive task outlives its host's lease, whether the host or the majority of the voters was lost. The lease is derived
+//! No exclusive task runs without its host's lease, whether the host or the majority of the voters was lost. The lease is derived
 //! from the acks seen on the wire (`harness::leases`).
 
 use super::{Round, Violation};

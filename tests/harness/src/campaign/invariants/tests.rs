@@ -51,7 +51,8 @@ fn judged(cost: &Cost, service: &'static str, runs: Vec<Run>) -> Vec<&'static st
 /// n1 got its last ack at 1000 ms. The other hosts get acks throughout.
 fn leases() -> BTreeMap<String, Vec<Lease>> {
     let of = |host: &str, end_ms| {
-        let lease = Lease { session: end_ms, begun: at(0), end: at(end_ms), fenced: None };
+        let lease =
+            Lease { session: end_ms, begun: at(0), end: at(end_ms), fenced: None, lapses: Vec::new() };
         (host.to_owned(), vec![lease])
     };
     BTreeMap::from([of("n1", 2000), of("n2", 7000), of("n3", 7000)])

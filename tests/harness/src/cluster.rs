@@ -89,6 +89,14 @@ impl Cluster {
         self.whole()
     }
 
+    /// Lets the guards of all prepared hosts suspend tasks; see [`Host::allow_suspension`]. Otherwise they kill them.
+    ///
+    /// # Errors
+    /// If this machine has no writable cgroup v2 hierarchy.
+    pub fn allow_suspension(&mut self) -> Result<(), HarnessError> {
+        self.hosts.iter_mut().try_for_each(Host::allow_suspension)
+    }
+
     /// The path of the operator's context file, which holds the key and the certificate.
     #[must_use]
     pub fn context(&self) -> PathBuf {
@@ -315,11 +323,30 @@ impl Cluster {
     }
 
     /// Waits until every agent is ready, every node is alive, every voter votes and every service is in its desired state.
+    /// Unless a host runs a release, every voter is then in its process: a later move would reset its ages and delay a failover.
     ///
     /// # Errors
     /// [`HarnessError::TimedOut`], or an error if an agent has exited.
     pub fn whole(&mut self) -> Result<(), HarnessError> {
-        self.whole_of(self.hosts.len())
+        self.whole_of(self.hosts.len())?;
+        let is_one_build = self.hosts.iter().all(|host| host.has_installed(&self.binaries));
+        if is_one_build { self.until_voter_processes_run() } else { Ok(()) }
+    }
+
+    /// Waits until the agent of every voter reports that its voter process acknowledges heartbeats.
+    ///
+    /// # Errors
+    /// [`HarnessError::TimedOut`].
+    pub fn until_voter_processes_run(&self) -> Result<(), HarnessError> {
+        self.api.until(PATIENCE, "the voter processes to run", |status| {
+            let voters = status.voting.as_ref().map(|voting| &voting.voters).ok_or("no voters are shown")?;
+            for host in self.hosts.iter().filter(|host| voters.iter().any(|voter| voter == host.name())) {
+                if !host.get("/metrics")?.lines().any(|line| line == "muster_voter_process 1") {
+                    return Err(format!("muster_voter_process is not 1 on {}", host.name()));
+                }
+            }
+            Ok(())
+        })
     }
 
     fn whole_of(&mut self, hosts: usize) -> Result<(), HarnessError> {

@@ -109,6 +109,7 @@ impl Installed {
         let memory = "mountpoint -q /run || mount --make-shared -t tmpfs none /run; mkdir -p /run/podman";
         host.machine().run(Path::new("sh"), &["-c", memory])?.success()?;
         host.machine().run(Path::new("sh"), &["-c", CONTROL_GROUPS, "sh", &group()])?.success()?;
+        host.attach_freezer()?;
         let start = match brand {
             Brand::Podman => {
                 host.machine().run(Path::new("sh"), &["-c", RESET_FORWARDING])?.success()?;

@@ -8,6 +8,7 @@ use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
 use super::binaries::Binaries;
+use super::freezer::Freezer;
 use super::machine::{Machine, Started};
 use super::tool::{self, Finished};
 use super::{HarnessError, client, network, processes, wait};
@@ -31,6 +32,8 @@ pub struct Host {
     agent: Option<Started>,
     /// The mount points of [`Host::mount_volatile`].
     volatile: Vec<String>,
+    /// Set by [`Host::allow_suspension`].
+    freezer: Option<Freezer>,
 }
 
 impl Host {
@@ -48,7 +51,8 @@ impl Host {
         std::fs::create_dir_all(&dir).map_err(HarnessError::io(format!("{}", dir.display())))?;
         let machine = Machine::boot(&namespace, 0, &dir.join(MACHINE_LOG))?;
         let (name, volatile) = (name.to_owned(), Vec::new());
-        let host = Self { name, namespace, address, dir, binaries, machine, agent: None, volatile };
+        let host =
+            Self { name, namespace, address, dir, binaries, machine, agent: None, volatile, freezer: None };
         host.configure("auto")?;
         Ok(host)
     }
@@ -56,6 +60,26 @@ impl Host {
     /// Uses these binaries for every program that is started from now on. Running processes are not affected.
     pub fn install(&mut self, binaries: Binaries) {
         self.binaries = binaries;
+    }
+
+    /// Whether the host runs these binaries.
+    #[must_use]
+    pub fn has_installed(&self, binaries: &Binaries) -> bool {
+        self.binaries.muster == binaries.muster
+    }
+
+    /// Gives the host cgroups, so that its guard can suspend tasks. Must precede the start of the guard.
+    ///
+    /// # Errors
+    /// If there is a [`Freezer::obstacle`].
+    pub fn allow_suspension(&mut self) -> Result<(), HarnessError> {
+        self.freezer = Some(Freezer::new(&self.namespace)?);
+        self.attach_freezer()
+    }
+
+    /// Restores the cgroups of [`Host::allow_suspension`] after the host's mounts were replaced.
+    pub(crate) fn attach_freezer(&self) -> Result<(), HarnessError> {
+        self.freezer.as_ref().map_or(Ok(()), |freezer| freezer.attach(&self.machine))
     }
 
     /// The namespaces in which the host runs.
@@ -273,7 +297,9 @@ impl Host {
     /// If it cannot be started.
     pub fn start_under(&mut self, wrapper: &[&str]) -> Result<(), HarnessError> {
         let (config, muster) = (self.config(), self.binaries.muster.display().to_string());
-        let mut line = wrapper.to_vec();
+        let in_group: Vec<String> = self.freezer.iter().flat_map(Freezer::wrapper).collect();
+        let mut line: Vec<&str> = in_group.iter().map(String::as_str).collect();
+        line.extend_from_slice(wrapper);
         line.extend([&muster, "agent", "--config", &config, "--start-guard", "always"]);
         let log = self.dir.join("agent.log");
         self.agent = Some(self.machine.spawn(Path::new(line[0]), &line[1..], &log)?);
@@ -298,11 +324,31 @@ impl Host {
             .filter(|pid| processes::arguments(*pid).any(|word| word == "guard"))
     }
 
-    /// The shims of its guard: the parents of its exclusive tasks, which the kernel kills at the lease's deadline.
+    /// The shims of its guard: the parents of all its tasks, including the voter process.
     #[must_use]
     pub fn shims(&self) -> Vec<Pid> {
         let children = self.guard_pid().map(processes::children).unwrap_or_default();
         children.into_iter().filter(|pid| processes::is_alive(*pid)).collect()
+    }
+
+    /// The voter process, `muster run-voter`.
+    #[must_use]
+    pub fn voter_pid(&self) -> Option<Pid> {
+        let all = processes::inside(&self.namespace).unwrap_or_default();
+        all.into_iter().find(|pid| processes::arguments(*pid).nth(1).is_some_and(|word| word == "run-voter"))
+    }
+
+    /// The living processes of a service, including its health checks.
+    ///
+    /// # Errors
+    /// If the host's processes cannot be listed.
+    pub fn processes_of(&self, service: &str) -> Result<Vec<Pid>, HarnessError> {
+        let mut all = processes::inside(&self.namespace)?;
+        all.retain(|pid| {
+            processes::environment(*pid, "MUSTER_SERVICE").as_deref() == Some(service)
+                && processes::is_alive(*pid)
+        });
+        Ok(all)
     }
 
     /// Whether the harness has started an agent and not stopped it since.
@@ -340,7 +386,7 @@ impl Host {
         asking.join().map_err(|_| "the thread panicked".to_owned())?
     }
 
-    /// Kills only the agent.
+    /// Kills only the agent. The voter process continues to acknowledge heartbeats.
     ///
     /// # Errors
     /// If it does not exit.
@@ -397,7 +443,21 @@ impl Host {
         }
     }
 
-    /// Kills only the guard. Its tasks must die with it.
+    /// Kills only the voter process, and waits for it. The next voter has a new boot.
+    ///
+    /// # Errors
+    /// If there is none, or it does not exit.
+    pub fn kill_voter(&self) -> Result<(), HarnessError> {
+        let voter = self.voter_pid();
+        let voter =
+            voter.ok_or_else(|| HarnessError::broken(format!("{} has no voter process", self.name)))?;
+        processes::signal(voter, Signal::SIGKILL);
+        wait::until(PATIENCE, &format!("the voter process of {} to end", self.name), || {
+            if processes::is_alive(voter) { Err("it runs".to_owned()) } else { Ok(()) }
+        })
+    }
+
+    /// Kills only the guard. Its tasks, including the voter process, must die with it.
     ///
     /// # Errors
     /// If there is no guard.
@@ -455,6 +515,7 @@ impl Host {
             _ => {}
         }
         self.machine = Machine::boot(&self.namespace, uptime_s, &self.dir.join(MACHINE_LOG))?;
+        self.attach_freezer()?;
         self.volatile.iter().try_for_each(|directory| self.mount_tmpfs(directory))
     }
 
@@ -508,7 +569,8 @@ impl Host {
     pub fn end(&mut self) -> Result<(), HarnessError> {
         self.machine.cut_power()?;
         self.kill_agent()?;
-        self.machine.until_empty()
+        self.machine.until_empty()?;
+        self.freezer.as_ref().map_or(Ok(()), Freezer::remove)
     }
 
     /// The last lines of the agent's log.

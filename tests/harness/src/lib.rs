@@ -20,6 +20,7 @@ pub mod crowd;
 pub mod disk;
 pub mod engines;
 pub mod error;
+pub mod freezer;
 pub mod history;
 pub mod host;
 pub mod leases;

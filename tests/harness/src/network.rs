@@ -12,6 +12,15 @@ use super::{HarnessError, sweep, tool};
 const SUBNET: &str = "10.77.0";
 const SWITCH_ADDRESS: u8 = 254;
 
+/// The state of the hosts' links during a blackout.
+#[derive(Clone, Copy, Debug)]
+pub enum Carrier {
+    /// The switch stops forwarding.
+    Kept,
+    /// The switch loses power.
+    Lost,
+}
+
 /// The namespaces of one cluster.
 #[derive(Debug)]
 pub struct Network {
@@ -84,6 +93,30 @@ impl Network {
     pub fn heal(&self, host: &str) -> Result<(), HarnessError> {
         self.filter(host, &["-F"])?;
         tool::ip(&format!("-n {} link set {host} up", self.switch()))
+    }
+
+    /// Stops all traffic through the switch.
+    ///
+    /// # Errors
+    /// If a system operation fails.
+    pub fn begin_blackout(&self, carrier: Carrier) -> Result<(), HarnessError> {
+        self.set_switch(carrier, "down")
+    }
+
+    /// Ends the blackout that began with the same `carrier`.
+    ///
+    /// # Errors
+    /// If a system operation fails.
+    pub fn end_blackout(&self, carrier: Carrier) -> Result<(), HarnessError> {
+        self.set_switch(carrier, "up")
+    }
+
+    fn set_switch(&self, carrier: Carrier, state: &str) -> Result<(), HarnessError> {
+        let set = |device: &str| tool::ip(&format!("-n {} link set {device} {state}", self.switch()));
+        match carrier {
+            Carrier::Kept => set("sw0"),
+            Carrier::Lost => self.hosts.iter().map(String::as_str).try_for_each(set),
+        }
     }
 
     /// Drops all incoming packets of the host.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::{control_group, tool};
+use super::{control_group, freezer, tool};
 
 /// The prefix of all namespace names of the harness. The test's process id follows.
 pub const NAMESPACE_PREFIX: &str = "mt";
@@ -34,10 +34,10 @@ pub fn sweep() {
     }
 }
 
-/// Removes the control groups with matching names from all controllers.
+/// Removes the control groups with matching names from all controllers, and from the cgroup of this process.
 pub(super) fn remove_groups(is_meant: impl Fn(&str) -> bool) {
-    for controller in names(Path::new(control_group::ROOT)) {
-        let controller = Path::new(control_group::ROOT).join(controller);
+    let root = Path::new(control_group::ROOT);
+    for controller in names(root).into_iter().map(|name| root.join(name)).chain(freezer::own_group()) {
         for name in names(&controller).into_iter().filter(|name| is_meant(name)) {
             if let Err(error) = remove_group(&controller.join(&name)) {
                 eprintln!("cleaning up control group {name}: {error}");
@@ -47,7 +47,7 @@ pub(super) fn remove_groups(is_meant: impl Fn(&str) -> bool) {
 }
 
 /// Removes the child groups first. The kernel removes a group's files itself.
-fn remove_group(path: &Path) -> std::io::Result<()> {
+pub(super) fn remove_group(path: &Path) -> std::io::Result<()> {
     for entry in std::fs::read_dir(path)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {

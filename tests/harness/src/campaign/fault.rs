@@ -165,6 +165,7 @@ pub fn all() -> Vec<Box<dyn Fault>> {
         Box::new(loss::Loss(5)),
         Box::new(loss::Loss(20)),
         Box::new(quorum::AgentsKilled),
+        Box::new(quorum::Blackout),
         Box::new(quorum::MajorityCrashed),
         Box::new(upgrade::GuardReloaded),
         Box::new(upgrade::RollingRestart),

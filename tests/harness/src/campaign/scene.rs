@@ -10,6 +10,7 @@ use super::counter::Counter;
 use super::ledger::Ledger;
 use super::options::HOSTS;
 use super::services::SERVICES;
+use crate::freezer::Freezer;
 use crate::history::Clients;
 use crate::wait::{self, Moment};
 use crate::{Cluster, HarnessError, Leases, Metronome};
@@ -36,7 +37,11 @@ impl Scene {
     /// # Errors
     /// If it does not start.
     pub fn open(seed: u64) -> Result<Self, HarnessError> {
-        let mut cluster = Cluster::start(HOSTS)?;
+        let mut cluster = Cluster::prepare(HOSTS)?;
+        if Freezer::obstacle().is_none() {
+            cluster.allow_suspension()?;
+        }
+        cluster.form()?;
         let (muster, stamps) = (cluster.binaries().muster.clone(), cluster.stamps().clone());
         let files: String =
             SERVICES.iter().map(|service| service.file(&muster, stamps.directory())).collect();

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use super::{Cost, Fault, Injury, long, span_ms};
 use crate::campaign::Scene;
-use crate::{Cluster, HarnessError};
+use crate::freezer::Freezer;
+use crate::{Cluster, HarnessError, leases};
 use muster_sim::rng::Rng;
 
 /// A host is cut off.
@@ -54,7 +55,12 @@ impl Fault for Deaf {
         let host = scene.victim(rng)?;
         let told = format!("nothing arrives any more at {}", scene.describe(&host));
         scene.cluster.network().deafen(&host)?;
-        Ok(Injury { told, lasts: long(rng), cost: Cost::host_lost(&host), heal: mend(vec![host]) })
+        let mut cost = Cost::host_lost(&host);
+        if Freezer::obstacle().is_none() {
+            // A suspended guard sends no `Fenced`, so the voters count from its last heartbeat at the end of the lease.
+            cost.since = cost.since.map(|since| since + leases::TTL);
+        }
+        Ok(Injury { told, lasts: long(rng), cost, heal: mend(vec![host]) })
     }
 }
 

@@ -1,13 +1,15 @@
-//! A temporary loss of quorum. Exclusive services may stop, but no others.
+//! A temporary loss of quorum. Exclusive services may stop only if hosts have crashed.
 
 use std::time::Duration;
 
-use super::{Cost, Fault, Injury, span_ms};
+use super::{Cost, Fault, Injury, long, span_ms};
 use crate::campaign::Scene;
+use crate::freezer::Freezer;
+use crate::network::Carrier;
 use crate::{Cluster, HarnessError, Host};
 use muster_sim::rng::Rng;
 
-/// All agents are killed at once.
+/// All agents are killed at once. The voter processes keep all leases, so no service is affected.
 pub struct AgentsKilled;
 
 impl Fault for AgentsKilled {
@@ -17,11 +19,39 @@ impl Fault for AgentsKilled {
 
     fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
         scene.cluster.hosts_mut().iter_mut().try_for_each(Host::kill_agent)?;
-        let cost = Cost { quorum_lost: true, ..Cost::nothing() }.with_recovery(Duration::from_secs(3));
+        let cost = Cost::nothing().with_recovery(Duration::from_secs(3));
         let heal = Box::new(|cluster: &mut Cluster| {
             cluster.hosts_mut().iter_mut().try_for_each(Host::ensure_started)
         });
-        Ok(Injury { told: "kill -9 of all agents".to_owned(), lasts: span_ms(rng, 0, 3_000), cost, heal })
+        Ok(Injury { told: "kill -9 of all agents".to_owned(), lasts: span_ms(rng, 0, 4_000), cost, heal })
+    }
+}
+
+/// The switch forwards nothing for several leases. Exclusive services are suspended, and none is restarted.
+pub struct Blackout;
+
+impl Fault for Blackout {
+    fn name(&self) -> &'static str {
+        "blackout"
+    }
+
+    fn obstacle(&self) -> Option<String> {
+        Freezer::obstacle()
+    }
+
+    fn is_alone(&self) -> bool {
+        true
+    }
+
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+        let (carrier, told) = if rng.percent(50) {
+            (Carrier::Kept, "the switch stops forwarding")
+        } else {
+            (Carrier::Lost, "power off at the switch")
+        };
+        scene.cluster.network().begin_blackout(carrier)?;
+        let heal = Box::new(move |cluster: &mut Cluster| cluster.network().end_blackout(carrier));
+        Ok(Injury { told: told.to_owned(), lasts: long(rng), cost: Cost::nothing(), heal })
     }
 }
 

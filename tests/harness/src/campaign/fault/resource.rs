@@ -91,7 +91,7 @@ impl Fault for MemoryExhausted {
         group.limit_memory(MEMORY_BYTES)?;
         let agent = scene.cluster.host(&host)?;
         agent.kill_agent()?;
-        // Control groups are not visible inside the host, so the agent waits until the harness has moved it into one.
+        // This controller is not visible inside the host, so the agent waits until the harness has moved it into one.
         let limited = agent.dir().join("limited");
         let wait = format!("until [ -e {} ]; do sleep 0.02; done; exec \"$@\"", limited.display());
         agent.start_under(&["/bin/sh", "-c", &wait, "sh"])?;

@@ -30,6 +30,7 @@ struct Group {
     agent: Pid,
     /// The guard and its shims.
     guards: Vec<Pid>,
+    voter: Option<Pid>,
     /// The init and log processes that accompany the tasks.
     of_tasks: Vec<Pid>,
 }
@@ -77,13 +78,14 @@ fn group(host: &Host, muster: &Path) -> Result<Group, HarnessError> {
     let agent = host.agent_pid().ok_or_else(|| HarnessError::broken("an agent is missing"))?;
     let is_muster = |pid: &Pid| std::fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|exe| exe == muster);
     let others = processes::inside(host.namespace())?;
-    let others = others.into_iter().filter(|pid| *pid != agent && is_muster(pid));
+    let voter = host.voter_pid();
+    let others = others.into_iter().filter(|pid| *pid != agent && Some(*pid) != voter && is_muster(pid));
     let of_task = |pid: &Pid| {
         let name = std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
         ["muster-init", "muster-log", "muster-check"].contains(&name.trim_end())
     };
     let (of_tasks, guards) = others.partition(of_task);
-    Ok(Group { node: host.name().to_owned(), agent, guards, of_tasks })
+    Ok(Group { node: host.name().to_owned(), agent, guards, voter, of_tasks })
 }
 
 fn role(node: &str, leader: &str) -> &'static str {
@@ -91,11 +93,12 @@ fn role(node: &str, leader: &str) -> &'static str {
 }
 
 fn report_memory(group: &Group, role: &str, report: &mut Report) {
-    let Group { node, agent, guards, of_tasks } = group;
+    let Group { node, agent, guards, voter, of_tasks } = group;
     let inits = format!("inits and log processes of {node} ({})", of_tasks.len());
     let parts = [
         (format!("agent of {node} ({role})"), std::slice::from_ref(agent), Some(AGENT_MIB)),
         (format!("guard and shims of {node}"), guards.as_slice(), Some(GUARD_MIB)),
+        (format!("voter process of {node}"), voter.as_slice(), None),
         (inits, of_tasks.as_slice(), None),
     ];
     for (what, pids, target_mib) in parts {
@@ -112,7 +115,7 @@ fn watch_cpu(
     report: &mut Report,
 ) -> Result<(), HarnessError> {
     let used = |group: &Group| -> [f64; 2] {
-        let others = group.guards.iter().chain(&group.of_tasks);
+        let others = group.guards.iter().chain(&group.voter).chain(&group.of_tasks);
         [memory::cpu_s(group.agent), others.copied().map(memory::cpu_s).sum()]
     };
     say(&format!("  counting processor time for {} s", WATCH.as_secs()));
@@ -125,7 +128,7 @@ fn watch_cpu(
         let [agent, guard] = [after[0] - before[0], after[1] - before[1]].map(|s| 100.0 * s / took_s);
         let what = format!("processor of {} ({})", group.node, role(&group.node, leader));
         report.amount(format!("{what}, agent"), agent, "% of a core", None);
-        report.amount(format!("{what}, guard and shims"), guard, "% of a core", None);
+        report.amount(format!("{what}, guard, shims and voter process"), guard, "% of a core", None);
         report.amount(format!("{what}, together"), agent + guard, "% of a core", Some(CPU_PERCENT));
     }
     Ok(())

@@ -7,6 +7,7 @@ mod groups;
 mod mounts;
 mod ocf;
 mod registry;
+mod suspension;
 mod unit;
 mod vip;
 mod vip_faults;
@@ -23,6 +24,7 @@ use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
 use crate::expect::says;
+use crate::scene::NEVER_SUSPENDED;
 use crate::stage::{Played, Stage};
 
 /// Long enough to reveal a task that is disturbed by a restart of its agent or guard.
@@ -52,6 +54,9 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
         stage.shared("drivers::container_docker", |cluster| container::lives(cluster, Brand::Docker)),
         stage.shared("drivers::container_docker_in_time", |c| container::ends_in_time(c, Brand::Docker)),
         stage.shared("drivers::container_docker_company", |c| container::keeps_company(c, Brand::Docker)),
+        stage.own("drivers::a_unit_and_a_podman_container_are_suspended", 3, |c| {
+            suspension::kept(c, Brand::Podman)
+        }),
         stage.shared("drivers::groups", groups::hold_together),
         stage.own("drivers::mounts_are_refused", 1, mounts::are_refused),
         stage.own("drivers::mounts_linger_ext4", 1, |c| mounts::lingering_mount_writes_nothing(c, "ext4")),
@@ -168,7 +173,8 @@ fn play(cluster: &mut Cluster, actor: &dyn Actor) -> Played {
     let illness = cluster.dir().join(format!("{service}.ill"));
     let script = format!("! test -e {}", illness.display());
     cluster.api().apply(&format!(
-        "[[service]]\nname = {service:?}\nstop_timeout = \"1s\"\n[service.restart]\nattempts = 20\n[[service.task]]\n\
+        "[[service]]\nname = {service:?}\nstop_timeout = \"1s\"\n{NEVER_SUSPENDED}\n\
+         [service.restart]\nattempts = 20\n[[service.task]]\n\
          name = \"main\"\n[service.task.{}]\n{}[service.task.health]\nexec = [\"/bin/sh\", \"-c\", {script:?}]\n\
          interval = \"100ms\"\nfailures = 1\n",
         actor.driver(),

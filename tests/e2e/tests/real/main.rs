@@ -31,7 +31,9 @@ mod scene;
 mod secrets;
 mod servers;
 mod stage;
+mod suspension;
 mod trust;
+mod voter_process;
 mod voters;
 mod watchdog;
 
@@ -68,6 +70,8 @@ fn main() -> ExitCode {
         fence::trials,
         pause::trials,
         recover::trials,
+        suspension::trials,
+        voter_process::trials,
         voters::trials,
         watchdog::trials,
     ];

@@ -84,6 +84,8 @@ fn data_directories(cluster: &mut Cluster) -> Played {
 /// The cluster has recorded a boot of this voter that its data directory does not contain.
 fn twin(host: &mut muster_harness::Host) -> Played {
     host.stop_agent()?;
+    // The next agent would otherwise attach to the voter process, whose boot is its own.
+    host.crash()?;
     let boots = host.data_dir().join("boots.json");
     std::fs::write(boots, r#"{"seen":[1,7],"announced":[]}"#).map_err(HarnessError::io("boots.json"))?;
     host.start()?;

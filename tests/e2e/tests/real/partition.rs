@@ -5,9 +5,8 @@ use std::time::Duration;
 use libtest_mimic::Trial;
 use muster_harness::wait::Moment;
 use muster_harness::{Cluster, HarnessError, leases, wait};
-use muster_test_support::PATIENCE;
 
-use crate::scene::{Scene, only_leads};
+use crate::scene::{NEVER_SUSPENDED, Scene, only_leads};
 use crate::stage::{Played, Stage};
 
 /// The duration of a fault that must have no effect: several leases.
@@ -32,9 +31,11 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
 }
 
 fn cut(cluster: &mut Cluster, service: &'static str, leads: bool) -> Played {
-    let scene = Scene::open(cluster, service)?;
+    let watch = cluster.watch_leases()?;
+    let mut scene = Scene::open(cluster, service)?;
     let old = scene.run()?;
     scene.lead(&old.node, leads)?;
+    Scene::until_leased(&watch, &old)?;
     scene.cluster.network().cut(&old.node)?;
     let new = scene.failed_over(&old, "host cut off", Moment::now())?;
     elsewhere(&old.node, &new.node)?;
@@ -42,6 +43,7 @@ fn cut(cluster: &mut Cluster, service: &'static str, leads: bool) -> Played {
     scene.cluster.network().heal(&old.node)?;
     scene.cluster.whole()?;
     wait::pass(HAUNT);
+    scene.is_dead(&watch, &old)?;
     scene.cluster.stamps().untouched(service, &new)?;
     scene.close()
 }
@@ -49,7 +51,7 @@ fn cut(cluster: &mut Cluster, service: &'static str, leads: bool) -> Played {
 /// The host can send but not receive, so its lease expires although its heartbeats arrive. Its own `Fenced` triggers the
 /// failover.
 fn host_hears_nothing(cluster: &mut Cluster) -> Played {
-    let scene = Scene::open(cluster, "deaf")?;
+    let scene = Scene::declare(cluster, "deaf", NEVER_SUSPENDED, "")?;
     let old = scene.run()?;
     scene.lead(&old.node, false)?;
     scene.cluster.network().deafen(&old.node)?;
@@ -73,7 +75,7 @@ fn not_clean(cluster: &mut Cluster) -> Played {
     let scene = Scene::open_with(cluster, "unclean", &clean_up)?;
     let old = scene.run()?;
     scene.lead(&old.node, false)?;
-    wait::until(PATIENCE, "a renewal of the lease", || watch.under(&old).map_err(|e| e.to_string()))?;
+    Scene::until_leased(&watch, &old)?;
     scene.cluster.network().deafen(&old.node)?;
     // The voters receive its heartbeats until its lease expires, and only then start to count.
     let unheard = Moment::now() + leases::TTL;

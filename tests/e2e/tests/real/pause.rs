@@ -56,6 +56,7 @@ fn network_maintenance(cluster: &mut Cluster) -> Played {
     scene.cluster.network().cut(&run.node)?;
     let restarted = scene.cluster.others(&[&run.node]).swap_remove(0);
     scene.cluster.host(&restarted)?.kill_agent()?;
+    scene.cluster.host(&restarted)?.kill_voter()?;
     scene.cluster.host(&restarted)?.start()?;
     says(&scene.cluster.musterctl(&["cluster", "resume"])?, 0, &[])?;
     let (next, _gap) = scene.cluster.stamps().next_run("orders", &run, PATIENCE)?;

@@ -2,6 +2,7 @@
 //!
 //! After every step, the primary must have all acknowledged rows, and two servers must never have been writable at once.
 
+mod blackout;
 mod copies;
 mod failover;
 mod incidents;
@@ -22,6 +23,11 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
     let with_haproxy = stage.needing(&[routing::HAPROXY]);
     let mut trials = vec![
         stage.own("postgres::the_primary_fails_and_its_address_follows", 3, failover::primary_fails),
+        stage.own(
+            "postgres::a_blackout_keeps_the_primary_and_its_connections",
+            3,
+            blackout::keeps_the_primary,
+        ),
         stage.own("postgres::several_hosts_fail", 3, failover::several_hosts_fail),
         stage.own(
             "postgres::a_lagging_standby_loses_and_a_diverged_primary_is_rewound",

@@ -99,8 +99,7 @@ fn tells(cluster: &Cluster, args: &[&str], words: &str) -> Played {
     comes_to_say(PATIENCE, &[words], || cluster.musterctl(args))
 }
 
-/// Without any voter, the exclusive service may have to stop. However, no acknowledged write is lost, nothing runs twice, and
-/// services that need no quorum keep running.
+/// No acknowledged write is lost, and all services keep running.
 fn kill_all_agents(cluster: &mut Cluster) -> Played {
     let file = stamps::service(
         &cluster.binaries().muster,
@@ -111,12 +110,13 @@ fn kill_all_agents(cluster: &mut Cluster) -> Played {
     cluster.api().apply(&file)?;
     let goes_on = cluster.stamps().running("goes-on", PATIENCE)?;
     let scene = Scene::open(cluster, "all-agents")?;
+    let run = scene.run()?;
     let acknowledged = write_until_killed(scene.cluster)?;
     for host in scene.cluster.hosts_mut() {
         host.start()?;
     }
     scene.cluster.whole()?;
-    scene.run()?;
+    scene.cluster.stamps().untouched("all-agents", &run)?;
     scene.cluster.stamps().untouched("goes-on", &goes_on)?;
     let kept = scene.cluster.api().annotations("all-agents")?;
     let lost: Vec<_> = acknowledged.iter().filter(|key| !kept.contains_key(*key)).collect();

@@ -8,7 +8,7 @@ use muster_harness::wait::{Moment, millis};
 use muster_harness::{Cluster, HarnessError, leases, stamps, wait};
 use muster_test_support::PATIENCE;
 
-use crate::scene::only_leads;
+use crate::scene::{NEVER_SUSPENDED, only_leads};
 use crate::stage::{Played, Stage};
 
 /// The period without a quorum in which no service may start: several leases.
@@ -38,8 +38,8 @@ fn lost_and_back(cluster: &mut Cluster) -> Played {
     let leases = cluster.watch_leases()?;
     let goes_on = open(cluster, "goes-on", "mode = \"replicated\"\ncount = 1", &worker)?;
     let exclusive = [
-        ("on-a-voter", open(cluster, "on-a-voter", "", &voter)?),
-        ("on-a-worker", open(cluster, "on-a-worker", "", &worker)?),
+        ("on-a-voter", open(cluster, "on-a-voter", NEVER_SUSPENDED, &voter)?),
+        ("on-a-worker", open(cluster, "on-a-worker", NEVER_SUSPENDED, &worker)?),
     ];
     for host in &lost {
         cluster.host(host)?.crash()?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use muster_dev::demo_service::Run;
 use muster_harness::campaign::invariants::failover_time;
 use muster_harness::wait::{Moment, millis};
-use muster_harness::{Cluster, HarnessError, Metronome, stamps, wait};
+use muster_harness::{Cluster, HarnessError, Leases, Metronome, stamps, wait};
 use muster_test_support::PATIENCE;
 
 use crate::members::make_leader;
@@ -18,6 +18,9 @@ const SUCCESSION_LIMIT: Duration = Duration::from_millis(400);
 /// The maximum downtime of a move or an in-place restart. Measured times are 8 ms on an idle machine, and up to 60 ms when both
 /// CPUs are busy.
 pub const PLANNED_LIMIT: Duration = Duration::from_millis(250);
+
+/// The key of a service that is killed when its lease expires.
+pub const NEVER_SUSPENDED: &str = "suspend_for = \"0s\"";
 
 /// The service of a case.
 pub struct Scene<'a> {
@@ -38,14 +41,24 @@ impl<'a> Scene<'a> {
         service: &'static str,
         exec: &str,
     ) -> Result<Self, HarnessError> {
+        Self::declare(cluster, service, "", exec)
+    }
+
+    /// Like [`Scene::open`], with additional keys and tables of the service, and with lines that follow its `exec` table.
+    pub fn declare(
+        cluster: &'a mut Cluster,
+        service: &'static str,
+        keys: &str,
+        rest: &str,
+    ) -> Result<Self, HarnessError> {
         let scene = Self { cluster, service, metronome: Metronome::start() };
         let file = stamps::service(
             &scene.cluster.binaries().muster,
             scene.cluster.stamps().directory(),
             service,
-            "mode = \"exclusive\"\nstop_timeout = \"2s\"",
+            &format!("mode = \"exclusive\"\nstop_timeout = \"2s\"\n{keys}"),
         );
-        scene.cluster.api().apply(&(file + exec))?;
+        scene.cluster.api().apply(&(file + rest))?;
         scene.run()?;
         Ok(scene)
     }
@@ -89,6 +102,31 @@ impl<'a> Scene<'a> {
         let what = format!("{what}: {} -> {}, after the fault", old.node, new.node);
         in_time(&self.metronome, &what, fault, Moment(new.first_ns), SUCCESSION_LIMIT)?;
         Ok(new)
+    }
+
+    /// Waits until the lease of a run has been seen on the wire.
+    pub fn until_leased(leases: &Leases, run: &Run) -> Played {
+        wait::until(PATIENCE, "a renewal of the lease", || {
+            leases.under(run).map(drop).map_err(|e| e.to_string())
+        })
+    }
+
+    /// Waits until a replaced run has no process, and checks that it never ran without its lease.
+    pub fn is_dead(&mut self, leases: &Leases, old: &Run) -> Played {
+        let (service, host) = (self.service, self.cluster.host(&old.node)?);
+        wait::unless_wrong(PATIENCE, &format!("{service} to be dead on {}", old.node), || {
+            let left = host.processes_of(service)?;
+            Ok(if left.is_empty() { Ok(()) } else { Err(format!("{left:?} are left")) })
+        })?;
+        self.ran_only_under_its_lease(leases, old)
+    }
+
+    /// Checks all stamps of a run so far against the acks on the wire.
+    pub fn ran_only_under_its_lease(&self, leases: &Leases, run: &Run) -> Played {
+        let now = self.cluster.stamps().runs(self.service)?.into_iter().find(|now| now.path == run.path);
+        leases
+            .died_in_time(&now.ok_or_else(|| HarnessError::broken("the stamps of a run are gone"))?)
+            .map(drop)
     }
 
     /// Checks the whole history for a split brain, and removes the service.

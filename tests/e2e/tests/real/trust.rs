@@ -93,7 +93,7 @@ fn replaced_ca(cluster: &mut Cluster) -> Played {
         let host = cluster.host(name)?;
         host.stop_agent()?;
         host.start()?;
-        // With two agents down at once, the leases would expire.
+        // With two agents down at once, the cluster would have no leader.
         wait::until(PATIENCE, &format!("the agent of {name} to be ready"), || host.ready())?;
     }
     let status = || cluster.musterctl(&["wait", "cluster", "--for", "quorum", "--timeout", "20s"]);

@@ -9,6 +9,7 @@ use muster_test_support::PATIENCE;
 use super::exec::Process;
 use super::{Actor, Sign};
 use crate::expect::{comes_to_say, says};
+use crate::scene::NEVER_SUSPENDED;
 use crate::stage::Played;
 
 /// The prerequisites of Debian's units.
@@ -184,7 +185,8 @@ pub fn of_rabbitmq(cluster: &mut Cluster) -> Played {
     let ask = |cluster: &Cluster, words: &[&str]| {
         cluster.musterctl(&[&["service", "exec", SERVICE, "--", "/usr/sbin/rabbitmqctl"], words].concat())
     };
-    cluster.api().apply(&service(SERVICE, SERVICE))?;
+    let tasks = format!("{NEVER_SUSPENDED}\n[[service.task]]");
+    cluster.api().apply(&service(SERVICE, SERVICE).replace("[[service.task]]", &tasks))?;
     let first = is_up_on(cluster, &|_| true)?;
     ask(cluster, &["add_vhost", "orders"])?.success()?;
     cluster.api().move_service(SERVICE, &cluster.others(&[&first])[0], false)?;

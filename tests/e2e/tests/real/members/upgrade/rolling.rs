@@ -53,6 +53,7 @@ pub fn rolling(cluster: &mut Cluster, released: &Binaries) -> Played {
         replace_leader(cluster, LAST)?;
     }
     level_is_raised(cluster, released_level)?;
+    cluster.until_voter_processes_run()?;
     // The new version decrypts the released secret and encrypts it with a new key.
     says(&cluster.musterctl(&["secret", "rotate-key"])?, 0, &[])?;
     checks.verify(cluster, "finished")?;

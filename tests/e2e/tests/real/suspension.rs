@@ -1,0 +1,138 @@
+//! Exclusive services are frozen when their lease expires. They continue if the session is still open when the network returns,
+//! and are otherwise killed without running again (LEASES.md R29).
+
+use std::time::Duration;
+
+use libtest_mimic::Trial;
+use muster_dev::demo_service::Run;
+use muster_harness::freezer::{self, Freezer};
+use muster_harness::network::Carrier;
+use muster_harness::wait::{self, Moment};
+use muster_harness::{Cluster, HarnessError, leases, stamps};
+use muster_test_support::PATIENCE;
+
+use crate::expect::comes_to_say;
+use crate::postgres::support::ensure;
+use crate::scene::{NEVER_SUSPENDED, Scene, only_leads};
+use crate::stage::{Played, Stage};
+
+const SERVICE: &str = "orders";
+/// The remaining duration of an outage once the tasks are frozen. The voters could then close every session.
+const REST_OF_OUTAGE: Duration = Duration::from_millis(1200);
+/// Tasks are frozen within one lease. This limit is well below the default `suspend_for`.
+const FROZEN_LIMIT: Duration = Duration::from_secs(10);
+
+pub fn trials(stage: &Stage) -> Vec<Trial> {
+    vec![
+        stage.own("suspension::services_continue_after_an_outage", 3, |c| with_freezer(c, outages)),
+        stage.own("suspension::a_replaced_task_never_runs_again", 3, |c| with_freezer(c, failovers)),
+    ]
+}
+
+/// Runs a case on prepared hosts whose guards can suspend tasks, or skips it.
+pub fn with_freezer(cluster: &mut Cluster, case: impl FnOnce(&mut Cluster) -> Played) -> Played {
+    if let Some(obstacle) = Freezer::obstacle() {
+        return muster_test_support::skip(&obstacle).map_err(HarnessError::broken);
+    }
+    cluster.allow_suspension()?;
+    case(cluster)
+}
+
+/// Waits until a process of the service is frozen on a host. The holder of a virtual IP never is.
+pub fn until_frozen(cluster: &mut Cluster, service: &str, node: &str) -> Played {
+    let host = cluster.host(node)?;
+    wait::unless_wrong(FROZEN_LIMIT, &format!("{service} to be frozen on {node}"), || {
+        let all = host.processes_of(service)?;
+        let is_frozen = all.iter().copied().any(freezer::is_frozen);
+        Ok(if is_frozen { Ok(()) } else { Err(format!("its processes are {all:?}")) })
+    })
+}
+
+/// Stops the switch until these services, each given with its node, have been frozen for longer than a lease.
+pub fn blackout(cluster: &mut Cluster, carrier: Carrier, frozen: &[(&str, &str)]) -> Played {
+    cluster.network().begin_blackout(carrier)?;
+    frozen.iter().try_for_each(|(service, node)| until_frozen(cluster, service, node))?;
+    wait::pass(REST_OF_OUTAGE);
+    cluster.network().end_blackout(carrier)?;
+    cluster.whole()
+}
+
+/// Checks that the service runs, and has had no other run.
+pub fn is_kept(cluster: &Cluster, service: &str, run: &Run) -> Played {
+    cluster.stamps().running(service, PATIENCE)?;
+    cluster.stamps().only(service, &[run])
+}
+
+fn outages(cluster: &mut Cluster) -> Played {
+    const KILLED: &str = "killed";
+    cluster.form()?;
+    let watch = cluster.watch_leases()?;
+    let scene = Scene::open(cluster, SERVICE)?;
+    let run = scene.run()?;
+    // The service could run elsewhere, so that a restart in place is not the only possible outcome.
+    let keys = format!(
+        "{NEVER_SUSPENDED}\n[service.placement]\nprefer = [{{ label = \"zone == {}\", weight = 100 }}]",
+        run.node
+    );
+    let file =
+        stamps::service(&scene.cluster.binaries().muster, scene.cluster.stamps().directory(), KILLED, &keys);
+    scene.cluster.api().apply(&file)?;
+    let mut killed = scene.cluster.stamps().running(KILLED, PATIENCE)?;
+    ensure(killed.node == run.node, format!("{KILLED} prefers {} and runs on {}", run.node, killed.node))?;
+    Scene::until_leased(&watch, &run)?;
+    for carrier in [Carrier::Kept, Carrier::Lost] {
+        scene.cluster.whole()?;
+        blackout(scene.cluster, carrier, &[(SERVICE, run.node.as_str())])?;
+        is_kept(scene.cluster, SERVICE, &run)?;
+        let (next, _gap) = scene.cluster.stamps().next_run(KILLED, &killed, PATIENCE)?;
+        ensure(next.node == run.node, format!("{KILLED} was restarted on {} and not in place", next.node))?;
+        killed = next;
+    }
+    comes_to_say(PATIENCE, &["NodeResumed"], || scene.cluster.musterctl(&["events", "-o", "json"]))?;
+
+    // One voter is off, and another is cut off.
+    let others = scene.cluster.others(&[&run.node]);
+    scene.cluster.host(&others[0])?.crash()?;
+    scene.cluster.network().cut(&others[1])?;
+    until_frozen(scene.cluster, SERVICE, &run.node)?;
+    wait::pass(REST_OF_OUTAGE);
+    only_leads(scene.cluster, SERVICE, None)?;
+    scene.cluster.network().heal(&others[1])?;
+    is_kept(scene.cluster, SERVICE, &run)?;
+    only_leads(scene.cluster, SERVICE, Some(&run.node))?;
+
+    scene.ran_only_under_its_lease(&watch, &run)?;
+    for run in scene.cluster.stamps().runs(KILLED)? {
+        watch.died_in_time(&run)?;
+    }
+    scene.cluster.stamps().never_two(KILLED)
+}
+
+/// A host is cut off, and then the next one receives no acks although its heartbeats arrive.
+fn failovers(cluster: &mut Cluster) -> Played {
+    cluster.form()?;
+    let watch = cluster.watch_leases()?;
+    let mut scene = Scene::open(cluster, SERVICE)?;
+    for is_heard in [false, true] {
+        let old = scene.run()?;
+        scene.lead(&old.node, false)?;
+        Scene::until_leased(&watch, &old)?;
+        let (what, unheard) = if is_heard {
+            scene.cluster.network().deafen(&old.node)?;
+            // The voters receive its heartbeats until its lease expires, and only then start to count.
+            ("suspended without acks, its lease over", Moment::now() + leases::TTL)
+        } else {
+            scene.cluster.network().cut(&old.node)?;
+            ("suspended and cut off", Moment::now())
+        };
+        let new = scene.failed_over(&old, what, unheard)?;
+        ensure(new.node != old.node, format!("it runs on {} again", old.node))?;
+        until_frozen(scene.cluster, SERVICE, &old.node)?;
+        only_leads(scene.cluster, SERVICE, Some(&new.node))?;
+        scene.cluster.network().heal(&old.node)?;
+        scene.is_dead(&watch, &old)?;
+        scene.cluster.whole()?;
+        scene.cluster.stamps().untouched(SERVICE, &new)?;
+    }
+    scene.close()
+}

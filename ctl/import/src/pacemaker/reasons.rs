@@ -11,7 +11,7 @@ const REASONS: &[(&str, &str)] = &[
         "stonith-* fencing-* concurrent-fencing startup-fencing priority-fencing-delay pcmk_* requires provides",
         "Muster relies on leases, and fences only for services that set 'fence'",
     ),
-    ("no-quorum-policy", "exclusive services always stop without a quorum"),
+    ("no-quorum-policy", "a host without a lease always suspends or kills its exclusive services"),
     ("standby maintenance maintenance-mode", "use 'musterctl drain' or 'musterctl service pause-failover'"),
     ("on-fail", "a failed task is restarted, then moved; see the task's on_failure key"),
     ("timeout", "only start and stop have configurable timeouts; other actions use the agent's metadata"),

@@ -1,4 +1,4 @@
-//! The leader's failure detector: finds expired sessions and chooses which voters to ask for a promise (R5, R7, R9).
+//! The leader's failure detector: finds expired sessions and chooses which voters to ask for a promise (R5, R7, R9, R29).
 //!
 //! Safety does not depend on the detector, which only chooses when to send each request. Voters validate each promise against
 //! their own clocks, and every replica validates the close at apply. Wrong ages only cause extra or late requests.
@@ -12,6 +12,7 @@
 //! immediately. The caller passes in the applied changes, calls [`Detector::poll`] after each input and no later than
 //! [`Detector::next_wakeup`], and executes the [`Request`]s.
 
+mod outage;
 #[cfg(test)]
 mod tests;
 mod watched;
@@ -19,11 +20,14 @@ mod watched;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use self::outage::Arrival;
 use self::watched::{Reported, Watched, plus, reached};
 use crate::id::{BootId, NodeId, Reopens, SessionId};
 use crate::lease::close::CloseSession;
 use crate::lease::membership::Membership;
-use crate::lease::voter::{AgeReports, AgentHeard, CloseRequest, GuardReport, OpenSession, Promise, Refusal};
+use crate::lease::voter::{
+    AgeReport, AgeReports, AgentHeard, CloseRequest, GuardReport, OpenSession, Promise, Refusal,
+};
 use crate::time::{HostInstant, Timing};
 
 /// A session is overdue when its lease age reaches the TTL divided by this value.
@@ -35,6 +39,8 @@ const POLLS_IN_TTL: u32 = 8;
 const FRESH_DIVISOR: u32 = 4;
 /// A voter that has not reported for this many poll intervals may be unreachable.
 const POLLS_UNHEARD: u32 = 4;
+/// A voter does not hear a guard whose last heartbeat is this many intervals old.
+const SILENT_INTERVALS: u32 = 4;
 /// How long the highest observed lease age is remembered.
 const OLDEST_KEPT: Duration = Duration::from_secs(600);
 /// A close or reopen that has not been applied within this time is proposed again.
@@ -93,13 +99,27 @@ pub struct Detector {
     boots: BTreeMap<NodeId, BootId>,
     sessions: BTreeMap<SessionId, Watched>,
     polled_at: Option<HostInstant>,
+    waits_after_outage: bool,
 }
 
 impl Detector {
     /// Creates a detector for one leadership, with the membership that the leader has applied.
     #[must_use]
     pub fn new(timing: Timing, membership: Membership) -> Self {
-        Self { timing, membership, boots: BTreeMap::new(), sessions: BTreeMap::new(), polled_at: None }
+        Self {
+            timing,
+            membership,
+            boots: BTreeMap::new(),
+            sessions: BTreeMap::new(),
+            polled_at: None,
+            waits_after_outage: true,
+        }
+    }
+
+    /// Disables the wait after an outage (R29). For the simulation, in which early promises are the worst case for safety.
+    #[must_use]
+    pub fn without_outage_wait(self) -> Self {
+        Self { waits_after_outage: false, ..self }
     }
 
     // ---- applied entries ------------------------------------------------------------------------------------
@@ -149,6 +169,8 @@ impl Detector {
 
     /// Records a voter's age reports.
     pub fn on_ages(&mut self, now: HostInstant, reports: &AgeReports) {
+        let arrival =
+            Arrival { at: now, heard_within: self.heard_within(), is_cut_off: self.is_cut_off(reports) };
         for report in &reports.sessions {
             if let Some(watched) = self.sessions.get_mut(&report.session) {
                 if watched.guard.is_none_or(|(seq, _)| seq < report.seq) {
@@ -161,7 +183,11 @@ impl Detector {
                     agent: (report.seq, report.agent),
                     at: now,
                 };
+                let had_quorum = watched.has_quorum(&self.membership, now, arrival.heard_within);
                 watched.report(reports.voter, reported);
+                if self.waits_after_outage {
+                    watched.note_outage(&self.membership, arrival, had_quorum);
+                }
                 watched.note_age(&self.membership, self.polled_at, now);
             }
         }
@@ -199,7 +225,7 @@ impl Detector {
             self.polled_at = Some(now);
             requests.push(Request::AskAges { voters: self.membership.voters().into_iter().collect() });
         }
-        let pace = Pace { ask_again: self.ask_again(), heard_within: self.poll_every() * POLLS_UNHEARD };
+        let pace = Pace { ask_again: self.ask_again(), heard_within: self.heard_within() };
         for watched in self.sessions.values_mut() {
             requests.extend(decide(watched, &self.membership, &self.boots, now, pace));
         }
@@ -217,7 +243,8 @@ impl Detector {
         let waits = self.sessions.values().flat_map(|watched| {
             watched.ask_again_at.values().filter(|at| !reached(now, **at)).map(|at| at.shortest_since(now))
         });
-        expiries.chain(waits).fold(self.poll_due_in(now), Duration::min)
+        let outages = self.sessions.values().filter_map(|watched| watched.outage.wait(now));
+        expiries.chain(waits).chain(outages).fold(self.poll_due_in(now), Duration::min)
     }
 
     // ---- queries for status output and the controller -----------------------------------------------------
@@ -254,6 +281,12 @@ impl Detector {
         self.sessions.get(&session)?.is_heard(&self.membership)
     }
 
+    /// Whether some session has been silent since an apparent network outage (R29).
+    #[must_use]
+    pub fn follows_outage(&self) -> bool {
+        self.sessions.values().any(|watched| watched.outage.explains_silence())
+    }
+
     /// Whether the leader may propose a membership change (R7): every session must be known not to be overdue. A change resets
     /// all ages and would delay a failover in progress.
     #[must_use]
@@ -268,6 +301,21 @@ impl Detector {
     pub fn guards_adopted_membership(&self) -> bool {
         let adopted = |(_, guard): (u64, GuardReport)| guard.membership >= self.membership.id;
         self.sessions.values().all(|watched| watched.guard.is_some_and(adopted))
+    }
+
+    /// Whether the reporting voter hears no majority of the voters' guards.
+    fn is_cut_off(&self, reports: &AgeReports) -> bool {
+        let limit = self.ask_again() * SILENT_INTERVALS;
+        let node_of =
+            |report: &AgeReport| self.sessions.get(&report.session).map(|watched| watched.open.node);
+        let hears = |voter| {
+            reports.sessions.iter().any(|report| report.age < limit && node_of(report) == Some(voter))
+        };
+        !self.membership.is_majority(hears)
+    }
+
+    fn heard_within(&self) -> Duration {
+        self.poll_every() * POLLS_UNHEARD
     }
 
     fn poll_due_in(&self, now: HostInstant) -> Duration {
@@ -340,7 +388,7 @@ fn decide(
         watched.proposed_at = if may_propose { Some(now) } else { watched.proposed_at };
         return may_propose.then(|| Request::Reopen { session, to: Reopens(reopens.0 + 1) });
     }
-    if !watched.majority_expired(membership, now, pace.heard_within) {
+    if !watched.majority_expired(membership, now, pace.heard_within) || watched.outage.wait(now).is_some() {
         return None;
     }
     let voters = watched.voters_to_ask(membership, now);

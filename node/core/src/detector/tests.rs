@@ -1,5 +1,7 @@
 //! Unit tests of the detector's decisions. The simulation tests it with real voters.
 
+mod outage;
+
 use super::*;
 use crate::id::MembershipId;
 use crate::lease::voter::{AgeReport, AgentHeard};
@@ -108,9 +110,11 @@ fn a_leader_that_is_cut_off_asks_nobody_not_even_itself() {
         let asks = |request: &Request| matches!(request, Request::AskPromise { .. });
         assert!(!detector.poll(at(now)).iter().any(asks), "{now} ms");
     }
-    report(&mut detector, 5000, 2, 5040, None);
+    for now in [5000, 5400, 5800] {
+        (1..=2).for_each(|voter| report(&mut detector, now, voter, 40 + now, None));
+    }
     let voters = [1, 2, 3].map(NodeId).to_vec();
-    assert!(detector.poll(at(5001)).contains(&Request::AskPromise { voters, request: request() }));
+    assert!(detector.poll(at(5000 + 1031)).contains(&Request::AskPromise { voters, request: request() }));
 }
 
 #[test]
@@ -182,8 +186,8 @@ fn who_was_given_up_by_a_minority_is_taken_back() {
 fn a_refusal_corrects_the_age() {
     let mut detector = detector();
     detector.poll(at(0));
-    (1..=3).for_each(|voter| report(&mut detector, 0, voter, 1031, None));
-    assert_eq!(detector.poll(at(0)).len(), 1);
+    (1..=3).for_each(|voter| report(&mut detector, 0, voter, 1030, None));
+    assert_eq!(detector.poll(at(1)).len(), 1);
     let wait = Duration::from_millis(1000);
     (1..=2).for_each(|voter| {
         detector.on_refusal(at(1), NodeId(voter), SESSION, Refusal::TooYoung { wait });

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::outage::Outage;
 use super::{OLDEST_KEPT, OVERDUE_DIVISOR};
 use crate::id::{BootId, NodeId, Reopens};
 use crate::lease::membership::{MAX_VOTERS, Membership, majority_of};
@@ -46,6 +47,7 @@ pub(super) struct Watched {
     pub(super) proposed_at: Option<HostInstant>,
     /// The guard's state according to the newest heartbeat that any voter reported, with its sequence number.
     pub(super) guard: Option<(u64, GuardReport)>,
+    pub(super) outage: Outage,
     /// The highest recent lease age, and when it was observed.
     oldest: Option<(Duration, HostInstant)>,
 }
@@ -59,6 +61,7 @@ impl Watched {
             ask_again_at: BTreeMap::new(),
             proposed_at: None,
             guard: None,
+            outage: Outage::default(),
             oldest: None,
         }
     }
@@ -151,6 +154,39 @@ impl Watched {
             .is_majority(|voter| self.report_of(voter).is_some_and(|report| expired(report) && heard(report)))
     }
 
+    /// Whether a majority (of both voter sets, if joint) has reported within `heard_within`.
+    pub(super) fn has_quorum(
+        &self,
+        membership: &Membership,
+        now: HostInstant,
+        heard_within: Duration,
+    ) -> bool {
+        let heard = |report: &Reported| now.longest_since(report.at) <= heard_within;
+        membership.is_majority(|voter| self.report_of(voter).is_some_and(heard))
+    }
+
+    /// Whether a majority (of both voter sets, if joint) may promise, and reached W at least `time` ago.
+    pub(super) fn majority_expired_for(
+        &self,
+        membership: &Membership,
+        now: HostInstant,
+        time: Duration,
+    ) -> bool {
+        let expired =
+            |report: &Reported| report.is_expired(now) && report.age_at(now) >= self.closing_age() + time;
+        membership.is_majority(|voter| self.report_of(voter).is_some_and(expired))
+    }
+
+    pub(super) fn any_expired(&self, now: HostInstant) -> bool {
+        self.reports.iter().any(|(_, report)| report.is_expired(now))
+    }
+
+    /// Whether the voter has promised under the current reopen count, to this leader or to an earlier one.
+    pub(super) fn has_promised(&self, voter: NodeId) -> bool {
+        let said = self.report_of(voter).and_then(|report| report.promised);
+        said == Some(self.open.reopens) || self.promises.contains_key(&voter)
+    }
+
     /// See [`super::Detector::is_heard`]. A voter that has restarted reports a low age without any heartbeat (R6).
     pub(super) fn is_heard(&self, membership: &Membership) -> Option<bool> {
         let is_late = |report: &Reported| report.age >= self.overdue_age();
@@ -199,13 +235,9 @@ impl Watched {
 
     /// Whether a minority has promised by mistake (R9): some voter has promised, while a majority that has not keeps acking.
     pub(super) fn wants_reopening(&self, membership: &Membership, now: HostInstant) -> bool {
-        let promised = |voter: NodeId| {
-            let said = self.report_of(voter).and_then(|report| report.promised);
-            said == Some(self.open.reopens) || self.promises.contains_key(&voter)
-        };
         let fresh = |voter: NodeId| self.age_at(voter, now).is_some_and(|age| age < self.overdue_age());
-        membership.configs.iter().flatten().any(|voter| promised(*voter))
-            && membership.is_majority(|voter| fresh(voter) && !promised(voter))
+        membership.configs.iter().flatten().any(|voter| self.has_promised(*voter))
+            && membership.is_majority(|voter| fresh(voter) && !self.has_promised(voter))
     }
 
     /// Returns the voters that have reached W, have not promised, and are due for a promise request.

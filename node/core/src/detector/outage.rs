@@ -1,0 +1,80 @@
+//! The wait after a network outage (LEASES.md R29). Hosts do not reconnect at the same instant, so the first ones to form a quorum
+//! would otherwise close the sessions of the others, whose tasks are suspended and could resume.
+//!
+//! The leader has a quorum for a session while a majority of the voters has recently reported on it. It asks for no promise until
+//! W after it has gained that quorum, in two cases:
+//!
+//! - It had lost the quorum, and a voter meanwhile heard no majority of the voters' guards.
+//! - It is a new leader, and the session has already expired. An election after the crash of a leader ends earlier than that. The
+//!   other guards are no evidence here, because they reach the voters again before an election ends.
+
+use std::time::Duration;
+
+use super::watched::{Watched, plus, reached};
+use crate::lease::membership::Membership;
+use crate::time::HostInstant;
+
+/// The leader's knowledge of an outage that may explain one session's silence.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Outage {
+    /// When this leader first had the quorum.
+    first_quorum: Option<HostInstant>,
+    /// The quorum is missing, and the reports indicate an outage.
+    is_suspected: bool,
+    /// The end of the wait. It stays set until a majority hears the session again.
+    wait_until: Option<HostInstant>,
+}
+
+impl Outage {
+    /// Returns the rest of the wait, if there is one.
+    pub(super) fn wait(&self, now: HostInstant) -> Option<Duration> {
+        self.wait_until.filter(|until| !reached(now, *until)).map(|until| until.shortest_since(now))
+    }
+
+    /// Whether the session has been silent since an outage.
+    pub(super) fn explains_silence(&self) -> bool {
+        self.is_suspected || self.wait_until.is_some()
+    }
+}
+
+/// The circumstances in which a voter's report arrived.
+#[derive(Clone, Copy)]
+pub(super) struct Arrival {
+    pub(super) at: HostInstant,
+    /// Reports that are older than this do not count for the quorum.
+    pub(super) heard_within: Duration,
+    /// The voter hears no majority of the voters' guards.
+    pub(super) is_cut_off: bool,
+}
+
+impl Watched {
+    /// Examines the report that was just stored, and starts or forgets the wait.
+    pub(super) fn note_outage(&mut self, membership: &Membership, arrival: Arrival, had_quorum: bool) {
+        let Arrival { at: now, heard_within, is_cut_off } = arrival;
+        let is_new = self.outage.first_quorum.is_none();
+        if !self.has_quorum(membership, now, heard_within) {
+            self.outage.is_suspected |= if is_new { self.any_expired(now) } else { is_cut_off };
+            return;
+        }
+        let was_suspected = std::mem::take(&mut self.outage.is_suspected);
+        let first = *self.outage.first_quorum.get_or_insert(now);
+        let elapsed = now.longest_since(first);
+        if !is_new && !had_quorum && (was_suspected || is_cut_off) {
+            self.wait_from(membership, now);
+        } else if self.outage.wait_until.is_some() {
+            if self.majority_within(membership, now, self.overdue_age()) {
+                self.outage.wait_until = None;
+            }
+        } else if elapsed < self.closing_age() && self.majority_expired_for(membership, now, elapsed) {
+            // Later reports count too, because the first quorum may include a voter that has reset its ages (R6).
+            self.wait_from(membership, first);
+        }
+    }
+
+    fn wait_from(&mut self, membership: &Membership, start: HostInstant) {
+        // A session that a majority has promised to close cannot resume.
+        if !membership.is_majority(|voter| self.has_promised(voter)) {
+            self.outage.wait_until = Some(plus(start, self.closing_age()));
+        }
+    }
+}

@@ -17,13 +17,17 @@ const SILENT_INTERVALS: u32 = 4;
 
 impl Controller {
     /// Starts the wait before sessions are closed, if all hosts have stopped sending heartbeats. When only some hosts have
-    /// failed, the heartbeats of the others continue, even during an election.
-    pub(super) async fn await_hosts_after_outage(&self, state: &State) {
+    /// failed, the heartbeats of the others continue, even during an election. Suspended guards resume their heartbeats before
+    /// the other hosts have new sessions, so the detector's evidence of an outage also starts the wait.
+    pub(super) async fn await_hosts_after_outage(&self, state: &State, follows_outage: bool) {
         let Some(cluster) = &state.cluster else { return };
         let limit = Duration::from_millis(cluster.timing.heartbeat_ms.into()) * SILENT_INTERVALS;
         let is_silent = self.lease_voter.since_last_ack().is_none_or(|age| age >= limit);
         let is_awaited = state.sessions.values().all(|session| state.awaited_hosts.contains(&session.node));
-        if is_silent && !is_awaited && state.has_features(features::LEVEL_14_AWAITED_HOSTS) {
+        if (is_silent || follows_outage)
+            && !is_awaited
+            && state.has_features(features::LEVEL_14_AWAITED_HOSTS)
+        {
             let proposal = self.propose(Proposed::AwaitHosts, Command::Lease(LeaseCommand::AwaitHosts(true)));
             // A slow commit still precedes the proposals that follow.
             let _outcome = tokio::time::timeout(PROPOSAL_REPEAT, proposal).await;

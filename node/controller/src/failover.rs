@@ -37,6 +37,8 @@ type DatedLoss = (Loss, Option<Timestamp>);
 pub(super) struct Round {
     losses: Vec<DatedLoss>,
     silent: BTreeSet<SessionId>,
+    /// The detector attributes the silence of some session to a network outage (R29).
+    follows_outage: bool,
 }
 
 /// The queue of rounds that wait for their plans. It lasts for one leadership.
@@ -59,7 +61,11 @@ impl Controller {
             let age = leading.detector.health(now, loss.session()).and_then(|health| health.lease_age);
             (loss, age.map(|age| wall.minus(age)))
         };
-        let round = Round { losses: losses.into_iter().map(dated).collect(), silent: silent.collect() };
+        let round = Round {
+            losses: losses.into_iter().map(dated).collect(),
+            silent: silent.collect(),
+            follows_outage: leading.detector.follows_outage(),
+        };
         if leading.failovers.rounds.try_send(round).is_err() {
             tracing::warn!("too many lost hosts are waiting for a plan; their failover will be retried");
         }
@@ -74,25 +80,31 @@ impl Controller {
     /// The hosts of a zone are not all lost at the same instant. Losses that arrive while a plan is computed are planned
     /// together, on the state that results from that plan.
     async fn plan_failovers(self, mut waiting: mpsc::Receiver<Round>) {
-        while let Some(Round { losses, mut silent }) = waiting.recv().await {
+        while let Some(Round { losses, mut silent, mut follows_outage }) = waiting.recv().await {
             let by_session = |losses: Vec<DatedLoss>| losses.into_iter().map(|loss| (loss.0.session(), loss));
             let mut all: BTreeMap<SessionId, DatedLoss> = by_session(losses).collect();
             while let Ok(next) = waiting.try_recv() {
                 all.extend(by_session(next.losses));
                 silent = next.silent;
+                follows_outage |= next.follows_outage;
             }
-            self.close_all(all, silent).await;
+            self.close_all(all, silent, follows_outage).await;
         }
     }
 
-    async fn close_all(&self, mut losses: BTreeMap<SessionId, DatedLoss>, mut silent: BTreeSet<SessionId>) {
+    async fn close_all(
+        &self,
+        mut losses: BTreeMap<SessionId, DatedLoss>,
+        mut silent: BTreeSet<SessionId>,
+        follows_outage: bool,
+    ) {
         let state = Arc::clone(&self.state.borrow());
         // Some sessions were reported as lost again while their plan was computed.
         losses.retain(|session, _| state.sessions.contains_key(session));
         if losses.is_empty() {
             return;
         }
-        self.await_hosts_after_outage(&state).await;
+        self.await_hosts_after_outage(&state, follows_outage).await;
         silent.retain(|session| state.sessions.contains_key(session) && !losses.contains_key(session));
         let (lost, at) = (losses.keys().copied().collect(), self.proposer.now(&state));
         let looking = blocking::run(move || Losses::new(&state, &lost, at).beside_silent(&silent));

@@ -24,8 +24,10 @@ pub enum Violation {
     NotUndone { slot: Slot, host: NodeId },
     /// The production state machine and the simulation's disagree after this entry.
     Disagreement { index: u64, what: String },
-    /// A task was killed for its lease during a confirmed pause, or during a voter change without faults.
+    /// A task was killed for its lease during a fault that it must survive, such as an outage during a confirmed pause.
     KilledWithoutCause { host: NodeId, slot: Slot },
+    /// A session stayed open although its host received no ack and its tasks did not run.
+    NoFailover { session: SessionId },
     /// A session was unsettled, or its guard lacked the current terms, at the end of the recovery period.
     NotSettled { session: SessionId },
     /// A slot was not running at the end of the recovery period.
@@ -44,12 +46,13 @@ impl Violation {
             Self::NotUndone { .. } => "not cleaned up",
             Self::Disagreement { .. } => "state machines disagree",
             Self::KilledWithoutCause { .. } => "killed without cause",
+            Self::NoFailover { .. } => "no failover",
             Self::NotSettled { .. } => "not settled",
             Self::NotRunning { .. } => "not running",
         }
     }
 
-    /// Whether this violates safety rather than liveness.
+    /// Whether this violates safety or the expectation of a script, rather than liveness after the faults.
     #[must_use]
     pub fn is_unsafe(&self) -> bool {
         !matches!(self, Self::NotRunning { .. } | Self::NotSettled { .. })
@@ -80,6 +83,9 @@ impl fmt::Display for Violation {
             }
             Self::KilledWithoutCause { host, slot } => {
                 write!(f, "host {host} killed slot {slot} although its lease should have lasted")
+            }
+            Self::NoFailover { session } => {
+                write!(f, "session {session} is open although its host gets no ack")
             }
             Self::NotSettled { session } => {
                 write!(
@@ -124,7 +130,9 @@ impl World {
         let mut leased = None;
         for host in self.hosts.values_mut() {
             let now = host.clocks.read(at);
-            if host.machine_frozen_until <= at && host.tasks.values().any(|task| task.session == session) {
+            if host.machine_frozen_until <= at
+                && host.tasks.values().any(|task| task.session == session && !task.is_halted)
+            {
                 leased = Some(host.id);
             }
             let lease = host.guard.as_mut().and_then(|guard| guard.lease.as_mut());

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use muster_core::detector::{Detector, Request};
 use muster_core::id::{BootId, NodeId, SessionId};
 use muster_core::lease::voter::FencedEffect;
-use muster_core::lease::{Answer, Membership};
+use muster_core::lease::{Answer, Membership, Probe};
 use muster_core::time::Timestamp;
 
 use super::check::Violation;
@@ -58,6 +58,9 @@ impl World {
         let next = if replica.leading.is_some() { LEAD_EVERY } else { WORK_EVERY };
         self.after(next, Event::Replica { id, epoch });
         let Some(replica) = self.replicas.get_mut(&id) else { return };
+        if replica.agent_down_until > at {
+            return;
+        }
         let own = replica.ledger.boots.get(&id).copied().unwrap_or_default();
         let (boot, leads) = (replica.boot, replica.leading.is_some());
         self.apply(id);
@@ -85,8 +88,12 @@ impl World {
     pub(super) fn replica_hears(&mut self, id: NodeId, from: NodeId, message: &Message) {
         let at = self.now;
         let Some(replica) = self.replicas.get_mut(&id) else { return };
+        if replica.agent_down_until > at && !message.is_datagram() {
+            return;
+        }
         let now = replica.now(at);
         match message {
+            Message::Probe(probe, key) => self.answer_probe(id, from, probe, *key),
             Message::Beat(beat, key) => {
                 let known = replica.ledger.sessions.get(&beat.tenure.session);
                 if known.is_some_and(|session| session.key != *key) {
@@ -146,6 +153,15 @@ impl World {
         }
     }
 
+    fn answer_probe(&mut self, id: NodeId, from: NodeId, probe: &Probe, key: u64) {
+        let replica = &mut self.replicas[id];
+        if replica.ledger.sessions.get(&probe.tenure.session).is_none_or(|session| session.key == key)
+            && let Some(answer) = replica.voter.on_probe(probe)
+        {
+            self.send(id, from, Message::Answer(answer));
+        }
+    }
+
     fn leader_hears(&mut self, id: NodeId, from: NodeId, message: &Message) {
         let at = self.now;
         let Some(replica) = self.replicas.get_mut(&id) else { return };
@@ -157,6 +173,7 @@ impl World {
             Message::Refused(session, refusal) => leading.detector.on_refusal(now, from, *session, *refusal),
             Message::Propose(entry) => self.append(id, Arc::clone(entry)),
             Message::Beat(..)
+            | Message::Probe(..)
             | Message::Answer(_)
             | Message::Fenced(..)
             | Message::Append { .. }

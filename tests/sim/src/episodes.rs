@@ -1,6 +1,7 @@
 //! The structure of a run. Each episode consists of faults, a recovery period, and a check that everything runs again. Episodes
 //! repeat for one simulated minute, or slightly longer if the TTL is long.
 
+use super::blips::Script;
 use super::clocks::{MS, Time};
 use super::events::Event;
 use super::world::{World, tell};
@@ -23,13 +24,15 @@ pub enum Theme {
     Outage,
     /// The number of voters changes in steps.
     Resizing,
+    /// A script about suspension.
+    Directed(Script),
 }
 
 impl Theme {
-    /// Whether no lease may lapse, so that no other fault may occur.
+    /// Whether the episode has an expected outcome, so that no other fault may occur.
     #[must_use]
     pub fn is_gentle(self) -> bool {
-        matches!(self, Self::Outage | Self::Resizing)
+        matches!(self, Self::Outage | Self::Resizing | Self::Directed(_))
     }
 }
 
@@ -57,6 +60,8 @@ const FAULTS_TTLS: Time = 10;
 const RECOVERY_TTLS: Time = 8;
 /// The recovery period in runs with pauses, where a restarted voter waits for the longest pause again.
 const TERMS_RECOVERY_TTLS: Time = 18;
+/// The extension of the recovery period in runs with suspension, where the leader may wait for W, of up to two TTLs.
+const SUSPENSION_RECOVERY_TTLS: Time = 2;
 /// The part of the recovery period that does not depend on the TTL.
 const RECOVERY: Time = 1000 * MS;
 
@@ -72,8 +77,9 @@ pub struct Episodes {
 impl Episodes {
     /// As many episodes as fit into a run, with their fault periods stretched to fill it.
     #[must_use]
-    pub fn of(ttl: Time, has_terms: bool) -> Self {
+    pub fn of(ttl: Time, has_terms: bool, suspends: bool) -> Self {
         let recovery = if has_terms { TERMS_RECOVERY_TTLS } else { RECOVERY_TTLS } * ttl + RECOVERY;
+        let recovery = recovery + if suspends { SUSPENSION_RECOVERY_TTLS * ttl } else { 0 };
         let calm = CALM_TTLS * ttl;
         let shortest = calm + FAULTS_TTLS * ttl + recovery;
         let left = (RUN / shortest).max(1);
@@ -89,6 +95,9 @@ impl World {
         let themes = [Theme::Anything, Theme::Anything, Theme::Voters, Theme::Turns];
         self.theme = self.rng.pick(if self.has_terms { &TERMS_THEMES } else { &themes }).unwrap_or_default();
         self.adversary.active = self.rng.percent(70) && self.theme != Theme::Resizing;
+        if let Some(script) = self.script.take() {
+            (self.theme, self.adversary.active) = (Theme::Directed(script), false);
+        }
         tell!(self, "faults of the kind {:?}, with an adversary: {}", self.theme, self.adversary.active);
         let calm = CALM_TTLS * self.ttl();
         self.after(calm, Event::Fault);
@@ -99,6 +108,7 @@ impl World {
     /// Ends all faults.
     pub(super) fn heal(&mut self) {
         self.healed = true;
+        self.withdrawals_hang = false;
         self.network.heal();
         tell!(self, "everything is healed");
         let down = self.replicas.values().filter(|replica| !replica.up).map(|replica| replica.id);
@@ -108,6 +118,7 @@ impl World {
         for replica in self.replicas.values_mut() {
             replica.frozen_until = replica.frozen_until.min(self.now);
             replica.apply_stalled_until = 0;
+            replica.agent_down_until = 0;
             replica.liar = false;
         }
         if self.has_terms {

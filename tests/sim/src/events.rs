@@ -20,6 +20,12 @@ pub enum Event {
     Timer { host: NodeId, number: u64 },
     /// A killed task exits.
     Dies { host: NodeId, slot: Slot, task: u64 },
+    /// A task is frozen or withdraws its address, for the suspension with this number.
+    Halts { host: NodeId, slot: Slot, number: u64 },
+    /// The guard postpones the timer, re-arms it or thaws the tasks.
+    SuspensionStep { host: NodeId, number: u64 },
+    /// A script expects the session to be closed by now.
+    MustBeClosed { session: SessionId },
     /// The agent reconciles its guard with the replicated state.
     Agent { host: NodeId },
     /// An order from the agent reaches the guard.

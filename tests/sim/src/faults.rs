@@ -19,12 +19,16 @@ impl World {
             return;
         }
         match self.theme {
+            Theme::Directed(script) => return self.follow_script(script),
             Theme::Shortening => return self.shortening(),
             Theme::Handover => return self.handover(),
             Theme::Outage => return self.outage(),
             Theme::Resizing => return self.resizing(),
             Theme::Anything | Theme::Voters | Theme::Turns if self.has_terms => self.disturb_terms(),
             Theme::Anything | Theme::Voters | Theme::Turns => {}
+        }
+        if self.suspends && self.theme == Theme::Anything {
+            self.disturb_suspension();
         }
         if self.theme != Theme::Anything {
             let next = self.rng.between(self.ttl(), 5 * self.ttl());

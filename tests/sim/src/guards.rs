@@ -37,6 +37,11 @@ impl World {
     pub(super) fn guard_looks(&mut self, id: NodeId, epoch: u64) {
         self.note_undone(id);
         let period = self.ttl() / 32;
+        let suspension_due =
+            (self.suspends && self.hosts[id].epoch == epoch).then(|| self.tend_suspension(id)).flatten();
+        if self.suspends && self.hosts[id].stopped_until(self.now) > 0 {
+            return self.after(0, Event::Guard { host: id, epoch });
+        }
         let (key, request) = (self.number(), self.number());
         let cleans_up_first = self.protocol.habits.cleans_up_first;
         let Some(host) = self.hosts.get_mut(&id).filter(|host| host.epoch == epoch) else { return };
@@ -60,6 +65,7 @@ impl World {
                     timer_is_old = !std::mem::take(&mut guard.renewed);
                 }
             }
+            Phase::Suspended => out = suspended_datagram(lease.as_mut(), now, guard.key),
             Phase::Killing if nothing_runs => {
                 lease.nothing_left(now);
                 tell!(self, "host {id}: nothing is left of session {}", lease.tenure().session);
@@ -91,7 +97,7 @@ impl World {
             self.kill_all(id, GUARD_KILLS_WITHIN, Death::Lease);
         }
         let next = due.map_or(period, |due| due.clamp(MS, period * 2));
-        self.after(next, Event::Guard { host: id, epoch });
+        self.after(suspension_due.map_or(next, |due| due.min(next)), Event::Guard { host: id, epoch });
     }
 
     /// Handles a voter's response.
@@ -167,7 +173,9 @@ impl World {
         let habits = self.protocol.habits;
         let Some(host) = self.hosts.get_mut(&id) else { return };
         let Some(task) = host.tasks.get(&slot).copied().filter(|task| task.id == number) else { return };
-        self.check_deadline(id, slot, task.session);
+        if !task.is_halted {
+            self.check_deadline(id, slot, task.session);
+        }
         let Some(host) = self.hosts.get_mut(&id) else { return };
         host.tasks.remove(&slot);
         let why = task.dying.unwrap_or(Death::Failed);
@@ -329,7 +337,8 @@ impl World {
         let Some(guard) = &mut host.guard else { return };
         let Some(lease) = &mut guard.lease else { return };
         let own = lease.tenure().session;
-        let leased = lease.phase(now) == Phase::Active && timer && !host.shim_dead;
+        let leased =
+            lease.phase(now) == Phase::Active && timer && !host.shim_dead && guard.suspension.is_none();
         let revoked = guard.revoked.get(&slot).is_some_and(|revoked| generation <= *revoked);
         let refused = (session != own && habits.assignment_names_session)
             || (!leased && habits.start_needs_lease)
@@ -338,7 +347,7 @@ impl World {
         if refused {
             return;
         }
-        host.tasks.insert(slot, Task { id: number, session: own, generation, dying: None });
+        host.tasks.insert(slot, Task { id: number, session: own, generation, dying: None, is_halted: false });
         tell!(self, "host {id}: slot {slot} runs under session {own}, generation {generation}");
         match self.last_ran.insert(slot, (id, own)) {
             Some((host, session)) if host != id && self.closed.contains(&session) => {
@@ -417,7 +426,7 @@ impl World {
     pub(super) fn guard_upgrades(&mut self, id: NodeId, takes: Time) {
         let at = self.now;
         let numbers_go_on = self.protocol.habits.numbers_go_on;
-        let Some(host) = self.hosts.get_mut(&id) else { return };
+        let Some(host) = self.hosts.get_mut(&id).filter(|host| host.suspension().is_none()) else { return };
         let now = host.clocks.read(at + takes);
         let Some(lease) = host.guard.as_mut().and_then(|guard| guard.lease.as_mut()) else { return };
         let successor: Box<dyn HostHalf> = lease.re_executed(now, numbers_go_on);
@@ -425,6 +434,13 @@ impl World {
         host.guard_frozen_until = host.guard_frozen_until.max(at + takes);
         tell!(self, "host {id}: the guard executes another binary");
     }
+}
+
+/// R29: the datagram that a suspended guard must send now, if any.
+fn suspended_datagram(lease: &mut dyn HostHalf, now: HostInstant, key: u64) -> Option<Message> {
+    lease.send_due_in(now).filter(|due| due.is_zero())?;
+    let heartbeat = lease.heartbeat(now).map(|beat| Message::Beat(beat, key));
+    heartbeat.or_else(|| lease.probe(now).map(|probe| Message::Probe(probe, key)))
 }
 
 /// Records the exit of a revoked or failed task, if the guard still holds its session.

@@ -9,6 +9,7 @@ use muster_core::time::HostInstant;
 use super::clocks::{Clocks, Time};
 use super::ledger::Slot;
 use super::protocol::HostHalf;
+use super::suspension::Suspension;
 
 /// A running instance of a slot.
 #[derive(Clone, Copy, Debug)]
@@ -21,6 +22,8 @@ pub struct Task {
     pub generation: Generation,
     /// Set once the task has been killed and is about to exit.
     pub dying: Option<Death>,
+    /// It is frozen, or has withdrawn its address (R29).
+    pub is_halted: bool,
 }
 
 /// The kernel state that a dead task leaves behind until its clean-up command has succeeded.
@@ -52,6 +55,8 @@ pub struct Guard {
     pub renewed: bool,
     /// The deadline before a new epoch shortened the lease. It holds until a heartbeat has confirmed that epoch (R15).
     pub former_deadline: Option<HostInstant>,
+    /// The suspension in progress. If the tasks are killed, it stays until the session has ended.
+    pub suspension: Option<Suspension>,
     /// The session's key, generated with the request.
     pub key: u64,
     /// The id of the request for a session.
@@ -140,7 +145,7 @@ impl Host {
     /// Whether a task of the slot is executing at `at`.
     #[must_use]
     pub fn runs(&self, slot: Slot, at: Time) -> bool {
-        self.machine_frozen_until <= at && self.tasks.contains_key(&slot)
+        self.machine_frozen_until <= at && self.tasks.get(&slot).is_some_and(|task| !task.is_halted)
     }
 
     /// Whether the slot has neither a task nor leftovers on this host.
@@ -152,6 +157,11 @@ impl Host {
     #[must_use]
     pub fn lease(&self) -> Option<&dyn HostHalf> {
         self.guard.as_ref()?.lease.as_deref()
+    }
+
+    #[must_use]
+    pub fn suspension(&self) -> Option<Suspension> {
+        self.guard.as_ref()?.suspension
     }
 
     /// The session that its guard holds or is closing.

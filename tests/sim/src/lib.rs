@@ -13,8 +13,11 @@
 //!
 //! Seeds from [`FIRST_TERMS_SEED`] on add timing changes of open sessions, pauses, guards without epochs and up to seven
 //! voters (`terms.rs`, `scripts.rs`). They are a separate range, so that changing them leaves the other runs as they are.
+//! In a third range, from [`FIRST_SUSPENSION_SEED`] on, guards suspend their tasks and agents crash without their voters
+//! (`suspension.rs`, `blips.rs`). Only its leaders wait after an outage: early promises are the worst case for safety.
 
 pub mod adversary;
+pub mod blips;
 pub mod check;
 pub mod clocks;
 mod control;
@@ -33,6 +36,7 @@ pub mod replica;
 pub mod rng;
 pub mod roster;
 mod scripts;
+pub mod suspension;
 pub mod tally;
 mod terms;
 mod timer;
@@ -54,6 +58,11 @@ use self::world::World;
 pub const FIRST_TERMS_SEED: u64 = 1_000_000_000_000_000_000;
 /// A survey adds one run that includes R14 to R16 per this many other runs.
 const TERMS_EVERY: u64 = 8;
+
+/// The first seed whose run includes R28 and R29. Half of the runs without a script also include R14 to R16.
+pub const FIRST_SUSPENSION_SEED: u64 = 2 * FIRST_TERMS_SEED;
+/// A survey adds one run that includes R28 and R29 per this many other runs.
+const SUSPENSION_EVERY: u64 = 8;
 
 /// The result of a run.
 #[derive(Debug)]
@@ -99,7 +108,7 @@ pub struct Survey {
 }
 
 /// Runs the sound protocol on all CPUs until `seeds` is exhausted or `enough` returns true. Every few seeds, it also runs one
-/// from the range that begins at [`FIRST_TERMS_SEED`].
+/// from each of the ranges that begin at [`FIRST_TERMS_SEED`] and [`FIRST_SUSPENSION_SEED`].
 #[must_use]
 pub fn survey(seeds: Range<u64>, enough: impl Fn() -> bool + Sync) -> Survey {
     let next = AtomicU64::new(seeds.start);
@@ -111,7 +120,10 @@ pub fn survey(seeds: Range<u64>, enough: impl Fn() -> bool + Sync) -> Survey {
                 break;
             }
             let with_terms = seed.is_multiple_of(TERMS_EVERY).then(|| FIRST_TERMS_SEED + seed / TERMS_EVERY);
-            for seed in std::iter::once(seed).chain(with_terms) {
+            let suspending = seed
+                .is_multiple_of(SUSPENSION_EVERY)
+                .then(|| FIRST_SUSPENSION_SEED + seed / SUSPENSION_EVERY);
+            for seed in std::iter::once(seed).chain(with_terms).chain(suspending) {
                 let outcome = run(sound(), seed, false);
                 survey.tally.add(&outcome.tally);
                 survey.failures.extend(outcome.violation.map(|violation| (seed, violation)));

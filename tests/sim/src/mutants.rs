@@ -54,6 +54,8 @@ mutants! {
     "R15" ResetWaitsForTheLimit { const RESET_WAITS_FOR_BOUND: bool = false; }
     "R15" NewEpochKeepsTheDeadline { const NEW_EPOCH_SHORTENS_LEASE: bool = false; }
     "R15" OldAcksCountInFull { const OLD_ACKS_ARE_CAPPED: bool = false; }
+    "R29" HeartbeatsWithoutProbes { const HEARTBEATS_FOLLOW_PROBES: bool = false; }
+    "R29" ProbeRenews { const PROBE_RENEWS_NOTHING: bool = false; }
 }
 
 /// Mutants of guard, shim and replicated state.
@@ -82,6 +84,8 @@ fn of_habits() -> Vec<Protocol> {
         with("R14", "OutgoingVotersAreSilent", |habits| habits.standbys_vouch = false),
         with("R15", "ConfirmsBeforeArming", |habits| habits.arms_before_confirming = false),
         with("R16", "PauseExtendsNoGrant", |habits| habits.pause_extends_grants = false),
+        with("R29", "NoWaitAfterOutage", |habits| habits.waits_after_outage = false),
+        with("R29", "WithdrawalIsNotAwaited", |habits| habits.withdrawal_is_confirmed = false),
     ]
 }
 

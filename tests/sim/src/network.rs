@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use muster_core::id::{NodeId, SessionId};
 use muster_core::lease::voter::{AgeReports, CloseRequest, Promise, Refusal};
-use muster_core::lease::{Answer, Fenced, Heartbeat};
+use muster_core::lease::{Answer, Fenced, Heartbeat, Probe};
 
 use super::clocks::{MS, Time};
 use super::ledger::{Entry, Ledger};
@@ -15,6 +15,8 @@ use super::rng::Rng;
 pub enum Message {
     /// R1.
     Beat(Heartbeat, u64),
+    /// R29, under this key.
+    Probe(Probe, u64),
     /// R2.
     Answer(Answer),
     /// R4, under this key.
@@ -37,6 +39,14 @@ pub enum Message {
     Refused(SessionId, Refusal),
     /// A proposal for the log.
     Propose(Arc<Entry>),
+}
+
+impl Message {
+    /// Whether the message passes between a guard and a voter.
+    #[must_use]
+    pub fn is_datagram(&self) -> bool {
+        matches!(self, Self::Beat(..) | Self::Probe(..) | Self::Answer(_) | Self::Fenced(..))
+    }
 }
 
 /// The maximum number of participants. Replicas are numbered from 1, hosts from 101.

@@ -11,7 +11,7 @@ use muster_core::lease::voter::{
 };
 use muster_core::lease::{
     Answer, Fenced, Grant, Heartbeat, HostEffect, HostLease, LeaseTiming, Membership, PauseWindow, Phase,
-    Rules, SessionIdentity, Target, Terms, VoterLease, VoterList,
+    Probe, Rules, SessionIdentity, Target, Terms, VoterLease, VoterList,
 };
 use muster_core::time::{HostInstant, Timestamp};
 
@@ -53,6 +53,10 @@ pub struct Habits {
     pub arms_before_confirming: bool,
     /// R16: voters grant the remainder of a pause.
     pub pause_extends_grants: bool,
+    /// R29: after a network outage, the leader waits before it asks for promises.
+    pub waits_after_outage: bool,
+    /// R29: the timer is postponed only after the withdrawal of an address is confirmed.
+    pub withdrawal_is_confirmed: bool,
 }
 
 impl Habits {
@@ -75,6 +79,8 @@ impl Habits {
         standbys_vouch: true,
         arms_before_confirming: true,
         pause_extends_grants: true,
+        waits_after_outage: true,
+        withdrawal_is_confirmed: true,
     };
 }
 
@@ -112,6 +118,18 @@ pub trait HostHalf {
     fn unconfirmed_epoch(&self) -> Option<Epoch>;
     /// See [`HostLease::confirm_epoch`].
     fn confirm_epoch(&mut self, epoch: Epoch);
+    /// See [`HostLease::probe`].
+    fn probe(&mut self, now: HostInstant) -> Option<Probe>;
+    /// See [`HostLease::suspend_at`].
+    fn suspend_at(&self) -> Option<HostInstant>;
+    /// See [`HostLease::must_suspend`].
+    fn must_suspend(&mut self, now: HostInstant) -> bool;
+    /// See [`HostLease::may_resume`].
+    fn may_resume(&mut self, now: HostInstant) -> bool;
+    /// See [`HostLease::tasks_frozen`].
+    fn tasks_frozen(&mut self, now: HostInstant, until: HostInstant) -> bool;
+    /// See [`HostLease::resume`].
+    fn resume(&mut self, now: HostInstant) -> bool;
     /// Applies [`HostLease::save`] and [`HostLease::restore`]. Unless `numbers_go_on`, the record of sent heartbeats is dropped.
     fn re_executed(&self, now: HostInstant, numbers_go_on: bool) -> Box<dyn HostHalf>;
 }
@@ -165,6 +183,24 @@ impl<R: Rules> HostHalf for HostLease<R> {
     fn confirm_epoch(&mut self, epoch: Epoch) {
         Self::confirm_epoch(self, epoch);
     }
+    fn probe(&mut self, now: HostInstant) -> Option<Probe> {
+        Self::probe(self, now)
+    }
+    fn suspend_at(&self) -> Option<HostInstant> {
+        Self::suspend_at(self)
+    }
+    fn must_suspend(&mut self, now: HostInstant) -> bool {
+        Self::must_suspend(self, now)
+    }
+    fn may_resume(&mut self, now: HostInstant) -> bool {
+        Self::may_resume(self, now)
+    }
+    fn tasks_frozen(&mut self, now: HostInstant, until: HostInstant) -> bool {
+        Self::tasks_frozen(self, now, until)
+    }
+    fn resume(&mut self, now: HostInstant) -> bool {
+        Self::resume(self, now)
+    }
     fn re_executed(&self, now: HostInstant, numbers_go_on: bool) -> Box<dyn HostHalf> {
         let mut state = self.save();
         if !numbers_go_on {
@@ -204,6 +240,8 @@ pub trait VoterHalf {
     fn tick(&mut self, now: HostInstant);
     /// See [`VoterLease::on_heartbeat`].
     fn on_heartbeat(&mut self, now: HostInstant, heartbeat: &Heartbeat) -> Option<Answer>;
+    /// See [`VoterLease::validate_probe`].
+    fn on_probe(&mut self, probe: &Probe) -> Option<Answer>;
     /// See [`VoterLease::on_fenced`].
     fn on_fenced(&self, fenced: &Fenced) -> FencedEffect;
     /// See [`VoterLease::ages`].
@@ -251,6 +289,9 @@ impl<R: Rules> VoterHalf for VoterLease<R> {
     }
     fn on_heartbeat(&mut self, now: HostInstant, heartbeat: &Heartbeat) -> Option<Answer> {
         Self::on_heartbeat(self, now, heartbeat)
+    }
+    fn on_probe(&mut self, probe: &Probe) -> Option<Answer> {
+        self.validate_probe(probe).ok()
     }
     fn on_fenced(&self, fenced: &Fenced) -> FencedEffect {
         Self::on_fenced(self, fenced)
@@ -311,7 +352,11 @@ impl Protocol {
     /// The first seed of the range that is searched to catch this mutant.
     #[must_use]
     pub fn first_seed(&self) -> u64 {
-        if matches!(self.rule, "R14" | "R15" | "R16") { crate::FIRST_TERMS_SEED } else { 0 }
+        match self.rule {
+            "R14" | "R15" | "R16" => crate::FIRST_TERMS_SEED,
+            "R29" => crate::FIRST_SUSPENSION_SEED,
+            _ => 0,
+        }
     }
 
     /// Whether nothing is removed or weakened.

@@ -200,21 +200,22 @@ impl World {
     }
 
     fn runs(&self, replica: &Replica) -> bool {
-        replica.up && replica.frozen_until <= self.now
+        replica.up && replica.frozen_until.max(replica.agent_down_until) <= self.now
     }
 
     fn becomes_leader(&mut self, id: NodeId, term: u64) {
         let at = self.now;
-        let ttl_ms = self.ttl_ms;
+        let (ttl_ms, waits) = (self.ttl_ms, self.suspends && self.protocol.habits.waits_after_outage);
         self.leaderless_since = None;
         let Some(replica) = self.replicas.get_mut(&id) else { return };
         let next = replica.last_index() + 1;
         let followers = self.wanted_voters.iter().copied().chain((1..=9).map(NodeId));
+        let detector = detector_of(&replica.ledger, ttl_ms);
         replica.term = term;
         replica.leading = Some(Leading {
             next: followers.map(|follower| (follower, next)).collect(),
             matched: BTreeMap::new(),
-            detector: detector_of(&replica.ledger, ttl_ms),
+            detector: if waits { detector } else { detector.without_outage_wait() },
             sent_at: at,
         });
         tell!(self, "voter {id}: leads in term {term}");

@@ -42,6 +42,8 @@ pub struct Replica {
     /// Whether its process is running.
     pub up: bool,
     pub frozen_until: Time,
+    /// Until this time only its voter runs (R28).
+    pub agent_down_until: Time,
     /// Until this time, it appends entries but does not apply them.
     pub apply_stalled_until: Time,
     /// Whether it sends false voter lists.
@@ -82,6 +84,7 @@ impl Replica {
             id,
             up: true,
             frozen_until: 0,
+            agent_down_until: 0,
             apply_stalled_until: 0,
             liar: false,
             clocks,

@@ -40,6 +40,10 @@ pub struct Tally {
     pub settled: u64,
     /// Outages of the whole network during a confirmed pause.
     pub outages: u64,
+    /// Suspensions begun.
+    pub suspensions: u64,
+    /// Suspensions after which the tasks ran again.
+    pub resumed_suspensions: u64,
     /// Changes to 1, 3, 5 and 7 voters that were completed without other faults.
     pub resized: [u64; 4],
     /// Entries that were also applied to the production state machine.
@@ -85,6 +89,8 @@ impl Tally {
             (&mut self.retimed, other.retimed),
             (&mut self.settled, other.settled),
             (&mut self.outages, other.outages),
+            (&mut self.suspensions, other.suspensions),
+            (&mut self.resumed_suspensions, other.resumed_suspensions),
             (&mut self.twin_entries, other.twin_entries),
             (&mut self.violations, other.violations),
         ];
@@ -116,6 +122,8 @@ impl Tally {
             ("network outages during a confirmed pause", self.outages),
             ("open sessions retimed", self.retimed),
             ("sessions settled", self.settled),
+            ("suspensions", self.suspensions),
+            ("suspensions that ended with a resume", self.resumed_suspensions),
             ("failovers", self.failovers),
             ("planned moves", self.moves),
             ("entries given to the product's state too", self.twin_entries),

@@ -204,7 +204,8 @@ impl World {
     fn hand_over(&mut self, id: NodeId, lacks_epochs: bool) {
         let host = &self.hosts[id];
         let holds_epoch = host.lease().is_some_and(|lease| lease.epoch().is_some());
-        if host.stopped_until(self.now) == 0 && !(lacks_epochs && holds_epoch) {
+        if host.stopped_until(self.now) == 0 && host.suspension().is_none() && !(lacks_epochs && holds_epoch)
+        {
             self.hosts[id].lacks_epochs = lacks_epochs;
             self.guard_upgrades(id, MS);
         }

@@ -9,6 +9,7 @@ use super::clocks::{MS, Slew, Time};
 use super::events::Event;
 use super::guards::KERNEL_KILLS_WITHIN;
 use super::host::{Death, Host};
+use super::suspension::Suspension;
 use super::world::{World, tell};
 
 /// ρ, in parts per million.
@@ -22,6 +23,9 @@ impl World {
         let at = self.now;
         let assumes_worst = self.protocol.habits.timer_assumes_worst_slew;
         let Some(host) = self.hosts.get_mut(&id) else { return };
+        if host.suspension().is_some_and(Suspension::holds_timer) {
+            return;
+        }
         let value = if assumes_worst { sound_value(host, now) } else { value_by_sight(host, now) };
         let Some(value) = value else { return };
         let epoch = host.epoch;

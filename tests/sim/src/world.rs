@@ -7,8 +7,8 @@ use muster_core::id::{BootId, MembershipId, NodeId, SessionId};
 use muster_core::lease::Membership;
 use muster_core::time::Timing;
 
-use super::FIRST_TERMS_SEED;
 use super::adversary::Adversary;
+use super::blips::Script;
 use super::check::Violation;
 use super::clocks::{Clocks, MS, Slew, Time};
 use super::episodes::{Episodes, Theme};
@@ -22,6 +22,7 @@ use super::rng::Rng;
 use super::roster::Roster;
 use super::tally::Tally;
 use super::twin::Twin;
+use super::{FIRST_SUSPENSION_SEED, FIRST_TERMS_SEED};
 
 /// The complete state of one run.
 pub struct World {
@@ -50,6 +51,12 @@ pub struct World {
     pub theme: Theme,
     /// Whether the run includes R14 to R16.
     pub has_terms: bool,
+    /// Whether the run includes R28 and R29.
+    pub suspends: bool,
+    /// The script of the first episode, until that begins.
+    pub script: Option<Script>,
+    /// No address is withdrawn before its lease expires.
+    pub withdrawals_hang: bool,
     /// This episode has requested an orderly voter change.
     pub is_resizing: bool,
     /// No lease may lapse before this time.
@@ -111,10 +118,12 @@ impl World {
         let mut rng = Rng::new(seed);
         let profiles = [Timing::FASTEST, Timing::FAST, Timing::LAN, Timing::LAN, Timing::CLOUD, Timing::WAN];
         let ttl_ms = rng.pick(&profiles).unwrap_or(Timing::LAN).lease_ttl_ms;
-        let has_terms = seed >= FIRST_TERMS_SEED;
+        let suspends = seed >= FIRST_SUSPENSION_SEED;
+        let script = seed.checked_sub(FIRST_SUSPENSION_SEED).and_then(Script::of);
+        let has_terms = if suspends { script.is_none() && rng.percent(50) } else { seed >= FIRST_TERMS_SEED };
         let voters = rng.pick(&[3, 3, 3, 5, if has_terms { 7 } else { 5 }, 1]).unwrap_or(3);
         let members: BTreeSet<NodeId> = (1..=voters).map(NodeId).collect();
-        let mut initial = Ledger::new(rng.between(1, 2), ttl_ms);
+        let mut initial = Ledger::new(if suspends { 2 } else { rng.between(1, 2) }, ttl_ms);
         initial.revision = 1;
         initial.list = Arc::new(list_of(Membership { id: MembershipId(1), configs: vec![members.clone()] }));
         let initial = Arc::new(initial);
@@ -127,13 +136,16 @@ impl World {
             adversary: Adversary::default(),
             storm_voters: members.clone(),
             wanted_voters: members,
-            reopens: rng.percent(60) || has_terms,
+            reopens: rng.percent(60) || has_terms || suspends,
             worst_clocks: rng.percent(40),
             theme: Theme::default(),
             has_terms,
+            suspends,
+            script,
+            withdrawals_hang: false,
             is_resizing: false,
             protected_until: 0,
-            episodes: Episodes::of(u64::from(ttl_ms) * MS, has_terms),
+            episodes: Episodes::of(u64::from(ttl_ms) * MS, has_terms, suspends),
             tally: Tally { seeds: 1, ..Tally::default() },
             last_ran: BTreeMap::new(),
             healed: false,
@@ -244,7 +256,7 @@ impl World {
         if self.now < delayed_until {
             return self.after(arrival - self.now, Event::Deliver { to, from, message });
         }
-        let datagram = matches!(message, Message::Beat(..) | Message::Answer(_) | Message::Fenced(..));
+        let datagram = message.is_datagram();
         let [first, second] = self.network.arrivals(from, to, datagram, self.now, &mut self.rng);
         if let Some(arrival) = second {
             let message = message.clone();
@@ -285,6 +297,9 @@ impl World {
             }
             Event::Timer { host, number } => self.timer_due(host, number),
             Event::Dies { host, slot, task } => self.task_dies(host, slot, task),
+            Event::Halts { host, slot, number } => self.task_halts(host, slot, number),
+            Event::SuspensionStep { host, number } => self.take_suspension_step(host, number),
+            Event::MustBeClosed { session } => self.check_closed(session),
             Event::Agent { host } => self.agent_looks(host),
             Event::Order { host, order } => self.guard_takes(host, order),
             Event::GuardStarts { host } => self.guard_starts(host),
@@ -310,12 +325,13 @@ impl World {
             },
             Event::Guard { host, .. }
             | Event::Arm { host, .. }
+            | Event::SuspensionStep { host, .. }
             | Event::Agent { host }
             | Event::Order { host, .. }
             | Event::GuardStarts { host } => {
                 self.hosts.get(host).map_or(0, |known| known.stopped_until(self.now))
             }
-            Event::Timer { host, .. } | Event::Dies { host, .. } => {
+            Event::Timer { host, .. } | Event::Dies { host, .. } | Event::Halts { host, .. } => {
                 self.hosts.get(host).map_or(0, |known| known.machine_frozen_until)
             }
             Event::Replica { id, .. } => self.replicas.get(id).map_or(0, |replica| replica.frozen_until),
@@ -326,6 +342,7 @@ impl World {
             | Event::Step(_)
             | Event::Terms(_)
             | Event::Adversary
+            | Event::MustBeClosed { .. }
             | Event::Heal
             | Event::EpisodeEnds => 0,
         };

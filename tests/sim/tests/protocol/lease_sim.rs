@@ -13,7 +13,7 @@ use std::thread;
 use crate::proof::{self, Section};
 use muster_sim::check::Violation;
 use muster_sim::protocol::Protocol;
-use muster_sim::{FIRST_TERMS_SEED, first_unsafe, mutants, run, sound, survey};
+use muster_sim::{FIRST_SUSPENSION_SEED, FIRST_TERMS_SEED, first_unsafe, mutants, run, sound, survey};
 use muster_test_support::length;
 
 /// The number of seeds in the short form: enough for every kind of event to occur, and few enough to run after each change.
@@ -101,7 +101,7 @@ fn every_mutant_is_caught() {
 
 #[test]
 fn a_seed_is_a_whole_run() {
-    for seed in [1, 2, 3, FIRST_TERMS_SEED + 1] {
+    for seed in [1, 2, 3, FIRST_TERMS_SEED + 1, FIRST_SUSPENSION_SEED] {
         assert_eq!(run(sound(), seed, true).story, run(sound(), seed, true).story, "seed {seed}");
     }
 }

@@ -187,6 +187,7 @@ impl Guard {
                 at_boottime_ns,
                 killed: None,
                 out_of_memory: false,
+                lapsed: false,
             };
             self.push(&event);
         }

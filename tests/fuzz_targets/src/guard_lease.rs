@@ -1,8 +1,8 @@
 //! Datagrams received by a guard, most of them with a valid MAC: individual voters may lie.
 //!
 //! A lease never extends beyond the longest grant after a sent heartbeat, nor beyond the limit of the held epoch. An expired
-//! lease is never revived, and no lease is extended without a majority. A shorter lease is not reported before the guard has
-//! confirmed it.
+//! lease is revived only while tasks are frozen, and no lease is extended without a majority or by a probe. A shorter lease is
+//! not reported before the guard has confirmed it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,7 +10,8 @@ use std::sync::Arc;
 use muster_core::id::{BootId, Epoch, Incarnation, MembershipId, NodeId, Revision, SessionId};
 use muster_core::lease::message::{MAX_ADDRESSES, MAX_LISTED};
 use muster_core::lease::{
-    Ack, AckTerms, Answer, Closed, Grant, HostLease, ListVersion, Phase, SessionIdentity,
+    Ack, AckTerms, Answer, Closed, Grant, HostEffect, HostLease, ListVersion, Phase, ProbeReply,
+    SessionIdentity,
 };
 use muster_core::time::HostInstant;
 use muster_guard::datagram::{self, DATAGRAM_BYTES_MAX};
@@ -41,10 +42,16 @@ enum Step {
     Grant,
     /// The timers have been re-armed.
     Confirm,
+    /// The tasks are proven to be frozen, up to a chosen limit.
+    Freeze,
+    Probe,
+    /// A reply from one of three voters, for the probe sent a chosen number of rounds ago.
+    ProbeReply,
+    Resume,
 }
 
 impl Step {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 13] = [
         Self::Raw,
         Self::Sealed,
         Self::Ack,
@@ -54,6 +61,10 @@ impl Step {
         Self::Restart,
         Self::Grant,
         Self::Confirm,
+        Self::Freeze,
+        Self::Probe,
+        Self::ProbeReply,
+        Self::Resume,
     ];
 }
 
@@ -79,6 +90,10 @@ struct Scene {
     least_budget_ms: u32,
     /// The oldest epoch that shortened the lease since the timers were last re-armed.
     unarmed: Option<Epoch>,
+    /// The limit of the suspension, while tasks are frozen.
+    frozen_until: Option<HostInstant>,
+    /// The voters that have answered a probe since the last heartbeat.
+    replied: BTreeSet<NodeId>,
 }
 
 impl Scene {
@@ -103,6 +118,8 @@ impl Scene {
             longest_ms: TTL_MS,
             least_budget_ms: KILL_BUDGET_MS,
             unarmed: None,
+            frozen_until: None,
+            replied: BTreeSet::new(),
         }
     }
 
@@ -127,19 +144,31 @@ impl Scene {
         let effect = self.lease.on_answer(self.now, answer);
         let after = self.lease.deadline().unwrap_or_default();
         assert!(effect.shortened || after.latest(before) == after, "the lease was shortened silently");
+        if let Answer::ProbeReply(reply) = answer {
+            self.replied.insert(reply.voter);
+            assert_eq!((effect, after), (HostEffect::default(), before), "a probe has renewed the lease");
+        }
         if effect.shortened {
             self.unarmed = self.unarmed.or(self.lease.epoch().map(|held| held.epoch));
         }
         if effect.renewed {
-            assert!(self.phase <= Phase::Active, "a lapsed lease was renewed");
+            assert!(self.phase <= Phase::Suspended, "a lapsed lease was renewed");
             assert!(self.spoke.len() >= 2, "a lease by one voter alone");
         }
     }
 
     fn beat(&mut self) {
         let sent = self.lease.heartbeat(self.now, true);
-        assert_eq!(sent.is_some(), self.lease.phase(self.now) <= Phase::Active);
+        let phase = self.lease.phase(self.now);
+        if phase == Phase::Suspended {
+            let is_reachable =
+                self.lease.list().membership.is_majority(|voter| self.replied.contains(&voter));
+            assert!(sent.is_none() || is_reachable, "a heartbeat without a majority of probe replies");
+        } else {
+            assert_eq!(sent.is_some(), phase <= Phase::Active);
+        }
         if let Some(heartbeat) = sent {
+            self.replied.clear();
             assert!(heartbeat.seq > self.last_seq, "a number was given twice");
             let reported = heartbeat.lease.expect("this guard supports epochs").epoch;
             assert!(
@@ -150,9 +179,42 @@ impl Scene {
         }
     }
 
+    fn probe(&mut self) {
+        let sent = self.lease.probe(self.now);
+        assert_eq!(sent.is_some(), self.lease.phase(self.now) == Phase::Suspended);
+        if let Some(probe) = sent {
+            assert!(probe.seq > self.last_seq, "a number was given twice");
+            // Voters that lie may ack this number.
+            (self.last_seq, self.last_sent) = (probe.seq, Some(self.now));
+        }
+    }
+
+    fn freeze(&mut self, limit_ms: u32) {
+        let until = self.now.plus_ms(limit_ms.into());
+        if self.lease.tasks_frozen(self.now, until) {
+            assert!(self.phase <= Phase::Suspended, "a suspension after killing has begun");
+            self.frozen_until = Some(self.frozen_until.map_or(until, |known| known.latest(until)));
+        }
+    }
+
+    fn resume(&mut self) {
+        if self.lease.resume(self.now) {
+            let is_leased = self.lease.kill_at().is_some_and(|at| is_before(self.now, at));
+            assert!(self.phase == Phase::Active && is_leased, "a resume without a lease");
+            self.frozen_until = None;
+        }
+    }
+
     fn judge(&mut self) {
         let phase = self.lease.phase(self.now);
-        assert!(phase >= self.phase, "{phase:?} after {:?}", self.phase);
+        let is_revived = (self.phase, phase) == (Phase::Suspended, Phase::Active);
+        assert!(phase >= self.phase || is_revived, "{phase:?} after {:?}", self.phase);
+        let may_wait = self.frozen_until.is_some_and(|until| is_before(self.now, until));
+        assert!(phase != Phase::Suspended || may_wait, "suspended without a proof, or beyond the limit");
+        assert!(
+            self.frozen_until.is_none() || !self.lease.may_start(self.now),
+            "a start during a suspension"
+        );
         self.phase = phase;
         if let Some(deadline) = self.lease.deadline() {
             let sent = self.last_sent.expect("a lease without a heartbeat");
@@ -172,7 +234,7 @@ impl Scene {
         match step {
             Step::Raw => self.take(input.part()),
             Step::Sealed => {
-                let content = [&header(input.byte() % 5, SESSION), input.part()].concat();
+                let content = [&header(input.byte() % 7, SESSION), input.part()].concat();
                 self.take(&seal(2, &content));
             }
             Step::Ack => {
@@ -196,6 +258,7 @@ impl Scene {
             Step::Restart => {
                 let saved = self.lease.save();
                 self.lease = HostLease::restore(self.now, saved);
+                self.frozen_until = None;
             }
             Step::Grant => {
                 let (voter, epoch) = (u64::from(input.byte()) % 3 + 1, Epoch(u64::from(input.byte()) % 8));
@@ -211,8 +274,21 @@ impl Scene {
                 }
                 self.unarmed = None;
             }
+            Step::Freeze => self.freeze(u32::from(input.byte()) * UNIT_MS),
+            Step::Probe => self.probe(),
+            Step::ProbeReply => {
+                let (voter, back) = (NodeId(u64::from(input.byte()) % 3 + 1), u64::from(input.byte()) % 8);
+                let seq = self.last_seq.saturating_sub(back);
+                self.answer(&Answer::ProbeReply(ProbeReply { tenure: tenure(), voter, seq }));
+            }
+            Step::Resume => self.resume(),
         }
     }
+}
+
+/// Whether neither clock has reached `at`.
+fn is_before(now: HostInstant, at: HostInstant) -> bool {
+    now.boottime_ns < at.boottime_ns && now.raw_ns < at.raw_ns
 }
 
 fn ack(voter: u64, seq: u64) -> Ack {
@@ -267,7 +343,10 @@ pub(super) fn seeds() -> Vec<(String, Vec<u8>)> {
         AckTerms { epoch: Epoch(3), grant_ms: 400, limit_ms: 500, heartbeat_ms: 25, kill_budget_ms: 40 };
     let (with_terms, terms_body) = raw(&Answer::Ack(Ack { terms: Some(terms), ..ack(1, 1) }));
     let sealed_terms = Output::default().byte(Step::Sealed as u8).byte(3).part(&terms_body).0;
+    let frozen = [round.clone(), vec![Step::Freeze as u8, 200], long.clone()].concat();
+    let probed = vec![Step::Probe as u8, Step::ProbeReply as u8, 0, 0, Step::ProbeReply as u8, 1, 0];
     vec![
+        ("suspension".to_owned(), [frozen, probed, round.clone(), vec![Step::Resume as u8]].concat()),
         ("pause".to_owned(), [paused, resumed, confirmed].concat()),
         ("terms".to_owned(), [round.clone(), sealed_terms, with_terms].concat()),
         (

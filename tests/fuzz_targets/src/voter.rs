@@ -1,7 +1,7 @@
 //! Datagrams received by a voter, most of them with a valid MAC, interleaved with log entries and clock steps.
 //!
 //! An unauthenticated datagram gets no reply. A promised or closed session is never acked, and no session is promised before
-//! every grant has expired or a `Settled` has withdrawn it.
+//! every grant has expired or a `Settled` has withdrawn it. A probe changes neither the age nor the wait.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -11,7 +11,7 @@ use muster_cluster::lease_voter::LeaseVoter;
 use muster_core::id::{BootId, Epoch, Incarnation, MembershipId, NodeId, Reopens, Revision, SessionId};
 use muster_core::lease::voter::{Applied, CloseRequest, OpenSession, VoterIdentity, VoterLease};
 use muster_core::lease::{
-    Answer, Fenced, Heartbeat, LeaseReport, LeaseTiming, ListVersion, Membership, PauseWindow,
+    Answer, Fenced, Heartbeat, LeaseReport, LeaseTiming, ListVersion, Membership, PauseWindow, Probe,
     SessionIdentity, Sound, Terms, VoterAddresses, VoterList,
 };
 use muster_core::time::{HostInstant, Timestamp, closing_age_ms};
@@ -52,10 +52,12 @@ enum Step {
     WallClock,
     /// A membership in which this node is a standby.
     Demote,
+    /// A probe with any number.
+    Probe,
 }
 
 impl Step {
-    const ALL: [Self; 14] = [
+    const ALL: [Self; 15] = [
         Self::Raw,
         Self::Sealed,
         Self::Wait,
@@ -70,6 +72,7 @@ impl Step {
         Self::Settle,
         Self::WallClock,
         Self::Demote,
+        Self::Probe,
     ];
 }
 
@@ -158,17 +161,14 @@ impl Scene {
         assert_eq!(datagram::open_from_guard(&written[..length], &key), Ok(message));
         match message {
             FromGuard::Heartbeat(heartbeat) => self.heartbeat(&heartbeat),
+            FromGuard::Probe(probe) => self.probe(&probe),
             FromGuard::Fenced(fenced) => drop(self.lease.on_fenced(&fenced)),
         }
     }
 
     fn heartbeat(&mut self, heartbeat: &Heartbeat) {
         let Some(answer) = self.lease.on_heartbeat(self.now, heartbeat) else { return };
-        let mut buffer: Buffer = [0; DATAGRAM_BYTES_MAX];
-        let length = datagram::encode_answer(&answer, &key(), &mut buffer);
-        let read = datagram::open_answer(&buffer[..length], &key()).expect("an answer can be read");
-        assert!(datagram::open_from_guard(&buffer[..length], &key()).is_err(), "it can be turned around");
-        assert_eq!(read, answer);
+        check_encoding(&answer);
         if let Answer::Ack(ack) = answer {
             let session = ack.tenure.session;
             assert_eq!((ack.tenure, ack.seq), (heartbeat.tenure, heartbeat.seq));
@@ -184,6 +184,27 @@ impl Scene {
                 "a grant above the limit"
             );
             self.note_grant(session, ack.seq, ack.terms.map(|terms| (terms.epoch, terms.grant_ms)));
+        }
+    }
+
+    fn probe(&mut self, probe: &Probe) {
+        let (session, now) = (probe.tenure.session, self.now);
+        let times =
+            |lease: &mut VoterLease| (lease.age(now, session), lease.promise_possible_in(now, session));
+        let before = times(&mut self.lease);
+        let answer = self.lease.validate_probe(probe);
+        assert_eq!(times(&mut self.lease), before, "a probe has renewed the session");
+        let Ok(answer) = answer else { return };
+        check_encoding(&answer);
+        match answer {
+            Answer::ProbeReply(reply) => {
+                assert_eq!((reply.tenure, reply.seq), (probe.tenure, probe.seq));
+                assert!(before.0.is_some(), "a reply although the session is not open");
+                let is_voter = self.lease.list().membership.contains(ME);
+                assert!(!(is_voter && self.promised.contains_key(&session)), "a reply after a promise");
+            }
+            Answer::Closed(_) => assert!(before.0.is_none(), "an open session is reported as closed"),
+            Answer::Ack(_) => panic!("a probe was acked"),
         }
     }
 
@@ -235,7 +256,7 @@ impl Scene {
         match step {
             Step::Raw => self.take(input.part()),
             Step::Sealed => {
-                let kind = input.byte() % 5;
+                let kind = input.byte() % 7;
                 let content = [&header(kind, session.0), input.part()].concat();
                 self.take(&seal(1, &content));
             }
@@ -279,6 +300,10 @@ impl Scene {
                 let (seq, has_epochs) = (u64::from(input.byte()), input.byte() & 1 == 1);
                 self.heartbeat(&heartbeat(session, seq, has_epochs));
             }
+            Step::Probe => {
+                let Heartbeat { tenure, seq, list, .. } = heartbeat(session, input.byte().into(), false);
+                self.probe(&Probe { tenure, seq, list });
+            }
             Step::Raise => self.raise(session, input),
             Step::Settle => self.settle(session),
             Step::WallClock => {
@@ -294,6 +319,14 @@ impl Scene {
         }
         self.lease.applied_to(Revision(self.revision));
     }
+}
+
+fn check_encoding(answer: &Answer) {
+    let mut buffer: Buffer = [0; DATAGRAM_BYTES_MAX];
+    let length = datagram::encode_answer(answer, &key(), &mut buffer);
+    let read = datagram::open_answer(&buffer[..length], &key()).expect("an answer can be read");
+    assert!(datagram::open_from_guard(&buffer[..length], &key()).is_err(), "it can be turned around");
+    assert_eq!(read, *answer);
 }
 
 /// An agent's complete lease voter. It has no keys, so it must not reply to anything.
@@ -369,7 +402,10 @@ pub(super) fn seeds() -> Vec<(String, Vec<u8>)> {
     let open = step(Step::Open, 2).0;
     let close = step(Step::Close, 1).0;
     let with_terms = terms_seeds(&waits);
+    let probe = |seq| step(Step::Probe, 1).byte(seq).0;
+    let probed = [probe(1), waits.clone(), probe(2), promised.clone(), probe(3), close.clone(), probe(4)];
     let mut seeds = vec![
+        ("probe".to_owned(), probed.concat()),
         ("report".to_owned(), [raw(&report), with_mac(1, &bodies(&report))].concat()),
         ("raw".to_owned(), [raw(&beat), raw(&fenced)].concat()),
         ("sealed".to_owned(), [with_mac(1, &bodies(&beat)), with_mac(2, &bodies(&fenced))].concat()),

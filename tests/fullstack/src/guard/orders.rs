@@ -206,6 +206,7 @@ impl Guard {
             log_dropped_bytes: 0,
             clean_up_failure: None,
             killed: None,
+            lapsed: false,
         };
         self.reports.insert(number, report);
         let (slot, generation, task) = (order.slot, order.generation, order.task);

@@ -49,6 +49,7 @@ impl Session {
         match self.lease.phase(now) {
             Phase::Waiting => LeasePhase::Waiting,
             Phase::Active => LeasePhase::Valid,
+            Phase::Suspended => LeasePhase::Suspended,
             Phase::Killing => LeasePhase::Killing,
             Phase::Fencing => LeasePhase::Lapsed,
             Phase::Ended => LeasePhase::Ended,

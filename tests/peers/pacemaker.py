@@ -29,6 +29,9 @@ DIRECTORIES = {
 }
 # Where a resource agent is looked for: this benchmark's takes the place of those that it does not need.
 AGENTS = "/usr/lib/ocf/resource.d/pacemaker"
+START = """corosync -f &
+until corosync-cfgtool -s >/dev/null 2>&1; do sleep 0.1; done
+pacemakerd &"""
 
 
 class Pacemaker:
@@ -36,8 +39,8 @@ class Pacemaker:
     LEADER = "the DC"
     NEEDS = {"corosync": "corosync", "pacemakerd": "pacemaker", "cibadmin": "pacemaker-cli-utils"}
 
-    def __init__(self, lab, setting):
-        self.lab, self.setting = lab, setting
+    def __init__(self, lab, setting, command=None):
+        self.lab, self.setting, self.command = lab, setting, command or f"{lab.tick} {lab.ticks}"
 
     def boot(self, host):
         lab, disk = self.lab, self.lab.disk(host)
@@ -55,13 +58,11 @@ class Pacemaker:
         agents = os.path.join(disk, "agents")
         os.makedirs(agents, exist_ok=True)
         with open(os.path.join(agents, "tick"), "w") as file:
-            file.write(AGENT.format(tick=lab.tick, ticks=lab.ticks))
+            file.write(AGENT.format(command=self.command))
         os.chmod(file.name, 0o755)
         lab.on(host, f"""{mounts}mount --bind {agents} {AGENTS}
 mkdir -p /run/lock /run/crm
-corosync -f &
-until corosync-cfgtool -s >/dev/null 2>&1; do sleep 0.1; done
-pacemakerd &""")
+{START}""")
 
     def configuration(self):
         nodes = "".join(f"  node {{\n    name: h{h}\n    nodeid: {h}\n    ring0_addr: {NETWORK}{h}\n  }}\n"
@@ -121,7 +122,7 @@ XML
 ;;
 start)
   running && exit 0
-  setsid {tick} {ticks} </dev/null >/dev/null 2>&1 &
+  setsid {command} </dev/null >/dev/null 2>&1 &
   echo $! >$pid ;;
 stop)
   running && kill "$(cat $pid)"

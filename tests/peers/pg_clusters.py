@@ -50,8 +50,8 @@ class Cluster(Protocol):
 class Muster:
     """`confirmed_by = 1`, a published port and a virtual IP. The application's host is a worker."""
 
-    def __init__(self, lab: Hosts, binaries: Path, profile: str = "lan") -> None:
-        self.lab, self.binaries, self.profile = lab, binaries, profile
+    def __init__(self, lab: Hosts, binaries: Path, profile: str = "lan", suspends: bool = False) -> None:
+        self.lab, self.binaries, self.profile, self.suspends = lab, binaries, profile, suspends
 
     def configure(self, host: int) -> None:
         disk = Path(self.lab.disk(host))
@@ -114,8 +114,9 @@ class Muster:
         muster = f"{CLEAN_ENVIRONMENT} {shlex.quote(str(self.binaries / 'muster'))}"
         config = f"--config {shlex.quote(self.lab.disk(host))}/agent.toml"
         prepare = f"{muster} {first} {config} >/dev/null && " if first else ""
-        # The cgroups of a crashed host would remain on the machine, so the guard gets none.
-        script = f"cd /; mount -t tmpfs tmpfs /sys/fs/cgroup\n{prepare}{muster} agent {config} &"
+        # A guard without cgroups kills its tasks instead of suspending them.
+        cgroups = self.lab.enter_cgroup(host) if self.suspends else "mount -t tmpfs tmpfs /sys/fs/cgroup"
+        script = f"cd /; {cgroups}\n{prepare}{muster} agent {config} &"
         (self.lab.shell if host in self.lab.power else self.lab.on)(host, script)
 
     def control(self, host: int, *arguments: object) -> str:

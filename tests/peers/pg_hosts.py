@@ -1,9 +1,10 @@
 """The hosts of the PostgreSQL benchmark: three for the database, and one for the application."""
 
 import os
+import shlex
 import signal
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -49,6 +50,41 @@ class Hosts(Lab):
         super().cable(host)
         run("ip", "-n", self.namespace(host), "link", "set", "eth0", "address", f"02:00:00:00:00:{host:02x}")
 
+    def cgroup(self, host: int) -> Path | None:
+        """The directory of a host's cgroup, or None if there is no cgroup v2 hierarchy."""
+        own = own_cgroup()
+        return own / self.namespace(host) if own else None
+
+    def enter_cgroup(self, host: int) -> str:
+        """Creates the host's cgroup, and returns the command that moves a shell into it."""
+        group = self.cgroup(host)
+        if not group:
+            raise Failed("no cgroup v2 hierarchy is mounted")
+        group.mkdir(exist_ok=True)
+        return f"echo 0 > {shlex.quote(str(group / 'cgroup.procs'))}"
+
+    def off(self, host: int) -> None:
+        """Also removes the host's cgroups, as a power cut does."""
+        super().off(host)
+        group = self.cgroup(host)
+        if group and group.exists():
+            wait(f"{group} to be empty", lambda: "populated 0" in (group / "cgroup.events").read_text())
+            for directory, _, _ in os.walk(group, topdown=False):
+                os.rmdir(directory)
+
+    def kill(self, matches: Callable[[list[str]], bool]) -> None:
+        """Kills the processes of all hosts whose command lines match."""
+        victims = []
+        for pid in (pid for top in self.power.values() for pid in descendants(top.pid)):
+            with suppress(FileNotFoundError, ProcessLookupError):
+                if matches(Path(f"/proc/{pid}/cmdline").read_text(errors="replace").split("\0")):
+                    victims.append(pid)
+        if len(victims) < len(self.power.keys() - {APPLICATION}):
+            raise Failed(f"only {len(victims)} processes to kill were found")
+        for pid in victims:
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+
     def freeze(self, host: int, frozen: bool = True) -> int:
         """Stops or continues every process of a host, and returns the time."""
         at = now()
@@ -56,6 +92,14 @@ class Hosts(Lab):
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGSTOP if frozen else signal.SIGCONT)
         return at
+
+
+def own_cgroup() -> Path | None:
+    """The directory of this process in the cgroup v2 hierarchy, if that is mounted."""
+    mounts = [line.split() for line in Path("/proc/self/mounts").read_text().splitlines()]
+    points = [fields[1] for fields in mounts if fields[2] == "cgroup2"]
+    paths = [line[4:] for line in Path("/proc/self/cgroup").read_text().splitlines() if line.startswith("0::/")]
+    return Path(points[0], paths[0]) if points and paths else None
 
 
 def descendants(root: int) -> Iterator[int]:

@@ -250,6 +250,10 @@ impl Instance {
                 if let Some(index) = life.index_of(&task) {
                     life.on(Happened::Started(index), now);
                 }
+                // A wait may have replaced the life cycle's last report, which must then be repeated even if it is unchanged.
+                if let Some(seen) = self.seen.clone().filter(|seen| seen.state == InstanceState::Starting) {
+                    life.on(Happened::Reported(seen), now);
+                }
             }
             StepResult::Start(task, Err(error)) if is_attempt => {
                 self.take_attempt_start_error(&task, error, now)

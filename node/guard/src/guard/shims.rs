@@ -1,4 +1,4 @@
-//! The guard's shims: two for exclusive tasks, one for tasks without a lease, and one for each promotable slot.
+//! The guard's shims: a few for exclusive tasks, one for tasks without a lease, and one for each promotable slot.
 
 use std::os::fd::AsFd;
 
@@ -17,13 +17,17 @@ use crate::protocol::{Binding, PROTOCOL_HIGHEST};
 use crate::shim;
 use crate::timer_page::{INIT_KILLS_WITHIN_NS, TimerPage};
 
+/// The maximum number of shims for suspendable tasks. Each is woken at every heartbeat, so further slots share them.
+const SUSPENDABLE_GROUPS: usize = 8;
+
 /// The class of tasks that run under a shim.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ShimKind {
     /// Exclusive tasks; its timer follows the lease.
     Leased,
-    /// Exclusive tasks that can be suspended. They are apart because a timer is postponed only if all of its tasks are frozen.
-    Suspendable,
+    /// One group of exclusive tasks that can be suspended. A timer is postponed only if all of its tasks are frozen, so a task
+    /// that is blocked in the kernel causes the kill of its group.
+    Suspendable { group: usize },
     /// Tasks that are not bound to the lease; it has no timer.
     Free,
     /// One promotable slot; its timer follows the lease while the slot is primary.
@@ -92,7 +96,7 @@ impl Shim {
     /// Whether the shim is killed when the lease expires.
     pub(crate) fn is_bound(&self) -> bool {
         match &self.kind {
-            ShimKind::Leased | ShimKind::Suspendable => true,
+            ShimKind::Leased | ShimKind::Suspendable { .. } => true,
             ShimKind::Free => false,
             ShimKind::Promotable { primary, .. } => *primary,
         }
@@ -267,6 +271,23 @@ impl Shims {
             }
         };
         Ok(&self.all[index])
+    }
+
+    /// Chooses the shim for a suspendable task: that of its slot's other tasks, or else the one with the fewest tasks.
+    pub(crate) fn suspendable_kind(&self, slot: &SlotId, tasks: &[Task]) -> ShimKind {
+        let mut counts = [0_usize; SUSPENDABLE_GROUPS];
+        for shim in &self.all {
+            let ShimKind::Suspendable { group } = shim.kind else { continue };
+            for task in tasks.iter().filter(|task| task.shim == shim.number && task.has_processes()) {
+                if task.order.slot == *slot {
+                    return shim.kind.clone();
+                }
+                counts[group % SUSPENDABLE_GROUPS] += 1;
+            }
+        }
+        ShimKind::Suspendable {
+            group: (0..SUSPENDABLE_GROUPS).min_by_key(|group| counts[*group]).unwrap_or(0),
+        }
     }
 
     /// Kills the shim of a promotable slot that has no tasks left.

@@ -99,7 +99,9 @@ impl Guard {
         link::with_credentials(&ours).map_err(failed("create a socket pair"))?;
         let spawn = ToShim::Spawn { isolation, leased };
         let kind = match ShimKind::of(order.binding, &order.slot) {
-            ShimKind::Leased if order.spec.suspend_ms > 0 && cgroup.is_some() => ShimKind::Suspendable,
+            ShimKind::Leased if order.spec.suspend_ms > 0 && cgroup.is_some() => {
+                self.shims.suspendable_kind(&order.slot, &self.tasks.all)
+            }
             kind => kind,
         };
         let shim = self.shims.get_or_fork(&kind).map_err(failed("fork the shim"))?;

@@ -39,7 +39,7 @@ pub(super) struct Suspension {
     /// Distinguishes its orders to withdraw from those of earlier suspensions.
     number: u64,
     began: HostInstant,
-    /// When tasks without a proof are killed, so that the others under their shim survive. On `CLOCK_BOOTTIME`.
+    /// When tasks without a proof are killed if other slots under their shim would otherwise die. On `CLOCK_BOOTTIME`.
     give_up_at_ns: u64,
     verify_at_ns: u64,
     /// Since when the lease has allowed a resume.
@@ -185,9 +185,12 @@ impl Guard {
         }
         self.postpone_timers();
         if is_late {
-            let shims: BTreeSet<u64> =
-                self.tasks.all.iter().filter(|task| task.is_suspended()).map(|task| task.shim).collect();
-            let late = self.slots(|task| shims.contains(&task.shim) && !task.is_proven() && !task.doomed);
+            let blocks = |task: &Task, other: &Task| {
+                other.shim == task.shim && other.order.slot != task.order.slot && other.is_suspended()
+            };
+            let late = self.slots(|task| {
+                !task.is_proven() && !task.doomed && self.tasks.all.iter().any(|other| blocks(task, other))
+            });
             self.kill_slots(late, "it has not stopped in time for the suspension");
         }
         let Some(suspension) = &self.suspension else { return };

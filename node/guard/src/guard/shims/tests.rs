@@ -109,7 +109,7 @@ fn replies_for_an_epoch_and_for_a_role_change_are_told_apart() {
 #[test]
 fn the_confirmation_of_an_earlier_resume_allows_no_thaw() {
     let (wire, _shims) = link::pair().expect("a wire");
-    let mut shim = Shim { wire: wire.into(), ..shim(ShimKind::Suspendable, i32::MAX) };
+    let mut shim = Shim { wire: wire.into(), ..shim(ShimKind::Suspendable { group: 0 }, i32::MAX) };
     shim.postpone(9000).expect("it is sent");
     shim.arm_for_resume(1000).expect("it is sent");
     assert!(!shim.allows_resume(), "the timer may still be postponed");
@@ -118,4 +118,19 @@ fn the_confirmation_of_an_earlier_resume_allows_no_thaw() {
     shim.arm_for_resume(2000).expect("it is sent");
     shim.take_reply();
     assert!(shim.allows_resume());
+}
+
+#[test]
+fn suspendable_slots_share_a_shim_only_when_every_group_is_in_use() {
+    use super::super::tasks::tests::{slot, task};
+    let kind = |group| ShimKind::Suspendable { group };
+    let (mut shims, mut tasks) = (Shims::default(), Vec::new());
+    for (group, number) in (0..SUSPENDABLE_GROUPS).zip(1..) {
+        let name = format!("db{group}");
+        assert_eq!(shims.suspendable_kind(&slot(&name), &tasks), kind(group));
+        shims.all.push(Shim { number, ..shim(kind(group), i32::MAX) });
+        tasks.push(Task { shim: number, ..task(&name, number) });
+        assert_eq!(shims.suspendable_kind(&slot(&name), &tasks), kind(group), "a slot stays together");
+    }
+    assert_eq!(shims.suspendable_kind(&slot("another"), &tasks), kind(0));
 }

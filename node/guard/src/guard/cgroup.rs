@@ -89,9 +89,14 @@ impl Cgroups {
             offer_controllers(base);
         }
         make(base)?;
-        self.made += 1;
-        // The number distinguishes it from a cgroup left by an earlier task with the same name.
-        let path = base.join(format!("task-{name}.{}", self.made));
+        // A cgroup that an earlier guard has left may still be frozen, so none is reused.
+        let path = loop {
+            self.made += 1;
+            let path = base.join(format!("task-{name}.{}", self.made));
+            if !path.exists() {
+                break path;
+            }
+        };
         make(&path)?;
         Some(Cgroup { path })
     }
@@ -237,6 +242,14 @@ mod tests {
         assert_eq!(cgroups.members().unwrap(), [7, 8].map(Pid::from_raw));
         fs::create_dir(second).unwrap();
         assert!(cgroups.members().is_err() && Cgroups { base: Some(first), made: 0 }.members().is_err());
+    }
+
+    #[test]
+    fn the_cgroup_of_an_earlier_guard_is_not_reused() {
+        let own = tempfile::tempdir().unwrap();
+        let make =
+            || Cgroups::below(own.path().to_owned(), Path::new("/data"), false).make("db").unwrap().path;
+        assert_ne!(make(), make());
     }
 
     #[test]

@@ -26,7 +26,7 @@ use muster_guard::datagram::Buffer;
 use tokio::sync::{mpsc, watch};
 
 pub use self::acks::AckThread;
-pub use self::control::Connection;
+pub use self::control::{Connection, Setup};
 use self::control::{Reply, Request};
 pub use self::socket::bind;
 pub use self::view::AppliedEntry;
@@ -77,7 +77,7 @@ struct Shared {
 
 enum Link {
     Local(Voter),
-    Remote { connection: Connection, label: String },
+    Remote { connection: Connection, setup: Setup },
     Broken,
 }
 

@@ -1,14 +1,13 @@
 //! Keeps this node's voter running: in the voter process where possible, and in a thread of the agent otherwise (LEASES.md R28).
 
 use std::io;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use muster_api::handles::Handles;
 use muster_base::{blocking, clock};
-use muster_cluster::lease_voter::{AckThread, Connection, LeaseVoter, Place};
+use muster_cluster::lease_voter::{AckThread, Connection, LeaseVoter, Place, Setup};
 use muster_core::id::{SessionId, TaskName};
 use muster_core::problem::{Problem, kind};
 use muster_core::state::{State, features};
@@ -30,6 +29,9 @@ const CHECK_EVERY: Duration = Duration::from_millis(500);
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// A process that has not responded for this long is killed.
 const HUNG_AFTER: Duration = Duration::from_secs(1);
+/// The process of another executable is replaced only after this agent has run for this long, so that a release that crashes at
+/// its start ends no lease.
+const UPGRADE_AFTER: Duration = Duration::from_secs(30);
 /// The time that a new process may take until it listens. It may have to be read from a slow disk.
 const LISTEN_WITHIN: Duration = Duration::from_secs(20);
 /// The pause after a start doubles from the first of these times to the second, until a process has run for that long.
@@ -54,11 +56,11 @@ pub(super) struct Supervisor {
     voter: LeaseVoter,
     fenced: mpsc::Sender<SessionId>,
     socket: PathBuf,
-    addresses: Vec<SocketAddr>,
     program: PathBuf,
     journal: bool,
-    /// Identifies the executable and the addresses. A process with another label is replaced.
-    label: String,
+    /// A process with another setup is replaced.
+    setup: Setup,
+    started: Instant,
     /// Answers heartbeats while the voter is in the agent.
     thread: Option<AckThread>,
     /// Forwards `Fenced` from the process, and ends with it.
@@ -83,10 +85,10 @@ impl Supervisor {
             voter,
             fenced,
             socket: node.run_dir.join(VOTER_SOCKET),
-            addresses: node.listen.clone(),
             program: options.guard_exe.clone(),
             journal: options.config.log.tasks_in_journal,
-            label: format!("{}, addresses {:?}", crate::program::label(), node.listen),
+            setup: Setup { label: crate::program::label(), addresses: node.listen.clone() },
+            started: clock::monotonic(),
             thread: None,
             forwarding: None,
             silent_since: None,
@@ -157,9 +159,17 @@ impl Supervisor {
                 Ok(false)
             }
             Place::Process => {
-                let (voter, label) = (self.voter.clone(), self.label.clone());
+                let (voter, own) = (self.voter.clone(), self.setup.clone());
+                let may_upgrade = clock::monotonic() - self.started >= UPGRADE_AFTER
+                    && agent.can_run_voter()
+                    && !voter.standing().borrow().is_inherited;
+                let may_stay = move |found: Setup| {
+                    is_wanted
+                        && found.addresses == own.addresses
+                        && (found.label == own.label || !may_upgrade)
+                };
                 let checking = blocking::run(move || {
-                    let stays = voter.process_label().is_some_and(|found| is_wanted && found == label);
+                    let stays = voter.process_setup().is_some_and(may_stay);
                     if !stays {
                         voter.move_to_agent();
                     }
@@ -184,7 +194,7 @@ impl Supervisor {
         self.silent_since = attached.is_err().then(|| self.silent_since.unwrap_or_else(clock::monotonic));
         if !attached.map_err(StepError::Silent)? {
             // The port can be bound only after the previous voter has stopped.
-            let sockets = bind_udp(&self.addresses)?;
+            let sockets = bind_udp(&self.setup.addresses)?;
             self.voter.restart(random_boot().map_err(NodeError::from)?);
             self.thread = Some(self.voter.serve(sockets, self.fenced.clone()).map_err(NodeError::Thread)?);
         }
@@ -194,7 +204,7 @@ impl Supervisor {
     fn serve(&mut self) -> Result<(), NodeError> {
         if self.thread.is_none() {
             self.forwarding = None;
-            let sockets = bind_udp(&self.addresses)?;
+            let sockets = bind_udp(&self.setup.addresses)?;
             self.thread = Some(self.voter.serve(sockets, self.fenced.clone()).map_err(NodeError::Thread)?);
         }
         Ok(())
@@ -224,8 +234,8 @@ impl Supervisor {
         let connection =
             timeout(LISTEN_WITHIN, listening).await.map_err(|late| StepError::Move(late.into()))??;
         let Some(thread) = self.thread.take() else { return Ok(()) };
-        let (voter, addresses, label) = (self.voter.clone(), self.addresses.clone(), self.label.clone());
-        let moved = blocking::run(move || voter.move_to_process(thread, connection, addresses, label)).await;
+        let (voter, setup) = (self.voter.clone(), self.setup.clone());
+        let moved = blocking::run(move || voter.move_to_process(thread, connection, setup)).await;
         moved.unwrap_or_else(|panic| Err(io::Error::other(panic))).map_err(StepError::Move)?;
         tracing::info!("the voter process acknowledges heartbeats");
         Ok(())

@@ -21,6 +21,15 @@ use super::voter::{Legacy, Start, Status, Update};
 const CALL_TIMEOUT: Duration = Duration::from_millis(200);
 const READ_BYTES: usize = 16 * 1024;
 
+/// The properties of a process that only its replacement can change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Setup {
+    /// Identifies its executable.
+    pub label: String,
+    /// The addresses of its heartbeat sockets.
+    pub addresses: Vec<SocketAddr>,
+}
+
 /// A message from the agent.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -28,8 +37,7 @@ pub(super) enum Request {
     /// The first request to a new process. Returns [`Reply::Done`], or [`Reply::Failed`] if it has answered no datagram.
     Begin {
         start: Box<Start>,
-        addresses: Vec<SocketAddr>,
-        label: String,
+        setup: Setup,
     },
     /// The first request of a later connection. Returns [`Reply::Attached`]. Unread requests of the previous one are discarded.
     Attach,
@@ -52,7 +60,7 @@ pub(super) enum Request {
 pub(super) enum Reply {
     Done,
     Failed(String),
-    Attached { status: Status, label: String },
+    Attached { status: Status, setup: Setup },
     Status(Status),
     Ages(AgeReports),
     Promise(Result<Promise, Refusal>),

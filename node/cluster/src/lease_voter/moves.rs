@@ -4,13 +4,13 @@
 //! link is broken. The voter then continues only in a process that turns out to run, or with a new boot.
 
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::UdpSocket;
 
 use muster_core::id::{BootId, SessionId};
 use muster_core::lease::voter::VoterIdentity;
 use tokio::sync::mpsc;
 
-use super::control::{Connection, Reply, Request};
+use super::control::{Connection, Reply, Request, Setup};
 use super::voter::{Legacy, Update, Voter};
 use super::{AckThread, LeaseVoter, Link, acks, queue};
 
@@ -35,7 +35,7 @@ impl LeaseVoter {
     /// # Errors
     /// If the process does not respond.
     pub fn attach(&self, mut connection: Connection) -> io::Result<bool> {
-        let Reply::Attached { status, label } = connection.call(&Request::Attach)? else {
+        let Reply::Attached { status, setup } = connection.call(&Request::Attach)? else {
             return Err(io::ErrorKind::InvalidData.into());
         };
         let own = self.identity();
@@ -57,7 +57,7 @@ impl LeaseVoter {
             standing.boot = status.identity.boot;
             standing.is_inherited |= is_inherited;
         });
-        self.set_link(&mut shared, Link::Remote { connection, label });
+        self.set_link(&mut shared, Link::Remote { connection, setup });
         Ok(true)
     }
 
@@ -78,7 +78,7 @@ impl LeaseVoter {
         self.set_link(&mut shared, Link::Local(voter));
     }
 
-    /// Moves the voter from the agent to a new process, which binds `addresses`. `label` is returned by [`Self::process_label`].
+    /// Moves the voter from the agent to a new process.
     ///
     /// # Errors
     /// If the process has not begun or does not respond. [`Self::standing`] then tells where the voter is.
@@ -86,17 +86,16 @@ impl LeaseVoter {
         &self,
         thread: AckThread,
         mut connection: Connection,
-        addresses: Vec<SocketAddr>,
-        label: String,
+        setup: Setup,
     ) -> io::Result<()> {
         // The successor counts all ages from its start, which must follow the last ack.
         drop(thread);
         let mut shared = self.lock();
         let Link::Local(voter) = &shared.link else { return Err(io::ErrorKind::AlreadyExists.into()) };
         let start = Box::new(shared.start(self.identity(), voter.legacy()));
-        match connection.call(&Request::Begin { start, addresses, label: label.clone() }) {
+        match connection.call(&Request::Begin { start, setup: setup.clone() }) {
             Ok(Reply::Done) => {
-                self.set_link(&mut shared, Link::Remote { connection, label });
+                self.set_link(&mut shared, Link::Remote { connection, setup });
                 Ok(())
             }
             Ok(Reply::Failed(why)) => Err(io::Error::other(why)),
@@ -120,11 +119,11 @@ impl LeaseVoter {
         }
     }
 
-    /// Checks that the voter process responds, and returns the label with which it began.
+    /// Checks that the voter process responds, and returns the setup with which it began.
     #[must_use]
-    pub fn process_label(&self) -> Option<String> {
+    pub fn process_setup(&self) -> Option<Setup> {
         let mut shared = self.lock();
         self.status(&mut shared)?;
-        if let Link::Remote { label, .. } = &shared.link { Some(label.clone()) } else { None }
+        if let Link::Remote { setup, .. } = &shared.link { Some(setup.clone()) } else { None }
     }
 }

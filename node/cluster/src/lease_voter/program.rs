@@ -19,7 +19,7 @@ use nix::sys::stat::{Mode, umask};
 use nix::unistd::{Uid, setgid, setgroups, setuid};
 
 use super::acks::{self, AckThread};
-use super::control::{Connection, Reply, Request};
+use super::control::{Connection, Reply, Request, Setup};
 use super::socket;
 use super::voter::Voter;
 
@@ -86,20 +86,22 @@ pub(super) fn serve(listener: Listener, prepare: impl FnOnce() -> io::Result<()>
     }
     let mut agent = Connection::new(listener.0.accept()?.0)?;
     agent.set_timeout(BEGIN_TIMEOUT)?;
-    let Request::Begin { start, addresses, label } = agent.receive()? else {
+    let Request::Begin { start, setup } = agent.receive()? else {
         return Err(io::Error::other("the agent that started this process has exited"));
     };
     agent.set_timeout(AGENT_TIMEOUT)?;
     let (voter, subscriber) = (Voter::new(*start), Subscriber::default());
-    let begun = addresses.into_iter().map(socket::bind).collect::<io::Result<Vec<_>>>().and_then(|sockets| {
-        prepare()?;
-        let subscriber = Arc::clone(&subscriber);
-        acks::serve(voter.clone(), sockets, move |session| forward(&subscriber, session))
-    });
+    let begun = setup.addresses.iter().copied().map(socket::bind).collect::<io::Result<Vec<_>>>().and_then(
+        |sockets| {
+            prepare()?;
+            let subscriber = Arc::clone(&subscriber);
+            acks::serve(voter.clone(), sockets, move |session| forward(&subscriber, session))
+        },
+    );
     let reply = begun.as_ref().map_or_else(|error| Reply::Failed(error.to_string()), |_| Reply::Done);
     // An agent that has missed the reply attaches again.
     let agent = agent.send(&reply).is_ok().then_some(agent);
-    Server { listener, voter, label, subscriber, thread: Some(begun?), agent }.run()
+    Server { listener, voter, setup, subscriber, thread: Some(begun?), agent }.run()
 }
 
 /// A full buffer drops the message, which is harmless because the guard repeats `Fenced` every heartbeat period.
@@ -122,7 +124,7 @@ fn wait(listener: &UnixListener, agent: Option<&Connection>, timeout: Duration) 
 struct Server {
     listener: Listener,
     voter: Voter,
-    label: String,
+    setup: Setup,
     subscriber: Subscriber,
     /// `None` once the voter has stopped.
     thread: Option<AckThread>,
@@ -154,7 +156,7 @@ impl Server {
         match client.receive()? {
             Request::Attach => {
                 self.agent = None;
-                client.send(&Reply::Attached { status: self.voter.status(), label: self.label.clone() })?;
+                client.send(&Reply::Attached { status: self.voter.status(), setup: self.setup.clone() })?;
                 self.agent = Some(client);
             }
             Request::Subscribe => {

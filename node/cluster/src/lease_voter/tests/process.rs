@@ -26,7 +26,13 @@ impl Host {
         let listener = program::listen(&path).unwrap();
         let process = std::thread::spawn(move || program::serve(listener, || Ok(())));
         let host = Self { _directory: directory, path, address, guard, process };
-        lease_voter.move_to_process(thread, host.connect(), vec![address], "label".to_owned()).unwrap();
+        lease_voter
+            .move_to_process(
+                thread,
+                host.connect(),
+                Setup { label: "label".to_owned(), addresses: vec![address] },
+            )
+            .unwrap();
         (host, lease_voter)
     }
 
@@ -83,7 +89,10 @@ fn the_process_acks_without_an_agent_and_keeps_its_boot_for_the_next() {
     assert!(host.acks());
     let second = host.restarted_agent();
     let expected = Standing { boot: IDENTITY.boot, place: Place::Process, is_inherited: true };
-    assert_eq!((*second.standing().borrow(), second.process_label().as_deref()), (expected, Some("label")));
+    assert_eq!(
+        (*second.standing().borrow(), second.process_setup().unwrap().addresses),
+        (expected, vec![host.address])
+    );
     assert!(host.acks());
     host.stop();
 }
@@ -97,7 +106,7 @@ fn a_promise_survives_both_moves_and_the_replay_of_the_log() {
     second.move_to_agent();
     assert_eq!(second.standing().borrow().place, Place::Process, "this agent knows less than the process");
     replay(&second);
-    assert!(second.process_label().is_some() && !host.acks());
+    assert!(second.process_setup().is_some() && !host.acks());
     second.move_to_agent();
     let _thread = second.serve(vec![bind(host.address).unwrap()], mpsc::channel(1).0).unwrap();
     assert!(!host.acks());
@@ -143,7 +152,7 @@ async fn a_membership_entry_waits_until_the_process_has_closed_the_gate() {
     confirmed.await;
     assert!(!host.acks());
     apply(&agent, 30, membership(30));
-    assert!(agent.process_label().is_some() && host.acks());
+    assert!(agent.process_setup().is_some() && host.acks());
     host.stop();
 }
 

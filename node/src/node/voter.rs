@@ -27,6 +27,8 @@ use super::{NodeError, RunOptions, VOTER_SOCKET, random_boot};
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// The pause before the next step, while the voter is not where it belongs.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
+/// The interval at which the guard is checked while it is absent or too old to run the process.
+const CHECK_GUARD_EVERY: Duration = Duration::from_millis(200);
 /// A process that has not responded for this long is killed.
 const HUNG_AFTER: Duration = Duration::from_secs(1);
 /// The process of another executable is replaced only after this agent has run for this long, so that a release that crashes at
@@ -118,7 +120,7 @@ impl Supervisor {
             let state = Arc::clone(&states.borrow_and_update());
             let is_wanted = wants_process(&state, &handles);
             let outcome = self.step(is_wanted, &handles.agent).await;
-            let pause = if matches!(outcome, Ok(true)) { CHECK_EVERY } else { RETRY_AFTER };
+            let pause = *outcome.as_ref().unwrap_or(&RETRY_AFTER);
             self.report(outcome.err(), is_wanted, &handles);
             let exit = async {
                 match &mut self.forwarding {
@@ -135,8 +137,8 @@ impl Supervisor {
         }
     }
 
-    /// Takes one step, and returns whether there is nothing more to do for now.
-    async fn step(&mut self, is_wanted: bool, agent: &AgentHandle) -> Result<bool, StepError> {
+    /// Takes one step, and returns the pause before the next.
+    async fn step(&mut self, is_wanted: bool, agent: &AgentHandle) -> Result<Duration, StepError> {
         let place = self.voter.standing().borrow().place;
         match place {
             Place::Unknown => {
@@ -145,18 +147,21 @@ impl Supervisor {
                     // If the guard does not respond either, the next step tries again.
                     let _killed = kill_all(agent).await;
                 }
-                found.map(|()| false)
+                found.map(|()| RETRY_AFTER)
             }
             Place::Agent => {
                 self.serve()?;
                 if !is_wanted {
-                    return Ok(true);
+                    return Ok(CHECK_EVERY);
+                }
+                if !agent.can_run_voter() {
+                    return Ok(CHECK_GUARD_EVERY);
                 }
                 let is_due = self.last_start.is_none_or(|(at, pause)| clock::monotonic() - at >= pause);
-                if is_due && agent.can_run_voter() {
+                if is_due {
                     self.move_to_process(agent).await?;
                 }
-                Ok(false)
+                Ok(RETRY_AFTER)
             }
             Place::Process => {
                 let (voter, own) = (self.voter.clone(), self.setup.clone());
@@ -179,7 +184,7 @@ impl Supervisor {
                 if self.forwarding.is_none() && self.voter.standing().borrow().place == Place::Process {
                     self.forwarding = Some(self.forward_fenced().map_err(StepError::Silent)?);
                 }
-                Ok(stays)
+                Ok(if stays { CHECK_EVERY } else { RETRY_AFTER })
             }
         }
     }

@@ -165,14 +165,10 @@ impl Supervisor {
             }
             Place::Process => {
                 let (voter, own) = (self.voter.clone(), self.setup.clone());
-                let may_upgrade = clock::monotonic() - self.started >= UPGRADE_AFTER
-                    && agent.can_run_voter()
-                    && !voter.standing().borrow().is_inherited;
-                let may_stay = move |found: Setup| {
-                    is_wanted
-                        && found.addresses == own.addresses
-                        && (found.label == own.label || !may_upgrade)
-                };
+                let agent_age = clock::monotonic() - self.started;
+                let can_upgrade = agent.can_run_voter() && !voter.standing().borrow().is_inherited;
+                let may_stay =
+                    move |found: Setup| is_wanted && !must_be_replaced(&found, &own, agent_age, can_upgrade);
                 let checking = blocking::run(move || {
                     let stays = voter.process_setup().is_some_and(may_stay);
                     if !stays {
@@ -302,6 +298,12 @@ fn wants_process(state: &State, handles: &Handles) -> bool {
     state.has_features(features::LEVEL_15_VOTER_PROCESS) && state.is_in_raft(handles.me)
 }
 
+/// Whether the process with the setup `found` must make way for one with the agent's `own`.
+fn must_be_replaced(found: &Setup, own: &Setup, agent_age: Duration, can_upgrade: bool) -> bool {
+    found.addresses != own.addresses
+        || (found.label != own.label && can_upgrade && agent_age >= UPGRADE_AFTER)
+}
+
 /// Kills the guard's voter processes, and returns whether there was none.
 async fn kill_all(agent: &AgentHandle) -> Result<bool, GuardError> {
     let alive = agent.daemon_tasks(Daemon::Voter).await?.alive;
@@ -312,4 +314,27 @@ async fn kill_all(agent: &AgentHandle) -> Result<bool, GuardError> {
         }
     }
     Ok(alive.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn setup(label: &str, port: u16) -> Setup {
+        Setup { label: label.to_owned(), addresses: vec![([127, 0, 0, 1], port).into()] }
+    }
+
+    #[test]
+    fn the_process_of_another_release_stays_until_the_agent_has_run_for_30_seconds() {
+        let (old, own) = (setup("old", 7420), setup("new", 7420));
+        assert!(!must_be_replaced(&old, &own, Duration::from_secs(29), true));
+        assert!(must_be_replaced(&old, &own, Duration::from_secs(30), true));
+        assert!(!must_be_replaced(&old, &own, Duration::MAX, false));
+        assert!(!must_be_replaced(&own, &own, Duration::MAX, true));
+    }
+
+    #[test]
+    fn a_process_with_other_addresses_is_replaced_at_once() {
+        assert!(must_be_replaced(&setup("new", 7000), &setup("new", 7420), Duration::ZERO, false));
+    }
 }

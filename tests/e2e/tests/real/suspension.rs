@@ -7,8 +7,7 @@ use libtest_mimic::Trial;
 use muster_dev::demo_service::Run;
 use muster_harness::freezer::{self, Freezer};
 use muster_harness::network::Carrier;
-use muster_harness::wait::{self, Moment};
-use muster_harness::{Cluster, HarnessError, leases, stamps};
+use muster_harness::{Cluster, HarnessError, stamps, wait};
 use muster_test_support::PATIENCE;
 
 use crate::expect::comes_to_say;
@@ -117,15 +116,12 @@ fn failovers(cluster: &mut Cluster) -> Played {
         let old = scene.run()?;
         scene.lead(&old.node, false)?;
         Scene::until_leased(&watch, &old)?;
-        let (what, unheard) = if is_heard {
+        if is_heard {
             scene.cluster.network().deafen(&old.node)?;
-            // The voters receive its heartbeats until its lease expires, and only then start to count.
-            ("suspended without acks, its lease over", Moment::now() + leases::TTL)
         } else {
             scene.cluster.network().cut(&old.node)?;
-            ("suspended and cut off", Moment::now())
-        };
-        let new = scene.failed_over(&old, what, unheard)?;
+        }
+        let (new, _gap) = scene.cluster.stamps().next_run(SERVICE, &old, PATIENCE)?;
         ensure(new.node != old.node, format!("it runs on {} again", old.node))?;
         until_frozen(scene.cluster, SERVICE, &old.node)?;
         only_leads(scene.cluster, SERVICE, Some(&new.node))?;

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::io::{self, IsTerminal};
+use std::time::Duration;
 
 use hyper::Method;
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
@@ -9,6 +10,11 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::container::ask;
 use crate::engine::Engine;
+use crate::task_clock;
+
+/// Podman refuses a size until it has recorded the command as running, which can be seconds after the command's first output.
+const RESIZE_ATTEMPTS: u32 = 100;
+const RESIZE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Disables echo, line editing and signal keys until it is dropped.
 pub(super) struct RawMode(Termios);
@@ -45,13 +51,21 @@ pub(super) fn follow_size(engine: Engine, id: &str) -> io::Result<impl Future<Ou
     let mut changes = signal(SignalKind::window_change())?;
     Ok(async move {
         while let Some((rows, columns)) = size() {
-            let path = format!("/exec/{id}/resize?h={rows}&w={columns}");
-            // The command may have exited.
-            ask(&engine, "resizing a terminal", Method::POST, &path, None).await.ok();
+            resize(&engine, &format!("/exec/{id}/resize?h={rows}&w={columns}")).await;
             if changes.recv().await.is_none() {
                 break;
             }
         }
         std::future::pending().await
     })
+}
+
+/// Repeats a refused request. A final failure is ignored, because the command may have exited.
+async fn resize(engine: &Engine, path: &str) {
+    for _ in 0..RESIZE_ATTEMPTS {
+        if ask(engine, "resizing a terminal", Method::POST, path, None).await.is_ok() {
+            return;
+        }
+        task_clock::sleep(RESIZE_INTERVAL).await;
+    }
 }

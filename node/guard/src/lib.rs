@@ -85,6 +85,7 @@ mod launch;
 mod link;
 mod log_file;
 mod memory;
+pub mod mount_table;
 pub mod notify;
 mod options;
 pub mod pidfd;

@@ -4,6 +4,7 @@ use nix::errno::Errno;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::launch::Isolation;
+use crate::mount_table::{self, Mount};
 
 /// The capability number, from `linux/capability.h`.
 const CAP_SYS_PTRACE: u32 = 19;
@@ -32,16 +33,17 @@ pub(crate) fn keep_out_of_core_dumps(isolation: Isolation) {
 /// Whether non-dumpable shims and inits would be invisible to this process: with `hidepid`, `/proc` shows them only to processes
 /// that may trace them. The guard must read their start times, which it records for a successor to compare in crash recovery.
 fn family_would_hide() -> bool {
-    let read = |path| std::fs::read_to_string(path).unwrap_or_default();
-    hides(&read("/proc/self/mountinfo"), &read("/proc/self/status"))
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    hides(&mount_table::read().unwrap_or_default(), &status)
 }
 
-fn hides(mounts: &str, status: &str) -> bool {
-    let proc = mounts.lines().rfind(|line| line.split(' ').nth(4) == Some("/proc"));
+fn hides(mounts: &[Mount], status: &str) -> bool {
+    let proc = mounts.iter().rfind(|mount| mount.point.as_os_str() == "/proc");
     let capabilities = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
     let capabilities =
         capabilities.and_then(|digits| u64::from_str_radix(digits.trim(), 16).ok()).unwrap_or(0);
-    proc.is_some_and(|line| line.contains("hidepid=")) && capabilities & (1 << CAP_SYS_PTRACE) == 0
+    proc.is_some_and(|mount| mount.super_options.contains("hidepid="))
+        && capabilities & (1 << CAP_SYS_PTRACE) == 0
 }
 
 /// Releases the read-only, file-backed pages of this process, because code used at start-up is rarely needed again. Mappings that
@@ -121,7 +123,11 @@ mod tests {
         for (options, status, expected) in
             [(",hidepid=2", may_not, true), (",hidepid=invisible", may, false), ("", may_not, false)]
         {
-            assert_eq!(hides(&mounts(options), status), expected, "{options} {status}");
+            assert_eq!(
+                hides(&mount_table::parse(mounts(options).as_bytes()), status),
+                expected,
+                "{options} {status}"
+            );
         }
     }
 

@@ -7,6 +7,7 @@ use muster_core::spec::HostPath;
 use muster_unit_ocf::unit::{claim, load};
 
 use crate::lan::GatewayProbe;
+use crate::mount_table::{self, Mount};
 use crate::protocol::LOOK_PATHS_MAX;
 
 /// The default `PATH` of tasks.
@@ -16,13 +17,12 @@ const PROGRAM_DIRECTORIES: [&str; 6] =
 /// Returns a bit mask in which bit N is set if path N is missing.
 pub(crate) fn missing(paths: &[HostPath]) -> u8 {
     // Read the mount table once instead of accessing each mount, which may hang.
-    let mounts = fs::read("/proc/self/mountinfo").unwrap_or_default();
-    let mounts = String::from_utf8_lossy(&mounts);
+    let mounts = mount_table::read().unwrap_or_default();
     let bit = |(at, path): (usize, &HostPath)| u8::from(!is_there(path, &mounts)) << at;
     paths.iter().take(LOOK_PATHS_MAX).enumerate().map(bit).fold(0, |bits, bit| bits | bit)
 }
 
-fn is_there(path: &HostPath, mounts: &str) -> bool {
+fn is_there(path: &HostPath, mounts: &[Mount]) -> bool {
     match path {
         HostPath::Empty(path) => fs::read_dir(path).map_or(true, |mut entries| entries.next().is_none()),
         HostPath::Exists(program) if !program.contains('/') => {
@@ -36,21 +36,9 @@ fn is_there(path: &HostPath, mounts: &str) -> bool {
         HostPath::Vip(probe) => !GatewayProbe::finds_silence(probe),
         HostPath::Mounted(path) => {
             let Ok(path) = fs::canonicalize(path) else { return false };
-            mounts.lines().filter_map(mount_point).any(|mounted| Path::new(&mounted) == path)
+            mounts.iter().any(|mount| mount.point == path)
         }
     }
-}
-
-/// Parses the mount point, the fifth field of a `mountinfo` line. Whitespace and backslashes in it are escaped in octal.
-fn mount_point(line: &str) -> Option<String> {
-    let field = line.split(' ').nth(4)?;
-    let mut pieces = field.split('\\');
-    let mut path = pieces.next()?.as_bytes().to_vec();
-    for piece in pieces {
-        path.push(u8::from_str_radix(piece.get(..3)?, 8).ok()?);
-        path.extend_from_slice(piece.get(3..)?.as_bytes());
-    }
-    String::from_utf8(path).ok()
 }
 
 #[cfg(test)]
@@ -59,15 +47,6 @@ mod tests {
     use muster_core::spec::{Driver, Mode, ServiceSpec, TaskSpec, UnitSpec};
 
     use super::*;
-
-    const MOUNTS: &str = "22 28 0:20 / /proc rw,nosuid shared:12 - proc proc rw\n\
-        31 28 8:3 /data /srv/my\\040data rw - ext4 /dev/sda3 rw\n";
-
-    #[test]
-    fn mount_points_are_read_with_their_blanks() {
-        let points: Vec<_> = MOUNTS.lines().filter_map(mount_point).collect();
-        assert_eq!(points, ["/proc", "/srv/my data"]);
-    }
 
     #[test]
     fn a_name_without_a_slash_is_a_program() {

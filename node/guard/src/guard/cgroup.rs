@@ -11,6 +11,7 @@ use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
 use super::leftovers;
+use crate::mount_table;
 use crate::process::{errno_of, is_gone};
 use crate::protocol::Limits;
 
@@ -185,12 +186,8 @@ pub(super) fn directory_of(membership: &str) -> Option<PathBuf> {
     static MOUNT_POINT: OnceLock<PathBuf> = OnceLock::new();
     let path = membership.lines().find_map(|line| line.strip_prefix("0::/"))?;
     if MOUNT_POINT.get().is_none() {
-        let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
-        let found = mounts.lines().find_map(|line| {
-            let (before, after) = line.split_once(" - ")?;
-            after.starts_with("cgroup2 ").then(|| before.split(' ').nth(4))?
-        })?;
-        MOUNT_POINT.get_or_init(|| found.into());
+        let found = mount_table::read().ok()?.into_iter().find(|mount| mount.kind == "cgroup2")?;
+        MOUNT_POINT.get_or_init(|| found.point);
     }
     Some(MOUNT_POINT.get()?.join(path))
 }

@@ -14,6 +14,7 @@ use hyper::Method;
 use muster_core::spec::ServiceSpec;
 use muster_core::spec::driver::Driver;
 use muster_core::spec::driver::container::ContainerSpec;
+use muster_guard::mount_table::{self, Mount};
 use muster_runners::engine::{Engine, EngineRequest};
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::timeout;
@@ -136,9 +137,9 @@ async fn connections(instance: &LocalInstance, spec: &ServiceSpec, host: &HostTa
 }
 
 /// Adds up one measure of several groups of processes.
-fn total(all: &[Processes], measure: fn(&Processes, &Path, &str) -> io::Result<u64>) -> io::Result<u64> {
+fn total(all: &[Processes], measure: fn(&Processes, &Path, &[Mount]) -> io::Result<u64>) -> io::Result<u64> {
     let proc = Path::new(PROC);
-    let mounts = std::fs::read_to_string(proc.join("self/mountinfo")).unwrap_or_default();
+    let mounts = mount_table::read().unwrap_or_default();
     all.iter().try_fold(0_u64, |sum, processes| Ok(sum.saturating_add(measure(processes, proc, &mounts)?)))
 }
 

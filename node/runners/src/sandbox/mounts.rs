@@ -1,15 +1,14 @@
 //! Sets up the mount namespace of a sandbox: first all mounts, then their flags.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 use muster_core::spec::SandboxSpec;
+use muster_guard::mount_table::{self, Mount};
 use nix::errno::Errno;
 use nix::libc;
 use nix::mount::{MsFlags, mount};
@@ -189,10 +188,9 @@ fn copy_device(source: &File, target: &Path) -> io::Result<()> {
 
 /// Makes every mount read-only or not executable for which the rules say so.
 fn restrict(rules: &[Rule]) -> Result<(), String> {
-    let table = fs::read("/proc/self/mountinfo").map_err(cannot("list the mounts of the sandbox"))?;
+    let table = mount_table::read().map_err(cannot("list the mounts of the sandbox"))?;
     // Of several mounts at one path, the last is on top.
-    let mounts: BTreeMap<PathBuf, MsFlags> =
-        table.split(|byte| *byte == b'\n').filter_map(parse_mount).collect();
+    let mounts: BTreeMap<PathBuf, MsFlags> = table.into_iter().filter_map(point_and_flags).collect();
     for (point, flags) in mounts {
         let is_dev = rules.iter().any(|rule| rule.effect == Effect::Devices && rule.path == point);
         let mut wanted = flags;
@@ -213,23 +211,11 @@ fn restrict(rules: &[Rule]) -> Result<(), String> {
     Ok(())
 }
 
-/// The mount point and flags in a line of `mountinfo`. An automount point is skipped, because a remount would trigger it.
-fn parse_mount(line: &[u8]) -> Option<(PathBuf, MsFlags)> {
-    let mut fields = line.split(|byte| *byte == b' ').skip(4);
-    let (point, options) = (fields.next()?, String::from_utf8_lossy(fields.next()?));
-    if fields.skip_while(|field| *field != b"-").nth(1)? == b"autofs" {
-        return None;
-    }
-    let kept = KEPT_OPTIONS.into_iter().filter(|(name, _)| options.split(',').any(|option| option == *name));
-    // Spaces and backslashes are written as three octal digits.
-    let mut parts = point.split(|byte| *byte == b'\\');
-    let mut path = parts.next()?.to_vec();
-    for part in parts {
-        let (digits, rest) = part.split_at_checked(3)?;
-        path.push(u8::from_str_radix(std::str::from_utf8(digits).ok()?, 8).ok()?);
-        path.extend_from_slice(rest);
-    }
-    Some((OsString::from_vec(path).into(), kept.map(|(_, flag)| flag).collect()))
+/// An automount point is skipped, because a remount would trigger it.
+fn point_and_flags(mount: Mount) -> Option<(PathBuf, MsFlags)> {
+    let kept = KEPT_OPTIONS.into_iter().filter(|(name, _)| mount.has_option(name));
+    let flags: MsFlags = kept.map(|(_, flag)| flag).collect();
+    (mount.kind != "autofs").then_some((mount.point, flags))
 }
 
 #[cfg(test)]
@@ -238,6 +224,7 @@ mod tests {
 
     #[test]
     fn a_mount_keeps_its_path_and_restrictions() {
+        let parse_mount = |line: &[u8]| point_and_flags(mount_table::parse(line).remove(0));
         let line = br"36 35 98:0 / /mnt/a\040b rw,nosuid,noatime master:1 - ext4 /dev/a ro";
         assert_eq!(parse_mount(line), Some(("/mnt/a b".into(), MsFlags::MS_NOSUID)));
         assert_eq!(parse_mount(b"36 35 0:9 / /net rw - autofs systemd-1 rw"), None);

@@ -5,6 +5,8 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use muster_guard::mount_table::{self, Mount};
+
 /// The number of symbolic links and missing components that are followed. It ends a loop of links.
 const MAX_STEPS: usize = 256;
 
@@ -16,12 +18,8 @@ const MAX_STEPS: usize = 256;
 pub fn volatility(directory: &Path) -> Option<String> {
     let nearest = open_nearest(directory)?;
     let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", nearest.as_raw_fd())).ok()?;
-    let id = info.lines().find_map(|line| line.strip_prefix("mnt_id:"))?.trim();
-    let mounts = fs::read("/proc/self/mountinfo").ok()?;
-    let cause = String::from_utf8_lossy(&mounts)
-        .lines()
-        .find(|line| line.split(' ').next() == Some(id))
-        .and_then(cause_in_mount)?;
+    let id: u64 = info.lines().find_map(|line| line.strip_prefix("mnt_id:"))?.trim().parse().ok()?;
+    let cause = cause_in_mount(&mount_table::read().ok()?.into_iter().find(|mount| mount.id == id)?)?;
     Some(format!("{} {cause}; use a directory on persistent storage", directory.display()))
 }
 
@@ -43,20 +41,16 @@ fn open_nearest(path: &Path) -> Option<File> {
     None
 }
 
-/// Examines a line of proc(5)'s `mountinfo`.
-fn cause_in_mount(line: &str) -> Option<&'static str> {
-    let (mount, file_system) = line.split_once(" - ")?;
-    let mut fields = mount.split(' ');
-    let (root, options) = (fields.nth(3)?, fields.nth(1)?);
-    if options.split(',').any(|option| option == "ro") {
+fn cause_in_mount(mount: &Mount) -> Option<&'static str> {
+    if mount.has_option("ro") {
         // systemd hides directories such as /home under a read-only tmpfs.
         None
-    } else if root.contains("/systemd-private-") {
+    } else if mount.root.to_string_lossy().contains("/systemd-private-") {
         Some(
             "is in a private temporary directory of the agent (PrivateTmp=yes), which other programs do not see and \
              systemd deletes when the agent stops",
         )
-    } else if matches!(file_system.split(' ').next(), Some("tmpfs" | "ramfs" | "devtmpfs")) {
+    } else if matches!(mount.kind.as_str(), "tmpfs" | "ramfs" | "devtmpfs") {
         Some("is on a temporary file system in memory, whose files do not survive a restart")
     } else {
         None
@@ -72,7 +66,8 @@ mod tests {
     #[test]
     fn private_and_memory_mounts_are_volatile() {
         let cause = |root, options, kind| {
-            cause_in_mount(&format!("71 60 8:1 {root} /var/tmp {options} shared:1 - {kind} /dev/sda1 rw"))
+            let line = format!("71 60 8:1 {root} /var/tmp {options} shared:1 - {kind} /dev/sda1 rw");
+            cause_in_mount(&mount_table::parse(line.as_bytes())[0])
         };
         let private = "/var/tmp/systemd-private-0a1b-muster.service-Xy12/tmp";
         assert!(cause(private, "rw,relatime", "ext4").unwrap().contains("PrivateTmp"));

@@ -4,10 +4,12 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use muster_guard::mount_table::Mount;
+
 use super::processes::{Processes, Stat, TICK_US, descendants, field};
 
 /// Returns the CPU time that a group of processes and their exited children have used, in microseconds.
-pub(super) fn time_us(processes: &Processes, proc: &Path, mounts: &str) -> io::Result<u64> {
+pub(super) fn time_us(processes: &Processes, proc: &Path, mounts: &[Mount]) -> io::Result<u64> {
     let from_cgroup = processes.read_cgroup(proc, mounts, "cpuacct", |directory, is_v2| {
         if is_v2 {
             // cgroup v2 counts this even without the cpu controller.

@@ -4,10 +4,12 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use muster_guard::mount_table::Mount;
+
 use super::processes::{Processes, cannot_read, descendants, field};
 
 /// Returns the memory that a group of processes uses, in bytes.
-pub(super) fn bytes(processes: &Processes, proc: &Path, mounts: &str) -> io::Result<u64> {
+pub(super) fn bytes(processes: &Processes, proc: &Path, mounts: &[Mount]) -> io::Result<u64> {
     let from_cgroup = processes.read_cgroup(proc, mounts, "memory", |directory, is_v2| {
         let (total, cache) = if is_v2 {
             ("memory.current", "inactive_file ")

@@ -6,6 +6,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use muster_guard::mount_table::Mount;
+
 /// The maximum number of processes in a tree.
 const MAX_PROCESSES: usize = 16_384;
 /// The unit of the times in `/proc/PID/stat`. `USER_HZ` is 100 on all supported architectures.
@@ -41,7 +43,7 @@ impl Processes {
     pub fn read_cgroup(
         &self,
         proc: &Path,
-        mounts: &str,
+        mounts: &[Mount],
         controller: &str,
         read: impl Fn(&Path, bool) -> Option<u64>,
     ) -> Option<u64> {
@@ -80,13 +82,10 @@ pub(super) fn field(text: &str, key: &str) -> Option<u64> {
 }
 
 /// Finds a cgroup below a mount, which is selected by its file system type and options.
-fn directory(mounts: &str, cgroup: &Path, is_wanted: impl Fn(&str, &str) -> bool) -> Option<PathBuf> {
-    mounts.lines().find_map(|line| {
-        let (mount, file_system) = line.split_once(" - ")?;
-        let (mut mount, mut file_system) = (mount.split(' ').skip(3), file_system.split(' '));
-        let (root, point) = (mount.next()?, mount.next()?);
-        let below = cgroup.strip_prefix(root).ok()?;
-        is_wanted(file_system.next()?, file_system.nth(1)?).then(|| Path::new(point).join(below))
+fn directory(mounts: &[Mount], cgroup: &Path, is_wanted: impl Fn(&str, &str) -> bool) -> Option<PathBuf> {
+    mounts.iter().find_map(|mount| {
+        let below = cgroup.strip_prefix(&mount.root).ok()?;
+        is_wanted(&mount.kind, &mount.super_options).then(|| mount.point.join(below))
     })
 }
 
@@ -150,7 +149,7 @@ pub(super) mod fixture {
     }
 
     /// An init (10), its command (11), a child of the command's second thread (13), and an orphan (14). Each has 10 ticks.
-    pub fn host(cgroups: &str) -> (tempfile::TempDir, String) {
+    pub fn host(cgroups: &str) -> (tempfile::TempDir, Vec<Mount>) {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path();
         for (pid, parent, children) in [(10, 9, "11 14 99 "), (11, 10, ""), (13, 11, ""), (14, 10, "")] {
@@ -175,6 +174,6 @@ pub(super) mod fixture {
         let mounts = format!(
             "1 0 0:1 /guard {at}/v2 ro shared:4 - cgroup2 cgroup2 rw\n2 0 0:2 / {at}/v1 rw - cgroup cgroup rw,cpu,cpuacct,memory\n"
         );
-        (directory, mounts)
+        (directory, muster_guard::mount_table::parse(mounts.as_bytes()))
     }
 }

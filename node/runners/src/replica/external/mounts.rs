@@ -5,19 +5,20 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use muster_guard::mount_table;
+
 use super::External;
 use crate::replica::backend::Error;
 use crate::replica::data_dir::write_durably;
 
 /// The mount point of each directory at its last use, in the state directory.
 const RECORD: &str = "mounts.json";
-const MOUNTED: &str = "/proc/self/mountinfo";
 const FSTAB: &str = "/etc/fstab";
 
-/// One column of a table of mounts.
-fn column(table: &str, index: usize) -> Vec<PathBuf> {
+/// The mount points in the text of `/etc/fstab`.
+fn declared_points(table: &str) -> Vec<PathBuf> {
     let rows = table.lines().filter(|line| !line.trim_start().starts_with('#'));
-    let fields = rows.filter_map(|line| line.split_whitespace().nth(index));
+    let fields = rows.filter_map(|line| line.split_whitespace().nth(1));
     fields.filter(|field| field.starts_with('/')).map(|field| field.replace(r"\040", " ").into()).collect()
 }
 
@@ -30,9 +31,9 @@ fn resolve(path: &Path) -> PathBuf {
 pub(super) fn check(external: &External, state: &Path) -> Result<(), Error> {
     // This also triggers automounts, so it precedes the reading of the table.
     let resolved: Vec<_> = external.directories().map(|path| (path, resolve(&path.join(".")))).collect();
-    let table = fs::read(MOUNTED).map_err(Error::io("read", Path::new(MOUNTED)))?;
-    let mounted = column(&String::from_utf8_lossy(&table), 4);
-    let declared = column(&String::from_utf8_lossy(&fs::read(FSTAB).unwrap_or_default()), 1);
+    let table = mount_table::read().map_err(Error::io("read", Path::new(mount_table::PATH)))?;
+    let mounted: Vec<PathBuf> = table.into_iter().map(|mount| mount.point).collect();
+    let declared = declared_points(&String::from_utf8_lossy(&fs::read(FSTAB).unwrap_or_default()));
     let record = state.join(RECORD);
     let before: BTreeMap<PathBuf, PathBuf> =
         fs::read(&record).ok().and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
@@ -57,9 +58,10 @@ pub(super) fn check(external: &External, state: &Path) -> Result<(), Error> {
             Ok(_) => return refuse(format!("it is not a directory that the task's user owns; {remedy}")),
             Err(error) => return refuse(format!("{error}; {remedy}")),
         }
+        // The record is JSON, which cannot hold a path that is not UTF-8.
         let point = mounted
             .iter()
-            .filter(|point| real.starts_with(point))
+            .filter(|point| real.starts_with(point) && point.to_str().is_some())
             .max_by_key(|point| point.as_os_str().len());
         now.extend(point.map(|point| (directory.to_owned(), point.clone())));
     }
@@ -78,13 +80,13 @@ mod tests {
     #[test]
     fn comments_and_swap_are_not_mount_points() {
         let fstab = "# /dev/a /old ext4\n/dev/b none swap\n\n/dev/c\t/srv/a\\040b/  ext4 defaults\n";
-        assert_eq!(column(fstab, 1), [Path::new("/srv/a b")]);
+        assert_eq!(declared_points(fstab), [Path::new("/srv/a b")]);
     }
 
     proptest! {
         #[test]
-        fn every_mount_point_is_absolute(table in "[ -~\n\t]{0,200}", index in 0_usize..6) {
-            prop_assert!(column(&table, index).iter().all(|path| path.is_absolute()));
+        fn every_mount_point_is_absolute(table in "[ -~\n\t]{0,200}") {
+            prop_assert!(declared_points(&table).iter().all(|path| path.is_absolute()));
         }
     }
 }

@@ -3,19 +3,20 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use muster_guard::mount_table::{self, Mount};
+
 use crate::volume::VolumeError;
 
 /// The host keeps this fraction of the file system for itself, up to [`MAX_RESERVE_BYTES`].
 const RESERVE_DIVISOR: u64 = 10;
 const MAX_RESERVE_BYTES: u64 = 4 << 30;
-const MOUNTS: &str = "/proc/self/mountinfo";
 
 /// Checks that the file system overwrites preallocated space in place, and passes flushes to the disk.
 pub(super) fn check(pool: &Path) -> Result<(), VolumeError> {
     let path = existing(pool);
     let device = std::fs::metadata(path).map_err(VolumeError::io(path.display()))?.dev();
     let number = format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
-    let mounts = std::fs::read_to_string(MOUNTS).map_err(VolumeError::io(MOUNTS))?;
+    let mounts = mount_table::read().map_err(VolumeError::io(mount_table::PATH))?;
     objection(&mounts, &number).map_or(Ok(()), |why| {
         Err(VolumeError(format!(
             "the pool {} {why}; set volumes.pool to a directory on another ext4 or XFS file system, or to an LVM \
@@ -38,10 +39,9 @@ fn existing(pool: &Path) -> &Path {
 }
 
 /// Returns the reason why the file system with this device number is unsuitable.
-fn objection(mounts: &str, number: &str) -> Option<String> {
-    let line = mounts.lines().find(|line| line.split(' ').nth(2) == Some(number));
-    let mut fields = line.and_then(|line| line.split_once(" - ")).map_or("", |(_, rest)| rest).split(' ');
-    let (kind, options) = (fields.next().unwrap_or_default(), fields.nth(1).unwrap_or_default());
+fn objection(mounts: &[Mount], number: &str) -> Option<String> {
+    let mount = mounts.iter().find(|mount| mount.device == number);
+    let (kind, options) = mount.map_or(("", ""), |mount| (mount.kind.as_str(), mount.super_options.as_str()));
     if !["ext4", "xfs"].contains(&kind) {
         // The subvolumes of Btrfs have device numbers of their own.
         let kind = if kind.is_empty() { "a file system" } else { kind };
@@ -75,6 +75,7 @@ mod tests {
             option in "errors=remount-ro|nobarrier|data=journal|data=ordered",
         ) {
             let mounts = format!("1 0 8:10 / / rw - ext4 /dev/a rw\n2 1 8:1 / {path} rw - {kind} /dev/b rw,{option}\n");
+            let mounts = mount_table::parse(mounts.as_bytes());
             let is_safe = ["ext4", "xfs"].contains(&kind.as_str()) && !["nobarrier", "data=journal"].contains(&option.as_str());
             prop_assert_eq!(objection(&mounts, "8:1").is_none(), is_safe);
             prop_assert!(objection(&mounts, "0:40").is_some());

@@ -3,7 +3,7 @@
 //! An unauthenticated datagram gets no reply. A promised or closed session is never acked, and no session is promised before
 //! every grant has expired or a `Settled` has withdrawn it. A probe changes neither the age nor the wait.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -104,6 +104,8 @@ struct Scene {
     lease: VoterLease,
     now: HostInstant,
     revision: u64,
+    /// The index of the last membership entry in the log, which closes the gate until it is applied.
+    gate: u64,
     /// The promised sessions, each with the reopen count of its promise.
     promised: BTreeMap<SessionId, Reopens>,
     /// The terms of the sessions that have left epoch 0.
@@ -147,7 +149,7 @@ impl Scene {
         };
         let lease = VoterLease::new(now, identity(), applied);
         let (promised, terms, newest, granted) = Default::default();
-        Self { lease, now, revision: SESSIONS, promised, terms, newest, granted }
+        Self { lease, now, revision: SESSIONS, gate: 0, promised, terms, newest, granted }
     }
 
     fn take(&mut self, datagram: &[u8]) {
@@ -174,6 +176,7 @@ impl Scene {
             assert_eq!((ack.tenure, ack.seq), (heartbeat.tenure, heartbeat.seq));
             if self.lease.list().membership.contains(ME) {
                 assert!(!self.promised.contains_key(&session), "acked although it was promised away");
+                assert!(self.gate <= self.revision, "acked although a membership entry is pending");
             } else {
                 assert!(heartbeat.list < ack.list_version, "a standby acked without a newer list");
             }
@@ -251,6 +254,16 @@ impl Scene {
         }
     }
 
+    /// An entry that is not applied stays pending until a truncation, or until another entry takes its index.
+    fn append_membership(&mut self, voters: u64, is_applied: bool) {
+        self.gate = self.revision + 1;
+        self.lease.set_pending(&[MembershipId(self.gate)].into());
+        if is_applied {
+            self.revision += 1;
+            self.lease.list_applied(self.now, Arc::new(list(self.revision, voters)));
+        }
+    }
+
     fn step(&mut self, step: Step, input: &mut Input<'_>) {
         let session = SessionId(u64::from(input.byte()) % SESSIONS + 1);
         match step {
@@ -287,15 +300,11 @@ impl Scene {
                 self.promised.retain(|id, under| *id != session || *under >= reopens);
             }
             Step::Promise => self.promise(session, Reopens(u64::from(input.byte()) % 4)),
-            Step::Membership => {
-                self.revision += 1;
-                self.lease.membership_appended(MembershipId(self.revision));
-                if input.byte() & 1 == 1 {
-                    let list = list(self.revision, session.0 + 1);
-                    self.lease.list_applied(self.now, Arc::new(list));
-                }
+            Step::Membership => self.append_membership(session.0 + 1, input.byte() & 1 == 1),
+            Step::Truncate => {
+                self.gate = 0;
+                self.lease.set_pending(&BTreeSet::new());
             }
-            Step::Truncate => self.lease.log_truncated(self.revision),
             Step::Beat => {
                 let (seq, has_epochs) = (u64::from(input.byte()), input.byte() & 1 == 1);
                 self.heartbeat(&heartbeat(session, seq, has_epochs));

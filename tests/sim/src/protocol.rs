@@ -1,6 +1,7 @@
 //! The protocol under test: the core's two sides of the lease under a set of rules, plus the behaviour of the guard and the state
 //! that the core cannot express. Trait objects let the simulation be compiled once instead of once per mutant.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -214,10 +215,8 @@ impl<R: Rules> HostHalf for HostLease<R> {
 
 /// The voter's side of the lease, under any rules.
 pub trait VoterHalf {
-    /// See [`VoterLease::membership_appended`].
-    fn membership_appended(&mut self, id: MembershipId);
-    /// See [`VoterLease::log_truncated`].
-    fn log_truncated(&mut self, from: u64);
+    /// See [`VoterLease::set_pending`].
+    fn set_pending(&mut self, pending: &BTreeSet<MembershipId>);
     /// See [`VoterLease::list_applied`].
     fn list_applied(&mut self, now: HostInstant, list: Arc<VoterList>);
     /// See [`VoterLease::voter_up_applied`].
@@ -251,11 +250,8 @@ pub trait VoterHalf {
 }
 
 impl<R: Rules> VoterHalf for VoterLease<R> {
-    fn membership_appended(&mut self, id: MembershipId) {
-        Self::membership_appended(self, id);
-    }
-    fn log_truncated(&mut self, from: u64) {
-        Self::log_truncated(self, from);
+    fn set_pending(&mut self, pending: &BTreeSet<MembershipId>) {
+        Self::set_pending(self, pending);
     }
     fn list_applied(&mut self, now: HostInstant, list: Arc<VoterList>) {
         Self::list_applied(self, now, list);

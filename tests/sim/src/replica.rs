@@ -171,7 +171,9 @@ impl Replica {
         let index = self.last_index() + 1;
         if let Entry::Membership(configs) = entry.as_ref() {
             let id = MembershipId(index);
-            self.voter.membership_appended(id);
+            let mut pending = self.memberships_above(self.ledger.revision);
+            pending.insert(id);
+            self.voter.set_pending(&pending);
             self.effective = Arc::new(Membership { id, configs: configs.clone() });
         }
         self.log.push((self.term, entry));
@@ -295,7 +297,8 @@ impl Replica {
         if self.effective.id.0 >= from {
             self.effective = Arc::new(self.newest_membership());
         }
-        self.voter.log_truncated(from);
+        let pending = self.memberships_above(self.ledger.revision);
+        self.voter.set_pending(&pending);
     }
 }
 

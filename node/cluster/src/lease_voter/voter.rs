@@ -109,8 +109,6 @@ impl Voter {
                 changes.iter().for_each(|change| inner.apply(now, change));
                 inner.view.revision = Some(revision);
                 inner.lease.applied_to(revision);
-                let pending = inner.lease.pending().clone();
-                inner.lease.set_pending(&pending);
             }
             Update::Snapshot(view) if view.revision > inner.view.revision => {
                 let pending = inner.lease.pending().clone();

@@ -3,8 +3,8 @@
 //! The caller keeps a single value behind one lock, and takes the lock for every heartbeat, promise, apply and log append (R2).
 //! It must read the clocks after acquiring the lock; an earlier reading would be stale after the wait. The required calls are:
 //!
-//! - before an append with a membership entry goes to disk: [`VoterLease::membership_appended`]; after a
-//!   truncation: [`VoterLease::log_truncated`]; at start-up, from the log's contents: [`Applied::pending`];
+//! - before an append with a membership entry goes to disk, and after a truncation: [`VoterLease::set_pending`]; at
+//!   start-up, from the log's contents: [`Applied::pending`];
 //! - while applying, in log order: `list_applied`, `voter_up_applied`, `session_opened`, `session_reopened`,
 //!   `terms_applied`, `session_closed`, and after a batch [`VoterLease::applied_to`];
 //! - for a snapshot, instead of all of them: [`VoterLease::snapshot_installed`];
@@ -169,19 +169,8 @@ impl<R: Rules> VoterLease<R> {
 
     // ---- the log and the applied state --------------------------------------------------------------------
 
-    /// R2(b): a membership entry is about to be written to the log. The voter neither acks nor promises until it is applied.
-    pub fn membership_appended(&mut self, id: MembershipId) {
-        if id.0 > self.revision.0 {
-            self.pending.insert(id);
-        }
-    }
-
-    /// R2(b): the log was truncated, and holds no entry at or above `from`.
-    pub fn log_truncated(&mut self, from: u64) {
-        self.pending.retain(|id| id.0 < from);
-    }
-
-    /// R2(b): replaces the set of membership entries that the log holds. Those that are already applied are ignored.
+    /// R2(b): replaces the set of membership entries that the log holds or is about to hold. The voter neither acks nor promises
+    /// until they are applied. Those that are already applied are ignored.
     pub fn set_pending(&mut self, pending: &BTreeSet<MembershipId>) {
         self.pending = pending.iter().copied().filter(|id| id.0 > self.revision.0).collect();
     }
@@ -243,9 +232,11 @@ impl<R: Rules> VoterLease<R> {
         }
     }
 
-    /// Records that the state is applied up to `revision`. A session up to that index that is not open is closed (R2d).
+    /// Records that the state is applied up to `revision`. A session up to that index that is not open is closed (R2d), and a
+    /// membership entry up to that index is no longer pending (R2b).
     pub fn applied_to(&mut self, revision: Revision) {
         self.revision = self.revision.max(revision);
+        self.pending.retain(|id| id.0 > self.revision.0);
     }
 
     /// Sets or clears the controller's request for a graceful stop, which the session's acks carry.

@@ -93,12 +93,12 @@ fn a_closed_session_is_answered_so_and_an_unknown_one_not_at_all() {
 fn nothing_is_acked_or_promised_between_append_and_apply_of_a_membership() {
     let mut voter = voter();
     pass(&mut voter, 0, 2000);
-    voter.membership_appended(MembershipId(31));
+    voter.set_pending(&[MembershipId(31)].into());
     assert_eq!(voter.on_heartbeat(at(2001), &beat(SESSION, 1)), None);
     assert_eq!(voter.promise(at(2001), request()), Err(Refusal::MembershipPending));
-    voter.log_truncated(31);
+    voter.set_pending(&BTreeSet::new());
     assert!(voter.promise(at(2001), request()).is_ok());
-    voter.membership_appended(MembershipId(33));
+    voter.set_pending(&[MembershipId(33)].into());
     voter.list_applied(at(2002), list(33, &[1, 2, 4]));
     assert_eq!(voter.readiness(), Ok(()));
     assert_eq!(voter.age(at(2003), SESSION), Some(Duration::from_millis(1)), "R6");
@@ -360,6 +360,11 @@ fn only_unapplied_membership_entries_close_the_gate() {
     voter.set_pending(&[MembershipId(5), MembershipId(31)].into());
     assert_eq!(voter.readiness(), Err(Refusal::MembershipPending));
     voter.set_pending(&[MembershipId(5)].into());
+    assert_eq!(voter.readiness(), Ok(()));
+    voter.set_pending(&[MembershipId(32)].into());
+    voter.applied_to(Revision(31));
+    assert_eq!(voter.readiness(), Err(Refusal::MembershipPending));
+    voter.applied_to(Revision(32));
     assert_eq!(voter.readiness(), Ok(()));
 }
 

@@ -16,6 +16,7 @@ use muster_guard::protocol::{
 };
 use muster_guard::withdrawal::{self, Order};
 use muster_test_support::safety_violation;
+use nix::errno::Errno;
 use nix::sys::signal::Signal;
 
 use crate::ending::MS;
@@ -36,12 +37,30 @@ const CONFIRMS: &str = "withdraw-confirming";
 const IGNORES: &str = "withdraw-ignoring";
 const REPEATS: &str = "withdraw-repeating";
 
+/// Executes its other arguments under a seccomp filter that makes `clone3` fail with the errno in the first.
+const WITHOUT_CLONE3: &str = r#"
+import ctypes, os, struct, sys
+LOAD, IF_EQUAL, RETURN, ERRNO, ALLOW = 0x20, 0x15, 6, 0x50000, 0x7FFF0000
+CLONE3, SET_SECCOMP, FILTER = 435, 22, 2
+steps = [(LOAD, 0, 0, 0), (IF_EQUAL, 0, 1, CLONE3), (RETURN, 0, 0, ERRNO | int(sys.argv[1])), (RETURN, 0, 0, ALLOW)]
+code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *step) for step in steps))
+program = struct.pack("HP", len(steps), ctypes.addressof(code))
+assert ctypes.CDLL(None).prctl(SET_SECCOMP, ctypes.c_ulong(FILTER), program) == 0
+os.execvp(sys.argv[2], sys.argv[2:])
+"#;
+/// Reports its readiness, and then executes its arguments.
+const REPORTS_READINESS: &str = r#"
+import os, socket, sys
+socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM).sendto(b"READY=1", "\0" + os.environ["NOTIFY_SOCKET"][1:])
+os.execv(sys.argv[1], sys.argv[1:])
+"#;
+
 macro_rules! with_hosts {
     ($($test:ident,)*) => { vec![$(trial(stringify!($test), true, || with_host($test))),*] };
 }
 
 pub fn trials() -> Vec<Trial> {
-    with_hosts![
+    let mut trials = with_hosts![
         a_frozen_task_outlasts_the_lease_and_resumes,
         probe_replies_allow_heartbeats_but_no_thaw,
         a_closed_session_kills_frozen_tasks,
@@ -63,10 +82,20 @@ pub fn trials() -> Vec<Trial> {
         an_unconfirmed_withdrawal_kills_the_slot,
         the_confirmation_of_an_earlier_withdrawal_kills_the_slot,
         a_task_that_may_not_be_suspended_lapses_alone,
+        a_task_is_suspended_only_once_it_is_ready,
         a_primary_is_suspended_and_keeps_its_role,
         starts_checks_and_upgrades_wait_for_the_resume,
         grace_periods_and_time_limits_exclude_the_suspension,
-    ]
+    ];
+    trials.extend([
+        trial("a_transient_error_forks_no_task_outside_its_cgroup", true, || {
+            without_clone3(Errno::EAGAIN, a_transient_error_forks_no_task_outside_its_cgroup)
+        }),
+        trial("a_task_that_was_forked_outside_its_cgroup_is_killed", true, || {
+            without_clone3(Errno::ENOSYS, a_task_that_was_forked_outside_its_cgroup_is_killed)
+        }),
+    ]);
+    trials
 }
 
 /// Runs this binary as a task that withdraws a resource. It lists the orders that it has received in a file.
@@ -94,10 +123,19 @@ pub fn withdraw(role: &str, path: &Path) -> ExitCode {
 
 /// Runs the test with a guard that has a lease, or skips it if no task can be frozen here.
 fn with_host(test: impl FnOnce(&mut Host) -> TestResult) -> TestResult {
+    with_wrapped_host(&[], test)
+}
+
+/// Like [`with_host`], but every fork into a cgroup fails with this errno.
+fn without_clone3(errno: Errno, test: impl FnOnce(&mut Host) -> TestResult) -> TestResult {
+    with_wrapped_host(&["python3", "-c", WITHOUT_CLONE3, &(errno as i32).to_string()], test)
+}
+
+fn with_wrapped_host(wrapper: &[&str], test: impl FnOnce(&mut Host) -> TestResult) -> TestResult {
     if Cgroup::create().is_err() {
         return skipped("no writable cgroup v2 with a freezer here");
     }
-    let mut host = Host::start()?;
+    let mut host = Host::start_through(wrapper.iter().map(ToString::to_string).collect())?;
     if host.prepare()?.enforcement != Enforcement::Kernel {
         return skipped("no PID namespaces here");
     }
@@ -404,6 +442,46 @@ fn a_task_that_may_not_be_suspended_lapses_alone(host: &mut Host) -> TestResult 
     resume(host)?;
     host.start_stamping("plain", "stamp")?;
     assert!(runs(pid));
+    Ok(())
+}
+
+/// Until then, a container engine may be starting a process that no freeze would stop.
+fn a_task_is_suspended_only_once_it_is_ready(host: &mut Host) -> TestResult {
+    let mut start_notifying = |name: &str, wrapper: &[&str]| -> Result<i32, Failed> {
+        let mut spec = TaskSpec { suspend_ms: LONG_MS, notify: true, ..host.stamping("stamp", name) };
+        spec.argv = wrapper.iter().map(ToString::to_string).chain(spec.argv).collect();
+        let pid = host.start_task(host.order(name, GENERATION, Binding::Exclusive, spec))?;
+        eventually("the task stamps", || last_stamp_ns(&host.path(name)))?;
+        Ok(pid)
+    };
+    let ready = start_notifying(DB, &["/usr/bin/env", "python3", "-c", REPORTS_READINESS])?;
+    let starting = start_notifying("starting", &[])?;
+    let ask = Request::IsReady { slot: slot(DB), task: task_name() };
+    eventually("the task is ready", || (host.call(ask.clone()).ok()? == Reply::Ready(true)).then_some(()))?;
+    let deadline_ns = suspend(host)?;
+    dies(starting)?;
+    assert_stopped_by(host, "starting", deadline_ns);
+    assert!(is_frozen(ready)?);
+    resume(host)
+}
+
+/// A health check that was forked in the same way could start after the proof, and would not be frozen.
+fn a_transient_error_forks_no_task_outside_its_cgroup(host: &mut Host) -> TestResult {
+    let spec = TaskSpec { suspend_ms: LONG_MS, ..shell("exec sleep 1000") };
+    let refused = host.refusal(host.order(DB, GENERATION, Binding::Exclusive, spec))?;
+    assert_eq!(refused, Refusal::StartFailed { step: "fork".to_owned(), errno: Errno::EAGAIN as i32 });
+    // A task that is never suspended needs no cgroup.
+    host.start_stamping("plain", "stamp")?;
+    Ok(())
+}
+
+/// Its own cgroup is empty, and therefore reports at once that it is frozen.
+fn a_task_that_was_forked_outside_its_cgroup_is_killed(host: &mut Host) -> TestResult {
+    let pid = start(host)?;
+    assert_eq!(cgroup_of(pid)?, cgroup_of(host.pid())?);
+    dies_without_running(host, pid, cut(host))?;
+    host.wait_for_phase(LeasePhase::Lapsed)?;
+    assert_eq!(host.voter.probes.load(SeqCst), 0, "the session was suspended");
     Ok(())
 }
 

@@ -7,7 +7,8 @@ use libtest_mimic::Trial;
 use muster_dev::demo_service::Run;
 use muster_harness::freezer::{self, Freezer};
 use muster_harness::network::Carrier;
-use muster_harness::{Cluster, HarnessError, stamps, wait};
+use muster_harness::wait::{self, Moment};
+use muster_harness::{Cluster, HarnessError, stamping, stamps};
 use muster_test_support::PATIENCE;
 
 use crate::expect::comes_to_say;
@@ -20,6 +21,8 @@ const SERVICE: &str = "orders";
 const REST_OF_OUTAGE: Duration = Duration::from_millis(1200);
 /// Tasks are frozen within one lease. This limit is well below the default `suspend_for`.
 const FROZEN_LIMIT: Duration = Duration::from_secs(10);
+/// The time limit of a job. It is several times the period from the start of a blackout to the freeze.
+const JOB_LIMIT: Duration = Duration::from_secs(4);
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
     vec![
@@ -88,6 +91,8 @@ fn outages(cluster: &mut Cluster) -> Played {
         killed = next;
     }
     comes_to_say(PATIENCE, &["NodeResumed"], || scene.cluster.musterctl(&["events", "-o", "json"]))?;
+    job_outlasts_its_time_limit(scene.cluster, &run.node)?;
+    is_kept(scene.cluster, SERVICE, &run)?;
 
     // One voter is off, and another is cut off.
     let others = scene.cluster.others(&[&run.node]);
@@ -105,6 +110,38 @@ fn outages(cluster: &mut Cluster) -> Played {
         watch.died_in_time(&run)?;
     }
     scene.cluster.stamps().never_two(KILLED)
+}
+
+/// The job has a single attempt, which can end only after a blackout that has lasted beyond its time limit.
+fn job_outlasts_its_time_limit(cluster: &mut Cluster, node: &str) -> Played {
+    const JOB: &str = "report";
+    let (started, go_on) = (cluster.dir().join("job.started"), cluster.dir().join("job.go-on"));
+    let script = format!(": > {}; until [ -e {} ]; do sleep 0.05; done", started.display(), go_on.display());
+    cluster.api().apply(&format!(
+        "[[service]]\nname = {JOB:?}\nmode = \"job\"\ntimeout = \"{}s\"\n\
+         [service.placement]\nrequire = [\"zone == {node}\"]\n\
+         [[service.task]]\nname = \"main\"\n[service.task.exec]\n{}",
+        JOB_LIMIT.as_secs(),
+        stamping::shell(&script)
+    ))?;
+    cluster.musterctl(&["job", "run", JOB])?.success()?;
+    wait::until(PATIENCE, "the job to start", || {
+        if started.exists() { Ok(()) } else { Err("it has not".to_owned()) }
+    })?;
+    let since = Moment::now();
+    cluster.network().begin_blackout(Carrier::Kept)?;
+    until_frozen(cluster, JOB, node)?;
+    wait::pass(JOB_LIMIT.saturating_sub(since.elapsed()));
+    std::fs::write(&go_on, "").map_err(HarnessError::io("letting the job end"))?;
+    cluster.network().end_blackout(Carrier::Kept)?;
+    let last = wait::unless_wrong(PATIENCE, "the job to end", || {
+        let history = cluster.musterctl(&["-o", "json", "job", "history", JOB])?;
+        let json: serde_json::Value = serde_json::from_str(&history.stdout).unwrap_or_default();
+        Ok(if json["last"].is_null() { Err(history.text()) } else { Ok(json["last"].clone()) })
+    })?;
+    ensure(last["state"] == "succeeded", format!("the job has not succeeded: {last}"))?;
+    cluster.api().remove_service(JOB)?;
+    cluster.whole()
 }
 
 /// A host is cut off, and then the next one receives no acks although its heartbeats arrive.

@@ -3,13 +3,15 @@
 use muster_harness::engines::{Brand, Installed};
 use muster_harness::network::Carrier;
 use muster_harness::{Cluster, HarnessError, stamping};
-use muster_test_support::PATIENCE;
+use muster_test_support::{PATIENCE, length};
 
 use crate::scene::Scene;
 use crate::stage::Played;
 use crate::suspension::{blackout, is_kept, with_freezer};
 
 const NODE: &str = "n1";
+/// The host that runs Docker in the long form. The daemon's start would delay the timed cases that run concurrently.
+const DOCKER_NODE: &str = "n2";
 
 pub fn kept(cluster: &mut Cluster, brand: Brand) -> Played {
     if let Some(obstacle) = brand.obstacle() {
@@ -20,27 +22,35 @@ pub fn kept(cluster: &mut Cluster, brand: Brand) -> Played {
 
 fn outlast_a_blackout(cluster: &mut Cluster, brand: Brand) -> Played {
     // Its control groups are shared with concurrent cases, so they are left to the next sweep.
-    let mut engine = Installed::on(&cluster.hosts()[0], brand, &cluster.binaries().muster, true)?;
+    let muster = cluster.binaries().muster.clone();
+    let mut engines = vec![Installed::on(cluster.host(NODE)?, brand, &muster, true)?];
+    let mut services = vec![
+        ("unit", NODE, "unit", stamping::unit(cluster, "")?),
+        ("container", NODE, "container", stamping::container(brand, cluster)),
+    ];
+    if length::is_long() && Brand::Docker.obstacle().is_none() {
+        engines.push(Installed::on(cluster.host(DOCKER_NODE)?, Brand::Docker, &muster, true)?);
+        services.push(("docker", DOCKER_NODE, "container", stamping::container(Brand::Docker, cluster)));
+    }
     cluster.form()?;
     let watch = cluster.watch_leases()?;
-    // Each service is named after its driver.
-    let tables = [("unit", stamping::unit(cluster, "")?), ("container", stamping::container(brand, cluster))];
-    let mut runs = Vec::new();
-    for (driver, table) in tables {
+    let (mut runs, mut frozen) = (Vec::new(), Vec::new());
+    for (service, node, driver, table) in services {
         cluster.api().apply(&format!(
-            "[[service]]\nname = {driver:?}\nstop_timeout = \"2s\"\n[service.placement]\nrequire = [\"zone == {NODE}\"]\n\
+            "[[service]]\nname = {service:?}\nstop_timeout = \"2s\"\n[service.placement]\nrequire = [\"zone == {node}\"]\n\
              [[service.task]]\nname = \"main\"\n[service.task.{driver}]\n{table}"
         ))?;
-        let run = cluster.stamps().running(driver, PATIENCE)?;
+        let run = cluster.stamps().running(service, PATIENCE)?;
         Scene::until_leased(&watch, &run)?;
-        runs.push((driver, run));
+        runs.push((service, run));
+        frozen.push((service, node));
     }
     cluster.whole()?;
-    blackout(cluster, Carrier::Kept, &[("unit", NODE), ("container", NODE)])?;
+    blackout(cluster, Carrier::Kept, &frozen)?;
     for (service, run) in &runs {
         is_kept(cluster, service, run)?;
         watch.died_in_time(&cluster.stamps().running(service, PATIENCE)?)?;
         cluster.api().remove_service(service)?;
     }
-    engine.kill()
+    engines.iter_mut().try_for_each(Installed::kill)
 }

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use muster_dev::demo_service::Run;
 use muster_harness::binaries::Binaries;
+use muster_harness::freezer::Freezer;
+use muster_harness::network::Carrier;
 use muster_harness::{Cluster, HarnessError, wait};
 use muster_proto::v1;
 use muster_test_support::{PATIENCE, length};
@@ -15,6 +17,7 @@ use super::{SERVICE, form_with_release, upgrade, write_and_read};
 use crate::expect::says;
 use crate::members::make_leader;
 use crate::stage::Played;
+use crate::suspension::blackout;
 
 /// The first hosts are the voters.
 const VOTERS: usize = 3;
@@ -33,6 +36,10 @@ struct Checks {
 }
 
 pub fn rolling(cluster: &mut Cluster, released: &Binaries) -> Played {
+    let can_suspend = Freezer::obstacle().is_none();
+    if can_suspend {
+        cluster.allow_suspension()?;
+    }
     let mut checks = Checks::prepare(cluster, released)?;
     checks.verify(cluster, "released")?;
     let released_level = supported_level(cluster)?;
@@ -61,7 +68,14 @@ pub fn rolling(cluster: &mut Cluster, released: &Binaries) -> Played {
     // The upgraded guard can stop a task that the released one started.
     let target = cluster.others(&[&checks.run.node]).swap_remove(0);
     cluster.api().move_service(SERVICE, &target, false)?;
-    cluster.stamps().next_run(SERVICE, &checks.run, PATIENCE)?;
+    let (moved, _gap) = cluster.stamps().next_run(SERVICE, &checks.run, PATIENCE)?;
+    if can_suspend {
+        // It can also suspend a task that it has started itself.
+        cluster.whole()?;
+        blackout(cluster, Carrier::Kept, &[(SERVICE, moved.node.as_str())])?;
+        cluster.stamps().running(SERVICE, PATIENCE)?;
+        cluster.stamps().only(SERVICE, &[&checks.run, &moved])?;
+    }
     cluster.stamps().never_two(SERVICE)
 }
 

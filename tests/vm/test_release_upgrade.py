@@ -13,6 +13,8 @@ from machines import DIRECTORY, Guest, in_parallel, wait_for
 
 WEB_PORT = 8000
 AGENT_OUTAGE_SECONDS = 20
+# Twice the lease of the profile `wan`.
+BLACKOUT_SECONDS = 20
 HOST = "shop.example.com"
 GREETING = "a secret greeting"
 SECRETS = {"replication": "password-of-the-standbys", "password": PASSWORD, "greeting": GREETING}
@@ -52,6 +54,14 @@ name = "insert"
 [service.task.exec]
 command = ["sh", "-c", '''psql -X -h 127.0.0.1 -p {SQL_PORT} -c "INSERT INTO runs VALUES ('$MUSTER_RUN')"''']
 env = {{ PGUSER = "shop", PGDATABASE = "postgres", PGPASSWORD = {{ secret = "password" }} }}
+"""
+EXCLUSIVE = """
+[[service]]
+name = "single"
+[[service.task]]
+name = "idle"
+[service.task.exec]
+command = ["sh", "-c", "exec sleep 86400"]
 """
 
 
@@ -211,6 +221,33 @@ def kill_all_agents(cluster, writes):
     passed(f"no request failed in {AGENT_OUTAGE_SECONDS} s without agents")
 
 
+def cut_the_network(cluster, writes):
+    def primary():
+        query = "SELECT pg_postmaster_start_time() WHERE NOT pg_is_in_recovery()"
+        return wait_for(lambda: sql(cluster.guests[0], query), "the primary")
+
+    def exclusive():
+        return in_parallel(lambda guest: guest.run("pgrep --full '^sleep 86400' || true").split(), cluster.guests)
+
+    # Tasks that the previous release has started are not suspended until their next start.
+    cluster.run("service", "restart", "db")
+    cluster.apply(EXCLUSIVE)
+    wait_for(lambda: any(exclusive()), "the exclusive service")
+    cluster.wait_healthy()
+    writes.wait_successes(cluster.guests)
+    before = primary(), exclusive()
+    for guest in cluster.guests:
+        guest.cut()
+    time.sleep(BLACKOUT_SECONDS)
+    for guest in cluster.guests:
+        guest.reconnect()
+    cluster.wait_healthy()
+    writes.wait_successes(cluster.guests)
+    assert (primary(), exclusive()) == before
+    cluster.ctl("service", "remove", "single")
+    passed(f"the primary and the exclusive service kept their processes in {BLACKOUT_SECONDS} s without a network")
+
+
 def lose_power(cluster, writes):
     def wait_for_service(guests):
         ledger.wait_writes()
@@ -250,6 +287,7 @@ def test_the_previous_release_is_upgraded_and_loses_power(cluster, tmp_path):
     with inserting(cluster) as writes:
         upgrade(cluster, new, writes)
         kill_all_agents(cluster, writes)
+        cut_the_network(cluster, writes)
         use_old_musterctl(cluster, "after-the-upgrade")
         passed("the old musterctl works")
         lose_power(cluster, writes)

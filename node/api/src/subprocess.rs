@@ -3,35 +3,25 @@
 mod threads;
 
 use std::io;
-use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use futures::future::{FusedFuture, FutureExt, join3};
-use nix::sys::signal::{Signal, killpg};
-use nix::unistd::Pid;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
-use tokio::process::{Child, ChildStdin, Command};
-use tokio::time::timeout;
+use muster_base::subprocess::{self, Keep, Leftovers};
+use tokio::process::Command;
 
 pub use self::threads::Threads;
 
 /// The output that is kept of each stream. The rest is read and discarded.
-const MAX_OUTPUT_BYTES: u64 = 64 * 1024;
+const MAX_OUTPUT_BYTES: usize = 64 * 1024;
 /// Shorter arguments and parts of a URL are not treated as credentials, because they occur in any text.
 const MIN_CREDENTIAL_BYTES: usize = 8;
 /// The end of the output that is quoted in a failure.
 const MAX_QUOTED_BYTES: usize = 400;
-/// How long output is still read after the program has exited. A process that left its group may keep the pipes open.
-const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 /// The replacement of a secret in quoted output.
 const REDACTED: &str = "[secret]";
 
 /// A running program. Its process group is killed when it is dropped.
-pub struct Process {
-    group: ProcessGroup,
-    child: Child,
-}
+pub struct Process(subprocess::Process);
 
 /// The result of a program.
 pub struct Finished {
@@ -48,8 +38,7 @@ impl Process {
     /// If the program cannot be executed.
     pub fn spawn(mut command: Command) -> io::Result<Self> {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let child = command.process_group(0).kill_on_drop(true).spawn()?;
-        Ok(Self { group: ProcessGroup::of(&child), child })
+        subprocess::Process::spawn(&mut command).map(Self)
     }
 
     /// Writes the parts of `input` to the program, waits at most `limit` for its exit, and kills its process group. `secrets`
@@ -58,65 +47,20 @@ impl Process {
     /// # Errors
     /// If waiting fails.
     pub async fn finish(self, input: &[&str], limit: Duration, secrets: &[&str]) -> io::Result<Finished> {
-        let Self { group, mut child } = self;
-        let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
-        let waited = {
-            let input = write_input(child.stdin.take(), input);
-            let outputs =
-                (collect(child.stdout.take(), &mut stdout), collect(child.stderr.take(), &mut stderr));
-            let mut streams = pin!(join3(input, outputs.0, outputs.1).fuse());
-            let mut exit = pin!(timeout(limit, child.wait()));
-            let waited = loop {
-                tokio::select! {
-                    waited = &mut exit => break waited,
-                    // A program may exit without reading its input, so only its exit status counts.
-                    _ = &mut streams => {}
-                }
-            };
-            drop(group);
-            if !streams.is_terminated() {
-                let _drained = timeout(DRAIN_TIMEOUT, streams).await;
-            }
-            waited
-        };
+        let (keep, expiry) = (Keep::First(MAX_OUTPUT_BYTES), tokio::time::sleep(limit));
+        let ended = self.0.finish(input, keep, Leftovers::Kill, expiry).await?;
+        let (stdout, stderr) = (whole_lines(&ended.stdout), whole_lines(&ended.stderr));
         let output = if stderr.trim_ascii().is_empty() { stdout } else { stderr };
-        Ok(Finished { status: waited.ok().transpose()?, output: quote(&output, secrets) })
+        Ok(Finished { status: ended.status, output: quote(output, secrets) })
     }
 }
 
-async fn write_input(stdin: Option<ChildStdin>, parts: &[&str]) -> io::Result<()> {
-    let Some(mut stdin) = stdin else { return Ok(()) };
-    for part in parts {
-        stdin.write_all(part.as_bytes()).await?;
+/// The last line of output that was cut is incomplete, and could end with a part of a secret.
+fn whole_lines(kept: &[u8]) -> &[u8] {
+    if kept.len() < MAX_OUTPUT_BYTES {
+        return kept;
     }
-    Ok(())
-}
-
-/// Kills a process group when dropped, which includes tools such as `ipmitool` or `curl` that its leader started.
-struct ProcessGroup(Option<Pid>);
-
-impl ProcessGroup {
-    fn of(leader: &Child) -> Self {
-        Self(leader.id().and_then(|id| i32::try_from(id).ok()).map(Pid::from_raw))
-    }
-}
-
-impl Drop for ProcessGroup {
-    fn drop(&mut self) {
-        // This fails if the group is already empty.
-        let _killed = self.0.map(|group| killpg(group, Signal::SIGKILL));
-    }
-}
-
-async fn collect(stream: Option<impl AsyncRead + Unpin>, kept: &mut Vec<u8>) -> io::Result<()> {
-    let Some(stream) = stream else { return Ok(()) };
-    let mut limited = stream.take(MAX_OUTPUT_BYTES);
-    while limited.read_buf(kept).await? > 0 {}
-    if limited.limit() == 0 {
-        // The last line is incomplete, and could end with a part of a secret.
-        kept.truncate(kept.iter().rposition(|byte| *byte == b'\n').unwrap_or(0));
-    }
-    tokio::io::copy(&mut limited.into_inner(), &mut tokio::io::sink()).await.map(drop)
+    &kept[..kept.iter().rposition(|byte| *byte == b'\n').unwrap_or(0)]
 }
 
 /// Whether a text is long enough to be a credential.
@@ -167,10 +111,10 @@ mod tests {
         );
     }
 
-    #[tokio::test]
-    async fn a_line_that_exceeds_the_limit_is_dropped_whole() {
-        let (text, mut kept) = (format!("first\n{}", "x".repeat(100_000)), Vec::new());
-        collect(Some(text.as_bytes()), &mut kept).await.unwrap();
-        assert_eq!(kept, b"first");
+    #[test]
+    fn a_line_that_exceeds_the_limit_is_dropped_whole() {
+        let text = format!("first\n{}", "x".repeat(100_000));
+        assert_eq!(whole_lines(&text.as_bytes()[..MAX_OUTPUT_BYTES]), b"first");
+        assert_eq!(whole_lines(b"first\nx"), b"first\nx");
     }
 }

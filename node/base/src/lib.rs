@@ -15,4 +15,5 @@ pub mod request_ids;
 pub mod request_panic;
 pub mod routing;
 pub mod submit;
+pub mod subprocess;
 pub mod task;

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
+use muster_base::subprocess::run_unlimited;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -193,5 +194,5 @@ fn is_missing(ran: &std::io::Result<Output>) -> bool {
 )]
 fn run(tool: &str, line: &str) -> std::io::Result<Output> {
     // Use a separate process group, so that Ctrl-C at the terminal does not interrupt it halfway.
-    Command::new(tool).args(line.split_whitespace()).stdin(Stdio::null()).process_group(0).output()
+    run_unlimited(Command::new(tool).args(line.split_whitespace()).stdin(Stdio::null()).process_group(0))
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::CommandError;
 use crate::node::NodeError;
+use muster_base::subprocess::run_unlimited;
 use muster_config::{Config, DEFAULT_PATH};
 use muster_storage::directory;
 use witness::Witness;
@@ -159,7 +160,7 @@ impl Drop for StoppedAgent<'_> {
 /// Runs a systemd tool, and returns its error output if it fails.
 #[allow(clippy::disallowed_methods, reason = "units and users are set up once, at an operator's request")]
 fn run(program: &str, args: &[&str]) -> Result<(), String> {
-    let output = Command::new(program).args(args).output().map_err(|error| error.to_string())?;
+    let output = run_unlimited(Command::new(program).args(args)).map_err(|error| error.to_string())?;
     if output.status.success() {
         return Ok(());
     }

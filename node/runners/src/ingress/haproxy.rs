@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
+use muster_base::subprocess::{self, Keep, Leftovers};
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -61,8 +62,12 @@ impl Program {
         directory: &Directory,
         environment: &BTreeMap<String, String>,
     ) -> io::Result<Option<String>> {
-        let output = timeout(LOAD_TIME, self.command(directory, environment).arg("-c").output()).await??;
-        Ok((!output.status.success()).then(|| String::from_utf8_lossy(&output.stderr).into_owned()))
+        let mut command = self.command(directory, environment);
+        let check =
+            subprocess::Process::spawn(command.arg("-c").stdout(Stdio::null()).stderr(Stdio::piped()))?;
+        let output = check.finish(&[], Keep::First(usize::MAX), Leftovers::Await, sleep(LOAD_TIME)).await?;
+        let status = output.status.ok_or(io::ErrorKind::TimedOut)?;
+        Ok((!status.success()).then(|| String::from_utf8_lossy(&output.stderr).into_owned()))
     }
 
     /// Starts a process, and returns once it accepts connections.
@@ -131,7 +136,7 @@ pub(super) struct Master(pub Child);
 
 impl Master {
     fn pid(&self) -> Option<Pid> {
-        self.0.id().and_then(|pid| i32::try_from(pid).ok()).map(Pid::from_raw)
+        subprocess::pid_of(&self.0)
     }
 
     /// Makes the worker exit after its last connection. It can be repeated.

@@ -5,15 +5,15 @@ use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use muster_base::subprocess::{Keep, Leftovers, Process};
 use serde_json::Value;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{CONFIG_VARIABLE, Credentials};
 
 /// The time limit of a helper. Those of cloud providers call a web service.
 pub const HELPER_TIME: Duration = Duration::from_secs(20);
 /// The maximum size of its output.
-const MAX_OUTPUT_BYTES: u64 = 64 << 10;
+const MAX_OUTPUT_BYTES: usize = 64 << 10;
 /// The output of a helper that has no credentials for the server.
 const NOT_FOUND: &[u8] = b"credentials not found in native keychain";
 /// The user name that marks the secret as an identity token.
@@ -29,11 +29,7 @@ pub(super) fn get(name: &str, server: &str, directory: &Path) -> Result<Credenti
     }
     let program = format!("docker-credential-{name}");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let finished = runtime.and_then(|runtime| {
-        runtime.block_on(async {
-            tokio::time::timeout(HELPER_TIME, execute(&program, server, directory)).await?
-        })
-    });
+    let finished = runtime.and_then(|runtime| runtime.block_on(execute(&program, server, directory)));
     let (status, output) = finished.map_err(|error| match error.kind() {
         ErrorKind::NotFound => format!("{program} is not installed in /usr/local/bin or /usr/bin"),
         ErrorKind::TimedOut => format!("{program} did not finish within {} s", HELPER_TIME.as_secs()),
@@ -51,17 +47,11 @@ pub(super) fn get(name: &str, server: &str, directory: &Path) -> Result<Credenti
 #[expect(clippy::disallowed_methods, reason = "this program is a task of the guard, which ends its children")]
 async fn execute(program: &str, server: &str, directory: &Path) -> io::Result<(ExitStatus, Vec<u8>)> {
     let mut command = tokio::process::Command::new(program);
-    command.arg("get").env(CONFIG_VARIABLE, directory).kill_on_drop(true);
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
-    if let Some(mut stdin) = child.stdin.take() {
-        // A helper may exit without reading.
-        stdin.write_all(server.as_bytes()).await.ok();
-    }
-    let mut output = Vec::new();
-    if let Some(stdout) = child.stdout.take() {
-        stdout.take(MAX_OUTPUT_BYTES).read_to_end(&mut output).await?;
-    }
-    Ok((child.wait().await?, output))
+    command.arg("get").env(CONFIG_VARIABLE, directory);
+    let process = Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()))?;
+    let (keep, expiry) = (Keep::First(MAX_OUTPUT_BYTES), tokio::time::sleep(HELPER_TIME));
+    let ended = process.finish(&[server], keep, Leftovers::Await, expiry).await?;
+    Ok((ended.status.ok_or(ErrorKind::TimedOut)?, ended.stdout))
 }
 
 fn parse(output: &[u8]) -> Option<Credentials> {

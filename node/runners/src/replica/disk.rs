@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use muster_base::subprocess::pid_of;
 use muster_core::promotion::{Activity, Directive, Report};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
@@ -17,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::backend::Error;
 use super::external::{self, External};
-use super::process::{self, Job};
+use super::process;
 use super::{data_dir, process_tree, say};
 use crate::task_clock::{self, timeout};
 
@@ -141,7 +142,7 @@ impl Monitor {
     async fn write(&self, file: &Path, content: &[u8]) -> bool {
         let mut command = process::command("dd");
         command.args(["bs=512", "count=1", "conv=notrunc,fsync"]).stdin(Stdio::piped());
-        let Ok(mut job) = Job::spawn(command.arg(format!("of={}", file.display()))) else { return false };
+        let Ok(mut job) = process::spawn(command.arg(format!("of={}", file.display()))) else { return false };
         let Some(mut input) = job.0.stdin.take() else { return false };
         let (is_sent, started) = (input.write_all(content).await.is_ok(), task_clock::now());
         drop(input);
@@ -157,7 +158,7 @@ impl Monitor {
             let is_due = self.out_of_time.is_cancelled() || (waited >= HUNG_WRITE && self.may_step_down());
             if is_due && *self.condition.borrow() == Disk::Stalled {
                 // The server is killed first: the report of the new run is the statement that it no longer runs.
-                process_tree::kill_descendants(process::pid_of(&job.0));
+                process_tree::kill_descendants(pid_of(&job.0));
                 self.change(Disk::Stalled, Disk::Abandoned);
                 say(format_args!(
                     "killed the server, because its disk has completed no write for {} s",

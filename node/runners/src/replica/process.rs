@@ -4,9 +4,9 @@ use std::ffi::OsStr;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use nix::sys::signal::{Signal, kill, killpg};
+use muster_base::subprocess::{Keep, Leftovers, Process, pid_of};
+use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child, Command};
 
 use super::backend::Error;
@@ -33,30 +33,13 @@ fn name_of(command: &Command) -> String {
     command.as_std().get_program().to_string_lossy().into_owned()
 }
 
-pub(super) fn pid_of(child: &Child) -> Option<Pid> {
-    child.id().and_then(|id| i32::try_from(id).ok()).map(Pid::from_raw)
-}
-
-/// A program in its own process group, which is killed unless the program has been waited for.
-pub struct Job(pub Child);
-
-impl Job {
-    /// Starts a program with its output and error output in pipes.
-    ///
-    /// # Errors
-    /// If it cannot be executed.
-    pub fn spawn(command: &mut Command) -> Result<Self, Error> {
-        let child = command.process_group(0).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-        child.map(Self).map_err(|error| Error::Failed(format!("cannot run {}: {error}", name_of(command))))
-    }
-}
-
-impl Drop for Job {
-    fn drop(&mut self) {
-        if let Some(pid) = pid_of(&self.0) {
-            let _already_gone = killpg(pid, Signal::SIGKILL);
-        }
-    }
+/// Starts a program with its output and error output in pipes.
+///
+/// # Errors
+/// If it cannot be executed.
+pub fn spawn(command: &mut Command) -> Result<Process, Error> {
+    let process = Process::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
+    process.map_err(|error| Error::Failed(format!("cannot run {}: {error}", name_of(command))))
 }
 
 /// The result of a program.
@@ -85,28 +68,22 @@ impl Output {
     }
 }
 
-async fn tail(stream: Option<impl AsyncRead + Unpin>) -> String {
-    let (mut kept, Some(mut stream)) = (Vec::new(), stream) else { return String::new() };
-    while stream.read_buf(&mut kept).await.is_ok_and(|count| count > 0) {
-        kept.drain(..kept.len().saturating_sub(MAX_OUTPUT_BYTES));
-    }
-    String::from_utf8_lossy(&kept).into_owned()
-}
-
 /// Runs a program to its end. It is killed after `limit`, or when the future is dropped.
 ///
 /// # Errors
 /// [`Error::Failed`] if it cannot be executed or exceeds the limit.
 pub async fn run(command: &mut Command, limit: Duration) -> Result<Output, Error> {
-    let mut job = Job::spawn(command)?;
-    let streams = async { tokio::join!(tail(job.0.stdout.take()), tail(job.0.stderr.take())) };
-    let timed_out =
-        || Error::Failed(format!("{} did not finish within {} s", name_of(command), limit.as_secs()));
-    let (stdout, stderr) = task_clock::timeout(limit, streams).await.map_err(|_| timed_out())?;
-    let status = task_clock::timeout(limit, job.0.wait()).await.map_err(|_| timed_out())?;
-    let status =
-        status.map_err(|error| Error::Failed(format!("cannot wait for {}: {error}", name_of(command))))?;
-    Ok(Output { status, stdout, stderr })
+    let (process, name) = (spawn(command)?, name_of(command));
+    let keep = Keep::Last(MAX_OUTPUT_BYTES);
+    let ended = process.finish(&[], keep, Leftovers::Await, task_clock::sleep(limit)).await;
+    let ended = ended.map_err(|error| Error::Failed(format!("cannot wait for {name}: {error}")))?;
+    let timed_out = || Error::Failed(format!("{name} did not finish within {} s", limit.as_secs()));
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    Ok(Output {
+        status: ended.status.ok_or_else(timed_out)?,
+        stdout: text(&ended.stdout),
+        stderr: text(&ended.stderr),
+    })
 }
 
 /// The database server.

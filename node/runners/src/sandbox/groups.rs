@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::{Command, Stdio};
 
+use muster_base::subprocess::run_unlimited;
 use syscalls::Sysno;
 
 const PROGRAM: &str = "systemd-analyze";
@@ -30,7 +31,7 @@ impl Groups {
         command.args(["--no-pager", "syscall-filter"]).stdin(Stdio::null());
         // This is the guard's search path, not the task's.
         command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
-        let why = match command.output() {
+        let why = match run_unlimited(&mut command) {
             Err(error) => error.to_string(),
             Ok(output) if !output.status.success() => {
                 format!("{}: {}", output.status, String::from_utf8_lossy(&output.stderr).trim())

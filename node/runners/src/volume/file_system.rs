@@ -6,6 +6,7 @@ use std::io::{self, Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, chown};
 use std::path::{Path, PathBuf};
 
+use muster_base::subprocess::run_unlimited;
 use muster_core::spec::volume::FileSystem;
 use muster_core::volume::report::Usage;
 use muster_guard::account::{self, HostUser};
@@ -167,8 +168,8 @@ fn run_checker(
     device: &Path,
     said: &dyn Fn(&str),
 ) -> Result<Option<i32>, VolumeError> {
-    let output =
-        tool::command(program)?.args(arguments).arg(device).output().map_err(VolumeError::io(program))?;
+    let output = run_unlimited(tool::command(program)?.args(arguments).arg(device))
+        .map_err(VolumeError::io(program))?;
     for report in [output.stdout, output.stderr] {
         let report = String::from_utf8_lossy(&report);
         report.lines().filter(|line| !line.trim().is_empty()).take(REPORT_LINES_MAX).for_each(said);

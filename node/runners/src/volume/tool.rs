@@ -4,6 +4,8 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use muster_base::subprocess::run_unlimited;
+
 use super::VolumeError;
 
 /// The directories that are searched after `PATH`. The kernel starts DRBD's handler with a short one.
@@ -32,7 +34,7 @@ pub(super) fn run(
     program: &str,
     arguments: impl IntoIterator<Item = impl AsRef<OsStr>>,
 ) -> Result<String, VolumeError> {
-    let output = command(program)?.args(arguments).output().map_err(VolumeError::io(program))?;
+    let output = run_unlimited(command(program)?.args(arguments)).map_err(VolumeError::io(program))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }

@@ -1,25 +1,21 @@
 //! Passes a backup to the operator's command on its standard input.
 
 use std::io::{self, PipeReader, Read};
-use std::pin::pin;
-use std::process::{ExitStatus, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use muster_api::subprocess::{Threads, credentials_in_arguments, quote};
+use muster_base::subprocess::{Keep, Leftovers, Process};
 use muster_core::scheduler::span;
-use nix::sys::signal::{Signal, killpg};
-use nix::unistd::Pid;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tokio::net::unix::pipe;
-use tokio::process::{Child, ChildStderr, Command};
-use tokio::time::timeout;
+use tokio::process::Command;
+use tokio::time::sleep;
 
 /// How long the command may run.
 pub(super) const TIME_LIMIT: Duration = Duration::from_secs(600);
 /// How long starting it may take. The program may be on a dead mount.
 const START_LIMIT: Duration = Duration::from_secs(30);
-/// How long its error output is read after it has exited. A background process may keep the pipe open.
-const OUTPUT_GRACE: Duration = Duration::from_millis(200);
 /// How much of the end of its error output is kept. A failure quotes less, after the arguments have been removed.
 const OUTPUT_BYTES: usize = 64 << 10;
 
@@ -37,26 +33,35 @@ pub(super) async fn run(
         reason = "the backup command is no task: it ends with the agent's attempt"
     )]
     let mut command = Command::new(program);
-    command.args(arguments).envs(environment.iter().cloned()).current_dir("/").process_group(0);
+    command.args(arguments).envs(environment.iter().cloned()).current_dir("/");
     command.env_remove("NOTIFY_SOCKET").env_remove("WATCHDOG_USEC").env_remove("WATCHDOG_PID");
     let runtime = tokio::runtime::Handle::current();
     let started = threads.run(program, START_LIMIT, move || {
         let _runtime = runtime.enter();
         start(command)
     });
-    let (mut group, input, mut unread) = started.await?.map_err(|error| {
+    let (process, input, mut unread) = started.await?.map_err(|error| {
         format!("cannot start the backup command {program}: {error}; install it on every voter")
     })?;
 
-    let mut output = Vec::new();
-    let ended = timeout(limit, supervise(&mut group.0, input, file, &mut output)).await;
-    let cause = match ended {
-        Err(_) => format!("was killed after its time limit of {}", span(limit)),
-        Ok(Err(error)) => format!("could not be supervised ({error})"),
-        Ok(Ok((status, _))) if !status.success() => format!("failed ({status})"),
+    let mut written = None;
+    let writing = async {
+        // The end of this block closes the pipe.
+        let mut sender = input;
+        written = Some(sender.write_all(file).await);
+    };
+    let ended = process.finish_with(writing, Keep::Last(OUTPUT_BYTES), Leftovers::Ignore, sleep(limit)).await;
+    let (status, mut output) = match ended {
+        Ok(ended) => (Ok(ended.status), ended.stderr),
+        Err(error) => (Err(error), Vec::new()),
+    };
+    let cause = match (status, written) {
+        (Err(error), _) | (_, Some(Err(error))) => format!("could not be supervised ({error})"),
+        (Ok(None), _) => format!("was killed after its time limit of {}", span(limit)),
+        (Ok(Some(status)), _) if !status.success() => format!("failed ({status})"),
         // The writing end is closed, so this read does not block.
-        Ok(Ok((_, true))) if unread.read(&mut [0]).is_ok_and(|count| count == 0) => return Ok(()),
-        Ok(Ok(_)) => "exited without reading the whole backup from its standard input".to_owned(),
+        (_, Some(Ok(()))) if unread.read(&mut [0]).is_ok_and(|count| count == 0) => return Ok(()),
+        _ => "exited without reading the whole backup from its standard input".to_owned(),
     };
     if output.len() == OUTPUT_BYTES {
         // The first line is incomplete, and could begin with a part of an argument.
@@ -67,57 +72,12 @@ pub(super) async fn run(
     Err(format!("the backup command {program} {cause}{said}"))
 }
 
-/// A process that leads its process group. The group is killed if the process is dropped before it has exited.
-struct Group(Child);
-
-impl Drop for Group {
-    fn drop(&mut self) {
-        if let Some(leader) = self.0.id()
-            && let Err(error) = killpg(Pid::from_raw(leader.cast_signed()), Signal::SIGKILL)
-        {
-            tracing::warn!(%error, "cannot kill the backup command");
-        }
-    }
-}
-
 /// Also returns the reading end of the input, because a small backup fits into a pipe even if it is never read.
-fn start(mut command: Command) -> io::Result<(Group, pipe::Sender, PipeReader)> {
+fn start(mut command: Command) -> io::Result<(Process, pipe::Sender, PipeReader)> {
     let (reader, writer) = io::pipe()?;
     let input = pipe::Sender::from_owned_fd(writer.into())?;
-    let child = command.stdin(reader.try_clone()?).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
-    Ok((Group(child), input, reader))
-}
-
-/// Returns the exit status, and whether all of `file` was written to the pipe.
-async fn supervise(
-    child: &mut Child,
-    mut input: pipe::Sender,
-    file: &[u8],
-    output: &mut Vec<u8>,
-) -> io::Result<(ExitStatus, bool)> {
-    let mut reading = pin!(keep_tail(child.stderr.take(), output));
-    let mut writing = pin!(async move { input.write_all(file).await });
-    let (mut is_written, mut is_read) = (false, false);
-    let status = loop {
-        tokio::select! {
-            written = &mut writing, if !is_written => is_written = written.map(|()| true)?,
-            () = &mut reading, if !is_read => is_read = true,
-            status = child.wait() => break status?,
-        }
-    };
-    if !is_read && timeout(OUTPUT_GRACE, reading).await.is_err() {
-        tracing::debug!("the backup command has left a process behind");
-    }
-    Ok((status, is_written))
-}
-
-async fn keep_tail(stream: Option<ChildStderr>, tail: &mut Vec<u8>) {
-    let Some(mut stream) = stream else { return };
-    let mut buffer = [0; 4096];
-    while let Ok(count @ 1..) = stream.read(&mut buffer).await {
-        tail.extend_from_slice(&buffer[..count]);
-        tail.drain(..tail.len().saturating_sub(OUTPUT_BYTES));
-    }
+    command.stdin(reader.try_clone()?).stdout(Stdio::null()).stderr(Stdio::piped());
+    Ok((Process::spawn(&mut command)?, input, reader))
 }
 
 #[cfg(test)]

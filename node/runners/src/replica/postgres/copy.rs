@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::StreamExt;
+use muster_base::subprocess::Process;
 use muster_core::promotion::Directive;
 use tokio::io::AsyncRead;
 use tokio_util::codec::{AnyDelimiterCodec, FramedRead};
@@ -14,7 +15,7 @@ use super::{Layout, Postgres, config, pgbackrest, tablespaces, upstream};
 use crate::replica::backend::{Error, Progress};
 use crate::replica::data_dir::remove;
 use crate::replica::external::{self, Link};
-use crate::replica::process::{self, Job, Output};
+use crate::replica::process::{self, Output};
 use crate::replica::say;
 use crate::task_clock::timeout;
 
@@ -167,7 +168,7 @@ pub(super) async fn read_lines(
 }
 
 /// Waits for a program whose output has ended. `stderr` explains a failure.
-pub(super) async fn finish(mut job: Job, name: &str, stderr: String) -> Result<(), Error> {
+pub(super) async fn finish(mut job: Process, name: &str, stderr: String) -> Result<(), Error> {
     let status = timeout(COPY_SILENCE, job.0.wait()).await.map_err(|_| silent(name))?;
     let status = status.map_err(|error| Error::Failed(format!("{name} failed: {error}")))?;
     Output { status, stdout: String::new(), stderr }.success(name).map(drop)
@@ -210,7 +211,7 @@ async fn base_backup(
             external::incoming(directory).display()
         ));
     }
-    let (mut job, mut stderr) = (Job::spawn(command.arg("--pgdata").arg(target))?, String::new());
+    let (mut job, mut stderr) = (process::spawn(command.arg("--pgdata").arg(target))?, String::new());
     report("waiting for the primary's checkpoint");
     read_lines(job.0.stderr.take(), NAME, |line| {
         if let Some((amount, _)) = line.split_once("%), ") {

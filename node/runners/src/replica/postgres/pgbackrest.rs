@@ -20,7 +20,7 @@ use super::tools::MAX_LINE_BYTES;
 use super::{Layout, history, remove_file, upstream};
 use crate::replica::backend::{Error, Progress};
 use crate::replica::data_dir::{remove, write_durably};
-use crate::replica::process::{self, Job};
+use crate::replica::process;
 use crate::replica::{external, say};
 use crate::task_clock;
 use catalog::{Backup, Choice, Primary};
@@ -131,7 +131,7 @@ impl Restore<'_> {
     }
 
     async fn info(&self, options: &[String]) -> Result<String, Error> {
-        let mut job = Job::spawn(self.command("info", "off").arg("--output=json").args(options))?;
+        let mut job = process::spawn(self.command("info", "off").arg("--output=json").args(options))?;
         let (stdout, stderr) = (job.0.stdout.take(), job.0.stderr.take());
         let read = async {
             use tokio::io::AsyncReadExt;
@@ -198,7 +198,7 @@ impl Restore<'_> {
             let place = external::incoming(&tablespace.destination);
             command.arg(format!("--tablespace-map={}={}", tablespace.oid, place.display()));
         }
-        let (mut job, mut errors) = (Job::spawn(&mut command)?, String::new());
+        let (mut job, mut errors) = (process::spawn(&mut command)?, String::new());
         report("0%");
         copy::read_lines(job.0.stdout.take(), NAME, |line| {
             if let Some(share) = catalog::share(line) {

@@ -10,7 +10,7 @@ use tokio::process::Command;
 use super::sql::parse_lsn;
 use super::{Layout, config};
 use crate::replica::backend::Error;
-use crate::replica::process::{self, Job, Output};
+use crate::replica::process::{self, Output};
 use crate::task_clock::timeout;
 use muster_core::promotion::Position;
 use muster_core::spec::driver::postgres::OLDEST_VERSION;
@@ -152,7 +152,7 @@ pub(super) fn waldump(layout: &Layout, start: Position) -> Command {
 
 /// The line of `pg_waldump` for the last valid record of a timeline, if one begins at or after `start`.
 pub(super) async fn last_wal_record(layout: &Layout, start: Position) -> Result<Option<String>, Error> {
-    let mut job = Job::spawn(&mut waldump(layout, start))?;
+    let mut job = process::spawn(&mut waldump(layout, start))?;
     let read = async {
         let (mut last, mut stderr) = (None, String::new());
         // The line of one commit can be longer than the output that `process::run` keeps.

@@ -6,6 +6,7 @@
 use std::process::Stdio;
 use std::time::Duration;
 
+use muster_base::subprocess::Process;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{ChildStdin, ChildStdout};
 use tokio::sync::watch;
@@ -14,7 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::sql::parse_lsn;
 use super::{Layout, tools};
 use crate::replica::backend::Error;
-use crate::replica::process::Job;
+use crate::replica::process;
 use crate::replica::{data_dir, say};
 use crate::task_clock::{sleep, timeout};
 
@@ -114,7 +115,7 @@ impl Keeper {
 
 /// A `psql` process that is connected to the primary.
 struct Session {
-    job: Job,
+    job: Process,
     input: ChildStdin,
     output: Lines<BufReader<ChildStdout>>,
 }
@@ -122,7 +123,8 @@ struct Session {
 impl Session {
     fn open(layout: &Layout, host: &str) -> Result<Self, Error> {
         let mut command = tools::client(layout, "psql", "--dbname", host);
-        let mut job = Job::spawn(command.args(["-XAtqw", "--set=ON_ERROR_STOP=1"]).stdin(Stdio::piped()))?;
+        let mut job =
+            process::spawn(command.args(["-XAtqw", "--set=ON_ERROR_STOP=1"]).stdin(Stdio::piped()))?;
         let pipes = job.0.stdin.take().zip(job.0.stdout.take());
         let (input, output) = pipes.ok_or_else(|| Error::Failed("psql has no pipes".to_owned()))?;
         Ok(Self { job, input, output: BufReader::new(output).lines() })

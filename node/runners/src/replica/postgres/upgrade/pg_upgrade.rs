@@ -9,7 +9,7 @@ use tokio::io::AsyncReadExt;
 use super::trial::{Trial, last_lines};
 use crate::replica::backend::Error;
 use crate::replica::postgres::{Layout, lock_file, tools};
-use crate::replica::process::Job;
+use crate::replica::process;
 use crate::replica::say;
 use crate::task_clock::timeout;
 
@@ -60,7 +60,7 @@ pub(super) async fn run(
     command.arg(format!("--new-options={}", new.options().join(" ")));
     let started = [Some(new.layout.data.as_path()), (!is_live).then_some(old.data.as_path())];
     let _servers = StartedServers(started.into_iter().flatten().collect());
-    let mut job = Job::spawn(&mut command)?;
+    let mut job = process::spawn(&mut command)?;
     let read = async {
         let stdout = job.0.stdout.take().ok_or(std::io::ErrorKind::BrokenPipe)?;
         let stderr = job.0.stderr.take().ok_or(std::io::ErrorKind::BrokenPipe)?;

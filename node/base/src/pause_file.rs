@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 
 use muster_core::time::Timestamp;
+use muster_guard::atomic_file::{self, Durability, Readers};
 
 use crate::clock;
 
@@ -17,9 +18,9 @@ pub const VARIABLE: &str = "MUSTER_PAUSE_FILE";
 /// # Errors
 /// If the file cannot be written.
 pub fn write(path: &Path, until: Option<Timestamp>) -> io::Result<()> {
-    let temporary = path.with_extension("new");
-    std::fs::write(&temporary, until.map_or(0, |until| until.0).to_string())?;
-    std::fs::rename(temporary, path)
+    let (temporary, text) = (path.with_extension("new"), until.map_or(0, |until| until.0).to_string());
+    atomic_file::replace(path, &temporary, text.as_bytes(), Readers::Umask, Durability::None)
+        .map_err(|error| error.source)
 }
 
 /// Whether the recorded pause is still in effect. It expires even if the agent is down.

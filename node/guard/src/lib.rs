@@ -68,6 +68,7 @@
 //! sends `Fenced` (`guard/ending.rs`). Other tasks keep running.
 
 pub mod account;
+pub mod atomic_file;
 pub mod client;
 mod clock;
 pub mod datagram;

@@ -1,9 +1,11 @@
 //! Writes that survive a power failure: sync the file, rename it, then sync the directory.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
+
+use muster_guard::atomic_file::{self, Durability, Readers};
+pub use muster_guard::atomic_file::{remove_if_present, rename, sync_directory};
 
 use super::FileError;
 
@@ -28,16 +30,6 @@ pub fn create_directory(path: &Path) -> Result<(), FileError> {
     sync_directory(path.parent().unwrap_or(path))
 }
 
-/// Makes the names in a directory durable: without this a new file can be gone after a power cut.
-///
-/// # Errors
-/// [`FileError`] when the directory can't be opened or synced.
-pub fn sync_directory(path: &Path) -> Result<(), FileError> {
-    // The parent of a relative path with one component is the empty path, which means "here".
-    let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
-    File::open(path).and_then(|directory| directory.sync_all()).map_err(FileError::of("sync", path))
-}
-
 /// Creates a file for writing that must not exist yet.
 ///
 /// # Errors
@@ -57,35 +49,6 @@ pub fn create_file(path: &Path) -> Result<File, FileError> {
 /// # Errors
 /// [`FileError`] names the step that failed; the old content is then still in place.
 pub fn replace_file(path: &Path, content: &[u8]) -> Result<(), FileError> {
-    let mut partial = path.as_os_str().to_owned();
-    partial.push(".partial");
-    let partial = Path::new(&partial);
-    // Remove the leftover of an earlier attempt that a crash interrupted.
-    remove_if_present(partial)?;
-    let mut file = create_file(partial)?;
-    file.write_all(content).map_err(FileError::of("write", partial))?;
-    file.sync_all().map_err(FileError::of("sync", partial))?;
-    rename(partial, path)
-}
-
-/// Renames within one directory and makes the new name durable.
-///
-/// # Errors
-/// [`FileError`] when the rename or the sync of the directory fails.
-pub fn rename(from: &Path, to: &Path) -> Result<(), FileError> {
-    fs::rename(from, to).map_err(FileError::of("rename to", to))?;
-    sync_directory(to.parent().unwrap_or(to))
-}
-
-/// Removes a file. A missing file is not an error.
-///
-/// # Errors
-/// [`FileError`] when it exists and can't be removed.
-pub fn remove_if_present(path: &Path) -> Result<(), FileError> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(FileError::of("remove", path)(error))
-        }
-        Ok(()) | Err(_) => Ok(()),
-    }
+    let partial = atomic_file::with_suffix(path, ".partial");
+    atomic_file::replace(path, &partial, content, Readers::Owner, Durability::Full)
 }

@@ -29,7 +29,7 @@ pub mod snapshot;
 pub mod superseded;
 pub mod switch;
 
-use std::path::PathBuf;
+pub use muster_guard::atomic_file::FileError;
 
 /// A position in the Raft log: the term of the leader that wrote the entry, and the entry's index.
 /// Ordered by term first, as Raft compares logs.
@@ -44,25 +44,5 @@ pub struct Position {
 impl std::fmt::Display for Position {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}@{}", self.index, self.term)
-    }
-}
-
-/// A failed file or directory operation, with its action and path.
-#[derive(Debug, thiserror::Error)]
-#[error("cannot {action} {}", path.display())]
-pub struct FileError {
-    /// The verb: "read", "sync", "rename to".
-    pub action: &'static str,
-    /// The file or directory.
-    pub path: PathBuf,
-    #[source]
-    pub source: std::io::Error,
-}
-
-impl FileError {
-    /// For `map_err`: wraps the I/O error.
-    pub fn of(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(std::io::Error) -> Self {
-        let path = path.into();
-        move |source| Self { action, path, source }
     }
 }

@@ -8,9 +8,8 @@
 //! processes have exited.
 
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::net::SocketAddr;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use muster_core::lease::SessionIdentity;
@@ -20,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::Guard;
 use super::clean_up::Unclean;
 use super::network::Network;
+use crate::atomic_file::{self, Durability, Readers};
 use crate::clock;
 use crate::datagram;
 use crate::launch::Isolation;
@@ -215,14 +215,9 @@ fn read(path: &Path) -> io::Result<Note> {
 }
 
 fn write_whole(path: &Path, note: &Note) -> io::Result<()> {
-    let new = path.with_extension("new");
-    let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
-    let written = file.write_all(&serde_json::to_vec(note)?).and_then(|()| fs::rename(&new, path));
-    if written.is_err() {
-        // Remove the partial file, because the file system may be full.
-        let _stays = fs::remove_file(&new);
-    }
-    written
+    let json = serde_json::to_vec(note)?;
+    atomic_file::replace(path, &path.with_extension("new"), &json, Readers::Owner, Durability::None)
+        .map_err(|error| error.source)
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use muster_core::id::{Generation, TaskName};
 use muster_core::state::job::KEPT_HISTORY;
+use muster_guard::atomic_file::{self, Durability, Readers};
 
 use super::names_in;
 
@@ -76,16 +77,16 @@ pub fn prune(directory: &Path) -> io::Result<()> {
     });
     let Some(last) = newest_to_delete else { return Ok(()) };
     // The files are deleted even if the disk is too full for the marker.
-    let draft = directory.join(format!("{DELETED}.new"));
-    let marked = std::fs::write(&draft, last.0.to_string())
-        .and_then(|()| std::fs::rename(&draft, directory.join(DELETED)));
+    let (marker, text) = (directory.join(DELETED), last.0.to_string());
+    let draft = marker.with_extension("new");
+    let marked = atomic_file::replace(&marker, &draft, text.as_bytes(), Readers::Umask, Durability::None);
     for file in attempts.range(..=last).flat_map(|(_, files)| files) {
         match std::fs::remove_file(file) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
     }
-    marked
+    marked.map_err(|error| error.source)
 }
 
 /// Whether the logs of an attempt have been deleted.

@@ -11,8 +11,8 @@
 
 mod install;
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
@@ -20,6 +20,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use muster_base::clock;
 use muster_core::promotion::Data;
 use muster_core::promotion::notes::Notes;
+use muster_guard::atomic_file::{self, Durability, Readers};
 use serde::{Deserialize, Serialize};
 
 use super::backend::Error;
@@ -47,23 +48,16 @@ fn sibling(data: &Path, suffix: &str) -> PathBuf {
 /// # Errors
 /// If it cannot be written.
 pub fn write_durably(path: &Path, content: &[u8]) -> Result<(), Error> {
-    let write = || {
-        let temporary = sibling(path, "tmp");
-        let mut file = File::create(&temporary)?;
-        file.write_all(content)?;
-        file.sync_all()?;
-        rename_durably(&temporary, path)
-    };
-    write().map_err(Error::io("write", path))
+    atomic_file::replace(path, &sibling(path, "tmp"), content, Readers::Umask, Durability::Full)
+        .map_err(|error| Error::io("write", path)(error.source))
 }
 
 pub(super) fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
-    fs::rename(from, to)?;
-    to.parent().map_or(Ok(()), sync_directory)
+    atomic_file::rename(from, to).map_err(|error| error.source)
 }
 
 pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
+    atomic_file::sync_directory(path).map_err(|error| error.source)
 }
 
 fn read_anchor(path: &Path) -> Option<Anchor> {

@@ -37,6 +37,7 @@ use std::time::Duration;
 use muster_core::promotion::upgrade::UpgradeReport;
 use muster_core::promotion::{Activity, Directive, Password, Position, Report};
 use muster_core::spec::PostgresSpec;
+use muster_guard::atomic_file::{self, Durability, Readers};
 use nix::unistd::{User, geteuid};
 
 use super::backend::{Backend, Error, Observation, Progress, Response};
@@ -305,8 +306,8 @@ fn remove_file(path: &Path) -> Result<(), Error> {
 /// Replaces a file atomically, without waiting for the disk. For files that are generated again at each start.
 fn replace_file(path: &Path, content: &str) -> Result<(), Error> {
     let temporary = path.with_extension("new");
-    let written = std::fs::write(&temporary, content).and_then(|()| std::fs::rename(&temporary, path));
-    written.map_err(Error::io("write", path))
+    atomic_file::replace(path, &temporary, content.as_bytes(), Readers::Umask, Durability::None)
+        .map_err(|error| Error::io("write", path)(error.source))
 }
 
 /// Work that continues between two operations. It is cancelled when it is dropped.

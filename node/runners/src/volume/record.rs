@@ -1,7 +1,7 @@
 //! The files in which the privileged programs describe the resources of this boot, for each other and for the agent.
 
 use std::fs::{DirBuilder, File, OpenOptions, Permissions};
-use std::io::{self, Write};
+use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use muster_core::id::{Revision, ServiceName};
 use muster_core::volume::Endpoint;
 use muster_core::volume::report::{Observation, Usage};
+use muster_guard::atomic_file::{self, Durability, Readers};
 use rustix::fs::{FlockOperation, flock};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -151,9 +152,13 @@ pub(super) fn try_lock(service: &ServiceName) -> Option<File> {
     flock(&lock, FlockOperation::NonBlockingLockExclusive).ok().map(|()| lock)
 }
 
+fn create_directory() -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o755).create(DIRECTORY)
+}
+
 /// Opens a file for reading and writing, and creates it and its directory if necessary.
 pub(super) fn open(file: &Path, mode: u32) -> io::Result<File> {
-    DirBuilder::new().recursive(true).mode(0o755).create(DIRECTORY)?;
+    create_directory()?;
     let opened =
         OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(mode).open(file)?;
     opened.set_permissions(Permissions::from_mode(mode))?;
@@ -174,11 +179,10 @@ pub(super) fn write_json(file: &Path, value: &impl Serialize) -> Result<(), Volu
 
 /// Replaces a file atomically.
 pub(super) fn write(file: &Path, bytes: &[u8]) -> Result<(), VolumeError> {
-    let temporary = PathBuf::from(format!("{}.new", file.display()));
-    let written = open(&temporary, 0o644).and_then(|mut new| {
-        new.set_len(0)?;
-        new.write_all(bytes)?;
-        std::fs::rename(&temporary, file)
+    let temporary = atomic_file::with_suffix(file, ".new");
+    let written = create_directory().and_then(|()| {
+        atomic_file::replace(file, &temporary, bytes, Readers::All, Durability::None)
+            .map_err(|error| error.source)
     });
     written.map_err(VolumeError::io(file.display()))
 }

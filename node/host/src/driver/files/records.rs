@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use muster_base::blocking;
 use muster_core::id::{Generation, Revision, SlotId, TaskName};
+use muster_guard::atomic_file::{self, Durability, Readers};
 use muster_runners::files::Failure;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -159,8 +160,7 @@ fn store(path: &Path, record: Option<&Record>) -> io::Result<()> {
             .or_else(|e| if e.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(e) });
     };
     DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(path))?;
-    let temporary = path.with_extension("new");
-    fs::write(&temporary, serde_json::to_vec(record)?)?;
-    fs::File::open(&temporary)?.sync_all()?;
-    fs::rename(temporary, path)
+    let json = serde_json::to_vec(record)?;
+    atomic_file::replace(path, &path.with_extension("new"), &json, Readers::Umask, Durability::Intact)
+        .map_err(|error| error.source)
 }

@@ -4,16 +4,14 @@
 //! The comment on the replication role records the revisions of the secrets. It is replicated together with the passwords, so a
 //! new primary repeats a change that it has not received.
 
-use std::fs;
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::time::Duration;
 
 use muster_core::promotion::{Directive, Order, Password, Passwords};
+use muster_guard::atomic_file::{self, Durability, Readers};
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 use postgres_protocol::password::scram_sha_256;
 
-use super::{Layout, Postgres, REPLICATION_ROLE, remove_file};
+use super::{Layout, Postgres, REPLICATION_ROLE};
 use crate::replica::backend::Error;
 use crate::replica::say;
 use crate::task_clock::{self, Instant};
@@ -39,11 +37,9 @@ pub(super) fn verifier(password: &str) -> String {
 /// A password in the server's environment would reach `archive_command`, `COPY PROGRAM` and foreign data wrappers.
 pub(super) fn write_file(layout: &Layout, password: &str) -> Result<(), Error> {
     let (path, password) = (layout.password_file(), password.replace('\\', r"\\").replace(':', r"\:"));
-    let temporary = path.with_extension("new");
-    remove_file(&temporary)?;
-    let file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary);
-    let written = file.and_then(|mut file| writeln!(file, "*:*:*:*:{password}"));
-    written.and_then(|()| fs::rename(&temporary, &path)).map_err(Error::io("write", &path))
+    let (temporary, line) = (path.with_extension("new"), format!("*:*:*:*:{password}\n"));
+    atomic_file::replace(&path, &temporary, line.as_bytes(), Readers::Owner, Durability::None)
+        .map_err(|error| Error::io("write", &path)(error.source))
 }
 
 fn revisions(passwords: &Passwords) -> [u64; 2] {

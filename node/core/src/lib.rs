@@ -18,6 +18,7 @@
 
 pub mod audit;
 pub mod autoscale;
+pub mod backoff;
 pub mod calendar;
 pub mod check;
 pub mod clock_skew;

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use muster_core::backoff::Backoff;
 use muster_guard::protocol::codec::{FrameDecoder, FrameError, encode_frame};
 use muster_guard::protocol::{
     ClientRole, Event, GuardFrame, Hello, Outcome, PROTOCOL_HIGHEST, PROTOCOL_LOWEST, Refusal, Reply,
@@ -205,7 +206,7 @@ impl Link {
                 }
             }
             self.refuse_calls_for(backoff).await;
-            backoff = (backoff * 2).min(BACKOFF_MAX);
+            backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX).after(backoff);
         }
     }
 

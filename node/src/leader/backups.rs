@@ -13,6 +13,7 @@ use muster_api::subprocess::Threads;
 use muster_backup::Recipients;
 use muster_base::clock;
 use muster_base::submit::Submit;
+use muster_core::backoff::Backoff;
 use muster_core::command::Command;
 use muster_core::id::NodeName;
 use muster_core::state::State;
@@ -150,7 +151,7 @@ impl BackupTask {
         let retry = known.map_or(FIRST_RETRY, |pace| pace.retry);
         let (not_before, retry) = match succeeded {
             Some(began) => (began.checked_add(schedule.every).unwrap_or(began), FIRST_RETRY),
-            None => (clock::monotonic() + retry, LONGEST_RETRY.min(retry * 2)),
+            None => (clock::monotonic() + retry, Backoff::new(FIRST_RETRY, LONGEST_RETRY).after(retry)),
         };
         self.pace = Some(Pace { schedule, not_before, retry });
     }

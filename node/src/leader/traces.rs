@@ -12,6 +12,7 @@ use std::time::Duration;
 use muster_api::handles::Handles;
 use muster_base::clock;
 use muster_config::Traces;
+use muster_core::backoff::Backoff;
 use muster_core::state::State;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -116,7 +117,7 @@ impl Exporter {
         });
         if let Err(ExportError::Temporary { retry_after, .. }) = result {
             self.not_before = now + retry_after.unwrap_or_default().clamp(self.retry, LONGEST_RETRY);
-            self.retry = LONGEST_RETRY.min(self.retry * 2);
+            self.retry = Backoff::new(FIRST_RETRY, LONGEST_RETRY).after(self.retry);
         } else {
             self.retry = FIRST_RETRY;
             self.backlog.remove_oldest(records.len());

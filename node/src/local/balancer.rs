@@ -14,6 +14,7 @@ use muster_api::handles::Handles;
 use muster_balancer::table::Version;
 use muster_base::clock;
 use muster_config::{Config, RoleName};
+use muster_core::backoff::Backoff;
 use muster_core::command::Role;
 use muster_core::id::Revision;
 use muster_core::problem::{Problem, kind};
@@ -112,7 +113,8 @@ impl Supervisor {
             self.publish(&goal, is_settled);
             sleep(pause).await;
             let limit = if is_settled { REPORT_INTERVAL } else { retry_pause };
-            retry_pause = if is_settled { MIN_PAUSE } else { (retry_pause * 2).min(REPORT_INTERVAL) };
+            let backoff = Backoff::new(MIN_PAUSE, REPORT_INTERVAL);
+            retry_pause = if is_settled { backoff.first } else { backoff.after(retry_pause) };
             let is_idle = is_settled && !goal.is_needed && self.processes.all.is_empty();
             tokio::select! {
                 changed = states.changed() => if changed.is_err() { return },

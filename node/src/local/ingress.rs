@@ -13,6 +13,7 @@ use muster_api::handles::Handles;
 use muster_api::ingress_status::{IngressStatus, ResponseCounts};
 use muster_base::clock;
 use muster_config::Config;
+use muster_core::backoff::Backoff;
 use muster_core::id::{BootId, Revision, SecretName};
 use muster_core::problem::{Problem, kind};
 use muster_core::state::State;
@@ -25,7 +26,7 @@ use super::balancer::routes::route_id;
 use super::freshness;
 
 /// The pause between two rounds doubles from the first of these times to the second, and starts again with each change.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
+const PAUSE: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 /// The longest pause while the ingress is loading a change, for which `apply` may be waiting.
 const LOADING_PAUSE: Duration = Duration::from_millis(100);
 /// After building a configuration, the agent pauses this many times as long, which limits its share of a core.
@@ -63,7 +64,7 @@ pub(crate) async fn run(config: Config, handles: Handles) {
         has_caught_up: false,
         failing_since: None,
     };
-    let mut pause = PAUSE.0;
+    let mut pause = PAUSE.first;
     loop {
         supervisor.has_caught_up |= freshness::has_caught_up(&supervisor.handles);
         let state = Arc::clone(&states.borrow_and_update());
@@ -74,9 +75,9 @@ pub(crate) async fn run(config: Config, handles: Handles) {
             states.wait_for(|new| is_ingress(new) != is_ingress(&state) || !has_same_routes(&state, new));
         let limit = longest.map_or(Duration::MAX, |longest| pause.min(longest));
         pause = match timeout(limit, change).await {
-            Ok(Ok(_)) => PAUSE.0,
+            Ok(Ok(_)) => PAUSE.first,
             Ok(Err(_)) => return,
-            Err(_) => (pause * 2).min(PAUSE.1),
+            Err(_) => PAUSE.after(pause),
         };
     }
 }
@@ -110,13 +111,13 @@ impl Supervisor {
             self.handles.ingress.send_if_modified(|status| std::mem::take(status) != *status);
             self.handles.problems.set("ingress", Vec::new());
             let is_stopped = self.has_caught_up && self.runner.stop().await;
-            return (!is_stopped).then_some(PAUSE.1);
+            return (!is_stopped).then_some(PAUSE.longest);
         }
         let mut report = self.runner.call(&Request::Report).await;
         let error = self.configure(state, &mut report).await.err();
         self.publish(report.as_ref(), error);
         let is_loading = report.as_ref().is_some_and(|it| it.loaded != it.wanted && it.failure.is_none());
-        Some(if is_loading { LOADING_PAUSE } else { PAUSE.1 })
+        Some(if is_loading { LOADING_PAUSE } else { PAUSE.longest })
     }
 
     /// Starts the runner or sends it the configuration, as needed. The error continues the phrase "the ingress on NODE".

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_core::backoff::Backoff;
 use muster_core::command::{
     self, AuthorityKey, Bootstrap, Command, NewAuthority, NodeDescription, TokenGrant,
 };
@@ -149,7 +150,8 @@ async fn tell(
     let (mut answered, mut pause) = (None, PAUSE);
     loop {
         let command = wanted(&state.borrow_and_update());
-        pause = if command.is_some() && command == answered { (pause * 2).min(LONGEST_PAUSE) } else { PAUSE };
+        let is_repeated = command.is_some() && command == answered;
+        pause = if is_repeated { Backoff::new(PAUSE, LONGEST_PAUSE).after(pause) } else { PAUSE };
         let round = async {
             let Some(wish) = &command else { return state.changed().await.is_err() };
             let outcome = submit.submit(wish.clone()).await;

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use muster_core::backoff::Backoff;
+
 use super::{CONNECT_TIMED_OUT, PAUSE_FIRST, PAUSE_LONGEST};
 use crate::failure::Failure;
 
@@ -108,7 +110,7 @@ impl RetryRound {
 
     pub(super) fn start_next(&mut self) {
         self.number += 1;
-        self.pause = (self.pause * 2).min(PAUSE_LONGEST);
+        self.pause = Backoff::new(PAUSE_FIRST, PAUSE_LONGEST).after(self.pause);
         self.unreachable.clear();
         self.told_before = self.told.take();
         self.elsewhere = None;

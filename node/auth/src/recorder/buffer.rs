@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use muster_core::audit::{Actor, ActorRole, MAX_CALLS, RecordedCall};
+use muster_core::backoff::Backoff;
 use muster_core::time::Timestamp;
 use tokio::time::Instant;
 
@@ -156,7 +157,8 @@ impl AuditBuffer {
     }
 
     fn rest(&mut self, now: Instant, key: &Key) {
-        let rest = self.resting.get(key).map_or(FIRST_REST, |rest| (rest.rest * 2).min(LONGEST_REST));
+        let previous = self.resting.get(key).map_or(Duration::ZERO, |rest| rest.rest);
+        let rest = Backoff::new(FIRST_REST, LONGEST_REST).after(previous);
         if self.resting.len() < RESTING || self.resting.contains_key(key) {
             self.resting.insert(key.clone(), Rest { until: now + rest, rest });
         }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::{Action, Desired, Instance, Order, Report, TaskFailure, TaskState, is_holder};
+use crate::backoff::Backoff;
 use crate::spec::{Restart, RestartPolicy, ServiceSpec};
 use crate::state::slot::InstanceState;
 
@@ -211,8 +212,6 @@ impl Step<'_> {
 fn pause(policy: &RestartPolicy, recent: u32) -> Duration {
     match recent.checked_sub(1) {
         None => Duration::ZERO,
-        Some(doublings) => {
-            policy.backoff_min.saturating_mul(2_u32.saturating_pow(doublings)).min(policy.backoff_max)
-        }
+        Some(doublings) => Backoff::new(policy.backoff_min, policy.backoff_max).doubled(doublings),
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::MemberId;
+use crate::backoff::Backoff;
 use crate::time::Timestamp;
 
 /// How long a preferred standby must have been ready. A site that has just returned often fails again.
@@ -40,7 +41,7 @@ impl FailbackRecord {
     /// next, whether its switchover failed or its primary failed afterwards.
     #[must_use]
     pub fn due(&self, since: Timestamp) -> Timestamp {
-        let backoff = |count| STABLE_TIME.saturating_mul(2_u32.saturating_pow(count)).min(MAX_BACKOFF);
+        let backoff = |count| Backoff::new(STABLE_TIME, MAX_BACKOFF).doubled(count);
         let stable = since.plus(STABLE_TIME);
         self.attempt.map_or(stable, |attempt| attempt.at.plus(backoff(attempt.count)).max(stable))
     }

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use crate::backoff::Backoff;
 use crate::spec::ServiceSpec;
 use crate::state::slot::{Failure, Slot};
 use crate::time::Timestamp;
@@ -28,5 +29,5 @@ pub(super) fn retry_at(slot: &Slot, spec: &ServiceSpec, now: Timestamp) -> Optio
     let doublings = u32::try_from(recent.saturating_sub(1)).unwrap_or(u32::MAX);
     let longest = spec.restart.backoff_max.max(PAUSE_AT_LEAST).saturating_mul(PAUSE_FACTOR);
     let shortest = spec.restart.backoff_min.max(PAUSE_AT_LEAST);
-    Some(last.plus(shortest.saturating_mul(2_u32.saturating_pow(doublings)).min(longest)))
+    Some(last.plus(Backoff::new(shortest, longest).doubled(doublings)))
 }

@@ -11,7 +11,9 @@
 //! (`docs/decisions/0022`). This internal task is called a *cleaner*.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use muster_core::backoff::Backoff;
 use muster_core::id::{SlotId, TaskName};
 use muster_core::time::HostInstant;
 use serde::{Deserialize, Serialize};
@@ -25,9 +27,9 @@ use crate::protocol::{Binding, CleanUp, ExitHow, LogSpec, Refusal, StartTask, Ta
 use crate::report::report;
 
 /// The retry delay after the first failure, in milliseconds. It doubles with each further failure.
-const PAUSE_MS_MIN: u64 = 1000;
+const FIRST_PAUSE: Duration = Duration::from_secs(1);
 /// The maximum retry delay, which bounds the wait after an operator has fixed the cause.
-const PAUSE_MS_MAX: u64 = 30_000;
+const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 /// The amount of a cleaner's output that is kept, in bytes. Its last line is quoted in the failure message.
 const OUTPUT_BYTES: u64 = 64 * 1024;
 /// The maximum length of a command or output line in a message, in characters.
@@ -75,8 +77,8 @@ impl Removal {
     fn pause(&mut self, now_ns: u64) {
         self.cleaner = None;
         self.given_up = self.is_last;
-        let pause_ms = PAUSE_MS_MAX.min(PAUSE_MS_MIN << self.failures.min(5));
-        self.again_at_ns = now_ns.saturating_add(pause_ms * 1_000_000);
+        let pause = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE).doubled(self.failures);
+        self.again_at_ns = now_ns.saturating_add(u64::try_from(pause.as_nanos()).unwrap_or(u64::MAX));
         self.failures = self.failures.saturating_add(1);
     }
 }

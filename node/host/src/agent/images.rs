@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use muster_core::backoff::Backoff;
 use muster_core::id::{NodeId, Revision};
 use muster_core::spec::HostPath;
 use muster_core::spec::driver::container::{Engine as Wanted, Pull};
@@ -30,8 +31,7 @@ const LOOK_AGAIN: Duration = Duration::from_secs(60);
 /// The shorter interval for a missing image, which may be added by other means.
 const MISS_AGAIN: Duration = Duration::from_secs(5);
 /// The pause after a failed pull doubles between these bounds, because registries count requests.
-const RETRY_MIN: Duration = Duration::from_secs(15);
-const RETRY_MAX: Duration = Duration::from_secs(900);
+const RETRY: Backoff = Backoff::new(Duration::from_secs(15), Duration::from_secs(900));
 
 /// An image that one engine needs, and how to obtain it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -175,7 +175,7 @@ impl Known {
 
     fn fail(&mut self, why: String, declared: Revision) {
         let before = self.failure.as_ref().filter(|failure| failure.declared >= declared);
-        let pause = before.map_or(RETRY_MIN, |failure| (failure.pause * 2).min(RETRY_MAX));
+        let pause = before.map_or(RETRY.first, |failure| RETRY.after(failure.pause));
         self.set(Image::Missing(why.clone()));
         self.failure = Some(Failure { why, at: clock::monotonic(), pause, declared });
     }

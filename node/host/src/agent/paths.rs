@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use muster_core::backoff::Backoff;
 use muster_core::command::Command;
 use muster_core::id::{NodeId, Revision, SessionId};
 use muster_core::spec::{HostPath, VipSpec};
@@ -37,8 +38,7 @@ const CONCURRENT_RETRIES: usize = 4;
 /// The time for the guard's response, in addition to the limit of a check.
 const LOOK_SLACK: Duration = Duration::from_secs(2);
 /// Flapping paths are reported with a growing backoff, which is reset after `QUIET` without a change.
-const TELL_PAUSE_MIN: Duration = Duration::from_secs(1);
-const TELL_PAUSE_MAX: Duration = Duration::from_secs(60);
+const TELL_PAUSE: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 const QUIET: Duration = Duration::from_secs(300);
 /// The interval between reports of image pull progress.
 const PROGRESS_PAUSE: Duration = Duration::from_secs(3);
@@ -337,7 +337,7 @@ impl ReportThrottle {
             return false;
         }
         let is_new = since.is_none_or(|since| since >= QUIET);
-        self.pause = if is_new { TELL_PAUSE_MIN } else { (self.pause * 2).min(TELL_PAUSE_MAX) };
+        self.pause = if is_new { TELL_PAUSE.first } else { TELL_PAUSE.after(self.pause) };
         self.told_at = Some(now);
         true
     }

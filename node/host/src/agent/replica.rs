@@ -14,6 +14,7 @@ use futures::future::{BoxFuture, Fuse, FusedFuture};
 use muster_base::clock;
 use muster_base::submit::Submit;
 use muster_base::task::SecretSource;
+use muster_core::backoff::Backoff;
 use muster_core::command::Command;
 use muster_core::id::{Generation, NodeId, NodeName, SlotId};
 use muster_core::promotion::{Activity, Directive, DiskMark, Order, Report};
@@ -37,7 +38,7 @@ use crate::driver::calls::ORDER_TIME;
 use crate::guard_link::GuardLink;
 
 /// The pause between attempts to connect doubles from the first to the second of these.
-const CONNECT_PAUSES: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(200));
+const CONNECT_PAUSES: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(200));
 /// How long a submitted report may take to appear in this node's state before it is submitted again.
 const APPLY_TIME: Duration = Duration::from_secs(2);
 /// The pause after a report or a request to the guard has failed.
@@ -121,7 +122,7 @@ struct Link {
 impl Link {
     async fn run(mut self) {
         let name = channel::name(self.shared.node_name.as_str(), &self.runner.id, self.runner.generation);
-        let mut pause = CONNECT_PAUSES.0;
+        let mut pause = CONNECT_PAUSES.first;
         loop {
             let error = match Connection::open(&name, self.runner.pid).await {
                 Ok(connection) => self.exchange(connection).await.unwrap_or_else(|error| error),
@@ -137,7 +138,7 @@ impl Link {
                 self.silence.restart(clock::monotonic());
             }
             sleep(pause).await;
-            pause = (2 * pause).min(CONNECT_PAUSES.1);
+            pause = CONNECT_PAUSES.after(pause);
         }
     }
 

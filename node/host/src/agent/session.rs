@@ -11,6 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_core::backoff::Backoff;
 use muster_core::command::{Command, OpenSession, SessionKey};
 use muster_core::id::{BootId, NodeId, Revision, SessionId};
 use muster_core::lease::{Grant, SessionIdentity};
@@ -146,8 +147,8 @@ impl SessionBackoff {
     /// How long to wait before requesting the next session.
     fn pause(&self) -> Duration {
         let doublings = self.0.checked_sub(2);
-        let pause = doublings.map(|n| IN_VAIN_PAUSE.saturating_mul(2u32.saturating_pow(n)));
-        pause.unwrap_or_default().min(LONGEST_IN_VAIN_PAUSE)
+        doublings
+            .map_or(Duration::ZERO, |times| Backoff::new(IN_VAIN_PAUSE, LONGEST_IN_VAIN_PAUSE).doubled(times))
     }
 }
 
@@ -205,7 +206,7 @@ impl SessionKeeper {
                 Err(error) => {
                     tracing::debug!("session: {error}");
                     tokio::time::sleep(backoff).await;
-                    backoff = doubled(backoff, BACKOFF_MAX);
+                    backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX).after(backoff);
                 }
             }
         }
@@ -292,13 +293,9 @@ async fn catch_up(
 ) -> Duration {
     if let Err(Behind::Late) = state_at(state, patience, revision).await {
         tracing::warn!("this host's copy of the state is far behind: it has not reached revision {revision}");
-        return doubled(patience, LONGEST_CATCH_UP_TIME);
+        return Backoff::new(CATCH_UP_TIME, LONGEST_CATCH_UP_TIME).after(patience);
     }
     CATCH_UP_TIME
-}
-
-fn doubled(time: Duration, most: Duration) -> Duration {
-    (time * 2).min(most)
 }
 
 #[cfg(test)]

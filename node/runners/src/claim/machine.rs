@@ -9,6 +9,8 @@
 
 use std::time::Duration;
 
+use muster_core::backoff::Backoff;
+
 /// For this long after the first confirmation, a late call of the previous holder is likely (C5).
 const WATCHFUL_FOR: Duration = Duration::from_secs(120);
 /// The pause between two reads during that time.
@@ -97,8 +99,8 @@ impl Machine {
                 (reason, retry_after)
             }
         };
-        let (since, pause) =
-            self.setbacks.map_or((began, FIRST_RETRY), |(since, pause)| (since, (2 * pause).min(CALM_PAUSE)));
+        let (since, previous) = self.setbacks.unwrap_or((began, Duration::ZERO));
+        let pause = Backoff::new(FIRST_RETRY, CALM_PAUSE).after(previous);
         self.setbacks = Some((since, pause));
         let pause = pause.max(retry_after.min(MAX_RETRY_AFTER));
         let is_due = self.failure.as_ref().is_none_or(|(_, reported)| now >= *reported + REASON_KEPT);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_base::clock;
+use muster_core::backoff::Backoff;
 use muster_guard::protocol::EnvText;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -19,7 +20,7 @@ use super::{STOP_TIME_MS, log};
 const TICK: Duration = Duration::from_secs(1);
 /// The pause after a reload doubles with each retiring process from the first of these times to the second. Changes that arrive
 /// during the pause share one reload.
-const RELOAD_PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(30));
+const RELOAD_PAUSE: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
 /// After a load, the pause is at least this multiple of its duration, which limits the share of a core.
 const LOAD_PAUSE_FACTOR: u32 = 2;
 /// The most retiring processes. One more kills the oldest.
@@ -251,6 +252,5 @@ impl Supervisor {
 }
 
 fn reload_pause(retiring: usize) -> Duration {
-    let factor = 2_u32.saturating_pow(u32::try_from(retiring).unwrap_or(u32::MAX));
-    RELOAD_PAUSE.0.saturating_mul(factor).min(RELOAD_PAUSE.1)
+    RELOAD_PAUSE.doubled(u32::try_from(retiring).unwrap_or(u32::MAX))
 }

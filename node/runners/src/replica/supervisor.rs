@@ -8,6 +8,7 @@ use std::mem::discriminant;
 use std::time::Duration;
 
 use muster_base::clock;
+use muster_core::backoff::Backoff;
 use muster_core::promotion::instance::{Instance, Sample, Step};
 use muster_core::promotion::notes::{Notes, Verdict};
 use muster_core::promotion::{Activity, Data, Directive, DiskMark, Order, Position, Report};
@@ -32,7 +33,7 @@ const PRIMARY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the shorter intervals apply after a step or a new directive.
 const URGENT_TIME: Duration = Duration::from_secs(3);
 /// The pause after a failed step doubles from the first to the second of these.
-const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(30));
+const RETRY_PAUSES: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(30));
 /// The task exits if its server does not respond for this long, or a promotion takes this long.
 const UNRESPONSIVE_TIME: Duration = Duration::from_secs(30);
 /// The time before the end of `stop_timeout` at which a server on a hung disk is killed, so that this can still be reported.
@@ -409,10 +410,13 @@ impl<B: Backend> Supervisor<B> {
                 }
                 (report.message, report.problem) = (None, Some(problem.clone()));
                 // Clients may be waiting for these steps.
-                let longest =
-                    if matches!(step, Step::Detach | Step::Adopt) { IDLE_INTERVAL } else { RETRY_PAUSES.1 };
-                let pause =
-                    before.map_or(Duration::ZERO, |retry| 2 * retry.pause).clamp(RETRY_PAUSES.0, longest);
+                let longest = if matches!(step, Step::Detach | Step::Adopt) {
+                    IDLE_INTERVAL
+                } else {
+                    RETRY_PAUSES.longest
+                };
+                let pause = Backoff { longest, ..RETRY_PAUSES }
+                    .after(before.map_or(Duration::ZERO, |retry| retry.pause));
                 let retry = *self.retry.insert(Retry { step, at: now + pause, pause });
                 if is_resync {
                     self.failed_resync = Some((retry, problem));

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use muster_base::clock;
+use muster_core::backoff::Backoff;
 use muster_core::id::{Generation, ServiceName, VolumeName};
 use muster_core::spec::volume::VolumeId;
 use muster_core::volume::host::{Promotion, may_mount, promotion};
@@ -68,7 +69,7 @@ fn repeat<T>(said: fn(&str), mut attempt: impl FnMut() -> Attempt<T>) -> Result<
             Err(_) => {}
         }
         std::thread::sleep(pause);
-        pause = (pause * 2).min(MONITOR_INTERVAL);
+        pause = Backoff::new(FIRST_PAUSE, MONITOR_INTERVAL).after(pause);
     }
 }
 

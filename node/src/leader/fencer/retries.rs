@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use muster_core::backoff::Backoff;
 use tokio::time::Instant;
 
 /// The delay before a device is tried for the second time. It doubles with each further try.
@@ -42,7 +43,7 @@ impl Retries {
 fn delay(tries: u32) -> Duration {
     match tries.checked_sub(1) {
         None => Duration::ZERO,
-        Some(doublings) => FIRST_DELAY.saturating_mul(2_u32.saturating_pow(doublings)).min(MAX_DELAY),
+        Some(doublings) => Backoff::new(FIRST_DELAY, MAX_DELAY).doubled(doublings),
     }
 }
 

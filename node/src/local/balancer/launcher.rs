@@ -6,6 +6,7 @@ use std::time::Duration;
 use muster_balancer::program::{SOCKET_VARIABLE, STOP_TIME_MS};
 use muster_base::clock;
 use muster_config::Config;
+use muster_core::backoff::Backoff;
 use muster_core::id::{BootId, TaskName};
 use muster_guard::protocol::ExitHow;
 use muster_host::agent::AgentHandle;
@@ -20,7 +21,7 @@ const MAX_PROCESSES: usize = 8;
 /// Task names are used in rotation. The guard keeps a report for each name, and each name gives another socket name.
 const TASK_NAMES: u64 = 64;
 /// The pause after a start doubles from the first of these times to the second.
-const START_PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
+const START_PAUSE: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
 /// Starts and crashes are forgotten after this long without another one.
 const MEMORY: Duration = Duration::from_secs(60);
 /// This many crashes in a row are reported as a problem.
@@ -110,8 +111,7 @@ impl Launcher {
         if now < self.next_start {
             return;
         }
-        let pause = START_PAUSE.0.saturating_mul(2_u32.saturating_pow(self.starts.length(now)));
-        self.next_start = now + pause.min(START_PAUSE.1);
+        self.next_start = now + START_PAUSE.doubled(self.starts.length(now));
         self.starts.extend(now);
         self.error = self.try_start(processes).await.err().map(|error| error.to_string());
     }

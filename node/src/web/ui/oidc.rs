@@ -17,6 +17,7 @@ use axum::routing::get;
 use axum::{Extension, Router};
 use muster_base::clock;
 use muster_config::ui::{OidcSection, WebOrigin};
+use muster_core::backoff::Backoff;
 use muster_http::browser::login::random_secret;
 use serde_json::Value;
 use tokio::sync::{OnceCell, Semaphore, watch};
@@ -69,7 +70,7 @@ impl Oidc {
                 DISCOVERY_INTERVAL
             } else {
                 let pause = retry;
-                retry = (retry * 2).min(DISCOVERY_INTERVAL);
+                retry = Backoff::new(RETRY_INTERVAL, DISCOVERY_INTERVAL).after(retry);
                 pause
             };
             tokio::time::sleep(pause).await;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use muster_core::backoff::Backoff;
 use muster_core::command::Command;
 use muster_core::state::hook::{Hook, HookCommand, HookFailure};
 use muster_core::time::Timestamp;
@@ -68,8 +69,8 @@ impl Progress {
             self.cursor = event.cursor;
             return Next::Abandon;
         }
-        let backoff = FIRST_RETRY.saturating_mul(2_u32.saturating_pow(event.retries));
-        Next::Retry(backoff.min(LONGEST_RETRY).min(left))
+        let backoff = Backoff::new(FIRST_RETRY, LONGEST_RETRY).doubled(event.retries);
+        Next::Retry(backoff.min(left))
     }
 
     /// Begins or continues a failure, and returns the time at which it began.

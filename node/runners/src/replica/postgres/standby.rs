@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use muster_core::backoff::Backoff;
 use muster_core::promotion::instance::Sample;
 use muster_core::promotion::{Directive, Order, Position};
 
@@ -195,7 +196,8 @@ impl Postgres {
             if task_clock::now() >= deadline {
                 if idle.is_none() && replayed == first {
                     // The startup process waits only if a search for WAL takes less than the retry interval.
-                    self.urgent_retry = (2 * self.urgent_retry).min(LONGEST_URGENT_RETRY);
+                    self.urgent_retry =
+                        Backoff::new(URGENT_RETRY, LONGEST_URGENT_RETRY).after(self.urgent_retry);
                 }
                 let left = received.saturating_sub(replayed).div_ceil(1 << 20);
                 return Err(Error::Pending(format!("replaying the received WAL; about {left} MiB remain")));

@@ -106,9 +106,8 @@ pub(crate) fn time(iso: &str, now_ms: u64) -> Markup {
 
 /// Formats a size in the largest unit that leaves two digits.
 pub(crate) fn bytes(size: u64) -> String {
-    let units = [(30, "GiB"), (20, "MiB"), (10, "KiB")];
-    let (shift, unit) = units.into_iter().find(|(shift, _)| size >> shift >= 10).unwrap_or((0, "B"));
-    format!("{} {unit}", number(size >> shift))
+    let (count, unit) = muster_view::size::whole(size);
+    format!("{} {unit}", number(count))
 }
 
 /// Formats reserved and total memory.

@@ -37,6 +37,7 @@ pub mod rollout;
 pub mod route;
 pub mod secret;
 pub mod service;
+pub mod size;
 pub mod state;
 pub mod status;
 pub mod token;

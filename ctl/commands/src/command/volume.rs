@@ -4,6 +4,7 @@ use muster_proto::v1 as pb;
 use muster_proto::v1::act_on_volume_request::Act;
 use muster_proto::v1::administer_volume_request::Act as AdminAct;
 use muster_view::outcome::Outcome;
+use muster_view::size;
 use muster_view::status::Status;
 use muster_view::volume::{VolumeList, VolumeSet};
 use tokio::time::Instant;
@@ -13,7 +14,7 @@ use crate::cli::volume::{Target, VolumeVerb};
 use crate::context::nearest_name;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::render::volume::{since, size};
+use crate::render::volume::since;
 use crate::run::{find_node, find_service};
 use crate::wait::service::Running;
 use crate::wait::volume::{self, STEP_TIME};
@@ -251,7 +252,7 @@ fn comparison_result(set: VolumeSet) -> Result<String, Failure> {
     match set.verified.map(|verified| verified.differing_bytes) {
         Some(0) => Ok(format!("{copies} are identical")),
         Some(bytes) => Err(Failure::Ended {
-            message: format!("{copies} differ in {}", size(bytes)),
+            message: format!("{copies} differ in {}", size::with_tenths(bytes)),
             hint: Some(format!(
                 "check the disks and the memory of both hosts; run the service on the healthy one, and copy its data to the \
                  other with 'musterctl volume move {service} --from NODE --to NODE'"

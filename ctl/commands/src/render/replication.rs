@@ -155,7 +155,6 @@ fn remarks_of(replica: &Replica, now_ms: u64) -> impl Iterator<Item = Cell> {
 
 /// Formats bytes in the largest unit that leaves two digits.
 fn size(bytes: u64) -> String {
-    let units = [(30, "GiB"), (20, "MiB"), (10, "KiB")];
-    let (shift, unit) = units.into_iter().find(|(shift, _)| bytes >> shift >= 10).unwrap_or((0, "B"));
-    format!("{} {unit}", bytes >> shift)
+    let (count, unit) = muster_view::size::whole(bytes);
+    format!("{count} {unit}")
 }

@@ -1,21 +1,12 @@
 //! Replicated volumes as text.
 
+use muster_view::size;
 use muster_view::state::CopyState;
 use muster_view::volume::{Volume, VolumeCopy, VolumeList, VolumePool, VolumeProgress, VolumeSet};
 
 use crate::output::table::Cell;
 use crate::output::{Paint, Painted, Screen, Table, View};
 use crate::time_format;
-
-/// A size in its largest binary unit, rounded down to a tenth.
-pub fn size(bytes: u64) -> String {
-    let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
-    let (shift, unit) = units.into_iter().find(|(shift, _)| bytes >> shift > 0).unwrap_or((0, "B"));
-    match (bytes >> shift, ((u128::from(bytes) * 10) >> shift) % 10) {
-        (whole, 0) => format!("{whole} {unit}"),
-        (whole, tenths) => format!("{whole}.{tenths} {unit}"),
-    }
-}
 
 /// `42%, 3 min left`.
 pub fn progress_text(progress: VolumeProgress) -> String {
@@ -38,14 +29,17 @@ fn size_text(volume: &Volume) -> String {
     match volume.size_bytes {
         0 => String::new(),
         bytes if bytes < volume.wanted_bytes => {
-            format!("{}, growing to {}", size(bytes), size(volume.wanted_bytes))
+            format!("{}, growing to {}", size::with_tenths(bytes), size::with_tenths(volume.wanted_bytes))
         }
-        bytes => size(bytes),
+        bytes => size::with_tenths(bytes),
     }
 }
 
 fn used_text(volume: &Volume) -> String {
-    volume.usage.map(|usage| format!("{} ({}%)", size(usage.used_bytes), usage.percent)).unwrap_or_default()
+    volume
+        .usage
+        .map(|usage| format!("{} ({}%)", size::with_tenths(usage.used_bytes), usage.percent))
+        .unwrap_or_default()
 }
 
 /// The copies in one line, with the state of those that are not current.
@@ -85,7 +79,7 @@ fn pools_table(pools: &[VolumePool], screen: &Screen) -> String {
         table.row([
             pool.node.as_str().into(),
             pool.location.as_str().into(),
-            size(pool.free_bytes).into(),
+            size::with_tenths(pool.free_bytes).into(),
             pool.address.clone().unwrap_or_default().into(),
             notes.join("; ").into(),
         ]);
@@ -174,7 +168,7 @@ fn properties(set: &VolumeSet, screen: &Screen) -> Table {
     if let Some(verified) = &set.verified {
         let result = match verified.differing_bytes {
             0 => "identical".to_owned(),
-            bytes => format!("the copies differ in {}", size(bytes)),
+            bytes => format!("the copies differ in {}", size::with_tenths(bytes)),
         };
         row("verified", format!("{}: {result}", since_iso(&verified.time, screen)));
     }

@@ -52,6 +52,8 @@ class Muster:
 
     def __init__(self, lab: Hosts, binaries: Path, profile: str = "lan", suspends: bool = False) -> None:
         self.lab, self.binaries, self.profile, self.suspends = lab, binaries, profile, suspends
+        # If set, each agent's data directory is a tmpfs of this size, which does not survive a crash.
+        self.data_size: str | None = None
 
     def configure(self, host: int) -> None:
         disk = Path(self.lab.disk(host))
@@ -114,10 +116,17 @@ class Muster:
         muster = f"{CLEAN_ENVIRONMENT} {shlex.quote(str(self.binaries / 'muster'))}"
         config = f"--config {shlex.quote(self.lab.disk(host))}/agent.toml"
         prepare = f"{muster} {first} {config} >/dev/null && " if first else ""
+        if first and self.data_size:
+            data = self.data_directory(host)
+            prepare = f"mkdir {data}; mount -t tmpfs -o size={self.data_size},mode=700 tmpfs {data}; {prepare}"
         # A guard without cgroups kills its tasks instead of suspending them.
         cgroups = self.lab.enter_cgroup(host) if self.suspends else "mount -t tmpfs tmpfs /sys/fs/cgroup"
         script = f"cd /; {cgroups}\n{prepare}{muster} agent {config} &"
         (self.lab.shell if host in self.lab.power else self.lab.on)(host, script)
+
+    def data_directory(self, host: int) -> str:
+        """The agent's data directory, quoted for a shell."""
+        return shlex.quote(f"{self.lab.disk(host)}/muster")
 
     def control(self, host: int, *arguments: object) -> str:
         program = [*CLEAN_ENVIRONMENT.split(), self.binaries / "musterctl"]

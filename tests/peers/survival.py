@@ -33,12 +33,16 @@ from survival_report import Result, summary
 
 SYSTEMS = ["muster-postgres", "patroni", "muster-process", "pacemaker"]
 BLACKOUTS = [f"{kind}:{seconds}" for kind in ("blackout", "no-carrier") for seconds in (2, 5, 30)]
-FAULTS = ["agents:60", *BLACKOUTS, "voter:5", "crash"]
+FAULTS = ["agents:60", *BLACKOUTS, "voter:5", "crash", "isolation"]
+# The size of each agent's file system for the fault `disks`.
+SMALL_DISK = "512m"
 
 
 def fault(text: str) -> str:
-    if not re.fullmatch(r"crash|(agents|blackout|no-carrier|voter):[1-9][0-9]{0,3}", text):
-        raise argparse.ArgumentTypeError("use crash, or agents, blackout, no-carrier or voter with :SECONDS (1-9999)")
+    if not re.fullmatch(r"crash|isolation|(agents|disks|blackout|no-carrier|voter):[1-9][0-9]{0,3}", text):
+        raise argparse.ArgumentTypeError(
+            "use crash or isolation, or agents, disks, blackout, no-carrier or voter with :SECONDS (1-9999)"
+        )
     return text
 
 
@@ -49,6 +53,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--systems", nargs="+", choices=SYSTEMS, default=SYSTEMS, help="default: all")
     add("--faults", nargs="+", type=fault, default=FAULTS, help=f"default: {' '.join(FAULTS)}")
     add("--runs", type=int, default=3, help="rounds for each system and fault (default: %(default)s)")
+    add("--profile", default="lan", help="Muster's timing profile (default: %(default)s)")
     add("--patroni", type=Path, default=Path(sys.executable).with_name("patroni"), help="default: %(default)s")
     add("--work", type=Path, default=Path("/var/tmp"), help="disk for the hosts (default: %(default)s)")
     add("--logs", type=Path, default=Path(f"{WORK}-survival").resolve(), help="default: %(default)s")
@@ -57,6 +62,10 @@ def parse_arguments() -> argparse.Namespace:
         parser.error("--runs must be between 1 and 1000")
     if not options.work.is_dir():
         parser.error(f"--work: {options.work} is not a directory")
+    fills = [each.startswith("disks:") for each in options.faults]
+    options.fills_disks = any(fills)
+    if any(fills) and not (all(fills) and all(system.startswith("muster") for system in options.systems)):
+        parser.error("the fault disks runs alone, and only with muster-postgres and muster-process")
     options.uses_muster = any(system.startswith("muster") for system in options.systems)
     return options
 
@@ -83,6 +92,7 @@ def missing_prerequisites(options: argparse.Namespace) -> list[str]:
 def run_system(options: argparse.Namespace, work: Path, name: str) -> Generator[Result, None, None]:
     """Runs the rounds of one system. After a failed round, the cluster is created again."""
     # Imported here, so that --help and the check of the prerequisites work without psycopg2.
+    from pg_clusters import Muster
     from pg_rounds import running
     from survival_rounds import measure
     from survival_systems import MusterDatabase, MusterProcess, PacemakerProcess, PatroniDatabase, System
@@ -90,11 +100,13 @@ def run_system(options: argparse.Namespace, work: Path, name: str) -> Generator[
     lab = Hosts(f"survival{os.getpid()}", str(work / "hosts"))
 
     def create() -> System:
+        muster = Muster(lab, work, options.profile, suspends=True)
+        muster.data_size = SMALL_DISK if options.fills_disks else None
         if name == "muster-postgres":
-            return MusterDatabase(lab, work, pg_database.template(work, 1))
+            return MusterDatabase(muster, pg_database.template(work, 1))
         if name == "patroni":
             return PatroniDatabase(lab, options.patroni.absolute(), pg_database.template(work, 1))
-        return MusterProcess(lab, work) if name == "muster-process" else PacemakerProcess(lab)
+        return MusterProcess(muster) if name == "muster-process" else PacemakerProcess(lab)
 
     rounds = [Result(name, each) for _ in range(options.runs) for each in options.faults]
     attempts = itertools.count(1)

@@ -58,6 +58,11 @@ def inject(system: System, kind: str, seconds: int, host: int) -> int | None:
     lab = system.lab
     if kind == "crash":
         return lab.crash(host)
+    if kind == "isolation":
+        return lab.cut(host)
+    if kind == "disks":
+        system.fill_disks(seconds)
+        return None
     if kind == "agents":
         lab.kill(system.is_agent)
         time.sleep(seconds)
@@ -96,7 +101,7 @@ def measure(system: System, result: Result) -> None:
             with ThreadPoolExecutor() as pool:
                 firsts = pool.map(partial(first_response, system), system.targets.values())
                 result.reconnects_s = {n: (at - end) / 1e9 for n, (at, _) in zip(system.targets, firsts, strict=True)}
-        if kind == "agents":
+        if kind in ("agents", "disks"):
             system.wait_until_healthy()
         wait_for_clients(load)
         time.sleep(HOLD_S)
@@ -104,6 +109,8 @@ def measure(system: System, result: Result) -> None:
         result.outages_s = {name: longest_gap_s(log[starts[name] :]) for name, log in load.clients.items()}
     finally:
         load.stop()
+    if kind == "isolation":
+        lab.cut(host, False)
     for crashed in set(lab.hosts) - set(lab.power):
         lab.cable(crashed)
         system.boot(crashed)

@@ -2,9 +2,11 @@
 
 import itertools
 import json
+import os
 import shlex
 import shutil
 import socket
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from contextlib import closing, suppress
@@ -70,9 +72,34 @@ class System(ABC):
     def load(self) -> Load:
         """Starts one client for each target."""
 
+    def fill_disks(self, seconds: int) -> None:
+        """Leaves no space in any agent's data directory for a time."""
+        raise Failed("only Muster's disks can be filled")
+
     def lost(self, load: Load) -> int:
         """The number of acknowledged rows that are missing."""
         return 0
+
+
+def fill_disks(muster: Muster, seconds: int) -> None:
+    """Keeps the disks full while the state is changed once a second, so that every agent has to write."""
+    fillers = {host: f"{muster.data_directory(host)}/filler" for host in muster.lab.power}
+    secret = Path(muster.lab.dir, "secret")
+    secret.write_text(os.urandom(6000).hex())
+    muster.control(1, "secret", "create", "filler", "--from-file", secret)
+    end = time.monotonic() + seconds
+    while time.monotonic() < end:
+        # Agents release their reserved space when the disk is full.
+        for host, filler in fillers.items():
+            muster.lab.shell(host, f"cat /dev/zero >> {filler} 2>/dev/null || true")
+        secret.write_text(os.urandom(6000).hex())
+        muster.control(1, "--timeout", "1s", "secret", "set", "filler", "--from-file", secret)
+        time.sleep(1)
+    for host, filler in fillers.items():
+        muster.lab.shell(host, f"rm {filler}")
+        # An agent exits when it cannot write its log. On a real host, systemd starts it again.
+        if not muster.lab.shell(host, "pgrep -f '^[^ ]*muster agent' || true").strip():
+            muster.boot(host)
 
 
 class Database(System):
@@ -109,9 +136,13 @@ class Database(System):
 
 
 class MusterDatabase(Database):
-    def __init__(self, lab: Hosts, binaries: Path, template: Path) -> None:
-        super().__init__(lab)
-        self.create(Muster(lab, binaries, suspends=True), template, ("port", "vip"))
+    def __init__(self, muster: Muster, template: Path) -> None:
+        super().__init__(muster.lab)
+        self.muster = muster
+        self.create(muster, template, ("port", "vip"))
+
+    def fill_disks(self, seconds: int) -> None:
+        fill_disks(self.muster, seconds)
 
     def is_agent(self, command: list[str]) -> bool:
         return command[1:2] == ["agent"]
@@ -176,9 +207,9 @@ class Process(System):
 
 
 class MusterProcess(Process):
-    def __init__(self, lab: Hosts, binaries: Path) -> None:
-        super().__init__(lab)
-        self.muster = Muster(lab, binaries, suspends=True)
+    def __init__(self, muster: Muster) -> None:
+        super().__init__(muster.lab)
+        self.muster, lab = muster, muster.lab
         self.muster.form(lab.hosts)
         tasks = [{"name": "server", "exec": {"command": self.command}}, {"name": "address", "vip": {"address": VIP}}]
         service = Path(lab.dir, "service.json")
@@ -189,6 +220,9 @@ class MusterProcess(Process):
 
     def boot(self, host: int) -> None:
         self.muster.boot(host)
+
+    def fill_disks(self, seconds: int) -> None:
+        fill_disks(self.muster, seconds)
 
     def is_agent(self, command: list[str]) -> bool:
         return command[1:2] == ["agent"]

@@ -10,8 +10,8 @@ mod search;
 use muster_core::volume::rules::{Rules, Sound};
 
 use self::faults::Fault::{
-    self, AcceptLoss, Delay, DiskFailure, GracefulDisconnect, LinkLoss, PlacementLoss, Reboot, Recovery,
-    Replacement, Rollback,
+    self, AcceptLoss, Delay, DiskFailure, GracefulDisconnect, Isolation, Lag, LastingSuspension, LinkLoss,
+    PlacementLoss, Reboot, Recovery, Replacement, Restart, Rollback, Suspension,
 };
 use self::faults::{EMPTY_IS_CURRENT, FORMATTED_AGAIN, LOST_WRITE, ONLY_COPY_REPLACED};
 use self::search::{Faults, Search, Violation};
@@ -42,6 +42,10 @@ pub enum Flaw {
     AnySource,
     /// V11: a copy is attached without a comparison of its mark.
     IgnoresMark,
+    /// V14: frozen tasks survive their holder, and are thawed after V6.
+    ThawsWithoutHolder,
+    /// V14: the new holder waits for the old primary's demotion instead of disconnecting.
+    AwaitsDemotion,
 }
 
 /// Defines rules that differ from the sound ones in these constants.
@@ -142,6 +146,25 @@ fn every_mutant_of_the_settings_and_programs_is_caught() {
     caught(Flaw::OldHostAccepted, &[LinkLoss, Replacement], EMPTY_IS_CURRENT);
     caught(Flaw::AnySource, &[LinkLoss, DiskFailure, Replacement], LOST_WRITE);
     caught(Flaw::IgnoresMark, &[Rollback, Reboot], LOST_WRITE);
+    caught(Flaw::ThawsWithoutHolder, &[Suspension, LinkLoss, Restart, PlacementLoss], LOST_WRITE);
+}
+
+#[test]
+fn a_failover_does_not_wait_for_a_frozen_primary() {
+    for frozen in [LastingSuspension, Isolation] {
+        let sequences: [&[Fault]; 3] = [&[frozen, LinkLoss], &[Lag, frozen], &[LinkLoss, Delay, frozen]];
+        for faults in sequences {
+            if let Some(trace) = assert_safe::<Sound>(Faults::Sequence(faults), false).stuck() {
+                panic!("the service does not fail over after:\n{trace}");
+            }
+        }
+    }
+    let mutant =
+        Search::<Sound>::run(Some(Flaw::AwaitsDemotion), Faults::Sequence(&[LastingSuspension]), false);
+    assert!(
+        mutant.is_ok_and(|mut search| search.stuck().is_some()),
+        "the mutant AwaitsDemotion is not caught"
+    );
 }
 
 /// Without one of these conditions of V3, no write is lost. The first two cover each other, and so do the second and V1: the

@@ -23,6 +23,19 @@ pub enum Phase {
     Running,
 }
 
+/// V14: the state of a host whose tasks are frozen. Their writes still count as acknowledged whenever DRBD completes them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Freeze {
+    /// The tasks are thawed or killed after any delay.
+    Temporary,
+    /// Like `Temporary`, after V6 has completed a write on the local disk alone.
+    Abandoned,
+    /// The session is closed, and the guard never learns of it. The agent and DRBD continue.
+    Lasting,
+    /// Like `Lasting`, but the host takes no step at all.
+    Isolated,
+}
+
 /// The state that an agent has stopped at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Lag {
@@ -37,6 +50,13 @@ pub struct Host {
     pub lag: Option<Lag>,
     pub was_abandoned: bool,
     pub is_rolled_back: bool,
+    pub freeze: Option<Freeze>,
+}
+
+impl Host {
+    pub fn stays_frozen(&self) -> bool {
+        matches!(self.freeze, Some(Freeze::Lasting | Freeze::Isolated))
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -160,7 +180,7 @@ impl<R: Rules> Model<R> {
             let _may_be_refused = self.commit(&mut after, host, change);
             next.push(("the delayed command is committed", host, after));
         }
-        for host in 0..HOSTS {
+        for host in (0..HOSTS).filter(|host| cluster.hosts[*host].freeze != Some(Freeze::Isolated)) {
             let mut take = |step: &mut dyn FnMut(&mut Cluster) -> Option<&'static str>| {
                 let mut after = *cluster;
                 if let Some(name) = step(&mut after).filter(|_| after != *cluster) {
@@ -170,9 +190,17 @@ impl<R: Rules> Model<R> {
             take(&mut |after| self.converge(after, host));
             take(&mut |after| self.commit(after, host, cluster.report(host)).ok().and(Some("reports")));
             take(&mut |after| after.hosts[host].lag.take().and(Some("catches up with the log")));
-            take(&mut |after| self.schedule(after, host));
-            take(&mut |after| self.hold(after, host));
-            take(&mut |after| Self::release(after, host));
+            if !cluster.hosts[host].stays_frozen() {
+                take(&mut |after| self.schedule(after, host));
+                if cluster.hosts[host].freeze.is_none() {
+                    take(&mut |after| self.hold(after, host));
+                } else {
+                    take(&mut |after| Self::thaw(after, host));
+                    take(&mut |after| Self::close_session(after, host));
+                    take(&mut |after| Some(Self::kill_frozen(after, host)));
+                }
+                take(&mut |after| Self::release(after, host));
+            }
             take(&mut |after| self.handle(after, host));
             take(&mut |after| self.replicate(after, host, true));
             if self.flaw == Some(Flaw::DiscardLeastChanges) {
@@ -192,6 +220,32 @@ impl<R: Rules> Model<R> {
         } else {
             None
         }
+    }
+
+    fn thaw(cluster: &mut Cluster, host: usize) -> Option<&'static str> {
+        let is_old = cluster.hosts[host].holder.is_some_and(|(generation, _)| generation != CURRENT);
+        if is_old || cluster.placed != Some(host) {
+            return None;
+        }
+        if cluster.hosts[host].freeze.take() == Some(Freeze::Abandoned) {
+            for (other, copy) in cluster.drbd.0.iter_mut().enumerate() {
+                copy.stored.has_all_writes &= other == host;
+            }
+        }
+        Some("thaws its tasks")
+    }
+
+    fn close_session(cluster: &mut Cluster, host: usize) -> Option<&'static str> {
+        cluster.is_placed(host).then(|| {
+            cluster.end_placement();
+            "its suspended session is closed"
+        })
+    }
+
+    /// At the limit of the suspension, after the close, or after a refused exclusion.
+    fn kill_frozen(cluster: &mut Cluster, host: usize) -> &'static str {
+        (cluster.hosts[host].holder, cluster.hosts[host].freeze) = (None, None);
+        "kills its frozen tasks and their holder"
     }
 
     fn converge(&self, cluster: &mut Cluster, host: usize) -> Option<&'static str> {
@@ -245,6 +299,7 @@ impl<R: Rules> Model<R> {
             cluster.hosts[host].was_abandoned = cluster.drbd.0[host].disk == Disk::UpToDate;
             cluster.drbd.detach(host);
         }
+        cluster.hosts[host].freeze = cluster.hosts[host].freeze.and(Some(Freeze::Abandoned));
         (cluster.drbd.0[host].is_suspended, cluster.drbd.0[host].handler) = (false, Handler::Idle);
     }
 
@@ -258,6 +313,7 @@ impl<R: Rules> Model<R> {
         match phase {
             Phase::Promoting => match host::promotion::<R>(&directive, &cluster.observe(host), generation) {
                 Promotion::Wait(_) => None,
+                Promotion::Disconnect if self.flaw == Some(Flaw::AwaitsDemotion) => None,
                 Promotion::Disconnect => {
                     cluster.drbd.disconnect(host, Link::StandAlone, self.flaw);
                     Some("disconnects from the old primary")
@@ -321,6 +377,11 @@ impl<R: Rules> Model<R> {
                 return Some("its exclusion of the peer is committed");
             }
             action = host::without_exclusion(&cluster.observe(host));
+        }
+        let own = cluster.hosts[host];
+        if action == Fencing::Abandon && own.freeze.is_some() && own.holder.is_some() {
+            // V6 waits for the holder's death. For running tasks, the kill is part of this step.
+            return None;
         }
         cluster.drbd.0[host].handler = Handler::Idle;
         if action != Fencing::Abandon {

@@ -4,7 +4,8 @@ use muster_core::volume::host::Fencing;
 use muster_core::volume::report::{Disk, Link};
 use muster_core::volume::rules::Rules;
 
-use super::cluster::{CURRENT, Cluster, Host, Lag, Model, Next, Phase};
+use super::Flaw;
+use super::cluster::{CURRENT, Cluster, Freeze, Host, Lag, Model, Next, Phase};
 use super::drbd::{HOSTS, History};
 use super::record::{Change, RecordId, SPARE, node};
 
@@ -31,10 +32,17 @@ pub enum Fault {
     Recovery,
     /// A host starts from an older image of its disk, in the worst case with the same metadata. The other copy has all writes.
     Rollback,
+    /// The guard freezes the tasks. The session may then close without a further fault.
+    Suspension,
+    /// The session of a primary with a current peer closes, and its tasks stay frozen for ever.
+    LastingSuspension,
+    /// Like `LastingSuspension`, but its host takes no further step.
+    Isolation,
 }
 
 impl Fault {
-    pub const ALL: [Self; 12] = [
+    /// The faults after which both copies can become current again.
+    pub const ALL: [Self; 13] = [
         Self::LinkLoss,
         Self::Reboot,
         Self::PlacementLoss,
@@ -47,6 +55,7 @@ impl Fault {
         Self::AcceptLoss,
         Self::Recovery,
         Self::Rollback,
+        Self::Suspension,
     ];
 }
 
@@ -62,6 +71,9 @@ impl<R: Rules> Model<R> {
                 Fault::Rollback => self.roll_back(&mut after, host),
                 Fault::Replacement => self.replace(&mut after, host),
                 Fault::AcceptLoss => self.accept_loss(&mut after, host),
+                Fault::Suspension => self.suspend(&mut after, host, Freeze::Temporary),
+                Fault::LastingSuspension => self.suspend(&mut after, host, Freeze::Lasting),
+                Fault::Isolation => self.suspend(&mut after, host, Freeze::Isolated),
                 _ => self.damage(&mut after, host, fault),
             };
             if let Some(name) = name.filter(|_| after != *cluster) {
@@ -109,6 +121,20 @@ impl<R: Rules> Model<R> {
             }
             _ => return None,
         })
+    }
+
+    /// The guard kills a holder that has not mounted its volume yet.
+    fn suspend(&self, cluster: &mut Cluster, host: usize, freeze: Freeze) -> Option<&'static str> {
+        if cluster.hosts[host].holder != Some((CURRENT, Phase::Running)) {
+            return None;
+        }
+        cluster.hosts[host].freeze = Some(freeze);
+        if freeze == Freeze::Temporary {
+            return Some("FAULT: freezes its tasks");
+        }
+        cluster.end_placement();
+        let has_peer = self.records.get(cluster.record).set.current_count() == 2;
+        has_peer.then_some("FAULT: loses the placement, and stays frozen")
     }
 
     fn roll_back(&self, cluster: &mut Cluster, host: usize) -> Option<&'static str> {
@@ -209,6 +235,10 @@ impl<R: Rules> Model<R> {
         for host in 0..HOSTS {
             if !matches!(cluster.drbd.0[host].disk, Disk::Diskless | Disk::Unknown | Disk::Consistent) {
                 cluster.hosts[host].was_abandoned = false;
+            }
+            if cluster.hosts[host].holder.is_none() && self.flaw != Some(Flaw::ThawsWithoutHolder) {
+                // Frozen tasks are killed with their holder.
+                cluster.hosts[host].freeze = None;
             }
             let own = &cluster.drbd.0[host];
             if own.disk == Disk::Diskless && own.link != Link::Connected {

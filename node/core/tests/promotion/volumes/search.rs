@@ -9,7 +9,7 @@ use muster_core::volume::report::Disk;
 use muster_core::volume::rules::Rules;
 
 use super::Flaw;
-use super::cluster::{CURRENT, Cluster, Model, Next, Phase};
+use super::cluster::{CURRENT, Cluster, Host, Model, Next, Phase};
 use super::drbd::{HOSTS, History};
 use super::faults::{Fault, ONLY_COPY_REPLACED};
 use super::record::{RecordId, Records, node};
@@ -166,10 +166,16 @@ impl<R: Rules> Search<R> {
 
     fn is_final(&self, cluster: &Cluster) -> bool {
         let set = &self.model.records.get(cluster.record).set;
+        let runs = |host: usize| {
+            let own = cluster.hosts[host];
+            own.holder == Some((CURRENT, Phase::Running)) && own.freeze.is_none()
+        };
+        if cluster.hosts.iter().any(Host::stays_frozen) {
+            // The frozen host never becomes a secondary, so one copy has to do.
+            return (0..HOSTS).any(|host| runs(host) && cluster.drbd.writes_to(host).is_some());
+        }
         let serves = |host: usize| {
-            cluster.hosts[host].holder == Some((CURRENT, Phase::Running))
-                && cluster.drbd.partner(host).is_some()
-                && cluster.observe(host).is_in_sync()
+            runs(host) && cluster.drbd.partner(host).is_some() && cluster.observe(host).is_in_sync()
         };
         let copies =
             || (0..HOSTS).filter(|host| set.copy_on(node(*host)).is_some()).map(|host| &cluster.drbd.0[host]);

@@ -12,6 +12,8 @@ use crate::withdrawal::{self, Order};
 /// The state of a task that was told to stop running.
 #[derive(Debug)]
 pub(crate) struct Suspended {
+    /// When the suspension began, on `CLOCK_BOOTTIME`.
+    began_ns: u64,
     /// `None` for a task that withdraws its resource instead.
     freezer: Option<Freezer>,
     /// Whether it is known to be frozen, or has confirmed the withdrawal.
@@ -47,7 +49,7 @@ impl Task {
     }
 
     /// Starts to freeze the task, or orders it to withdraw. `number` identifies the suspension.
-    pub(crate) fn suspend(&mut self, number: u64) -> io::Result<()> {
+    pub(crate) fn suspend(&mut self, number: u64, began_ns: u64) -> io::Result<()> {
         let freezer = if self.order.spec.withdraws {
             withdrawal::send(self.withdrawal_socket()?, Order::Withdraw(number))?;
             None
@@ -55,7 +57,7 @@ impl Task {
             let (init, cgroup) = self.init.zip(self.cgroup.as_ref()).ok_or(io::ErrorKind::NotFound)?;
             Some(Freezer::freeze(init.pid(), &cgroup.path)?)
         };
-        self.suspended = Some(Suspended { freezer, is_proven: false, is_reported: false });
+        self.suspended = Some(Suspended { began_ns, freezer, is_proven: false, is_reported: false });
         Ok(())
     }
 
@@ -64,7 +66,9 @@ impl Task {
     /// # Errors
     /// If the proof no longer holds. The task then counts as running.
     pub(crate) fn inspect(&mut self, number: u64) -> io::Result<()> {
-        let Some(Suspended { freezer, is_proven, is_reported }) = &mut self.suspended else { return Ok(()) };
+        let Some(Suspended { freezer, is_proven, is_reported, .. }) = &mut self.suspended else {
+            return Ok(());
+        };
         let found = match (freezer, *is_proven) {
             // The obstacle may pass, and the lease may still be renewed.
             (Some(freezer), false) => Ok(freezer.prove().unwrap_or_else(|error| {
@@ -105,6 +109,11 @@ impl Task {
         }
     }
 
+    /// The time from which a grace period counts. It stands still during a suspension, whose duration [`Self::resume`] adds.
+    pub(crate) fn grace_begins_ns(&self, now_ns: u64) -> u64 {
+        self.suspended.as_ref().map_or(now_ns, |suspended| suspended.began_ns)
+    }
+
     /// When a graceful stop escalates to SIGKILL. That time does not pass during a suspension.
     pub(crate) fn grace_ends_ns(&self) -> Option<u64> {
         self.kill_at_ns.filter(|_| self.suspended.is_none())
@@ -118,5 +127,26 @@ impl Task {
 
     fn withdrawal_socket(&self) -> io::Result<BorrowedFd<'_>> {
         self.withdrawal.as_ref().map(AsFd::as_fd).ok_or_else(|| io::ErrorKind::NotConnected.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tasks::tests::wired;
+    use super::*;
+
+    const SECOND_NS: u64 = 1_000_000_000;
+
+    #[test]
+    fn a_stop_during_a_suspension_gets_its_grace_period_from_the_resume() {
+        let ((mut task, _init), (orders, _command)) = (wired("db", 1), crate::link::pair().unwrap());
+        task.state = TaskState::Running { pid: 7 };
+        task.order.spec.withdraws = true;
+        task.withdrawal = Some(orders.into());
+        task.suspend(1, 10 * SECOND_NS).unwrap();
+        task.stop(30 * SECOND_NS, 2000);
+        assert_eq!(task.grace_ends_ns(), None);
+        task.resume(40 * SECOND_NS).unwrap();
+        assert_eq!(task.grace_ends_ns(), Some(52 * SECOND_NS));
     }
 }

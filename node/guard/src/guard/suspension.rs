@@ -154,7 +154,7 @@ impl Guard {
             task.has_processes() && bound.contains(&task.shim) && !excluded.contains(&task.order.slot)
         };
         for task in self.tasks.all.iter_mut().filter(is_included) {
-            if let Err(error) = task.suspend(number) {
+            if let Err(error) = task.suspend(number, now.boottime_ns) {
                 report!("cannot suspend task {} of {}: {error}", task.order.task, task.order.slot);
             }
         }

@@ -249,13 +249,16 @@ impl Task {
     }
 
     /// Starts a graceful stop with a grace period of `grace_ms`. A later call can shorten the period but not extend it. A holder
-    /// with data to flush has no time limit.
+    /// with data to flush has no time limit. A suspended task without a grace period is killed at once.
     pub(crate) fn stop(&mut self, now_ns: u64, grace_ms: u64) {
+        if grace_ms == 0 && self.suspended.is_some() {
+            return self.kill(now_ns);
+        }
         let holds_data = self.holds_data();
         if holds_data && matches!(self.state, TaskState::Stopping { .. }) {
             return;
         }
-        let kill_at_ns = now_ns.saturating_add(grace_ms.saturating_mul(1_000_000));
+        let kill_at_ns = self.grace_begins_ns(now_ns).saturating_add(grace_ms.saturating_mul(1_000_000));
         if let Some(known_ns) = &mut self.kill_at_ns {
             *known_ns = kill_at_ns.min(*known_ns);
             return;

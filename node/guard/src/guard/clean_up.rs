@@ -26,7 +26,7 @@ use crate::launch::Isolation;
 use crate::protocol::{Binding, CleanUp, ExitHow, LogSpec, Refusal, StartTask, TaskSpec, TaskState};
 use crate::report::report;
 
-/// The retry delay after the first failure, in milliseconds. It doubles with each further failure.
+/// The retry delay after the first failure. It doubles with each further failure.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 /// The maximum retry delay, which bounds the wait after an operator has fixed the cause.
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);

@@ -12,6 +12,7 @@
 #![forbid(unsafe_code)]
 
 pub mod command;
+mod daemon;
 mod guard_session;
 mod leader;
 mod local;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use muster_api::handles::Handles;
 use muster_base::{blocking, clock};
 use muster_cluster::lease_voter::{AckThread, Connection, LeaseVoter, Place, Setup};
+use muster_core::backoff::Backoff;
 use muster_core::id::{SessionId, TaskName};
 use muster_core::problem::{Problem, kind};
 use muster_core::state::{State, features};
@@ -22,6 +23,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::sockets::bind_udp;
 use super::{NodeError, RunOptions, VOTER_SOCKET, random_boot};
+use crate::daemon::Starter;
 
 /// The interval at which a voter process is checked. Its exit is noticed at once.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
@@ -37,7 +39,7 @@ const UPGRADE_AFTER: Duration = Duration::from_secs(30);
 /// The time that a new process may take until it listens. It may have to be read from a slow disk.
 const LISTEN_WITHIN: Duration = Duration::from_secs(20);
 /// The pause after a start doubles from the first of these times to the second, until a process has run for that long.
-const START_PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(30));
+const START_PAUSE: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
 /// A failure is reported once the voter has not run steadily in its process for this long.
 const PROBLEM_AFTER: Duration = Duration::from_secs(5);
 
@@ -58,8 +60,7 @@ pub(super) struct Supervisor {
     voter: LeaseVoter,
     fenced: mpsc::Sender<SessionId>,
     socket: PathBuf,
-    program: PathBuf,
-    journal: bool,
+    starter: Starter,
     /// A process with another setup is replaced.
     setup: Setup,
     started: Instant,
@@ -87,8 +88,7 @@ impl Supervisor {
             voter,
             fenced,
             socket: node.run_dir.join(VOTER_SOCKET),
-            program: options.guard_exe.clone(),
-            journal: options.config.log.tasks_in_journal,
+            starter: Starter::new(Daemon::Voter, options.guard_exe.clone(), &options.config),
             setup: Setup { label: crate::program::label(), addresses: node.listen.clone() },
             started: clock::monotonic(),
             thread: None,
@@ -217,9 +217,9 @@ impl Supervisor {
             return Ok(());
         }
         let now = clock::monotonic();
-        let previous = self.last_start.filter(|(at, pause)| now - *at < *pause + START_PAUSE.1);
+        let previous = self.last_start.filter(|(at, pause)| now - *at < *pause + START_PAUSE.longest);
         self.last_start =
-            Some((now, previous.map_or(START_PAUSE.0, |(_, pause)| (pause * 2).min(START_PAUSE.1))));
+            Some((now, previous.map_or(START_PAUSE.first, |(_, pause)| START_PAUSE.after(pause))));
         agent.start_daemon(&self.command()).await?;
         let listening = async {
             loop {
@@ -243,17 +243,8 @@ impl Supervisor {
     }
 
     fn command(&self) -> DaemonCommand {
-        let argv =
-            [self.program.display().to_string(), "run-voter".to_owned(), self.socket.display().to_string()];
-        DaemonCommand {
-            daemon: Daemon::Voter,
-            task: TaskName::new("voter").expect("a valid name"),
-            argv: argv.into(),
-            env: Default::default(),
-            user: None,
-            stop_grace_ms: 0,
-            journal: self.journal,
-        }
+        let task = TaskName::new("voter").expect("a valid name");
+        self.starter.command(task, [self.socket.display().to_string()])
     }
 
     fn forward_fenced(&self) -> io::Result<AbortOnDropHandle<()>> {

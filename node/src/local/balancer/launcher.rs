@@ -1,21 +1,27 @@
 //! Starts the load balancer's processes, and finds those that the guard already runs.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use muster_balancer::program::{SOCKET_VARIABLE, STOP_TIME_MS};
 use muster_base::clock;
 use muster_config::Config;
 use muster_core::backoff::Backoff;
-use muster_core::id::{BootId, TaskName};
+use muster_core::id::TaskName;
 use muster_guard::protocol::ExitHow;
 use muster_host::agent::AgentHandle;
-use muster_host::agent::daemons::{Daemon, DaemonCommand};
+use muster_host::agent::daemons::Daemon;
 use muster_host::guard_link::GuardError;
 use tokio::time::Instant;
 
 use super::processes::{Process, Processes};
+use crate::daemon::{Proxy, Starter};
 
+const PROXY: Proxy = Proxy {
+    socket_variable: SOCKET_VARIABLE,
+    socket_prefix: "muster-balancer-",
+    hash_prefix: "",
+    stop_grace_ms: 2 * STOP_TIME_MS as u64,
+};
 /// The most processes at one time, including retiring ones.
 const MAX_PROCESSES: usize = 8;
 /// Task names are used in rotation. The guard keeps a report for each name, and each name gives another socket name.
@@ -43,9 +49,8 @@ impl Streak {
 
 pub(super) struct Launcher {
     agent: AgentHandle,
-    program: PathBuf,
+    starter: Starter,
     user: Option<String>,
-    journal: bool,
     next_name: u64,
     next_start: Instant,
     starts: Streak,
@@ -58,10 +63,8 @@ impl Launcher {
     pub fn new(config: &Config, agent: AgentHandle) -> Self {
         Self {
             agent,
-            // Without a path the guard refuses the start, which is reported.
-            program: std::env::current_exe().unwrap_or_default(),
+            starter: Starter::of_own_program(Daemon::Balancer, config),
             user: config.balancer.user.clone(),
-            journal: config.log.tasks_in_journal,
             next_name: clock::wall_now().0,
             next_start: clock::monotonic(),
             starts: Streak::default(),
@@ -92,7 +95,7 @@ impl Launcher {
         }
         processes.all.retain(|task, _| tasks.alive.contains_key(task));
         for (task, pid) in tasks.alive {
-            let found = Process::new(socket_name(boot, &task), pid, now);
+            let found = Process::new(PROXY.socket_name(boot, &task), pid, now);
             match processes.all.get_mut(&task) {
                 Some(known) if known.is_hung(now) => {
                     tracing::warn!(pid, "killing a load balancer process that does not respond");
@@ -131,21 +134,9 @@ impl Launcher {
             }
         }
         let task = self.free_name(processes).ok_or(GuardError::Unexpected)?;
-        let socket = socket_name(boot, &task);
-        let arguments =
-            [format!("--agent-user={}", nix::unistd::geteuid()), format!("--label={}", processes.label)];
-        let command = DaemonCommand {
-            daemon: Daemon::Balancer,
-            task: task.clone(),
-            argv: [self.program.display().to_string(), "balance".to_owned()]
-                .into_iter()
-                .chain(arguments)
-                .collect(),
-            env: [(SOCKET_VARIABLE.to_owned(), socket.clone())].into(),
-            user: self.user.clone(),
-            stop_grace_ms: 2 * u64::from(STOP_TIME_MS),
-            journal: self.journal,
-        };
+        let socket = PROXY.socket_name(boot, &task);
+        let arguments = [format!("--label={}", processes.label)];
+        let command = PROXY.command(&self.starter, boot, task.clone(), arguments, self.user.clone());
         // Even a start without an answer may have happened. The next discovery finds its process ID, or removes it.
         processes.all.insert(task.clone(), Process::new(socket, 0, clock::monotonic()));
         let result = self.agent.start_daemon(&command).await;
@@ -166,9 +157,4 @@ impl Launcher {
             name.filter(|name| !processes.all.contains_key(name))
         })
     }
-}
-
-/// A restarted agent can derive the name again, but another user cannot predict it from the names that are in use.
-fn socket_name(guard: BootId, task: &TaskName) -> String {
-    format!("muster-balancer-{}", &blake3::hash(format!("{guard} {task}").as_bytes()).to_hex()[..32])
 }

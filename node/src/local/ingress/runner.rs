@@ -6,15 +6,17 @@ use std::time::Duration;
 use muster_base::clock;
 use muster_config::Config;
 use muster_config::ingress::IngressSection;
-use muster_core::id::{BootId, NodeId, TaskName};
+use muster_core::id::{NodeId, TaskName};
 use muster_core::state::State;
 use muster_guard::account::HostUser;
 use muster_host::agent::AgentHandle;
-use muster_host::agent::daemons::{Daemon, DaemonCommand};
+use muster_host::agent::daemons::Daemon;
 use muster_host::guard_link::GuardError;
 use muster_runners::ingress::protocol::{self, Report, Request};
 use muster_runners::ingress::{SOCKET_VARIABLE, STOP_TIME_MS};
 use tokio::time::Instant;
+
+use crate::daemon::{Proxy, Starter};
 
 /// The user that HAProxy's packages create. Unlike `nobody`, it runs no other program that could read the private keys.
 const PACKAGE_USER: &str = "haproxy";
@@ -23,7 +25,12 @@ const START_PAUSE: Duration = Duration::from_secs(1);
 /// A process counts as hung after this long without a response, and this many attempts. The count protects a process whose
 /// whole host was paused.
 const HUNG_AFTER: (Duration, u32) = (Duration::from_secs(30), 5);
-const STOP_GRACE_MS: u64 = 2 * STOP_TIME_MS;
+const PROXY: Proxy = Proxy {
+    socket_variable: SOCKET_VARIABLE,
+    socket_prefix: "muster-ingress-",
+    hash_prefix: "ingress ",
+    stop_grace_ms: 2 * STOP_TIME_MS,
+};
 
 struct Task {
     name: TaskName,
@@ -34,9 +41,7 @@ struct Task {
 pub(super) struct Runner {
     agent: AgentHandle,
     section: IngressSection,
-    /// Read at the start of the agent, because the path is lost once an upgrade has replaced the file.
-    program: PathBuf,
-    journal: bool,
+    starter: Starter,
     has_package_user: bool,
     task: Option<Task>,
     /// Whether the guard's latest list had no task, and none has been started since.
@@ -52,9 +57,7 @@ impl Runner {
         Self {
             agent,
             section: config.ingress.clone(),
-            // Without a path the guard refuses the start, which is reported.
-            program: std::env::current_exe().unwrap_or_default(),
-            journal: config.log.tasks_in_journal,
+            starter: Starter::of_own_program(Daemon::Ingress, config),
             has_package_user: false,
             task: None,
             is_absent: false,
@@ -85,7 +88,7 @@ impl Runner {
         let Some(guard) = self.agent.guard_view().boot else { return };
         let Ok(tasks) = self.agent.daemon_tasks(Daemon::Ingress).await else { return };
         let found = tasks.alive.into_iter().next();
-        self.task = found.map(|(name, pid)| Task { socket: socket_name(guard, &name), name, pid });
+        self.task = found.map(|(name, pid)| Task { socket: PROXY.socket_name(guard, &name), name, pid });
         self.is_absent = self.task.is_none();
         self.silence = self.silence.filter(|_| !self.is_absent);
     }
@@ -108,7 +111,7 @@ impl Runner {
         );
         if report.take_if(|report| report.label != label).is_some() {
             tracing::info!("restarting the ingress, because its addresses or its user have changed");
-            self.stop_task(STOP_GRACE_MS).await;
+            self.stop_task(PROXY.stop_grace_ms).await;
         } else if self
             .silence
             .is_some_and(|(since, attempts)| now - since >= HUNG_AFTER.0 && attempts >= HUNG_AFTER.1)
@@ -117,7 +120,7 @@ impl Runner {
             self.stop_task(0).await;
         } else if self.is_absent && now >= self.next_start {
             let cluster = state.cluster.as_ref().map_or(0, |cluster| cluster.id.0);
-            let id = short_hash(&format!("{cluster} {me}"))[..8].to_owned();
+            let id = blake3::hash(format!("{cluster} {me}").as_bytes()).to_hex()[..8].to_owned();
             (self.next_start, self.is_absent) = (now + START_PAUSE, false);
             self.start_error = self.start(&id, &label, user).await.err().map(|error| error.to_string());
         }
@@ -143,21 +146,8 @@ impl Runner {
         // Each start has another name, and so another socket.
         let task =
             TaskName::new(&format!("process-{}", clock::wall_now().0)).map_err(|_| GuardError::Unexpected)?;
-        let mut command = DaemonCommand {
-            daemon: Daemon::Ingress,
-            argv: vec![
-                self.program.display().to_string(),
-                "run-ingress".to_owned(),
-                format!("--agent-user={}", nix::unistd::geteuid()),
-                format!("--id={id}"),
-                format!("--label={label}"),
-            ],
-            env: [(SOCKET_VARIABLE.to_owned(), socket_name(guard, &task))].into(),
-            task,
-            user,
-            stop_grace_ms: STOP_GRACE_MS,
-            journal: self.journal,
-        };
+        let arguments = [format!("--id={id}"), format!("--label={label}")];
+        let mut command = PROXY.command(&self.starter, guard, task, arguments, user);
         let mut result = self.agent.start_daemon(&command).await;
         if let Err(GuardError::Refused(refusal)) = &result
             && self.section.user.is_none()
@@ -173,7 +163,7 @@ impl Runner {
     pub async fn stop(&mut self) -> bool {
         if !self.is_absent {
             self.discover().await;
-            self.stop_task(STOP_GRACE_MS).await;
+            self.stop_task(PROXY.stop_grace_ms).await;
         }
         self.is_absent
     }
@@ -185,13 +175,4 @@ impl Runner {
             tracing::debug!(%error, "cannot stop the ingress");
         }
     }
-}
-
-fn short_hash(text: &str) -> String {
-    blake3::hash(text.as_bytes()).to_hex()[..32].to_owned()
-}
-
-/// A restarted agent can derive the name again, but another user cannot predict it from the names that are in use.
-fn socket_name(guard: BootId, task: &TaskName) -> String {
-    format!("muster-ingress-{}", short_hash(&format!("ingress {guard} {task}")))
 }

@@ -5,6 +5,7 @@ mod layers;
 mod limits;
 mod package_size;
 mod packages;
+mod utilities;
 
 fn repository() -> &'static std::path::Path {
     std::path::Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the repository")

@@ -2,6 +2,9 @@
 //!
 //! The task's PID namespace defines its processes, not its cgroup: a container engine moves containers into cgroups of its own.
 //! Those are frozen too, provided that they contain nothing else.
+//!
+//! A thread that waits for a replicated volume cannot freeze until the network returns. It cannot return to user space either:
+//! the write to `cgroup.freeze` has left a trap pending on it, and on every child that it may be forking.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
@@ -25,6 +28,8 @@ const CGROUPS_MAX: usize = 16;
 pub(crate) struct Freezer {
     init: Pid,
     cgroups: Vec<Frozen>,
+    /// Whether a thread that sleeps in the kernel counts as stopped.
+    may_block: bool,
 }
 
 #[derive(Debug)]
@@ -39,8 +44,8 @@ type Processes = BTreeMap<PathBuf, Vec<PathBuf>>;
 
 impl Freezer {
     /// Starts to freeze the cgroup of the task that has this init.
-    pub(crate) fn freeze(init: Pid, cgroup: &Path) -> io::Result<Self> {
-        Ok(Self { init, cgroups: vec![Frozen::freeze(cgroup)?] })
+    pub(crate) fn freeze(init: Pid, cgroup: &Path, may_block: bool) -> io::Result<Self> {
+        Ok(Self { init, cgroups: vec![Frozen::freeze(cgroup)?], may_block })
     }
 
     /// Returns whether every process of the task has stopped, and starts to freeze the other cgroups that it finds.
@@ -51,7 +56,7 @@ impl Freezer {
         // This comes first: a process that still runs could fork after the list below has passed it.
         let mut have_stopped = true;
         for cgroup in &self.cgroups {
-            have_stopped &= cgroup.has_stopped()?;
+            have_stopped &= cgroup.has_stopped()? || (self.may_block && is_asleep(&cgroup.path)?);
         }
         for (path, processes) in self.outside()? {
             have_stopped = false;
@@ -160,17 +165,33 @@ fn namespaces(processes: &[PathBuf]) -> BTreeSet<PathBuf> {
 
 /// Whether every process in the cgroup and its descendants is in one of these PID namespaces.
 fn contains_only(cgroup: &Path, namespaces: &BTreeSet<PathBuf>) -> io::Result<bool> {
-    for pid in fs::read_to_string(cgroup.join("cgroup.procs"))?.lines() {
-        match fs::read_link(format!("/proc/{pid}/ns/pid")) {
-            Ok(namespace) if namespaces.contains(&namespace) => {}
+    all_members(cgroup, "cgroup.procs", &|pid| {
+        Ok(namespaces.contains(&fs::read_link(format!("/proc/{pid}/ns/pid"))?))
+    })
+}
+
+/// Whether no thread in the cgroup and its descendants is running. After a freeze, each is then frozen or blocked in the kernel.
+fn is_asleep(cgroup: &Path) -> io::Result<bool> {
+    all_members(cgroup, "cgroup.threads", &|thread| {
+        let status = fs::read(format!("/proc/{thread}/status"))?;
+        let state = status.split(|byte| *byte == b'\n').find_map(|line| line.strip_prefix(b"State:\t"));
+        Ok(state.is_some_and(|state| !state.starts_with(b"R")))
+    })
+}
+
+/// Whether `holds` is true for each ID in the file `list` of the cgroup and its descendants, except for those that have exited.
+fn all_members(cgroup: &Path, list: &str, holds: &dyn Fn(&str) -> io::Result<bool>) -> io::Result<bool> {
+    for pid in fs::read_to_string(cgroup.join(list))?.lines() {
+        match holds(pid) {
+            Ok(true) => {}
             // A process that this guard cannot see is listed as 0.
             Err(error) if is_gone(&error) && pid != "0" => {}
-            Ok(_) | Err(_) => return Ok(false),
+            Ok(false) | Err(_) => return Ok(false),
         }
     }
     for entry in fs::read_dir(cgroup)? {
         let entry = entry?;
-        if entry.file_type()?.is_dir() && !contains_only(&entry.path(), namespaces)? {
+        if entry.file_type()?.is_dir() && !all_members(&entry.path(), list, holds)? {
             return Ok(false);
         }
     }

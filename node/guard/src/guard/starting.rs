@@ -98,8 +98,10 @@ impl Guard {
         let (ours, theirs) = link::pair().map_err(failed("create a socket pair"))?;
         link::with_credentials(&ours).map_err(failed("create a socket pair"))?;
         let spawn = ToShim::Spawn { isolation, leased };
+        // A holder has no cgroup, but must share the timer of its users.
+        let has_means = cgroup.is_some() || order.spec.release_signal.is_some();
         let kind = match ShimKind::of(order.binding, &order.slot) {
-            ShimKind::Leased if order.spec.suspend_ms > 0 && cgroup.is_some() => {
+            ShimKind::Leased if order.spec.suspend_ms > 0 && has_means => {
                 self.shims.suspendable_kind(&order.slot, &self.tasks.all)
             }
             kind => kind,

@@ -14,9 +14,9 @@ use crate::withdrawal::{self, Order};
 pub(crate) struct Suspended {
     /// When the suspension began, on `CLOCK_BOOTTIME`.
     began_ns: u64,
-    /// `None` for a task that withdraws its resource instead.
+    /// `None` for a task that withdraws its resource instead, and for a holder, which must be able to handle its release signal.
     freezer: Option<Freezer>,
-    /// Whether it is known to be frozen, or has confirmed the withdrawal.
+    /// Whether it is known to be frozen, has confirmed the withdrawal, or is a holder.
     is_proven: bool,
     /// Whether an obstacle to the proof has been logged.
     is_reported: bool,
@@ -31,7 +31,11 @@ impl Task {
     /// Whether its spec and its state allow a suspension.
     pub(crate) fn can_be_suspended(&self) -> bool {
         let spec = &self.order.spec;
-        let has_means = if spec.withdraws { self.withdrawal.is_some() } else { self.cgroup.is_some() };
+        let has_means = if spec.withdraws {
+            self.withdrawal.is_some()
+        } else {
+            self.holds_data() || self.cgroup.is_some()
+        };
         let has_started = self.has_processes() && self.state != TaskState::Starting && self.init.is_some();
         // Until a task is ready, another program may be starting processes for it, as a container engine does.
         let is_complete = self.is_ready || !spec.notify;
@@ -48,16 +52,20 @@ impl Task {
         self.suspended.as_ref().is_some_and(|suspended| suspended.is_proven)
     }
 
-    /// Starts to freeze the task, or orders it to withdraw. `number` identifies the suspension.
+    /// Starts to freeze the task, or orders it to withdraw. A holder keeps running. `number` identifies the suspension.
     pub(crate) fn suspend(&mut self, number: u64, began_ns: u64) -> io::Result<()> {
-        let freezer = if self.order.spec.withdraws {
+        let spec = &self.order.spec;
+        let is_holder = !spec.withdraws && self.holds_data();
+        let freezer = if is_holder {
+            None
+        } else if spec.withdraws {
             withdrawal::send(self.withdrawal_socket()?, Order::Withdraw(number))?;
             None
         } else {
             let (init, cgroup) = self.init.zip(self.cgroup.as_ref()).ok_or(io::ErrorKind::NotFound)?;
-            Some(Freezer::freeze(init.pid(), &cgroup.path)?)
+            Some(Freezer::freeze(init.pid(), &cgroup.path, spec.among_held)?)
         };
-        self.suspended = Some(Suspended { began_ns, freezer, is_proven: false, is_reported: false });
+        self.suspended = Some(Suspended { began_ns, freezer, is_proven: is_holder, is_reported: false });
         Ok(())
     }
 
@@ -93,10 +101,10 @@ impl Task {
         self.kill_at_ns = self.kill_at_ns.map(|at_ns| at_ns.saturating_add(duration_ns));
         match self.suspended.take() {
             Some(Suspended { freezer: Some(freezer), .. }) => freezer.thaw(),
-            Some(Suspended { freezer: None, .. }) => {
+            Some(Suspended { freezer: None, .. }) if self.order.spec.withdraws => {
                 Ok(withdrawal::send(self.withdrawal_socket()?, Order::Restore)?)
             }
-            None => Ok(()),
+            Some(_) | None => Ok(()),
         }
     }
 

@@ -104,11 +104,11 @@ impl Guard {
         self.inspect(|task| task.number == number);
     }
 
-    /// Kills the tasks of a slot that depend on the lease, without thawing them.
+    /// Kills the tasks of a slot that depend on the lease, without thawing them. A holder comes after its users (V6).
     pub(super) fn kill_lapsed(&mut self, slot: &SlotId) {
         let (now_ns, bound) = (clock::now().boottime_ns, self.bound_shims());
         let depends = |task: &Task| task.ends_with_lease() || bound.contains(&task.shim);
-        for task in &mut self.tasks.all {
+        for task in self.tasks.all.iter_mut().rev() {
             if task.order.slot == *slot && task.is_alive() && depends(task) {
                 task.lapsed = true;
                 task.kill(now_ns);

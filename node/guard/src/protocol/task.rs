@@ -102,6 +102,9 @@ pub struct TaskSpec {
     pub stops_last: bool,
     /// R29: how long the task may stay suspended after the lease has expired, in milliseconds. With 0 it is killed instead. A slot
     /// is suspended only if all of its tasks that are bound to the lease can be. A task with `notify` can be once it is ready. Version 5.
+    ///
+    /// A task with a `release_signal` keeps running once it is ready, and a task with `among_held` may stay blocked in a system call.
+    /// The value must therefore be 0 unless the held resource is safe without a lease, as a replicated volume is.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub suspend_ms: u64,
     /// R29: the command is not frozen, but withdraws its resource on request; see [`crate::withdrawal`]. Version 5.

@@ -22,6 +22,7 @@ mod runaway;
 mod standstill;
 mod starting;
 mod stopping;
+mod suspended_holder;
 mod suspension;
 mod systemd;
 mod unanswering;
@@ -67,6 +68,7 @@ fn main() -> ExitCode {
         runaway::trials(),
         standstill::trials(),
         crash_recovery::trials(),
+        suspended_holder::trials(),
         suspension::trials(),
         systemd::trials(),
         unanswering::trials(),

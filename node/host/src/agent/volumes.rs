@@ -185,7 +185,8 @@ impl Host {
             return;
         };
         tasks.retain(|task| task.slot == slot && !matches!(task.state, TaskState::Exited { .. }));
-        for task in tasks {
+        // The holders come last, because their death allows the writes to complete.
+        for task in tasks.into_iter().rev() {
             let request = Request::StopTask { slot: slot.clone(), task: task.task, grace_ms: 0 };
             // It may have exited meanwhile.
             guard.order(request, ORDER_TIME).await.ok();

@@ -38,6 +38,8 @@ pub(super) struct HandlerCall {
     pub time: Instant,
     pub generation: Generation,
     pub is_refused: bool,
+    /// When the handler last asked while the host's tasks were frozen.
+    pub frozen_at: Option<Instant>,
 }
 
 /// The results of the changes, for the report.

@@ -22,6 +22,8 @@ use super::{Host, RETRY_PAUSE, view};
 
 /// The time limit of a request. Its sender retries.
 const ANSWER_TIME: Duration = Duration::from_secs(8);
+/// V14: the time that DRBD gets to reconnect after a suspension, before the peer is excluded. It tries every 2 to 4 s.
+const RECONNECTION_TIME: Duration = Duration::from_secs(5);
 /// A request consists of two names and a number.
 const MAX_QUESTION_BYTES: u64 = 1024;
 /// Several for each service that can have volumes.
@@ -88,8 +90,16 @@ async fn resource(host: &Host, service: &ServiceName) -> Answer {
 
 /// V3. With `when_alone = "wait"`, the handler asks until the peer is back, so those requests stay out of the log.
 async fn exclude(host: &Host, service: &ServiceName, generation: Generation) -> Answer {
+    let now = clock::monotonic();
+    let earlier =
+        host.handler_calls.borrow().get(service).filter(|call| call.generation == generation).copied();
+    let frozen_at = if host.agent.guard_view().is_suspended() {
+        Some(now)
+    } else {
+        earlier.and_then(|call| call.frozen_at)
+    };
     let record = |is_refused| {
-        let call = HandlerCall { time: clock::monotonic(), generation, is_refused };
+        let call = HandlerCall { time: clock::monotonic(), generation, is_refused, frozen_at };
         host.handler_calls.send_modify(|calls| {
             calls.insert(service.clone(), call);
         });
@@ -103,6 +113,10 @@ async fn exclude(host: &Host, service: &ServiceName, generation: Generation) -> 
         Some(Phase::Active) | None if waits => Answer::Wait(Denied::Waits.to_string()),
         // Its tasks cannot exit while their writes are suspended.
         Some(_) if waits => Answer::Refused(Denied::Waits.to_string()),
+        // V14: the peer is probably intact, and the service could not fail over to it after an exclusion.
+        Some(_) if frozen_at.is_some_and(|at| now < at + RECONNECTION_TIME) => {
+            Answer::Wait("the other copy may reconnect after the network outage".to_owned())
+        }
         Some(_) | None => commit(host, service, HostCommand::Exclude(generation)).await,
     };
     if let Answer::Refused(why) = &answer {

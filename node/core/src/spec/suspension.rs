@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use super::duration::Time;
+use super::mount::Device;
 use super::validate::{SpecError, wrong};
 use super::{Driver, Enforcement, ServiceSpec, TaskSpec};
 
@@ -31,7 +32,6 @@ impl ServiceSpec {
 /// The first setting that implies state or work that freezing the tasks does not stop.
 fn obstacle(spec: &ServiceSpec) -> Option<String> {
     let of_service = [
-        ("it uses replicated volumes", spec.uses_volumes()),
         ("it sets fence", spec.fence.is_some()),
         ("it sets fenced_by_operator", spec.fenced_by_operator),
         ("it sets enforcement = \"user\"", spec.enforcement == Enforcement::User),
@@ -42,12 +42,13 @@ fn obstacle(spec: &ServiceSpec) -> Option<String> {
 }
 
 fn obstacle_of_task(task: &TaskSpec) -> Option<&'static str> {
-    if !task.mounts.is_empty() {
-        return Some("has mounts");
+    // The guard relies on this: it does not stop a holder, nor the system calls of its users.
+    if task.mounts.iter().any(|mount| !is_volume(&mount.device)) {
+        return Some("has mounts other than replicated volumes");
     }
     match &task.driver {
         Driver::Exec(exec) => exec.clean_up.is_some().then_some("has a clean_up command"),
-        Driver::Mount(_) => Some("holds a file system"),
+        Driver::Mount(held) => (!is_volume(&held.mount.device)).then_some("holds a file system"),
         Driver::Claim(_) => Some("is a claim"),
         Driver::Container(_) => {
             (task.enforcement() == Enforcement::User).then_some("sets pid_namespace = \"engine\"")
@@ -57,6 +58,11 @@ fn obstacle_of_task(task: &TaskSpec) -> Option<&'static str> {
         }
         Driver::Unit(_) | Driver::Vip(_) | Driver::Postgres(_) => None,
     }
+}
+
+/// A replicated volume is safe without a lease (VOLUMES.md V14).
+fn is_volume(device: &Device) -> bool {
+    matches!(device, Device::Volume(_))
 }
 
 pub(super) fn check(spec: &ServiceSpec) -> Result<(), SpecError> {

@@ -1,13 +1,17 @@
 //! `suspend_for`, and the services that cannot be suspended.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use muster_core::spec::ServiceSpec;
 use muster_core::spec::file::ServiceFile;
+use muster_core::spec::mount::with_holders;
 use muster_core::spec::suspension::{DEFAULT_SUSPEND_FOR, MAX_SUSPEND_FOR};
 use muster_core::state::features;
 
 const EXEC: &str = "exec = { command = ['/bin/a'] }";
+const VOLUME: &str = "volume = [{ name = 'data', size = '1GiB' }]";
+const VOLUME_MOUNT: &str = "{ path = '/srv/data', volume = 'data' }";
 
 fn parse(text: &str) -> Result<ServiceSpec, String> {
     let file: ServiceFile = toml::from_str(text).map_err(|error| error.to_string())?;
@@ -44,6 +48,12 @@ fn lease_bound_tasks_are_suspended_by_default() {
 }
 
 #[test]
+fn a_replicated_volume_is_suspended_with_its_holder() {
+    let spec = Arc::new(service(VOLUME, &format!("{EXEC}\nmounts = [{VOLUME_MOUNT}]")).unwrap());
+    assert_eq!([spec.suspension_limit(), with_holders(&spec).suspension_limit()], [DEFAULT_SUSPEND_FOR; 2]);
+}
+
+#[test]
 fn an_unset_key_is_not_printed_and_needs_no_feature_level() {
     let spec = service("", EXEC).unwrap();
     assert_eq!((spec.suspend_for, spec.features()), (None, features::LOWEST));
@@ -72,8 +82,8 @@ fn services_without_a_lease_refuse_the_key() {
 
 #[test]
 fn a_service_with_state_outside_its_processes_is_never_suspended() {
-    let mounting = |mount: &str| format!("{EXEC}\nmounts = [{{ path = '/srv/a', {mount} }}]");
-    let (tmpfs, volume) = (mounting("type = 'tmpfs'"), mounting("volume = 'data'"));
+    let mounting = |more: &str| format!("{EXEC}\nmounts = [{more}{{ path = '/srv/a', type = 'tmpfs' }}]");
+    let (tmpfs, both) = (mounting(""), mounting(&format!("{VOLUME_MOUNT}, ")));
     for (keys, task, cause) in [
         ("fence = 'power'", EXEC, "it sets fence;"),
         ("fenced_by_operator = true", EXEC, "it sets fenced_by_operator"),
@@ -83,7 +93,7 @@ fn a_service_with_state_outside_its_processes_is_never_suspended() {
             "container = { image = 'x', pid_namespace = 'engine' }",
             "it sets enforcement",
         ),
-        ("volume = [{ name = 'data', size = '1GiB' }]", volume.as_str(), "it uses replicated volumes"),
+        (VOLUME, both.as_str(), "task t has mounts other than"),
         ("", tmpfs.as_str(), "task t has mounts"),
         ("", "exec = { command = ['/bin/a'], clean_up = { command = ['/bin/b'] } }", "task t has a clean_up"),
         ("", "claim = { provider = '/bin/provider' }", "task t is a claim"),

@@ -14,6 +14,9 @@ COMMAND = ["/usr/bin/ledger-server", MOUNT, str(PORT)]
 EXEC_DRIVER = f"[service.task.exec]\ncommand = {COMMAND}"
 # Seconds for which a service that has to wait is watched, after the cluster has given its reason.
 WATCH = 10
+# Keys of `[[service]]`: a suspension that outlasts any wait of a case, and one whose end a case waits for.
+LONG_SUSPENSION = 'suspend_for = "1h"'
+SHORT_SUSPENSION = 'suspend_for = "15s"'
 
 
 def service_file(*, size: str = "64MiB", service: str = "", volume: str = "", driver: str = EXEC_DRIVER) -> str:
@@ -148,6 +151,15 @@ def server_pid(guest: Guest) -> str:
 def is_suspended(guest: Guest) -> bool:
     """Tells whether DRBD holds back the writes on a guest. That is the first of the flags that end its line."""
     return any(line.split()[-1].startswith("s") for line in guest.drbd().splitlines())
+
+
+def is_frozen(guest: Guest) -> bool:
+    """Tells whether the guard on a guest has suspended the ledger: its cgroup is to be frozen, and its holder lives."""
+    _, freeze, _ = guest.execute("""
+        pgrep --full 'volume [h]old' > /dev/null
+        cat "/sys/fs/cgroup$(sed -n 's/^0:://p' /proc/$(pgrep --exact ledger-server)/cgroup)/cgroup.freeze"
+    """)
+    return freeze.strip() == "1"
 
 
 def fail_disk(guest: Guest) -> None:

@@ -4,7 +4,17 @@ import time
 
 import pytest
 
-from ledger import Ledger, fail_disk, is_suspended, repair_disk, server_pid, service_file
+from ledger import (
+    LONG_SUSPENSION,
+    SHORT_SUSPENSION,
+    Ledger,
+    fail_disk,
+    is_frozen,
+    is_suspended,
+    repair_disk,
+    server_pid,
+    service_file,
+)
 from machines import in_parallel, wait_for
 
 
@@ -23,10 +33,40 @@ def test_primary_loses_power(lab):
 
 
 def test_primary_is_cut_off(lab):
-    with Ledger(lab) as ledger:
+    """V14: the failover does not wait for the frozen task, which never runs again."""
+    with Ledger(lab, service_file(service=LONG_SUSPENSION)) as ledger:
+        old, new = ledger.hosts()
+        pid = server_pid(old)
+        old.cut()
+        wait_for(lambda: is_frozen(old), "the old task to be frozen")
+        ledger.wait_writes(new)
+        assert is_frozen(old) and server_pid(old) == pid
+        failover = next(each.time for each in ledger.acknowledged if each.guest == new.name)
+        old.reconnect()
+        wait_released(old)
+        ledger.wait_redundant()
+        assert ledger.hosts() == (new, old)
+        assert not ledger.since(failover, old)
+        assert not ledger.errors
+
+
+@pytest.mark.parametrize("limit", ['suspend_for = "0s"', SHORT_SUSPENSION], ids=["unsuspended", "suspended"])
+def test_primary_stays_cut_off_beyond_the_limit(lab, limit):
+    with Ledger(lab, service_file(service=limit)) as ledger:
         old, new = ledger.hosts()
         old.cut()
         ledger.wait_writes(new)
+        wait_released(old)
+        old.reconnect()
+
+
+def test_primary_is_paused_with_its_clock_and_resumes_cut_off(lab):
+    with Ledger(lab, service_file(service=SHORT_SUSPENSION)) as ledger:
+        old, new = ledger.hosts()
+        old.pause(clock=True)
+        ledger.wait_writes(new)
+        old.cut()
+        old.resume()
         wait_released(old)
         old.reconnect()
 
@@ -37,17 +77,6 @@ def test_primary_is_paused(lab):
         old.pause()
         ledger.wait_writes(new)
         old.resume()
-
-
-def test_primary_is_paused_with_its_clock_and_resumes_cut_off(lab):
-    with Ledger(lab) as ledger:
-        old, new = ledger.hosts()
-        old.pause(clock=True)
-        ledger.wait_writes(new)
-        old.cut()
-        old.resume()
-        wait_released(old)
-        old.reconnect()
 
 
 def test_secondary_loses_power(lab):
@@ -142,7 +171,7 @@ def test_suspended_writes_continue_when_the_agent_returns(lab):
 
 
 def test_suspended_writes_fail_without_the_agent_when_the_lease_ends(lab):
-    with Ledger(lab) as ledger:
+    with Ledger(lab, service_file(service=SHORT_SUSPENSION)) as ledger:
         old, new = ledger.hosts()
         old.run("systemctl stop muster")
         old.cut(new)
@@ -157,7 +186,7 @@ def test_suspended_writes_fail_without_the_agent_when_the_lease_ends(lab):
 
 @pytest.mark.parametrize("unit", ["muster", "muster-guard"])
 def test_process_is_killed_while_writes_are_suspended(lab, unit):
-    with Ledger(lab) as ledger:
+    with Ledger(lab, service_file(service=SHORT_SUSPENSION)) as ledger:
         old, new = ledger.hosts()
         # Without the voter's response, the exclusion stays pending.
         old.cut()

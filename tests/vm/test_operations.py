@@ -5,7 +5,7 @@ import re
 import pytest
 
 from client import PORT
-from ledger import COMMAND, MOUNT, POOL, Ledger, server_pid, service_file
+from ledger import COMMAND, LONG_SUSPENSION, MOUNT, POOL, Ledger, is_frozen, server_pid, service_file
 from machines import in_parallel, wait_for
 
 
@@ -133,12 +133,13 @@ command = ["{COMMAND[0]}", "/data", "{PORT}"]"""
 @pytest.mark.parametrize("install", [unit_driver, container_driver])
 def test_task_fails_over(lab, install):
     driver, _ = in_parallel(install, lab.guests)
-    with Ledger(lab, service_file(driver=driver)) as ledger:
+    with Ledger(lab, service_file(service=LONG_SUSPENSION, driver=driver)) as ledger:
         old, new = ledger.hosts()
         old.cut()
         ledger.wait_writes(new)
-        wait_for(lambda: not server_pid(old), "the old task to exit")
+        assert is_frozen(old)
         old.reconnect()
+        wait_for(lambda: not server_pid(old), "the old task to exit")
 
 
 def test_missing_module_is_reported_before_anything_is_created(lab):

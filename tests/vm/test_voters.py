@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from ledger import Ledger
+from ledger import LONG_SUSPENSION, Ledger, is_frozen, is_suspended, server_pid, service_file
 from machines import Guest, in_parallel, wait_for
 
 pytestmark = pytest.mark.layout(guests_vote=True)
@@ -47,6 +47,23 @@ def test_all_voters_lose_power(lab):
         in_parallel(Guest.power_on, lab.guests)
         ledger.wait_writes()
         lab.repair()
+
+
+def test_a_blackout_keeps_the_process(lab):
+    """V14. The task is blocked in `fsync` when it is frozen, and DRBD loses its connection."""
+    with Ledger(lab, service_file(service=LONG_SUSPENSION)) as ledger:
+        primary, _ = ledger.hosts()
+        pid = server_pid(primary)
+        in_parallel(Guest.cut, lab.guests)
+        wait_for(lambda: is_frozen(primary) and is_suspended(primary), "a frozen task and suspended writes")
+        # That is longer than the lease, and than the agent would wait for a silent handler.
+        ledger.assert_no_writes(25)
+        assert is_frozen(primary)
+        in_parallel(Guest.reconnect, lab.guests)
+        ledger.wait_writes(primary)
+        ledger.wait_redundant()
+        assert server_pid(primary) == pid
+        assert not ledger.errors
 
 
 def test_an_exclusion_survives_the_loss_of_all_voters(lab):

@@ -199,6 +199,18 @@ def test_process_is_killed_while_writes_are_suspended(lab, unit):
         old.reconnect()
 
 
+def test_service_stops_while_its_writes_wait_for_the_secondary(lab):
+    """V6 after a refused exclusion. The holder must not wait for its flush."""
+    with Ledger(lab, service_file(volume='when_alone = "wait"')) as ledger:
+        primary, secondary = ledger.hosts()
+        primary.cut(secondary)
+        wait_for(lambda: is_suspended(primary), "suspended writes")
+        lab.run("--yes", "service", "stop", "ledger")
+        wait_released(primary)
+        lab.repair()
+        lab.run("service", "start", "ledger")
+
+
 def test_writes_wait_for_the_secondary_if_the_file_says_so(lab):
     with Ledger(lab, service_file(volume='when_alone = "wait"')) as ledger:
         primary, secondary = ledger.hosts()

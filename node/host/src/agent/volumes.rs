@@ -24,6 +24,7 @@ use muster_core::problem::MAX_MESSAGE_BYTES;
 use muster_core::state::State;
 use muster_core::state::apply::Reply;
 use muster_core::volume::{CopyId, HostCommand, VolumeCommand};
+use muster_guard::disk::LET_GO;
 use muster_guard::protocol::{self as guard, Request, TaskState};
 use muster_runners::volume::protocol::Provisioned;
 use serde::Serialize;
@@ -186,9 +187,15 @@ impl Host {
         };
         tasks.retain(|task| task.slot == slot && !matches!(task.state, TaskState::Exited { .. }));
         // The holders come last, because their death allows the writes to complete.
-        for task in tasks.into_iter().rev() {
-            let request = Request::StopTask { slot: slot.clone(), task: task.task, grace_ms: 0 };
+        for task in tasks.iter().rev() {
+            let request = Request::StopTask { slot: slot.clone(), task: task.task.clone(), grace_ms: 0 };
             // It may have exited meanwhile.
+            guard.order(request, ORDER_TIME).await.ok();
+        }
+        // The guard lets a stopped holder flush without a time limit, and that flush waits for the suspended writes. The release
+        // signal ends a holder at once; the other tasks are being killed already.
+        for task in tasks {
+            let request = Request::Signal { slot: slot.clone(), task: task.task, signal: LET_GO as i32 };
             guard.order(request, ORDER_TIME).await.ok();
         }
     }

@@ -147,7 +147,8 @@ impl Guard {
         let now_ns = clock::now().boottime_ns;
         let Some(task) = self.tasks.numbered(number) else { return };
         if task.lets_go(now_ns) {
-            return;
+            // The holder may wait for suspended writes, which must not complete while its users can acknowledge them (V6).
+            return self.tasks.end_users_of(number, now_ns);
         }
         // A cleaner has no PID namespace, so its processes survive if its init was killed.
         let was_cut_off = task.cleans.is_some() && task.how.is_none() && task.refusal.is_none();

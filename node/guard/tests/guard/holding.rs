@@ -25,6 +25,7 @@ pub fn trials() -> Vec<Trial> {
         trial("what_is_held_is_written_however_long_it_takes", false, what_is_held_is_written),
         trial("who_uses_what_is_held_ends_with_its_holder", true, who_uses_what_is_held_ends_with_its_holder),
         trial("a_holder_without_its_init_is_waited_for", false, a_holder_without_its_init_is_waited_for),
+        trial("users_are_killed_before_a_lingering_holder", true, users_are_killed_before_a_lingering_holder),
     ]
 }
 
@@ -140,6 +141,22 @@ fn a_holder_without_its_init_is_waited_for() -> TestResult {
     signal(parent_of(holder).expect("its init"), Signal::SIGKILL);
     host.wait_for_event(|event| matches!(event, Event::TaskExited { .. }))?;
     assert_dead(holder, "its exit was reported");
+    Ok(())
+}
+
+/// The host completes suspended writes soon after the holder's release signal, even if the holder has not exited.
+fn users_are_killed_before_a_lingering_holder() -> TestResult {
+    let mut host = Host::start()?;
+    let script = format!("trap '' PWR TERM; {READY}; while :; do sleep 0.01; done");
+    let holder = start_holder(&mut host, &script, TaskSpec::default())?;
+    let name = TaskName::new("user").expect("a name");
+    let user = TaskSpec { among_held: true, ..shell("exec sleep 1000") };
+    host.start_task(StartTask { task: name.clone(), ..host.order("db", 5, Binding::Free, user) })?;
+    signal(parent_of(holder).expect("its init"), Signal::SIGKILL);
+    for expected in [name, task_name()] {
+        let ended = host.wait_for_event(|event| matches!(event, Event::TaskExited { .. }))?;
+        assert!(matches!(ended, Event::TaskExited { task, .. } if task == expected));
+    }
     Ok(())
 }
 

@@ -195,7 +195,8 @@ def test_a_primary_whose_disk_returns_to_an_earlier_time_is_not_promoted(site):
 def test_only_standbys_have_the_short_sender_timeout(site):
     primary, standby, _ = site.settle()
     assert primary.sql("SHOW wal_sender_timeout") == "1min"
-    assert "options=--wal_sender_timeout=5s" in standby.sql("SELECT conninfo FROM pg_stat_wal_receiver")
+    connection = standby.sql("SELECT conninfo FROM pg_stat_wal_receiver").split()
+    assert {"options=--wal_sender_timeout=5s", "tcp_user_timeout=5000"} <= set(connection)
 
 
 def test_every_host_needs_the_programs_and_a_vacant_directory(site):

@@ -30,6 +30,10 @@ const WAL_KEEP_SIZE: &str = "1GB";
 const SENDER_TIMEOUT: &str = "wal_sender_timeout";
 /// Its value for the connections of standbys, unless the service declares one. Other replication clients may need longer.
 const STANDBY_SENDER_TIMEOUT: &str = "5s";
+const RECEIVER_TIMEOUT: &str = "wal_receiver_timeout";
+/// The `tcp_user_timeout` of a WAL receiver, equal to the default of [`RECEIVER_TIMEOUT`]. The receiver ignores `connect_timeout`,
+/// so after a long network outage it would otherwise wait up to a minute for the kernel's next connection attempt.
+const RECEIVER_TCP_TIMEOUT_MS: u32 = 5000;
 /// Declared parameters override these.
 const DEFAULTS: [(&str, &str); 8] = [
     ("fsync", "on"),
@@ -39,7 +43,7 @@ const DEFAULTS: [(&str, &str); 8] = [
     ("password_encryption", "scram-sha-256"),
     ("wal_keep_size", WAL_KEEP_SIZE),
     ("wal_receiver_status_interval", "1s"),
-    ("wal_receiver_timeout", "5s"),
+    (RECEIVER_TIMEOUT, "5s"),
 ];
 /// Reserved parameters that are unused, and may be set in the data directory's own `postgresql.conf`.
 const CLEARED: [&str; 7] = [
@@ -133,19 +137,23 @@ pub(super) fn connection_string(layout: &Layout, host: &str, application: &str) 
     )
 }
 
+/// The timeouts in the connection string of a WAL receiver. Each is omitted if the service declares the corresponding parameter.
+fn receiver_timeouts(inputs: &Inputs<'_>) -> String {
+    let is_declared = |wanted: &str| inputs.parameters.keys().any(|name| name.eq_ignore_ascii_case(wanted));
+    let timeouts = [
+        (SENDER_TIMEOUT, format!(" options=--{SENDER_TIMEOUT}={STANDBY_SENDER_TIMEOUT}")),
+        (RECEIVER_TIMEOUT, format!(" tcp_user_timeout={RECEIVER_TCP_TIMEOUT_MS}")),
+    ];
+    timeouts.into_iter().filter(|(name, _)| !is_declared(name)).map(|(_, option)| option).collect()
+}
+
 /// The parameters that replication and failover depend on.
 fn reserved(layout: &Layout, inputs: &Inputs<'_>) -> Vec<(&'static str, String)> {
     let (primary, retry) = match inputs.role {
         Role::Following(host) => {
             let connection = connection_string(layout, host, &format!("{STANDBY_PREFIX}{}", inputs.member));
             let file = quote(&layout.password_file().to_string_lossy());
-            let is_declared = inputs.parameters.keys().any(|name| name.eq_ignore_ascii_case(SENDER_TIMEOUT));
-            let options = if is_declared {
-                String::new()
-            } else {
-                format!(" options=--{SENDER_TIMEOUT}={STANDBY_SENDER_TIMEOUT}")
-            };
-            (format!("{connection} passfile={file}{options}"), FOLLOWING_RETRY)
+            (format!("{connection} passfile={file}{}", receiver_timeouts(inputs)), FOLLOWING_RETRY)
         }
         Role::Detached | Role::Primary => (String::new(), IDLE_RETRY),
     };

@@ -87,6 +87,10 @@ bench-peers *ARGS:
 bench-postgres *ARGS: _dist
     /var/tmp/patroni/bin/python tests/peers/postgres.py "{{programs}}" {{ARGS}}
 
+# Failed agents and network outages beside Patroni and Pacemaker; needs root and the prerequisites in tests/peers/README.md.
+bench-survival *ARGS: _dist
+    /var/tmp/patroni/bin/python tests/peers/survival.py "{{programs}}" {{ARGS}}
+
 # The load balancer beside HAProxy; needs root, haproxy, nginx and wrk.
 bench-balancer *ARGS: _dist
     MUSTER_BIN_DIR="{{programs}}" tests/blackbox/run exec python tests/blackbox/bench_balancer.py {{ARGS}}

@@ -43,6 +43,8 @@ use self::voter::Supervisor;
 
 /// How long the components may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time limit for writing the last audit records, which needs a quorum.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The capacity of the queue of guards' `Fenced` messages for the controller. There is at most one per session, and guards repeat
 /// them.
 const FENCED_QUEUE: usize = 256;
@@ -170,7 +172,7 @@ async fn run_until_stopped(
     notify::stopping();
     let state = parts.published.state.borrow().clone();
     let notice = parts.superseded.borrow().clone();
-    let Started { agent, heartbeats } = started;
+    let Started { agent, heartbeats, recorder, proposer } = started;
     if let Some(notice) = &notice {
         // No lease of the old cluster is renewed from here on.
         drop(heartbeats);
@@ -184,6 +186,9 @@ async fn run_until_stopped(
         agent.stop().await;
         stop_voter(guard).await;
     } else {
+        if tokio::time::timeout(FLUSH_TIMEOUT, recorder.flush(parts.origin.me, &proposer)).await.is_err() {
+            tracing::warn!("the cluster did not accept the last audit records in time");
+        }
         registration::hand_over(&parts.raft, &state).await;
         agent.stop().await;
     }

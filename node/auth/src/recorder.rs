@@ -12,7 +12,7 @@ mod buffer;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use muster_core::audit::{Actor, RecordedCalls};
+use muster_core::audit::{Actor, MAX_CALLS, RecordedCalls};
 use muster_core::command::Command;
 use muster_core::id::{NodeId, Revision};
 use tokio::sync::Notify;
@@ -62,7 +62,19 @@ impl Recorder {
         self.lock().summed()
     }
 
-    /// Submits the collected calls until `stop`. Calls that have not been submitted by then are lost.
+    /// Submits all collected calls at once, regardless of the rate limits. An agent calls this before it stops.
+    pub async fn flush(&self, me: NodeId, proposer: &dyn Submit) {
+        let waiting = self.lock().drain();
+        for lines in waiting.chunks(MAX_CALLS) {
+            let calls = lines.iter().map(buffer::Due::call).collect();
+            if let Err(error) = proposer.submit(Command::RecordCalls(RecordedCalls { node: me, calls })).await
+            {
+                tracing::warn!(%error, calls = lines.len(), "cannot write the last calls to the audit trail");
+            }
+        }
+    }
+
+    /// Submits the collected calls until `stop`.
     pub async fn run(self, me: NodeId, proposer: Arc<dyn Submit>, stop: CancellationToken) {
         tokio::select! {
             () = stop.cancelled() => {}
@@ -140,6 +152,19 @@ mod tests {
         assert_eq!(*cluster.0.lock().unwrap(), [first, first + PAUSE + COLLECT]);
         stop.cancel();
         handing_in.await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_flush_submits_calls_that_wait_for_a_rate_limit() {
+        let (recorder, cluster) = (Recorder::default(), Cluster::default());
+        recorder.take(call("service exec"));
+        assert_eq!(recorder.lock().due(clock::monotonic()).len(), 1);
+        recorder.take(call("service exec"));
+        assert!(recorder.lock().due(clock::monotonic()).is_empty());
+        for _ in 0..2 {
+            recorder.flush(NodeId(1), &cluster).await;
+            assert_eq!(cluster.0.lock().unwrap().len(), 1);
+        }
     }
 
     #[test]

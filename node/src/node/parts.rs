@@ -70,6 +70,8 @@ pub(super) struct Parts {
 pub(super) struct Started {
     pub(super) agent: agent::AgentHandle,
     pub(super) heartbeats: Box<dyn Send>,
+    pub(super) recorder: Recorder,
+    pub(super) proposer: Proposer,
 }
 
 impl Voting {
@@ -147,7 +149,7 @@ impl Parts {
             superseded: self.superseded.clone(),
         };
         let heartbeats = voting.start(&handles)?;
-        tasks.spawn(recorder.run(me, Arc::new(proposer.clone()), running.clone()));
+        tasks.spawn(recorder.clone().run(me, Arc::new(proposer.clone()), running.clone()));
         if let Some(live) = node_io.live {
             tasks.spawn(self.renewal(live, &handles).run(running.clone()));
         }
@@ -163,7 +165,7 @@ impl Parts {
         self.start_duties(&proposer, peers, running, tasks)?;
         notify::ready();
         tracing::info!(node = name, id = %me, "the agent is listening");
-        Ok(Started { agent, heartbeats })
+        Ok(Started { agent, heartbeats, recorder, proposer })
     }
 
     /// Starts the reconciler of this host's instances. The agent's other components share its list of problems.

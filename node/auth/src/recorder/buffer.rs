@@ -156,6 +156,11 @@ impl AuditBuffer {
         due
     }
 
+    /// Removes and returns all lines.
+    pub(super) fn drain(&mut self) -> Vec<Due> {
+        std::mem::take(&mut self.waiting).into_iter().map(|(key, waiting)| Due { key, waiting }).collect()
+    }
+
     fn rest(&mut self, now: Instant, key: &Key) {
         let previous = self.resting.get(key).map_or(Duration::ZERO, |rest| rest.rest);
         let rest = Backoff::new(FIRST_REST, LONGEST_REST).after(previous);

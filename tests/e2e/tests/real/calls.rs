@@ -22,7 +22,7 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
 
 fn reached(cluster: &mut Cluster) -> Played {
     cluster.api().apply(&format!("{REACHED}reload = \"HUP\"\n"))?;
-    written(cluster, "reached", "is up", 2)?;
+    both_run(cluster, "reached")?;
     let hosts = processes_are_told(cluster)?;
 
     says(&cluster.musterctl(&["service", "signal", "reached", "HUP"])?, 0, &["reached/0", "reached/1"])?;
@@ -43,6 +43,11 @@ fn reached(cluster: &mut Cluster) -> Played {
         127,
         &["no-such-command"],
     )?;
+
+    // The agent that has recorded these calls must write them to the audit trail before it stops.
+    cluster.host("n1")?.stop_agent()?;
+    cluster.host("n1")?.start()?;
+    cluster.whole()?;
 
     // The task keeps running, but cannot be reached without its agent.
     cluster.host(&hosts[1])?.stop_agent()?;
@@ -115,10 +120,16 @@ fn with_virtual_ip(cluster: &mut Cluster) -> Played {
 fn failing_reload(cluster: &Cluster) -> Played {
     let command = "reload = [\"/bin/sh\", \"-c\", \"echo line 3 is wrong >&2; exit 1\"]\n";
     cluster.api().apply(&format!("{}{command}", REACHED.replace("reached", "faulty")))?;
-    written(cluster, "faulty", "is up", 2)?;
+    both_run(cluster, "faulty")?;
     let failed = cluster.musterctl(&["service", "reload", "faulty", "-o", "json"])?;
     says(&failed, 1, &["reload failed: the command exited with status 1: line 3 is wrong"])?;
     cluster.api().remove_service("faulty")
+}
+
+/// Waits until both instances have set their signal handlers, and the cluster knows that they run.
+fn both_run(cluster: &Cluster, service: &str) -> Played {
+    written(cluster, service, "is up", 2)?;
+    comes_to_say(PATIENCE, &["2 healthy"], || cluster.musterctl(&["service", "show", service]))
 }
 
 /// Waits until the instances have logged this line `times` times.

@@ -20,16 +20,14 @@ fn voters(cluster: &Cluster) -> Result<Vec<String>, HarnessError> {
 }
 
 fn set(cluster: &Cluster, count: usize) -> Played {
-    says(
-        &cluster.musterctl(&["cluster", "set", &format!("voters={count}"), "--yes"])?,
-        0,
-        &["the voters are"],
-    )?;
+    let reply = cluster.musterctl(&["cluster", "set", &format!("voters={count}"), "--yes"])?;
+    says(&reply, 0, &["the voters are"])?;
     match voters(cluster)? {
         voters if voters.len() == count => Ok(()),
-        voters => {
-            Err(HarnessError::broken(format!("voters={count} returned while the voters were {voters:?}")))
-        }
+        voters => Err(HarnessError::broken(format!(
+            "voters={count} returned while the voters were {voters:?}: {}",
+            reply.text()
+        ))),
     }
 }
 

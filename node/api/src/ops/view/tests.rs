@@ -8,6 +8,7 @@ use muster_core::command::{
     AddNode, Bootstrap, Command, DrainOptions, NodeChange, NodeDescription, Observation, OpenSession,
     Proposal, Role, SessionKey, StopCause, Stopped, TokenGrant,
 };
+use muster_core::control_plane::Facts;
 use muster_core::detector::SessionHealth;
 use muster_core::id::{
     BootId, ClusterId, Generation, Incarnation, NodeId, NodeName, RequestId, Revision, ServiceName,
@@ -20,6 +21,7 @@ use muster_core::spec::{Driver, Enforcement, ExecSpec, Mode, ServiceSpec, TaskSp
 use muster_core::state::node::Node;
 use muster_core::state::service::Service;
 use muster_core::state::slot::InstanceState;
+use muster_core::state::voting::VoterCount;
 use muster_core::state::{State, features};
 use muster_core::time::{Timestamp, Timing};
 use muster_guard::protocol::{LeasePhase, LeaseStatus, Suspensions};
@@ -181,6 +183,21 @@ fn a_slow_link_between_two_voters_costs_the_margin_and_makes_the_third_zone_crit
         (0, false, vec!["a".to_owned()])
     );
     assert!(status.problems.iter().all(|problem| problem.kind != "voters"), "{:?}", status.problems);
+}
+
+#[test]
+fn a_new_leader_that_has_had_no_response_knows_that_a_change_of_the_voters_is_due() {
+    let mut log = Log::of_three();
+    log.state.features = features::LEVEL_9_VOTER_COUNT;
+    log.state.voting.count = Some(VoterCount::Fixed(1));
+    let facts = Facts { leader: Some(NodeId(1)), reachable: [NodeId(1)].into(), ..Facts::default() };
+    let is_settled = |log: &Log| {
+        let live_status = LiveStatus { facts: Some(facts.clone()), ..log.live_status() };
+        View::new(&log.state, &live_status).voting().settled
+    };
+    assert!(!is_settled(&log));
+    log.state.voting.count = Some(VoterCount::Fixed(3));
+    assert!(is_settled(&log));
 }
 
 #[test]

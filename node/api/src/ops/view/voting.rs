@@ -48,7 +48,8 @@ impl View<'_> {
                 caught_up.insert(*id);
             }
         }
-        let reachable = &facts.reachable | &caught_up;
+        // A new leader has had no response to its log entries yet, but has probed the voters.
+        let reachable = &(&facts.reachable | &self.live_status.voters_alive) | &caught_up;
         let ideal_facts =
             Facts { sessions_in_time: true, guards_adopted: true, caught_up, reachable, ..facts.clone() };
         next_change(&ideal, &ideal_facts)?;

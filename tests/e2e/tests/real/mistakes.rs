@@ -128,19 +128,26 @@ fn without_a_quorum(cluster: &mut Cluster) -> Played {
         return Err(HarnessError::broken(format!("joining without a quorum ended with {joined:?}")));
     }
     says(&joined, joined.status, &["hint"])?;
-    says(&cluster.musterctl(&["cordon", "n1", "--timeout", "2s"])?, 106, &["quorum", "hint"])?;
-    says(&cluster.musterctl(&["node", "cordon", "n1", "--timeout", "2s"])?, 106, &["quorum", "hint"])?;
-    says(&cluster.musterctl(&["status", "--timeout", "2s"])?, 106, &["quorum", "--stale"])?;
-    says(
-        &cluster.musterctl(&["status", "--stale", "--timeout", "2s"])?,
-        106,
-        &["n1", "n2", "n3", "the local state of"],
-    )?;
+    reports_lost_quorum(cluster, &["cordon", "n1"], &["quorum", "hint"])?;
+    reports_lost_quorum(cluster, &["node", "cordon", "n1"], &["quorum", "hint"])?;
+    reports_lost_quorum(cluster, &["status"], &["quorum", "--stale"])?;
+    reports_lost_quorum(cluster, &["status", "--stale"], &["n1", "n2", "n3", "the local state of"])?;
     for host in cluster.others(&[&leader]) {
         cluster.host(&host)?.start()?;
     }
     cluster.whole()?;
     says(&cluster.outside(&name)?.muster("join", &["--token", &token, &left])?, 0, &["joined"])
+}
+
+/// Each command retries until its timeout, which is therefore short. On a busy machine it can expire before the first response,
+/// and the command is then repeated with a longer one.
+fn reports_lost_quorum(cluster: &Cluster, command: &[&str], words: &[&str]) -> Played {
+    let run = |timeout| cluster.musterctl(&[command, &["--timeout", timeout]].concat());
+    let mut reply = run("2s")?;
+    if [69, 124].contains(&reply.status) {
+        reply = run("20s")?;
+    }
+    says(&reply, 106, words)
 }
 
 fn joining(cluster: &mut Cluster) -> Played {

@@ -92,6 +92,8 @@ struct Supervisor {
 impl Supervisor {
     async fn run(mut self) {
         let mut states = self.handles.published.state.clone();
+        let mut deadlines = self.current_until.clone();
+        let is_current = |until: &Option<Instant>| *until > Some(clock::monotonic());
         let mut retry_pause = MIN_PAUSE;
         loop {
             if let Some(guard) = self.handles.agent.guard_view().boot {
@@ -100,6 +102,7 @@ impl Supervisor {
             }
             // The deadline holds only for a state that is read after it.
             let current_until = *self.current_until.borrow();
+            let was_current = is_current(&current_until);
             let state = Arc::clone(&states.borrow_and_update());
             let node = state.nodes.get(&self.handles.me);
             if node.is_some_and(|node| node.role == Role::Witness) {
@@ -119,6 +122,8 @@ impl Supervisor {
             tokio::select! {
                 changed = states.changed() => if changed.is_err() { return },
                 _ = timeout(limit, self.exit_of_a_process()), if !is_idle => {}
+                // After a network outage, clients wait until the table is confirmed.
+                true = async { deadlines.wait_for(is_current).await.is_ok() }, if !was_current => {}
             }
         }
     }

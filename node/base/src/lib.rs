@@ -9,6 +9,7 @@ pub mod console;
 pub mod loopback;
 pub mod notify;
 pub mod pause_file;
+pub mod probes;
 pub mod problems;
 pub mod raft_thread;
 pub mod request_ids;

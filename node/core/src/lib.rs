@@ -30,6 +30,7 @@ pub mod id;
 pub mod lease;
 pub mod lifecycle;
 pub mod plan;
+pub mod probe;
 pub mod problem;
 pub mod promotion;
 pub mod refusal;

@@ -5,11 +5,12 @@ pub mod replication;
 pub mod volume;
 pub mod zones;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use crate::id::{NodeId, Revision, ServiceName};
 use crate::lease::message::{MAX_ADDRESSES, MAX_LISTED};
+use crate::probe::{MAX_PROBES, Outcome, Probe};
 
 /// The maximum number of problems in one report.
 pub const MAX_PROBLEMS: usize = 32;
@@ -261,6 +262,8 @@ pub struct HostReport {
     /// While this host serves routes: the newest revision among the routed services (`declared`), the certificates and the ACME
     /// account that its proxy has loaded. Stored from feature level 14.
     pub ingress: Option<Revision>,
+    /// The outcomes of recent probes. Stored from feature level 15.
+    pub probes: BTreeMap<Probe, Outcome>,
 }
 
 impl HostReport {
@@ -268,7 +271,13 @@ impl HostReport {
     #[must_use]
     pub fn is_within_limits(&self) -> bool {
         let fits = |p: &Problem| p.kind.len() <= MAX_WORD_BYTES && p.message.len() <= MAX_MESSAGE_BYTES;
+        let probe_fits = |(probe, outcome): (&Probe, &Outcome)| {
+            probe.kind.len() <= MAX_WORD_BYTES
+                && outcome.failure().is_none_or(|cause| cause.len() <= MAX_MESSAGE_BYTES)
+        };
         self.guard_version.len() <= MAX_WORD_BYTES
+            && self.probes.len() <= MAX_PROBES
+            && self.probes.iter().all(probe_fits)
             && self.problems.len() <= MAX_PROBLEMS
             && self.problems.iter().all(fits)
             && self.slow_voters.len() <= MAX_LISTED

@@ -1,6 +1,6 @@
 //! Detects problems on this host and reports them to the cluster.
 //!
-//! Each probe runs at its own interval and replaces only its own findings, so a hung probe does not hide the others'
+//! Each inspection runs at its own interval and replaces only its own findings, so a hung one does not hide the others'
 //! results. The report reaches `status`, the events and the metrics through the log.
 
 mod clock_skew;
@@ -37,7 +37,7 @@ use muster_cluster::proposer::Proposer;
 use muster_cluster::raft::RaftHandle;
 use muster_host::agent::AgentHandle;
 
-/// The interval of cheap probes, and the usual interval between two reports.
+/// The interval of cheap inspections, and the usual interval between two reports.
 const TICK: Duration = Duration::from_secs(1);
 /// File system calls that take longer than this count as hung.
 const HUNG_AFTER: Duration = Duration::from_secs(5);
@@ -74,9 +74,9 @@ pub struct Monitor {
     pub report: watch::Sender<Arc<HostReport>>,
 }
 
-/// The probes, in the order in which their findings fill a report.
+/// The inspections, in the order in which their findings fill a report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Probe {
+enum Inspection {
     Disk,
     Clock,
     Cluster,
@@ -94,7 +94,7 @@ enum Probe {
     Components,
 }
 
-type Findings = watch::Sender<BTreeMap<Probe, Vec<Problem>>>;
+type Findings = watch::Sender<BTreeMap<Inspection, Vec<Problem>>>;
 
 /// The fields of a [`HostReport`] that describe this host's links.
 #[derive(Clone, Debug, Default)]
@@ -103,8 +103,8 @@ struct LinkReport {
     slow_voters: BTreeSet<NodeId>,
 }
 
-fn record(findings: &Findings, probe: Probe, problems: Vec<Problem>) {
-    findings.send_if_modified(|all| all.insert(probe, problems.clone()) != Some(problems));
+fn record(findings: &Findings, inspection: Inspection, problems: Vec<Problem>) {
+    findings.send_if_modified(|all| all.insert(inspection, problems.clone()) != Some(problems));
 }
 
 impl Monitor {
@@ -139,6 +139,7 @@ impl Monitor {
     /// Builds the report from the findings, and logs each new problem.
     async fn assemble(&self, findings: &Findings, links: &watch::Sender<LinkReport>) {
         let (mut changes, mut ingress) = (findings.subscribe(), self.ingress.clone());
+        let mut probes = self.components.probes.subscribe();
         loop {
             let problems =
                 limited(&self.name, changes.borrow_and_update().values().flatten().cloned().collect());
@@ -149,6 +150,7 @@ impl Monitor {
                 down_links,
                 slow_voters,
                 ingress: ingress.borrow_and_update().revision,
+                probes: self.components.probes.recent(),
             });
             let before = self.report.send_replace(Arc::clone(&report));
             for problem in report.problems.difference(&before.problems) {
@@ -157,6 +159,7 @@ impl Monitor {
             tokio::select! {
                 _ = tokio::time::timeout(TICK, changes.changed()) => {}
                 Ok(()) = ingress.changed() => {}
+                Ok(()) = probes.changed() => {}
             }
         }
     }
@@ -167,16 +170,19 @@ impl Monitor {
         let (mut reports, mut examined) = (self.report.subscribe(), Arc::<HostReport>::default());
         loop {
             // `service apply` waits only briefly to learn that a published port cannot be opened, and waits for routes.
+            // A failed probe can start a failover.
             let is_urgent = |problem: &Problem| {
                 problem.kind == kind::INGRESS || (problem.kind == kind::BALANCER && problem.service.is_some())
             };
             let urgent = reports.wait_for(|report| {
                 report.ingress != examined.ingress
+                    || report.probes != examined.probes
                     || report.problems.difference(&examined.problems).any(is_urgent)
             });
             drop(tokio::time::timeout(TICK, urgent).await);
             let (state, report) = (self.state(), Arc::clone(&self.report.borrow()));
             examined = Arc::clone(&report);
+            let report = storable(&state, report);
             // The local state lags behind the acknowledgement if this host's log is stalled.
             let ahead =
                 acknowledged.as_ref().filter(|(at, _)| *at > state.revision).map(|(_, report)| report);
@@ -196,6 +202,14 @@ impl Monitor {
             }
         }
     }
+}
+
+/// Removes the probes from a report if the cluster would not store them. The report would otherwise be submitted again and again.
+fn storable(state: &State, mut report: Arc<HostReport>) -> Arc<HostReport> {
+    if !state.has_features(features::LEVEL_15_PROBES) && !report.probes.is_empty() {
+        Arc::make_mut(&mut report).probes.clear();
+    }
+    report
 }
 
 /// Truncates the problems to the size of a report, and says so.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use muster_core::command::Command;
 use muster_core::id::{NodeId, Revision};
+use muster_core::probe::{Outcome, Probe};
 use muster_core::problem::{HostReport, Problem};
 use muster_proto::v1;
 
@@ -16,6 +17,12 @@ pub(crate) fn to_proto(report: &HostReport) -> Option<v1::HostReport> {
         service: problem.service.as_ref().map(ToString::to_string),
         message: problem.message.clone(),
     };
+    let probe = |(probe, outcome): (&Probe, &Outcome)| v1::HostProbe {
+        kind: probe.kind.clone(),
+        service: probe.service.as_ref().map(ToString::to_string),
+        peer: probe.peer.map(|id| id.0),
+        failure: outcome.failure().map(str::to_owned),
+    };
     (*report != HostReport::default()).then(|| v1::HostReport {
         guard_version: report.guard_version.clone(),
         problems: report.problems.iter().map(problem).collect(),
@@ -23,6 +30,7 @@ pub(crate) fn to_proto(report: &HostReport) -> Option<v1::HostReport> {
         down_links: report.down_links.iter().flatten().map(ToString::to_string).collect(),
         slow_voters: report.slow_voters.iter().map(|id| id.0).collect(),
         ingress: report.ingress.map(|revision| revision.0),
+        probes: report.probes.iter().map(probe).collect(),
     })
 }
 
@@ -31,7 +39,13 @@ pub(crate) fn from_proto(report: Option<v1::HostReport>) -> Result<Arc<HostRepor
         let service = problem.service.map(|name| service_name(&name, "host_problem.service")).transpose()?;
         Ok(Problem { kind: problem.kind, service, message: problem.message })
     };
+    let probe = |probe: v1::HostProbe| {
+        let service = probe.service.map(|name| service_name(&name, "host_probe.service")).transpose()?;
+        let outcome = probe.failure.map_or(Outcome::Passed, Outcome::Failed);
+        Ok((Probe { service, kind: probe.kind, peer: probe.peer.map(NodeId) }, outcome))
+    };
     let report = report.unwrap_or_default();
+    let probes = report.probes.into_iter().map(probe).collect::<Result<_, DecodeError>>()?;
     let problems = report.problems.into_iter().map(problem).collect::<Result<_, DecodeError>>()?;
     let address =
         |text: &String| text.parse().map_err(|_| DecodeError::Address { field: "host_report.down_links" });
@@ -45,6 +59,7 @@ pub(crate) fn from_proto(report: Option<v1::HostReport>) -> Result<Arc<HostRepor
         down_links,
         slow_voters,
         ingress,
+        probes,
     }))
 }
 

@@ -13,7 +13,7 @@ use muster_core::time::Timestamp;
 use muster_proto::v1;
 use tokio::time::Instant;
 
-use super::{Findings, Monitor, Probe, TICK, record};
+use super::{Findings, Inspection, Monitor, TICK, record};
 use muster_base::catch_up::state_at;
 use muster_base::clock;
 use muster_base::submit::{Submit, SubmitError};
@@ -56,7 +56,7 @@ impl Monitor {
             });
             record(
                 findings,
-                Probe::Clock,
+                Inspection::Clock,
                 reported_ms.map(|ms| self.skew_problem(skew, ms)).into_iter().collect(),
             );
             if matches!(skew, Skew::None | Skew::FromMajority(_))

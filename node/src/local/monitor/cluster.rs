@@ -10,7 +10,7 @@ use muster_core::scheduler::{self, Budget, ItemAction};
 use muster_core::state::State;
 use muster_core::time::Timestamp;
 
-use super::{Findings, HUNG_AFTER, Monitor, Probe, TICK, record};
+use super::{Findings, HUNG_AFTER, Inspection, Monitor, TICK, record};
 use muster_auth::rejections::Cause;
 use muster_base::blocking;
 use muster_base::clock;
@@ -59,7 +59,7 @@ impl Monitor {
                 );
                 problems.push(Problem::new(kind::SINGLE_VOTER, message));
             }
-            record(findings, Probe::Cluster, problems);
+            record(findings, Inspection::Cluster, problems);
             tokio::time::sleep(TICK).await;
         }
     }
@@ -108,12 +108,12 @@ impl Monitor {
                 |id: &_| state.session_of(*id).is_some_and(|session| session.agent_gone.is_none());
             if state.membership.voters().into_iter().find(has_agent) != Some(self.me) {
                 simulated.0 = Revision(0);
-                record(findings, Probe::Failover, Vec::new());
+                record(findings, Inspection::Failover, Vec::new());
                 continue;
             }
             // The next simulation waits for a stable topology, which a busy cluster may not reach for minutes.
             findings.send_if_modified(|all| {
-                all.get_mut(&Probe::Failover)
+                all.get_mut(&Inspection::Failover)
                     .is_some_and(|problems| forget_removed_services(problems, &state))
             });
             let is_stable = std::mem::replace(&mut seen, state.topology) == seen;
@@ -121,7 +121,7 @@ impl Monitor {
                 simulated = (seen, clock::monotonic());
                 let now = self.proposer.now(&state);
                 if let Ok(problems) = blocking::run(move || without_failover_target(&state, now)).await {
-                    record(findings, Probe::Failover, problems);
+                    record(findings, Inspection::Failover, problems);
                 }
             }
         }

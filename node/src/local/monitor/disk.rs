@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use muster_core::problem::{Problem, kind};
 
-use super::{Findings, HUNG_AFTER, Monitor, Probe, off_thread, record};
+use super::{Findings, HUNG_AFTER, Inspection, Monitor, off_thread, record};
 use muster_storage::directory::{HEADROOM_BYTES, is_short_of_space};
 use muster_storage::reserve::Reserve;
 
@@ -34,7 +34,7 @@ impl Monitor {
                      the kernel log",
                     HUNG_AFTER.as_secs()
                 );
-                record(findings, Probe::Disk, vec![Problem::new(kind::DISK_HUNG, message)]);
+                record(findings, Inspection::Disk, vec![Problem::new(kind::DISK_HUNG, message)]);
             };
             let directory = self.raft_dir.clone();
             let probed = off_thread(move || write(&directory).map(|()| space(&directory)), on_hang).await;
@@ -58,7 +58,7 @@ impl Monitor {
                     Some(Problem::new(kind::DISK_FAILED, format!("{name} cannot write to {shown}: {error}")))
                 }
             };
-            record(findings, Probe::Disk, problem.into_iter().collect());
+            record(findings, Inspection::Disk, problem.into_iter().collect());
             tokio::time::sleep(INTERVAL).await;
         }
     }

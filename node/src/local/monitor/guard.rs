@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::links::LinkProbe;
 use super::voter_links::VoterLinkProbe;
-use super::{Findings, LinkReport, Monitor, Probe, TICK, record};
+use super::{Findings, Inspection, LinkReport, Monitor, TICK, record};
 
 /// The maximum number of unknown instances that are reported individually.
 const MAX_INSTANCES_NAMED: usize = 8;
@@ -31,12 +31,12 @@ impl Monitor {
                 slow_voters: slow.keys().copied().filter(|_| stores_slow_voters).collect(),
             });
             problems.splice(0..0, slow.into_values());
-            record(findings, Probe::Links, problems);
+            record(findings, Inspection::Links, problems);
             if let Some(lease) = &lease {
                 let problem = watchdog_problem(&self.name, self.agent.watchdog(), lease.watchdog.as_deref());
-                record(findings, Probe::Watchdog, problem.into_iter().collect());
+                record(findings, Inspection::Watchdog, problem.into_iter().collect());
             }
-            record(findings, Probe::UnknownInstances, self.unknown_instances());
+            record(findings, Inspection::UnknownInstances, self.unknown_instances());
             tokio::time::sleep(TICK).await;
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use muster_core::problem::{Problem, kind};
 use tokio::time::Instant;
 
-use super::{Findings, Monitor, Probe, TICK, record};
+use super::{Findings, Inspection, Monitor, TICK, record};
 use muster_base::clock;
 
 /// An instance is in a restart loop if it has had this many restarts within `WINDOW`.
@@ -54,7 +54,7 @@ impl Monitor {
                 }
                 histories.insert(key, history);
             }
-            record(findings, Probe::Restarts, problems);
+            record(findings, Inspection::Restarts, problems);
             tokio::time::sleep(TICK).await;
         }
     }

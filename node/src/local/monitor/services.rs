@@ -9,7 +9,7 @@ use muster_core::state::State;
 use muster_core::state::labels::suits;
 use muster_unit_ocf::unit::claim::{self, Claim};
 
-use super::{Findings, Monitor, Probe, TICK, off_thread, programs, record};
+use super::{Findings, Inspection, Monitor, TICK, off_thread, programs, record};
 use muster_host::agent::LocalInstance;
 
 /// The interval between two inspections. A changed service spec starts one sooner.
@@ -30,7 +30,7 @@ impl Monitor {
         };
         loop {
             let paths = self.agent.unresponsive_paths().into_iter().take(MAX_PATHS_NAMED);
-            record(findings, Probe::Paths, paths.map(problem).collect());
+            record(findings, Inspection::Paths, paths.map(problem).collect());
             tokio::time::sleep(TICK).await;
         }
     }
@@ -64,14 +64,14 @@ impl Monitor {
                 (self.me, self.name.clone(), state.topology, newest_spec(&state));
             // Without a guard the last findings stand. Its absence is reported as the loss of the node.
             if let Some(found) = self.hidden_data(&state).await {
-                record(findings, Probe::Mounts, found);
+                record(findings, Inspection::Mounts, found);
             }
             let on_hang =
-                || record(findings, Probe::Services, not_inspected("a file system does not respond"));
+                || record(findings, Inspection::Services, not_inspected("a file system does not respond"));
             let found = off_thread(move || inspect(&state, me, &name, &instances), on_hang).await;
             record(
                 findings,
-                Probe::Services,
+                Inspection::Services,
                 found.unwrap_or_else(|error| not_inspected(&error.to_string())),
             );
             let spec_changes = async {

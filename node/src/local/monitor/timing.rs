@@ -2,7 +2,7 @@
 
 use muster_core::problem::{Problem, kind};
 
-use super::{Findings, Monitor, Probe, TICK, record};
+use super::{Findings, Inspection, Monitor, TICK, record};
 
 impl Monitor {
     pub(super) async fn watch_timing(&self, findings: &Findings) {
@@ -21,7 +21,7 @@ impl Monitor {
                 );
                 Problem::new(kind::LEASE_PENDING, message)
             });
-            record(findings, Probe::Timing, problem.into_iter().collect());
+            record(findings, Inspection::Timing, problem.into_iter().collect());
             tokio::time::sleep(TICK).await;
         }
     }

@@ -2,7 +2,7 @@
 
 use muster_core::problem::{Problem, kind};
 
-use super::{Findings, Monitor, Probe, record};
+use super::{Findings, Inspection, Monitor, record};
 
 impl Monitor {
     /// Follows the exporter's status, which never changes if traces are off.
@@ -12,7 +12,7 @@ impl Monitor {
             let fault = status.borrow_and_update().fault.clone();
             let message = fault.map(|fault| format!("{} cannot export traces: {fault}", self.name));
             let problems = message.into_iter().map(|message| Problem::new(kind::TRACE_EXPORT, message));
-            record(findings, Probe::Traces, problems.collect());
+            record(findings, Inspection::Traces, problems.collect());
             if status.changed().await.is_err() {
                 return;
             }

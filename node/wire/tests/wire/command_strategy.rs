@@ -353,6 +353,7 @@ pub fn host_report(texts: Vec<String>) -> std::sync::Arc<muster_core::problem::H
         down_links: None,
         slow_voters: [].into(),
         ingress: None,
+        probes: [].into(),
     }
     .into()
 }
@@ -363,7 +364,16 @@ fn report_host() -> impl Strategy<Value = Command> {
     let slow_voters = prop::collection::btree_set(node_id(), 0..3);
     (node_id(), texts(), links, slow_voters, any::<Option<u64>>()).prop_map(
         |(node, texts, down_links, slow_voters, ingress)| {
+            use muster_core::probe::{Outcome, Probe};
             let mut report = host_report(texts);
+            let probes = report.problems.iter().map(|problem| match &problem.service {
+                Some(service) => {
+                    (Probe::of(&problem.kind, service).to(node), Outcome::Failed(problem.message.clone()))
+                }
+                None => (Probe::of_host(&problem.kind), Outcome::Passed),
+            });
+            let probes = probes.collect();
+            std::sync::Arc::make_mut(&mut report).probes = probes;
             std::sync::Arc::make_mut(&mut report).down_links = down_links;
             std::sync::Arc::make_mut(&mut report).slow_voters = slow_voters;
             std::sync::Arc::make_mut(&mut report).ingress = ingress.map(muster_core::id::Revision);

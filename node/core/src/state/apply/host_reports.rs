@@ -22,6 +22,9 @@ impl State {
             report.slow_voters.clear();
             report.ingress = None;
         }
+        if !self.has_features(features::LEVEL_15_PROBES) {
+            report.probes.clear();
+        }
         if !report.is_within_limits() {
             return Err(Refusal::Limit {
                 what: "problems of limited length in a host's report",

@@ -1,0 +1,56 @@
+//! The outcomes of this host's probes. The host monitor adds the recent ones to the host's report.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use muster_core::probe::{MAX_PROBES, Outcome, Probe};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// The usual interval between two runs of a probe. `check` must show a new fault within a minute, also after a timeout.
+pub const INTERVAL: Duration = Duration::from_secs(20);
+/// An older outcome is unknown. One run may be missed.
+pub const MAX_AGE: Duration = Duration::from_secs(60);
+
+/// The latest outcome of each probe, with its time. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct Probes(watch::Sender<BTreeMap<Probe, (Outcome, Instant)>>);
+
+impl Probes {
+    /// Records the outcome of a probe that has just ended. A probe that exceeds its time limit has failed.
+    pub fn record(&self, probe: Probe, outcome: Outcome) {
+        self.0.send_if_modified(|all| {
+            all.insert(probe, (outcome.clone(), Instant::now())).is_none_or(|(before, _)| before != outcome)
+        });
+    }
+
+    /// Makes the selected probes unknown, because their subject has changed or no longer exists.
+    pub fn forget(&self, is_obsolete: impl Fn(&Probe) -> bool) {
+        self.remove(|probe, _| is_obsolete(probe));
+    }
+
+    /// Returns as many recent outcomes as a report holds, failures first.
+    #[must_use]
+    pub fn recent(&self) -> BTreeMap<Probe, Outcome> {
+        self.remove(|_, at| at.elapsed() > MAX_AGE);
+        let all = self.0.borrow();
+        let outcomes = all.iter().map(|(probe, (outcome, _))| (probe.clone(), outcome.clone()));
+        let (passed, failed): (Vec<_>, Vec<_>) =
+            outcomes.partition(|(_, outcome)| *outcome == Outcome::Passed);
+        failed.into_iter().chain(passed).take(MAX_PROBES).collect()
+    }
+
+    /// Returns a receiver that is notified when an outcome changes.
+    #[must_use]
+    pub fn subscribe(&self) -> watch::Receiver<BTreeMap<Probe, (Outcome, Instant)>> {
+        self.0.subscribe()
+    }
+
+    fn remove(&self, is_removed: impl Fn(&Probe, Instant) -> bool) {
+        self.0.send_if_modified(|all| {
+            let before = all.len();
+            all.retain(|probe, (_, at)| !is_removed(probe, *at));
+            all.len() != before
+        });
+    }
+}

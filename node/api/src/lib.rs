@@ -25,6 +25,7 @@ mod grpc;
 pub mod handles;
 pub mod http;
 pub mod ingress_status;
+mod methods;
 mod ops;
 pub mod subprocess;
 pub mod supplied_certificates;

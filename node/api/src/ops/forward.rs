@@ -2,7 +2,7 @@
 //!
 //! An operation that needs the leader's state runs through [`Operations::on_leader`]. One that concerns the tasks of a
 //! given node runs through [`Operations::on_node`]. Both send the request over gRPC, whichever transport delivered it,
-//! and name the original caller in its metadata. The table in this file maps each request type to its gRPC method.
+//! and name the original caller in its metadata. The table in `methods.rs` maps each request type to its gRPC method.
 //!
 //! A write that needs nothing but its command is not forwarded as a request: the proposer delivers the command.
 
@@ -22,6 +22,7 @@ use tonic::{Request, Status};
 pub(super) use self::leader::{CallKind, LEADER_WAIT};
 pub(super) use self::node::logs_on_node;
 use super::{CallContext, OpError, OpResult, Operations};
+use crate::methods::cluster_methods;
 
 /// The metadata key of the original caller's name.
 pub(crate) const ACTOR_KEY: &str = "muster-actor";
@@ -58,56 +59,16 @@ macro_rules! forwardable {
     )* };
 }
 
+macro_rules! forwardable_in_cluster {
+    ($($group:ident { $($method:ident($request:ident) -> $response:ident;)* })*) => {
+        forwardable! { $($(cluster.$method($request) -> $response;)*)* }
+    };
+}
+
+cluster_methods!(forwardable_in_cluster);
+
 forwardable! {
-    cluster.get_status(GetStatusRequest) -> ClusterStatus;
-    cluster.list_services(ListServicesRequest) -> ListServicesReply;
-    cluster.get_raft(GetRaftRequest) -> RaftView;
-    cluster.list_tokens(ListTokensRequest) -> ListTokensReply;
-    cluster.list_certificates(ListCertificatesRequest) -> ListCertificatesReply;
-    cluster.list_secrets(ListSecretsRequest) -> ListSecretsReply;
-    cluster.read_audit(ReadAuditRequest) -> ReadAuditReply;
     cluster.r#move(MoveRequest) -> ActReply;
-    cluster.act_on_node(ActOnNodeRequest) -> ActReply;
-    cluster.drain(DrainRequest) -> PlanReply;
-    cluster.rebalance(RebalanceRequest) -> PlanReply;
-    cluster.transfer_leader(HandOverRequest) -> ActReply;
-    cluster.issue_user(IssueUserRequest) -> IssuedUser;
-    cluster.renew_certificate(RenewCertificateRequest) -> IssuedUser;
-    cluster.revoke_certificates(RevokeCertificatesRequest) -> ActReply;
-    cluster.rotate_authority(RotateAuthorityRequest) -> RotateAuthorityReply;
-    cluster.put_secret(PutSecretRequest) -> PutSecretReply;
-    cluster.rotate_secret_key(RotateSecretKeyRequest) -> ActReply;
-    cluster.list_processes(ListProcessesRequest) -> ListProcessesReply;
-    cluster.list_files(ListFilesRequest) -> ListFilesReply;
-    cluster.signal(SignalRequest) -> CallReply;
-    cluster.reload(ReloadRequest) -> CallReply;
-    cluster.set_voters(SetVotersRequest) -> ActReply;
-    cluster.pin_vote(PinVoteRequest) -> ActReply;
-    cluster.pause(PauseRequest) -> ActReply;
-    cluster.resume(ResumeRequest) -> ActReply;
-    cluster.get_backups(GetBackupsRequest) -> BackupsView;
-    cluster.set_backup_schedule(SetBackupScheduleRequest) -> ActReply;
-    cluster.record_backup(RecordBackupRequest) -> ActReply;
-    cluster.get_restore(GetRestoreRequest) -> RestoreView;
-    cluster.finish_restore(FinishRestoreRequest) -> ActReply;
-    cluster.list_recoveries(ListRecoveriesRequest) -> ListRecoveriesReply;
-    cluster.drill(DrillRequest) -> DrillReply;
-    cluster.get_job(GetJobRequest) -> GetJobReply;
-    cluster.act_on_job(ActOnJobRequest) -> ActReply;
-    cluster.act_on_volume(ActOnVolumeRequest) -> ActReply;
-    cluster.administer_volume(AdministerVolumeRequest) -> ActReply;
-    cluster.list_routes(ListRoutesRequest) -> ListRoutesReply;
-    cluster.get_fencing(GetFencingRequest) -> FencingView;
-    cluster.put_fence_device(PutFenceDeviceRequest) -> ActReply;
-    cluster.remove_fence_device(RemoveFenceDeviceRequest) -> ActReply;
-    cluster.fence_node(FenceNodeRequest) -> ActReply;
-    cluster.create_bearer_token(CreateBearerTokenRequest) -> CreateBearerTokenReply;
-    cluster.list_bearer_tokens(ListBearerTokensRequest) -> ListBearerTokensReply;
-    cluster.revoke_bearer_token(RevokeBearerTokenRequest) -> ActReply;
-    cluster.list_hooks(ListHooksRequest) -> ListHooksReply;
-    cluster.put_hook(PutHookRequest) -> ActReply;
-    cluster.remove_hook(RemoveHookRequest) -> ActReply;
-    cluster.test_hook(TestHookRequest) -> TestHookReply;
     joining.join(JoinRequest) -> JoinReply;
     link.relay_fenced(RelayFencedRequest) -> RelayFencedReply;
 }

@@ -54,3 +54,60 @@ impl Probes {
         });
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use muster_core::id::NodeId;
+    use muster_core::probe::kind;
+
+    use super::*;
+
+    fn connection(peer: u64) -> Probe {
+        Probe::of_host(kind::REPLICATION).to(NodeId(peer))
+    }
+
+    fn failure() -> Outcome {
+        Outcome::failed("refused".to_owned())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_outcome_becomes_unknown_unless_it_is_repeated() {
+        let probes = Probes::default();
+        probes.record(connection(1), Outcome::Passed);
+        probes.record(connection(2), failure());
+        probes.record(connection(3), Outcome::Passed);
+        tokio::time::advance(MAX_AGE).await;
+        assert_eq!(probes.recent().len(), 3);
+        probes.record(connection(3), Outcome::Passed);
+        tokio::time::advance(Duration::from_millis(1)).await;
+        assert_eq!(probes.recent(), BTreeMap::from([(connection(3), Outcome::Passed)]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_change_notifies() {
+        let probes = Probes::default();
+        let mut changes = probes.subscribe();
+        let mut has_changed = || changes.borrow_and_update().has_changed();
+        probes.record(connection(1), Outcome::Passed);
+        assert!(has_changed());
+        probes.record(connection(1), Outcome::Passed);
+        probes.forget(|probe| *probe == connection(2));
+        assert_eq!(probes.recent().len(), 1);
+        assert!(!has_changed());
+        probes.record(connection(1), failure());
+        assert!(has_changed());
+        probes.forget(|probe| *probe == connection(1));
+        assert!(has_changed() && probes.recent().is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_full_report_keeps_the_failures() {
+        let probes = Probes::default();
+        for peer in (0..).take(MAX_PROBES) {
+            probes.record(connection(peer), Outcome::Passed);
+        }
+        probes.record(connection(u64::MAX), failure());
+        let recent = probes.recent();
+        assert_eq!((recent.len(), recent.get(&connection(u64::MAX))), (MAX_PROBES, Some(&failure())));
+    }
+}

@@ -1,7 +1,9 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::problem::{HostReport, MAX_PROBLEMS, Problem, kind};
+use crate::probe::{self, MAX_PROBES, Probe};
+use crate::problem::{HostReport, MAX_MESSAGE_BYTES, MAX_PROBLEMS, Problem, kind};
+use crate::state::session::Session;
 
 fn report(node: NodeId, messages: impl IntoIterator<Item = String>) -> Command {
     let problems = messages.into_iter().map(|message| Problem::new(kind::DISK_LOW, message)).collect();
@@ -24,6 +26,63 @@ fn each_new_and_each_resolved_problem_is_one_event() {
     let too_many = report(node, (0..=MAX_PROBLEMS).map(|number| number.to_string()));
     assert!(matches!(cluster.refuses(too_many), Refusal::Limit { .. }));
     assert_eq!(cluster.state.nodes[&node].report.problems.len(), 1);
+}
+
+fn report_probes(node: NodeId, probes: impl IntoIterator<Item = (Probe, probe::Outcome)>) -> Command {
+    let report = HostReport { probes: probes.into_iter().collect(), ..HostReport::default() };
+    Command::ReportHost { node, report: Arc::new(report) }
+}
+
+#[test]
+fn probes_are_stored_and_limited_only_from_their_feature_level() {
+    let level = features::LEVEL_15_PROBES;
+    let connection =
+        |peer| (Probe::of_host(probe::kind::REPLICATION).to(NodeId(peer)), probe::Outcome::Passed);
+    let connections = |node, count| report_probes(node, (0..).take(count).map(connection));
+    let mut old = Cluster::speaking(1, level - 1);
+    let node = old.nodes[0];
+    assert!(!old.changes(connections(node, MAX_PROBES + 1)));
+    assert!(old.state.nodes[&node].report.probes.is_empty());
+
+    let mut new = Cluster::speaking(1, level);
+    let node = new.nodes[0];
+    assert!(new.changes(connections(node, MAX_PROBES)));
+    assert!(!new.changes(connections(node, MAX_PROBES)));
+    assert!(matches!(new.refuses(connections(node, MAX_PROBES + 1)), Refusal::Limit { .. }));
+    let (ingress, long) = (Probe::of_host(probe::kind::INGRESS), "é".repeat(MAX_MESSAGE_BYTES));
+    let too_long = report_probes(node, [(ingress.clone(), probe::Outcome::Failed(long.clone()))]);
+    assert!(matches!(new.refuses(too_long), Refusal::Limit { .. }));
+    assert!(new.changes(report_probes(node, [(ingress, probe::Outcome::failed(long))])));
+}
+
+#[test]
+fn probes_are_read_by_service_and_are_unknown_without_an_agent() {
+    let mut cluster = Cluster::speaking(2, features::LEVEL_15_PROBES);
+    let (node, peer, db) = (cluster.nodes[0], cluster.nodes[1], name("db"));
+    let failed = |cause: &str| probe::Outcome::failed(cause.to_owned());
+    let archive = Probe::of(probe::kind::ARCHIVE, &db);
+    let probes = [
+        (Probe::of_host(probe::kind::INGRESS), failed("host")),
+        (Probe::of(probe::kind::WRITE, &name("app")), failed("earlier service")),
+        (archive.clone(), probe::Outcome::Passed),
+        (Probe::of(probe::kind::REPLICATION, &db).to(peer), failed("refused")),
+        (Probe::of(probe::kind::WRITE, &db), failed("read-only")),
+        (Probe::of(probe::kind::ARCHIVE, &name("db2")), failed("later service")),
+    ];
+    cluster.must(report_probes(node, probes));
+    let causes =
+        |state: &State| state.failed_probes(node, &db).map(|(_, cause)| cause).collect::<Vec<_>>().join(", ");
+    assert_eq!(causes(&cluster.state), "refused, read-only");
+    assert_eq!(cluster.state.probe(node, &archive), Some(&probe::Outcome::Passed));
+    assert_eq!(cluster.state.probe(peer, &archive), None);
+
+    let (session, mut without_agent) = (cluster.session(node).unwrap(), cluster.state.clone());
+    let gone = Session { agent_gone: Some(without_agent.now), ..without_agent.sessions[&session].clone() };
+    without_agent.sessions.insert(session, gone);
+    cluster.lose(node);
+    for state in [&without_agent, &cluster.state] {
+        assert_eq!((state.probe(node, &archive), causes(state)), (None, String::new()));
+    }
 }
 
 #[test]

@@ -25,6 +25,7 @@ use muster_view::backup::BackupStatus;
 use muster_view::endpoint::Endpoint;
 use muster_view::event::Event;
 use muster_view::job::JobHistory;
+use muster_view::node::NodeProbe;
 use muster_view::recoveries::RecoveryList;
 use muster_view::status::Status;
 use muster_view::usage::Usage;
@@ -200,6 +201,11 @@ fn versions(text: &str) -> [Version; 2] {
     ]
 }
 
+fn probe(text: &str) -> NodeProbe {
+    let (kind, result, cause) = (text.to_owned(), "failed".to_owned(), Some(text.to_owned()));
+    NodeProbe { kind, service: None, peer: None, result, cause }
+}
+
 /// Only the first service was measured.
 fn samples(text: &str) -> [Sample; 1] {
     let usage = Usage { memory_bytes: Some(64 << 20), problem: Some(text.to_owned()), ..Usage::default() };
@@ -273,7 +279,7 @@ fn render(cluster: &Cluster, address: &str, is_operator: bool) -> String {
         Page::Usage => page::usage::fragment(context, Ok(&samples(text))),
         Page::Backups => page::backups::render(context, is_operator.then_some(Ok(&backups(text)))),
         Page::Nodes => page::nodes::render(context),
-        Page::Node(name) => page::node::render(context, name, Ok(events)),
+        Page::Node(name) => page::node::render(context, name, Ok(events), &[probe(text)]),
         Page::Recoveries => page::recoveries::render(context, Ok(recoveries)),
         Page::Recovery(revision) => page::recoveries::render_one(context, *revision, Ok(recoveries)),
         Page::WhatIf => page::what_if::render(context),

@@ -252,6 +252,11 @@ fn lists_and_details() {
     }
     let json = fake.ctl(&["node", "show", "n1", "-o", "json"]).expect(0).json();
     assert_eq!(json["placements"].as_array().unwrap().len(), 2);
+    let probes = serde_json::json!([
+        { "kind": "replication", "service": "db", "peer": "n3", "result": "failed", "cause": "connection refused" },
+        { "kind": "ingress", "service": null, "peer": null, "result": "passed", "cause": null },
+    ]);
+    assert_eq!(json["probes"], probes);
     let json = fake.ctl(&["cluster", "show", "-o", "json"]).expect(0).json();
     assert_eq!(json["cluster"]["timing"]["profile"], "lan");
     let wide = fake.ctl(&["node", "list", "-o", "wide"]).expect(0).stdout;

@@ -32,6 +32,7 @@ mod logs;
 mod nodes;
 mod planner;
 mod plans;
+mod probes;
 mod promotion;
 mod pruning;
 mod quorum;

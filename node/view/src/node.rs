@@ -251,6 +251,39 @@ pub struct NodeDetail {
     pub placements: Vec<Instance>,
     /// The measured usage of the whole host; null if the node did not report it.
     pub usage: Option<Usage>,
+    /// The node's recent probes, failures first; null if the node did not respond. The result of any other probe is unknown.
+    pub probes: Option<Vec<NodeProbe>>,
+}
+
+/// The recent outcome of one of a node's probes.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub struct NodeProbe {
+    /// replication, archive, write, drbd, ingress or start. Later versions may add values.
+    pub kind: String,
+    /// The tested service; null if the probe concerns the whole host.
+    pub service: Option<String>,
+    /// The node at the other end of a tested connection; otherwise null.
+    pub peer: Option<String>,
+    /// passed or failed.
+    pub result: String,
+    /// The cause of a failure; null if the probe passed.
+    pub cause: Option<String>,
+}
+
+impl NodeProbe {
+    /// Converts the probes in a reply about one node, and puts failures first. Returns `None` if the node did not respond.
+    pub fn of_node(reply: &pb::ListProcessesReply) -> Option<Vec<Self>> {
+        let convert = |wire: &pb::NodeProbe| Self {
+            kind: wire.kind.clone(),
+            service: some(&wire.service),
+            peer: some(&wire.peer),
+            result: if wire.failure.is_some() { "failed" } else { "passed" }.to_owned(),
+            cause: wire.failure.clone(),
+        };
+        let mut probes: Vec<Self> = reply.probes.iter().map(convert).collect();
+        probes.sort_by_key(|probe| probe.cause.is_none());
+        reply.unheard.is_empty().then_some(probes)
+    }
 }
 
 /// `node show` with several names.

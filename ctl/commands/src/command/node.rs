@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use muster_core::problem::kind;
 use muster_proto::v1 as pb;
-use muster_view::node::{NodeDetail, NodeDetails, NodeList};
+use muster_view::node::{NodeDetail, NodeDetails, NodeList, NodeProbe};
 use muster_view::outcome::{Outcome, Outcomes};
 use muster_view::plan::Plan;
 use muster_view::service::Instance;
@@ -74,11 +74,12 @@ async fn show(run: &mut Run, names: &[String]) -> Result<(), Failure> {
         let node = find_node(&status, name)?.clone();
         let instances = status.services.iter().flat_map(|service| &service.instances);
         let here = instances.filter(|instance| instance.node == *name).cloned();
-        Ok(NodeDetail { node: node.into(), placements: here.map(Instance::from).collect(), usage: None })
+        let placements = here.map(Instance::from).collect();
+        Ok(NodeDetail { node: node.into(), placements, usage: None, probes: None })
     };
     let mut details = each_once(names).iter().map(detail).collect::<Result<Vec<_>, Failure>>()?;
     for detail in details.iter_mut().filter(|detail| detail.node.state == NodeState::Alive) {
-        add_usage(run, detail).await;
+        add_measurements(run, detail).await;
     }
     match <[NodeDetail; 1]>::try_from(details) {
         Ok([only]) => run.out.show(&only),
@@ -86,11 +87,12 @@ async fn show(run: &mut Run, names: &[String]) -> Result<(), Failure> {
     }
 }
 
-/// The usage stays unknown if the node does not respond, or if an agent is too old to report it.
-async fn add_usage(run: &mut Run, detail: &mut NodeDetail) {
+/// The usage and the probes stay unknown if the node does not respond, or if an agent is too old to report them.
+async fn add_measurements(run: &mut Run, detail: &mut NodeDetail) {
     let request = pb::ListProcessesRequest { node: detail.node.name.clone(), ..Default::default() };
     let Ok(reply) = run.client.list_processes(request).await else { return };
     detail.usage = Usage::of_host(&reply.usage);
+    detail.probes = NodeProbe::of_node(&reply);
     for instance in &mut detail.placements {
         instance.usage = Usage::of_instance(&reply.usage, instance);
     }

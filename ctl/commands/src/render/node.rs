@@ -1,6 +1,6 @@
 //! Nodes as text.
 
-use muster_view::node::{Node, NodeDetail, NodeDetails, NodeList, Suspension};
+use muster_view::node::{Node, NodeDetail, NodeDetails, NodeList, NodeProbe, Suspension};
 use muster_view::state::{AgentState, LinkState, NodeRole, NodeState};
 
 use crate::output::table::Cell;
@@ -150,6 +150,26 @@ impl View for NodeList {
     }
 }
 
+/// The table of a node's recent probes, after an empty line; nothing if there are none.
+fn probes_table(probes: &[NodeProbe], screen: &Screen) -> String {
+    if probes.is_empty() {
+        return String::new();
+    }
+    let mut table =
+        Table::new().fixed("PROBE").shrinks("SERVICE").shrinks("PEER").fixed("RESULT").wraps("CAUSE");
+    for probe in probes {
+        let paint = if probe.cause.is_some() { Paint::Bad } else { Paint::Plain };
+        table.row([
+            probe.kind.as_str().into(),
+            probe.service.clone().unwrap_or_default().into(),
+            probe.peer.clone().unwrap_or_default().into(),
+            Cell::painted(probe.result.as_str(), paint),
+            probe.cause.clone().unwrap_or_default().into(),
+        ]);
+    }
+    format!("\n{}", table.draw(screen))
+}
+
 impl View for NodeDetail {
     fn table(&self, screen: &Screen) -> String {
         let node = &self.node;
@@ -217,7 +237,7 @@ impl View for NodeDetail {
         } else {
             text.push_str(&super::service::instances_table(&self.placements, screen));
         }
-        text
+        text + &probes_table(self.probes.as_deref().unwrap_or_default(), screen)
     }
 
     fn names(&self) -> Vec<String> {

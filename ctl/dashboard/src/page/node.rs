@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 use muster_view::event::Event;
-use muster_view::node::Node;
+use muster_view::node::{Node, NodeProbe};
 
 use super::{events, nodes, service, usage, volumes};
 use crate::route::{Action, Page};
@@ -13,9 +13,16 @@ use crate::{Context, Loaded, chart};
 
 /// The number of problems, and of instances that block a drain, that are listed.
 const MAX_REMARKS: usize = 10;
+/// The number of probes that are listed.
+const MAX_PROBES: usize = 50;
 
-/// Renders the page of a node, with its events, oldest first.
-pub fn render(context: &Context<'_>, name: &str, events: Loaded<'_, [Event]>) -> Markup {
+/// Renders the page of a node, with its events, oldest first, and its probes, failures first.
+pub fn render(
+    context: &Context<'_>,
+    name: &str,
+    events: Loaded<'_, [Event]>,
+    probes: &[NodeProbe],
+) -> Markup {
     let Some(node) = context.node(name) else {
         let hint = "It may have been removed. The Nodes page lists all nodes.";
         return super::not_found(context, format!("There is no node {name}"), hint);
@@ -42,6 +49,7 @@ pub fn render(context: &Context<'_>, name: &str, events: Loaded<'_, [Event]>) ->
         dl.stats.card data-section="tiles" { (tiles(context, node)) }
         (service::instances_card(context, &instances, false))
         (volumes::of_node(context, name))
+        @if !probes.is_empty() { (probes_card(name, probes)) }
         (usage::card("node", name))
         .split data-key="details" {
             (card("details", "Details", "", &html! {}, &details(context, node)))
@@ -64,6 +72,29 @@ fn remarks(context: &Context<'_>, node: &Node) -> Markup {
             p.callout { (number(all.len() - MAX_REMARKS)) " more; 'musterctl node show " (node.name) "' lists all." }
         }
     }
+}
+
+fn probes_card(name: &str, probes: &[NodeProbe]) -> Markup {
+    let head = html! { th { "Probe" } th { "Service" } th { "Peer" } th { "Result" } th.wide { "Cause" } };
+    let rows = html! {
+        @for (index, probe) in probes.iter().take(MAX_PROBES).enumerate() {
+            @let tone = if probe.cause.is_some() { Tone::Bad } else { Tone::Ok };
+            tr data-key=(index) data-probe=(probe.kind) {
+                td { (probe.kind) }
+                td { @if let Some(service) = &probe.service { (widget::service_link(service)) } }
+                td { @if let Some(peer) = &probe.peer { (widget::node_link(peer)) } }
+                td { (widget::pill((tone, probe.result.as_str()))) }
+                td.dim.wrap.wide { (probe.cause.as_deref().unwrap_or_default()) }
+            }
+        }
+    };
+    let content = html! {
+        (widget::table("Probes", &head, &rows))
+        @if probes.len() > MAX_PROBES {
+            p.notice { (number(probes.len() - MAX_PROBES)) " more; 'musterctl node show " (name) "' lists all." }
+        }
+    };
+    card("probes", "Probes", "results of the last minute", &html! {}, &content)
 }
 
 fn tiles(context: &Context<'_>, node: &Node) -> Markup {

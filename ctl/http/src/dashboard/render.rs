@@ -93,7 +93,9 @@ async fn fragment(context: &Context<'_>, source: &Source<'_>) -> String {
         Page::Routes => page::routes::render(context, loaded(&source.routes().await)),
         Page::Nodes => page::nodes::render(context),
         Page::Node(name) => {
-            page::node::render(context, name, slice(&source.events(None, Some(name.as_str())).await))
+            let (events, probes) =
+                tokio::join!(source.events(None, Some(name.as_str())), source.probes(name));
+            page::node::render(context, name, slice(&events), slice(&probes).unwrap_or_default())
         }
         Page::Recoveries => page::recoveries::render(context, loaded(&source.recoveries().await)),
         Page::Recovery(revision) => {

@@ -22,10 +22,11 @@ use muster_view::change::changes;
 use muster_view::endpoint::Endpoint;
 use muster_view::event::Event;
 use muster_view::job::JobHistory;
+use muster_view::node::NodeProbe;
 use muster_view::plan::Plan;
 use muster_view::recoveries::RecoveryList;
 use muster_view::route::RouteList;
-use muster_view::state::RecoveryState;
+use muster_view::state::{NodeState, RecoveryState};
 use muster_view::usage::Usage;
 
 use super::cache::{Cache, Shared, Validity};
@@ -60,6 +61,7 @@ pub(super) struct Caches {
     specs: Cache<Spec>,
     versions: Cache<Vec<Version>>,
     usage: Cache<Vec<Sample>>,
+    probes: Cache<Vec<NodeProbe>>,
     backups: Cache<BackupStatus>,
     endpoints: Cache<Vec<Endpoint>>,
     routes: Cache<RouteList>,
@@ -207,6 +209,21 @@ impl Source<'_> {
         };
         let validity = Validity { max_age: READ_MAX_AGE, ..self.plan_validity() };
         self.caches.usage.get(format!("{service:?} {node:?}"), validity, read).await
+    }
+
+    /// The recent probes of a node, failures first. A node that is not alive is not asked, so that its page does not wait.
+    pub async fn probes(&self, name: &str) -> Shared<Vec<NodeProbe>> {
+        let read = async {
+            let mut nodes = self.snapshot.status.nodes.iter();
+            if !nodes.any(|node| node.name == name && node.state == NodeState::Alive) {
+                return Ok(Vec::new());
+            }
+            let request = pb::ListProcessesRequest { node: name.to_owned(), ..Default::default() };
+            let reply = self.client(READ_LIMIT).list_processes(request).await?;
+            Ok(NodeProbe::of_node(&reply).unwrap_or_default())
+        };
+        let validity = Validity { max_age: READ_MAX_AGE, ..self.plan_validity() };
+        self.caches.probes.get(name.to_owned(), validity, read).await
     }
 
     /// The state of backups. The caller must have checked that the session has the admin role.

@@ -19,6 +19,7 @@ impl Service {
             processes,
             unheard: scene.unheard.clone(),
             usage: Vec::new(),
+            probes: if service.is_empty() { probes() } else { Vec::new() },
         }))
     }
 
@@ -101,4 +102,15 @@ impl Service {
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(told))))
     }
+}
+
+/// The probes that every node reports.
+fn probes() -> Vec<pb::NodeProbe> {
+    let failed = pb::NodeProbe {
+        kind: "replication".into(),
+        service: "db".into(),
+        peer: "n3".into(),
+        failure: Some("connection refused".into()),
+    };
+    vec![pb::NodeProbe { kind: "ingress".into(), ..Default::default() }, failed]
 }

@@ -14,6 +14,21 @@ pub(super) fn record(page: &Page, handles: &Handles, state: &State) {
     raft(page, handles);
     certificates(page, handles);
     counters(page, handles);
+    probes(page, handles);
+}
+
+fn probes(page: &Page, handles: &Handles) {
+    let success =
+        page.gauge("muster_probe_success", "1 if a recent probe of this node passed, 0 if it failed.");
+    for probe in handles.probes() {
+        let labels = [
+            ("node", &*handles.name),
+            ("kind", probe.kind.as_str()),
+            ("service", probe.service.as_str()),
+            ("peer", probe.peer.as_str()),
+        ];
+        success.set_for(&labels, flag(probe.failure.is_none()));
+    }
 }
 
 fn identity(page: &Page, handles: &Handles, state: &State) {

@@ -1,4 +1,4 @@
-//! Lists the processes of a service, and the measured usage of a service or a node.
+//! Lists the processes of a service, the measured usage of a service or a node, and the probes of a node.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,7 +17,7 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 const MEASURE_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Operations {
-    /// The main processes of a service's tasks on all hosts, or the usage of one node.
+    /// The main processes of a service's tasks on all hosts, or the usage and the probes of one node.
     pub(crate) async fn list_processes(
         &self,
         context: &CallContext,
@@ -57,6 +57,7 @@ impl Operations {
                     for reply in replies {
                         all.processes.extend(reply.processes);
                         all.usage.extend(reply.usage);
+                        all.probes.extend(reply.probes);
                     }
                 }
                 Err(unheard) => all.unheard.push(unheard),
@@ -65,7 +66,7 @@ impl Operations {
         Ok(all)
     }
 
-    /// Without a selector, reports the usage of the whole node.
+    /// Without a selector, reports the usage and the probes of the whole node. A scoped token always has a selector.
     async fn local_reply(&self, selector: Option<&TaskSelector>, measure: bool) -> v1::ListProcessesReply {
         let processes = selector.map(|selector| self.local_processes(selector)).unwrap_or_default();
         let service = selector.map(|selector| &selector.service);
@@ -74,7 +75,8 @@ impl Operations {
         } else {
             Vec::new()
         };
-        v1::ListProcessesReply { processes, usage, unheard: Vec::new() }
+        let probes = if selector.is_none() { self.handles.probes() } else { Vec::new() };
+        v1::ListProcessesReply { processes, usage, probes, unheard: Vec::new() }
     }
 
     fn local_processes(&self, selector: &TaskSelector) -> Vec<v1::Process> {

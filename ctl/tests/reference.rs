@@ -1,11 +1,13 @@
 //! Generates the tables of `docs/reference/json.md` and `docs/reference/events.md`: the output of `-o json`, and the kinds of
 //! events. They are built from the doc comments and compared with the pages, which `just reference` writes. The same holds for
-//! the HTTP reference and the OpenAPI document.
+//! the HTTP reference, the OpenAPI document and the kinds of problems.
 
 #[path = "reference/http_coverage.rs"]
 mod http_coverage;
 #[path = "reference/http_page.rs"]
 mod http_page;
+#[path = "reference/problems.rs"]
+mod problems;
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -8,6 +8,7 @@ use muster_cluster::secrets::KeyringError;
 use muster_config::ConfigError;
 use muster_core::calendar::UtcTime;
 use muster_core::id::NodeName;
+use muster_core::problem::runbook::Runbook;
 use muster_storage::directory::DirectoryError;
 use muster_storage::keys::KeyError;
 use muster_storage::superseded::Superseded;
@@ -71,8 +72,8 @@ pub enum NodeError {
         "another agent has started as node {0}: this data directory was cloned, or restored from a copy \
          that is older than the cluster. Two agents must never act as the same voter. No action is \
          needed on the host that you keep. On the other host, stop Muster, move its data directory away, \
-         remove its node if that is a different node, and run 'muster join'; see \
-         docs/runbooks/restored-host.md"
+         remove its node if that is a different node, and run 'muster join'; see {runbook}",
+        runbook = Runbook::RestoredHost
     )]
     Twin(NodeName),
     /// Raft has stopped.

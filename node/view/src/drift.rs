@@ -5,6 +5,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::change::Change;
+use crate::rollout;
 use crate::state::{HasState, RolloutState, ServiceState};
 
 /// A difference between a service and its file that an operation other than `apply` has caused.
@@ -25,10 +26,11 @@ pub fn of(view: &pb::ServiceView, changes: &[Change]) -> Vec<Drift> {
     let Some(status) = &view.status else { return Vec::new() };
     let name = &status.name;
     let change_of = |key: &str| changes.iter().find(|change| change.key == key);
+    let undone_by = |command: String| format!("'musterctl service {command}' does");
     let mut found = Vec::new();
     let mut add = |kind: &str, remedy: Option<String>, text: &str| {
         let message = match &remedy {
-            Some(command) => format!("{text}; apply does not undo this, 'musterctl service {command}' does"),
+            Some(remedy) => format!("{text}; apply does not undo this, {remedy}"),
             None => format!("{text}; apply undoes this"),
         };
         found.push(Drift {
@@ -39,7 +41,7 @@ pub fn of(view: &pb::ServiceView, changes: &[Change]) -> Vec<Drift> {
         });
     };
     if status.state() == ServiceState::Stopped {
-        add("stopped", Some(format!("start {name}")), "the service was stopped");
+        add("stopped", Some(undone_by(format!("start {name}"))), "the service was stopped");
     }
     // A rollback restores the revision of an older version. Scaling changes the current version in place.
     if view.made > 0 && status.revision > view.made && !changes.is_empty() {
@@ -53,16 +55,20 @@ pub fn of(view: &pb::ServiceView, changes: &[Change]) -> Vec<Drift> {
     }
     let is_paused = status.rollout_status.as_ref().is_some_and(|it| it.state() == RolloutState::Paused);
     if is_paused && changes.is_empty() {
-        add("rollout-paused", Some(format!("rollout resume {name}")), "the rollout is paused");
+        add("rollout-paused", Some(format!("so {}", rollout::remedy(name))), "the rollout is paused");
     }
     if status.autoscaling.as_ref().is_some_and(|it| it.paused) {
         // `scale.max` is required, so only a file without autoscaling lacks it.
         let ends_autoscaling = change_of("scale.max").is_some_and(|change| change.after.is_none());
-        let remedy = (!ends_autoscaling).then(|| format!("scale {name} --auto"));
+        let remedy = (!ends_autoscaling).then(|| undone_by(format!("scale {name} --auto")));
         add("autoscaling-paused", remedy, "autoscaling was paused by a manual scale");
     }
     if status.replication.as_ref().is_some_and(|it| it.failover_paused) {
-        add("failover-paused", Some(format!("resume-failover {name}")), "automatic failover is paused");
+        add(
+            "failover-paused",
+            Some(undone_by(format!("resume-failover {name}"))),
+            "automatic failover is paused",
+        );
     }
     found
 }

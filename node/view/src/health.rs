@@ -2,17 +2,21 @@
 
 mod catalog;
 mod check;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use muster_core::problem::kind;
+pub use muster_core::problem::kind::Severity;
+use muster_core::problem::runbook::Runbook;
 use muster_core::time::Timing;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 pub use self::catalog::concerns_routes;
-use self::catalog::runbook;
+pub(crate) use self::catalog::remedy;
 pub use self::check::Check;
 use crate::node::Node;
 use crate::service::Service;
@@ -24,29 +28,6 @@ use crate::status::{Problem, Quorum, Status};
 const MAX_NAMED: usize = 10;
 /// The number of nodes whose `ingress` problems are listed one by one. A missing package usually affects all nodes.
 const MAX_INGRESS_NODES: usize = 3;
-
-/// The urgency of a finding. The worst sorts first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Severity {
-    /// The cluster or a service is unavailable, or data is at risk.
-    Critical,
-    /// Redundancy or a function is impaired.
-    Warning,
-    /// Nothing is broken.
-    Advice,
-}
-
-impl Severity {
-    /// The value in JSON and in metrics.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Critical => "critical",
-            Self::Warning => "warning",
-            Self::Advice => "advice",
-        }
-    }
-}
 
 /// One entry in the list of problems.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
@@ -64,22 +45,22 @@ pub struct Finding {
     pub message: String,
     /// The next step; null if the message already gives it.
     pub remedy: Option<String>,
-    /// The path of the runbook, such as `docs/runbooks/lost-quorum.md`; null if there is none.
+    /// The path of the runbook below `/usr/share/doc/muster`, such as `docs/runbooks/lost-quorum.md`; null if there is none.
     pub runbook: Option<String>,
 }
 
 impl Finding {
-    fn new(severity: Severity, kind: &str, message: String) -> Self {
-        let kind = kind.to_owned();
-        Self { severity, kind, node: None, service: None, message, remedy: None, runbook: None }
+    fn of_cluster(kind: &str, message: String) -> Self {
+        Self::new(kind, None, None, message)
     }
 
+    /// Replaces the remedy of the kind by one for a particular situation.
     fn with_remedy(self, remedy: impl Into<String>) -> Self {
         Self { remedy: Some(remedy.into()), ..self }
     }
 
-    fn with_runbook(self, path: &str) -> Self {
-        Self { runbook: Some(path.to_owned()), ..self }
+    fn with_runbook(self, runbook: Runbook) -> Self {
+        Self { runbook: Some(runbook.path().to_owned()), ..self }
     }
 }
 
@@ -94,11 +75,12 @@ pub(crate) fn findings(status: &Status) -> Vec<Finding> {
         service.state == ServiceState::Crashing || !explained.contains(service.name.as_str())
     });
     found.extend(services.filter_map(of_service));
-    found.extend(cluster.problems.iter().map(|problem| catalog::finding(status, problem)));
+    let problems = cluster.problems.iter().filter(|problem| !repeats_crash(status, problem));
+    found.extend(problems.map(|problem| catalog::finding(status, problem)));
     group_ingress(&mut found);
     let listed: BTreeSet<&String> = cluster.problems.iter().map(|problem| &problem.message).collect();
     let others = cluster.warnings.iter().filter(|warning| !listed.contains(warning));
-    found.extend(others.map(|warning| Finding::new(Severity::Warning, kind::OTHER, warning.clone())));
+    found.extend(others.map(|warning| Finding::of_cluster(kind::OTHER, warning.clone())));
     if !status.has_quorum() {
         // The lost quorum names these services, and their own remedies would not help.
         let down: BTreeSet<&str> = down_services(status).collect();
@@ -112,6 +94,13 @@ pub(crate) fn findings(status: &Status) -> Vec<Finding> {
     found
 }
 
+/// Whether this is a restart loop of a crashing service, which has a finding of its own.
+fn repeats_crash(status: &Status, problem: &Problem) -> bool {
+    let is_its = |service: &&Service| problem.service.as_ref() == Some(&service.name);
+    problem.kind == kind::RESTART_LOOP
+        && status.services.iter().find(is_its).is_some_and(|service| service.state == ServiceState::Crashing)
+}
+
 /// Replaces the `ingress` findings of all but the first nodes by one that names those nodes.
 fn group_ingress(found: &mut Vec<Finding>) {
     let node_of = |finding: &Finding| finding.node.clone().filter(|_| finding.kind == kind::INGRESS);
@@ -119,9 +108,7 @@ fn group_ingress(found: &mut Vec<Finding>) {
     let others: BTreeSet<&str> = nodes.iter().skip(MAX_INGRESS_NODES).map(String::as_str).collect();
     let Some(names) = named(others.iter().copied()) else { return };
     found.retain(|finding| node_of(finding).is_none_or(|node| !others.contains(node.as_str())));
-    let finding =
-        Finding::new(Severity::Warning, kind::INGRESS, format!("the ingress also has problems on {names}"));
-    found.push(finding.with_remedy("see 'musterctl route list'").with_runbook(runbook::INGRESS));
+    found.push(Finding::of_cluster(kind::INGRESS, format!("the ingress also has problems on {names}")));
 }
 
 /// The services that have a problem of one of these kinds, other than an advisory one.
@@ -155,42 +142,54 @@ fn named<'a>(mut names: impl Iterator<Item = &'a str>) -> Option<String> {
 fn of_quorum(status: &Status) -> Option<Finding> {
     let cluster = &status.cluster;
     let Quorum { voters, alive, margin } = cluster.quorum;
-    let warning = |kind, message: &str| Finding::new(Severity::Warning, kind, message.to_owned());
     if margin < 0 {
         Some(lost_quorum(status))
     } else if cluster.leader.is_none() {
-        let finding = Finding::new(Severity::Critical, kind::NO_LEADER, "the cluster has no leader".into());
-        Some(
-            finding
-                .with_remedy("if no election succeeds within seconds, check the network between the voters"),
-        )
+        Some(Finding::of_cluster(kind::NO_LEADER, "the cluster has no leader".into()))
     } else if margin > 0 || cluster.problems.iter().any(|problem| problem.kind == kind::SINGLE_VOTER) {
         None
     } else if voters == 1 {
         let message = "the cluster has only one voter and fails if that host is lost";
-        Some(warning(kind::SINGLE_VOTER, message).with_remedy("join two more hosts"))
+        Some(Finding::of_cluster(kind::SINGLE_VOTER, message.into()).with_remedy("join two more hosts"))
     } else {
-        let (cause, remedy) = if alive == voters {
-            ("all voters are alive, but not all can commit".to_owned(), "repair their disks or links")
-        } else {
-            (format!("{alive} of {voters} voters are alive"), "restore or replace the missing voters")
+        let at_risk = |cause: &str| {
+            let message = format!("the loss of one more voter would stop the cluster: {cause}");
+            Finding::of_cluster(kind::QUORUM_AT_RISK, message)
         };
-        let message = format!("the loss of one more voter would stop the cluster: {cause}");
-        Some(warning(kind::QUORUM_AT_RISK, &message).with_remedy(remedy))
+        Some(if alive == voters {
+            at_risk("all voters are alive, but not all can commit").with_remedy("repair their disks or links")
+        } else {
+            at_risk(&format!("{alive} of {voters} voters are alive"))
+        })
     }
 }
 
+/// The voters that are reported to store no log entries.
+fn stalled_voters(status: &Status) -> impl Iterator<Item = &str> {
+    let kinds = [kind::DISK_HUNG, kind::DISK_FAILED, kind::LOG_STALLED];
+    let is_stalled = move |node: &&Node| {
+        status.cluster.problems.iter().any(|it| it.node == node.name && kinds.contains(&it.kind.as_str()))
+    };
+    status.nodes.iter().filter(|node| is_voter(node)).filter(is_stalled).map(|node| node.name.as_str())
+}
+
 fn lost_quorum(status: &Status) -> Finding {
-    let Quorum { voters, alive, .. } = status.cluster.quorum;
-    let mut message = format!("the quorum is lost: {alive} of {voters} voters are alive");
+    let quorum = status.cluster.quorum;
+    let mut message = format!("the quorum is lost: {}", quorum.shortfall());
+    let mut remedy = None;
+    if quorum.is_majority_alive() {
+        message
+            .extend(named(stalled_voters(status)).map(|names| format!("; storing no log entries: {names}")));
+        remedy =
+            Some("repair the disks or links of the voters; if they are lost for good, follow the runbook");
+    }
     let missing = status.nodes.iter().filter(|node| is_missing_voter(node)).map(|node| node.name.as_str());
     message.extend(named(missing).map(|names| format!("; not responding: {names}")));
     message.push_str("; nothing can fail over; ");
-    let mut remedy = "start or reconnect the missing voters; if they are lost for good, follow the runbook";
     match (named(down_services(status)), &status.cluster.pause) {
         (None, Some(pause)) => {
             message.push_str(&format!("services keep running under the pause until {}", pause.until));
-            remedy = "reconnect the voters before the pause ends, and do not start services by hand";
+            remedy = Some("reconnect the voters before the pause ends, and do not start services by hand");
         }
         (Some(names), Some(_)) if status.cluster.local_lease == Some(LocalLease::Valid) => {
             message
@@ -201,9 +200,11 @@ fn lost_quorum(status: &Status) -> Finding {
             message.extend(names.map(|names| format!("; affected services: {names}")));
         }
     }
-    Finding::new(Severity::Critical, kind::QUORUM_LOST, message)
-        .with_remedy(remedy)
-        .with_runbook(runbook::LOST_QUORUM)
+    let finding = Finding::of_cluster(kind::QUORUM_LOST, message);
+    match remedy {
+        Some(remedy) => finding.with_remedy(remedy),
+        None => finding,
+    }
 }
 
 /// Without a quorum, the lease of the responding host is the only evidence about services.
@@ -234,22 +235,17 @@ fn effect_on_services(status: &Status) -> String {
 
 fn of_node(status: &Status, node: &Node) -> Vec<Finding> {
     let name = &node.name;
-    let warning = |kind, message| Finding {
-        node: Some(name.clone()),
-        ..Finding::new(Severity::Warning, kind, message)
-    };
+    let warning = |kind, message| Finding::new(kind, Some(name.as_str()), None, message);
     let mut found = Vec::new();
     // A lost quorum names the missing voters itself.
     if node.state.is_unresponsive() && (status.has_quorum() || !is_missing_voter(node)) {
         let finding = if node.state == NodeState::Lost {
             warning(kind::NODE_LOST, format!("node {name} is lost"))
-                .with_remedy("start or reconnect the host; if it is dead, replace it")
         } else {
             warning(kind::NODE_SUSPECT, format!("node {name} is suspect: its heartbeats are overdue"))
-                .with_remedy("check the host and its network")
         };
         let is_paused = status.cluster.pause.is_some();
-        found.push(finding.with_runbook(if is_paused { runbook::PAUSE } else { runbook::DEAD_HOST }));
+        found.push(if is_paused { finding.with_runbook(Runbook::HostFailsInPause) } else { finding });
     }
     // An agent whose log is stalled is shown as down, and has a problem of its own.
     let is_stall =
@@ -261,8 +257,7 @@ fn of_node(status: &Status, node: &Node) -> Vec<Finding> {
         let vote = if is_voter(node) { ", but this voter cannot take part in a failover" } else { "" };
         let message =
             format!("the agent on {name} is not responding; the guard keeps its services running{vote}");
-        let remedy = format!("run 'systemctl status muster' on {name}");
-        found.push(warning(kind::AGENT_DOWN, message).with_remedy(remedy));
+        found.push(warning(kind::AGENT_DOWN, message));
     }
     let ttl = node.lease.ttl_ms;
     if !status.has_quorum() {
@@ -270,7 +265,7 @@ fn of_node(status: &Status, node: &Node) -> Vec<Finding> {
     } else if node.lease_is_short() {
         let left = node.lease.headroom_ms.unwrap_or_default();
         let message = format!("the lease of {name} is about to expire: {left} of {ttl} ms left");
-        found.push(warning(kind::LEASE_SHORT, message).with_remedy("check its CPU load and network"));
+        found.push(warning(kind::LEASE_SHORT, message));
     } else if node.lease_was_short() {
         let least = node.lease.least_ms.unwrap_or_default();
         let message = format!(
@@ -323,30 +318,26 @@ fn of_service(service: &Service) -> Option<Finding> {
         && service.job.is_none()
         && *state != ServiceState::Starting;
     let severity = if is_outage { Severity::Critical } else { Severity::Warning };
-    let of = |kind, remedy: String| {
-        Finding::new(severity, kind, format!("service {name} is {state}: {reason}")).with_remedy(remedy)
-    };
-    let show = || format!("see 'musterctl service show {name}' and 'musterctl service logs {name}'");
-    let explain = format!("see 'musterctl service explain {name}'");
+    let of = |kind, message| Finding { severity, ..Finding::new(kind, None, Some(name.as_str()), message) };
+    if let Some(paused) = service.paused() {
+        return Some(of(kind::ROLLOUT_PAUSED, format!("service {name}: {paused}")));
+    }
     let run = service.job.as_ref().and_then(|job| job.current.as_ref());
-    let finding = if let Some(paused) = service.paused() {
-        Finding::new(severity, kind::ROLLOUT_PAUSED, format!("service {name}: {paused}")).with_remedy(format!(
-            "see 'musterctl service logs {name}', then apply a correction or run 'musterctl service rollback {name}'"
-        ))
-    } else if let Some(run) = run.filter(|_| *state == ServiceState::Unplaced) {
+    if let Some(run) = run.filter(|_| *state == ServiceState::Unplaced) {
         let message = format!("run {} of job {name} cannot be placed: {reason}", run.id);
-        Finding::new(severity, kind::SERVICE_UNPLACED, message)
-            .with_remedy(format!("{explain}, or use 'musterctl job cancel {name}'"))
-    } else if *state == ServiceState::Unplaced {
-        of(kind::SERVICE_UNPLACED, explain)
+        let remedy = format!("see 'musterctl service explain {name}', or use 'musterctl job cancel {name}'");
+        return Some(of(kind::SERVICE_UNPLACED, message).with_remedy(remedy));
+    }
+    let kind = if *state == ServiceState::Unplaced {
+        kind::SERVICE_UNPLACED
     } else if *state == ServiceState::Down {
-        of(kind::SERVICE_DOWN, show())
+        kind::SERVICE_DOWN
     } else if *state == ServiceState::Starting {
-        of(kind::SERVICE_STARTING, show())
+        kind::SERVICE_STARTING
     } else if *state == ServiceState::Crashing {
-        of(kind::SERVICE_CRASHING, show())
+        kind::SERVICE_CRASHING
     } else {
-        of(kind::SERVICE_DEGRADED, show())
+        kind::SERVICE_DEGRADED
     };
-    Some(Finding { service: Some(name.clone()), ..finding })
+    Some(of(kind, format!("service {name} is {state}: {reason}")))
 }

@@ -1,11 +1,18 @@
 //! Rollout progress.
 
+use muster_core::problem::kind;
 use muster_proto::v1 as pb;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::health;
 use crate::service::{Instance, Rollout, Service};
 use crate::state::RolloutState;
+
+/// The advice that every command gives for a rollout that has failed and is paused.
+pub fn remedy(service: &str) -> String {
+    health::remedy(kind::ROLLOUT_PAUSED, None, Some(service)).unwrap_or_default()
+}
 
 /// `service rollout status`.
 #[derive(Debug, Serialize, JsonSchema)]

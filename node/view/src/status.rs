@@ -148,6 +148,22 @@ pub struct Quorum {
     pub margin: i32,
 }
 
+impl Quorum {
+    /// Whether a majority of the voters is alive. The quorum can be lost nevertheless, if too few of them can commit.
+    pub fn is_majority_alive(self) -> bool {
+        self.alive > self.voters / 2
+    }
+
+    /// The cause of a lost quorum.
+    pub fn shortfall(self) -> String {
+        if self.is_majority_alive() {
+            "too few voters can commit".to_owned()
+        } else {
+            format!("{} of {} voters are alive", self.alive, self.voters)
+        }
+    }
+}
+
 /// The cluster's timing settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Timing {

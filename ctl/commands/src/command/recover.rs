@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use muster_core::problem::runbook::Runbook;
 use muster_core::scheduler::WAITING_FOR_HOSTS;
 use muster_proto::v1 as pb;
 use muster_view::outcome::Outcome;
@@ -131,8 +132,9 @@ fn lacks_primary(service: &pb::ServiceStatus) -> bool {
 fn database_warning(service: &pb::ServiceStatus, cause: &str) -> String {
     format!(
         "service {0} stays without a primary: {cause}. Bring back any missing hosts, or choose a copy with 'musterctl service \
-         show {0}' and run 'musterctl service promote {0} --node NODE --accept-loss'; see docs/runbooks/stale-database-copy.md",
-        service.name
+         show {0}' and run 'musterctl service promote {0} --node NODE --accept-loss'; see {1}",
+        service.name,
+        Runbook::StaleCopy
     )
 }
 

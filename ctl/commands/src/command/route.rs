@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use muster_core::problem::runbook::Runbook;
 use muster_core::spec::route::Host;
 use muster_proto::v1 as pb;
 use muster_view::outcome::Outcome;
@@ -107,7 +108,7 @@ fn renewal(host: &str, list: &pb::ListRoutesReply, known_failure: Option<&pb::Or
         Some(failure) => {
             let next = time_format::relative(certificate.next_order_ms, clock::wall_ms());
             let hint =
-                format!("the next attempt starts {next}; see docs/runbooks/ingress.md for the usual causes");
+                format!("the next attempt starts {next}; see {} for the usual causes", Runbook::Ingress);
             ended(format!("the certificate order for {host} failed: {}", failure.message), Some(hint))
         }
     }

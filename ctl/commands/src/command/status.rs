@@ -27,14 +27,12 @@ pub async fn status(run: &mut Run, check: bool) -> Result<Exit, Failure> {
     } else {
         run.out.show(&status)?;
     }
-    let voters = status.cluster.quorum;
     match unanswered {
         Some(failure) if failure.exit() == Exit::NoQuorum => Err(failure),
         Some(failure) => Err(Failure::NoQuorum(format!("the cluster is not responding: {failure}"))),
-        None if !status.has_quorum() => Err(Failure::NoQuorum(format!(
-            "the quorum is lost: {} of {} voters are alive",
-            voters.alive, voters.voters
-        ))),
+        None if !status.has_quorum() => {
+            Err(Failure::NoQuorum(format!("the quorum is lost: {}", status.cluster.quorum.shortfall())))
+        }
         None if check && needs_attention(&status) => Ok(Exit::Attention),
         None => Ok(Exit::Done),
     }

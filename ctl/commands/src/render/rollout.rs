@@ -1,20 +1,20 @@
 //! Rollout progress as text.
 
-use muster_view::rollout::Progress;
+use muster_view::rollout::{self, Progress};
 use muster_view::state::RolloutState;
 
 use super::service::instances_table;
 use crate::output::table::Cell;
 use crate::output::{Paint, Screen, Table, View};
 
-fn next_step(progress: &Progress) -> Option<String> {
+fn next_step(progress: &Progress, screen: &Screen) -> Option<String> {
     let name = &progress.name;
     let (resume, revert) = (
         format!("musterctl service rollout resume {name}"),
         format!("musterctl service rollout revert {name}"),
     );
     match progress.rollout.state {
-        RolloutState::Paused => Some(format!("to revert:   {revert}\nto continue: {resume}")),
+        RolloutState::Paused => Some(screen.wrap(&rollout::remedy(name), 0).join("\n")),
         RolloutState::Canary => Some(format!("to update the rest: {resume}\nto revert:          {revert}")),
         RolloutState::Done | RolloutState::Running | RolloutState::Reverted | RolloutState::Unknown(_) => {
             None
@@ -34,7 +34,7 @@ impl View for Progress {
             head.row(["reason".into(), why.as_str().into()]);
         }
         let mut text = format!("{}\n{}", head.draw(screen), instances_table(&self.instances, screen));
-        if let Some(steps) = next_step(self) {
+        if let Some(steps) = next_step(self, screen) {
             text.push_str(&format!("\n{steps}\n"));
         }
         text

@@ -39,6 +39,9 @@ fn headline(status: &Status, screen: &Screen) -> String {
     let cluster = &status.cluster;
     let Quorum { voters, alive, margin } = cluster.quorum;
     let (quorum, paint) = match margin {
+        ..0 if cluster.quorum.is_majority_alive() => {
+            (format!("quorum LOST ({})", cluster.quorum.shortfall()), Paint::Bad)
+        }
         ..0 => (format!("quorum LOST ({alive}/{voters} voters)"), Paint::Bad),
         0 if voters > 1 => (format!("quorum {alive}/{voters}, tolerates no failure"), Paint::Warn),
         0 => ("1 voter, no redundancy".to_owned(), Paint::Warn),

@@ -148,6 +148,8 @@ impl Snapshot {
             Some("no agent has responded in time".to_owned())
         } else if !cluster.stale {
             None
+        } else if !self.status.has_quorum() && quorum.is_majority_alive() {
+            Some(format!("the quorum is lost: {}", quorum.shortfall()))
         } else if !self.status.has_quorum() {
             Some(format!("the quorum is lost: {agent} reaches {} of {} voters", quorum.alive, quorum.voters))
         } else {

@@ -41,7 +41,7 @@ impl Reloader {
         let remedy = if self.files.is_some() {
             "check ui.certificate_file and ui.key_file"
         } else {
-            "see 'musterctl cert list'"
+            "see 'musterctl cert show'"
         };
         let problem = match (self.load().await, self.loaded) {
             (Ok(expires), _) if expires > clock::wall_now() => None,

@@ -1,142 +1,85 @@
-//! The severity, the remedy and the runbook of each kind of problem that an agent reports.
+//! Completes a problem with the severity, the remedy and the runbook from the table of kinds.
 
-use muster_core::problem::kind;
+use muster_core::problem::kind::{self, Group, Kind, Remedy};
+use muster_core::problem::runbook::{MANUAL_ROOT, Runbook};
 
 use super::{Finding, Severity};
 use crate::some;
+use crate::state::ReplicationState;
 use crate::status::{Problem, Status};
 
-/// The paths of the runbooks.
-pub(super) mod runbook {
-    pub const CLAIM: &str = "docs/runbooks/claim.md";
-    pub const DEAD_HOST: &str = "docs/runbooks/dead-host.md";
-    pub const FENCE: &str = "docs/runbooks/fence-failed.md";
-    pub const INGRESS: &str = "docs/runbooks/ingress.md";
-    pub const LOST_QUORUM: &str = "docs/runbooks/lost-quorum.md";
-    pub const PAUSE: &str = "docs/runbooks/host-fails-in-pause.md";
-    pub const RESTORED_HOST: &str = "docs/runbooks/restored-host.md";
-    pub const STALE_COPY: &str = "docs/runbooks/stale-database-copy.md";
-    pub const VOLUMES: &str = "docs/runbooks/volumes.md";
-}
-
-/// The kinds that mean an outage or a risk to data.
-const CRITICAL: [&str; 16] = [
-    kind::NO_PRIMARY,
-    kind::COMMITS_BLOCKED,
-    kind::FENCE_PENDING,
-    kind::RESTORE_PENDING,
-    kind::SECOND_COPY,
-    kind::VIP_UNREACHABLE,
-    kind::ADDRESS_UNCLAIMED,
-    kind::DISK_HUNG,
-    kind::DISK_FAILED,
-    kind::VOLUME_UNAVAILABLE,
-    kind::VOLUME_SUSPENDED,
-    kind::VOLUME_FULL,
-    kind::NO_INGRESS,
-    kind::ROUTE_DOWN,
-    kind::CERTIFICATE_MISSING,
-    kind::CERTIFICATE_EXPIRED,
-];
-
-const ROUTES: [&str; 8] = [
-    kind::INGRESS,
-    kind::NO_INGRESS,
-    kind::ROUTE_DOWN,
-    kind::CERTIFICATE_PENDING,
-    kind::CERTIFICATE_MISSING,
-    kind::CERTIFICATE_ORDER_FAILED,
-    kind::CERTIFICATE_EXPIRING,
-    kind::CERTIFICATE_EXPIRED,
-];
+/// The timeline of a promotable service until its first primary is elected.
+const FIRST_TIMELINE: u64 = 1;
 
 /// Whether a kind of problem concerns routes, their certificates or the ingress.
 pub fn concerns_routes(kind: &str) -> bool {
-    ROUTES.contains(&kind)
+    Kind::named(kind).is_some_and(|row| row.group == Group::Routes)
 }
 
-pub(super) fn finding(status: &Status, problem: &Problem) -> Finding {
-    let kind = problem.kind.as_str();
-    // `no_failover_target` is advisory only for `status --check`.
-    let severity = if problem.advisory && kind != kind::NO_FAILOVER_TARGET {
-        Severity::Advice
-    } else if CRITICAL.contains(&kind) {
-        Severity::Critical
-    } else {
-        Severity::Warning
-    };
-    let service = problem.service.as_deref().unwrap_or("SERVICE");
-    // Most messages end with their remedy, after a semicolon.
-    let remedy = match kind {
-        kind::NO_PRIMARY => Some(no_primary_remedy(status, service)),
-        kind::VOLUME_UNAVAILABLE => Some(format!(
-            "start the missing hosts, and see 'musterctl volume show {service}' before you accept a loss of writes"
-        )),
-        kind::NO_INGRESS => Some("see 'musterctl route list' for the state of each ingress node".to_owned()),
-        kind::VOTER_PROCESS => Some(
-            "correct the cause before you stop agents, because leases may depend on the agent of this host"
-                .to_owned(),
+/// The remedy of a kind for these objects; `None` if its messages contain one.
+pub(crate) fn remedy(kind: &str, node: Option<&str>, service: Option<&str>) -> Option<String> {
+    match Kind::named(kind).map(|row| row.remedy) {
+        Some(Remedy::InMessage) => None,
+        Some(Remedy::Step(text)) => Some(
+            text.replace("NODE", node.unwrap_or("NODE")).replace("SERVICE", service.unwrap_or("SERVICE")),
         ),
-        kind::STOP_BLOCKED => Some(format!(
-            "restore the other instances (see 'musterctl service show {service}'), or lower or remove min_ready"
+        None => Some(format!(
+            "see '{kind}' in {MANUAL_ROOT}/docs/reference/problems.md on a host with the newest release"
         )),
-        _ if problem.message.contains("; ") => None,
-        _ => Some(remedy(kind, service)),
-    };
-    let runbook = match kind {
-        kind::NO_PRIMARY => Some(runbook::STALE_COPY),
-        kind::CLAIM | kind::ADDRESS_UNCLAIMED => Some(runbook::CLAIM),
-        kind::FENCE_PENDING => Some(runbook::FENCE),
-        kind::VOLUME_UNAVAILABLE
-        | kind::VOLUME_SUSPENDED
-        | kind::VOLUME_DEGRADED
-        | kind::VOLUME_FAULT
-        | kind::VOLUME_FULL
-        | kind::VOLUME_DIFFERS => Some(runbook::VOLUMES),
-        kind::LOG_ROLLED_BACK => Some(runbook::RESTORED_HOST),
-        kind::RESTORE_PENDING => Some(runbook::LOST_QUORUM),
-        kind::LEASE_PENDING if status.cluster.pause.is_some() => Some(runbook::PAUSE),
-        _ if concerns_routes(kind) => Some(runbook::INGRESS),
-        _ => None,
-    };
-    Finding {
-        node: some(&problem.node),
-        service: problem.service.clone(),
-        remedy,
-        runbook: runbook.map(str::to_owned),
-        ..Finding::new(severity, kind, problem.message.clone())
     }
 }
 
-fn no_primary_remedy(status: &Status, service: &str) -> String {
-    let is_held = status.cluster.problems.iter().any(|problem| problem.kind == kind::RESTORE_PENDING);
-    let first = if is_held { "finish the recovery" } else { "start the hosts of its instances" };
-    format!(
-        "{first}, and see 'musterctl service show {service}'; only if the missing copies are lost for good, promote one \
-         with 'musterctl service promote {service} --node NODE --accept-loss'"
-    )
-}
-
-fn remedy(kind: &str, service: &str) -> String {
-    match kind {
-        kind::DISK_HUNG | kind::LOG_STALLED | kind::NOT_INSPECTED => {
-            "check the disks and the kernel log".into()
+impl Finding {
+    /// Creates a finding as the row of its kind declares it. A kind from a newer release is a warning.
+    pub(super) fn new(kind: &str, node: Option<&str>, service: Option<&str>, message: String) -> Self {
+        let row = Kind::named(kind);
+        Self {
+            severity: row.map_or(Severity::Warning, |row| row.severity),
+            kind: kind.to_owned(),
+            node: node.map(str::to_owned),
+            service: service.map(str::to_owned),
+            message,
+            remedy: remedy(kind, node, service),
+            runbook: row.and_then(|row| row.runbook).map(|runbook| runbook.path().to_owned()),
         }
-        kind::DISK_FAILED => "repair or remount the file system".into(),
-        kind::CLOCK_SKEW => "fix the time synchronization".into(),
-        kind::BACKUP_STALE => "see 'musterctl snapshot status'".into(),
-        kind::RESTORE_PENDING | kind::UNKNOWN_INSTANCE => "see 'musterctl recover status'".into(),
-        kind::RTO_MISSED => "see 'musterctl recoveries --missed'".into(),
-        kind::FENCE_DEVICE => "repair the device, then run 'musterctl node fence NODE --test'".into(),
-        kind::HOOK_FAILING => "repair the hook, then run 'musterctl hook test NAME'".into(),
-        kind::VOTERS => "see 'musterctl cluster show'".into(),
-        kind::DNS => "free the address, or change dns.listen".into(),
-        kind::VOLUME_FAULT | kind::VOLUME_POOL => "check the pool and the kernel log of that host".into(),
-        kind::FILE_FAILED => format!("see 'musterctl service files {service}'"),
-        kind::RESTART_LOOP | kind::REPLICA_FAULT => format!("see 'musterctl service logs {service}'"),
-        kind::ROUTE_DOWN => format!("see 'musterctl service endpoints {service} --all'"),
-        kind::CERTIFICATE_PENDING => "wait for the order, or see 'musterctl route list'".into(),
-        _ if concerns_routes(kind) => "see 'musterctl route list'".into(),
-        _ => format!("see '{kind}' in docs/reference/problems.md"),
     }
+}
+
+/// The finding for a problem that an agent reports.
+pub(super) fn finding(status: &Status, problem: &Problem) -> Finding {
+    let (kind, node) = (problem.kind.as_str(), some(&problem.node));
+    let mut finding =
+        Finding::new(kind, node.as_deref(), problem.service.as_deref(), problem.message.clone());
+    // `no_failover_target` is advisory only for `status --check`.
+    finding.severity = if problem.advisory && kind != kind::NO_FAILOVER_TARGET {
+        Severity::Advice
+    } else {
+        finding.severity.min(Severity::Warning)
+    };
+    match kind {
+        kind::NO_PRIMARY => no_primary(status, finding),
+        kind::LEASE_PENDING if status.cluster.pause.is_some() => {
+            finding.with_runbook(Runbook::HostFailsInPause)
+        }
+        _ => finding,
+    }
+}
+
+/// A forced promotion is offered only during an election among copies that have had a primary.
+fn no_primary(status: &Status, finding: Finding) -> Finding {
+    let name = finding.service.as_deref().unwrap_or("SERVICE");
+    let service = status.services.iter().find(|service| service.name == name);
+    let is_starting = service
+        .and_then(|service| service.replication.as_ref())
+        .is_some_and(|it| it.state == ReplicationState::Opening || it.timeline == FIRST_TIMELINE);
+    let is_held = status.cluster.problems.iter().any(|problem| problem.kind == kind::RESTORE_PENDING);
+    if is_starting && !is_held {
+        return Finding { runbook: None, ..finding };
+    }
+    let first = if is_held { "finish the recovery" } else { "start the hosts of its instances" };
+    let remedy = format!(
+        "{first}, and see 'musterctl service show {name}'; only if the missing copies are lost for good, promote one \
+         with 'musterctl service promote {name} --node NODE --accept-loss'"
+    );
+    finding.with_remedy(remedy)
 }

@@ -94,8 +94,9 @@ fn of_loss(status: &Status, worst: pb::PlanReply) -> Vec<(Finding, Item)> {
             Some(node) => format!("add a host or an instance; see 'musterctl simulate --lose {node}'"),
             None => format!("see 'musterctl service explain {name}'"),
         };
-        let finding = Finding::new(Severity::Warning, kind::NO_FAILOVER_TARGET, message).with_remedy(remedy);
-        (Finding { node: item.node.clone(), service: item.service.clone(), ..finding }, item)
+        let finding =
+            Finding::new(kind::NO_FAILOVER_TARGET, item.node.as_deref(), item.service.as_deref(), message);
+        (finding.with_remedy(remedy), item)
     };
     let items = worst.items.into_iter().filter(|item| !skipped.contains(item.service.as_str()));
     items.map(Item::from).filter(|item| item.action == PlanAction::Unplaced).map(describe).collect()

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use muster_core::problem::runbook::Runbook;
 use muster_harness::tool::{self, Finished};
 use nix::fcntl::{Flock, FlockArg};
 
@@ -195,6 +196,12 @@ fn the_rpm_contains_every_installed_file() {
         "etc/muster/agent.toml",
     ] {
         assert!(files.iter().any(|file| file == expected), "{expected} is not installed: {files:?}");
+    }
+    for runbook in Runbook::ALL.iter().map(Runbook::to_string) {
+        assert!(
+            files.iter().any(|file| file == runbook.trim_start_matches('/')),
+            "{runbook} is not installed"
+        );
     }
     let manifest = fs::read_to_string(repository().join("node/Cargo.toml")).expect("the manifest");
     let manifest: toml::Value = toml::from_str(&manifest).expect("a manifest");

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use muster_core::problem::runbook::Runbook;
 use muster_core::state::fence::{FencePurpose, FenceResult};
 use muster_proto::v1 as pb;
 use muster_view::fence::{FenceDevice, FenceList};
@@ -18,7 +19,6 @@ use crate::run::{Run, TIMEOUT, find_node};
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A fence runs the agent twice, and twice more after a change of leader.
 const ACTIONS_AWAITED: u32 = 4;
-const RUNBOOK: &str = "see docs/runbooks/fence-failed.md";
 
 /// Fences a node, tests its device or confirms that it is off, and waits for the result.
 ///
@@ -251,7 +251,7 @@ fn require_success(fence: &pb::FenceView, aftermath: &str) -> Result<(), Failure
     };
     let verb = if fence.result == FenceResult::Refuted.as_str() { "was refuted" } else { "failed" };
     let message = format!("{subject} {verb}: {}{aftermath}", fence.message);
-    Err(Failure::Ended { message, hint: Some(RUNBOOK.to_owned()) })
+    Err(Failure::Ended { message, hint: Some(format!("see {}", Runbook::FenceFailed)) })
 }
 
 fn effects(fence: &pb::FenceView) -> String {

@@ -1,5 +1,6 @@
 //! The list of problems as a table, for `status` and `check`.
 
+use muster_core::problem::runbook::MANUAL_ROOT;
 use muster_view::health::{Check, Finding, Severity};
 
 use crate::output::table::Cell;
@@ -19,7 +20,8 @@ pub(super) fn table(findings: &[Finding], screen: &Screen) -> String {
         };
         let object = finding.service.as_deref().or(finding.node.as_deref()).unwrap_or("cluster");
         table.row([severity, object.into(), finding.message.as_str().into()]);
-        for (label, text) in [("remedy", &finding.remedy), ("runbook", &finding.runbook)] {
+        let runbook = finding.runbook.as_ref().map(|path| format!("{MANUAL_ROOT}/{path}"));
+        for (label, text) in [("remedy", &finding.remedy), ("runbook", &runbook)] {
             if let Some(text) = text {
                 table.row(["".into(), "".into(), format!("{label}: {text}").into()]);
             }

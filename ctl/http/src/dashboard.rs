@@ -38,7 +38,7 @@ pub fn router(feed: Feed, options: DashboardOptions) -> Router {
         .route("/ui/session", get(session))
         .route("/ui/tick", get(tick))
         .route("/ui/{*page}", get(fragment));
-    for asset in assets::ALL {
+    for asset in assets::ALL.iter().copied().chain(assets::runbooks()) {
         let serve = move || async move { ([(CONTENT_TYPE, asset.content_type)], asset.body) };
         router = router.route(&format!("/assets/{}", asset.name), get(serve));
     }

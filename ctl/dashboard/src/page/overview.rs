@@ -1,4 +1,4 @@
-//! The overview: an outage, the latest failover, key figures, problems, nodes, risks, services and events.
+//! The overview: an outage, problems, the latest failover, key figures, nodes, risks, services and events.
 
 mod problems;
 
@@ -42,8 +42,8 @@ pub fn render(context: &Context<'_>, history: History<'_>) -> Markup {
         }
     };
     let all_events = html! { a.more href=(Page::Events.href()) { "All events" } };
-    // Advice alone does not push the nodes down the page.
-    let is_urgent = status.cluster.health.iter().any(needs_attention);
+    // Problems precede a successful failover, whose card is green. Advice alone does not push the nodes down the page.
+    let is_urgent = problems::listed(status).iter().any(needs_attention);
     let content = html! {
         (problems::outage(context))
         @if !history.is_current {
@@ -52,8 +52,8 @@ pub fn render(context: &Context<'_>, history: History<'_>) -> Markup {
                 span { "The events and recoveries on this page could not be read again and may be out of date." }
             }
         }
-        (failover::latest(context, history.recoveries))
         @if is_urgent { (problems::list(context)) }
+        (failover::latest(context, history.recoveries))
         dl.stats.card data-section="tiles" {
             (services_tile(status)) (nodes_tile(status)) (voters_tile(status)) (lease_tile(context))
         }
@@ -86,7 +86,7 @@ fn services_tile(status: &Status) -> Markup {
     let has_problem = status.cluster.health.iter().any(|it| it.service.is_some() && needs_attention(it));
     let note = html! {
         @if all.is_empty() { "no services yet" }
-        @else if other.is_empty() && has_problem { em.warn { "Some need attention" } "; see Problems" }
+        @else if other.is_empty() && has_problem { em.warn { "Some need attention" } "; see above" }
         @else if other.is_empty() { "none needs attention" }
         @else { (text::names(&names, 2)) }
     };
@@ -112,6 +112,7 @@ fn voters_tile(status: &Status) -> Markup {
     let tones = (0..voters).map(|voter| if voter < alive { Tone::Ok } else { Tone::Bad });
     let note = html! {
         @match margin {
+            ..0 if status.cluster.quorum.is_majority_alive() => em.bad { "Quorum lost: too few can commit" },
             ..0 => em.bad { "Quorum lost" },
             0 => em.warn { "No further failure tolerated" },
             _ => { (margin) " may fail" },

@@ -1,5 +1,6 @@
 //! The pages of a cluster that has problems.
 
+use muster_dashboard::assets;
 use muster_dashboard::page::risks;
 use muster_dashboard::page::what_if::{Loss, Simulation};
 use muster_dashboard::text::finish;
@@ -60,7 +61,18 @@ fn the_overview_leads_with_the_worst_finding_and_lists_all() {
         assert_eq!(first_card(&cluster), heading.map_or("problems", |_| "outage"), "{name}");
         assert!(heading.is_none_or(|text| html.contains(&format!("<h2>{text}</h2>"))), "{name}: {html}");
         assert_eq!(html.matches("data-severity=").count(), cluster.status.cluster.health.len(), "{name}");
+        for path in cluster.status.cluster.health.iter().filter_map(|finding| finding.runbook.as_deref()) {
+            assert!(html.contains(&format!("href=\"/assets/{path}\"")), "{name}: {html}");
+            assert!(assets::runbooks().any(|asset| asset.name == path), "{path}");
+        }
     }
+}
+
+#[test]
+fn a_warning_precedes_a_successful_failover() {
+    let cluster = recovered(|status| status.warnings.push("a certificate expires".to_owned()));
+    assert_eq!(first_card(&cluster), "problems");
+    assert!(render(&cluster, "/", true).contains("data-section=\"failover\""));
 }
 
 #[test]

@@ -1,26 +1,24 @@
-//! The cluster's findings: a card for an outage, and the list that `musterctl check` prints.
+//! The cluster's findings: a card for an outage, and a list of the others.
 
 use maud::{Markup, html};
 use muster_view::health::{Finding, Severity};
+use muster_view::status::Status;
 
 use crate::route::{Page, Tab};
 use crate::state::{self, Tone};
-use crate::text::{self, number, plural};
+use crate::text::{number, plural};
 use crate::{Context, widget};
 
 /// The number of findings that are listed.
 const MAX_PROBLEMS: usize = 10;
-/// The number of further critical findings that the card of an outage names.
-const MAX_NAMED: usize = 3;
 
 /// The card for the worst finding, if it is critical.
 pub fn outage(context: &Context<'_>) -> Markup {
-    let mut critical = state::critical(context.status);
-    let Some(worst) = critical.next() else { return html! {} };
+    let Some(worst) = state::critical(context.status).next() else { return html! {} };
     let (headline, cause) = state::headline(worst);
-    let others: Vec<String> = critical.map(|finding| state::headline(finding).0).collect();
     html! {
-        section.card.incident.tone-bad data-section="outage" data-kind=(worst.kind) aria-label="Outage" {
+        section.card.incident.tone-bad data-section="outage" data-kind=(worst.kind)
+            data-severity=(worst.severity.as_str()) aria-label="Outage" {
             header {
                 span.badge { (widget::icon("warn", "")) }
                 div { h2 { (headline) } @if let Some(cause) = cause { p { (cause) } } }
@@ -28,18 +26,23 @@ pub fn outage(context: &Context<'_>) -> Markup {
             }
             dl.properties {
                 @if let Some(remedy) = &worst.remedy { (widget::property("Remedy", &html! { (remedy) })) }
-                @if let Some(path) = &worst.runbook { (widget::property("Runbook", &html! { code { (path) } })) }
-                @if !others.is_empty() {
-                    (widget::property("Also critical", &html! { (text::names(&others, MAX_NAMED)) }))
-                }
+                @if let Some(path) = &worst.runbook { (widget::property("Runbook", &runbook(path))) }
             }
         }
     }
 }
 
-/// The card with all findings, worst first.
+/// The findings other than the one on the card of an outage, worst first.
+pub fn listed(status: &Status) -> &[Finding] {
+    match status.cluster.health.as_slice() {
+        [worst, others @ ..] if worst.severity == Severity::Critical => others,
+        all => all,
+    }
+}
+
+/// The card with the [`listed`] findings.
 pub fn list(context: &Context<'_>) -> Markup {
-    let all = &context.status.cluster.health;
+    let all = listed(context.status);
     if all.is_empty() {
         return html! {};
     }
@@ -49,7 +52,8 @@ pub fn list(context: &Context<'_>) -> Markup {
             footer { span { (number(all.len() - MAX_PROBLEMS)) " more; " code { "musterctl check" } " lists all." } }
         }
     };
-    let subtitle = format!("{}, worst first", plural(all.len(), "finding"));
+    let noun = if all.len() < context.status.cluster.health.len() { "further finding" } else { "finding" };
+    let subtitle = format!("{}, worst first", plural(all.len(), noun));
     widget::card("problems", "Problems", &subtitle, &html! {}, &content)
 }
 
@@ -65,11 +69,17 @@ fn row(context: &Context<'_>, finding: &Finding) -> Markup {
             div {
                 b class=(tone.class()) { (label) ": " } span.message { (finding.message) }
                 @if let Some(remedy) = &finding.remedy { p { "Remedy: " (remedy) } }
-                @if let Some(path) = &finding.runbook { p { "Runbook: " code { (path) } } }
+                @if let Some(path) = &finding.runbook { p { "Runbook: " (runbook(path)) } }
             }
             (link(context, finding, "more wide"))
         }
     }
+}
+
+/// The link to the embedded copy of a runbook.
+fn runbook(path: &str) -> Markup {
+    let file = path.rsplit('/').next().unwrap_or(path);
+    html! { a.link.runbook href={ "/assets/" (path) } target="_blank" rel="noopener" { (file) } }
 }
 
 /// The link to the affected service or node, if it still exists.

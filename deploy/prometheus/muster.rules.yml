@@ -51,15 +51,23 @@ groups:
           summary: "systemd runs a second copy of {{ $labels.service }} on {{ $labels.node }}"
           description: "Run 'systemctl mask --now UNIT' there; 'musterctl check' names the unit."
       - alert: MusterHostProblem
-        expr: max by (cluster, node, kind, service) (muster_problem{kind!~"disk_hung|disk_failed|log_stalled|second_copy|paused|backup_stale|rto_missed|fence_pending|fence_device|no_primary|commits_blocked|confirmations_reduced|cannot_fail_over|failover_paused|replica_fault|replica_stale|pending_restart|slot_unprotected|hook_failing|job_failed|volume_.+|address_unclaimed|no_ingress|route_down|certificate_(pending|missing|order_failed|expiring|expired)"}) > 0
+        expr: max by (cluster, node, kind, service) (muster_problem{kind!~"disk_hung|disk_failed|log_stalled|second_copy|restart_loop|paused|backup_stale|rto_missed|fence_pending|fence_device|no_primary|commits_blocked|confirmations_reduced|cannot_fail_over|failover_paused|replica_fault|replica_stale|pending_restart|slot_unprotected|hook_failing|job_failed|volume_.+|address_unclaimed|no_ingress|route_down|certificate_(pending|missing|order_failed|expiring|expired)"}) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.node }} reports {{ $labels.kind }} {{ $labels.service }}"
           description: "'musterctl check' shows the cause and the remedy."
+      - alert: MusterCrashLoop
+        # The kind and the node change during one loop.
+        expr: max by (cluster, service) (muster_health{kind=~"service_crashing|restart_loop"} and on (cluster, instance) muster_raft_is_leader == 1) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "An instance of {{ $labels.service }} keeps failing"
+          description: "'musterctl service show {{ $labels.service }}' shows the cause and the last output."
       - alert: MusterNeedsAttention
         # The kinds that 'musterctl status' lists and no other rule covers.
-        expr: max by (cluster, node, kind, service) (muster_health{severity!="advice",kind=~"service_crashing|rollout_paused|drain_blocked|stop_blocked|other"} and on (cluster, instance) muster_raft_is_leader == 1) > 0
+        expr: max by (cluster, node, kind, service) (muster_health{severity!="advice",kind=~"rollout_paused|drain_blocked|stop_blocked|other"} and on (cluster, instance) muster_raft_is_leader == 1) > 0
         for: 5m
         labels: { severity: warning }
         annotations:

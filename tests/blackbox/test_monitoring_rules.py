@@ -107,6 +107,8 @@ CASES = [
     problem("MusterSecondCopy", "second_copy", "node", "service"),
     problem("MusterHostProblem", "clock_skew", "node", "kind", "service"),
     problem(None, "hook_failing"),
+    problem(None, "restart_loop"),
+    Case("MusterCrashLoop", {'muster_health{kind="restart_loop",service="db"}': 1}, {"service": "db"}),
     Case(
         "MusterNeedsAttention",
         {'muster_health{severity="warning",kind="drain_blocked",node="n1"}': 1},

@@ -115,6 +115,7 @@ fn long_running(service: &Service) -> (Tone, &str) {
     match service.state {
         ServiceState::Down | ServiceState::Unplaced | ServiceState::Crashing => (Tone::Bad, label),
         ServiceState::Starting => (Tone::Info, label),
+        ServiceState::Running if service.has_crash_loop() => (Tone::Warn, "crash loop"),
         ServiceState::Running => match service.rollout_status.as_ref().map(|rollout| &rollout.state) {
             Some(RolloutState::Paused) => (Tone::Warn, "rollout paused"),
             Some(RolloutState::Canary) => (Tone::Info, "awaiting approval"),

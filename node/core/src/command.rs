@@ -505,6 +505,8 @@ pub enum StopCause {
     Failed {
         /// Describes the cause: exit status, signal or missing program.
         message: String,
+        /// Restarts on this node under this placement. Effective from [`crate::state::features::LEVEL_15_PROBES`] on.
+        restarts: u32,
     },
     /// The attempt of a job's run has exited or timed out, or its result is unknown to the host (R23).
     Finished(RunResult),

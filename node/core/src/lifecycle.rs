@@ -19,6 +19,7 @@ use std::time::Duration;
 use crate::spec::{OnTaskFailure, Restart, ServiceSpec};
 use crate::state::slot::InstanceState;
 pub use order::{Order, is_holder};
+pub(crate) use step::restarts_in_old_message;
 pub use task::{Exit, TaskState};
 
 /// The desired state of an instance.

@@ -82,7 +82,8 @@ async fn the_past_is_that_of_what_is_placed_or_failed_here_unless_nothing_is() {
         assert_eq!(told(&solo, request.clone()).await, expected, "{request:?}");
     }
     let slot = SlotId { service: ServiceName::new("web").unwrap(), index: 0 };
-    let (node, session, why) = (NodeId(1), Some(session), StopCause::Failed { message: String::new() });
+    let (node, session, why) =
+        (NodeId(1), Some(session), StopCause::Failed { message: String::new(), restarts: 0 });
     solo.write(Command::Stopped(Stopped { slot, node, session, generation, guard_boot: None, why })).await;
     assert_eq!(told(&solo, of_web()).await, "a b", "its last words");
     let (other, _copy) = solo.follower(NodeId(99)).await;

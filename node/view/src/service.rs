@@ -102,6 +102,9 @@ pub struct Instance {
     pub superseded: bool,
     /// Whether the instance uses a previous service spec and will be replaced.
     pub outdated: bool,
+    /// Whether the instance keeps failing and has not stayed up since; present only if true.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub crash_loop: bool,
     /// The main processes of its tasks; present only if the host was queried.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub processes: Vec<Process>,
@@ -168,6 +171,7 @@ impl From<pb::InstanceStatus> for Instance {
             reason: some(&wire.reason),
             superseded: wire.superseded,
             outdated: wire.outdated,
+            crash_loop: wire.crash_loop,
             processes: Vec::new(),
             usage: None,
             since_ms: wire.since_ms,
@@ -191,7 +195,12 @@ impl Service {
             | ServiceState::Crashing
             | ServiceState::Unknown(_) => false,
         };
-        is_settled && self.paused().is_none()
+        is_settled && self.paused().is_none() && !self.has_crash_loop()
+    }
+
+    /// Returns whether an instance is in a crash loop. Between two crashes, the state of the service can be `running`.
+    pub fn has_crash_loop(&self) -> bool {
+        self.instances.iter().any(|instance| instance.crash_loop)
     }
 
     /// Returns whether all tasks exited normally and will not be restarted.

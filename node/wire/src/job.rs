@@ -147,6 +147,7 @@ fn run_to_proto(run: &Run) -> v1::StoredRun {
         queued_ms: run.queued.0,
         attempts: run.attempts.iter().map(attempt).collect(),
         cancelled: run.cancelled.clone(),
+        replaced_by: run.replaced_by.map(|id| id.0),
         end: run.end.as_ref().map(end_to_proto),
     }
 }
@@ -166,6 +167,7 @@ fn run_from_proto(run: v1::StoredRun) -> Result<Arc<Run>, DecodeError> {
         queued: Timestamp(run.queued_ms),
         attempts: run.attempts.into_iter().map(attempt).collect::<Result<_, DecodeError>>()?,
         cancelled: run.cancelled,
+        replaced_by: run.replaced_by.map(Revision),
         end: run.end.map(end_from_proto).transpose()?,
     }))
 }

@@ -61,8 +61,9 @@ pub(crate) fn stopped_to_proto(stopped: &Stopped) -> v1::Stopped {
         generation: stopped.generation.0,
         failure: match &stopped.why {
             StopCause::Revoked | StopCause::Killed { .. } | StopCause::Finished(_) => None,
-            StopCause::Failed { message } => Some(message.clone()),
+            StopCause::Failed { message, .. } => Some(message.clone()),
         },
+        restarts: if let StopCause::Failed { restarts, .. } = &stopped.why { *restarts } else { 0 },
         finished: if let StopCause::Finished(result) = &stopped.why {
             Some(result_to_proto(result))
         } else {
@@ -85,7 +86,7 @@ pub(crate) fn stopped_from_proto(stopped: v1::Stopped) -> Result<Stopped, Decode
         guard_boot: stopped.guard_boot.map(BootId),
         why: match (stopped.finished, stopped.failure, stopped.killed) {
             (Some(result), ..) => StopCause::Finished(result_from_proto(result)?),
-            (None, Some(message), _) => StopCause::Failed { message },
+            (None, Some(message), _) => StopCause::Failed { message, restarts: stopped.restarts },
             (None, None, Some(message)) => StopCause::Killed { message },
             (None, None, None) => StopCause::Revoked,
         },

@@ -225,7 +225,7 @@ fn commands() -> Vec<(&'static str, Vec<Command>)> {
     let guard_boot = session.and_then(|id| state.sessions.get(&id)).map(|session| session.guard_boot);
     let generation = placement.generation;
     let stopped = |why| Stopped { slot: slot.clone(), node, session, generation, guard_boot, why };
-    let failed = StopCause::Failed { message: "exit 1".to_owned() };
+    let failed = StopCause::Failed { message: "exit 1".to_owned(), restarts: 0 };
     let drain = DrainOptions { deadline: Some(Duration::from_secs(5)), max_parallel: 1, force: false };
     let timing = Timing { lease_ttl_ms: 3000, ..Timing::LAN };
     vec![

@@ -51,7 +51,7 @@ pub fn run(cluster: &mut Cluster, words: &[String]) -> Vec<String> {
         }
         "running" => report(cluster, &rest[0], InstanceState::Running),
         "unhealthy" => report(cluster, &rest[0], InstanceState::Unhealthy),
-        "failed" => end(cluster, &rest[0], &StopCause::Failed { message: rest[1..].join(" ") }),
+        "failed" => end(cluster, &rest[0], &StopCause::Failed { message: rest[1..].join(" "), restarts: 0 }),
         "stopped" => end(cluster, &rest[0], &StopCause::Revoked),
         "drain" | "undrain" | "cordon" | "uncordon" | "maintenance" | "label" | "leave" => {
             change_node(cluster, words)

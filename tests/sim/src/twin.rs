@@ -158,7 +158,7 @@ impl Twin {
         let held = self.state.slots.get(&slot).and_then(|known| known.placement(generation));
         let node = held.map_or(NodeId(0), |placement| placement.node);
         // Both stop causes free the slot. The generation's parity selects one.
-        let failed = StopCause::Failed { message: "it ended".to_owned() };
+        let failed = StopCause::Failed { message: "it ended".to_owned(), restarts: 0 };
         let why = if generation.0.is_multiple_of(2) { StopCause::Revoked } else { failed };
         Stopped { slot, node, session: Some(session), generation, guard_boot: Some(guard), why }
     }

@@ -178,7 +178,9 @@ fn summary(
 /// The last lines of output, while the service is not in its desired state and an instance has failed.
 fn failure_output(context: &Context<'_>, service: &Service) -> Markup {
     let has_failed = |instance: &Instance| {
-        instance.restarts > 0 || matches!(instance.state, InstanceState::Failed | InstanceState::Unhealthy)
+        instance.crash_loop
+            || instance.restarts > 0
+            || matches!(instance.state, InstanceState::Failed | InstanceState::Unhealthy)
     };
     let is_failing = service.state == ServiceState::Crashing || service.instances.iter().any(has_failed);
     if service.is_in_desired_state() || !is_failing {

@@ -208,6 +208,12 @@ impl Step<'_> {
     }
 }
 
+/// Reads the count from a message of [`Step::give_up`]. Versions up to 0.3.0 report it nowhere else.
+pub(crate) fn restarts_in_old_message(message: &str) -> u32 {
+    let count = message.rsplit_once(", after ").filter(|(_, end)| end.contains(" restart"));
+    count.and_then(|(_, end)| end.split(' ').next()?.parse().ok()).unwrap_or(0)
+}
+
 /// The backoff before a restart after `recent` restarts: zero at first, then doubling from the minimum.
 fn pause(policy: &RestartPolicy, recent: u32) -> Duration {
     match recent.checked_sub(1) {

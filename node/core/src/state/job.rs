@@ -182,11 +182,24 @@ pub struct Run {
     pub attempts: Vec<Attempt>,
     /// The reason, if it was cancelled.
     pub cancelled: Option<String>,
+    /// The run for which it was cancelled while it was placed. It is stored from feature level 15 on.
+    pub replaced_by: Option<Revision>,
     /// `None` until it has finished.
     pub end: Option<RunEnd>,
 }
 
 impl Run {
+    /// The reason for which the run `by` cancels earlier ones.
+    pub(super) fn replacement_reason(by: Revision) -> String {
+        format!("run {by} replaced it")
+    }
+
+    /// Whether a later run cancelled it while it was placed. Versions up to 0.3.0 record that only in the reason.
+    #[must_use]
+    pub fn is_replaced(&self) -> bool {
+        self.replaced_by.is_some() || self.cancelled.as_ref().is_some_and(|why| why.ends_with("replaced it"))
+    }
+
     /// The attempt that is placed now.
     #[must_use]
     pub fn open_attempt(&self) -> Option<&Attempt> {

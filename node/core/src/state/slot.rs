@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::crash_loop::Crashes;
 use crate::id::{Generation, NodeId, Revision, SessionId};
 use crate::plan::Target;
 use crate::time::Timestamp;
@@ -18,6 +19,8 @@ pub struct Slot {
     pub requested_node: Option<NodeId>,
     /// The time since which it has had no placement although it should have one.
     pub vacant_since: Option<Timestamp>,
+    /// Its latest consecutive crashes, on any node. They are stored from feature level 15 on.
+    pub crashes: Option<Box<Crashes>>,
 }
 
 /// The number of failures that a slot retains.
@@ -124,6 +127,16 @@ pub struct Failure {
     /// Whether the node has recovered since: the instance has run there again, or a requirement that the host lacked is met
     /// again.
     pub is_resolved: bool,
+    /// The restarts that preceded it on that node. `None` for a job, and if it was recorded below feature level 15.
+    pub restarts: Option<u32>,
+}
+
+impl Failure {
+    /// The number of restarts that preceded it on its node.
+    #[must_use]
+    pub fn restart_count(&self) -> u32 {
+        self.restarts.unwrap_or_else(|| crate::lifecycle::restarts_in_old_message(&self.message))
+    }
 }
 
 impl Slot {

@@ -221,7 +221,7 @@ fn run(world: &mut World, op: &Op) {
         }
         Op::Fail(pick) => {
             if let Some((slot, p)) = placement(world, pick, |_| true) {
-                end(world, slot, &p, StopCause::Failed { message: "exit status 1".to_owned() });
+                end(world, slot, &p, StopCause::Failed { message: "exit status 1".to_owned(), restarts: 0 });
             }
         }
         Op::Put { service, shape } => {

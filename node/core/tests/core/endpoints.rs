@@ -134,7 +134,7 @@ fn a_failed_replacement_leaves_the_old_instance_running() {
         session: new.session,
         generation: new.generation,
         guard_boot: Some(GUARD),
-        why: StopCause::Failed { message: "exit status 1".to_owned() },
+        why: StopCause::Failed { message: "exit status 1".to_owned(), restarts: 0 },
     }));
     world.come_to_rest();
     assert_eq!(readiness(&world), [Ready]);

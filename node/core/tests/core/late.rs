@@ -106,7 +106,7 @@ fn a_rollout_stops_nothing_while_another_instance_has_ended() {
         session: ended.session,
         generation: ended.generation,
         guard_boot: Some(GUARD),
-        why: StopCause::Failed { message: "exit status 1".to_owned() },
+        why: StopCause::Failed { message: "exit status 1".to_owned(), restarts: 0 },
     }));
     assert!(world.apply(Command::ApplyPlan(late)).reply.is_err());
 }

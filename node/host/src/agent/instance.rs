@@ -297,7 +297,9 @@ impl Instance {
             }
             let late = [life.drain.timeout_message(), life.killed()].into_iter().flatten();
             let why = match (&life.given_up, late.reduce(|first, second| format!("{first}; {second}"))) {
-                (Some(message), _) if !placed.is_revoked => StopCause::Failed { message: message.clone() },
+                (Some(message), _) if !placed.is_revoked => {
+                    StopCause::Failed { message: message.clone(), restarts: life.cycle.restart_count() }
+                }
                 (_, Some(message)) => StopCause::Killed { message },
                 (_, None) => StopCause::Revoked,
             };

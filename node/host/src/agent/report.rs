@@ -51,7 +51,7 @@ impl Report {
                 StopCause::Killed { message } => {
                     (slot, *generation, InstanceState::Stopped, Some(message.as_str()))
                 }
-                StopCause::Failed { message } | StopCause::Finished(RunResult { message, .. }) => {
+                StopCause::Failed { message, .. } | StopCause::Finished(RunResult { message, .. }) => {
                     (slot, *generation, InstanceState::Failed, Some(message.as_str()))
                 }
             },

@@ -1,10 +1,12 @@
 //! Converts one record of each table, in both directions.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use muster_core::id::{BootId, Generation, NodeId, Reopens, Revision, SessionId, SlotId};
 use muster_core::state::client::ClientRecord;
+use muster_core::state::crash_loop::Crashes;
 use muster_core::state::node::{Drain, Lost, LostCause, Node};
 use muster_core::state::pinning::Pinning;
 use muster_core::state::service::{Former, Halt, Progress, Service};
@@ -14,7 +16,7 @@ use muster_core::time::Timestamp;
 use muster_proto::v1;
 
 use super::SessionKeys;
-use crate::error::{DecodeError, known, node_name, required};
+use crate::error::{DecodeError, known, node_name, required, to_ms};
 use crate::node::{
     description_from_proto, description_to_proto, drain_options_from_proto, drain_options_to_proto,
     role_from_proto, role_to_proto, timing_from_proto, timing_to_proto,
@@ -267,6 +269,15 @@ pub(super) fn slot_record_to_proto(id: &SlotId, slot: &Slot) -> v1::StoredSlot {
         at_ms: f.at.0,
         message: f.message.clone(),
         resolved: f.is_resolved,
+        restarts: f.restarts,
+    };
+    let crashes = |crashes: &Crashes| v1::StoredCrashes {
+        count: crashes.count,
+        is_loop: crashes.is_loop,
+        node: crashes.node.0,
+        message: crashes.message.clone(),
+        longest_run_ms: to_ms(crashes.longest_run),
+        up_since_ms: crashes.up_since.map(|stamp| stamp.0),
     };
     v1::StoredSlot {
         slot: Some(slot_to_proto(id)),
@@ -274,6 +285,7 @@ pub(super) fn slot_record_to_proto(id: &SlotId, slot: &Slot) -> v1::StoredSlot {
         failures: slot.failures.iter().map(failure).collect(),
         wish: slot.requested_node.map(|node| node.0),
         vacant_since_ms: slot.vacant_since.map(|stamp| stamp.0),
+        crashes: slot.crashes.as_deref().map(crashes),
     }
 }
 
@@ -284,12 +296,22 @@ pub(super) fn slot_record_from_proto(slot: v1::StoredSlot) -> Result<(SlotId, Sl
         at: Timestamp(f.at_ms),
         message: f.message,
         is_resolved: f.resolved,
+        restarts: f.restarts,
+    };
+    let crashes = |crashes: v1::StoredCrashes| Crashes {
+        count: crashes.count,
+        is_loop: crashes.is_loop,
+        node: NodeId(crashes.node),
+        message: crashes.message,
+        longest_run: Duration::from_millis(crashes.longest_run_ms),
+        up_since: crashes.up_since_ms.map(Timestamp),
     };
     let slot = Slot {
         placements: slot.placements.into_iter().map(placement_from_proto).collect::<Result<_, _>>()?,
         failures: slot.failures.into_iter().map(failure).collect(),
         requested_node: slot.wish.map(NodeId),
         vacant_since: slot.vacant_since_ms.map(Timestamp),
+        crashes: slot.crashes.map(crashes).map(Box::new),
     };
     Ok((id, slot))
 }

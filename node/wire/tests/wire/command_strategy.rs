@@ -205,7 +205,7 @@ fn report_command() -> BoxedStrategy<Command> {
     let why = prop_oneof![
         Just(StopCause::Revoked),
         text().prop_map(|message| StopCause::Killed { message }),
-        text().prop_map(|message| StopCause::Failed { message }),
+        (text(), any::<u32>()).prop_map(|(message, restarts)| StopCause::Failed { message, restarts }),
         crate::job_strategy::result().prop_map(StopCause::Finished),
     ];
     let guard_boot = option::of(number().prop_map(BootId));

@@ -314,7 +314,7 @@ fn commands() -> Vec<Command> {
             session: Some(SessionId(2)),
             generation: Generation(5),
             guard_boot: None,
-            why: StopCause::Failed { message: "exit status 1".to_owned() },
+            why: StopCause::Failed { message: "exit status 1".to_owned(), restarts: 0 },
         }),
         Command::Observe(Observation {
             slot: slot.clone(),

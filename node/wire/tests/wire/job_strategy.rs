@@ -78,9 +78,17 @@ fn run() -> BoxedStrategy<Arc<Run>> {
     let end = || option::of((stamp(), result()).prop_map(|(at, result)| RunEnd { at, result }));
     let attempt = (node_name(), generation(), stamp(), end())
         .prop_map(|(node, generation, started, end)| Attempt { node, generation, started, end });
-    (revision(), option::of(tick()), stamp(), vec(attempt, 0..2), option::of(text()), end())
-        .prop_map(|(id, tick, queued, attempts, cancelled, end)| {
-            Arc::new(Run { id, tick, queued, attempts, cancelled, end })
+    (
+        revision(),
+        option::of(tick()),
+        stamp(),
+        vec(attempt, 0..2),
+        option::of(text()),
+        option::of(revision()),
+        end(),
+    )
+        .prop_map(|(id, tick, queued, attempts, cancelled, replaced_by, end)| {
+            Arc::new(Run { id, tick, queued, attempts, cancelled, replaced_by, end })
         })
         .boxed()
 }

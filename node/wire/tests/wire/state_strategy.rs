@@ -12,6 +12,7 @@ use muster_core::lease::membership::Membership;
 use muster_core::refusal::{RefusalClass, RefusalText};
 use muster_core::state::apply::{Declared, Reply, ReplyValue};
 use muster_core::state::client::ClientRecord;
+use muster_core::state::crash_loop::Crashes;
 use muster_core::state::modified_revision::ModifiedRevisions;
 use muster_core::state::node::{Drain, Lost, LostCause, Node};
 use muster_core::state::secret::{Secret, SecretKey};
@@ -223,19 +224,27 @@ fn placement() -> impl Strategy<Value = Placement> {
 }
 
 fn slot() -> impl Strategy<Value = Slot> {
-    let failure = (node_id(), stamp(), text(), any::<bool>())
-        .prop_map(|(node, at, message, is_resolved)| Failure { node, at, message, is_resolved });
+    let failure = (node_id(), stamp(), text(), any::<bool>(), any::<Option<u32>>()).prop_map(
+        |(node, at, message, is_resolved, restarts)| Failure { node, at, message, is_resolved, restarts },
+    );
+    let crashes = (any::<u32>(), any::<bool>(), node_id(), text(), any::<u32>(), option::of(stamp()))
+        .prop_map(|(count, is_loop, node, message, run_ms, up_since)| {
+            let longest_run = std::time::Duration::from_millis(run_ms.into());
+            Box::new(Crashes { count, is_loop, node, message, longest_run, up_since })
+        });
     (
         prop::collection::vec(placement(), 0..3),
         prop::collection::vec(failure, 0..3),
         option::of(node_id()),
         option::of(stamp()),
+        option::of(crashes.boxed()),
     )
-        .prop_map(|(placements, failures, requested_node, vacant_since)| Slot {
+        .prop_map(|(placements, failures, requested_node, vacant_since, crashes)| Slot {
             placements,
             failures,
             requested_node,
             vacant_since,
+            crashes,
         })
 }
 

@@ -1,17 +1,15 @@
 //! Builds the status of a service and its instances.
 
-mod crash;
-
 use std::time::Duration;
 
 use muster_core::calendar::UtcTime;
 use muster_core::id::{NodeId, ServiceName, SlotId};
 use muster_core::scheduler;
-use muster_core::spec::{Mode, OnQuorumLoss, Restart, TaskSpec};
+use muster_core::spec::{Mode, OnQuorumLoss, Restart, TaskSpec, UpdatePolicy};
 use muster_core::state::State;
 use muster_core::state::labels::suits;
 use muster_core::state::service::{Halt, Service};
-use muster_core::state::slot::{InstanceState, Phase, Placement, Slot};
+use muster_core::state::slot::{Failure, InstanceState, Phase, Placement, Slot};
 use muster_core::time::Timestamp;
 use muster_proto::v1;
 use muster_view::state::{
@@ -37,6 +35,7 @@ impl View<'_> {
         let running = current().filter(|p| runs(p)).count();
         let healthy = current().filter(|p| p.is_running()).count();
         let left = slots.iter().any(|(_, slot)| !slot.placements.is_empty());
+        let crash = slots.iter().find_map(|(id, slot)| self.crash(service, id, slot));
         let tally = Tally {
             is_wanted: service.wanted,
             wanted,
@@ -44,7 +43,7 @@ impl View<'_> {
             left,
             is_down: left && current().next().is_none(),
             coming: current().any(is_on_its_way) && !current().any(is_in_trouble),
-            is_crashing: slots.iter().any(|(id, slot)| self.crash(service, id, slot).is_some()),
+            is_crashing: crash.is_some(),
             ended: current().filter(|p| has_ended(p)).count(),
         };
         let mut status = v1::ServiceStatus {
@@ -62,7 +61,7 @@ impl View<'_> {
             healthy: count(healthy),
             state: tally.state().to_string(),
             reason: match tally.state() {
-                ServiceState::Running => self.no_quorum_note(&slots).unwrap_or_default(),
+                ServiceState::Running => self.no_quorum_note(&slots).or(crash).unwrap_or_default(),
                 ServiceState::Ended => String::new(),
                 ServiceState::Degraded
                 | ServiceState::Starting
@@ -185,20 +184,14 @@ impl View<'_> {
         Some(format!("running under the pause until {}{caveat}", UtcTime(until.0)))
     }
 
-    /// Describes the crash loop of a wanted instance.
+    /// Describes the crash loop of an instance, unless its state is unknown.
     fn crash(&self, service: &Service, id: &SlotId, slot: &Slot) -> Option<String> {
-        if service.job.is_some() || !self.state.wants(id) || self.state.runs_with_problem(id) {
+        let crashes = self.state.crash_loop(id, slot, self.live_status.now)?;
+        if slot.current().is_some_and(|p| self.is_over(service, p).is_some()) {
             return None;
         }
-        if let Some(failure) = crash::given_up(slot) {
-            let node = self.state.name_of(failure.node);
-            return Some(format!("{id} keeps failing, last on {node}: {}", failure.message));
-        }
-        let placement =
-            slot.current().filter(|p| crash::is_looping(p) && self.is_over(service, p).is_none())?;
-        let (node, restarts) = (self.state.name_of(placement.node), placement.observed.restarts);
-        let unit = if restarts == 1 { "restart" } else { "restarts" };
-        Some(format!("{id} keeps failing on {node} ({restarts} {unit}): {}", message(service, placement)))
+        let (count, node) = (crashes.count, self.state.name_of(crashes.node));
+        Some(format!("{id} keeps failing ({count} times, last on {node}): {}", crashes.message))
     }
 
     /// Whether a host has been silent for the configured TTL, and only a longer lease, as in a pause, keeps its session open.
@@ -236,6 +229,7 @@ impl View<'_> {
         let newest = slot.current().map(|p| p.generation);
         let is_over = |p: &Placement| self.is_over(service, p);
         let wants = self.state.wants(id);
+        let crash_loop = self.crash(service, id, slot).is_some();
         let of = |p: &Placement| v1::InstanceStatus {
             id: id.to_string(),
             node: self.state.name_of(p.node),
@@ -253,6 +247,8 @@ impl View<'_> {
             // An instance of `everywhere` on a lost host is not replaced.
             unwanted: !wants || (is_everywhere(self.state, id) && p.is_orphaned()),
             settling: p.is_running() && self.is_settling(service, p),
+            crash_loop: crash_loop && newest == Some(p.generation),
+            below_min_healthy: self.is_below_min_healthy(service, p),
         };
         if !slot.placements.is_empty() {
             return slot.placements.iter().map(of).collect();
@@ -263,12 +259,13 @@ impl View<'_> {
             id: id.to_string(),
             state: if failure.is_some() { ShownState::Failed } else { ShownState::Stopped }.to_string(),
             since_ms: slot.vacant_since.or(failure.map(|f| f.at)).unwrap_or_default().0,
-            restarts: failure.map_or(0, |f| crash::restarts_before(&f.message)),
+            restarts: failure.map_or(0, Failure::restart_count),
             message: failure.map(|f| f.message.clone()).unwrap_or_default(),
             reason: own
                 .map(|node| format!("it is pinned to {}", self.state.name_of(node)))
                 .unwrap_or_default(),
             unwanted: !wants,
+            crash_loop,
             ..Default::default()
         }]
     }
@@ -278,6 +275,14 @@ impl View<'_> {
         let is_checked = |task: &TaskSpec| task.check().is_some() || task.restart == Restart::Once;
         !service.spec.tasks.iter().all(is_checked)
             && self.live_status.now.since(placement.observed.since) < SETTLED_AFTER
+    }
+
+    /// The default `min_healthy` applies only to rollouts, so that a first `apply` stays quick.
+    fn is_below_min_healthy(&self, service: &Service, placement: &Placement) -> bool {
+        let min_healthy = service.spec.update.min_healthy;
+        min_healthy != UpdatePolicy::default().min_healthy
+            && placement.is_running()
+            && !placement.has_run_for(min_healthy, self.live_status.now)
     }
 
     /// The reason why a service is not in its desired state: its removal first, then the newest failure.

@@ -58,6 +58,7 @@ impl State {
         update_all(&mut self.slots, |slot| {
             slot.vacant_since.iter_mut().for_each(clamp);
             slot.failures.iter_mut().for_each(|failure| clamp(&mut failure.at));
+            slot.crashes.iter_mut().filter_map(|crashes| crashes.up_since.as_mut()).for_each(clamp);
             for placement in &mut slot.placements {
                 clamp(&mut placement.since);
                 clamp(&mut placement.observed.since);

@@ -72,6 +72,7 @@ impl State {
             && let Some(entry) = self.slots.get_mut(slot)
         {
             entry.failures.pop();
+            entry.crashes = None;
             if entry.is_blank() {
                 self.slots.remove(slot);
             }

@@ -11,11 +11,11 @@ use crate::id::{Revision, ServiceName};
 use crate::refusal::Refusal;
 use crate::spec::job::Overlap;
 use crate::spec::{Mode, ServiceSpec};
-use crate::state::State;
 use crate::state::job::{
     Cursor, Firing, HistoryEntry, Job, JobCommand, MAX_QUEUED_RUNS, Run, RunOutcome, RunResult, SkipReason,
     Tick, TickRange,
 };
+use crate::state::{State, features};
 use crate::time::Timestamp;
 
 impl State {
@@ -148,11 +148,17 @@ impl State {
             }
             Overlap::Queue if job.queue.len() >= MAX_QUEUED_RUNS => return Err(SkipReason::QueueFull),
             Overlap::Skip | Overlap::Queue => {}
-            Overlap::Replace => {
-                self.cancel_runs(name, None, &format!("run {id} replaced it"), events);
-            }
+            Overlap::Replace => self.replace_runs(name, id, events),
         }
-        let run = Run { id, tick, queued: self.now, attempts: Vec::new(), cancelled: None, end: None };
+        let run = Run {
+            id,
+            tick,
+            queued: self.now,
+            attempts: Vec::new(),
+            cancelled: None,
+            replaced_by: None,
+            end: None,
+        };
         if let Some(job) = self.job_mut(name) {
             job.queue.push_back(Arc::new(run));
         }
@@ -161,6 +167,17 @@ impl State {
         let message = format!("run {id} of job {name} was queued {cause}");
         events.push(self.service_event(EventKind::JobQueued, name, message).with("run", id));
         Ok(())
+    }
+
+    /// Cancels the unfinished runs in favour of the run `by`.
+    fn replace_runs(&mut self, name: &ServiceName, by: Revision, events: &mut Vec<Event>) {
+        let is_recorded = self.has_features(features::LEVEL_15_PROBES)
+            && self.job(name).and_then(Job::current).is_some_and(|run| run.cancelled.is_none());
+        self.cancel_runs(name, None, &Run::replacement_reason(by), events);
+        // Only a placed run remains in the queue.
+        if is_recorded && let Some(run) = self.job_mut(name).and_then(|job| job.queue.front_mut()) {
+            Arc::make_mut(run).replaced_by = Some(by);
+        }
     }
 
     fn describe_refused_run(&self, name: &ServiceName, reason: SkipReason) -> String {

@@ -352,11 +352,12 @@ impl State {
     }
 
     pub(super) fn forget_failures(&mut self, name: &ServiceName) -> bool {
-        let failed: Vec<SlotId> =
-            self.slots_of(name).filter(|(_, s)| !s.failures.is_empty()).map(|(id, _)| id.clone()).collect();
+        let failed = self.slots_of(name).filter(|(_, s)| !s.failures.is_empty() || s.crashes.is_some());
+        let failed: Vec<SlotId> = failed.map(|(id, _)| id.clone()).collect();
         for id in &failed {
             if let Some(slot) = self.slots.get_mut(id) {
                 slot.failures.clear();
+                slot.crashes = None;
                 if slot.is_blank() {
                     self.slots.remove(id);
                 }

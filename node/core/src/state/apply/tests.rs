@@ -2,6 +2,7 @@
 
 mod access;
 mod awaited_hosts;
+mod crash_loops;
 mod declarations;
 mod host_reports;
 mod local_data;

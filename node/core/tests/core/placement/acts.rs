@@ -215,7 +215,11 @@ pub fn run(scene: &mut Scene, act: &Act) {
         }
         Act::Fail(n) => {
             if let Some((slot, placement)) = pick(reachable(scene), *n) {
-                scene.end(slot, &placement, StopCause::Failed { message: "exit status 1".to_owned() });
+                scene.end(
+                    slot,
+                    &placement,
+                    StopCause::Failed { message: "exit status 1".to_owned(), restarts: 0 },
+                );
             }
         }
         Act::Wait(seconds) => scene.world.wait(Duration::from_secs(*seconds)),

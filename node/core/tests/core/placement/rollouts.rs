@@ -13,7 +13,7 @@ fn restart_with_a_failure(scene: &mut Scene) -> NodeId {
     let id = slot("log", node.0);
     let failed = scene.world.state.slots[&id].current().unwrap().clone();
     scene.apply(Command::RestartService { service: name("log") });
-    scene.end(id, &failed, StopCause::Failed { message: "exit status 1".to_owned() });
+    scene.end(id, &failed, StopCause::Failed { message: "exit status 1".to_owned(), restarts: 0 });
     node
 }
 

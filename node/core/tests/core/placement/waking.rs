@@ -22,7 +22,7 @@ fn room_is_made_where_a_lost_instance_failed_once_that_is_forgotten() {
     let id = slot("b", 1);
     let current = |scene: &Scene| scene.world.state.slots[&id].current().unwrap().clone();
     let failed = current(&scene);
-    scene.end(id.clone(), &failed, StopCause::Failed { message: "exit status 1".to_owned() });
+    scene.end(id.clone(), &failed, StopCause::Failed { message: "exit status 1".to_owned(), restarts: 0 });
     scene.plan();
     let last = current(&scene).node;
     assert_ne!(last, failed.node);

@@ -22,9 +22,7 @@ pub(super) fn describe(name: &ServiceName, job: &Job) -> Option<String> {
                 wasted.push((ticks.first.at, ticks.count));
             }
             HistoryEntry::Skipped { reason: SkipReason::Missed, .. } => {}
-            HistoryEntry::Run(run)
-                if run.cancelled.as_ref().is_some_and(|why| why.ends_with("replaced it")) =>
-            {
+            HistoryEntry::Run(run) if run.is_replaced() => {
                 if run.end.as_ref().is_some_and(|end| end.result.outcome != RunOutcome::Cancelled) {
                     break;
                 }
@@ -74,7 +72,15 @@ mod tests {
 
     fn run(seconds: u64, cancelled: Option<&str>) -> Arc<Run> {
         let (id, tick, cancelled) = (Revision(7), tick(seconds), cancelled.map(str::to_owned));
-        Arc::new(Run { id, tick: Some(tick), queued: tick.at, attempts: Vec::new(), cancelled, end: None })
+        Arc::new(Run {
+            id,
+            tick: Some(tick),
+            queued: tick.at,
+            attempts: Vec::new(),
+            cancelled,
+            replaced_by: None,
+            end: None,
+        })
     }
 
     fn problem(now: u64, history: impl IntoIterator<Item = HistoryEntry>) -> Option<String> {
@@ -99,6 +105,11 @@ mod tests {
         }
         assert_eq!(problem(50, [skipped(10, 5), HistoryEntry::Run(run(0, None))]), None);
         let replaced = (0..10).map(|number| HistoryEntry::Run(run(number * 5, Some("run 8 replaced it"))));
+        assert!(problem(50, replaced).unwrap().contains("each run is replaced"));
+        let replaced = (0..10).map(|number| {
+            let cancelled = Arc::unwrap_or_clone(run(number * 5, Some("any reason")));
+            HistoryEntry::Run(Arc::new(Run { replaced_by: Some(Revision(8)), ..cancelled }))
+        });
         assert!(problem(50, replaced).unwrap().contains("each run is replaced"));
     }
 }

@@ -47,7 +47,8 @@ fn trouble_is_not_hidden_by_what_starts_nor_kept_when_it_is_over() {
     assert_eq!(log.status().services[0].state, "degraded");
 
     let Placement { node, session, generation, .. } = *log.state.slots[&slot("web/0")].current().unwrap();
-    let (guard_boot, why) = (Some(BootId(node.0)), StopCause::Failed { message: "no disk".into() });
+    let (guard_boot, why) =
+        (Some(BootId(node.0)), StopCause::Failed { message: "no disk".into(), restarts: 0 });
     log.write(Command::Stopped(Stopped { slot: slot("web/0"), node, session, generation, guard_boot, why }));
     assert_eq!(
         log.status().services[0].reason,

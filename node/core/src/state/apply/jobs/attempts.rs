@@ -33,7 +33,7 @@ impl State {
         let result = match (&stopped.why, cancelled) {
             // A run that ended by itself before the cancellation reached it keeps its result.
             (StopCause::Finished(result), _) => result.clone(),
-            (StopCause::Failed { message }, _) => RunResult::new(RunOutcome::Failed, message),
+            (StopCause::Failed { message, .. }, _) => RunResult::new(RunOutcome::Failed, message),
             (StopCause::Revoked | StopCause::Killed { .. }, Some(why)) => {
                 RunResult::new(RunOutcome::Cancelled, why)
             }
@@ -89,6 +89,7 @@ impl State {
                 at,
                 message: result.message,
                 is_resolved: false,
+                restarts: None,
             });
         }
     }

@@ -8,6 +8,7 @@ use crate::id::{Generation, SlotId};
 use crate::refusal::Refusal;
 use crate::state::apply::failovers::Outage;
 use crate::state::apply::{Applied, Effect};
+use crate::state::crash_loop::CrashReport;
 use crate::state::failover::FailoverCause;
 use crate::state::slot::{Failure, InstanceState, KEPT_FAILURES, Observed, Phase, Placement};
 use crate::state::{State, features};
@@ -35,8 +36,10 @@ impl State {
             StopCause::Killed { message } => {
                 Some(format!("instance {} stopped on {name}: {message}", stopped.slot))
             }
-            StopCause::Failed { message } => {
-                self.remember_failure(stopped, message, events);
+            StopCause::Failed { message, restarts } => {
+                self.remember_failure(stopped, message, *restarts, events);
+                let report = CrashReport::given_up(stopped.node, *restarts, message);
+                self.record_crashes(&stopped.slot, &placement.observed, &report);
                 let outage =
                     Outage { cause: FailoverCause::InstanceFailed, drill: None, last_heartbeat: None };
                 // A replacement that fails while its predecessor still runs causes no outage.
@@ -86,11 +89,12 @@ impl State {
         holder.is_some() && holder == stopped.guard_boot
     }
 
-    fn remember_failure(&mut self, stopped: &Stopped, message: &str, events: &mut Vec<Event>) {
+    fn remember_failure(&mut self, stopped: &Stopped, message: &str, restarts: u32, events: &mut Vec<Event>) {
         // Failures of an unwanted slot are not stored, because they would prevent the removal of its service.
         if self.wants(&stopped.slot) {
-            let failure =
-                Failure { node: stopped.node, at: self.now, message: message.to_owned(), is_resolved: false };
+            let restarts = self.has_features(features::LEVEL_15_PROBES).then_some(restarts);
+            let (node, message) = (stopped.node, message.to_owned());
+            let failure = Failure { node, at: self.now, message, is_resolved: false, restarts };
             let slot = self.slots.entry(stopped.slot.clone()).or_default();
             slot.failures.push(failure);
             if slot.failures.len() > KEPT_FAILURES {
@@ -135,8 +139,24 @@ impl State {
             self.resolve_failure(&seen.slot, seen.node);
         }
         self.record_observation(seen, events);
+        self.observe_crashes(seen, &old);
         let ended = self.evaluate_observation(seen, &before, events);
         Ok(if ended { Effect::TOPOLOGY } else { Effect::CHANGED })
+    }
+
+    /// Only the current placement counts: a predecessor that still runs must not end the crash loop of its replacement.
+    fn observe_crashes(&mut self, seen: &Observation, before: &Observed) {
+        let current = self.slots.get(&seen.slot).and_then(|slot| slot.current());
+        if current.is_some_and(|p| p.generation == seen.generation) {
+            let failure = seen.message.as_deref().filter(|_| seen.state == InstanceState::Failed);
+            let cause = failure.or(seen.restarted_for.as_deref());
+            let (node, state, restarts) = (seen.node, seen.state, seen.restarts);
+            self.record_crashes(
+                &seen.slot,
+                before,
+                &CrashReport { node, state, restarts, cause, is_final: false },
+            );
+        }
     }
 
     /// Evaluates an observation for the service's rollout, and returns whether it ends the rollout.

@@ -50,7 +50,7 @@ fn the_newest_failures_are_kept() {
     let id = slot("db", 0);
     for number in 0..KEPT_FAILURES + 2 {
         let placement = cluster.place(&id, cluster.nodes[0]);
-        let why = StopCause::Failed { message: number.to_string() };
+        let why = StopCause::Failed { message: number.to_string(), restarts: 0 };
         let told = cluster.tells(Command::Stopped(stopped(&id, &placement, why)));
         assert_eq!(told, [format!("InstanceFailed n1 db db/0: instance db/0 failed on n1: {number}")]);
     }
@@ -109,7 +109,11 @@ fn a_supposed_report_comes_to_what_its_entry_would() {
     cluster.put(spec("db", Mode::Exclusive));
     let id = slot("db", 0);
     let placement = cluster.place(&id, cluster.nodes[0]);
-    let report = Command::Stopped(stopped(&id, &placement, StopCause::Failed { message: "no".to_owned() }));
+    let report = Command::Stopped(stopped(
+        &id,
+        &placement,
+        StopCause::Failed { message: "no".to_owned(), restarts: 0 },
+    ));
     cluster.wait(3);
     let mut supposed = cluster.state.clone();
     supposed.suppose(&report, cluster.now);

@@ -285,7 +285,7 @@ fn a_bad_declaration_is_taken_back_also_when_the_rest_lacks_something() {
     step(&mut cluster);
     assert!(matches!(halt(&cluster), Some(Halt::Paused(_))));
     let new = cluster.current(&slots[2]);
-    let failed = StopCause::Failed { message: "it ended".to_owned() };
+    let failed = StopCause::Failed { message: "it ended".to_owned(), restarts: 0 };
     cluster.must(Command::Stopped(stopped(&slots[2], &new, failed)));
     assert!(matches!(halt(&cluster), Some(Halt::Reverted(_))));
     assert_eq!(outdated(&cluster), [slots[1].index]);

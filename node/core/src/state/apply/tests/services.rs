@@ -81,7 +81,7 @@ fn what_is_so_already_changes_nothing() {
 fn failed(cluster: &mut Cluster) -> SlotId {
     let id = slot("db", 0);
     let placement = cluster.place(&id, cluster.nodes[0]);
-    let why = StopCause::Failed { message: "exit status 1".to_owned() };
+    let why = StopCause::Failed { message: "exit status 1".to_owned(), restarts: 0 };
     cluster.must(Command::Stopped(stopped(&id, &placement, why)));
     assert_eq!(cluster.state.slots[&id].failures.len(), 1);
     id

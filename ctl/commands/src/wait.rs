@@ -5,6 +5,7 @@ use std::time::Duration;
 use muster_proto::v1 as pb;
 use tokio::time::{Instant, sleep};
 
+use self::service::output::with_output;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::progress::Progress;
@@ -64,7 +65,8 @@ const SLOW_RESPONSE: Duration = Duration::from_secs(1);
 /// Polls until `evaluate` is satisfied.
 ///
 /// # Errors
-/// The failure from `evaluate`, or [`Failure::TimedOut`] with the conditions that were last unmet.
+/// The failure from `evaluate`, or [`Failure::TimedOut`] with the conditions that were last unmet. If it names a service that
+/// does not run properly, it includes that service's last output.
 pub async fn until(
     run: &mut Run,
     mut evaluate: impl FnMut(&pb::ClusterStatus, Instant) -> Verdict,
@@ -74,12 +76,13 @@ pub async fn until(
     let (mut fewest, mut copies) = (usize::MAX, Vec::new());
     let mut draining = draining::Draining::default();
     let mut volumes = volume::Copying::default();
+    let mut services = Vec::new();
     for look in 0.. {
         let began = Instant::now();
         match run.client.get_status(false).await {
             Ok(status) => match evaluate(&status, Instant::now()) {
                 Verdict::Done => return Ok(status),
-                Verdict::Over(failure) => return Err(failure),
+                Verdict::Over(failure) => return Err(with_output(run, failure, status.services).await),
                 Verdict::Waiting(what) => {
                     lacked_last = what.first().cloned();
                     let earlier = std::mem::replace(&mut copies, replication::copy_progress(&status, &what));
@@ -89,7 +92,7 @@ pub async fn until(
                     if is_progress(&mut fewest, what.len()) || is_copying || is_draining {
                         run.has_progressed();
                     }
-                    missing = what;
+                    (missing, services) = (what, status.services);
                 }
             },
             // The deadline interrupted the last request, which says nothing about the cluster.
@@ -115,7 +118,7 @@ pub async fn until(
         sleep(pause).await;
     }
     let (limit, goes_on) = (run.client.limit(), run.client.has_acted());
-    Err(Failure::TimedOut { limit, waiting_for: missing, goes_on })
+    Err(with_output(run, Failure::TimedOut { limit, waiting_for: missing, goes_on }, services).await)
 }
 
 #[cfg(test)]

@@ -242,7 +242,7 @@ async fn declare(
     let has_volumes = services.iter().any(|declared| !declared.spec.volumes.is_empty());
     let limit = if has_volumes { limit.max(wait::volume::STEP_TIME) } else { limit };
     run.wait_at_most(limit + min_healthy.unwrap_or_default());
-    let mut running = Running::new(names).or_stopped().declared(applied.revision);
+    let mut running = Running::new(names).or_stopped().for_min_healthy().declared(applied.revision);
     let result = wait::until(run, |status, now| {
         for service in &mut applied.services {
             let found = status.services.iter().find(|found| found.name == service.name);
@@ -254,10 +254,7 @@ async fn declare(
     .await;
     let result = match result {
         Ok(status) => until_served(run, services, &mut applied).await.map(|()| status),
-        Err(failure) => {
-            let services = applied.services.iter().filter_map(|service| service.status.as_ref());
-            Err(wait::service::output::with_output(run, failure, services).await)
-        }
+        Err(failure) => Err(failure),
     };
     if let Ok(status) = &result {
         let problems = problems(run, services, &applied, status, ports_reported).await;

@@ -2,6 +2,7 @@
 
 pub mod output;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use muster_core::problem::kind;
@@ -17,6 +18,8 @@ use crate::run::find_service;
 /// Waiting fails after a service has been unschedulable for this long. The scheduler retries within milliseconds, and a
 /// recovering host returns within about a second.
 const UNPLACED_FOR: Duration = Duration::from_secs(3);
+/// Waiting fails at the first crash after a crash loop has lasted this long. Until then, a dependency may still come up.
+const CRASHING_FOR: Duration = Duration::from_secs(15);
 
 /// Waits for services to run.
 pub struct Running {
@@ -33,7 +36,11 @@ pub struct Running {
     patient: bool,
     /// Whether surplus instances must have stopped.
     alone: bool,
+    /// Whether the instances must have been healthy for a `min_healthy` that the spec sets.
+    min_healthy: bool,
     unplaced_since: Option<Instant>,
+    /// The time since which each service has had a crash loop.
+    looping_since: BTreeMap<String, Instant>,
 }
 
 impl Running {
@@ -47,7 +54,9 @@ impl Running {
             may_be_stopped: false,
             patient: false,
             alone: false,
+            min_healthy: false,
             unplaced_since: None,
+            looping_since: BTreeMap::new(),
         }
     }
 
@@ -67,6 +76,12 @@ impl Running {
     #[must_use]
     pub fn healthy(self) -> Self {
         Self { healthy: true, ..self }
+    }
+
+    /// They must also have been healthy for `min_healthy`, if the spec sets it.
+    #[must_use]
+    pub fn for_min_healthy(self) -> Self {
+        Self { min_healthy: true, ..self }
     }
 
     /// Accepts a stopped service.
@@ -103,6 +118,9 @@ impl Running {
             if let Some(failure) = rollout::ended(service, self.declared).filter(|_| !self.patient) {
                 return Verdict::Over(failure);
             }
+            if !self.patient && keeps_crashing(&mut self.looping_since, service, now) {
+                return Verdict::Over(crashing(service));
+            }
             let own = volume::preparation(status, service)
                 .map_or_else(|| self.missing_of(service), |step| vec![step]);
             if !own.is_empty() {
@@ -130,13 +148,7 @@ impl Running {
             return Verdict::Waiting(missing);
         }
         if service.state() == ServiceState::Crashing {
-            let name = &service.name;
-            return Verdict::Over(Failure::Ended {
-                message: format!("service {name} is crashing: {}", service.reason),
-                hint: Some(format!(
-                    "'musterctl service logs {name} --all-hosts' shows its output; correct the cause and apply again"
-                )),
-            });
+            return Verdict::Over(crashing(service));
         }
         Verdict::Over(Failure::Ended {
             message: format!("service {} cannot be placed on any node: {}", service.name, service.reason),
@@ -185,7 +197,9 @@ impl Running {
                     let why = after_colon(&instance.message);
                     missing.push(format!("{place}, which is {}{why}", instance.state));
                 }
-            } else if instance.settling {
+            } else if instance.crash_loop && !self.patient {
+                missing.push(format!("{place} to stay up after its crashes"));
+            } else if instance.settling || (self.min_healthy && instance.below_min_healthy) {
                 missing.push(format!("{place} to stay up"));
             }
         }
@@ -220,6 +234,33 @@ impl Running {
         let stopping =
             service.instances.iter().filter(|i| i.superseded && i.state() == InstanceState::Stopping);
         stopping.filter(|instance| self.alone || !instance.unwanted).map(to_stop).collect()
+    }
+}
+
+/// Whether a service without a healthy instance has just failed again, in a loop that has lasted for [`CRASHING_FOR`].
+fn keeps_crashing(
+    looping_since: &mut BTreeMap<String, Instant>,
+    service: &pb::ServiceStatus,
+    now: Instant,
+) -> bool {
+    let looping = || service.instances.iter().filter(|instance| instance.crash_loop);
+    if looping().next().is_none() {
+        looping_since.remove(&service.name);
+        return false;
+    }
+    let since = *looping_since.entry(service.name.clone()).or_insert(now);
+    now.saturating_duration_since(since) >= CRASHING_FOR
+        && service.state() == ServiceState::Crashing
+        && looping().any(|instance| instance.state() == InstanceState::Failed)
+}
+
+fn crashing(service: &pb::ServiceStatus) -> Failure {
+    let name = &service.name;
+    Failure::Ended {
+        message: format!("service {name} is crashing: {}", service.reason),
+        hint: Some(format!(
+            "'musterctl service logs {name} --all-hosts' shows its output; correct the cause and apply again"
+        )),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use muster_proto::v1 as pb;
-use muster_view::service::Service;
+use muster_view::service::{Instance, Service};
 use muster_view::state::{InstanceState, RolloutState, ServiceState};
 use tokio::time::timeout;
 
@@ -20,21 +20,42 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Returns the last lines that a failing service wrote, with a heading. `None` if it is not failing, wrote nothing, or the
 /// caller may not read logs.
 pub async fn last_output(run: &mut Run, service: &Service) -> Option<String> {
-    let failed = service.instances.iter().find(|instance| instance.state == InstanceState::Failed);
-    let is_paused = service.rollout_status.as_ref().is_some_and(|r| r.state == RolloutState::Paused);
-    if service.job.is_some() || (failed.is_none() && !is_paused && service.state != ServiceState::Crashing) {
+    if is_failing(service) { fetch(run, service).await } else { None }
+}
+
+fn has_failed(instance: &Instance) -> bool {
+    instance.crash_loop || instance.state == InstanceState::Failed
+}
+
+fn is_failing(service: &Service) -> bool {
+    service.paused().is_some()
+        || service.state == ServiceState::Crashing
+        || service.instances.iter().any(has_failed)
+}
+
+/// The instance whose output most probably explains a failure.
+fn suspect(service: &Service) -> Option<&Instance> {
+    let is_unready = |instance: &&Instance| {
+        matches!(instance.state, InstanceState::Starting | InstanceState::Unhealthy | InstanceState::Stopping)
+    };
+    let instances = || service.instances.iter();
+    instances().find(|instance| has_failed(instance)).or_else(|| instances().find(is_unready))
+}
+
+async fn fetch(run: &mut Run, service: &Service) -> Option<String> {
+    if service.job.is_some() {
         return None;
     }
     let request = pb::LogsRequest {
         service: service.name.clone(),
-        index: failed.and_then(|instance| instance.id.rsplit_once('/')?.1.parse().ok()),
+        index: suspect(service).and_then(|instance| instance.id.rsplit_once('/')?.1.parse().ok()),
         tail: LINES.into(),
         all_hosts: true,
         ..Default::default()
     };
     let (mut client, mut lines) = (run.client.another(), Vec::new());
     client.set_limit(FETCH_TIMEOUT);
-    let fetch = async {
+    let read = async {
         let mut stream = client.logs(request).await.ok()?;
         while let Some(line) = stream.next(&mut client).await.ok()? {
             lines.push(line);
@@ -42,28 +63,40 @@ pub async fn last_output(run: &mut Run, service: &Service) -> Option<String> {
         Some(())
     };
     // The lines that arrived before an error or the timeout are still useful.
-    timeout(FETCH_TIMEOUT, fetch).await.ok();
+    timeout(FETCH_TIMEOUT, read).await.ok();
     describe(&lines)
 }
 
-/// Adds the last output of the first failing service to the error that ended a wait.
-pub async fn with_output<'a>(
-    run: &mut Run,
-    mut failure: Failure,
-    services: impl Iterator<Item = &'a Service>,
-) -> Failure {
-    if let Failure::Ended { message, .. } = &mut failure {
-        for service in services {
-            if message.split(' ').any(|word| word == service.name)
-                && let Some(output) = last_output(run, service).await
-            {
-                // The error code follows the message, and must not read as part of the task's last line.
-                *message = format!("{message}\n{output}\nend of output");
-                break;
-            }
-        }
+/// Adds to the error that ended a wait the last output of the first service that it names and that does not run properly.
+pub async fn with_output(run: &mut Run, mut failure: Failure, services: Vec<pb::ServiceStatus>) -> Failure {
+    let text = failure.to_string();
+    let end = match &mut failure {
+        Failure::Ended { message, .. } => Some(message),
+        Failure::TimedOut { waiting_for, .. } => waiting_for.last_mut(),
+        _ => None,
+    };
+    let named = services.into_iter().filter(|service| names(&text, &service.name));
+    if let Some(end) = end
+        && let Some(service) = named.map(Service::from).find(is_in_doubt)
+        && let Some(output) = Box::pin(fetch(run, &service)).await
+    {
+        // The error code follows the message, and must not read as part of the task's last line.
+        *end = format!("{end}\n{output}\nend of output");
     }
     failure
+}
+
+/// Whether a text names a service or one of its instances.
+fn names(text: &str, service: &str) -> bool {
+    text.split([' ', '/', ',', ';', ':']).any(|word| word == service)
+}
+
+/// Whether the output of a service may explain why a wait failed. An instance that runs now may have just been restarted.
+fn is_in_doubt(service: &Service) -> bool {
+    is_failing(service)
+        || suspect(service).is_some()
+        || service.instances.iter().any(|instance| instance.restarts > 0)
+        || service.rollout_status.as_ref().is_some_and(|rollout| rollout.state == RolloutState::Reverted)
 }
 
 /// Formats the last lines of the instance and node that wrote most recently.
@@ -85,6 +118,12 @@ fn describe(lines: &[pb::LogLine]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_service_is_named_by_itself_or_by_an_instance() {
+        let texts = ["waiting for web/0 on n1", "the rollout of web is paused", "waiting for web-2/0 on n1"];
+        assert_eq!(texts.map(|text| names(text, "web")), [true, true, false]);
+    }
 
     #[test]
     fn only_the_newest_attempt_is_shown() {

@@ -283,3 +283,28 @@ fn a_replaced_instance_is_awaited_while_it_drains() {
         ["web/0 on n1 to stop: draining connections", "web/1 on n2 to be replaced (running)"]
     );
 }
+
+#[test]
+fn a_crash_loop_is_no_success_and_ends_the_wait_if_it_lasts() {
+    let look = |service: &str, state: &str| {
+        let looping = pb::InstanceStatus { crash_loop: true, ..instance("web/0", "n1", state, 5) };
+        let mut status = status(service, 1, 0, vec![looping]);
+        status.services[0].reason = "it exited".to_owned();
+        status
+    };
+    let (up, down, now) = (look("running", "running"), look("crashing", "failed"), Instant::now());
+    let mut running = Running::new(vec!["web".to_owned()]);
+    assert_eq!(waits_for(running.evaluate(&down, now)), ["web/0 on n1, which is failed"]);
+    let later = now + CRASHING_FOR;
+    assert_eq!(waits_for(running.evaluate(&up, later)), ["web/0 on n1 to stay up after its crashes"]);
+    assert_eq!(waits_for(running.evaluate(&down, later)), ["service web is crashing: it exited"]);
+}
+
+#[test]
+fn min_healthy_is_awaited_on_request() {
+    let young = pb::InstanceStatus { below_min_healthy: true, ..instance("web/0", "n1", "running", 5) };
+    let (seen, now) = (status("running", 1, 0, vec![young]), Instant::now());
+    let mut running = Running::new(vec!["web".to_owned()]);
+    assert_eq!(waits_for(running.evaluate(&seen, now)), ["done"]);
+    assert_eq!(waits_for(running.for_min_healthy().evaluate(&seen, now)), ["web/0 on n1 to stay up"]);
+}

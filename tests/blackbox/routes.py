@@ -25,6 +25,8 @@ from support import TIMEOUT, arguments_of, is_running, missing
 
 # The value of `certificate` for plain HTTP.
 PLAIN = '"none"'
+# The remaining validity of a new certificate.
+LIFETIME = datetime.timedelta(days=30)
 
 
 def require_haproxy() -> str:
@@ -75,19 +77,26 @@ class Authority:
         self._name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "Test CA")])
         self.pem = self._sign(self._name, self._key, x509.BasicConstraints(ca=True, path_length=None))
 
-    def _sign(self, subject: x509.Name, key: ec.EllipticCurvePrivateKey, extension: x509.ExtensionType) -> str:
+    def _sign(
+        self,
+        subject: x509.Name,
+        key: ec.EllipticCurvePrivateKey,
+        extension: x509.ExtensionType,
+        remaining: datetime.timedelta = LIFETIME,
+    ) -> str:
         now = datetime.datetime.now(datetime.UTC)
-        start, end = now - datetime.timedelta(hours=1), now + datetime.timedelta(days=30)
+        start, end = now - datetime.timedelta(hours=1), now + remaining
         serial = x509.random_serial_number()
         builder = x509.CertificateBuilder(self._name, subject, key.public_key(), serial, start, end)
         certificate = builder.add_extension(extension, critical=False).sign(self._key, hashes.SHA256())
         return certificate.public_bytes(serialization.Encoding.PEM).decode()
 
-    def issue(self, *names: str) -> str:
+    def issue(self, *names: str, remaining: datetime.timedelta = LIFETIME) -> str:
         """Returns a certificate and its private key, as PEM."""
         key = ec.generate_private_key(ec.SECP256R1())
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, names[0])])
-        certificate = self._sign(subject, key, x509.SubjectAlternativeName([x509.DNSName(name) for name in names]))
+        alternatives = x509.SubjectAlternativeName([x509.DNSName(name) for name in names])
+        certificate = self._sign(subject, key, alternatives, remaining)
         encoding, form = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8
         return certificate + key.private_bytes(encoding, form, serialization.NoEncryption()).decode()
 

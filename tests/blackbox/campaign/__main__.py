@@ -15,6 +15,8 @@ from pathlib import Path
 
 from campaign import evidence
 from campaign.assertions import CheckMonitor
+from campaign.latent.faults import select
+from campaign.latent.trial import try_all
 from campaign.machines import Site, make_mounts_private
 from campaign.rounds import play
 from campaign.schedule import ROUNDS_PER_SEED, plans
@@ -31,6 +33,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--seed", type=int, default=random.randrange(1_000_000), help="seed of the first cluster (default: random)")
     add("--rounds", type=int, default=ROUNDS_PER_SEED, help="rounds for each seed (default and maximum: %(default)s)")
     add("--only", action="append", default=[], metavar="WORD[:ENGINE][+WORD]", help="select operations; repeatable")
+    add("--latent", action="store_true", help="instead of rounds, try each latent fault once; --only selects faults")
     add("--ignore", action="append", default=[], choices=KINDS, help="continue after such a violation; repeatable")
     add("--story", action="store_true", help="print every step")
     add("--list", action="store_true", help="print the rounds of the seed, and exit")
@@ -38,7 +41,10 @@ def parse_arguments() -> argparse.Namespace:
     add("--deploy", type=Path, default=REPOSITORY / "deploy", help="scripts of the tested version (default: deploy)")
     options = parser.parse_args()
     try:
-        plans(options.seed, options.only)
+        if options.latent:
+            select(options.only)
+        else:
+            plans(options.seed, options.only)
     except ValueError as error:
         parser.error(str(error))
     return options
@@ -95,12 +101,16 @@ def main() -> int:
     """Runs consecutive seeds until the time is over, and prints a summary."""
     options = parse_arguments()
     if options.list:
-        print(*plans(options.seed, options.only)[: options.rounds], sep="\n")
+        names = [fault.name for fault in select(options.only)] if options.latent else []
+        print(*(names or plans(options.seed, options.only)[: options.rounds]), sep="\n")
         return 0
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     # The databases' users must be able to enter the cluster's directories.
     os.umask(0o022)
     make_mounts_private()
+    if options.latent:
+        started = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+        return try_all(select(options.only), options.evidence / f"{started}-latent")
     deadline = time.monotonic() + options.minutes * 60 if options.minutes else math.inf
     seed, reports, counts = options.seed, [], collections.Counter[str]()
     while seed == options.seed or (options.minutes and time.monotonic() < deadline):

@@ -15,6 +15,8 @@ pub mod kind {
     pub const REPLICATION: &str = "replication";
     /// The archiving of WAL files.
     pub const ARCHIVE: &str = "archive";
+    /// The WAL that the replication slots of a primary retain.
+    pub const SLOTS: &str = "slots";
     /// A write with `fsync` to the storage of an instance or of a copy of its volumes.
     pub const WRITE: &str = "write";
     /// The programs and the connection that DRBD needs on this host when the peer fails or returns.

@@ -18,6 +18,7 @@ mod members;
 pub mod notes;
 mod operator;
 mod passwords;
+pub mod probes;
 mod quorum;
 mod read_only;
 mod recovery;
@@ -238,6 +239,8 @@ pub struct Host {
     pub is_leaving: bool,
     /// The sum of the `prefer` weights that the node matches.
     pub weight: i64,
+    /// A failed probe because of which this standby is not chosen for a switchover.
+    pub failed_probe: Option<String>,
 }
 
 /// A result of [`ReplicaSet::advance`] or of an operator's request.

@@ -117,10 +117,16 @@ impl<'a> Assessment<'a> {
         self.open_primary().is_some() && self.confirming() < self.set.active_quorum().confirmed_by
     }
 
-    /// Whether a standby would be promoted if the primary's host failed now, disregarding a pause of automatic failover.
+    /// For each standby that should not become the primary, a failed probe. An election may choose any standby.
+    pub fn failed_probes(&self) -> impl Iterator<Item = &str> {
+        self.context.hosts.values().filter_map(|host| host.failed_probe.as_deref())
+    }
+
+    /// Whether a working standby would be promoted if the primary's host failed now, disregarding a pause of automatic failover.
     #[must_use]
     pub fn can_fail_over(&self) -> bool {
         self.has_voter_margin
+            && self.failed_probes().next().is_none()
             && self.open_primary().is_some_and(|primary| self.can_elect_without(&[primary].into()))
     }
 
@@ -131,7 +137,8 @@ impl<'a> Assessment<'a> {
         if !self.has_voter_margin {
             return Some("the cluster would lose its quorum with the host of the primary".to_owned());
         }
-        self.outage_after_loss(|node| node == host)
+        let probe = self.failed_probes().next().map(str::to_owned);
+        probe.or_else(|| self.outage_after_loss(|node| node == host))
     }
 
     /// Why clients cannot be sent to a primary; `None` if they can.

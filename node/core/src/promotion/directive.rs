@@ -45,6 +45,8 @@ pub struct Directive {
     pub may_step_down: bool,
     /// The host name or IP address of each member that has a node.
     pub peers: BTreeMap<MemberId, String>,
+    /// The members to which it tests a replication connection, each with its run.
+    pub probed: BTreeMap<MemberId, u64>,
     /// The settings that change without a restart of the task.
     pub settings: Settings,
     /// Its work in a major upgrade (P15).

@@ -26,7 +26,24 @@ impl ReplicaSet {
             && self.members.get(&id).is_some_and(|member| !member.is_retiring)
     }
 
+    /// Whether a drain of the primary's node has a standby to switch over to.
+    #[must_use]
+    pub fn has_successor(&self, context: &Context) -> bool {
+        context.hosts.iter().any(|(id, host)| {
+            !host.is_leaving && host.failed_probe.is_none() && self.can_take_over(context, *id)
+        })
+    }
+
+    /// Why the target of such a switchover should not become the primary; `None` if none of its probes has failed.
+    #[must_use]
+    pub fn switchover_objection(&self, context: &Context, to: Option<MemberId>) -> Option<String> {
+        let target = self.clone().request_switchover(context, to).ok()??;
+        let probe = context.hosts.get(&target)?.failed_probe.as_ref()?;
+        Some(format!("{} is not ready to take over, because {probe}", context.name(target)))
+    }
+
     /// Begins a switchover to a standby, by default the best one. Returns the target, or `None` if it is the primary already.
+    /// It accepts a target with a failed probe, so that an operator can override [`Self::switchover_objection`].
     ///
     /// # Errors
     /// If there is no primary, or no such standby is in sync.
@@ -46,6 +63,7 @@ impl ReplicaSet {
         let ready = context.hosts.iter().filter(|(id, _)| self.can_take_over(context, **id));
         let best = ready.filter(|(id, _)| to.is_none_or(|to| to == **id)).max_by_key(|(id, host)| {
             (
+                host.failed_probe.is_none(),
                 !host.is_leaving,
                 self.has_failover_slots(**id),
                 host.weight,

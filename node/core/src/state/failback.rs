@@ -150,6 +150,8 @@ impl State {
         let node = member.and_then(|member| self.nodes.get(&member.node?));
         if !set.can_take_over(context, id) {
             Some("is not streaming and in sync")
+        } else if context.hosts.get(&id).is_some_and(|host| host.failed_probe.is_some()) {
+            Some("has failed a probe")
         } else if node.is_some_and(|node| node.cordoned || node.drain.is_some()) {
             Some("is on a cordoned or draining node")
         } else if member.is_some_and(|member| member.report.problem.is_some() || member.reinit != 0) {

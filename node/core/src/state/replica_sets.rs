@@ -49,10 +49,11 @@ impl State {
     pub fn replica_set(&self, name: &ServiceName, now: Timestamp) -> Option<(&ReplicaSet, Context)> {
         let (set, service) = (self.replica_sets.get(name)?, self.services.get(name)?);
         let Mode::Promotable(policy) = service.spec.mode else { return None };
-        let hosts = set
-            .members
-            .iter()
-            .filter_map(|(id, member)| Some((*id, self.member_host(service, *id, member.node?))));
+        let failed = self.failed_replica_probes(name, set);
+        let hosts = set.members.iter().filter_map(|(id, member)| {
+            let failed_probe = failed.iter().find(|it| it.unfit == Some(*id)).map(|it| it.text.clone());
+            Some((*id, Host { failed_probe, ..self.member_host(service, *id, member.node?) }))
+        });
         let adopted = service.spec.adopted_node().filter(|_| !set.is_initialized());
         let role = service.spec.replicated_task().and_then(|task| task.role.as_ref());
         let read_only = service.spec.read_only_standbys.iter();
@@ -116,6 +117,7 @@ impl State {
             is_leaving: node.is_some_and(|node| node.drain.is_some())
                 || placement.is_some_and(|placement| service.is_outdated(placement)),
             weight,
+            failed_probe: None,
         }
     }
 
@@ -145,6 +147,7 @@ impl State {
         let incarnation = self.cluster.as_ref().map_or(0, |cluster| cluster.incarnation.0);
         Some(Directive {
             peers: self.member_addresses(set),
+            probed: self.probed_members(slot, set),
             settings,
             incarnation,
             slots: self.has_features(features::LEVEL_14_POSTGRES_SLOTS).then(|| set.slot_order(slot.index)),
@@ -169,6 +172,20 @@ impl State {
     #[must_use]
     pub fn is_primary(&self, slot: &SlotId) -> bool {
         self.replica_sets.get(&slot.service).is_some_and(|set| set.is_primary(slot.index))
+    }
+
+    /// Begins a switchover if the primary's node is being drained. Returns its target and that node.
+    pub(super) fn switch_over_for_drain(
+        &self,
+        set: &mut ReplicaSet,
+        context: &Context,
+    ) -> Option<(MemberId, &Node)> {
+        let primary = set.primary().filter(|primary| primary.is_open && !set.is_paused)?;
+        let node: &Node = self.nodes.get(&set.members.get(&primary.member)?.node?)?;
+        if node.drain.is_none() || node.maintenance || !set.has_successor(context) {
+            return None;
+        }
+        Some((set.request_switchover(context, None).ok()??, node))
     }
 
     /// The promotable services in which a wait has expired at `now`.
@@ -202,24 +219,21 @@ impl State {
     pub fn drain_obstacle(&self, slot: &SlotId) -> Option<String> {
         let (set, context) = self.replica_set(&slot.service, self.now)?;
         let needed = context.policy.confirmed_by.min(set.active_quorum().confirmed_by);
-        let can_succeed =
-            |(id, host): (&MemberId, &Host)| !host.is_leaving && set.can_take_over(&context, *id);
         match set.primary() {
             _ if set.is_read_only(slot.index) => None,
             None if set.is_initialized() => {
                 Some("the service has no primary, and the election needs this instance".to_owned())
             }
             None => None,
-            Some(primary) if primary.member == slot.index => Some(
-                match (set.is_paused, context.hosts.iter().any(can_succeed)) {
-                    (true, _) => {
-                        "it is the primary and failover is paused; run 'musterctl service switchover'"
-                    }
-                    (false, true) => "it is the primary; a switchover is in progress",
-                    (false, false) => "it is the primary, and no standby can take over",
-                }
-                .to_owned(),
-            ),
+            Some(primary) if primary.member == slot.index => Some(if set.is_paused {
+                "it is the primary and failover is paused; run 'musterctl service switchover'".to_owned()
+            } else if set.has_successor(&context) {
+                "it is the primary; a switchover is in progress".to_owned()
+            } else {
+                let probe = context.hosts.values().find_map(|host| host.failed_probe.as_ref());
+                let cause = probe.map(|probe| format!(": {probe}")).unwrap_or_default();
+                format!("it is the primary, and no standby can take over{cause}")
+            }),
             Some(_) if context.policy.when_alone == crate::spec::WhenAlone::GoOn => None,
             Some(primary) => {
                 let confirms = set.active_quorum().members.contains(&slot.index)

@@ -3,6 +3,8 @@
 
 #[path = "promotable/failback.rs"]
 mod failback;
+#[path = "promotable/probes.rs"]
+mod probes;
 #[path = "promotable/read_only.rs"]
 mod read_only;
 #[path = "promotable/slots.rs"]

@@ -172,6 +172,7 @@ impl World {
                 is_removed: node.is_removed,
                 is_leaving: node.is_leaving,
                 weight: node.weight,
+                failed_probe: None,
             };
             hosts.insert(*id, host);
         }

@@ -89,7 +89,7 @@ pub struct UpgradeReport {
     pub request: u64,
     /// Whether it has ended.
     pub result: UpgradeResult,
-    /// The cause of a failure, or warnings, one on each line.
+    /// The cause of a failure, or warnings, one on each line. While the server is stopped for the work: its current step.
     pub text: String,
     /// After a conversion: the copy number of the result.
     pub copy: u64,

@@ -289,16 +289,7 @@ impl State {
             }
             set.add_member(Some(node.id));
         }
-        let host = set
-            .primary()
-            .filter(|p| p.is_open)
-            .and_then(|p| self.nodes.get(&set.members.get(&p.member)?.node?));
-        let can_succeed =
-            context.hosts.iter().any(|(id, host)| !host.is_leaving && set.can_take_over(context, *id));
-        if let Some(node) =
-            host.filter(|node| node.drain.is_some() && !node.maintenance && can_succeed && !set.is_paused)
-            && let Ok(Some(to)) = set.request_switchover(context, None)
-        {
+        if let Some((to, node)) = self.switch_over_for_drain(set, context) {
             let message = format!(
                 "service {name} is switching over to {}: {} is being drained",
                 context.name(to),

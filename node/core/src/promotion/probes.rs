@@ -1,0 +1,115 @@
+//! The probes of a promotable service: the connections that each member tests, and the consequences of the outcomes.
+//!
+//! They affect the reported readiness and the choice of a switchover's target. No election depends on them.
+
+use std::collections::BTreeMap;
+
+use super::{Activity, Member, MemberId, ReplicaSet};
+use crate::id::{NodeId, ServiceName, SlotId};
+use crate::probe::{Probe, kind};
+use crate::state::{State, features};
+
+/// A failed probe of one member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FailedProbe {
+    /// The member that has performed it.
+    pub member: MemberId,
+    /// The standby that should not become the primary because of it. `None`: a failover does not depend on it.
+    pub unfit: Option<MemberId>,
+    /// The probe, its hosts, the cause and the remedy.
+    pub text: String,
+}
+
+impl State {
+    /// The members that serve as the primary or stream from it, with their nodes. The probes of any other member, and those that
+    /// connect to it, could fail merely because it is starting, stopping or changing its role.
+    fn steady_members(&self, name: &ServiceName, set: &ReplicaSet) -> BTreeMap<MemberId, NodeId> {
+        let is_serving = set.primary().is_some_and(|primary| primary.is_open && !primary.is_stopping)
+            && !set.is_offline_for_upgrade()
+            && self.has_features(features::LEVEL_15_PROBES);
+        let Some(primary) = set.primary_report().filter(|_| is_serving) else { return BTreeMap::new() };
+        let steady = |(id, member): (&MemberId, &Member)| {
+            let placement = self.slots.get(&SlotId { service: name.clone(), index: *id })?.current()?;
+            let runs = placement.generation == member.generation
+                && placement.session.is_some()
+                && !placement.is_revoking();
+            let streams = member.report.activity == Activity::Streaming
+                && member.report.timeline == set.timeline
+                && primary.standbys.as_ref().is_none_or(|all| all.contains_key(id));
+            (runs && (set.is_primary(*id) || streams)).then_some((*id, placement.node))
+        };
+        set.members.iter().filter_map(steady).collect()
+    }
+
+    /// [`super::Directive::probed`] for one member.
+    pub(crate) fn probed_members(&self, slot: &SlotId, set: &ReplicaSet) -> BTreeMap<MemberId, u64> {
+        let steady = self.steady_members(&slot.service, set);
+        // The replication role may not exist until the primary is a source.
+        let is_due = steady.contains_key(&slot.index) && set.primary_report().is_some_and(|it| it.is_source);
+        let others = steady.into_keys().filter(|id| is_due && *id != slot.index && !set.is_read_only(*id));
+        others.filter_map(|id| Some((id, set.members.get(&id)?.report.run))).collect()
+    }
+
+    /// The probes of a promotable service that have recently failed.
+    #[must_use]
+    pub fn failed_replica_probes(&self, name: &ServiceName, set: &ReplicaSet) -> Vec<FailedProbe> {
+        let mut nodes = set.members.values().filter_map(|member| member.node);
+        if !nodes.any(|node| self.failed_probes(node, name).next().is_some()) {
+            return Vec::new();
+        }
+        let steady = self.steady_members(name, set);
+        // A switchover cannot harm an archive that the primary does not fill either.
+        let primary_archives = set
+            .primary()
+            .and_then(|primary| self.probe(*steady.get(&primary.member)?, &Probe::of(kind::ARCHIVE, name)))
+            .is_none_or(|outcome| outcome.failure().is_none());
+        let judge = |member: MemberId, node: NodeId, probe: &Probe, cause: &str| {
+            let is_read_only = set.is_read_only(member);
+            let subject = match probe.kind.as_str() {
+                kind::REPLICATION => Some(set.member_on(probe.peer?).filter(|id| steady.contains_key(id))?),
+                kind::ARCHIVE if is_read_only => return None,
+                kind::ARCHIVE => primary_archives.then_some(member),
+                kind::WRITE => Some(member),
+                kind::SLOTS => None,
+                _ => return None,
+            };
+            let unfit = subject.filter(|id| !is_read_only && !set.is_primary(*id));
+            let text = format!("{} has failed: {cause}", self.describe_probe(node, probe));
+            Some(FailedProbe { member, unfit, text })
+        };
+        let mut failed = Vec::new();
+        for (member, node) in &steady {
+            let own = self.failed_probes(*node, name);
+            failed.extend(own.filter_map(|(probe, cause)| judge(*member, *node, probe, cause)));
+        }
+        failed
+    }
+
+    /// Describes the probes on which a failover depends and that have no recent outcome.
+    #[must_use]
+    pub fn unknown_replica_probes(&self, name: &ServiceName, set: &ReplicaSet) -> Vec<String> {
+        let task = self.services.get(name).and_then(|service| service.spec.replicated_task());
+        let postgres = task.and_then(|task| task.driver.as_postgres());
+        let mut steady = self.steady_members(name, set);
+        steady.retain(|id, _| !set.is_read_only(*id));
+        let mut needed = Vec::new();
+        for standby in steady.iter().filter(|(id, _)| !set.is_primary(**id)).map(|(_, node)| *node) {
+            needed.push((standby, Probe::of(kind::WRITE, name)));
+            if postgres.is_some_and(|postgres| postgres.archive.is_some()) {
+                needed.push((standby, Probe::of(kind::ARCHIVE, name)));
+            }
+            let followers = steady.values().filter(|node| postgres.is_some() && **node != standby);
+            needed.extend(followers.map(|node| (*node, Probe::of(kind::REPLICATION, name).to(standby))));
+        }
+        let unknown = needed.iter().filter(|(node, probe)| self.probe(*node, probe).is_none());
+        unknown.map(|(node, probe)| self.describe_probe(*node, probe)).collect()
+    }
+
+    fn describe_probe(&self, node: NodeId, probe: &Probe) -> String {
+        let (kind, host) = (&probe.kind, self.name_of(node));
+        match probe.peer {
+            Some(peer) => format!("the {kind} probe from {host} to {}", self.name_of(peer)),
+            None => format!("the {kind} probe on {host}"),
+        }
+    }
+}

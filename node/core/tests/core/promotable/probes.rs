@@ -1,0 +1,64 @@
+//! The consequences of probes for the readiness of a promotable service and for its switchovers.
+
+use muster_core::probe::{Outcome, Probe, kind};
+use muster_core::problem::HostReport;
+
+use super::*;
+
+/// Replaces the outcomes of a member's host by these failures.
+fn fail(world: &mut World, member: u64, probes: &[Probe]) {
+    let probes = probes.iter().map(|probe| (probe.clone(), Outcome::Failed("refused".to_owned()))).collect();
+    let report = HostReport { probes, ..HostReport::default() }.into();
+    world.must(Command::ReportHost { node: node(world, member), report });
+}
+
+fn connection(world: &World, to: u64) -> Probe {
+    Probe::of(kind::REPLICATION, &name("db")).to(node(world, to))
+}
+
+fn can_fail_over(world: &World) -> bool {
+    Assessment::of(&world.state, &name("db"), world.now).unwrap().can_fail_over()
+}
+
+#[test]
+fn only_a_probe_that_concerns_a_running_standby_prevents_a_failover() {
+    let mut world = running(3);
+    let archive = Probe::of(kind::ARCHIVE, &name("db"));
+    let to_primary = connection(&world, 0);
+    fail(&mut world, 1, &[to_primary]);
+    assert!(can_fail_over(&world));
+    fail(&mut world, 1, std::slice::from_ref(&archive));
+    assert!(!can_fail_over(&world));
+    fail(&mut world, 0, &[archive]);
+    assert!(can_fail_over(&world), "the primary does not archive either");
+
+    let to_standby = connection(&world, 2);
+    fail(&mut world, 0, &[to_standby]);
+    fail(&mut world, 1, &[]);
+    assert!(!can_fail_over(&world));
+    lose(&mut world, 2);
+    assert!(world.state.failed_replica_probes(&name("db"), set(&world)).is_empty());
+}
+
+#[test]
+fn a_drain_waits_for_a_standby_whose_probes_pass() {
+    let mut world = running(3);
+    let closed = [connection(&world, 1), connection(&world, 2)];
+    fail(&mut world, 0, &closed);
+    drain(&mut world, 0);
+    assert_eq!(settle(&mut world), (vec![], vec![]));
+    let obstacle = world.state.drain_obstacle(&slot("db", 0)).unwrap();
+    assert!(obstacle.contains("the replication probe from"), "{obstacle}");
+    fail(&mut world, 0, &closed[..1]);
+    assert_eq!(settle(&mut world).0, [2]);
+}
+
+#[test]
+fn failed_probes_prevent_no_election() {
+    let mut world = running(3);
+    for member in [1, 2] {
+        fail(&mut world, member, &[Probe::of(kind::WRITE, &name("db"))]);
+    }
+    lose(&mut world, 0);
+    assert_eq!(settle(&mut world).0, [1]);
+}

@@ -7,6 +7,7 @@ pub mod data_dir;
 mod disk;
 pub mod external;
 pub mod postgres;
+pub mod probes;
 pub mod process;
 mod process_tree;
 pub mod role;

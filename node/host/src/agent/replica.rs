@@ -1,6 +1,7 @@
 //! Connects the runners of replicated tasks to the replicated state: sends each its directive, and records its reports.
 
 mod passwords;
+mod probes;
 mod reports;
 mod silence;
 
@@ -12,6 +13,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Fuse, FusedFuture};
 use muster_base::clock;
+use muster_base::probes::Probes;
 use muster_base::submit::Submit;
 use muster_base::task::SecretSource;
 use muster_core::backoff::Backoff;
@@ -27,6 +29,7 @@ use tokio::time::{sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::passwords::PasswordFetcher;
+use self::probes::Recorder;
 use self::reports::Reports;
 use self::silence::{SILENCE_LIMIT, Silence};
 use super::Options;
@@ -65,6 +68,7 @@ struct Shared {
     secrets: Arc<dyn SecretSource>,
     reports: mpsc::Sender<(Runner, Report)>,
     health: mpsc::Sender<HealthReport>,
+    probes: Probes,
 }
 
 /// The links to all runners of this host.
@@ -90,6 +94,7 @@ impl Links {
             submit: Arc::clone(&keeper.submit),
             reports,
             health: health.clone(),
+            probes: options.problems.probes.clone(),
         };
         (Self { shared, links: BTreeMap::new() }, receiver)
     }
@@ -147,6 +152,7 @@ impl Link {
         let (mut reports, mut sent) = (Reports::new(clock::monotonic()), None::<Directive>);
         let mut recording: Fuse<BoxFuture<'static, ()>> = Fuse::terminated();
         let mut passwords = PasswordFetcher::new();
+        let mut probes = Recorder::new(&self.shared.probes, &self.runner.id.slot.service);
         loop {
             let (state, now) = (Arc::clone(&self.shared.state.borrow_and_update()), clock::monotonic());
             let mut wake = reports.wake(now).unwrap_or(self.silence.deadline());
@@ -177,8 +183,9 @@ impl Link {
             }
             tokio::select! {
                 biased;
-                received = connection.receive::<Report>() => {
-                    let mut report = received?;
+                received = connection.receive_report() => {
+                    let (mut report, outcomes) = received?;
+                    probes.record(&state, outcomes);
                     // The state would drop them, so the report would be submitted again and again.
                     if !state.has_features(features::LEVEL_14_VERIFIED_POSITIONS) {
                         report.remove_level_14_fields();

@@ -9,6 +9,7 @@ use muster_core::promotion::{Activity, Directive, Position, Report};
 use tokio::sync::watch;
 
 use super::external::External;
+use super::probes::Outcomes;
 use super::process::Server;
 
 /// Why an operation has not succeeded. The text is shown to operators.
@@ -79,6 +80,9 @@ pub trait Backend {
     fn reload(&mut self) {
         self.server().signal(nix::sys::signal::Signal::SIGHUP);
     }
+
+    /// Starts the probes that are specific to this kind of database. They continue until the runner exits.
+    fn start_probes(&mut self, _directives: &watch::Receiver<Option<Directive>>, _outcomes: &Outcomes) {}
 
     /// The directories outside the data directory.
     fn external(&self) -> External {

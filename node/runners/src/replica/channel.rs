@@ -11,13 +11,14 @@ use futures::{SinkExt, StreamExt};
 use muster_base::task::TaskId;
 use muster_core::id::Generation;
 use muster_core::promotion::{Directive, Report};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::watch;
 use tokio_util::codec::{Framed, LinesCodec};
 
 use super::disk::Disk;
+use super::probes::{Outcomes, TestOutcome};
 
 /// The runner repeats its report this often, so that the agent notices a runner that hangs.
 const HEARTBEAT: Duration = Duration::from_secs(1);
@@ -31,6 +32,21 @@ const MAX_LINE_BYTES: usize = 8 << 20;
 pub fn name(node: &str, id: &TaskId, generation: Generation) -> String {
     let task = crc32c::crc32c(format!("{node} {} {}", id.slot, id.task).as_bytes());
     format!("muster-replica-{generation}-{task:08x}")
+}
+
+/// A line from a runner. Agents that know no probes read it as a report.
+#[derive(Serialize)]
+struct Status {
+    #[serde(flatten)]
+    report: Report,
+    probes: Vec<TestOutcome>,
+}
+
+/// The probes in such a line. It is parsed separately, because serde cannot read numeric keys in a flattened field.
+#[derive(Deserialize)]
+struct StatusProbes {
+    #[serde(default)]
+    probes: Vec<TestOutcome>,
 }
 
 /// One end of a connection.
@@ -67,8 +83,20 @@ impl Connection {
     /// # Errors
     /// If the peer is gone or sends something else.
     pub async fn receive<T: DeserializeOwned>(&mut self) -> io::Result<T> {
-        let line = self.0.next().await.ok_or(io::ErrorKind::UnexpectedEof)?.map_err(io::Error::other)?;
-        Ok(serde_json::from_str(&line)?)
+        Ok(serde_json::from_str(&self.line().await?)?)
+    }
+
+    /// Receives a runner's report and the outcomes of its probes. Can be cancelled.
+    ///
+    /// # Errors
+    /// If the runner is gone or sends something else.
+    pub async fn receive_report(&mut self) -> io::Result<(Report, Vec<TestOutcome>)> {
+        let line = self.line().await?;
+        Ok((serde_json::from_str(&line)?, serde_json::from_str::<StatusProbes>(&line)?.probes))
+    }
+
+    async fn line(&mut self) -> io::Result<String> {
+        self.0.next().await.ok_or(io::ErrorKind::UnexpectedEof)?.map_err(io::Error::other)
     }
 }
 
@@ -81,12 +109,14 @@ pub(super) struct Endpoint {
     /// Replaces the message of a report during a long operation.
     pub progress: watch::Receiver<Option<String>>,
     pub disk: watch::Receiver<Disk>,
+    pub outcomes: Outcomes,
 }
 
 impl Endpoint {
     /// Serves the agent that connected last.
     pub async fn serve(mut self) {
         let mut agent: Option<Connection> = None;
+        let mut outcomes = self.outcomes.subscribe();
         loop {
             let received = async {
                 match &mut agent {
@@ -111,14 +141,16 @@ impl Endpoint {
                 }
                 changed = self.reports.changed() => if changed.is_err() { return },
                 Ok(()) = self.disk.changed() => {}
+                Ok(()) = outcomes.changed() => {}
                 () = tokio::time::sleep(HEARTBEAT) => {}
             }
             let mut report = self.reports.borrow_and_update().clone();
             report.message = self.progress.borrow().clone().or(report.message);
             self.disk.borrow().amend(&mut report);
             report.truncate();
+            let status = Status { report, probes: self.outcomes.list() };
             if let Some(connection) = &mut agent
-                && connection.send(&report).await.is_err()
+                && connection.send(&status).await.is_err()
             {
                 agent = None;
             }
@@ -130,5 +162,25 @@ impl Endpoint {
         if self.directives.borrow().as_ref().is_none_or(|known| known.revision <= directive.revision) {
             self.directives.send_replace(Some(directive));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn either_side_may_know_no_probes() {
+        let (runner, agent) = UnixStream::pair().unwrap();
+        let (mut runner, mut agent) = (Connection::new(runner), Connection::new(agent));
+        let report = Report { run: 7, standbys: Some([(1, 0)].into()), ..Report::default() };
+        let probes = vec![TestOutcome { kind: "replication".to_owned(), peer: Some(1), failure: None }];
+        let status = Status { report: report.clone(), probes: probes.clone() };
+        runner.send(&status).await.unwrap();
+        assert_eq!(agent.receive::<Report>().await.unwrap(), report);
+        runner.send(&status).await.unwrap();
+        assert_eq!(agent.receive_report().await.unwrap(), (report.clone(), probes));
+        runner.send(&report).await.unwrap();
+        assert_eq!(agent.receive_report().await.unwrap(), (report, Vec::new()));
     }
 }

@@ -4,6 +4,7 @@
 //! itself and reports a new run, which tells the agent that the elected one is over (P3).
 //!
 //! The monitor also raises the counter that shows a rollback of the disk (P7), because the runner itself must not wait for a disk.
+//! Its writes are the `write` probe.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -11,19 +12,22 @@ use std::time::Duration;
 
 use muster_base::subprocess::pid_of;
 use muster_core::promotion::{Activity, Directive, Report};
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::backend::Error;
 use super::external::{self, External};
+use super::probes::{ATTEMPTS, Outcomes, Test};
 use super::process;
 use super::{data_dir, process_tree, say};
 use crate::task_clock::{self, timeout};
 
 /// The pause between two test writes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(3);
+/// The same before the first write and after a failed one.
+const SHORT_INTERVAL: Duration = Duration::from_secs(1);
 /// A write that takes this long is reported.
 const SLOW_WRITE: Duration = Duration::from_secs(5);
 /// A primary ends after a write has taken this long. It exceeds the freeze of a snapshot and a typical multipath failover.
@@ -91,6 +95,7 @@ pub(super) struct Monitor {
     /// The value that is durable in that file.
     pub counter: watch::Sender<u64>,
     pub condition: watch::Sender<Disk>,
+    pub outcomes: Outcomes,
     pub reports: watch::Receiver<Report>,
     pub directives: watch::Receiver<Option<Directive>>,
     /// Cancelled when the task is about to be killed.
@@ -100,12 +105,24 @@ pub(super) struct Monitor {
 impl Monitor {
     /// Returns when the disk responds again after the server was killed.
     pub async fn run(self) {
-        let mut counted = None;
+        let (mut counted, mut failures, mut pause) = (None, 0, SHORT_INTERVAL);
         while *self.condition.borrow() != Disk::Abandoned {
-            sleep(PROBE_INTERVAL).await;
+            sleep(pause).await;
+            let (mut is_written, mut failure) = (true, None);
             for file in &self.files {
-                self.write(file, &[0; 512]).await;
+                if let Err(cause) = self.write(file, &[0; 512]).await {
+                    (is_written, failure) = (false, failure.or(cause));
+                }
             }
+            // The directories may not exist before the server runs.
+            let is_steady = matches!(self.reports.borrow().activity, Activity::Streaming | Activity::Primary);
+            failures = if failure.is_some() && is_steady { ATTEMPTS.min(failures + 1) } else { 0 };
+            if is_written || failures == ATTEMPTS {
+                self.outcomes.record(Test::Write, failure);
+            } else if failures == 0 {
+                self.outcomes.forget(Test::Write);
+            }
+            pause = if is_written || failures == ATTEMPTS { PROBE_INTERVAL } else { SHORT_INTERVAL };
             // A run has a position only after it has compared the counter with the state.
             let position = self.reports.borrow().position;
             if position.is_some() && position != counted && self.raise_counter().await {
@@ -120,7 +137,7 @@ impl Monitor {
             return false;
         };
         // A fixed length overwrites the old value within one sector.
-        let is_written = self.write(&self.counter_file, format!("{next:020}").as_bytes()).await;
+        let is_written = self.write(&self.counter_file, format!("{next:020}").as_bytes()).await.is_ok();
         if is_written {
             self.counter.send_replace(next);
         }
@@ -138,22 +155,31 @@ impl Monitor {
     }
 
     /// The write is made by a child process, because the runner could not exit while one of its threads waits for the disk.
-    /// A write that fails is left to the server, which reports it. Returns whether the content is durable.
-    async fn write(&self, file: &Path, content: &[u8]) -> bool {
+    /// On success the content is durable. An error has no cause if the write could not be attempted.
+    async fn write(&self, file: &Path, content: &[u8]) -> Result<(), Option<String>> {
         let mut command = process::command("dd");
-        command.args(["bs=512", "count=1", "conv=notrunc,fsync"]).stdin(Stdio::piped());
-        let Ok(mut job) = process::spawn(command.arg(format!("of={}", file.display()))) else { return false };
-        let Some(mut input) = job.0.stdin.take() else { return false };
+        command.args(["bs=512", "count=1", "conv=notrunc,fsync"]).env("LC_ALL", "C").stdin(Stdio::piped());
+        let Ok(mut job) = process::spawn(command.arg(format!("of={}", file.display()))) else { return Err(None) };
+        let Some(mut input) = job.0.stdin.take() else { return Err(None) };
         let (is_sent, started) = (input.write_all(content).await.is_ok(), task_clock::now());
         drop(input);
         loop {
             if let Ok(status) = timeout(TICK, job.0.wait()).await {
                 self.change(Disk::Stalled, Disk::Working);
-                return is_sent && status.is_ok_and(|status| status.success());
+                if is_sent && status.is_ok_and(|status| status.success()) {
+                    return Ok(());
+                }
+                return Err(cause_of_failure(&mut job).await);
             }
             let waited = task_clock::now() - started;
             if waited >= SLOW_WRITE && self.change(Disk::Working, Disk::Stalled) {
                 say(format_args!("a write to {} is overdue", file.display()));
+            }
+            if waited >= HUNG_WRITE {
+                let (shown, seconds) = (file.display(), HUNG_WRITE.as_secs());
+                let cause =
+                    format!("a write to {shown} has taken more than {seconds} s; check the host's storage");
+                self.outcomes.record(Test::Write, Some(cause));
             }
             let is_due = self.out_of_time.is_cancelled() || (waited >= HUNG_WRITE && self.may_step_down());
             if is_due && *self.condition.borrow() == Disk::Stalled {
@@ -172,4 +198,12 @@ impl Monitor {
         matches!(self.reports.borrow().activity, Activity::Promoting | Activity::Primary)
             && self.directives.borrow().as_ref().is_some_and(|directive| directive.may_step_down)
     }
+}
+
+/// The error message of a `dd` that has exited. Its other lines are statistics, which vary.
+async fn cause_of_failure(job: &mut Job) -> Option<String> {
+    let mut text = String::new();
+    job.0.stderr.take()?.read_to_string(&mut text).await.ok()?;
+    let cause = text.lines().find_map(|line| line.strip_prefix("dd: "))?;
+    Some(format!("{cause}; check the host's storage"))
 }

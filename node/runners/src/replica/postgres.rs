@@ -15,6 +15,8 @@ mod lock_file;
 mod passwords;
 mod pgbackrest;
 mod primary;
+mod probes;
+mod retention;
 mod server;
 mod settings;
 mod slots;
@@ -39,9 +41,11 @@ use muster_core::promotion::{Activity, Directive, Password, Position, Report};
 use muster_core::spec::PostgresSpec;
 use muster_guard::atomic_file::{self, Durability, Readers};
 use nix::unistd::{User, geteuid};
+use tokio::sync::watch;
 
 use super::backend::{Backend, Error, Observation, Progress, Response};
 use super::external::External;
+use super::probes::Outcomes;
 use super::process::Server;
 use super::{Config, PASSWORD_VARIABLE, SUPERUSER_PASSWORD_VARIABLE, data_dir, say};
 use crate::task_clock;
@@ -109,6 +113,8 @@ pub struct Postgres {
     standby: standby::State,
     primary: primary::State,
     health: health::State,
+    retention: retention::State,
+    outcomes: Outcomes,
     slots: slots::State,
     passwords: passwords::State,
     upgrade: upgrade::State,
@@ -160,6 +166,8 @@ impl Postgres {
             standby: standby::State::default(),
             primary: primary::State::default(),
             health: health::State::default(),
+            retention: retention::State::default(),
+            outcomes: Outcomes::default(),
             slots: slots::State::default(),
             passwords: passwords::State::default(),
             upgrade: upgrade::State::default(),
@@ -179,6 +187,12 @@ impl Backend for Postgres {
 
     fn reload(&mut self) {
         self.send_reload_signal();
+    }
+
+    fn start_probes(&mut self, directives: &watch::Receiver<Option<Directive>>, outcomes: &Outcomes) {
+        self.outcomes = outcomes.clone();
+        tokio::spawn(probes::test_connections(self.layout.clone(), directives.clone(), outcomes.clone()));
+        tokio::spawn(probes::test_archive_program(self.layout.clone(), outcomes.clone()));
     }
 
     fn external(&self) -> External {

@@ -21,6 +21,7 @@ use super::backend::{Backend, Error, Progress};
 use super::channel::Endpoint;
 use super::data_dir::{self, DataDir};
 use super::disk::{self, Disk};
+use super::probes::Outcomes;
 use super::{Config, say};
 use crate::task_clock::{self, Instant, sleep};
 
@@ -69,7 +70,7 @@ struct Retry {
 type Directives = watch::Receiver<Option<Directive>>;
 
 /// Runs until the task is told to stop.
-pub(super) async fn run<B: Backend>(backend: B, config: &Config, keep: Option<u32>) -> Result<(), Error> {
+pub(super) async fn run<B: Backend>(mut backend: B, config: &Config, keep: Option<u32>) -> Result<(), Error> {
     let fatal = |error| Error::Fatal(format!("cannot start: {error}"));
     let mut terminate = signal(SignalKind::terminate()).map_err(fatal)?;
     let hangup = signal(SignalKind::hangup()).map_err(fatal)?;
@@ -78,6 +79,8 @@ pub(super) async fn run<B: Backend>(backend: B, config: &Config, keep: Option<u3
     let (progress, exiting, out_of_time) =
         (Progress::new(None), CancellationToken::new(), CancellationToken::new());
     let ((sender, directives), (condition, mut disk)) = (watch::channel(None), watch::channel(Disk::Working));
+    let outcomes = Outcomes::default();
+    backend.start_probes(&directives, &outcomes);
     let endpoint = Endpoint {
         listener,
         agent_user: config.agent_user,
@@ -85,6 +88,7 @@ pub(super) async fn run<B: Backend>(backend: B, config: &Config, keep: Option<u3
         reports: reports.subscribe(),
         progress: progress.subscribe(),
         disk: disk.clone(),
+        outcomes: outcomes.clone(),
     };
     let counter = watch::Sender::new(0);
     let monitor = disk::Monitor {
@@ -92,6 +96,7 @@ pub(super) async fn run<B: Backend>(backend: B, config: &Config, keep: Option<u3
         counter: counter.clone(),
         files: disk::probe_files(&config.data, &backend.external()),
         condition,
+        outcomes,
         reports: reports.subscribe(),
         directives: directives.clone(),
         out_of_time: out_of_time.clone(),

@@ -147,6 +147,15 @@ fn receiver_timeouts(inputs: &Inputs<'_>) -> String {
     timeouts.into_iter().filter(|(name, _)| !is_declared(name)).map(|(_, option)| option).collect()
 }
 
+/// The connection string of a probe: that of a WAL receiver, with a longer timeout and a name that confirms no commits.
+pub(super) fn probe_connection_string(layout: &Layout, host: &str) -> String {
+    let file = quote(&layout.password_file().to_string_lossy());
+    format!(
+        "{} passfile={file} replication=true connect_timeout=5",
+        connection_string(layout, host, "muster-probe")
+    )
+}
+
 /// The parameters that replication and failover depend on.
 fn reserved(layout: &Layout, inputs: &Inputs<'_>) -> Vec<(&'static str, String)> {
     let (primary, retry) = match inputs.role {

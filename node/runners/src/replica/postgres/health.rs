@@ -24,10 +24,7 @@ const QUERY: &str = "SELECT (SELECT string_agg(name, ' ') FROM pg_settings WHERE
     AND to_jsonb(s)->>'synced' IS DISTINCT FROM 'true' \
     AND pg_last_wal_replay_lsn() - restart_lsn > pg_size_bytes(current_setting('wal_keep_size')) \
     + pg_size_bytes(current_setting('max_wal_size')) AND current_setting('max_slot_wal_keep_size') <> current_setting('wal_keep_size')) \
-    AS abandoned_slot, \
-    (SELECT min(slot_name::text) FROM pg_replication_slots WHERE NOT active AND slot_type = 'physical' AND slot_name !~ '^muster_' \
-    AND CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_lsn() END - restart_lsn \
-    > pg_size_bytes(current_setting('wal_keep_size')) + pg_size_bytes(current_setting('max_wal_size'))) AS unused_slot";
+    AS abandoned_slot";
 
 #[derive(Default)]
 pub(super) struct State {
@@ -53,6 +50,7 @@ impl Postgres {
     pub(super) async fn add_health(&mut self, observation: &mut Observation) -> Result<(), Error> {
         if self.health.due.is_none_or(|due| task_clock::now() >= due) {
             self.check_health().await?;
+            self.test_retention().await;
             self.health.postpone();
         }
         observation.sample.pending_restart.clone_from(&self.health.pending_restart);
@@ -88,13 +86,6 @@ impl Postgres {
         });
         let slot = Some(row.text("abandoned_slot")).filter(|name| !name.is_empty()).map(|name| {
             format!("the unused replication slot {name} keeps WAL on this standby; run SELECT pg_drop_replication_slot('{name}') there")
-        });
-        // An adopted database may have the slots of its former standbys.
-        let slot = slot.or_else(|| {
-            let name = Some(row.text("unused_slot")).filter(|name| !name.is_empty())?;
-            Some(format!(
-                "the unused replication slot {name} keeps WAL on the primary; start its client, or run SELECT pg_drop_replication_slot('{name}')"
-            ))
         });
         let collation = collations::find_mismatch(&mut self.session, self.running.version).await;
         self.health.problem = low_space(&self.layout.data)

@@ -182,7 +182,7 @@ impl Postgres {
     ) -> Result<UpgradeReport, Error> {
         let order =
             directive.upgrade.as_deref().ok_or_else(|| Error::Failed("no upgrade was ordered".to_owned()))?;
-        progress.send_replace(Some("upgrading: stopping the server".to_owned()));
+        progress.send_replace(Some("stopping the server".to_owned()));
         if order.task == UpgradeTask::Verify {
             self.stop().await;
             let is_written = next_transaction(&self.layout).await? > order.baseline;

@@ -1,11 +1,14 @@
 //! The runner's part of a major upgrade (P15).
 
-use muster_core::promotion::Directive;
+use std::convert::Infallible;
+
 use muster_core::promotion::instance::Step;
 use muster_core::promotion::upgrade::{UpgradeReport, UpgradeResult};
+use muster_core::promotion::{Directive, Report};
+use tokio::sync::watch;
 
 use super::Supervisor;
-use crate::replica::backend::Backend;
+use crate::replica::backend::{Backend, Progress};
 use crate::replica::say;
 
 impl<B: Backend> Supervisor<B> {
@@ -21,8 +24,12 @@ impl<B: Backend> Supervisor<B> {
     /// [`Step::Upgrade`]. Its result goes to the set, which restarts this task in any case.
     pub(super) async fn stop_for_upgrade(&mut self, directive: &Directive) {
         let request = directive.upgrade.as_ref().map_or(0, |order| order.request);
+        let steps = Progress::new(None);
         let result = match self.prepare(Step::Upgrade, directive).and_then(|()| self.dir.verify()) {
-            Ok(()) => self.backend.stop_for_upgrade(directive, &self.progress).await,
+            Ok(()) => tokio::select! {
+                result = self.backend.stop_for_upgrade(directive, &steps) => result,
+                never = report_steps(steps.subscribe(), request, &self.reports) => match never {},
+            },
             Err(error) => Err(error),
         };
         let report = result.unwrap_or_else(|error| {
@@ -33,7 +40,22 @@ impl<B: Backend> Supervisor<B> {
                 ..UpgradeReport::default()
             }
         });
-        self.progress.send_replace(None);
         self.instance.report.upgrade = Some(Box::new(UpgradeReport { request, ..report }));
     }
+}
+
+/// Reports each step of the work, until it is cancelled.
+async fn report_steps(
+    mut steps: watch::Receiver<Option<String>>,
+    request: u64,
+    reports: &watch::Sender<Report>,
+) -> Infallible {
+    while steps.changed().await.is_ok() {
+        let text = steps.borrow_and_update().clone().unwrap_or_default();
+        reports.send_modify(|report| {
+            report.message = Some(format!("upgrading: {text}"));
+            report.upgrade = Some(Box::new(UpgradeReport { request, text, ..UpgradeReport::default() }));
+        });
+    }
+    std::future::pending().await
 }

@@ -28,7 +28,7 @@ pub(super) async fn run(
     (directive, order): (&Directive, &UpgradeOrder),
     progress: &Progress,
 ) -> Result<UpgradeReport, Error> {
-    let report = |text: &str| drop(progress.send_replace(Some(format!("upgrading: {text}"))));
+    let report = |text: &str| drop(progress.send_replace(Some(text.to_owned())));
     report("creating the new data directory");
     let version = check::new_version(old, target).await?;
     say(format_args!("converting the data for PostgreSQL {version}, into {}", target.data.display()));

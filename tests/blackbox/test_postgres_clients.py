@@ -125,6 +125,7 @@ def test_an_unused_slot_on_the_primary_is_reported(db):
         return " ".join(each["problem"] or "" for each in db.replication()["instances"])
 
     db.ready()
+    wait_for(lambda: db.replication()["failover_readiness"] == "ready", "the probes to pass")
     db.sql("SELECT pg_create_physical_replication_slot('old_standby', true)")
     db.sql(*["INSERT INTO ledger VALUES (0)", "SELECT pg_switch_wal()"] * 9)
     wait_for(lambda: "slot old_standby keeps WAL on the primary" in problems(), "the problem")

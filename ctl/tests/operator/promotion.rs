@@ -29,6 +29,7 @@ fn cluster() -> Fake {
         confirmed_by: 1,
         declared_confirmed_by: 1,
         can_fail_over: true,
+        failover_readiness: "ready".into(),
         connection_string: "host=10.0.0.1,10.0.0.2,10.0.0.3 port=5432 target_session_attrs=read-write".into(),
         instances: vec![
             replica(0, "n1", "primary"),

@@ -6,6 +6,8 @@ mod database;
 mod plans;
 
 use muster_core::command::{Command, UserRole};
+use muster_core::probe::{Outcome, Probe, kind};
+use muster_core::problem::HostReport;
 use muster_core::promotion::Activity;
 use muster_proto::v1;
 use muster_proto::v1::act_on_service_request::Act;
@@ -15,7 +17,7 @@ use self::database::{Database, OFFSET};
 use crate::solo::{found, meta};
 
 fn switchover(to: &str) -> Act {
-    Act::Switchover(v1::SwitchoverAct { to: to.into() })
+    Act::Switchover(v1::SwitchoverAct { to: to.into(), force: false })
 }
 
 fn promote(node: &str, accept_loss: bool) -> Act {
@@ -132,6 +134,40 @@ async fn a_standby_is_streaming_only_once_the_primary_lists_it() {
     db.obey().await;
     assert_eq!(db.replication().await.instances[2].state, "streaming");
     assert!(db.act(switchover("n4")).await.unwrap().changed);
+    db.solo.stop().await;
+}
+
+/// Reports that all probes of a node have passed, except its connection to `closed`.
+async fn report_probes(db: &Database, node: &str, closed: &str) {
+    let connection = |peer: &str| {
+        let outcome = if peer == closed { Outcome::Failed("timeout".into()) } else { Outcome::Passed };
+        (Probe::of(kind::REPLICATION, &database::name()).to(db.node(peer)), outcome)
+    };
+    let write = (Probe::of(kind::WRITE, &database::name()), Outcome::Passed);
+    let peers = ["n2", "n3", "n4"].into_iter().filter(|peer| *peer != node);
+    let report =
+        HostReport { probes: peers.map(connection).chain([write]).collect(), ..HostReport::default() };
+    db.solo.write(Command::ReportHost { node: db.node(node), report: report.into() }).await;
+}
+
+#[tokio::test]
+async fn readiness_needs_passed_probes_and_a_failed_one_refuses_a_switchover() {
+    let db = Database::serving(3).await;
+    assert_eq!(db.replication().await.failover_readiness, "unknown");
+    for node in ["n2", "n3", "n4"] {
+        report_probes(&db, node, "").await;
+    }
+    let ready = "muster_replication_failover_readiness{service=\"db\",state=\"ready\"}";
+    assert_eq!(db.metric(ready).await.unwrap(), "1");
+    report_probes(&db, "n3", "n2").await;
+    assert_eq!(db.problems().await, ["replica_fault"]);
+
+    report_probes(&db, "n3", "n4").await;
+    assert_eq!(db.replication().await.failover_readiness, "not_ready");
+    assert_eq!(db.problems().await, ["cannot_fail_over"]);
+    assert_refused(db.act(switchover("n4")).await, "the replication probe from n3 to n4 has failed: timeout");
+    let forced = Act::Switchover(v1::SwitchoverAct { to: "n4".into(), force: true });
+    assert!(db.act(forced).await.unwrap().changed);
     db.solo.stop().await;
 }
 

@@ -7,7 +7,7 @@ use muster_proto::v1 as pb;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::state::{ReplicaRole, ReplicaState, ReplicationState, UpgradeState};
+use crate::state::{FailoverReadiness, ReplicaRole, ReplicaState, ReplicationState, UpgradeState};
 use crate::{some, time};
 
 /// The replication status of a promotable service.
@@ -27,10 +27,17 @@ pub struct Replication {
     pub commits_blocked: bool,
     /// Whether automatic failover is paused.
     pub failover_paused: bool,
-    /// Whether enough standbys and voters would be left to elect a new primary if the primary's host failed now.
+    /// Whether enough standbys and voters would be left to elect a new primary if the primary's host failed now, and
+    /// `failed_probes` is empty.
     pub can_fail_over: bool,
     /// The reason why writes would not resume if the primary's host failed now; null if they would, or without a primary.
     pub failover_obstacle: Option<String>,
+    /// ready (a standby would take over, and all probes on which that depends have recently passed), not_ready or unknown.
+    pub failover_readiness: FailoverReadiness,
+    /// For each standby that should not become the primary, a failed probe with its cause.
+    pub failed_probes: Vec<String>,
+    /// The probes on which a failover depends and that have no recent outcome.
+    pub unknown_probes: Vec<String>,
     /// The target node of a switchover in progress.
     pub switchover_to: Option<String>,
     /// The target node of a scheduled failback.
@@ -62,6 +69,8 @@ pub struct MajorUpgrade {
     pub state: UpgradeState,
     /// Time at which that state began.
     pub since: Option<String>,
+    /// The current step of the conversion.
+    pub progress: Option<String>,
     /// The old version.
     pub from: Installation,
     /// The new version.
@@ -133,6 +142,7 @@ impl From<pb::UpgradeStatus> for MajorUpgrade {
         Self {
             state: wire.state.as_str().into(),
             since: time(wire.since_ms),
+            progress: some(&wire.progress),
             from: installation(wire.from),
             to: installation(wire.to),
             written: wire.written,
@@ -196,8 +206,12 @@ pub struct LogPosition {
 }
 
 impl Replication {
-    /// Returns whether current reports show that a standby would take over and accept writes.
+    /// Returns whether current reports and probes show that a standby would take over and accept writes.
     pub fn is_failover_ready(&self) -> bool {
+        self.has_no_obstacle() && self.failover_readiness == FailoverReadiness::Ready
+    }
+
+    fn has_no_obstacle(&self) -> bool {
         self.can_fail_over && !self.failover_paused && self.failover_obstacle.is_none()
     }
 
@@ -211,7 +225,12 @@ impl Replication {
             return None;
         } else if self.is_failover_ready() {
             "ready".to_owned()
-        } else if self.can_fail_over {
+        } else if self.has_no_obstacle() {
+            let probe = self.unknown_probes.first();
+            probe.map_or("unknown: no probe has a recent outcome".to_owned(), |it| {
+                format!("unknown: {it} has no recent outcome")
+            })
+        } else if self.can_fail_over || !self.failed_probes.is_empty() {
             format!("not ready: {why}")
         } else if self.instances.iter().any(|replica| replica.stale) {
             "unknown: some reports are out of date".to_owned()
@@ -269,6 +288,11 @@ impl From<pb::ReplicationStatus> for Replication {
             failover_paused: wire.failover_paused,
             can_fail_over: wire.can_fail_over,
             failover_obstacle: some(&wire.failover_obstacle),
+            // An older agent sends none.
+            failover_readiness: some(&wire.failover_readiness)
+                .map_or(FailoverReadiness::Undetermined, |it| it.as_str().into()),
+            failed_probes: wire.failed_probes,
+            unknown_probes: wire.unknown_probes,
             switchover_to: some(&wire.switchover_to),
             failback_to: some(&wire.failback_to),
             failback_at: time(wire.failback_at_ms),

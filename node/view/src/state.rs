@@ -211,6 +211,13 @@ status_enums! {
         Electing = "electing",
     }
 
+    /// Whether a promotable service would accept writes after the loss of its primary's host.
+    enum FailoverReadiness {
+        Ready = "ready",
+        NotReady = "not_ready",
+        Undetermined = "unknown",
+    }
+
     /// The state of an instance of a promotable service.
     enum ReplicaState in ReplicaStatus {
         Starting = "starting",

@@ -22,6 +22,9 @@ pub struct SwitchoverArgs {
     /// Node of the new primary [default: the best standby]
     #[arg(long, value_name = "NODE", add = ArgValueCandidates::new(complete::nodes))]
     pub to: Option<String>,
+    /// Switch over even if a probe of the new primary has failed
+    #[arg(long)]
+    pub force: bool,
     /// Do not wait until the new primary accepts writes
     #[arg(long)]
     pub detach: bool,

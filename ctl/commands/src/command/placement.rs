@@ -84,7 +84,7 @@ async fn place(
     if failover
         && replication.is_some_and(|all| instance.index.is_none() || all.instances.iter().any(is_primary))
     {
-        return promotion::switch(run, &instance.service, to, detach).await;
+        return promotion::switch(run, &instance.service, to, false, detach).await;
     }
     let pinned = service.filter(|service| service.pinned);
     let leave_data = pinned.map_or(Ok(false), |service| confirm_pinned_move(run, service, instance, to))?;

@@ -64,6 +64,7 @@ const REPLICATION: Fields = Fields {
         "commits_blocked",
         "failover_paused",
         "can_fail_over",
+        "failover_readiness",
     ],
     nested: &[("instances", Fields::only(&["instance", "node", "role", "state", "lag", "in_sync", "stale"]))],
 };

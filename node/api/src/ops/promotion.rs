@@ -9,6 +9,7 @@ use muster_core::command::Command;
 use muster_core::id::{NodeId, Revision, ServiceName, SlotId};
 use muster_core::problem::replication::Assessment;
 use muster_core::promotion::{Phase, Position};
+use muster_core::refusal::Refusal;
 use muster_core::spec::WhenAlone;
 use muster_core::state::State;
 use muster_core::state::replica_sets::PromotionCommand;
@@ -102,21 +103,7 @@ impl Operations {
 
 fn prepare(state: &State, service: &ServiceName, request: PromotionRequest) -> Result<Prepared, ApiError> {
     Ok(match request {
-        PromotionRequest::Switchover(v1::SwitchoverAct { to }) => Prepared {
-            command: PromotionCommand::Switchover {
-                to: convert::optional_node(state, &to)?.map(|node| node.id),
-            },
-            done: format!(
-                "service {service} is switching over to {}",
-                if to.is_empty() { "its best standby" } else { &to }
-            ),
-            unchanged: format!("the primary of service {service} is already on {to}"),
-            warnings: switchover_warnings(
-                state,
-                service,
-                convert::optional_node(state, &to)?.map(|node| node.id),
-            ),
-        },
+        PromotionRequest::Switchover(act) => prepare_switchover(state, service, act)?,
         PromotionRequest::Promote(v1::PromoteAct { node: name, accept_loss }) => {
             let node = convert::node(state, &name)?.id;
             Prepared {
@@ -155,6 +142,32 @@ fn prepare(state: &State, service: &ServiceName, request: PromotionRequest) -> R
                 warnings: Vec::from_iter(is_paused.then_some(warning)),
             }
         }
+    })
+}
+
+fn prepare_switchover(
+    state: &State,
+    service: &ServiceName,
+    act: v1::SwitchoverAct,
+) -> Result<Prepared, ApiError> {
+    let v1::SwitchoverAct { to, force } = act;
+    let node = convert::optional_node(state, &to)?.map(|node| node.id);
+    let objection = state.replica_set(service, state.now).and_then(|(set, context)| {
+        let target = node.map_or(Some(None), |node| set.member_on(node).map(Some))?;
+        set.switchover_objection(&context, target)
+    });
+    if let Some(objection) = objection.as_ref().filter(|_| !force) {
+        let why = format!("{objection}; 'musterctl service switchover {service} --force' overrides this");
+        return Err(Refusal::Promotion { service: service.clone(), why }.into());
+    }
+    Ok(Prepared {
+        command: PromotionCommand::Switchover { to: node },
+        done: format!(
+            "service {service} is switching over to {}",
+            if to.is_empty() { "its best standby" } else { &to }
+        ),
+        unchanged: format!("the primary of service {service} is already on {to}"),
+        warnings: objection.into_iter().chain(switchover_warnings(state, service, node)).collect(),
     })
 }
 

@@ -223,7 +223,7 @@ impl Operations {
         let set = state.replica_sets.get(&name);
         if request.failover && set.is_some_and(|set| request.index.is_none_or(|index| set.is_primary(index)))
         {
-            let switchover = PromotionRequest::Switchover(v1::SwitchoverAct { to: request.to });
+            let switchover = PromotionRequest::Switchover(v1::SwitchoverAct { to: request.to, force: false });
             return self.act_on_replicas_in(context, state, request.request, &name, switchover).await;
         }
         let slot = convert::slot(state, &request.service, request.index)?;

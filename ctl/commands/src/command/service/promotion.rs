@@ -21,7 +21,7 @@ const COPY_TIME: Duration = Duration::from_secs(24 * 3600);
 
 /// `service switchover`.
 pub async fn switchover(run: &mut Run, args: &SwitchoverArgs) -> Result<Exit, Failure> {
-    let outcome = switch(run, &args.service, args.to.as_deref(), args.detach).await?;
+    let outcome = switch(run, &args.service, args.to.as_deref(), args.force, args.detach).await?;
     run.told(vec![outcome]).map(|()| Exit::Done)
 }
 
@@ -30,6 +30,7 @@ pub async fn switch(
     run: &mut Run,
     service: &str,
     to: Option<&str>,
+    force: bool,
     detach: bool,
 ) -> Result<Outcome, Failure> {
     let status = run.client.get_status(false).await?;
@@ -39,8 +40,8 @@ pub async fn switch(
         let message = format!("service {service} is already switching over to {target}");
         pb::ActReply { revision: status.revision, changed: true, message, ..Default::default() }
     } else {
-        submit(run, service, Act::Switchover(pb::SwitchoverAct { to: to.unwrap_or_default().to_owned() }))
-            .await?
+        let act = pb::SwitchoverAct { to: to.unwrap_or_default().to_owned(), force };
+        submit(run, service, Act::Switchover(act)).await?
     };
     if run.returns_at_once(detach) || !reply.changed {
         return Ok(Outcome::new(reply, service, "switchover"));

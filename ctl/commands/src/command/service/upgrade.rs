@@ -148,12 +148,8 @@ fn assess(service: &pb::ServiceStatus, goal: Goal) -> Result<Option<(&'static st
     Ok(Some(match (upgrade.state(), goal) {
         (State::Checking, _) => ("checking the hosts", vec![format!("the checks of {name}")]),
         (State::Converting | State::Switching, _) => {
-            let progress =
-                now.instances.iter().find_map(|replica| replica.message.strip_prefix("upgrading: "));
-            (
-                "converting the data; the database is stopped",
-                vec![format!("the conversion: {}", progress.unwrap_or("running"))],
-            )
+            let progress = if upgrade.progress.is_empty() { "running" } else { upgrade.progress.as_str() };
+            ("converting the data; the database is stopped", vec![format!("the conversion: {progress}")])
         }
         (State::Verifying | State::Reverting, _) => {
             ("stopping the new version", vec![format!("the primary of {name} to stop")])

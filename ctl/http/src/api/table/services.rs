@@ -139,7 +139,8 @@ pub(super) const SERVICES: &[Route] = &[
     drill("drillService", "POST /v1/services/{service}/drill")
         .summary("Kill an instance, and report the recovery time")
         .operands(&[Instance("service/")]),
-    action("switchOver", "POST /v1/services/{service}/switchover", "service switchover").flags(&["to"]),
+    action("switchOver", "POST /v1/services/{service}/switchover", "service switchover")
+        .flags(&["to", "force"]),
     action("promoteInstance", "POST /v1/services/{service}/promote", "service promote")
         .flags(&["node", "accept-loss"])
         .confirms(),

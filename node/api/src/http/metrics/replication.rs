@@ -1,7 +1,7 @@
 //! Metrics about promotable services. A stopped service has no series.
 
 use muster_proto::v1;
-use muster_view::state::{HasState, ReplicaRole, ReplicaState, ReplicationState};
+use muster_view::state::{FailoverReadiness, HasState, ReplicaRole, ReplicaState, ReplicationState};
 
 use super::family::Page;
 use super::{flag, float};
@@ -38,7 +38,7 @@ pub(super) fn record(page: &Page, status: &v1::ClusterStatus) {
         );
         set(
             "muster_replication_can_fail_over",
-            "1 if enough standbys and voters are up to elect a new primary.",
+            "1 if enough standbys and voters are up to elect a new primary, and no standby has failed a probe.",
             flag(replication.can_fail_over),
         );
         set(
@@ -46,6 +46,17 @@ pub(super) fn record(page: &Page, status: &v1::ClusterStatus) {
             "1 if automatic failover is paused.",
             flag(replication.failover_paused),
         );
+        for state in [FailoverReadiness::Ready, FailoverReadiness::NotReady, FailoverReadiness::Undetermined]
+        {
+            page.gauge(
+                "muster_replication_failover_readiness",
+                "1 for the service's readiness for a failover.",
+            )
+            .set_for(
+                &[labels[0], ("state", state.as_str())],
+                flag(replication.failover_readiness == state.as_str()),
+            );
+        }
         for replica in replication.instances.iter().filter(|replica| !replica.node.is_empty()) {
             record_replica(page, &service.name, replica);
         }

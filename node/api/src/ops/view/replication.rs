@@ -10,12 +10,14 @@ use std::time::Duration;
 use muster_core::id::NodeId;
 use muster_core::problem::replication::Assessment;
 use muster_core::problem::{kind, zones};
+use muster_core::promotion::probes::FailedProbe;
 use muster_core::promotion::{Activity, Member, MemberId, Phase, Position};
 use muster_core::spec::ServiceSpec;
 use muster_core::state::failback::PendingFailback;
+use muster_core::state::features;
 use muster_core::state::service::Service;
 use muster_proto::v1;
-use muster_view::state::{ReplicaRole, ReplicaState, ReplicationState};
+use muster_view::state::{FailoverReadiness, ReplicaRole, ReplicaState, ReplicationState};
 
 use super::View;
 use super::local_lease::BoundTask;
@@ -95,7 +97,7 @@ impl<'a> View<'a> {
             Some(PendingFailback::Blocked(obstacle)) => (String::new(), 0, obstacle),
             None => Default::default(),
         };
-        Some(v1::ReplicationStatus {
+        let mut status = v1::ReplicationStatus {
             state: match primary {
                 Some(_) if is_serving => ReplicationState::Serving,
                 Some(_) if !is_stopping && !set.is_offline_for_upgrade() => ReplicationState::Opening,
@@ -122,7 +124,47 @@ impl<'a> View<'a> {
             commits_blocked: is_serving && assessment.are_commits_blocked(),
             quorum_changing: set.next_quorum.is_some(),
             upgrade: upgrade::status(&assessment, is_serving).map(Box::new),
-        })
+            ..v1::ReplicationStatus::default()
+        };
+        self.add_probes(&service.spec, &assessment, is_serving, &mut status);
+        Some(status)
+    }
+
+    /// Adds the readiness. A failed probe on which no failover depends is a fault of its instance.
+    fn add_probes(
+        &self,
+        spec: &ServiceSpec,
+        assessment: &Assessment<'_>,
+        is_serving: bool,
+        status: &mut v1::ReplicationStatus,
+    ) {
+        let set = assessment.set;
+        if !is_serving {
+            status.failover_readiness = FailoverReadiness::NotReady.to_string();
+            return;
+        }
+        let failed = self.state.failed_replica_probes(&spec.name, set);
+        for (id, replica) in set.members.keys().zip(&mut status.instances) {
+            let is_fault = |probe: &&FailedProbe| probe.member == *id && probe.unfit.is_none();
+            if let Some(probe) = failed.iter().find(is_fault).filter(|_| replica.problem.is_empty()) {
+                replica.problem.clone_from(&probe.text);
+            }
+        }
+        status.failed_probes = assessment.failed_probes().map(str::to_owned).collect();
+        status.unknown_probes = self.state.unknown_replica_probes(&spec.name, set);
+        let is_tested = status.unknown_probes.is_empty()
+            && assessment.confirming() > 0
+            && self.state.has_features(features::LEVEL_15_PROBES);
+        let readiness = if status.failover_paused || !status.failed_probes.is_empty() {
+            FailoverReadiness::NotReady
+        } else if status.can_fail_over && status.failover_obstacle.is_empty() {
+            if is_tested { FailoverReadiness::Ready } else { FailoverReadiness::Undetermined }
+        } else if !status.can_fail_over && status.instances.iter().any(|replica| replica.stale) {
+            FailoverReadiness::Undetermined
+        } else {
+            FailoverReadiness::NotReady
+        };
+        status.failover_readiness = readiness.to_string();
     }
 
     fn replica(

@@ -45,6 +45,8 @@ fn of_service(name: &str, replication: &v1::ReplicationStatus, has_voter_margin:
             "it has no standby that can be promoted; add one with 'musterctl service scale'".to_owned()
         } else if !has_voter_margin {
             "the cluster would lose its quorum with that host; restore or add voters".to_owned()
+        } else if let Some(probe) = replication.failed_probes.first() {
+            probe.clone()
         } else {
             format!("too few standbys are running and in sync; {see}")
         };

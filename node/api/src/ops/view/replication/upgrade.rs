@@ -29,7 +29,10 @@ pub(super) fn status(assessment: &Assessment<'_>, is_serving: bool) -> Option<v1
             set.upgrade_report(context, *id).filter(|report| report.result == UpgradeResult::Failed)?;
         Some(format!("{}: {}", context.name(*id), report.text))
     });
+    let converting = set.primary().filter(|_| upgrade.stage == Stage::Converting);
+    let step = converting.and_then(|primary| set.upgrade_report(context, primary.member));
     Some(v1::UpgradeStatus {
+        progress: step.map(|report| report.text.clone()).unwrap_or_default(),
         state: upgrade.stage.as_str().to_owned(),
         since_ms: upgrade.since.0,
         from: Some(installation(&upgrade.from)),

@@ -15,6 +15,7 @@ pub(crate) mod min_ready;
 pub mod mount;
 pub mod pinned;
 pub mod port;
+pub mod prerequisite;
 pub mod read_only;
 pub mod reload;
 pub mod replication;

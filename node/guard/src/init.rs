@@ -41,7 +41,7 @@ pub(crate) mod identity;
 mod log;
 pub(crate) mod namespace;
 mod others;
-mod program;
+pub(crate) mod program;
 pub(crate) mod readiness;
 mod stopping;
 mod terminal;

@@ -90,6 +90,7 @@ pub mod mount_table;
 pub mod notify;
 mod options;
 pub mod pidfd;
+mod prerequisites;
 pub mod priority;
 mod probe_paths;
 mod process;

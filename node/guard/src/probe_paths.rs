@@ -11,7 +11,7 @@ use crate::mount_table::{self, Mount};
 use crate::protocol::LOOK_PATHS_MAX;
 
 /// The default `PATH` of tasks.
-const PROGRAM_DIRECTORIES: [&str; 6] =
+pub(crate) const PROGRAM_DIRECTORIES: [&str; 6] =
     ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
 
 /// Returns a bit mask in which bit N is set if path N is missing.
@@ -31,6 +31,7 @@ fn is_there(path: &HostPath, mounts: &[Mount]) -> bool {
         HostPath::Exists(path) => Path::new(path).exists(),
         HostPath::Unit(name) => load::find(name).is_ok(),
         HostPath::FreeUnit(name) => !claim::is_claimed(name),
+        HostPath::Prerequisites(all) => all.iter().all(crate::prerequisites::is_met),
         // Agents never ask the guard about these.
         HostPath::Image(_) | HostPath::TimedOut(_) => false,
         HostPath::Vip(probe) => !GatewayProbe::finds_silence(probe),

@@ -13,6 +13,7 @@ mod links;
 mod programs;
 mod restarts;
 mod services;
+mod start;
 mod timing;
 mod traces;
 mod voter_links;
@@ -120,6 +121,7 @@ impl Monitor {
                 self.watch_restarts(&findings),
                 self.watch_services(&findings),
                 self.watch_paths(&findings),
+                self.probe_starts(),
                 self.watch_timing(&findings),
                 self.watch_traces(&findings),
                 self.watch_guard(&findings, &links),

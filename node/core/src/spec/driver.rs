@@ -211,6 +211,12 @@ impl Driver {
         }
     }
 
+    /// Whether it only holds an address: a virtual IP or a claim.
+    #[must_use]
+    pub fn is_address(&self) -> bool {
+        matches!(self, Self::Vip(_) | Self::Claim(_))
+    }
+
     /// Its settings, if it is a process of the host.
     #[must_use]
     pub fn as_exec(&self) -> Option<&ExecSpec> {

@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::prerequisite::Prerequisite;
+
 /// One requirement. Its text describes a host that lacks it. `apply` stores that text as the reason of a paused rollout, so it
 /// must not change without a feature level.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -28,6 +30,8 @@ pub enum HostPath {
     Empty(String),
     /// The checks of this path or unit do not complete. Only hosts report it, from feature level 14; no service requires it.
     TimedOut(String),
+    /// All of these must be met. Like [`Self::Empty`], it is only a request to the guard.
+    Prerequisites(Vec<Prerequisite>),
 }
 
 impl HostPath {
@@ -42,6 +46,7 @@ impl HostPath {
             | Self::Unit(path)
             | Self::FreeUnit(path) => path,
             Self::Image(text) | Self::Vip(text) => text.split(' ').next().unwrap_or_default(),
+            Self::Prerequisites(_) => "",
         }
     }
 
@@ -69,6 +74,7 @@ impl fmt::Display for HostPath {
             Self::Empty(path) => write!(f, "has files in {path}"),
             Self::Exists(path) => write!(f, "has no {path}"),
             Self::Mounted(path) => write!(f, "has nothing mounted at {path}"),
+            Self::Prerequisites(_) => write!(f, "does not meet a prerequisite"),
             Self::TimedOut(path) => write!(f, "cannot confirm {path}: the check timed out"),
             Self::Unit(name) => write!(f, "has no unit {name}"),
             Self::FreeUnit(name) => write!(

@@ -6,7 +6,7 @@
 use std::fs::{File, OpenOptions};
 use std::io::Read;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
@@ -41,8 +41,13 @@ impl Interpreter {
     }
 }
 
+/// The interpreter that a script names.
+pub(crate) fn interpreter_of(path: &Path) -> Option<PathBuf> {
+    Some(Interpreter::of(&head_of(path)?)?.path.into())
+}
+
 /// Checks before the exec that `env` can find the script's interpreter. Otherwise the error would appear only in the task's log.
-pub(super) fn fault_before(path: &Path, search: &str) -> Option<String> {
+pub(crate) fn fault_before(path: &Path, search: &str) -> Option<String> {
     let interpreter = Interpreter::of(&head_of(path)?)?;
     let word = interpreter.looked_up()?;
     let is_there = |directory: &str| may_execute(&Path::new(directory).join(word));

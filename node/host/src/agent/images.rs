@@ -26,8 +26,9 @@ use muster_base::clock;
 use muster_runners::engine::{Engine, EngineError, Kind, Sockets};
 use pull::{has, pull, resolve, said};
 
-/// The interval at which a present image is checked again, because it may have been removed.
-const LOOK_AGAIN: Duration = Duration::from_secs(60);
+/// The interval at which a present image is checked again, because it may have been removed. `check` must show that
+/// within a minute.
+const LOOK_AGAIN: Duration = Duration::from_secs(40);
 /// The shorter interval for a missing image, which may be added by other means.
 const MISS_AGAIN: Duration = Duration::from_secs(5);
 /// The pause after a failed pull doubles between these bounds, because registries count requests.

@@ -312,6 +312,7 @@ fn mount_point(need: &spec::HostPath) -> Option<String> {
         | spec::HostPath::Unit(_)
         | spec::HostPath::FreeUnit(_)
         | spec::HostPath::Image(_)
+        | spec::HostPath::Prerequisites(_)
         | spec::HostPath::TimedOut(_)
         | spec::HostPath::Vip(_) => None,
     }

@@ -96,7 +96,7 @@ fn newest_spec(state: &State) -> (Option<Revision>, usize) {
 }
 
 /// Returns the services that may run on a node. On any other host the same unit or path is unrelated.
-fn eligible(state: &State, me: NodeId) -> Vec<&ServiceSpec> {
+pub(super) fn eligible(state: &State, me: NodeId) -> Vec<&ServiceSpec> {
     let Some(node) = state.nodes.get(&me) else { return Vec::new() };
     let (labels, wanted) = (node.all_labels(), state.services.values().filter(|service| service.wanted));
     wanted.map(|service| &*service.spec).filter(|spec| suits(node, &labels, false, spec)).collect()

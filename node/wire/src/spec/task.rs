@@ -123,7 +123,7 @@ impl From<&BTreeSet<HostPath>> for Paths {
                     all.vips.push(vip.clone());
                     continue;
                 }
-                HostPath::Empty(_) => continue,
+                HostPath::Empty(_) | HostPath::Prerequisites(_) => continue,
                 HostPath::Exists(_) => &mut all.exist,
                 HostPath::Mounted(_) => &mut all.mounted,
                 HostPath::TimedOut(_) => &mut all.timed_out,

@@ -185,10 +185,10 @@ async fn each_engine_gets_its_own_copy_of_an_image() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_image_is_looked_for_again_after_a_minute() {
+async fn an_image_is_looked_for_again_within_a_minute() {
     let mut known = Known::default();
     known.set(Image::There);
-    for (seconds, is_settled) in [(59, true), (1, false)] {
+    for (seconds, is_settled) in [(39, true), (1, false)] {
         tokio::time::advance(Duration::from_secs(seconds)).await;
         assert_eq!(known.is_settled(&wish("a", Wanted::Auto, Pull::Missing)), is_settled);
     }

@@ -1,0 +1,156 @@
+//! The probe `start`: tests whether this host could start each service that may be placed on it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{BufRead, BufReader};
+use std::net::{IpAddr, UdpSocket};
+
+use muster_base::probes::INTERVAL;
+use muster_base::{blocking, clock};
+use muster_core::id::{NodeId, ServiceName};
+use muster_core::probe::{Outcome, Probe, kind};
+use muster_core::spec::prerequisite::Prerequisite;
+use muster_core::state::State;
+
+use super::services::eligible;
+use super::{Monitor, TICK};
+
+/// The state of a listening socket in `/proc/net/tcp`.
+const LISTEN: &str = "0A";
+/// After a round, the next one waits at least this many times as long, which limits its share of a core.
+const PAUSE_FACTOR: u32 = 10;
+
+/// The needs of one service on this host.
+#[derive(PartialEq, Eq)]
+struct Needs {
+    prerequisites: BTreeSet<Prerequisite>,
+    /// The declared ports that no instance on this host may be using.
+    ports: BTreeSet<u16>,
+}
+
+type AllNeeds = BTreeMap<ServiceName, Needs>;
+
+impl Monitor {
+    pub(super) async fn probe_starts(&self) {
+        let (mut seen, mut needs) = (None, AllNeeds::new());
+        let (mut previous, mut pause, mut due) = (BTreeMap::new(), TICK, clock::monotonic());
+        loop {
+            let (state, begun) = (self.state(), clock::monotonic());
+            if seen.replace(state.topology) != Some(state.topology) {
+                let current = needs_of(&state, self.me);
+                if current != needs {
+                    (needs, due) = (current, begun);
+                }
+            }
+            if begun >= due {
+                let failures = self.start_failures(&state, &needs).await;
+                // Without a result, the previous outcomes remain until they are too old.
+                if let Some(failures) = &failures {
+                    self.record_confirmed(failures, &previous);
+                }
+                pause = match failures {
+                    Some(failures) if failures != previous => {
+                        previous = failures;
+                        TICK
+                    }
+                    Some(failures) if failures.is_empty() => INTERVAL,
+                    Some(_) | None => (pause * 2).min(INTERVAL),
+                };
+                due = begun + pause;
+            }
+            tokio::time::sleep(((clock::monotonic() - begun) * PAUSE_FACTOR).clamp(TICK, INTERVAL)).await;
+        }
+    }
+
+    /// The first cause for each service that could not start.
+    async fn start_failures(&self, state: &State, needs: &AllNeeds) -> Option<BTreeMap<ServiceName, String>> {
+        let prerequisites: BTreeSet<Prerequisite> =
+            needs.values().flat_map(|needs| &needs.prerequisites).cloned().collect();
+        let unmet = self.agent.unmet(&prerequisites).await?;
+        let ports: BTreeSet<u16> = needs.values().flat_map(|needs| &needs.ports).copied().collect();
+        let others: Vec<IpAddr> = state
+            .nodes
+            .values()
+            .filter(|node| node.id != self.me)
+            .flat_map(|node| node.service_addresses())
+            .collect();
+        let taken = blocking::run(move || taken_ports(ports, &others)).await.ok()?;
+        let failure = |(service, needs): (&ServiceName, &Needs)| {
+            let prerequisite = needs.prerequisites.intersection(&unmet).next().map(ToString::to_string);
+            let port = needs.ports.intersection(&taken).next();
+            let port = port.map(|port| format!("another program listens on port {port}; stop it"));
+            Some((service.clone(), prerequisite.or(port)?))
+        };
+        Some(needs.iter().filter_map(failure).collect())
+    }
+
+    /// Records the failures that two consecutive rounds have found, and forgets all others.
+    fn record_confirmed(
+        &self,
+        failures: &BTreeMap<ServiceName, String>,
+        previous: &BTreeMap<ServiceName, String>,
+    ) {
+        let probes = &self.components.probes;
+        let has_failed = |probe: &Probe| probe.service.as_ref().is_some_and(|it| failures.contains_key(it));
+        probes.forget(|probe| probe.kind == kind::START && !has_failed(probe));
+        for (service, cause) in failures.iter().filter(|(service, _)| previous.contains_key(*service)) {
+            probes.record(Probe::of(kind::START, service), Outcome::failed(cause.clone()));
+        }
+    }
+}
+
+fn needs_of(state: &State, me: NodeId) -> AllNeeds {
+    let here: BTreeSet<&ServiceName> = state.placements_on(me).map(|(slot, _)| &slot.service).collect();
+    let services = here.iter().filter_map(|name| state.services.get(*name));
+    let in_use: BTreeSet<u16> = services.flat_map(|service| &service.spec.ports).copied().collect();
+    let mut all = AllNeeds::new();
+    for service in eligible(state, me).into_iter().filter_map(|spec| state.services.get(&spec.name)) {
+        // A failover runs the previous version while a rollout waits.
+        let spec = service.fallback().unwrap_or(service.current()).spec;
+        let is_free = |port: &u16| !here.contains(&spec.name) && !in_use.contains(port);
+        let ports = spec.ports.iter().copied().filter(is_free).collect();
+        all.insert(spec.name.clone(), Needs { prerequisites: spec.prerequisites(), ports });
+    }
+    all
+}
+
+/// Those of the ports on which a process listens at all addresses. A listener at one address need not be in the way.
+fn taken_ports(mut ports: BTreeSet<u16>, other_nodes: &[IpAddr]) -> BTreeSet<u16> {
+    if ports.is_empty() {
+        return ports;
+    }
+    let tables =
+        ["/proc/self/net/tcp", "/proc/self/net/tcp6"].into_iter().filter_map(|path| File::open(path).ok());
+    let listening: BTreeSet<u16> = tables.flat_map(|file| wildcard_listeners(BufReader::new(file))).collect();
+    ports.retain(|port| listening.contains(port));
+    // If another node shares this network namespace, the listener may be its instance.
+    if !ports.is_empty() && other_nodes.iter().any(|address| UdpSocket::bind((*address, 0)).is_ok()) {
+        ports.clear();
+    }
+    ports
+}
+
+/// The kernel lists listening sockets first, so the connections are not read.
+fn wildcard_listeners(table: impl BufRead) -> Vec<u16> {
+    let lines = table.lines().map_while(Result::ok).skip(1);
+    let listeners = lines.take_while(|line| line.split_whitespace().nth(3) == Some(LISTEN));
+    let port = |line: String| {
+        let (address, port) = line.split_whitespace().nth(1)?.split_once(':')?;
+        u16::from_str_radix(port, 16).ok().filter(|_| address.bytes().all(|digit| digit == b'0'))
+    };
+    listeners.filter_map(port).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_listener_at_all_addresses_takes_a_port() {
+        let table = "sl local_address rem_address st\n\
+            0: 00000000:1F90 00000000:0000 0A\n\
+            1: 0100007F:1F91 00000000:0000 0A\n\
+            2: 00000000:1F92 0100007F:0050 01\n";
+        assert_eq!(wildcard_listeners(table.as_bytes()), [8080]);
+    }
+}

@@ -4,6 +4,7 @@
 
 mod certificates;
 mod config;
+mod probe;
 mod runner;
 
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use muster_core::id::{BootId, Revision, SecretName};
 use muster_core::problem::{Problem, kind};
 use muster_core::state::State;
 use muster_runners::ingress::protocol::{Configuration, Report, Request};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::certificates::Certificates;
@@ -51,9 +53,20 @@ struct Supervisor {
     /// Whether the local state has been current at some time since this agent started.
     has_caught_up: bool,
     failing_since: Option<Instant>,
+    /// The cause for which the probe's requests keep failing.
+    probe_fault: watch::Receiver<Option<String>>,
 }
 
 pub(crate) async fn run(config: Config, handles: Handles) {
+    let (fault, probe_fault) = watch::channel(None);
+    tokio::select! {
+        biased;
+        () = supervise(config.clone(), handles.clone(), probe_fault) => {}
+        () = probe::run(&config.ingress, &handles, &fault) => {}
+    }
+}
+
+async fn supervise(config: Config, handles: Handles, probe_fault: watch::Receiver<Option<String>>) {
     let mut states = handles.published.state.clone();
     let mut supervisor = Supervisor {
         runner: Runner::new(&config, handles.agent.clone()),
@@ -63,6 +76,7 @@ pub(crate) async fn run(config: Config, handles: Handles) {
         goal: None,
         has_caught_up: false,
         failing_since: None,
+        probe_fault,
     };
     let mut pause = PAUSE.first;
     loop {
@@ -190,7 +204,11 @@ impl Supervisor {
             responses: serving.iter().flat_map(|report| &report.responses).filter_map(counts).collect(),
         });
         let silence = || format!("does not respond; see {} on that host", self.runner.log().display());
-        let error = error.or_else(|| report.is_none().then(silence));
+        // A failure that the task reports is more specific than that of the probe.
+        let is_unexplained = report.is_some_and(|report| report.failure.is_none());
+        let fault = self.probe_fault.borrow().clone().filter(|_| is_unexplained);
+        let fault = fault.map(|cause| format!("fails the probe 'ingress': {cause}"));
+        let error = error.or_else(|| report.is_none().then(silence)).or(fault);
         self.failing_since = error.as_ref().map(|_| self.failing_since.unwrap_or(now));
         let lasting = error.filter(|_| self.failing_since.is_some_and(|since| now - since >= PROBLEM_AFTER));
         let failures = lasting.into_iter().chain(report.and_then(|report| report.failure.clone()));

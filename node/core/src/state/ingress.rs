@@ -3,6 +3,7 @@
 //! Private keys are entries of [`State::secrets`] under names that users cannot write ([`SecretName::is_managed`]). They are
 //! therefore encrypted, re-encrypted, backed up and withheld from workers like every other secret.
 
+mod addresses;
 pub mod orders;
 pub mod settings;
 

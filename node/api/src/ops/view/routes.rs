@@ -2,7 +2,7 @@
 
 mod problems;
 
-use muster_core::id::{Revision, ServiceName};
+use muster_core::id::{NodeId, Revision, ServiceName};
 use muster_core::problem::{Problem, kind};
 use muster_core::spec::route::{CertificateSource, Host, Route};
 use muster_core::state::ingress::orders::expires_soon;
@@ -31,6 +31,13 @@ struct IngressNode<'a> {
     unreachable: Vec<&'a ServiceName>,
 }
 
+/// A service that holds an address of a site.
+struct SiteAddress<'a> {
+    service: &'a Service,
+    /// Whether it is on a node whose ingress fails its probe.
+    is_stranded: bool,
+}
+
 impl View<'_> {
     /// The routes that a request selects, and all ingress nodes.
     pub fn routes(&self, request: &v1::ListRoutesRequest) -> v1::ListRoutesReply {
@@ -39,7 +46,7 @@ impl View<'_> {
             request.services.is_empty()
                 || request.services.iter().any(|name| name == service.spec.name.as_str())
         };
-        let mut routes = Vec::new();
+        let (mut routes, addresses) = (Vec::new(), self.site_addresses(&nodes));
         for service in self.state.services.values().filter(|service| is_selected(service)) {
             for port in service.spec.named_ports.iter().filter(|port| port.route.is_some()) {
                 let ready = self.ready_instances(service, &port.name);
@@ -47,7 +54,7 @@ impl View<'_> {
                     route.port.name == port.name
                         && (request.host.is_empty() || request.host == route.host.as_str())
                 });
-                routes.extend(selected.map(|route| self.route(service, route, ready, &nodes)));
+                routes.extend(selected.map(|route| self.route(service, route, ready, &nodes, &addresses)));
             }
         }
         routes.sort_by(|a, b| (&a.host, &a.path).cmp(&(&b.host, &b.path)));
@@ -110,6 +117,22 @@ impl View<'_> {
         IngressNode { name, state, serves: report.ingress, is_following, problems, unreachable }
     }
 
+    /// The placed addresses of sites; empty unless an ingress fails its probe.
+    fn site_addresses(&self, nodes: &[IngressNode<'_>]) -> Vec<SiteAddress<'_>> {
+        let has_failed = |node: NodeId| self.state.ingress_failure(node).is_some();
+        if nodes.is_empty() || !self.state.nodes.keys().copied().any(has_failed) {
+            return Vec::new();
+        }
+        let mut addresses = Vec::new();
+        for service in
+            self.state.services.values().filter(|it| it.wanted && self.state.is_site_address(&it.spec))
+        {
+            let placements = self.state.slots_of(&service.spec.name).filter_map(|(_, slot)| slot.current());
+            addresses.extend(placements.map(|it| SiteAddress { service, is_stranded: has_failed(it.node) }));
+        }
+        addresses
+    }
+
     fn ready_instances(&self, service: &Service, port: &str) -> usize {
         let endpoints = self.state.endpoints(&service.spec.name);
         endpoints.filter(|endpoint| endpoint.is_ready() && endpoint.port(port).is_some()).count()
@@ -121,6 +144,7 @@ impl View<'_> {
         route: Route<'_>,
         ready: usize,
         nodes: &[IngressNode<'_>],
+        addresses: &[SiteAddress<'_>],
     ) -> v1::RouteStatus {
         let secret = self.state.certificate_of(route.host, route.certificate);
         let stored = secret.and_then(|name| self.state.secrets.get(&name)).map(|secret| secret.revision);
@@ -155,6 +179,7 @@ impl View<'_> {
             (RouteState::Ready, _) if serving().all(cannot_reach) => {
                 (RouteState::Undetermined, "the load balancers report a problem with its service")
             }
+            (RouteState::Ready, _) => address_state(service, addresses),
             other => other,
         };
         (status.state, status.reason) = (state.to_string(), reason.to_owned());
@@ -223,6 +248,21 @@ impl View<'_> {
 
 fn without_validity(state: &CertificateState) -> v1::RouteCertificate {
     v1::RouteCertificate { state: state.to_string(), ..Default::default() }
+}
+
+/// The state of a route that is otherwise ready (I14). It uses the address of its own service, or else any without routes.
+fn address_state(service: &Service, addresses: &[SiteAddress<'_>]) -> (RouteState, &'static str) {
+    let is_own = |address: &&SiteAddress<'_>| address.service.spec.name == service.spec.name;
+    let is_shared = |address: &&SiteAddress<'_>| address.service.spec.routes().next().is_none();
+    let used: Vec<&SiteAddress<'_>> = match addresses.iter().find(is_own) {
+        Some(own) => vec![own],
+        None => addresses.iter().filter(is_shared).collect(),
+    };
+    match used.iter().filter(|address| address.is_stranded).count() {
+        0 => (RouteState::Ready, ""),
+        all if all == used.len() => (RouteState::Down, "its address is on a node whose ingress has failed"),
+        _ => (RouteState::Undetermined, "one of the addresses is on a node whose ingress has failed"),
+    }
 }
 
 /// The state of a route whose service should run, and its reason.

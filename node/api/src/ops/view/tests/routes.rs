@@ -114,6 +114,27 @@ fn a_route_is_ready_only_while_a_responding_node_serves_its_current_revision() {
 }
 
 #[test]
+fn a_route_is_down_while_its_address_is_on_a_failed_ingress() {
+    use muster_core::probe::{self, Outcome, Probe};
+    use muster_core::spec::{Driver, VipSpec};
+
+    let mut log = Log::routed(1, CertificateSource::None);
+    log.report_ingress(Some(log.state.revision), None);
+    let id = log.state.slots.values().find_map(|slot| slot.current()).unwrap().node;
+    let mut node = log.state.nodes[&id].clone();
+    let failure = Outcome::failed("refused".to_owned());
+    Arc::make_mut(&mut node.report).probes.insert(Probe::of_host(probe::kind::INGRESS), failure);
+    log.state.nodes.insert(id, node);
+    assert_eq!(log.route_state().0, "ready");
+    log.edit_spec(|spec| {
+        let mut address = spec.tasks[0].clone();
+        address.driver = Driver::Vip(VipSpec::new([192, 0, 2, 1].into()));
+        spec.tasks.push(address);
+    });
+    assert_eq!(log.route_state().0, "down");
+}
+
+#[test]
 fn a_route_without_instances_is_reported_unless_its_service_is() {
     let mut log = Log::routed(1, CertificateSource::None);
     log.report_ingress(Some(log.state.revision), None);

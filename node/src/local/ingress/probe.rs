@@ -1,0 +1,156 @@
+//! The probe `ingress`: sends a request through this host's HAProxy (INGRESS.md I13).
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::time::Duration;
+
+use muster_api::handles::Handles;
+use muster_base::clock;
+use muster_config::ingress::IngressSection;
+use muster_core::probe::{Outcome, Probe, kind};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+/// No route has this host name, so HAProxy itself responds, and logs nothing.
+const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nhost: muster_probe\r\nconnection: close\r\n\r\n";
+/// The end of that response. It distinguishes the ingress from another web server on its port.
+const RESPONSE_END: &[u8] = b"\r\n\r\n404 Not Found\n";
+const MAX_RESPONSE_BYTES: u64 = 4096;
+const LIMIT: Duration = Duration::from_secs(5);
+/// The pauses after a success and after a failure. A site is down until its address has moved, and a request costs little.
+const PAUSE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(1));
+/// The probe fails after this time without a success, and this many attempts. The count protects a host that was paused.
+const FAILED_AFTER: (Duration, u32) = (Duration::from_secs(10), 3);
+/// An ingress that fails repeatedly must work for a time before it passes. That time doubles between these bounds.
+const HOLD: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(480));
+/// A failure counts as repeated if the probe has passed for less than this time.
+const STABLE_AFTER: Duration = Duration::from_secs(600);
+
+/// Turns the results of single requests into an outcome that changes rarely.
+#[derive(Default)]
+struct Damper {
+    outcome: Option<Outcome>,
+    /// The start of the current series of failures, and its length.
+    failing: Option<(Instant, u32)>,
+    /// The start of the current series of successes.
+    working: Option<Instant>,
+    /// When the probe last recovered from a failure.
+    recovered: Option<Instant>,
+    hold: Duration,
+}
+
+impl Damper {
+    fn has_failed(&self) -> bool {
+        matches!(self.outcome, Some(Outcome::Failed(_)))
+    }
+
+    fn succeed(&mut self, now: Instant) {
+        self.failing = None;
+        let since = *self.working.get_or_insert(now);
+        if self.has_failed() {
+            if now - since < self.hold {
+                return;
+            }
+            self.recovered = Some(now);
+        }
+        self.outcome = Some(Outcome::Passed);
+    }
+
+    fn fail(&mut self, now: Instant, cause: &str) {
+        let (since, attempts) =
+            self.failing.map_or((now, 1), |(since, attempts)| (since, attempts.saturating_add(1)));
+        (self.failing, self.working) = (Some((since, attempts)), None);
+        if !self.has_failed() && now - since >= FAILED_AFTER.0 && attempts >= FAILED_AFTER.1 {
+            let is_repeated = self.recovered.is_some_and(|at| now - at < STABLE_AFTER);
+            self.hold = if is_repeated { (self.hold * 2).clamp(HOLD.0, HOLD.1) } else { Duration::ZERO };
+            self.outcome = Some(Outcome::failed(cause.to_owned()));
+        }
+    }
+}
+
+/// Runs while the agent does. `fault` holds the cause of a confirmed failure until a request succeeds.
+pub(super) async fn run(section: &IngressSection, handles: &Handles, fault: &watch::Sender<Option<String>>) {
+    let (probe, mut status) = (Probe::of_host(kind::INGRESS), handles.ingress.subscribe());
+    let mut damper = Damper::default();
+    loop {
+        let is_up = status.borrow_and_update().is_up;
+        let Some(is_up) = is_up else {
+            damper = Damper::default();
+            fault.send_replace(None);
+            handles.problems.probes.forget(|other| *other == probe);
+            if status.changed().await.is_err() {
+                return;
+            }
+            continue;
+        };
+        let has_balancer = handles.balancer.borrow().is_up != Some(false);
+        let responds = match local_address(section) {
+            Some(address) => timeout(LIMIT, request(address)).await.is_ok_and(|it| it.unwrap_or(false)),
+            // It listens only on virtual IPs that other hosts hold.
+            None => is_up,
+        };
+        let cause = match (responds, has_balancer) {
+            (false, _) => {
+                Some("HAProxy does not answer requests; see logs/ingress.log in the data directory")
+            }
+            (true, false) => Some("the load balancer is not running; see the agent's log"),
+            (true, true) => None,
+        };
+        match cause {
+            Some(cause) => damper.fail(clock::monotonic(), cause),
+            None => damper.succeed(clock::monotonic()),
+        }
+        // The load balancer reports its own problem.
+        fault.send_replace(cause.filter(|_| !responds && damper.has_failed()).map(str::to_owned));
+        if let Some(outcome) = &damper.outcome {
+            handles.problems.probes.record(probe.clone(), outcome.clone());
+        }
+        sleep(if cause.is_some() { PAUSE.1 } else { PAUSE.0 }).await;
+    }
+}
+
+/// The first listening address that belongs to this host now.
+fn local_address(section: &IngressSection) -> Option<SocketAddr> {
+    let target = |address: &IpAddr| match *address {
+        IpAddr::V4(address) if address.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
+        IpAddr::V6(address) if address.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
+        address => address,
+    };
+    let local = section.listen.iter().map(target).find(|address| UdpSocket::bind((*address, 0)).is_ok())?;
+    Some(SocketAddr::new(local, section.http_port))
+}
+
+/// Returns whether the response came from the ingress.
+async fn request(address: SocketAddr) -> std::io::Result<bool> {
+    let mut stream = TcpStream::connect(address).await?;
+    stream.write_all(REQUEST).await?;
+    let (mut response, mut stream) = (Vec::new(), stream.take(MAX_RESPONSE_BYTES));
+    while !response.ends_with(RESPONSE_END) {
+        if stream.read_buf(&mut response).await? == 0 {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_is_confirmed_and_a_repeated_one_is_held() {
+        let (mut damper, start) = (Damper::default(), clock::monotonic());
+        let mut has_failed_after = |seconds: std::ops::RangeInclusive<u64>, works: bool| {
+            for now in seconds.map(|second| start + Duration::from_secs(second)) {
+                if works { damper.succeed(now) } else { damper.fail(now, "refused") }
+            }
+            damper.has_failed()
+        };
+        assert!(!has_failed_after(0..=9, false) && !has_failed_after(10..=10, true));
+        assert!(has_failed_after(11..=21, false) && !has_failed_after(22..=22, true));
+        assert!(has_failed_after(23..=33, false) && has_failed_after(34..=63, true));
+        assert!(!has_failed_after(64..=64, true));
+        assert!(has_failed_after(1000..=1010, false) && !has_failed_after(1011..=1011, true));
+    }
+}

@@ -27,6 +27,7 @@ mod place;
 mod placement_query;
 mod plan_context;
 mod preempt;
+mod probes;
 mod rebalance;
 mod refused;
 mod residents;
@@ -62,8 +63,10 @@ pub use item::{Item, ItemAction, NodeVerdict, items_of_plan};
 pub use losses::Losses;
 pub use misplaced::{Misplaced, misplaced};
 pub use placement_query::Candidate;
+pub use probes::failed_probe;
 pub use rebalance::rebalance;
 pub use refused::{Refused, Resource, ago, span};
+pub use score::Factor;
 pub use simulate::preview::preview;
 pub use simulate::{
     can_replace, drain_preview, keeps_majority, keeps_quorum, plan_for_services, rebalance_items, reports,
@@ -125,6 +128,7 @@ fn run_agenda(context: &mut PlanContext<'_>) {
 fn needful(context: &mut PlanContext<'_>) {
     urgent(context);
     moves::leave_violated(context);
+    probes::follow_ingress(context);
     restarts(context);
 }
 

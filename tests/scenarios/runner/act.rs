@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use muster_core::command::{Command, DrainOptions, NodeChange, RolloutDecision, StopCause};
 use muster_core::id::NodeId;
+use muster_core::probe::{Outcome, Probe};
 use muster_core::scheduler::{self, Budget};
 use muster_core::spec::{Enforcement, HostPath};
 use muster_core::state::pause::LeaseCommand;
@@ -44,6 +45,8 @@ pub fn run(cluster: &mut Cluster, words: &[String]) -> Vec<String> {
             note_paths(cluster, &rest[0], rest[1..].iter().cloned().map(HostPath::Mounted).collect())
         }
         "images" => note_paths(cluster, &rest[0], rest[1..].iter().map(|text| image_report(text)).collect()),
+        "probe-fails" => report_probe(cluster, rest, Outcome::failed("broken".to_owned())),
+        "probe-passes" => report_probe(cluster, rest, Outcome::Passed),
         "return" => come_back(cluster, &rest[0], rest.get(1).is_some_and(|w| w == "empty")),
         "wait" => {
             cluster.wait(declare::time(&rest[0]));
@@ -188,6 +191,18 @@ fn note_paths(cluster: &mut Cluster, name: &str, missing: BTreeSet<HostPath>) ->
     let session = cluster.state.nodes[&node].session.expect("a session");
     let looked = cluster.state.revision;
     answer(cluster, Command::NotePaths { node, session, missing, looked })
+}
+
+/// `NODE KIND [SERVICE]`.
+fn report_probe(cluster: &mut Cluster, words: &[String], outcome: Outcome) -> Vec<String> {
+    let node = cluster.node(&words[0]);
+    let probe = Probe { service: words.get(2).map(|name| service(name)), ..Probe::of_host(&words[1]) };
+    let mut report = cluster.state.nodes[&node].report.clone();
+    std::sync::Arc::make_mut(&mut report).probes.insert(probe, outcome);
+    let before = cluster.state.topology;
+    let told = answer(cluster, Command::ReportHost { node, report });
+    assert!(cluster.state.topology > before, "the outcome must wake the scheduler");
+    told
 }
 
 fn come_back(cluster: &mut Cluster, name: &str, empty: bool) -> Vec<String> {

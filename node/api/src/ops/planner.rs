@@ -132,6 +132,11 @@ fn verdict(verdict: &NodeVerdict) -> v1::NodeRefusal {
         reasons: verdict.reasons.clone(),
         score: verdict.score,
         scores: verdict.scores.clone(),
+        factors: verdict
+            .factors
+            .iter()
+            .map(|it| v1::ScoreFactor { points: it.points, reason: it.reason.clone() })
+            .collect(),
     }
 }
 
@@ -215,6 +220,7 @@ mod tests {
             reasons: vec!["is full".to_owned()],
             score: 0,
             scores: Vec::new(),
+            factors: Vec::new(),
         };
         let told = |nodes| with_nodes("no room", &(1..=nodes).map(verdict).collect::<Vec<_>>());
         assert_eq!(told(0), "no room");

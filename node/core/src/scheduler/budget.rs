@@ -102,7 +102,13 @@ mod tests {
     use super::*;
 
     fn verdict(bytes: usize) -> Vec<NodeVerdict> {
-        vec![NodeVerdict { node: "n".repeat(bytes), reasons: Vec::new(), score: 0, scores: Vec::new() }]
+        vec![NodeVerdict {
+            node: "n".repeat(bytes),
+            reasons: Vec::new(),
+            score: 0,
+            scores: Vec::new(),
+            factors: Vec::new(),
+        }]
     }
 
     #[test]

@@ -372,8 +372,10 @@ pub fn check_move(state: &State, slot: &SlotId, to: NodeId, now: Timestamp) -> R
         Some(from) => Purpose::Leave(from),
         None => Purpose::Place,
     };
-    let query = PlacementQuery::new(&context, placed, purpose)
+    let mut query = PlacementQuery::new(&context, placed, purpose)
         .ok_or_else(|| Refusal::NoSuchService(slot.service.clone()))?;
+    // The slot of a replacement is vacant, but the move is planned.
+    query.is_planned |= placed != slot;
     match query.refusals(&site).next() {
         None => Ok(()),
         Some(why) => {

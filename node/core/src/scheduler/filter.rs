@@ -20,7 +20,7 @@ const GENERAL: [Filter; 4] = [session, agent, |query, site| query.fit.role(site)
 
 /// Filters that depend on the instance, each with a test of whether it applies. They are in reporting order; failures come last,
 /// because only they expire by themselves.
-const OWN: [(Matters, Filter); 18] = [
+const OWN: [(Matters, Filter); 19] = [
     (
         |query| query.context.state.is_held() || query.context.state.fencing.holds.contains_key(query.slot),
         held,
@@ -43,6 +43,7 @@ const OWN: [(Matters, Filter); 18] = [
     (|query| query.spec().resources != Resources::default(), |query, site| query.fit.room(site)),
     (|query| query.context.keeps_any(), kept),
     (|query| query.version.spec.depends_on_host(), paths),
+    (|query| query.is_planned && !query.failed_probes.is_empty(), probes),
     (|query| query.pending.is_some(), pending::filter),
     (|query| query.fit.entry.is_some_and(|entry| !entry.failures.is_empty()), failures),
 ];
@@ -222,6 +223,10 @@ pub(super) fn missing_paths<'a>(
     let ignores_vips = is_read_only && !has_own_vip();
     let missing = site.session.into_iter().flat_map(move |session| session.lacks_for(service, version));
     missing.filter(move |path| !(ignores_vips && matches!(path, HostPath::Vip(_))))
+}
+
+fn probes(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
+    query.failed_probes.get(&site.node.id).filter(|_| query.is_planned).cloned().into_iter().collect()
 }
 
 fn failures(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {

@@ -5,6 +5,7 @@ use super::explain::{candidates, why_unplaced};
 use super::place::is_like_others;
 use super::placement_query::Candidate;
 use super::plan_context::{PlanContext, is_brake_on};
+use super::score::Factor;
 use crate::id::{NodeId, ServiceName, SlotId};
 use crate::plan::{Action, ActionKind, Plan};
 use crate::spec::Mode;
@@ -92,6 +93,8 @@ pub struct NodeVerdict {
     pub score: i64,
     /// The components of the score, such as `+500 prefers zone == a`.
     pub scores: Vec<String>,
+    /// The same components as fields.
+    pub factors: Vec<Factor>,
 }
 
 impl NodeVerdict {
@@ -101,13 +104,16 @@ impl NodeVerdict {
             reasons: candidate.refusals.iter().map(ToString::to_string).collect(),
             score: candidate.score,
             scores: candidate.parts.iter().map(|(part, points)| format!("{points:+} {part}")).collect(),
+            factors: candidate.factors.clone(),
         }
     }
 
     /// The approximate encoded size.
     pub(super) fn bytes(&self) -> usize {
         let texts = self.reasons.iter().chain(&self.scores).chain([&self.node]);
-        texts.map(|text| text.len() + FRAME_BYTES).sum()
+        let factors =
+            self.factors.iter().map(|factor| factor.reason.len() + size_of::<i64>() + 2 * FRAME_BYTES);
+        texts.map(|text| text.len() + FRAME_BYTES).chain(factors).sum()
     }
 }
 

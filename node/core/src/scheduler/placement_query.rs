@@ -1,5 +1,6 @@
 //! Finds the eligible nodes for one slot and picks the best. Filters are in [`super::filter`], scores in [`super::score`].
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use super::backoff;
@@ -7,13 +8,15 @@ use super::fit::Fit;
 use super::occupancy::Site;
 use super::pending::Pending;
 use super::plan_context::PlanContext;
+use super::probes::{failed_probe, is_working};
 use super::refused::Refused;
-use super::score::{Part, Preferences};
+use super::score::{Factor, Part, Preferences};
 use crate::id::{NodeId, ServiceName, SlotId};
 use crate::plan::Target;
 use crate::spec::{Mode, ServiceSpec};
 use crate::state::image::Version;
 use crate::state::node::Node;
+use crate::state::slot::Slot;
 
 /// The reason why a node is chosen for the slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +49,10 @@ pub(super) struct PlacementQuery<'a> {
     pub(super) version: Version<'a>,
     /// A node that the slot waits for.
     pub(super) pending: Option<Pending>,
+    /// The nodes on which a probe predicts a failure. They have the lowest scores.
+    pub(super) failed_probes: BTreeMap<NodeId, Refused>,
+    /// Whether a working instance would be stopped for the move. The nodes with failed probes are then refused.
+    pub(super) is_planned: bool,
 }
 
 /// How many other instances have each value of a label.
@@ -83,6 +90,15 @@ impl<'a> PlacementQuery<'a> {
         let spread = label.map(|label| Spread::of(context, label, &siblings));
         let preferences = Preferences::of(context, &placement.prefer);
         let version = context.state.fallback_for(fit.service, slot).unwrap_or(fit.service.current());
+        let from = match purpose {
+            Purpose::Leave(node) | Purpose::Improve(node) => Some(node),
+            Purpose::Place | Purpose::Stay(_) => None,
+        };
+        let failed = |node: &NodeId| Some((*node, failed_probe(&context.state, fit.spec(), from, *node)?));
+        let failed_probes: BTreeMap<NodeId, Refused> = context.failing.iter().filter_map(failed).collect();
+        let current =
+            fit.entry.and_then(Slot::current).filter(|_| from.is_some() && !failed_probes.is_empty());
+        let is_planned = current.is_some_and(|placement| is_working(&context.state, fit.service, placement));
         let query = Self {
             context,
             slot,
@@ -94,6 +110,8 @@ impl<'a> PlacementQuery<'a> {
             preferences,
             version,
             pending: None,
+            failed_probes,
+            is_planned,
         };
         Some(Self { pending: query.find_pending(), ..query })
     }
@@ -213,6 +231,7 @@ impl<'a> PlacementQuery<'a> {
                 node: site.node.id,
                 refusals,
                 score: parts.iter().map(|(_, points)| points).sum(),
+                factors: parts.iter().map(|(part, points)| part.factor(*points)).collect(),
                 parts: parts.into_iter().map(|(part, points)| (part.to_string(), points)).collect(),
             }
         };
@@ -230,6 +249,8 @@ pub struct Candidate {
     pub score: i64,
     /// The components of the score.
     pub parts: Vec<(String, i64)>,
+    /// The same components, with reasons that can be read without their points.
+    pub factors: Vec<Factor>,
 }
 
 /// How many other instances of a pinned service belong to each node. Those that do not run count too, because they return.

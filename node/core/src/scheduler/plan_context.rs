@@ -13,6 +13,7 @@ use std::time::Duration;
 use super::group;
 use super::occupancy::{Occupancy, Site};
 use super::preempt;
+use super::probes::failing_nodes;
 use super::residents::Residents;
 use super::work_queue::WorkQueue;
 use crate::command::Role;
@@ -45,6 +46,8 @@ pub(super) struct PlanContext<'a> {
     /// Caches [`Self::suiting`] by the text of the preference.
     suiting: RefCell<BTreeMap<String, Rc<[bool]>>>,
     residents: Residents,
+    /// The nodes that report a failed probe.
+    pub(super) failing: Vec<NodeId>,
     /// Whether so many nodes appear lost at once that a network fault is more likely. Instances that may still run are then not
     /// replaced.
     pub(super) brake_is_on: bool,
@@ -91,6 +94,7 @@ impl<'a> PlanContext<'a> {
             alike: RefCell::default(),
             suiting: RefCell::default(),
             residents: Residents::default(),
+            failing: failing_nodes(given),
             brake_is_on: is_brake_on(given, now),
             work_queue,
             steps: Vec::new(),

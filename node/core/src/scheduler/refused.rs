@@ -109,6 +109,13 @@ pub enum Refused {
     Awaits(NodeName),
     /// It has no usable copy of the volumes.
     Volume(crate::volume::Objection),
+    /// A probe shows that the service would not work on it.
+    Probe {
+        /// One of [`crate::probe::kind`].
+        kind: String,
+        /// The cause of the failure.
+        cause: String,
+    },
     /// The instance failed on it recently.
     Failed {
         /// The time since the failure.
@@ -168,6 +175,7 @@ impl Refused {
             Self::NotChecked => "not-checked",
             Self::Awaits(_) => "awaits",
             Self::Volume(_) => "volume",
+            Self::Probe { .. } => "probe",
             Self::Failed { .. } => "failed",
         }
     }
@@ -255,6 +263,7 @@ impl fmt::Display for Refused {
             Self::Kept(slot) => write!(f, "is reserved for {slot}, which has a higher priority"),
             Self::Missing(path) => write!(f, "{path}"),
             Self::Volume(objection) => f.write_str(&objection.why),
+            Self::Probe { kind, cause } => write!(f, "fails the probe '{kind}': {cause}"),
             Self::Failed { ago: time, message } => {
                 write!(f, "is excluded because the instance failed on it {}: {message}", ago(*time))
             }

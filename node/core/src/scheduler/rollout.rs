@@ -90,7 +90,11 @@ fn replacement_first(
     if service.spec.pinned || !service.spec.drains_connections() || !from.is_running() {
         return None;
     }
-    let query = PlacementQuery::new(context, slot, Purpose::Improve(from.node))?;
+    // If the new version fails its probe everywhere, a replacement that fails is better than a restart in place.
+    let query = PlacementQuery {
+        is_planned: false,
+        ..PlacementQuery::new(context, slot, Purpose::Improve(from.node))?
+    };
     let choice = query.choose()?;
     let (here, there) = (context.site(from.node)?.at, context.site(choice.target.node)?.at);
     let beside = |at| query.spread.as_ref().map_or(0, |spread| spread.beside(at));

@@ -1,5 +1,6 @@
 //! Placement scores: integers whose sum ranks the eligible nodes. Their magnitudes set the priority, from highest to lowest: an
-//! operator's request, staying on the current node, one instance per node, spread over a label, preferences, load.
+//! operator's request, staying on the current node, no failed probe, one instance per node, spread over a label, preferences,
+//! load.
 
 use std::fmt;
 use std::rc::Rc;
@@ -12,6 +13,7 @@ use crate::spec::selector::Requirement;
 
 const WISHED: i64 = 1_000_000_000_000;
 const STAYS: i64 = 10_000_000_000;
+const FAILED_PROBE: i64 = 5_000_000_000;
 const SIBLING: i64 = 100_000_000;
 const SPREAD: i64 = 1_000_000;
 /// A preference's weight is −100 to 100.
@@ -24,6 +26,7 @@ pub(super) const INSTANCE: i64 = 100;
 pub(super) enum Part<'a> {
     Requested,
     Stays,
+    FailedProbe,
     Sibling,
     Spread(&'a str),
     Prefer(&'a Requirement),
@@ -31,18 +34,37 @@ pub(super) enum Part<'a> {
     Use,
 }
 
+/// A component of a score, as clients show it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Factor {
+    pub points: i64,
+    /// Such as `3 instances on the node` or `avoids disk == hdd`.
+    pub reason: String,
+}
+
+impl Part<'_> {
+    pub(super) fn factor(self, points: i64) -> Factor {
+        let reason = match self {
+            Self::Requested => "requested by an operator".to_owned(),
+            Self::Stays => "already runs there".to_owned(),
+            Self::FailedProbe => "a failed probe".to_owned(),
+            Self::Sibling => "other instances of the service on the node".to_owned(),
+            Self::Spread(label) => format!("other instances in the same {label}"),
+            Self::Prefer(what) if points < 0 => format!("avoids {what}"),
+            Self::Prefer(what) => format!("prefers {what}"),
+            Self::Instances(1) => "1 instance on the node".to_owned(),
+            Self::Instances(count) => format!("{count} instances on the node"),
+            Self::Use => "reserved capacity".to_owned(),
+        };
+        Factor { points, reason }
+    }
+}
+
+/// The text that follows the points.
 impl fmt::Display for Part<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Requested => write!(f, "requested by an operator"),
-            Self::Stays => write!(f, "already runs there"),
-            Self::Sibling => write!(f, "for other instances of the service on the node"),
-            Self::Spread(label) => write!(f, "for other instances in the same {label}"),
-            Self::Prefer(what) => write!(f, "prefers {what}"),
-            Self::Instances(1) => write!(f, "for 1 instance on the node"),
-            Self::Instances(count) => write!(f, "for {count} instances on the node"),
-            Self::Use => write!(f, "for reserved capacity"),
-        }
+        let is_cost = !matches!(self, Self::Requested | Self::Stays | Self::Prefer(_));
+        write!(f, "{}{}", if is_cost { "for " } else { "" }, self.factor(0).reason)
     }
 }
 
@@ -87,7 +109,7 @@ impl PlacementQuery<'_> {
     pub(super) fn parts(&self, site: &Site<'_>) -> Vec<(Part<'_>, i64)> {
         let placement = &self.spec().placement;
         let label = placement.spread.as_deref().unwrap_or_default();
-        let own = [Part::Requested, Part::Stays, Part::Sibling, Part::Spread(label)]
+        let own = [Part::Requested, Part::Stays, Part::FailedProbe, Part::Sibling, Part::Spread(label)]
             .into_iter()
             .zip(self.own(site));
         let preferences = placement.prefer.iter().filter(|preference| site.suits(preference));
@@ -98,8 +120,8 @@ impl PlacementQuery<'_> {
         own.chain(preferences).chain(load).filter(|(_, points)| *points != 0).collect()
     }
 
-    /// The slot-specific components: an operator's request, staying, other instances on the node, and the spread.
-    fn own(&self, site: &Site<'_>) -> [i64; 4] {
+    /// The slot-specific components: an operator's request, staying, a failed probe, other instances on the node, and the spread.
+    fn own(&self, site: &Site<'_>) -> [i64; 5] {
         let is_requested = self.fit.entry.is_some_and(|e| e.requested_node == Some(site.node.id));
         let stays = self.purpose == Purpose::Stay(site.node.id);
         let siblings = self.siblings.get(site.at).copied().unwrap_or_default();
@@ -107,6 +129,7 @@ impl PlacementQuery<'_> {
         [
             if is_requested { WISHED } else { 0 },
             if stays { STAYS } else { 0 },
+            if self.failed_probes.contains_key(&site.node.id) { -FAILED_PROBE } else { 0 },
             -SIBLING * i64::from(siblings),
             -SPREAD * i64::from(beside),
         ]

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::budget::Budget;
 use super::item::{Item, ItemAction, difference, items_of_plan};
-use super::{plan, rebalance};
+use super::{failed_probe, plan, rebalance};
 use crate::command::{Command, DrainOptions, NodeChange, Observation, Proposal, StopCause, Stopped};
 use crate::control_plane::has_quorum_after_election;
 use crate::id::{NodeId, RequestId, Revision, SlotId};
@@ -39,6 +39,7 @@ pub fn simulate(state: &State, lost: &[NodeId], now: Timestamp, budget: &Budget<
     let (mut items, members) =
         (difference(state, &settled, then, budget), replicas::after_loss(state, lost, now));
     items.retain(|item| members.iter().all(|member| member.instance != item.instance));
+    items.iter_mut().for_each(|item| reject_failing_target(state, item));
     items.extend(members);
     volumes::add_effects(state, lost, &mut items);
     items.sort_by(|a, b| a.instance.cmp(&b.instance));
@@ -49,6 +50,17 @@ pub fn simulate(state: &State, lost: &[NodeId], now: Timestamp, budget: &Budget<
         verdict.reasons = vec!["is lost in this simulation".to_owned()];
     }
     items
+}
+
+/// A failover goes to a node with a failed probe only if there is no other, and is expected to fail there.
+fn reject_failing_target(state: &State, item: &mut Item) {
+    let id = |name: &Option<String>| Some(state.node_named(name.as_deref()?)?.id);
+    let Some((service, to)) = state.services.get(&item.service).zip(id(&item.to)) else { return };
+    let Some(from) = id(&item.node) else { return };
+    if let Some(why) = failed_probe(state, &service.spec, Some(from), to) {
+        item.reason = format!("no working node can take it: {} {why}", state.name_of(to));
+        (item.action, item.to) = (ItemAction::Unplaced, None);
+    }
 }
 
 /// Whether every exclusive instance and every primary on a node would run on another one after its loss. The attempt of a job

@@ -13,10 +13,10 @@ use super::simulate::{
     MAX_ROUNDS, keeps_quorum, longest_replace_after, replicas, reports_of, settle, simulate, without_quorum,
 };
 use super::work_queue::WorkQueue;
-use super::{place, run_agenda};
+use super::{failed_probe, place, run_agenda};
 use crate::id::{NodeId, ServiceName, SlotId};
 use crate::state::State;
-use crate::state::slot::Phase;
+use crate::state::slot::{Phase, Placement};
 use crate::time::Timestamp;
 
 /// The maximum number of combinations of lost nodes that are tried. Single nodes are always all tried.
@@ -205,7 +205,7 @@ impl Rest {
             match after.slots.get(slot).and_then(|entry| entry.current()) {
                 Some(is)
                     if matches!(is.phase, Phase::Active) && was.is_some_and(|was| was.node == is.node) => {}
-                Some(is) if was.is_some_and(|was| lacks_replacement(after, slot, was, is, self.then)) => {
+                Some(is) if was.is_some_and(|was| self.is_stranded(after, slot, was, is)) => {
                     unplaced += weight(after, &slot.service);
                     changed += 1;
                 }
@@ -218,6 +218,14 @@ impl Rest {
             }
         }
         (unplaced, changed)
+    }
+
+    /// Whether an instance has no replacement, or only one on a node with a failed probe.
+    fn is_stranded(&self, after: &State, slot: &SlotId, was: &Placement, is: &Placement) -> bool {
+        let service = self.state.services.get(&slot.service).filter(|_| was.node != is.node);
+        lacks_replacement(after, slot, was, is, self.then)
+            || service
+                .is_some_and(|it| failed_probe(&self.state, &it.spec, Some(was.node), is.node).is_some())
     }
 }
 

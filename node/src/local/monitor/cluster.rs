@@ -141,6 +141,14 @@ fn has_volume_problem(state: &State, service: &ServiceName) -> bool {
     set.is_some_and(|set| state.needs_both_copies(service) || state.missing_redundancy(set).is_some())
 }
 
+/// Names a failed probe of the service on another node than `lost`, in parentheses.
+fn failed_target(state: &State, service: &ServiceName, lost: &str) -> Option<String> {
+    let (spec, lost) = (&state.services.get(service)?.spec, state.node_named(lost)?.id);
+    state.nodes.values().filter(|node| node.id != lost).find_map(|node| {
+        Some(format!(" ({} {})", node.name, scheduler::failed_probe(state, spec, Some(lost), node.id)?))
+    })
+}
+
 fn without_failover_target(state: &State, now: Timestamp) -> Vec<Problem> {
     if state.sessions.len() < 2 {
         return Vec::new();
@@ -159,7 +167,7 @@ fn without_failover_target(state: &State, now: Timestamp) -> Vec<Problem> {
         .filter(|item| !has_volume_problem(state, &item.service))
         .filter_map(|item| Some((&item.service, item.node.as_ref().filter(|node| is_up(node.as_str()))?)))
         .collect();
-    let problem = |(service, node)| {
+    let problem = |(service, node): (&ServiceName, &String)| {
         let effect = match Assessment::of(state, service, now) {
             None if state.is_pinned(service) => {
                 format!("service {service} would have too few ready instances")
@@ -169,7 +177,9 @@ fn without_failover_target(state: &State, now: Timestamp) -> Vec<Problem> {
             Some(assessment) if !assessment.can_fail_over() || assessment.set.is_paused => return None,
             Some(_) => format!("service {service} would accept no writes"),
         };
-        let message = format!("{effect} if {node} failed; 'musterctl simulate --lose {node}' shows why");
+        let cause = failed_target(state, service, node).unwrap_or_default();
+        let message =
+            format!("{effect} if {node} failed{cause}; 'musterctl simulate --lose {node}' shows why");
         Some(Problem::new(kind::NO_FAILOVER_TARGET, message).of(service))
     };
     services.into_iter().filter_map(problem).take(MAX_SERVICES_NAMED).collect()

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::{Applied, Effect};
 use crate::event::{Event, EventKind};
 use crate::id::NodeId;
+use crate::probe::{Outcome, Probe, kind};
 use crate::problem::{HostReport, MAX_PROBLEMS, Problem};
 use crate::refusal::Refusal;
 use crate::state::{State, features};
@@ -46,6 +47,15 @@ impl State {
         events.extend(resolved.map(|problem| event(EventKind::ProblemResolved, "resolved: ", problem)));
         let found = report.problems.difference(&before.problems);
         events.extend(found.map(|problem| event(EventKind::ProblemFound, "", problem)));
+        // Below the feature level of probes, both reports have none.
+        if !scheduler_inputs(&before).eq(scheduler_inputs(report)) {
+            return Ok(Effect::TOPOLOGY);
+        }
         Ok(if before == *report { Effect::NONE } else { Effect::CHANGED })
     }
+}
+
+/// The outcomes on which placement depends: all failures, and a working ingress, to which an address may move.
+fn scheduler_inputs(report: &HostReport) -> impl Iterator<Item = (&Probe, &Outcome)> {
+    report.probes.iter().filter(|(probe, outcome)| outcome.failure().is_some() || probe.kind == kind::INGRESS)
 }

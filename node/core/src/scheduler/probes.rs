@@ -1,0 +1,79 @@
+//! Applies the outcomes of probes to placement. A planned move refuses a node on which a probe of the service fails, and any
+//! other placement tries that node last. The address of a site also leaves a failed ingress (INGRESS.md I14).
+
+use super::moves::{has_looked, relocate, settled};
+use super::placement_query::{Choice, PlacementQuery, Purpose};
+use super::plan_context::PlanContext;
+use super::refused::Refused;
+use super::work_queue::is_up;
+use crate::id::{NodeId, SlotId};
+use crate::probe::{Outcome, Probe, kind};
+use crate::spec::ServiceSpec;
+use crate::state::State;
+use crate::state::service::Service;
+use crate::state::slot::{Phase, Placement};
+
+/// The kinds of probes that test whether a host can take over an instance.
+const KINDS: [&str; 3] = [kind::START, kind::WRITE, kind::DRBD];
+
+/// The nodes that report any failed probe. Usually there are none.
+pub(super) fn failing_nodes(state: &State) -> Vec<NodeId> {
+    let nodes = state.nodes.values();
+    nodes
+        .filter(|node| node.report.probes.values().any(|it| it.failure().is_some()))
+        .map(|node| node.id)
+        .collect()
+}
+
+/// The failed probe that predicts that a service would not work on the node `to`. `from` is the node that it leaves or has
+/// lost; a failed ingress counts only if that node's has not failed too.
+#[must_use]
+pub fn failed_probe(state: &State, spec: &ServiceSpec, from: Option<NodeId>, to: NodeId) -> Option<Refused> {
+    let own = state.failed_probes(to, &spec.name).find(|(probe, _)| KINDS.contains(&probe.kind.as_str()));
+    if let Some((probe, cause)) = own {
+        return Some(Refused::Probe { kind: probe.kind.clone(), cause: cause.to_owned() });
+    }
+    let cause = state.ingress_failure(to)?;
+    let is_worse = from.is_none_or(|from| state.ingress_failure(from).is_none());
+    (is_worse && state.is_site_address(spec))
+        .then(|| Refused::Probe { kind: kind::INGRESS.to_owned(), cause: cause.to_owned() })
+}
+
+/// Whether an instance works on its node, so that a move to a failing node would cause an outage.
+pub(super) fn is_working(state: &State, service: &Service, placement: &Placement) -> bool {
+    matches!(placement.phase, Phase::Active)
+        && is_up(placement)
+        && state.has_current_copy(service, placement.node)
+        && state.failed_probes(placement.node, &service.spec.name).all(|(probe, _)| probe.kind != kind::WRITE)
+}
+
+/// Moves the addresses of sites from a failed ingress to one that passes its probe. Without such a node, they stay.
+pub(super) fn follow_ingress(context: &mut PlanContext<'_>) {
+    let state = &context.state;
+    if !context.failing.iter().any(|node| state.ingress_failure(*node).is_some()) {
+        return;
+    }
+    let addresses = state.services.values().filter(|service| state.is_site_address(&service.spec));
+    let slots: Vec<SlotId> = addresses
+        .flat_map(|service| state.slots_of(&service.spec.name))
+        .map(|(slot, _)| slot.clone())
+        .collect();
+    for slot in slots {
+        let Some(from) = settled(context, &slot) else { continue };
+        if let Some(choice) = working_ingress(context, &slot, &from) {
+            let why = format!("the ingress on {} has failed", context.name(from.node));
+            relocate(context, &slot, &from, &choice, &why);
+        }
+    }
+}
+
+fn working_ingress(context: &PlanContext<'_>, slot: &SlotId, from: &Placement) -> Option<Choice> {
+    let (service, probe) = (context.service(&slot.service)?, Probe::of_host(kind::INGRESS));
+    context.state.ingress_failure(from.node)?;
+    let is_target = |node: NodeId| {
+        context.state.probe(node, &probe) == Some(&Outcome::Passed)
+            && failed_probe(&context.state, &service.spec, None, node).is_none()
+            && (!service.is_outdated(from) || has_looked(context, node, &service))
+    };
+    PlacementQuery::new(context, slot, Purpose::Improve(from.node))?.choose_among(is_target)
+}

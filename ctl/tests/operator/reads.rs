@@ -430,6 +430,7 @@ fn explain_names_what_each_node_says() {
         reasons: reasons.iter().map(|r| (*r).to_owned()).collect(),
         score: 12,
         scores: vec!["stays where it is +10".into(), "room +2".into()],
+        factors: Vec::new(),
     };
     fake.scene().plan = pb::PlanReply {
         items: vec![pb::PlanItem {

@@ -68,6 +68,18 @@ pub struct Refusal {
     pub score: i64,
     /// The components of the score.
     pub scores: Vec<String>,
+    /// The same components as fields. Agents of version 0.3.0 send none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub factors: Vec<ScoreFactor>,
+}
+
+/// One component of a placement score.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct ScoreFactor {
+    /// The points that it adds to the score; negative for a disadvantage.
+    pub points: i64,
+    /// The reason, such as `3 instances on the node`.
+    pub reason: String,
 }
 
 impl From<pb::PlanReply> for Plan {
@@ -91,6 +103,11 @@ impl From<pb::PlanItem> for Item {
             reasons: r.reasons,
             score: r.score,
             scores: r.scores,
+            factors: r
+                .factors
+                .into_iter()
+                .map(|it| ScoreFactor { points: it.points, reason: it.reason })
+                .collect(),
         };
         Self {
             service: some(&wire.service),

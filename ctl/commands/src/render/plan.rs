@@ -28,9 +28,13 @@ fn refusals_text(item: &Item, screen: &Screen) -> String {
         let (rank, score, why) = if refusal.reasons.is_empty() {
             let rank = 1 + eligible().filter(|other| other.score > refusal.score).count();
             let fits = if here { "current node" } else { "eligible" };
-            let parts =
-                refusal.scores.iter().map(|part| if screen.wide { part.clone() } else { in_words(part) });
-            let parts = parts.collect::<Vec<_>>().join(", ");
+            let reasons: Vec<&str> = refusal.factors.iter().map(|factor| factor.reason.as_str()).collect();
+            // Only wide tables show the points. Older agents send no factors.
+            let parts = if screen.wide || reasons.is_empty() {
+                refusal.scores.join(", ")
+            } else {
+                reasons.join(", ")
+            };
             let why = if parts.is_empty() { fits.to_owned() } else { format!("{fits}: {parts}") };
             (rank.to_string(), refusal.score.to_string(), Cell::from(why))
         } else {
@@ -39,17 +43,6 @@ fn refusals_text(item: &Item, screen: &Screen) -> String {
         table.row([refusal.node.as_str().into(), rank.into(), score.into(), why]);
     }
     table.draw(screen)
-}
-
-/// A score component without its points, which only wide tables show.
-fn in_words(part: &str) -> String {
-    match part.split_once(' ').and_then(|(points, why)| Some((points.parse::<i64>().ok()?, why))) {
-        Some((..0, why)) => {
-            why.strip_prefix("for ").map_or_else(|| why.replacen("prefers", "avoids", 1), str::to_owned)
-        }
-        Some((_, why)) => why.to_owned(),
-        None => part.to_owned(),
-    }
 }
 
 /// `all_nodes`: show the verdict of each node for every instance, not only for unplaced ones.
@@ -114,18 +107,5 @@ impl View for Plan {
 
     fn names(&self) -> Vec<String> {
         self.items.iter().map(|item| subject(item).to_owned()).collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn score_components_are_shown_without_points() {
-        assert_eq!(in_words("+10000000000 already runs there"), "already runs there");
-        assert_eq!(in_words("-300 for 3 instances on the node"), "3 instances on the node");
-        assert_eq!(in_words("+50000 prefers disk == ssd"), "prefers disk == ssd");
-        assert_eq!(in_words("-50000 prefers disk == hdd"), "avoids disk == hdd");
     }
 }

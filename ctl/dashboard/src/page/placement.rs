@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use maud::{Markup, html};
-use muster_view::plan::{Item, Plan, Refusal};
+use muster_view::plan::{Item, Plan, Refusal, ScoreFactor};
 use muster_view::service::{Instance, Service};
 
 use crate::route::Page;
@@ -67,14 +67,10 @@ fn verdicts(item: &Item) -> Markup {
 
 /// The components of a score, each with the sign of its points.
 fn factors(verdict: &Refusal) -> String {
-    let factor = |component: &String| {
-        let (points, reason) = component.split_once(' ').unwrap_or_default();
-        let reason = reason.strip_prefix("for a ").or(reason.strip_prefix("for ")).unwrap_or(reason);
-        match points.parse::<i64>() {
-            Ok(0..) => format!("+\u{a0}{reason}"),
-            Ok(_) => format!("−\u{a0}{reason}"),
-            Err(_) => component.clone(),
-        }
-    };
-    verdict.scores.iter().map(factor).collect::<Vec<_>>().join(", ")
+    // Older agents send no factors.
+    if verdict.factors.is_empty() {
+        return verdict.scores.join(", ");
+    }
+    let factor = |it: &ScoreFactor| format!("{}\u{a0}{}", if it.points < 0 { '−' } else { '+' }, it.reason);
+    verdict.factors.iter().map(factor).collect::<Vec<_>>().join(", ")
 }

@@ -21,7 +21,7 @@ groups:
           description: >-
             Nothing can fail over, and no changes are possible. If only agents have failed, services keep running. If hosts or
             the network have failed, exclusive services are suspended or stopped, unless the cluster is paused. Restore a
-            majority of the voters (docs/runbooks/lost-quorum.md).
+            majority of the voters (/usr/share/doc/muster/docs/runbooks/lost-quorum.md).
       - alert: MusterClustersMixed
         expr: count by (cluster) (group by (cluster, cluster_id) (muster_agent_info)) > 1
         for: 5m
@@ -117,7 +117,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: A service is down until its previous host is fenced
-          description: Follow docs/runbooks/fence-failed.md.
+          description: Follow /usr/share/doc/muster/docs/runbooks/fence-failed.md.
       - alert: MusterFenceDeviceBroken
         expr: max by (cluster, state) (muster_fence_plugs{state=~"failed|refuted"} and on (cluster, instance) muster_raft_is_leader == 1) > 0
         for: 1m
@@ -138,7 +138,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Lost nodes: {{ $value }}"
-          description: Start the host, or follow docs/runbooks/dead-host.md.
+          description: Start the host, or follow /usr/share/doc/muster/docs/runbooks/dead-host.md.
       - alert: MusterCertificateEnds
         expr: min by (cluster, instance, of) (muster_certificate_end_timestamp_seconds) - time() < 7 * 86400
         for: 1h
@@ -304,42 +304,42 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.service }} waits for a current copy of its volumes"
-          description: "'musterctl check' shows the cause. Follow docs/runbooks/volumes.md."
+          description: "'musterctl check' shows the cause. Follow /usr/share/doc/muster/docs/runbooks/volumes.md."
       - alert: MusterVolumeSuspended
         expr: max by (cluster, service) (muster_health{kind="volume_suspended"} and on (cluster, instance) muster_raft_is_leader == 1) > 0
         for: 15s
         labels: { severity: critical }
         annotations:
           summary: "Writes to the volumes of {{ $labels.service }} are suspended"
-          description: "'musterctl check' shows the cause. Follow docs/runbooks/volumes.md."
+          description: "'musterctl check' shows the cause. Follow /usr/share/doc/muster/docs/runbooks/volumes.md."
       - alert: MusterVolumeFull
         expr: max by (cluster, service) (muster_health{kind="volume_full"} and on (cluster, instance) muster_raft_is_leader == 1) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "A volume of {{ $labels.service }} is full"
-          description: "'musterctl check' shows the cause. Follow docs/runbooks/volumes.md."
+          description: "'musterctl check' shows the cause. Follow /usr/share/doc/muster/docs/runbooks/volumes.md."
       - alert: MusterVolumeDegraded
         expr: max by (cluster, service) (muster_health{kind="volume_degraded"} and on (cluster, instance) muster_raft_is_leader == 1) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "The volumes of {{ $labels.service }} have no redundancy"
-          description: "'musterctl check' shows the cause. Follow docs/runbooks/volumes.md."
+          description: "'musterctl check' shows the cause. Follow /usr/share/doc/muster/docs/runbooks/volumes.md."
       - alert: MusterVolumeNearlyFull
         expr: max by (cluster, service) (muster_health{kind="volume_nearly_full"} and on (cluster, instance) muster_raft_is_leader == 1) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "A volume of {{ $labels.service }} is at least 90% full"
-          description: "'musterctl check' shows the cause. Follow docs/runbooks/volumes.md."
+          description: "'musterctl check' shows the cause. Follow /usr/share/doc/muster/docs/runbooks/volumes.md."
       - alert: MusterVolumeFault
         expr: max by (cluster, kind, node, service) (muster_health{kind=~"volume_fault|volume_pool|volume_differs|volume_growing"} and on (cluster, instance) muster_raft_is_leader == 1) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.kind }} {{ $labels.service }} {{ $labels.node }}"
-          description: "'musterctl check' shows the cause. Follow docs/runbooks/volumes.md."
+          description: "'musterctl check' shows the cause. Follow /usr/share/doc/muster/docs/runbooks/volumes.md."
   - name: muster-routes
     rules:
       - alert: MusterRoutesNotServed
@@ -348,35 +348,35 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "No ingress node serves the routes"
-          description: "'musterctl check' shows the cause. Follow docs/runbooks/ingress.md."
+          description: "'musterctl check' shows the cause. Follow /usr/share/doc/muster/docs/runbooks/ingress.md."
       - alert: MusterRouteDown
         expr: max by (cluster, service) (muster_health{kind="route_down"} and on (cluster, instance) muster_raft_is_leader == 1) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "A route of {{ $labels.service }} has no ready instance"
-          description: "'musterctl check' shows the cause. Follow docs/runbooks/ingress.md."
+          description: "'musterctl check' shows the cause. Follow /usr/share/doc/muster/docs/runbooks/ingress.md."
       - alert: MusterRouteCertificateUnusable
         expr: max by (cluster, kind) (muster_health{kind=~"certificate_missing|certificate_expired"} and on (cluster, instance) muster_raft_is_leader == 1) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "A routed host has no valid certificate ({{ $labels.kind }})"
-          description: "'musterctl check' shows the cause. Follow docs/runbooks/ingress.md."
+          description: "'musterctl check' shows the cause. Follow /usr/share/doc/muster/docs/runbooks/ingress.md."
       - alert: MusterRouteCertificateAtRisk
         expr: max by (cluster, kind) (muster_health{kind=~"certificate_pending|certificate_order_failed|certificate_expiring"} and on (cluster, instance) muster_raft_is_leader == 1) > 0
         for: 30m
         labels: { severity: warning }
         annotations:
           summary: "The certificate of a routed host needs attention ({{ $labels.kind }})"
-          description: "'musterctl check' shows the cause. Follow docs/runbooks/ingress.md."
+          description: "'musterctl check' shows the cause. Follow /usr/share/doc/muster/docs/runbooks/ingress.md."
       - alert: MusterAddressUnclaimed
         expr: max by (cluster, service) (muster_health{kind="address_unclaimed"} and on (cluster, instance) muster_raft_is_leader == 1) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "The address of {{ $labels.service }} is not known to point at its host"
-          description: "'musterctl check' shows the cause. Follow docs/runbooks/claim.md."
+          description: "'musterctl check' shows the cause. Follow /usr/share/doc/muster/docs/runbooks/claim.md."
   - name: muster-jobs
     rules:
       - alert: MusterJobFailed

@@ -11,12 +11,9 @@ pub fn ended(service: &pb::ServiceStatus, declared: Option<u64>) -> Option<Failu
     let rollout = service.rollout_status.as_ref()?;
     let (name, why) = (&service.name, &rollout.message);
     let (message, hint) = match rollout.state() {
-        RolloutState::Paused => (
-            format!("the rollout of {name} is paused: {why}"),
-            format!(
-                "revert with 'musterctl service rollout revert {name}', or continue with 'rollout resume'"
-            ),
-        ),
+        RolloutState::Paused => {
+            (format!("the rollout of {name} is paused: {why}"), muster_view::rollout::remedy(name))
+        }
         // An earlier revert is irrelevant to a caller that has applied another spec since.
         RolloutState::Reverted if declared.is_some_and(|declared| service.revision > declared) => (
             format!("{name} was reverted to its previous spec: {why}"),

@@ -92,7 +92,7 @@ impl Monitor {
                 kind::CERTIFICATE_REFUSED,
                 format!(
                     "{peer} keeps failing to connect to {name} because a certificate is expired or not yet valid; compare \
-                     both clocks and run 'musterctl cert list'"
+                     both clocks and run 'musterctl cert show'"
                 ),
             ),
         }

@@ -71,9 +71,10 @@ pub(crate) fn findings(status: &Status) -> Vec<Finding> {
     found.extend(status.nodes.iter().flat_map(|node| of_node(status, node)));
     let causes = [kind::NO_PRIMARY, kind::COMMITS_BLOCKED, kind::FENCE_PENDING, kind::VOLUME_UNAVAILABLE];
     let explained = services_with(status, &causes);
-    let services = status.services.iter().filter(|service| {
-        service.state == ServiceState::Crashing || !explained.contains(service.name.as_str())
-    });
+    let services = status
+        .services
+        .iter()
+        .filter(|service| keeps_failing(service) || !explained.contains(service.name.as_str()));
     found.extend(services.filter_map(of_service));
     let problems = cluster.problems.iter().filter(|problem| !repeats_crash(status, problem));
     found.extend(problems.map(|problem| catalog::finding(status, problem)));
@@ -94,11 +95,15 @@ pub(crate) fn findings(status: &Status) -> Vec<Finding> {
     found
 }
 
-/// Whether this is a restart loop of a crashing service, which has a finding of its own.
+fn keeps_failing(service: &Service) -> bool {
+    service.state == ServiceState::Crashing || service.has_crash_loop()
+}
+
+/// Whether this is a restart loop that the finding of its service reports. That of a paused rollout does not.
 fn repeats_crash(status: &Status, problem: &Problem) -> bool {
     let is_its = |service: &&Service| problem.service.as_ref() == Some(&service.name);
     problem.kind == kind::RESTART_LOOP
-        && status.services.iter().find(is_its).is_some_and(|service| service.state == ServiceState::Crashing)
+        && status.services.iter().find(is_its).is_some_and(|it| keeps_failing(it) && it.paused().is_none())
 }
 
 /// Replaces the `ingress` findings of all but the first nodes by one that names those nodes.
@@ -336,6 +341,10 @@ fn of_service(service: &Service) -> Option<Finding> {
         kind::SERVICE_STARTING
     } else if *state == ServiceState::Crashing {
         kind::SERVICE_CRASHING
+    } else if service.has_crash_loop() {
+        let message = format!("service {name} is in a crash loop: {reason}");
+        let remedy = format!("see 'musterctl service logs {name}'");
+        return Some(of(kind::RESTART_LOOP, message).with_remedy(remedy));
     } else {
         kind::SERVICE_DEGRADED
     };

@@ -11,6 +11,9 @@ use crate::some;
 use crate::state::PlanAction;
 use crate::status::Status;
 
+/// The number of nodes whose objections one message quotes.
+const MAX_OBJECTIONS: usize = 2;
+
 /// `check`.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Check {
@@ -54,6 +57,14 @@ impl Check {
     }
 }
 
+/// The first reasons of the first surviving nodes that refuse an instance, in parentheses.
+fn objections(item: &Item) -> String {
+    let others = item.refusals.iter().filter(|refusal| item.node.as_ref() != Some(&refusal.node));
+    let texts = others.filter_map(|refusal| Some(format!("{} {}", refusal.node, refusal.reasons.first()?)));
+    let first: Vec<String> = texts.take(MAX_OBJECTIONS).collect();
+    if first.is_empty() { String::new() } else { format!(" ({})", first.join("; ")) }
+}
+
 /// Instances that would run nowhere, and promotable services that would not commit, after the worst loss of one host.
 fn of_loss(status: &Status, worst: pb::PlanReply) -> Vec<(Finding, Item)> {
     if worst.quorum_lost {
@@ -88,8 +99,8 @@ fn of_loss(status: &Status, worst: pb::PlanReply) -> Vec<(Finding, Item)> {
             format!("{} could not be placed", item.instance.as_deref().unwrap_or(name))
         };
         let why = item.reason.as_deref().unwrap_or("no node is eligible");
-        let message =
-            format!("{effect} after the loss of {}: {why}", item.node.as_deref().unwrap_or("one host"));
+        let lost = item.node.as_deref().unwrap_or("one host");
+        let message = format!("{effect} after the loss of {lost}: {why}{}", objections(&item));
         let remedy = match &item.node {
             Some(node) => format!("add a host or an instance; see 'musterctl simulate --lose {node}'"),
             None => format!("see 'musterctl service explain {name}'"),

@@ -95,6 +95,51 @@ fn a_crashing_service_is_listed_once() {
 }
 
 #[test]
+fn a_crash_loop_is_listed_once_in_every_phase() {
+    for (state, rollout, is_reported, expected) in [
+        ("running", "done", false, &[kind::RESTART_LOOP][..]),
+        ("running", "done", true, &[kind::RESTART_LOOP][..]),
+        ("degraded", "done", true, &[kind::RESTART_LOOP][..]),
+        ("crashing", "done", true, &[kind::SERVICE_CRASHING][..]),
+        ("running", "paused", true, &[kind::ROLLOUT_PAUSED, kind::RESTART_LOOP][..]),
+        ("crashing", "paused", true, &[kind::ROLLOUT_PAUSED, kind::RESTART_LOOP][..]),
+    ] {
+        let found = findings(|status| {
+            let service = &mut status.services[0];
+            service.state = state.into();
+            service.instances.push(pb::InstanceStatus { crash_loop: true, ..Default::default() });
+            service.rollout_status = Some(pb::RolloutStatus { state: rollout.into(), ..Default::default() });
+            status.problems.extend(is_reported.then(|| problem(kind::RESTART_LOOP, "it restarts")));
+        });
+        assert_eq!(
+            found.iter().map(|it| it.kind.as_str()).collect::<Vec<_>>(),
+            expected,
+            "{state} {rollout}"
+        );
+    }
+}
+
+#[test]
+fn check_names_the_objections_of_the_surviving_nodes() {
+    let refusal = |(node, reason): (&str, &str)| pb::NodeRefusal {
+        node: node.into(),
+        reasons: vec![reason.into()],
+        ..Default::default()
+    };
+    let item = pb::PlanItem {
+        service: "db".into(),
+        node: "n1".into(),
+        action: "unplaced".into(),
+        refusals: [("n1", "is lost"), ("n2", "has no /srv")].map(refusal).into(),
+        ..Default::default()
+    };
+    let worst = pb::PlanReply { items: vec![item], ..Default::default() };
+    let check = super::Check::new(&Status::from(pb::ClusterStatus::default()), Some(worst));
+    let end = "no node is eligible (n2 has no /srv)";
+    assert!(check.health.iter().any(|it| it.message.ends_with(end)), "{check:?}");
+}
+
+#[test]
 fn a_paused_rollout_has_the_same_remedy_everywhere() {
     let rollout_status = Some(pb::RolloutStatus { state: "paused".into(), ..Default::default() });
     let (name, state) = ("db".into(), "running".into());

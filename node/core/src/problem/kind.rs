@@ -263,7 +263,7 @@ problem_kinds! {
     /// The primary commits with fewer confirmations than declared: after an adoption or a forced promotion, or with `when_alone
     /// = "go-on"`.
     CONFIRMATIONS_REDUCED = "confirmations_reduced": Promotable, Warning, None, InMessage;
-    /// No standby would be promoted if the primary's host failed now. Advisory if `count` is 1.
+    /// No standby would be promoted if the primary's host failed now, or a standby has failed a probe. Advisory if `count` is 1.
     CANNOT_FAIL_OVER = "cannot_fail_over": Promotable, Warning, None, InMessage;
     /// A service has copies in several zones, and would accept no writes after the [loss of
     /// one](../concepts/promotable.md#zones): no standby would be promoted, or commits would wait. If the cause is the quorum,

@@ -13,7 +13,7 @@ use nix::errno::Errno;
 
 pub use self::gateway::GatewayProbe;
 
-const TUN_DEVICE: &str = "/dev/net/tun";
+pub(crate) const TUN_DEVICE: &str = "/dev/net/tun";
 /// The kernel replaces `%d` with the first free number.
 const DEVICE_NAME: &[u8] = b"muster%d";
 const NAME_BYTES: usize = libc::IFNAMSIZ;

@@ -1,15 +1,18 @@
 //! Tests the prerequisites of a start, in the helper process that checks paths. A test without a clear result passes.
 
+use std::fs::File;
 use std::io::ErrorKind;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
-use muster_core::spec::prerequisite::{Prerequisite, is_system_program};
+use muster_core::spec::prerequisite::{Prerequisite, has_own_files, is_system_program};
 use muster_unit_ocf::unit::{RunPlan, load, values};
 use nix::errno::Errno;
+use nix::sys::statvfs::{FsFlags, statvfs};
 
 use crate::account::{HostUser, find_group};
 use crate::init::program;
+use crate::lan::TUN_DEVICE;
 use crate::probe_paths::PROGRAM_DIRECTORIES;
 
 pub(crate) fn is_met(prerequisite: &Prerequisite) -> bool {
@@ -17,17 +20,31 @@ pub(crate) fn is_met(prerequisite: &Prerequisite) -> bool {
         Prerequisite::User(name) => has_user(name),
         Prerequisite::Group(name) => has_group(name),
         Prerequisite::Path(path) => !is_absent(Path::new(path)),
-        Prerequisite::Program { name, .. } if !name.contains('/') => {
-            PROGRAM_DIRECTORIES.iter().any(|directory| can_execute(&Path::new(directory).join(name), true))
+        Prerequisite::Directory(path) => can_create(Path::new(path)),
+        Prerequisite::Program { name, user, .. } if !name.contains('/') => {
+            let mut paths = PROGRAM_DIRECTORIES.iter().map(|directory| Path::new(directory).join(name));
+            paths.any(|path| can_execute(&path, true) && !is_forbidden(&path, user.as_deref()))
         }
-        Prerequisite::Program { name, has_default_path } => can_execute(Path::new(name), *has_default_path),
+        Prerequisite::Program { name, has_default_path, user } => {
+            can_execute(Path::new(name), *has_default_path) && !is_forbidden(Path::new(name), user.as_deref())
+        }
         Prerequisite::Executable(path) => is_absent(Path::new(path)) || can_execute(Path::new(path), false),
-        Prerequisite::Unit { name, is_self_contained } => {
-            let plan =
-                load::find(name).ok().and_then(|unit| RunPlan::read(&unit, values::of_this_host()).ok());
-            plan.is_none_or(|plan| can_start(&plan, *is_self_contained))
+        Prerequisite::Unit { name, is_self_contained, is_sandboxed } => {
+            let Ok(unit) = load::find(name) else { return true };
+            match RunPlan::read_with(&unit, values::of_this_host(), *is_sandboxed) {
+                Ok(plan) => can_start(&plan, *is_self_contained),
+                // The service may write a drop-in that removes the unsupported setting.
+                Err(_) => !*is_self_contained,
+            }
         }
+        Prerequisite::Tun => has_driver(Path::new(TUN_DEVICE)),
     }
+}
+
+/// Opening a device loads its kernel module, as a start would.
+fn has_driver(device: &Path) -> bool {
+    let error = File::open(device).err().and_then(|error| error.raw_os_error());
+    !matches!(error, Some(libc::ENOENT | libc::ENODEV | libc::ENXIO))
 }
 
 fn has_user(name: &str) -> bool {
@@ -44,9 +61,32 @@ fn is_absent(path: &Path) -> bool {
         && !path.ancestors().any(|part| part.is_symlink() && !part.exists())
 }
 
+fn is_mounted_with(path: &Path, flag: FsFlags) -> bool {
+    statvfs(path).is_ok_and(|file_system| file_system.flags().contains(flag))
+}
+
+fn can_create(directory: &Path) -> bool {
+    let parent = || directory.ancestors().find(|part| part.exists());
+    !is_absent(directory) || parent().is_none_or(|parent| !is_mounted_with(parent, FsFlags::ST_RDONLY))
+}
+
+/// Whether only another user may execute a file, or search a directory above it. Any permission of the group counts as
+/// sufficient, because those bits are also the mask of an access control list.
+fn is_forbidden(path: &Path, user: Option<&str>) -> bool {
+    let Some(uid) = user.and_then(|name| HostUser::find(name).ok()).map(|user| user.uid) else {
+        return false;
+    };
+    let mut parts = path.ancestors().filter_map(|part| part.metadata().ok());
+    !uid.is_root() && parts.any(|part| part.uid() != uid.as_raw() && part.mode() & 0o011 == 0)
+}
+
 fn is_executable(path: &Path) -> bool {
     match path.metadata() {
-        Ok(metadata) => metadata.is_file() && metadata.permissions().mode() & 0o111 != 0,
+        Ok(metadata) => {
+            metadata.is_file()
+                && metadata.permissions().mode() & 0o111 != 0
+                && !is_mounted_with(path, FsFlags::ST_NOEXEC)
+        }
         Err(_) => !is_absent(path),
     }
 }
@@ -58,27 +98,44 @@ fn can_execute(path: &Path, has_default_path: bool) -> bool {
 }
 
 fn can_start(plan: &RunPlan, is_self_contained: bool) -> bool {
-    let has_binds = !plan.sandbox.bind_paths.is_empty() || !plan.sandbox.bind_read_only_paths.is_empty();
     let is_self_contained = is_self_contained && plan.before.is_empty() && plan.required_mounts.is_empty();
-    let is_tested =
-        |name: &str| !has_binds && name.starts_with('/') && (is_self_contained || is_system_program(name));
-    let first = plan.start.first().filter(|line| !line.may_fail && is_tested(&line.program));
     plan.user.as_deref().is_none_or(has_user)
         && plan.group.as_deref().is_none_or(has_group)
-        && first.is_none_or(|line| can_execute(Path::new(&line.program), false))
+        && (has_own_files(&plan.sandbox) || has_paths(plan, is_self_contained))
+}
+
+/// Tests the paths that the first `ExecStart` command needs.
+fn has_paths(plan: &RunPlan, is_self_contained: bool) -> bool {
+    let Some(line) = plan.start.first().filter(|line| !line.may_fail) else { return true };
+    let program = Path::new(&line.program);
+    if !is_self_contained {
+        return !program.is_absolute() || !is_system_program(&line.program) || can_execute(program, false);
+    }
+    let own: Vec<_> = plan.directories.iter().map(|it| Path::new(it.base).join(&it.name)).collect();
+    // An optional path begins with `-`, so it is not absolute.
+    let is_of_host = |path: &Path| {
+        path.is_absolute() && !own.iter().any(|it| path.starts_with(it) || it.starts_with(path))
+    };
+    let files = plan.env_files.iter().filter(|path| !path.contains(['*', '?']));
+    let user = plan.user.as_deref().filter(|_| !line.as_root && plan.sandbox.ambient_capabilities.is_empty());
+    own.iter().all(|directory| can_create(directory))
+        && files.chain(&plan.directory).map(Path::new).all(|path| !is_of_host(path) || !is_absent(path))
+        && (!is_of_host(program) || (can_execute(program, false) && !is_forbidden(program, user)))
 }
 
 #[cfg(test)]
 mod tests {
+    use nix::mount::{MsFlags, mount};
+
     use super::*;
-    use crate::fixture::write_program;
+    use crate::fixture::{STRANGER, as_init, as_root, write_program};
 
     #[test]
     fn a_program_needs_its_execute_permission_and_its_interpreter() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("run");
         let name = path.display().to_string();
-        let program = Prerequisite::Program { name: name.clone(), has_default_path: true };
+        let program = Prerequisite::Program { name: name.clone(), has_default_path: true, user: None };
         assert!(!is_met(&program) && is_met(&Prerequisite::Executable(name)));
         for (text, mode, expected) in [
             ("#!/bin/sh\n", 0o755, true),
@@ -92,6 +149,41 @@ mod tests {
     }
 
     #[test]
+    fn a_program_is_forbidden_only_if_no_group_could_execute_it() {
+        let (directory, stranger) = (tempfile::tempdir().unwrap(), STRANGER.to_string());
+        let path = directory.path().join("run");
+        let owner = directory.path().metadata().unwrap().uid().to_string();
+        write_program(&path, "#!/bin/sh\n", 0o744);
+        assert!(is_forbidden(&path, Some(stranger.as_str())));
+        assert!([None, Some("0"), Some(owner.as_str())].into_iter().all(|user| !is_forbidden(&path, user)));
+        assert!(!is_forbidden(Path::new("/bin/sh"), Some(stranger.as_str())));
+    }
+
+    #[test]
+    fn the_options_of_a_mount_are_tested() {
+        let directory = tempfile::tempdir().unwrap();
+        let (point, path) = (directory.path(), directory.path().join("run"));
+        as_root(|| {
+            as_init(|| {
+                let mount_with =
+                    |flags: MsFlags| mount(Some("test"), point, Some("tmpfs"), flags, None::<&str>).unwrap();
+                mount_with(MsFlags::MS_NOEXEC);
+                std::fs::write(&path, "#!/bin/sh\n").unwrap();
+                std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
+                assert!(!can_execute(&path, false) && can_create(&point.join("a/b")));
+                mount_with(MsFlags::MS_RDONLY);
+                assert!(can_create(point) && !can_create(&point.join("a/b")));
+            });
+        });
+    }
+
+    #[test]
+    fn a_missing_device_has_no_driver() {
+        let directory = tempfile::tempdir().unwrap();
+        assert!(has_driver(Path::new("/dev/null")) && !has_driver(&directory.path().join("tun")));
+    }
+
+    #[test]
     fn a_path_behind_a_dangling_link_is_not_judged() {
         let directory = tempfile::tempdir().unwrap();
         let path = Prerequisite::Path(directory.path().join("link/file").display().to_string());
@@ -101,14 +193,23 @@ mod tests {
     }
 
     #[test]
-    fn a_unit_needs_its_program_and_its_user() {
+    fn a_unit_needs_its_program_user_paths_and_supported_settings() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("a.service");
-        let unit = Prerequisite::Unit { name: path.display().to_string(), is_self_contained: true };
+        let unit = Prerequisite::Unit {
+            name: path.display().to_string(),
+            is_self_contained: true,
+            is_sandboxed: true,
+        };
         for (settings, expected) in [
             ("ExecStart=/bin/sleep 1", true),
             ("ExecStart=/no/program", false),
             ("ExecStart=/bin/sleep 1\nUser=no-such-user", false),
+            ("ExecStart=/bin/sleep 1\nDynamicUser=yes", false),
+            ("ExecStart=/bin/sleep 1\nWorkingDirectory=/no/directory", false),
+            ("ExecStart=/bin/sleep 1\nEnvironmentFile=/no/file", false),
+            ("ExecStart=/bin/sleep 1\nWorkingDirectory=-/no/directory\nEnvironmentFile=-/no/file", true),
+            ("ExecStart=/bin/sleep 1\nWorkingDirectory=/no/directory\nExecStartPre=/bin/sleep 1", true),
         ] {
             std::fs::write(&path, format!("[Service]\n{settings}\n")).unwrap();
             assert_eq!(is_met(&unit), expected, "{settings}");

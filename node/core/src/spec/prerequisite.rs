@@ -8,7 +8,10 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::driver::postgres::DEFAULT_USER;
-use super::{Check, Driver, ExecSpec, ServiceSpec, TaskSpec};
+use super::{Check, Driver, ExecSpec, PostgresSpec, SandboxSpec, ServiceSpec, TaskSpec};
+
+/// The programs of PostgreSQL without which a standby can be neither started nor elected.
+const POSTGRES_PROGRAMS: [&str; 4] = ["postgres", "pg_controldata", "pg_ctl", "pg_waldump"];
 
 /// One prerequisite. Its text describes a host that does not meet it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -20,22 +23,30 @@ pub enum Prerequisite {
     Group(String),
     /// A working directory or an environment file.
     Path(String),
+    /// A runtime or state directory, which exists or can be created.
+    Directory(String),
     /// A program and its interpreter.
     Program {
         /// An absolute path, or a name in the default `PATH`.
         name: String,
         /// Whether it runs with the default `PATH`, in which `env` then looks for the interpreter.
         has_default_path: bool,
+        /// The user whose permissions are tested.
+        user: Option<String>,
     },
     /// If this file exists, it can be executed. Its absence is reported as a missing path.
     Executable(String),
-    /// The user, the group and the `ExecStart` programs of a unit. Its absence is reported as a missing path.
+    /// The settings, user, group, paths and first `ExecStart` program of a unit. Its absence is reported as a missing path.
     Unit {
         /// The name of the unit, or its file.
         name: String,
-        /// Whether no mount or other task can provide its programs.
+        /// Whether no mount or other task can provide its files.
         is_self_contained: bool,
+        /// Whether its sandbox settings apply.
+        is_sandboxed: bool,
     },
+    /// The device on which a virtual IP is held.
+    Tun,
 }
 
 impl fmt::Display for Prerequisite {
@@ -44,15 +55,23 @@ impl fmt::Display for Prerequisite {
             Self::User(name) => write!(f, "user {name} does not exist; create it"),
             Self::Group(name) => write!(f, "group {name} does not exist; create it"),
             Self::Path(path) => write!(f, "{path} does not exist; create it"),
+            Self::Directory(path) => write!(f, "{path} cannot be created; make its file system writable"),
+            Self::Program { name, user: Some(user), .. } => write!(
+                f,
+                "{name} cannot be executed by {user}; check that it and its interpreter are installed and executable"
+            ),
             Self::Program { name, .. } | Self::Executable(name) => {
                 write!(
                     f,
                     "{name} cannot be executed; check that it and its interpreter are installed and executable"
                 )
             }
-            Self::Unit { name, .. } => {
-                write!(f, "the program, user or group of {name} is missing or unusable; install its package")
-            }
+            Self::Unit { name, .. } => write!(
+                f,
+                "{name} cannot be started; check its program, user, group, directories and environment files, and that its \
+                 settings are supported"
+            ),
+            Self::Tun => write!(f, "/dev/net/tun is not available; load the kernel module tun"),
         }
     }
 }
@@ -61,6 +80,20 @@ impl fmt::Display for Prerequisite {
 #[must_use]
 pub fn is_system_program(name: &str) -> bool {
     !name.contains('/') || ["/usr/", "/bin/", "/sbin/"].iter().any(|directory| name.starts_with(directory))
+}
+
+/// Whether a program in this sandbox may find or execute files that it could not on the host.
+#[must_use]
+pub fn has_own_files(sandbox: &SandboxSpec) -> bool {
+    !sandbox.bind_paths.is_empty()
+        || !sandbox.bind_read_only_paths.is_empty()
+        || !sandbox.exec_paths.is_empty()
+}
+
+/// The runtime and state directories that a start creates.
+fn own_directories(exec: &ExecSpec) -> impl Iterator<Item = String> {
+    let all = [("/run", &exec.runtime_directory), ("/var/lib", &exec.state_directory)];
+    all.into_iter().filter_map(|(base, name)| Some(format!("{base}/{}", name.as_ref()?)))
 }
 
 impl ServiceSpec {
@@ -87,21 +120,36 @@ impl ServiceSpec {
         let mut all = match &task.driver {
             Driver::Exec(exec) => self.prerequisites_of_exec(task, exec, is_independent),
             Driver::Ocf(_) | Driver::Claim(_) => executables().collect(),
-            Driver::Postgres(postgres) => {
-                let user = postgres.user.as_deref().unwrap_or(DEFAULT_USER);
-                executables().chain([Prerequisite::User(user.to_owned())]).collect()
-            }
+            Driver::Postgres(postgres) => self.prerequisites_of_postgres(postgres, is_independent),
             Driver::Unit(unit) => {
                 let provides_nothing = |task: &TaskSpec| task.mounts.is_empty() && task.files.is_empty();
                 let is_self_contained = is_independent && self.tasks.iter().all(provides_nothing);
-                vec![Prerequisite::Unit { name: unit.name().to_owned(), is_self_contained }]
+                vec![Prerequisite::Unit {
+                    name: unit.name().to_owned(),
+                    is_self_contained,
+                    is_sandboxed: unit.sandbox,
+                }]
             }
-            Driver::Container(_) | Driver::Mount(_) | Driver::Vip(_) => return Vec::new(),
+            Driver::Vip(_) => return vec![Prerequisite::Tun],
+            Driver::Container(_) | Driver::Mount(_) => return Vec::new(),
         };
         for owner in task.files.iter().filter_map(|file| file.owner.as_deref()) {
             let mut names = owner.splitn(2, ':').map(str::to_owned);
             all.extend(names.next().map(Prerequisite::User));
             all.extend(names.next().map(Prerequisite::Group));
+        }
+        all
+    }
+
+    fn prerequisites_of_postgres(&self, postgres: &PostgresSpec, is_independent: bool) -> Vec<Prerequisite> {
+        let user = postgres.user.as_deref().unwrap_or(DEFAULT_USER);
+        let mut all = vec![Prerequisite::User(user.to_owned())];
+        for program in POSTGRES_PROGRAMS {
+            let name = format!("{}/{program}", postgres.programs.directory());
+            if !self.provides(Path::new(&name)) && (is_independent || is_system_program(&name)) {
+                let user = is_independent.then(|| user.to_owned());
+                all.push(Prerequisite::Program { name, has_default_path: false, user });
+            }
         }
         all
     }
@@ -114,13 +162,15 @@ impl ServiceSpec {
     ) -> Vec<Prerequisite> {
         let user = exec.user.clone().map(Prerequisite::User);
         let mut all: Vec<_> = user.into_iter().chain(exec.group.clone().map(Prerequisite::Group)).collect();
-        if exec
-            .sandbox
-            .as_ref()
-            .is_some_and(|it| !it.bind_paths.is_empty() || !it.bind_read_only_paths.is_empty())
-        {
+        let directories =
+            own_directories(exec).filter(|path| is_independent && !self.may_mount(Path::new(path)));
+        all.extend(directories.map(Prerequisite::Directory));
+        if exec.sandbox.as_deref().is_some_and(has_own_files) {
             return all;
         }
+        // An earlier task may change permissions, and a capability may override them.
+        let has_capabilities = exec.sandbox.as_ref().is_some_and(|it| !it.ambient_capabilities.is_empty());
+        let user = exec.user.clone().filter(|_| is_independent && !has_capabilities);
         let is_of_host = |path: &str| path.starts_with('/') && !self.provides(Path::new(path));
         let has_default_path =
             exec.env_files.is_empty() && !exec.env.contains_key("PATH") && !exec.secrets.contains_key("PATH");
@@ -130,7 +180,7 @@ impl ServiceSpec {
         for name in exec.command.first().into_iter().chain(check) {
             let is_located = if name.contains('/') { is_of_host(name) } else { has_default_path };
             if is_located && (is_independent || is_system_program(name)) {
-                all.push(Prerequisite::Program { name: name.clone(), has_default_path });
+                all.push(Prerequisite::Program { name: name.clone(), has_default_path, user: user.clone() });
             }
         }
         let paths =
@@ -141,16 +191,23 @@ impl ServiceSpec {
 
     /// Whether a path may appear only with an instance, or with a required path, which hosts report separately.
     fn provides(&self, path: &Path) -> bool {
-        let is_in = |base: &str, name: &Option<String>| {
-            name.as_ref().is_some_and(|name| path.starts_with(Path::new(base).join(name)))
+        let is_written = |task: &TaskSpec| {
+            task.files.iter().any(|file| Path::new(&file.path).starts_with(path))
+                || task
+                    .driver
+                    .as_exec()
+                    .into_iter()
+                    .flat_map(own_directories)
+                    .any(|own| path.starts_with(own))
         };
+        self.may_mount(path) || self.tasks.iter().any(is_written)
+    }
+
+    /// Whether a path is below a mount of the service, or below a required path.
+    fn may_mount(&self, path: &Path) -> bool {
         self.tasks.iter().any(|task| {
             task.mounts.iter().any(|mount| path.starts_with(&mount.path))
                 || task.needs.iter().any(|need| path.starts_with(need.path()))
-                || task.files.iter().any(|file| Path::new(&file.path).starts_with(path))
-                || task.driver.as_exec().is_some_and(|exec| {
-                    is_in("/run", &exec.runtime_directory) || is_in("/var/lib", &exec.state_directory)
-                })
         })
     }
 }
@@ -171,8 +228,8 @@ mod tests {
         ServiceSpec::with_defaults(ServiceName::new("app").unwrap(), Mode::Exclusive, tasks.collect())
     }
 
-    fn program(name: &str, has_default_path: bool) -> Prerequisite {
-        Prerequisite::Program { name: name.to_owned(), has_default_path }
+    fn program(name: &str, has_default_path: bool, user: Option<&str>) -> Prerequisite {
+        Prerequisite::Program { name: name.to_owned(), has_default_path, user: user.map(str::to_owned) }
     }
 
     #[test]
@@ -182,7 +239,11 @@ mod tests {
         let spec = service([vip].into_iter().chain(programs).collect());
         assert_eq!(
             spec.prerequisites(),
-            BTreeSet::from([program("/opt/first", true), program("/usr/bin/third", true)])
+            BTreeSet::from([
+                Prerequisite::Tun,
+                program("/opt/first", true, None),
+                program("/usr/bin/third", true, None)
+            ])
         );
     }
 
@@ -195,8 +256,11 @@ mod tests {
             env_files: vec!["-/etc/optional".to_owned(), "/etc/app".to_owned()],
             ..exec("/srv/app/run")
         })]);
-        let mut expected =
-            BTreeSet::from([Prerequisite::User("app".to_owned()), Prerequisite::Path("/etc/app".to_owned())]);
+        let mut expected = BTreeSet::from([
+            Prerequisite::User("app".to_owned()),
+            Prerequisite::Path("/etc/app".to_owned()),
+            Prerequisite::Directory("/var/lib/app".to_owned()),
+        ]);
         let unmounted = spec.prerequisites();
         let (device, path) = (Device::new("/dev/sdb".to_owned()), "/srv/app".to_owned());
         spec.tasks[0].mounts.push(Mount {
@@ -207,7 +271,7 @@ mod tests {
             is_local: false,
         });
         assert_eq!(spec.prerequisites(), expected);
-        expected.insert(program("/srv/app/run", false));
+        expected.insert(program("/srv/app/run", false, Some("app")));
         assert_eq!(unmounted, expected);
     }
 }

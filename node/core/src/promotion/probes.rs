@@ -63,12 +63,17 @@ impl State {
             .primary()
             .and_then(|primary| self.probe(*steady.get(&primary.member)?, &Probe::of(kind::ARCHIVE, name)))
             .is_none_or(|outcome| outcome.failure().is_none());
+        // Nor can it make a missing program or user worse if the primary lacks the same one.
+        let primary_lacks = set.primary().and_then(|primary| {
+            self.probe(*steady.get(&primary.member)?, &Probe::of(kind::START, name))?.failure()
+        });
         let judge = |member: MemberId, node: NodeId, probe: &Probe, cause: &str| {
             let is_read_only = set.is_read_only(member);
             let subject = match probe.kind.as_str() {
                 kind::REPLICATION => Some(set.member_on(probe.peer?).filter(|id| steady.contains_key(id))?),
                 kind::ARCHIVE if is_read_only => return None,
                 kind::ARCHIVE => primary_archives.then_some(member),
+                kind::START => (primary_lacks != Some(cause)).then_some(member),
                 kind::WRITE => Some(member),
                 kind::SLOTS => None,
                 _ => return None,

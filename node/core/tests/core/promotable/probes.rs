@@ -41,6 +41,17 @@ fn only_a_probe_that_concerns_a_running_standby_prevents_a_failover() {
 }
 
 #[test]
+fn a_standby_is_unfit_if_it_lacks_a_program_that_the_primary_has() {
+    let mut world = running(3);
+    let start = [Probe::of(kind::START, &name("db"))];
+    fail(&mut world, 1, &start);
+    assert!(!can_fail_over(&world));
+    fail(&mut world, 0, &start);
+    assert!(can_fail_over(&world));
+    assert_eq!(world.state.failed_replica_probes(&name("db"), set(&world)).len(), 2);
+}
+
+#[test]
 fn a_drain_waits_for_a_standby_whose_probes_pass() {
     let mut world = running(3);
     let closed = [connection(&world, 1), connection(&world, 2)];

@@ -8,7 +8,7 @@ use super::fit::Fit;
 use super::occupancy::Site;
 use super::pending::Pending;
 use super::plan_context::PlanContext;
-use super::probes::{failed_probe, is_working};
+use super::probes::{failed_follower, failed_probe, followers, is_working};
 use super::refused::Refused;
 use super::score::{Factor, Part, Preferences};
 use crate::id::{NodeId, ServiceName, SlotId};
@@ -94,7 +94,11 @@ impl<'a> PlacementQuery<'a> {
             Purpose::Leave(node) | Purpose::Improve(node) => Some(node),
             Purpose::Place | Purpose::Stay(_) => None,
         };
-        let failed = |node: &NodeId| Some((*node, failed_probe(&context.state, fit.spec(), from, *node)?));
+        let following = if from.is_some() { followers(context, &fit) } else { Vec::new() };
+        let failed = |node: &NodeId| {
+            let own = failed_probe(&context.state, fit.spec(), from, *node);
+            Some((*node, own.or_else(|| failed_follower(&context.state, &following, *node))?))
+        };
         let failed_probes: BTreeMap<NodeId, Refused> = context.failing.iter().filter_map(failed).collect();
         let current =
             fit.entry.and_then(Slot::current).filter(|_| from.is_some() && !failed_probes.is_empty());

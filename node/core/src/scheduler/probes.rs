@@ -1,14 +1,15 @@
 //! Applies the outcomes of probes to placement. A planned move refuses a node on which a probe of the service fails, and any
 //! other placement tries that node last. The address of a site also leaves a failed ingress (INGRESS.md I14).
 
+use super::fit::Fit;
 use super::moves::{has_looked, relocate, settled};
 use super::placement_query::{Choice, PlacementQuery, Purpose};
 use super::plan_context::PlanContext;
 use super::refused::Refused;
 use super::work_queue::is_up;
-use crate::id::{NodeId, SlotId};
+use crate::id::{NodeId, ServiceName, SlotId};
 use crate::probe::{Outcome, Probe, kind};
-use crate::spec::ServiceSpec;
+use crate::spec::{Mode, ServiceSpec};
 use crate::state::State;
 use crate::state::service::Service;
 use crate::state::slot::{Phase, Placement};
@@ -29,14 +30,43 @@ pub(super) fn failing_nodes(state: &State) -> Vec<NodeId> {
 /// lost; a failed ingress counts only if that node's has not failed too.
 #[must_use]
 pub fn failed_probe(state: &State, spec: &ServiceSpec, from: Option<NodeId>, to: NodeId) -> Option<Refused> {
-    let own = state.failed_probes(to, &spec.name).find(|(probe, _)| KINDS.contains(&probe.kind.as_str()));
-    if let Some((probe, cause)) = own {
+    if let Some((probe, cause)) = own_failure(state, &spec.name, to) {
         return Some(Refused::Probe { kind: probe.kind.clone(), cause: cause.to_owned() });
     }
     let cause = state.ingress_failure(to)?;
     let is_worse = from.is_none_or(|from| state.ingress_failure(from).is_none());
     (is_worse && state.is_site_address(spec))
         .then(|| Refused::Probe { kind: kind::INGRESS.to_owned(), cause: cause.to_owned() })
+}
+
+fn own_failure<'a>(state: &'a State, service: &'a ServiceName, node: NodeId) -> Option<(&'a Probe, &'a str)> {
+    state.failed_probes(node, service).find(|(probe, _)| KINDS.contains(&probe.kind.as_str()))
+}
+
+/// The running exclusive services that would have to follow a move of an exclusive one, because of `with`.
+pub(super) fn followers(context: &PlanContext<'_>, fit: &Fit<'_>) -> Vec<ServiceName> {
+    let leader = fit.spec();
+    if context.failing.is_empty() || leader.mode != Mode::Exclusive {
+        return Vec::new();
+    }
+    let follows = |spec: &&ServiceSpec| {
+        (spec.placement.with.contains(&leader.name) || fit.partners.contains(&spec.name))
+            && spec.mode == Mode::Exclusive
+            && context.is_running(&spec.name)
+    };
+    let wanted = context.state.services.values().filter(|service| service.wanted);
+    wanted.map(|service| &*service.spec).filter(follows).map(|spec| spec.name.clone()).collect()
+}
+
+/// The failed probe that predicts that one of the followers would not work on a node.
+pub(super) fn failed_follower(state: &State, followers: &[ServiceName], to: NodeId) -> Option<Refused> {
+    followers.iter().find_map(|name| {
+        let (probe, cause) = own_failure(state, name, to)?;
+        Some(Refused::Probe {
+            kind: probe.kind.clone(),
+            cause: format!("for {name}, which belongs with it: {cause}"),
+        })
+    })
 }
 
 /// Whether an instance works on its node, so that a move to a failing node would cause an outage.

@@ -19,6 +19,8 @@ class Fault:
     on: Literal["standbys", "one standby", "active"] = "standbys"
     # After the script, the host's processes of this program in `$LOCAL` are killed.
     kills: str = ""
+    # Why no probe can find it. The manual lists the same limits, in `docs/concepts/placement.md`.
+    gap: str = ""
 
 
 def _remove_account(database: str, name: str) -> str:
@@ -84,7 +86,7 @@ FAULTS = [
     Fault("vip:tun-module-missing", "mount -t tmpfs none /dev/net"),
     Fault("ingress:proxy-missing", "rm bin/haproxy", kills="bin/haproxy"),
     Fault("ingress:proxy-missing-on-one", "rm bin/haproxy", "one standby", kills="bin/haproxy"),
-    Fault("ingress:port-closed", _drop_connections("input", 80)),
+    Fault("ingress:port-closed", _drop_connections("input", 80), gap="each host probes only its own ingress"),
     Fault("postgres:port-closed", _drop_connections("input", 5432)),
     Fault("postgres:port-closed-on-one", _drop_connections("input", 5432), "one standby"),
     Fault("postgres:outgoing-port-closed", _drop_connections("output", 5432)),
@@ -105,9 +107,9 @@ FAULTS = [
     Fault("postgres:archiver-hangs", "printf '#!/bin/sh\\nexec sleep 3600\\n' >bin/archive", "active"),
     Fault("postgres:archiver-fails", "printf '#!/bin/sh\\nexit 1\\n' >bin/archive", "active"),
     Fault("postgres:archiver-missing-on-standbys", "rm bin/archive"),
-    Fault("redis:port-closed", _drop_connections("input", 6379)),
+    Fault("redis:port-closed", _drop_connections("input", 6379), gap="role commands have no connection probe"),
     Fault("redis:role-script-missing", "rm bin/role"),
-    Fault("redis:server-missing", "rm bin/redis-server"),
+    Fault("redis:server-missing", "rm bin/redis-server", gap="programs that a script calls are not tested"),
     Fault("redis:user-missing", _remove_account("passwd", "redis")),
     Fault("redis:space-full", _FILL_SPACE),
 ]

@@ -27,7 +27,7 @@ PARALLEL_TRIALS = 2
 class Result(NamedTuple):
     """The outcome of one trial. `evidence` is empty unless it has failed."""
 
-    verdict: Literal["found", "survived", "VIOLATION", "ERROR"]
+    verdict: Literal["found", "survived", "known gap", "VIOLATION", "ERROR"]
     text: str
     evidence: str = ""
 
@@ -43,7 +43,10 @@ def try_fault(fault: Fault) -> Result:
         wait_for(lambda: site.run("check") and workload.serves(), "the service to be well", SETUP_TIMEOUT)
         wait_for(lambda: workload.can_be_restored() and site.run("check"), "a complete archive")
         _inject(fault, site, workload.active())
-        return _detect(workload) or _fail_over(workload)
+        if found := _detect(workload):
+            return found
+        result = _fail_over(workload)
+        return Result("known gap", f"{fault.gap}: {result.text}") if fault.gap else result
 
 
 def _inject(fault: Fault, site: LatentSite, active: LatentHost) -> None:

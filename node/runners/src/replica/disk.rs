@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use muster_base::subprocess::pid_of;
+use muster_base::subprocess::{Process, pid_of};
 use muster_core::promotion::{Activity, Directive, Report};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
@@ -159,7 +159,9 @@ impl Monitor {
     async fn write(&self, file: &Path, content: &[u8]) -> Result<(), Option<String>> {
         let mut command = process::command("dd");
         command.args(["bs=512", "count=1", "conv=notrunc,fsync"]).env("LC_ALL", "C").stdin(Stdio::piped());
-        let Ok(mut job) = process::spawn(command.arg(format!("of={}", file.display()))) else { return Err(None) };
+        let Ok(mut job) = process::spawn(command.arg(format!("of={}", file.display()))) else {
+            return Err(None);
+        };
         let Some(mut input) = job.0.stdin.take() else { return Err(None) };
         let (is_sent, started) = (input.write_all(content).await.is_ok(), task_clock::now());
         drop(input);
@@ -201,7 +203,7 @@ impl Monitor {
 }
 
 /// The error message of a `dd` that has exited. Its other lines are statistics, which vary.
-async fn cause_of_failure(job: &mut Job) -> Option<String> {
+async fn cause_of_failure(job: &mut Process) -> Option<String> {
     let mut text = String::new();
     job.0.stderr.take()?.read_to_string(&mut text).await.ok()?;
     let cause = text.lines().find_map(|line| line.strip_prefix("dd: "))?;

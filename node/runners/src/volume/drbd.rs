@@ -46,6 +46,11 @@ fn setup(arguments: &[&str]) -> Result<(), VolumeError> {
     tool::run("drbdsetup-84", arguments).map(drop)
 }
 
+/// Like [`setup`], for a command that reads or writes the whole bitmap. The agent limits its time.
+fn setup_to_end(arguments: &[&str]) -> Result<(), VolumeError> {
+    tool::run_to_end("drbdsetup-84", arguments).map(drop)
+}
+
 /// Runs a command for each device whose state is selected.
 fn for_minors(
     record: &Record,
@@ -91,7 +96,7 @@ pub(super) fn attach(resource: &Resource, agent: &Path) -> Result<(), VolumeErro
         let minor = volume.minor.to_string();
         let (data, meta) = (disks.data.display().to_string(), disks.meta.display().to_string());
         tool::run("drbdmeta", [minor.as_str(), "v08", &meta, "flex-external", "apply-al"])?;
-        setup(&[&["attach", &minor, &data, &meta, "flexible", &size][..], &DISK_OPTIONS].concat())?;
+        setup_to_end(&[&["attach", &minor, &data, &meta, "flexible", &size][..], &DISK_OPTIONS].concat())?;
     }
     Ok(())
 }
@@ -172,7 +177,12 @@ pub(super) fn resize(resource: &Resource) -> Result<(), VolumeError> {
     let mut small = resource.volumes.iter().filter(|it| kernel::device_bytes(it.minor) < it.agreed_bytes);
     small.try_for_each(|volume| {
         pool::open(&resource.pool, &resource.name, volume.minor)?;
-        setup(&["resize", &volume.minor.to_string(), &size_option(volume.agreed_bytes), "--assume-clean"])
+        setup_to_end(&[
+            "resize",
+            &volume.minor.to_string(),
+            &size_option(volume.agreed_bytes),
+            "--assume-clean",
+        ])
     })
 }
 

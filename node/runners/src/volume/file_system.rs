@@ -51,7 +51,7 @@ pub(super) fn format(
         }
         FileSystem::Xfs => ("mkfs.xfs", &["-q", "-f", "-K"]),
     };
-    tool::run(program, options.iter().map(OsStr::new).chain([device.as_os_str()]))?;
+    tool::run_to_end(program, options.iter().map(OsStr::new).chain([device.as_os_str()]))?;
     let root = PathBuf::from(format!("{STAGING}/{}", volume.minor));
     fs::create_dir_all(&root).map_err(VolumeError::io(root.display()))?;
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
@@ -183,8 +183,8 @@ pub(super) fn grow(device: &Path, mount_point: &Path, kind: FileSystem) -> Resul
         return Ok(());
     }
     match kind {
-        FileSystem::Ext4 => tool::run("resize2fs", [device]),
-        FileSystem::Xfs => tool::run("xfs_growfs", [Path::new("-d"), mount_point]),
+        FileSystem::Ext4 => tool::run_to_end("resize2fs", [device]),
+        FileSystem::Xfs => tool::run_to_end("xfs_growfs", [Path::new("-d"), mount_point]),
     }
     .map(drop)
 }

@@ -113,7 +113,7 @@ pub(super) fn copy(source: &Path, root: &Path, said: &dyn Fn(&str)) -> Result<()
     if root.starts_with(source) {
         return Err(failed("it contains the new volume; import the directory with the data".to_owned()));
     }
-    let measured = tool::run("du", [OsStr::new("-s"), OsStr::new("-B1"), source.as_os_str()])?;
+    let measured = tool::run_to_end("du", [OsStr::new("-s"), OsStr::new("-B1"), source.as_os_str()])?;
     let total = measured.split_whitespace().next().and_then(|bytes| bytes.parse::<u64>().ok()).unwrap_or(0);
     let empty = file_system::usage(root).map_err(VolumeError::io(root.display()))?;
     let total_mib = total.div_ceil(MIB);

@@ -75,7 +75,9 @@ impl VolumeGroup {
             // LVM would start dmeventd in this task's PID namespace.
             format!("devices {{ global_filter=[{REJECT_DRBD}{comma}{own}] }} activation {{ monitoring=0 }}")
         });
-        tool::run("lvm", [command, "--config", settings].iter().chain(arguments))
+        let line = [command, "--config", settings.as_str()].into_iter().chain(arguments.iter().copied());
+        // An interrupted change can leave a logical volume suspended.
+        if matches!(command, "lvs" | "vgs") { tool::run("lvm", line) } else { tool::run_to_end("lvm", line) }
     }
 
     fn change(&self, command: &str, arguments: &[&str]) -> Result<(), VolumeError> {

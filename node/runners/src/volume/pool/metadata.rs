@@ -38,7 +38,10 @@ pub(super) fn bytes_for(data: u64) -> u64 {
 /// Writes the metadata of a new copy into a file or device.
 pub(super) fn create(path: &Path) -> Result<(), VolumeError> {
     // With a minor instead of "-", drbdmeta would refuse while a replaced copy of the same service is attached.
-    tool::run("drbdmeta", ["--force", "-", "v08", &path.to_string_lossy(), "flex-external", "create-md"])?;
+    tool::run_to_end(
+        "drbdmeta",
+        ["--force", "-", "v08", &path.to_string_lossy(), "flex-external", "create-md"],
+    )?;
     File::open(path).and_then(|file| file.sync_all()).map_err(VolumeError::io(path.display()))
 }
 

@@ -25,6 +25,10 @@ pub mod kind {
     pub const INGRESS: &str = "ingress";
     /// The prerequisites for starting a service on this host. Every host tests every service, so only failures are reported.
     pub const START: &str = "start";
+    /// The write to a volume finds a free block and a free inode. Only failures are reported.
+    pub const SPACE: &str = "space";
+    /// A volume has a reserve of inodes. Only failures are reported.
+    pub const INODES: &str = "inodes";
 }
 
 /// Identifies a probe of one host.

@@ -5,6 +5,7 @@
 pub(crate) mod choice;
 pub mod host;
 mod placement;
+mod probes;
 pub mod report;
 pub mod rules;
 mod set;

@@ -17,6 +17,7 @@ pub mod record;
 mod restore;
 mod snapshot;
 mod tool;
+pub mod write_probe;
 
 use std::fmt::Display;
 use std::io;

@@ -13,5 +13,6 @@ pub(super) fn run(config: &Config, handles: &Handles) -> impl Future<Output = ()
         settings,
         handles.published.state.clone(),
         Arc::new(handles.proposer.clone()),
+        handles.problems.probes.clone(),
     )
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{Problem, kind};
 use crate::id::{NodeId, ServiceName};
+use crate::probe::{self, Probe};
 use crate::spec::ServiceSpec;
 use crate::spec::file::Size;
 use crate::state::{State, labels};
@@ -199,11 +200,23 @@ impl<'a> Assessment<'a> {
     fn problems(&self) -> Vec<VolumeProblem> {
         let mut found: Vec<VolumeProblem> = self.faults().collect();
         if self.set.is_initialized {
-            found.extend(self.unavailable().or_else(|| self.suspended()).or_else(|| self.degraded()));
+            found.extend(
+                self.unavailable()
+                    .or_else(|| self.suspended())
+                    .or_else(|| self.degraded())
+                    .or_else(|| self.failed_drbd_probe()),
+            );
+            found.extend(self.failed_write_probes());
             let is_impaired = !found.is_empty();
             for volume in &self.set.volumes {
                 found.extend(self.fullness(volume).into_iter().chain(self.growth(volume, is_impaired)));
             }
+            let exhaustion = self.exhaustion().filter(|new| {
+                !found
+                    .iter()
+                    .any(|old| old.problem.kind == new.problem.kind || old.problem.kind == kind::VOLUME_FULL)
+            });
+            found.extend(exhaustion);
             found.extend(self.difference().into_iter().chain(self.waits().filter(|_| !is_impaired)));
         }
         found.extend(self.unused());
@@ -295,6 +308,50 @@ impl<'a> Assessment<'a> {
             let (service, name) = (self.service, self.state.name_of(node));
             let message = format!("the copy of the volumes of {service} on {name} has an error: {error}");
             Some(self.problem(kind::VOLUME_FAULT, Some(node), message))
+        })
+    }
+
+    /// The hosts on which a probe has failed, with the causes.
+    fn failures(&self, kind: &str) -> Vec<(NodeId, &'a str)> {
+        let (state, probe) = (self.state, Probe::of(kind, self.service));
+        let is_own = self.spec.is_some() || !state.services.contains_key(self.service);
+        let nodes = self.set.copies.iter().filter(|_| is_own).map(|copy| copy.id.node);
+        nodes.filter_map(|node| Some((node, state.probe(node, &probe)?.failure()?))).collect()
+    }
+
+    /// The cause ends with the remedy.
+    fn failed_write_probes(&self) -> Vec<VolumeProblem> {
+        let problem = |(node, cause): (NodeId, &str)| {
+            let (service, name) = (self.service, self.state.name_of(node));
+            let message =
+                format!("the write probe of the volumes of {service} has failed on {name}: {cause}");
+            self.problem(kind::VOLUME_FAULT, Some(node), message)
+        };
+        self.failures(probe::kind::WRITE).into_iter().map(problem).collect()
+    }
+
+    /// The cause ends with the remedy. One that is also the error of the copy or its pool is a problem already.
+    fn failed_drbd_probe(&self) -> Option<VolumeProblem> {
+        let is_new = |(node, cause): &(NodeId, &str)| {
+            !self.reports().any(|(on, report)| on == *node && report.error.as_deref() == Some(*cause))
+        };
+        let (node, cause) = self.failures(probe::kind::DRBD).into_iter().find(is_new)?;
+        let (service, name) = (self.service, self.state.name_of(node));
+        let message = format!("the drbd probe of the volumes of {service} has failed on {name}: {cause}");
+        Some(self.problem(kind::VOLUME_DEGRADED, Some(node), message))
+    }
+
+    /// A lack of inodes or space that the count of used blocks may not show.
+    fn exhaustion(&self) -> Option<VolumeProblem> {
+        let kinds =
+            [(probe::kind::SPACE, kind::VOLUME_FULL), (probe::kind::INODES, kind::VOLUME_NEARLY_FULL)];
+        kinds.into_iter().find_map(|(probe, kind)| {
+            let (node, cause) = self.failures(probe).pop()?;
+            let name = self.state.name_of(node);
+            let message = format!(
+                "the {probe} probe has failed on {name}: {cause}; delete files, or apply a larger size"
+            );
+            Some(self.problem(kind, None, message))
         })
     }
 

@@ -2,6 +2,8 @@
 
 #[path = "volumes/operations.rs"]
 mod operations;
+#[path = "volumes/probes.rs"]
+mod probes;
 #[path = "volumes/restores.rs"]
 mod restores;
 #[path = "volumes/scene.rs"]

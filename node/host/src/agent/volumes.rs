@@ -6,6 +6,7 @@ mod copy;
 mod endpoint;
 mod mark;
 mod pool;
+mod probes;
 mod questions;
 mod report;
 mod view;
@@ -17,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_base::clock;
+use muster_base::probes::Probes;
 use muster_base::submit::{Submit, SubmitError};
 use muster_core::command::Command;
 use muster_core::id::{NodeId, ServiceName, SlotId};
@@ -62,6 +64,7 @@ struct Host {
     run_dir: PathBuf,
     state: watch::Receiver<Arc<State>>,
     submit: Arc<dyn Submit>,
+    probes: Probes,
     /// Set once this agent's state is known to be recent. An older one could make it discard or initialise a copy.
     identity: watch::Sender<Option<Arc<Identity>>>,
     provisioned: watch::Sender<Arc<Provisioned>>,
@@ -78,6 +81,7 @@ impl AgentHandle {
         settings: Settings,
         mut state: watch::Receiver<Arc<State>>,
         submit: Arc<dyn Submit>,
+        probes: Probes,
     ) {
         let Some(run_dir) = self.run_dir.clone() else { return };
         let addresses =
@@ -91,6 +95,7 @@ impl AgentHandle {
                 run_dir: run_dir.clone(),
                 state: state.clone(),
                 submit: Arc::clone(&submit),
+                probes: probes.clone(),
                 identity: watch::Sender::default(),
                 provisioned: watch::Sender::default(),
                 observe_now: Notify::new(),

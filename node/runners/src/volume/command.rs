@@ -81,8 +81,9 @@ pub fn run(command: &Command, said: fn(&str)) -> Result<u8, VolumeError> {
 
 fn provision(request: &Provision) -> Provisioned {
     let mut result = pool::provision(request);
-    for copy in result.copies.iter_mut().filter(|copy| copy.error.is_none()) {
-        copy.error = handler::inspect(&copy.name).err().map(|error| error.0);
+    for copy in result.copies.iter_mut().filter(|copy| copy.obstacle.is_none()) {
+        copy.obstacle = handler::inspect(&copy.name).err().map(pool::message);
+        copy.error = copy.error.take().or_else(|| copy.obstacle.clone());
     }
     result
 }

@@ -38,6 +38,10 @@ pub(super) fn change(change: &Change, agent: &Path) -> Result<(), VolumeError> {
             Ok(())
         }
         Change::Verify(service) => with_record(service, |record, _| drbd::verify(record)),
+        Change::Detach(service) => with_record(service, |record, seen| {
+            let is_mounted = seen.is_primary && seen.holder.is_some();
+            if is_mounted && seen.is_in_sync() && !seen.is_suspended { drbd::detach(record) } else { Ok(()) }
+        }),
         // A promotion holds the resource's lock for as long as it waits, and the mark does not need it.
         Change::Mark(name, value) => match Record::read(&name.service)? {
             Some(record) if record.name == *name && !record.is_rolled_back => {

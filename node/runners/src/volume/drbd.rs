@@ -144,7 +144,13 @@ pub(super) fn promote(record: &Record, force: bool) -> Result<(), VolumeError> {
 
 /// Fails while a file system is mounted.
 pub(super) fn demote(record: &Record) -> Result<(), VolumeError> {
+    record.minors.iter().copied().for_each(record::forget_write_probe);
     for_minors(record, &["secondary"], |minor| minor.is_primary)
+}
+
+/// Has the effect of a disk failure. Without `--force`, DRBD aborts no request, and refuses unless the peer's disk is `UpToDate`.
+pub(super) fn detach(record: &Record) -> Result<(), VolumeError> {
+    for_minors(record, &["detach"], |minor| minor.disk != Disk::Diskless)
 }
 
 /// V6. A write that has already reached the local disk completes successfully, so the tasks must have been killed.

@@ -3,6 +3,7 @@
 
 use std::fmt::Write;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -21,6 +22,10 @@ const PEER_IS_OUTDATED: u8 = 4;
 const FAILED: u8 = 1;
 /// The interval at which a request for an exclusion is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The number of unanswered requests after which an inspection considers the agent unreachable.
+const AGENT_ATTEMPTS: u32 = 2;
+/// Names the program through which the kernel starts the handler.
+const HELPER_PARAMETER: &str = "/sys/module/drbd/parameters/usermode_helper";
 /// The packaged `drbd.conf` includes this file.
 const INCLUDE_FILE: &str = "/etc/drbd.d/muster.res";
 /// `drbdadm` takes this section for its own host, whatever the host's name is or becomes.
@@ -86,14 +91,44 @@ pub(super) fn remove_host_name(service: &ServiceName) -> Result<(), VolumeError>
     }
 }
 
-/// Repairs and checks the configuration of an attached copy, unless another program is changing it.
+/// Repairs the configuration of an attached copy and checks that its handler would work, unless another program is changing it.
 pub(super) fn inspect(name: &CopyName) -> Result<(), VolumeError> {
-    let Some(_lock) = record::try_lock(&name.service) else { return Ok(()) };
-    if Record::read(&name.service)?.is_none_or(|record| record.name != *name) {
-        return Ok(());
+    let service = &name.service;
+    let Some(lock) = record::try_lock(service) else { return Ok(()) };
+    let Some(record) = Record::read(service)?.filter(|record| record.name == *name) else { return Ok(()) };
+    remove_host_name(service)?;
+    check(service)?;
+    check_programs(service)?;
+    drop(lock);
+    let question = Question::Resource(service.clone());
+    if (0..AGENT_ATTEMPTS).all(|_| matches!(agent::ask(&record, &question, || true), Answer::Wait(_))) {
+        let socket = record.agent.display();
+        return Err(VolumeError(format!(
+            "DRBD's handler cannot reach the agent at {socket}; restart the agent"
+        )));
     }
-    remove_host_name(&name.service)?;
-    check(&name.service)
+    Ok(())
+}
+
+/// Checks that the kernel can start `drbdadm`, and `drbdadm` the handler.
+fn check_programs(service: &ServiceName) -> Result<(), VolumeError> {
+    let is_executable =
+        |path: &str| std::fs::metadata(path).is_ok_and(|file| file.is_file() && file.mode() & 0o111 != 0);
+    if let Ok(helper) = std::fs::read_to_string(HELPER_PARAMETER)
+        && !is_executable(helper.trim())
+    {
+        return Err(VolumeError(format!(
+            "no failover is possible, because the kernel cannot run '{}'; write the path of drbdadm to {HELPER_PARAMETER}",
+            helper.trim()
+        )));
+    }
+    let text = std::fs::read_to_string(record::path(service, "res")).unwrap_or_default();
+    let program = text.split_once("fence-peer \"").and_then(|(_, command)| command.split(' ').next());
+    program.filter(|program| !is_executable(program)).map_or(Ok(()), |program| {
+        Err(VolumeError(format!(
+            "no failover is possible, because DRBD cannot run {program}; install it again"
+        )))
+    })
 }
 
 /// Checks that `drbdadm` can start the handler.

@@ -14,7 +14,7 @@ use nix::sys::signal::SigSet;
 
 use super::protocol::{Answer, Question, Resource, Volume};
 use super::record::{self, Record};
-use super::{VolumeError, agent, drbd, file_system, handler, presence, restore, snapshot};
+use super::{VolumeError, agent, drbd, file_system, handler, presence, restore, snapshot, write_probe};
 use crate::mount;
 
 /// The time limit for the promotion and for each answer of the cluster. The restart policy applies after it.
@@ -108,6 +108,7 @@ impl Order {
         }
         let volume = self.volume_in(&resource)?;
         let device = drbd::device(volume.minor);
+        record::forget_write_probe(volume.minor);
         if !volume.is_formatted {
             self.format(&record, &device, volume, said)?;
         }
@@ -117,8 +118,10 @@ impl Order {
         file_system::repair_on_request(&device, volume.file_system, &self.options, &said)?;
         file_system::check(&device, volume.file_system, &said)?;
         let monitor = Monitor { record, volume: volume.clone(), path: PathBuf::from(&self.path), said };
-        let start =
-            || std::thread::Builder::new().name("monitor".to_owned()).spawn(|| monitor.run()).map(drop);
+        let start = || {
+            write_probe::start(monitor.record.clone(), volume.minor, &monitor.path)?;
+            std::thread::Builder::new().name("monitor".to_owned()).spawn(|| monitor.run()).map(drop)
+        };
         self.mount(&device, volume, &self.options, said, start)
     }
 
@@ -261,7 +264,9 @@ impl Monitor {
         loop {
             if self.record.observe_now().is_ok_and(|seen| seen.disk == Disk::Diskless) {
                 self.await_report();
-                (self.said)("error: the disk of this copy has failed; see the kernel's log");
+                (self.said)(
+                    "error: the disk of this copy has failed or refuses writes; see the kernel's log",
+                );
                 std::process::exit(1);
             }
             rounds_to_growth = rounds_to_growth.saturating_sub(1);

@@ -69,13 +69,19 @@ pub(super) fn close(pool: &str, name: &CopyName, minor: u32) -> Result<(), Volum
 
 /// `host` is the result of checking the host's modules and programs. Nothing is created if it is an error.
 fn reconcile(request: &Provision, store: &dyn Store, host: Result<(), VolumeError>) -> Provisioned {
+    let obstacle = host.clone().err().map(message);
     let usable = host.and_then(|()| store.check());
     let deadline = clock::monotonic() + ZEROING_PER_RUN;
     // Deletions come first, because they free space.
     let deletions: Vec<_> = request.discarded.iter().map(|name| (name, copy::delete(store, name))).collect();
     let allocate = |resource| {
         let (volumes, error) = copy::provide(store, resource, &usable, deadline);
-        Allocation { name: resource.name.clone(), volumes, error: error.map(message) }
+        Allocation {
+            name: resource.name.clone(),
+            volumes,
+            error: error.map(message),
+            obstacle: obstacle.clone(),
+        }
     };
     let copies = request.copies.iter().map(allocate).collect();
     let free = usable.and_then(|()| store.free_bytes());

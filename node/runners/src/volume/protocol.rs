@@ -100,6 +100,8 @@ pub struct Allocation {
     pub volumes: Vec<VolumeReport>,
     /// Why it cannot be created, found or grown, with the remedy.
     pub error: Option<String>,
+    /// The missing module or program, or the fault of DRBD's handler, that would prevent a failover.
+    pub obstacle: Option<String>,
 }
 
 /// The request of `muster volume step`, which is answered by `Result<(), String>`.
@@ -114,6 +116,8 @@ pub enum Change {
     },
     /// Starts to compare the copies.
     Verify(ServiceName),
+    /// Detaches the disks of a primary, if its peer has all writes.
+    Detach(ServiceName),
     /// V11: raises the mark of an attached copy to this value.
     Mark(CopyName, u64),
     /// Removes a resource that the state no longer has on this host. Its data stays in the pool.

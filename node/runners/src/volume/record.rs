@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::kernel::Kernel;
 use super::protocol::{CopyName, Resource};
+use super::write_probe::WriteProbe;
 use super::{VolumeError, presence};
 
 /// The kernel has one set of DRBD devices, so this does not depend on the agent's run directory. No file in it has a secret.
@@ -132,6 +133,17 @@ pub(super) fn kernel() -> Result<Kernel, VolumeError> {
 #[must_use]
 pub fn usage(minor: u32) -> Option<Usage> {
     read(&path(&minor, "usage")).ok()?
+}
+
+/// The probe of a mounted volume, as its holder has last published it. The holders of release 0.3.0 have none.
+#[must_use]
+pub fn write_probe(minor: u32) -> Option<WriteProbe> {
+    read(&path(&minor, "probe")).ok()?
+}
+
+/// Removes the probe of a previous holder.
+pub(super) fn forget_write_probe(minor: u32) {
+    let _absent = std::fs::remove_file(path(&minor, "probe"));
 }
 
 pub(super) fn path(subject: &impl std::fmt::Display, extension: &str) -> PathBuf {

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::endpoint::Identity;
 use super::view::View;
-use super::{Host, mark, message, report};
+use super::{Host, mark, message, probes, report};
 
 /// The time limit of a change. Attaching reads the bitmap, which has 512 MiB for the largest volume.
 const CHANGE_TIME: Duration = Duration::from_secs(300);
@@ -50,8 +50,10 @@ pub(super) struct Outcome {
     pub verified: Option<(Revision, u64)>,
     /// V11: the number of a copy, and the latest mark on its disk.
     pub mark: Option<(Revision, u64)>,
-    /// Why the mark cannot be raised.
-    pub mark_error: Option<String>,
+    /// The result of the latest write of the mark. A failure appears only when it has been repeated.
+    pub mark_result: Option<Result<(), String>>,
+    /// The start of the first write of the mark since the last successful one.
+    pub marking_since: Option<Instant>,
 }
 
 /// Runs until it is aborted. A change may wait for a hung disk, so the other loops are independent of it.
@@ -72,6 +74,7 @@ pub(super) async fn keep(host: Arc<Host>, identity: Arc<Identity>, service: Serv
         end_suspension(&host, &service, views.clone()),
         replace_peer(&host, &service),
         mark::keep(&host, &service, views.clone(), &outcome),
+        probes::keep(&host, &service, views.clone(), outcome.subscribe()),
         report::keep(&host, &service, views, outcome.subscribe()),
     );
 }

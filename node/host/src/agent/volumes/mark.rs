@@ -1,16 +1,16 @@
-//! V11: raises the mark of one copy while its disk is written.
+//! V11: raises the mark of one copy while its disk is written. That write is also the `write` probe of the pool.
 
 use std::time::Duration;
 
-use muster_base::clock;
+use muster_base::{clock, probes};
 use muster_core::id::ServiceName;
 use muster_core::state::features;
 use muster_core::volume::report::Disk;
 use muster_runners::volume::protocol::Change;
 use tokio::sync::watch;
 
+use super::Host;
 use super::copy::{Outcome, Views, view_after};
-use super::{Host, message};
 
 /// The interval between two marks. A younger image cannot be distinguished from a crash.
 const INTERVAL: Duration = Duration::from_secs(3);
@@ -26,6 +26,7 @@ pub(super) async fn keep(
     outcome: &watch::Sender<Outcome>,
 ) {
     let (mut after, mut marked) = (clock::monotonic(), None);
+    let mut probe_due = after;
     while let Some(view) = view_after(&mut views, after).await {
         after = view.time;
         let attached = view.attached(service).filter(|found| {
@@ -34,25 +35,31 @@ pub(super) async fn keep(
                 && !matches!(found.seen.disk, Disk::Diskless | Disk::Unknown)
         });
         let Some((found, resource)) = attached.zip(view.wanted.get(service)) else {
-            outcome.send_if_modified(|outcome| outcome.mark_error.take().is_some());
+            outcome.send_modify(|outcome| (outcome.mark_result, outcome.marking_since) = (None, None));
             marked = None;
             continue;
         };
         let writes = Some((resource.name.number, view.kernel.write_count(&found.record.minors)));
-        if writes == marked {
+        let is_written = writes != marked;
+        if !is_written && view.time < probe_due {
             continue;
         }
-        // The revision exceeds all earlier marks, also after an accepted loss has reset the recorded one.
-        let value = view.state.revision.0.max(resource.mark.saturating_add(1));
+        // The revision exceeds all earlier marks, also after an accepted loss has reset the recorded one. Zero writes the present
+        // mark again, which needs no entry in the log.
+        let value = if is_written { view.state.revision.0.max(resource.mark.saturating_add(1)) } else { 0 };
         let change = Change::Mark(resource.name.clone(), value);
+        let is_repetition = outcome.borrow().marking_since.is_some();
+        outcome.send_modify(|outcome| outcome.marking_since = outcome.marking_since.or(Some(view.time)));
         // The guard runs one program for each subject, and a change of the resource must not wait for this one.
         let answer = host.run("volume step", &format!("{service}/mark"), WRITE_TIME, &change).await;
-        let error = answer.and_then(|result: Result<(), String>| result).err();
-        marked = writes.filter(|_| error.is_none());
+        let result = answer.and_then(|result: Result<(), String>| result);
+        (marked, probe_due) = (writes.filter(|_| result.is_ok()), view.time + probes::INTERVAL);
         outcome.send_modify(|outcome| {
-            outcome.mark = marked.map(|(number, _)| (number, value)).or(outcome.mark);
-            outcome.mark_error =
-                error.map(|why| message(&format!("a rollback of its disk would not be detected: {why}")));
+            outcome.mark = marked.filter(|_| is_written).map(|(number, _)| (number, value)).or(outcome.mark);
+            outcome.marking_since = outcome.marking_since.filter(|_| result.is_err());
+            if result.is_ok() || is_repetition {
+                outcome.mark_result = Some(result);
+            }
         });
         host.observe_now.notify_one();
         let copies = u32::try_from(view.wanted.len()).unwrap_or(u32::MAX);

@@ -106,7 +106,7 @@ fn report(
         seen: attached.map(|found| found.seen).unwrap_or_default(),
         progress: attached.and_then(|found| view.kernel.progress(&found.record.minors)),
         verified: outcome.verified,
-        error: pool_error.as_deref().map(message).or(outcome.error).or(outcome.mark_error),
+        error: pool_error.as_deref().map(message).or(outcome.error),
         mark: outcome.mark.filter(|(number, _)| *number == resource.name.number).map_or(0, |(_, mark)| mark),
         volumes,
     })

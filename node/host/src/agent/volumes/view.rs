@@ -15,6 +15,7 @@ use muster_runners::volume::Mounted;
 use muster_runners::volume::kernel::{self, Kernel};
 use muster_runners::volume::protocol::{CopyName, Resource, Volume};
 use muster_runners::volume::record::{self, Record};
+use muster_runners::volume::write_probe::WriteProbe;
 use tokio::time::Instant;
 
 use super::Settings;
@@ -39,6 +40,8 @@ pub(super) struct Found {
     pub seen: Observation,
     /// The size of each device, and the use of its file system.
     pub devices: BTreeMap<u32, (u64, Option<Usage>)>,
+    /// The probes of the mounted volumes, by minor.
+    pub writes: BTreeMap<u32, WriteProbe>,
 }
 
 impl View {
@@ -56,7 +59,10 @@ impl View {
                 let device =
                     |minor| (kernel::device_bytes(minor), seen.holder.and_then(|_| record::usage(minor)));
                 let devices = record.minors.iter().map(|minor| (*minor, device(*minor))).collect();
-                found.insert(service, Found { record, seen, devices });
+                let mounted = record.minors.iter().filter(|_| seen.is_primary && seen.holder.is_some());
+                let writes =
+                    mounted.filter_map(|minor| Some((*minor, record::write_probe(*minor)?))).collect();
+                found.insert(service, Found { record, seen, devices, writes });
             }
             Ok(Self { state, time, kernel, mounted: Mounted::read(), wanted, found })
         };

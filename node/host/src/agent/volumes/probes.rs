@@ -1,0 +1,289 @@
+//! Derives the outcomes of the probes of one copy, and starts a failover when its file system refuses writes.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use muster_base::clock;
+use muster_base::probes::{INTERVAL, Probes};
+use muster_core::id::ServiceName;
+use muster_core::probe::{self, Probe, kind};
+use muster_core::problem::volume::NEARLY_FULL_PERCENT;
+use muster_core::volume::report::Link;
+use muster_runners::volume::protocol::Change;
+use muster_runners::volume::write_probe::{WriteProbe, Written};
+use tokio::net::TcpSocket;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::copy::{Outcome, Views, view_after};
+use super::view::{Found, View};
+use super::{Host, message};
+
+/// The time after which a write counts as hung. DRBD disconnects from a peer that delays a write for much less than this.
+const HUNG_AFTER: Duration = Duration::from_secs(30);
+/// The time limit of a connection to the peer.
+const CONNECTION_TIME: Duration = Duration::from_secs(5);
+/// The number of consecutive failed connections that count as a failure. DRBD notices a lost link in less time than they take.
+const CONNECTION_ATTEMPTS: u32 = 3;
+/// The time limit of detaching a disk, and the pause before another attempt.
+const DETACH_TIME: Duration = Duration::from_secs(60);
+const DETACH_PAUSE: Duration = Duration::from_secs(10);
+
+const HUNG: &str = "a write does not complete; check the disk and the kernel log of that host. If the disk does not recover and \
+                    the other copy is current, reset the host";
+const REFUSED: &str = "the file system refuses writes; see the kernel log of that host. The service moves as soon as the other \
+                       copy can take over; 'musterctl service restart' checks the file system and mounts it again";
+
+pub(super) async fn keep(
+    host: &Host,
+    service: &ServiceName,
+    views: Views,
+    outcome: watch::Receiver<Outcome>,
+) {
+    tokio::join!(
+        follow_writes(host, service, views.clone(), outcome),
+        test_drbd(host, service, views.clone()),
+        fail_over(host, service, views),
+    );
+}
+
+/// One probe of the service. Its outcome is withdrawn when this value is dropped.
+struct Recorder<'a> {
+    probes: &'a Probes,
+    probe: Probe,
+    is_recorded: bool,
+}
+
+impl<'a> Recorder<'a> {
+    fn new(host: &'a Host, kind: &str, service: &ServiceName) -> Self {
+        Self { probes: &host.probes, probe: Probe::of(kind, service), is_recorded: false }
+    }
+
+    /// `None` makes the outcome unknown.
+    fn set(&mut self, outcome: Option<probe::Outcome>) {
+        let was_recorded = std::mem::replace(&mut self.is_recorded, outcome.is_some());
+        match outcome {
+            Some(outcome) => self.probes.record(self.probe.clone(), outcome),
+            None if was_recorded => self.probes.forget(|probe| *probe == self.probe),
+            None => {}
+        }
+    }
+}
+
+impl Drop for Recorder<'_> {
+    fn drop(&mut self) {
+        self.set(None);
+    }
+}
+
+fn failed(cause: &str) -> probe::Outcome {
+    probe::Outcome::failed(message(cause))
+}
+
+/// The attached copy, unless its volumes are unused and another service has taken their service's name.
+fn subject<'a>(view: &'a View, service: &ServiceName) -> Option<&'a Found> {
+    let is_own = view.state.services.get(service).is_none_or(|it| !it.spec.volumes.is_empty());
+    view.attached(service).filter(|_| is_own)
+}
+
+/// Measures how long the write to each volume has been pending while DRBD had no reason to delay it.
+#[derive(Default)]
+struct Stopwatch(Vec<(Option<u64>, Instant)>);
+
+impl Stopwatch {
+    fn has_hung_write(&mut self, writes: &[WriteProbe], is_excused: bool, now: Instant) -> bool {
+        self.0.resize(writes.len(), (None, now));
+        for (timed, write) in self.0.iter_mut().zip(writes) {
+            if is_excused || timed.0 != write.pending {
+                *timed = (write.pending, now);
+            }
+        }
+        self.0.iter().any(|(pending, since)| pending.is_some() && now > *since + HUNG_AFTER)
+    }
+}
+
+/// The outcome of the writes through the mounted file systems. A full file system still shows that its disk responds.
+fn mounted_outcome(writes: &[WriteProbe], is_hung: bool) -> Option<probe::Outcome> {
+    if is_hung {
+        Some(failed(HUNG))
+    } else if writes.iter().any(|write| write.result == Some(Written::Refused)) {
+        Some(failed(REFUSED))
+    } else {
+        let has_all = !writes.is_empty() && writes.iter().all(|write| write.result.is_some());
+        has_all.then_some(probe::Outcome::Passed)
+    }
+}
+
+/// The outcome of the writes to the pool, which [`super::mark`] makes.
+fn pool_outcome(outcome: &Outcome, now: Instant) -> Option<probe::Outcome> {
+    match &outcome.mark_result {
+        Some(Err(why)) => Some(failed(&format!("{why}; check the pool and the kernel log of that host"))),
+        _ if outcome.marking_since.is_some_and(|since| now > since + HUNG_AFTER) => Some(failed(HUNG)),
+        result => result.as_ref().map(|_| probe::Outcome::Passed),
+    }
+}
+
+/// Names the first volume whose probe has this result.
+fn volume_with(view: &View, service: &ServiceName, has: impl Fn(&WriteProbe) -> bool) -> Option<String> {
+    let (found, resource) = subject(view, service).zip(view.wanted.get(service))?;
+    let volume = resource.volumes.iter().find(|volume| found.writes.get(&volume.minor).is_some_and(&has))?;
+    Some(format!("volume {service}/{}", volume.name))
+}
+
+async fn follow_writes(
+    host: &Host,
+    service: &ServiceName,
+    mut views: Views,
+    outcome: watch::Receiver<Outcome>,
+) {
+    let [mut write, mut space, mut inodes] =
+        [kind::WRITE, kind::SPACE, kind::INODES].map(|kind| Recorder::new(host, kind, service));
+    let (mut after, mut stopwatch, mut link) = (clock::monotonic(), Stopwatch::default(), None);
+    while let Some(view) = view_after(&mut views, after).await {
+        after = view.time;
+        write.set(subject(&view, service).and_then(|found| {
+            let writes: Vec<WriteProbe> = found.writes.values().copied().collect();
+            let is_excused = link.replace(found.seen.link) != Some(found.seen.link)
+                || found.seen.is_suspended
+                || view.kernel.progress(&found.record.minors).is_some_and(|it| !it.is_verification)
+                || host.agent.guard_view().is_suspended();
+            let mounted = mounted_outcome(&writes, stopwatch.has_hung_write(&writes, is_excused, view.time));
+            let pool = pool_outcome(&outcome.borrow(), view.time);
+            match (mounted, pool) {
+                (Some(failure @ probe::Outcome::Failed(_)), _)
+                | (_, Some(failure @ probe::Outcome::Failed(_))) => Some(failure),
+                (None, _) if found.seen.holder.is_some() => None,
+                (_, pool) => pool,
+            }
+        }));
+        let lacking = |result, resource| {
+            let volume = volume_with(&view, service, |write| write.result == Some(result))?;
+            Some(failed(&format!("{volume} has no free {resource}")))
+        };
+        space.set(lacking(Written::NoInodes, "inodes").or_else(|| lacking(Written::NoSpace, "space")));
+        let scarce = volume_with(&view, service, |write| write.has_few_inodes);
+        inodes.set(
+            scarce.map(|volume| {
+                failed(&format!("{volume} uses at least {NEARLY_FULL_PERCENT}% of its inodes"))
+            }),
+        );
+    }
+}
+
+/// Combines the latest inspection of the pool, which checks the programs and the handler, with a new connection to the peer.
+async fn test_drbd(host: &Host, service: &ServiceName, mut views: Views) {
+    let mut recorder = Recorder::new(host, kind::DRBD, service);
+    let (mut after, mut due, mut failures) = (clock::monotonic(), clock::monotonic(), 0_u32);
+    let mut connection = None;
+    while let Some(view) = view_after(&mut views, after).await {
+        after = view.time;
+        let attached = subject(&view, service).zip(view.wanted.get(service));
+        // DRBD listens only until it is connected. Before that, it would accept the probe's connection and log an error.
+        let ends =
+            attached.filter(|(found, _)| found.seen.link == Link::Connected).and_then(|(_, resource)| {
+                let peer = resource.directive.peer?.endpoint.address;
+                Some((resource.endpoint.address, SocketAddr::new(peer, resource.port)))
+            });
+        match ends {
+            None => (connection, due, failures) = (None, view.time, 0),
+            Some((own, peer)) if view.time >= due => {
+                if reaches(own, peer).await {
+                    (connection, due, failures) = (Some(probe::Outcome::Passed), view.time + INTERVAL, 0);
+                } else {
+                    (due, failures) = (view.time + CONNECTION_TIME, failures.saturating_add(1));
+                }
+                if failures >= CONNECTION_ATTEMPTS {
+                    connection = Some(failed(&format!(
+                        "{peer} does not answer a new connection, so DRBD may be unable to reconnect; allow this TCP port in \
+                         both directions"
+                    )));
+                }
+                after = clock::monotonic();
+            }
+            Some(_) => {}
+        }
+        let provisioned = host.provisioned.borrow().clone();
+        let inspected =
+            attached.and_then(|(_, resource)| provisioned.copies.iter().find(|it| it.name == resource.name));
+        recorder
+            .set(inspected.and_then(|it| it.obstacle.as_deref().map(failed).or_else(|| connection.clone())));
+    }
+}
+
+/// A refusal shows that the packets arrive, because the peer's DRBD does not listen while it is connected.
+async fn reaches(own: IpAddr, peer: SocketAddr) -> bool {
+    let connect = async {
+        let socket = if own.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        socket.bind(SocketAddr::new(own, 0))?;
+        socket.connect(peer).await
+    };
+    let result: io::Result<_> =
+        tokio::time::timeout(CONNECTION_TIME, connect).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+    result.err().is_none_or(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+}
+
+/// Detaches the disk of a primary whose file system refuses writes. Its holder then exits, as after a disk failure.
+///
+/// A hung disk is only reported. DRBD can detach it only by aborting its requests, and stops the kernel with a panic if one of them
+/// completes later.
+async fn fail_over(host: &Host, service: &ServiceName, mut views: Views) {
+    let mut after = clock::monotonic();
+    while let Some(view) = view_after(&mut views, after).await {
+        after = view.time;
+        let refusing = volume_with(&view, service, |write| write.result == Some(Written::Refused));
+        let Some(volume) = refusing.filter(|_| view.state.may_give_up_disk(service, host.settings.node))
+        else {
+            continue;
+        };
+        tracing::error!(%service, "{volume} refuses writes; detaching its disk, so that the service fails over");
+        let change = Change::Detach(service.clone());
+        let answer = host.run("volume step", &format!("{service}/detach"), DETACH_TIME, &change).await;
+        if let Err(error) = answer.and_then(|result: Result<(), String>| result) {
+            tracing::warn!(%service, "cannot detach the disk: {error}");
+        }
+        host.observe_now.notify_one();
+        after = clock::monotonic() + DETACH_PAUSE;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_hangs_only_by_the_time_that_drbd_does_not_explain() {
+        let (start, mut stopwatch) = (clock::monotonic(), Stopwatch::default());
+        let mut is_hung = |seconds, pending, is_excused| {
+            let writes = [WriteProbe::default(), WriteProbe { pending, ..WriteProbe::default() }];
+            stopwatch.has_hung_write(&writes, is_excused, start + Duration::from_secs(seconds))
+        };
+        assert!(!is_hung(0, Some(1), false) && !is_hung(30, Some(1), false));
+        assert!(!is_hung(40, Some(2), false), "another write");
+        assert!(!is_hung(100, Some(2), true) && !is_hung(130, Some(2), false), "suspended meanwhile");
+        assert!(is_hung(131, Some(2), false));
+        assert!(!is_hung(132, None, false) && !is_hung(200, None, false));
+    }
+
+    #[test]
+    fn a_full_volume_passes_and_one_without_a_result_is_unknown() {
+        let after = |results: &[Option<Written>]| {
+            let writes = results.iter().map(|result| WriteProbe { result: *result, ..WriteProbe::default() });
+            mounted_outcome(&writes.collect::<Vec<_>>(), false)
+        };
+        assert_eq!(after(&[Some(Written::Done), Some(Written::NoInodes)]), Some(probe::Outcome::Passed));
+        assert_eq!([after(&[]), after(&[Some(Written::Done), None])], [None, None]);
+        assert_eq!(after(&[None, Some(Written::Refused)]), Some(failed(REFUSED)));
+    }
+
+    #[tokio::test]
+    async fn a_peer_is_reached_whether_it_accepts_or_refuses() {
+        let own = IpAddr::from([127, 0, 0, 1]);
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(SocketAddr::new(own, 0)).unwrap();
+        let peer = socket.local_addr().unwrap();
+        assert!(reaches(own, peer).await);
+        let _listener = socket.listen(1).unwrap();
+        assert!(reaches(own, peer).await);
+    }
+}

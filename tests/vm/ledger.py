@@ -122,6 +122,20 @@ class Ledger(Client):
 
         wait_for(is_redundant, "two current copies")
 
+    def wait_confirmed(self) -> None:
+        """Waits until both hosts have passed their probes."""
+        wait_for(lambda: self.show()["redundancy"] == "confirmed", "passed probes")
+
+    def wait_problem(self, text: str) -> None:
+        """Waits until `check` fails with a text."""
+
+        def is_reported() -> bool:
+            done = self.lab.run("check", check=False)
+            assert done.returncode != 0 and text in " ".join(done.stdout.split()), done.stdout
+            return True
+
+        wait_for(is_reported, f"the problem '{text}'")
+
     def wait_stale(self, guest: Guest) -> None:
         """Waits until the cluster has recorded that a guest's copy is not current."""
         wait_for(lambda: self.copy_on(guest)["stale_since"], f"the copy on {guest} to be stale")

@@ -27,7 +27,9 @@ def shell_blocks(page):
 
 
 def state(lab, service):
-    return lab.ctl("volume", "show", service)["state"]
+    """Returns the state as the tables print it."""
+    volumes = lab.ctl("volume", "show", service)
+    return "unknown" if volumes["redundancy"] == "unknown" else volumes["state"]
 
 
 def curl(command):

@@ -34,6 +34,7 @@ def test_random_faults(lab):
             lab.repair()
             ledger.wait_writes()
             ledger.wait_redundant()
+            ledger.wait_confirmed()
             primary, _ = ledger.hosts()
             ledger.wait_writes(primary)
             ledger.assert_complete(primary)

@@ -1,0 +1,36 @@
+"""Faults that only a probe notices."""
+
+from ledger import MOUNT, SERVICE, Ledger, server_pid
+
+
+def test_read_only_file_system_fails_over(lab):
+    with Ledger(lab) as ledger:
+        old, new = ledger.hosts()
+        ledger.wait_confirmed()
+        # ext4 then aborts its journal, as after an error.
+        old.run(f"nsenter --target {server_pid(old)} --mount --pid mount -o remount,abort {MOUNT}")
+        ledger.wait_writes(new)
+        ledger.wait_confirmed()
+
+
+def test_closed_port_and_hung_disk_are_reported(lab):
+    with Ledger(lab) as ledger:
+        primary, secondary = ledger.hosts()
+        pid = server_pid(primary)
+        ledger.wait_confirmed()
+
+        rule = f"INPUT -p tcp --syn --dport {ledger.show()['port']} -j DROP"
+        secondary.run(f"iptables -I {rule}")
+        ledger.wait_problem(f"the drbd probe of the volumes of {SERVICE} has failed on {primary.name}")
+        assert ledger.show()["state"] == "degraded"
+        secondary.run(f"iptables -D {rule}")
+        ledger.wait_confirmed()
+
+        device = primary.run(f"dmsetup ls | grep -o '^muster_.*_data.{SERVICE}'").strip()
+        primary.run(f"dmsetup suspend --nolockfs {device}")
+        ledger.wait_problem(f"the write probe of the volumes of {SERVICE} has failed on {primary.name}")
+        primary.run(f"dmsetup resume {device}")
+        ledger.wait_confirmed()
+        ledger.wait_writes(primary)
+        assert server_pid(primary) == pid
+        assert not ledger.errors

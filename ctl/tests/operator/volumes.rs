@@ -75,6 +75,18 @@ fn list_and_show_have_the_use_and_the_progress() {
 }
 
 #[test]
+fn only_probes_make_a_volume_redundant() {
+    let fake = cluster();
+    for (redundancy, text, field) in [("", "unknown", "unknown"), ("confirmed", "redundant", "confirmed")] {
+        fake.scene().status.volume_sets[0].redundancy = redundancy.into();
+        let listed = words(&fake.ctl(&["volume", "list"]).expect(0).stdout);
+        assert_eq!(listed[1], format!("orders-db/data 20 GiB 1.5 GiB (8%) {text} n1 primary, n2 secondary"));
+        let json = fake.ctl(&["volume", "show", "orders-db", "-o", "json"]).expect(0).json();
+        assert_eq!((&json["state"], &json["redundancy"]), (&"redundant".into(), &field.into()));
+    }
+}
+
+#[test]
 fn a_move_waits_until_the_new_copy_is_current() {
     let (fake, arguments) = (cluster(), ["volume", "move", "orders-db", "--from", "n2"]);
     let cancelled = fake.ctl(&arguments).expect(1);

@@ -186,6 +186,7 @@ async fn new_volumes_are_planned_imported_and_removed_only_together() {
 async fn a_move_is_shown_step_by_step_and_can_be_repeated() {
     let git = Git::running().await;
     assert_eq!(git.summary().await, "redundant: n2 primary current, n3 secondary current");
+    assert_eq!(git.set().await.redundancy, "unknown");
     let request = v1::VolumeMoveStatus { from: "n3".into(), to: "n4".into() };
     let reply = git.act("", Act::MoveCopy(request.clone())).await.unwrap();
     assert!(reply.warnings[0].contains("no redundancy"), "{reply:?}");

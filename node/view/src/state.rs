@@ -262,6 +262,13 @@ status_enums! {
         Undetermined = "unknown",
     }
 
+    /// Whether recent probes show that the volumes of a service can fail over.
+    enum VolumeRedundancy {
+        Confirmed = "confirmed",
+        Missing = "missing",
+        Undetermined = "unknown",
+    }
+
     /// The state of one copy of a service's volumes.
     enum CopyState in VolumeCopyStatus {
         Current = "current",

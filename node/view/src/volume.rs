@@ -5,7 +5,7 @@ use muster_proto::v1 as pb;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::state::{CopyRole, CopyState, SnapshotState, VolumeSetState};
+use crate::state::{CopyRole, CopyState, SnapshotState, VolumeRedundancy, VolumeSetState};
 use crate::{iso, some};
 
 /// `volume list`.
@@ -25,6 +25,8 @@ pub struct VolumeSet {
     /// pending (no hosts yet), creating, redundant (two current, connected copies), degraded (no redundancy), unavailable (no
     /// usable current copy) or unknown.
     pub state: VolumeSetState,
+    /// confirmed (the state is redundant, and both hosts have recently passed their probes), missing or unknown.
+    pub redundancy: VolumeRedundancy,
     /// Whether a service declares them. Unused volumes are kept until `volume remove`.
     pub in_use: bool,
     /// The volumes.
@@ -191,6 +193,15 @@ pub struct VolumePool {
 }
 
 impl VolumeSet {
+    /// The state to show to a person. It is redundant only if probes have confirmed that.
+    pub fn confirmed_state(&self) -> VolumeSetState {
+        if self.state == VolumeSetState::Redundant && self.redundancy != VolumeRedundancy::Confirmed {
+            VolumeSetState::Undetermined
+        } else {
+            self.state.clone()
+        }
+    }
+
     /// The volume of that name.
     pub fn volume(&self, name: &str) -> Option<&Volume> {
         self.volumes.iter().find(|volume| volume.name == name)
@@ -216,6 +227,8 @@ impl From<pb::VolumeSetStatus> for VolumeSet {
         Self {
             service: wire.service,
             state: wire.state.as_str().into(),
+            redundancy: some(&wire.redundancy)
+                .map_or(VolumeRedundancy::Undetermined, |it| it.as_str().into()),
             in_use: wire.in_use,
             volumes: wire.volumes.into_iter().map(Volume::from).collect(),
             copies: wire.copies.into_iter().map(VolumeCopy::from).collect(),

@@ -65,8 +65,9 @@ pub(super) fn add_summary(head: &mut Table, set: &VolumeSet) {
         head.row(["volume".into(), parts.join(", ").into()]);
     }
     let separator = if set.copies.is_empty() { "" } else { ": " };
-    let text = format!("{}{separator}{}", set.state, copies_text(set));
-    head.row(["copies".into(), Cell::painted(text, set.state.paint())]);
+    let state = set.confirmed_state();
+    let text = format!("{state}{separator}{}", copies_text(set));
+    head.row(["copies".into(), Cell::painted(text, state.paint())]);
 }
 
 fn pools_table(pools: &[VolumePool], screen: &Screen) -> String {
@@ -101,12 +102,13 @@ impl View for VolumeList {
             .wide("TYPE");
         for set in &self.volume_sets {
             let unused = if set.in_use || set.port.is_none() { "" } else { ", unused" };
+            let state = set.confirmed_state();
             for (name, volume) in full_names(set).zip(&set.volumes) {
                 table.row([
                     name.into(),
                     size_text(volume).into(),
                     used_text(volume).into(),
-                    Cell::painted(format!("{}{unused}", set.state), set.state.paint()),
+                    Cell::painted(format!("{state}{unused}"), state.paint()),
                     copies_text(set).into(),
                     volume.file_system.clone().unwrap_or_default().into(),
                 ]);
@@ -141,8 +143,11 @@ fn copy_details(copy: &VolumeCopy, screen: &Screen) -> String {
 fn properties(set: &VolumeSet, screen: &Screen) -> Table {
     let mut head = Table::new().fixed("").wraps("");
     head.row(["service".into(), Cell::painted(set.service.as_str(), Paint::Bold)]);
-    head.row(["state".into(), Cell::state(&set.state)]);
+    head.row(["state".into(), Cell::state(&set.confirmed_state())]);
     let mut row = |label: &str, text: String| head.row([label.into(), text.into()]);
+    if set.confirmed_state() != set.state {
+        row("probes", "both copies are current and connected, but a host has no recent outcome".to_owned());
+    }
     if let Some(port) = set.port {
         row("port", port.to_string());
         if !set.in_use {

@@ -85,6 +85,9 @@ fn pool_properties(pool: &VolumePool, has_copies: bool) -> Markup {
 
 fn redundancy(set: &VolumeSet) -> Markup {
     pill(match set.state {
+        VolumeSetState::Redundant if set.confirmed_state() != set.state => {
+            (Tone::Info, "unknown: no recent probes")
+        }
         VolumeSetState::Redundant => (Tone::Ok, "two current, connected copies"),
         VolumeSetState::Degraded => (Tone::Warn, "no redundancy"),
         VolumeSetState::Unavailable => (Tone::Bad, "no current copy is available"),

@@ -1,7 +1,7 @@
 //! Metrics about replicated volumes. A cluster without volumes has no series.
 
 use muster_proto::v1;
-use muster_view::state::{CopyRole, CopyState, HasState, VolumeSetState};
+use muster_view::state::{CopyRole, CopyState, HasState, VolumeRedundancy, VolumeSetState};
 
 use super::family::Page;
 use super::{count, flag, float};
@@ -41,6 +41,11 @@ fn record_set(page: &Page, status: &v1::VolumeSetStatus) {
         "1 if both copies are known to be current and connected.",
         flag(status.state() == VolumeSetState::Redundant),
     );
+    let by_state = page
+        .gauge("muster_volume_redundancy", "1 for the redundancy that probes show, 0 for the other states.");
+    for state in [VolumeRedundancy::Confirmed, VolumeRedundancy::Missing, VolumeRedundancy::Undetermined] {
+        by_state.set_for(&[labels[0], ("state", state.as_str())], flag(status.redundancy == state.as_str()));
+    }
     set(
         "muster_volume_suspended",
         "1 if writes to the volumes are suspended.",
@@ -108,6 +113,7 @@ mod tests {
         let set = v1::VolumeSetStatus {
             service: "git".into(),
             state: "degraded".into(),
+            redundancy: "missing".into(),
             port: 7500,
             volumes: vec![v1::VolumeStatus { name: "data".into(), usage, ..Default::default() }],
             copies: vec![copy("n1", "current", None), copy("n2", "copying", progress)],
@@ -127,6 +133,7 @@ mod tests {
         for line in [
             r#"muster_volume_current_copies{service="git"} 1"#,
             r#"muster_volume_redundant{service="git"} 0"#,
+            r#"muster_volume_redundancy{service="git",state="missing"} 1"#,
             r#"muster_volume_used_bytes{service="git",volume="data"} 7"#,
             r#"muster_volume_copy_state{service="git",node="n2",state="copying"} 1"#,
             r#"muster_volume_copy_state{service="git",node="n2",state="current"} 0"#,

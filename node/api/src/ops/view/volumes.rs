@@ -8,7 +8,7 @@ use muster_core::volume::host::{ROLLED_BACK, why_incomplete};
 use muster_core::volume::report::{CopyReport, Disk, Link, Progress};
 use muster_core::volume::{CopyId, Kept, Snapshot, Volume, VolumeCopy, VolumeSet};
 use muster_proto::v1;
-use muster_view::state::{CopyRole, CopyState, HasState, SnapshotState, VolumeSetState};
+use muster_view::state::{CopyRole, CopyState, HasState, SnapshotState, VolumeRedundancy, VolumeSetState};
 
 use super::View;
 
@@ -39,10 +39,24 @@ impl View<'_> {
     /// The volumes of one service; `None` if it has neither volumes nor pending imports.
     pub(super) fn volume_set(&self, service: &ServiceName) -> Option<v1::VolumeSetStatus> {
         let Some(set) = self.state.volumes.sets.get(service) else { return self.imports_only(service) };
-        let copies: Vec<_> = set.copies.iter().map(|copy| self.volume_copy(set, copy)).collect();
+        let copies: Vec<_> = set.copies.iter().map(|copy| self.volume_copy(service, set, copy)).collect();
+        let has_failed = |copy: &VolumeCopy| self.state.failed_copy_probe(service, copy.id.node).is_some();
+        let (state, redundancy) = match set_state(set, &copies) {
+            VolumeSetState::Redundant if set.copies.iter().any(has_failed) => {
+                (VolumeSetState::Degraded, VolumeRedundancy::Missing)
+            }
+            VolumeSetState::Redundant if self.state.has_passed_copy_probes(service, set) => {
+                (VolumeSetState::Redundant, VolumeRedundancy::Confirmed)
+            }
+            state @ (VolumeSetState::Redundant | VolumeSetState::Undetermined) => {
+                (state, VolumeRedundancy::Undetermined)
+            }
+            state => (state, VolumeRedundancy::Missing),
+        };
         Some(v1::VolumeSetStatus {
             service: service.to_string(),
-            state: set_state(set, &copies).to_string(),
+            state: state.to_string(),
+            redundancy: redundancy.to_string(),
             in_use: self.state.services.get(service).is_some_and(|it| !it.spec.volumes.is_empty()),
             volumes: set.volumes.iter().map(|volume| self.volume(service, set, volume)).collect(),
             copies,
@@ -77,6 +91,7 @@ impl View<'_> {
         (!volumes.is_empty()).then(|| v1::VolumeSetStatus {
             service: service.to_string(),
             state: VolumeSetState::Pending.to_string(),
+            redundancy: VolumeRedundancy::Missing.to_string(),
             volumes,
             ..Default::default()
         })
@@ -157,7 +172,7 @@ impl View<'_> {
         }
     }
 
-    fn volume_copy(&self, set: &VolumeSet, copy: &VolumeCopy) -> v1::VolumeCopyStatus {
+    fn volume_copy(&self, service: &ServiceName, set: &VolumeSet, copy: &VolumeCopy) -> v1::VolumeCopyStatus {
         let (node, report) = (copy.id.node, self.copy_report(copy));
         let state = copy_state(set, copy, report, self.is_reporting(node));
         let role = match report {
@@ -169,13 +184,17 @@ impl View<'_> {
         let error = report.and_then(|report| {
             report.error.as_deref().or(is_unexplained.then(|| why_incomplete(&report.seen)))
         });
+        let error = error.or(copy.is_rolled_back.then_some(ROLLED_BACK)).map(str::to_owned).or_else(|| {
+            let (kind, cause) = self.state.failed_copy_probe(service, node)?;
+            Some(format!("the {kind} probe has failed: {cause}"))
+        });
         v1::VolumeCopyStatus {
             node: self.state.name_of(node),
             role: role.to_string(),
             connected: report.is_some_and(|report| report.seen.link == Link::Connected),
             stale_since_ms: copy.stale_since.map(|since| since.0),
             progress: self.volume_progress(set, false).filter(|_| state == CopyState::Copying),
-            error: error.or(copy.is_rolled_back.then_some(ROLLED_BACK)).unwrap_or_default().to_owned(),
+            error: error.unwrap_or_default(),
             suspended: report.is_some_and(|report| report.seen.is_suspended),
             forced: set.forced == Some(node),
             rolled_back: copy.is_rolled_back,

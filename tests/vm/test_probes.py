@@ -2,13 +2,15 @@
 
 from ledger import MOUNT, SERVICE, Ledger, server_pid
 
+# EXT4_IOC_SHUTDOWN, after a flush of the journal. The file system then refuses writes, as after an error.
+SHUT_DOWN = "import fcntl, os, sys; fcntl.ioctl(os.open(sys.argv[1], 0), 0x8004587D, bytes([1, 0, 0, 0]))"
 
-def test_read_only_file_system_fails_over(lab):
+
+def test_file_system_that_refuses_writes_fails_over(lab):
     with Ledger(lab) as ledger:
         old, new = ledger.hosts()
         ledger.wait_confirmed()
-        # ext4 then aborts its journal, as after an error.
-        old.run(f"nsenter --target {server_pid(old)} --mount --pid mount -o remount,abort {MOUNT}")
+        old.run(f"python3 - /proc/{server_pid(old)}/root{MOUNT} <<'END'\n{SHUT_DOWN}\nEND")
         ledger.wait_writes(new)
         ledger.wait_confirmed()
 

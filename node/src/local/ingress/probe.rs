@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use muster_api::handles::Handles;
+use muster_api::ingress_status::IngressStatus;
 use muster_base::clock;
 use muster_config::ingress::IngressSection;
 use muster_core::probe::{Outcome, Probe, kind};
@@ -86,7 +87,7 @@ pub(super) async fn run(section: &IngressSection, handles: &Handles, fault: &wat
         };
         let has_balancer = handles.balancer.borrow().is_up != Some(false);
         let responds = match local_address(section) {
-            Some(address) => timeout(LIMIT, request(address)).await.is_ok_and(|it| it.unwrap_or(false)),
+            Some(address) => serves(request(address), || response_count(&status.borrow())).await,
             // It listens only on virtual IPs that other hosts hold.
             None => is_up,
         };
@@ -121,6 +122,20 @@ fn local_address(section: &IngressSection) -> Option<SocketAddr> {
     Some(SocketAddr::new(local, section.http_port))
 }
 
+/// At its connection limit, HAProxy leaves a new connection waiting. A timeout therefore counts only if it has answered no other
+/// client either.
+async fn serves(request: impl Future<Output = std::io::Result<bool>>, responses: impl Fn() -> u64) -> bool {
+    let before = responses();
+    match timeout(LIMIT, request).await {
+        Ok(result) => result.unwrap_or(false),
+        Err(_) => responses() > before,
+    }
+}
+
+fn response_count(status: &IngressStatus) -> u64 {
+    status.responses.iter().flat_map(|port| port.by_class).fold(0, u64::saturating_add)
+}
+
 /// Returns whether the response came from the ingress.
 async fn request(address: SocketAddr) -> std::io::Result<bool> {
     let mut stream = TcpStream::connect(address).await?;
@@ -136,7 +151,22 @@ async fn request(address: SocketAddr) -> std::io::Result<bool> {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+    use std::future::{pending, ready};
+
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_timeout_counts_only_while_no_client_is_answered() {
+        let count = Cell::new(0);
+        let advancing = || count.replace(count.get() + 1);
+        let (busy, stalled, refused) = tokio::join!(
+            serves(pending(), advancing),
+            serves(pending(), || 7),
+            serves(ready(Err(std::io::ErrorKind::ConnectionRefused.into())), advancing),
+        );
+        assert_eq!([busy, stalled, refused], [true, false, false]);
+    }
 
     #[test]
     fn a_failure_is_confirmed_and_a_repeated_one_is_held() {

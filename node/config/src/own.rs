@@ -4,6 +4,7 @@
 //! IP addresses, and a failover must not wait for a name server, so a name is advertised together with its current IP
 //! addresses.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -125,6 +126,24 @@ pub fn only_address_of_host() -> Option<IpAddr> {
     others.next().filter(|_| others.next().is_none()).map(IpAddr::V4)
 }
 
+/// The first of these addresses that belongs to this host now. A test with `bind` would accept any under `ip_nonlocal_bind`.
+#[must_use]
+pub fn first_address_of_host(candidates: impl IntoIterator<Item = IpAddr>) -> Option<IpAddr> {
+    let own = LazyCell::new(interface_addresses);
+    // The loopback interface lists only one address of its IPv4 network.
+    candidates.into_iter().find(|ip| (ip.is_ipv4() && ip.is_loopback()) || own.contains(ip))
+}
+
+fn interface_addresses() -> BTreeSet<IpAddr> {
+    let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    let addresses = interfaces.filter_map(|interface| {
+        let address = interface.address?;
+        let v4 = address.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip()));
+        v4.or_else(|| address.as_sockaddr_in6().map(|v6| IpAddr::from(v6.ip())))
+    });
+    addresses.collect()
+}
+
 #[cfg(test)]
 mod tests {
     use muster_base::loopback::are_loopback;
@@ -134,6 +153,13 @@ mod tests {
     fn own(told: &[&str], listen: &[&str]) -> OwnAddresses {
         let told = told.iter().map(|text| Address::parse(text).unwrap()).collect();
         OwnAddresses { told, listen: listen.iter().map(|text| text.parse().unwrap()).collect() }
+    }
+
+    #[test]
+    fn an_address_that_can_merely_be_bound_does_not_belong_to_the_host() {
+        let (multicast, loopback) = (IpAddr::from([224, 0, 0, 1]), IpAddr::from([127, 0, 0, 2]));
+        assert_eq!(first_address_of_host([multicast]), None);
+        assert_eq!(first_address_of_host([multicast, loopback]), Some(loopback));
     }
 
     #[tokio::test]

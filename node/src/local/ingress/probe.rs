@@ -1,12 +1,13 @@
 //! The probe `ingress`: sends a request through this host's HAProxy (INGRESS.md I13).
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use muster_api::handles::Handles;
 use muster_api::ingress_status::IngressStatus;
 use muster_base::clock;
 use muster_config::ingress::IngressSection;
+use muster_config::own::first_address_of_host;
 use muster_core::probe::{Outcome, Probe, kind};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -118,7 +119,7 @@ fn local_address(section: &IngressSection) -> Option<SocketAddr> {
         IpAddr::V6(address) if address.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
         address => address,
     };
-    let local = section.listen.iter().map(target).find(|address| UdpSocket::bind((*address, 0)).is_ok())?;
+    let local = first_address_of_host(section.listen.iter().map(target))?;
     Some(SocketAddr::new(local, section.http_port))
 }
 

@@ -3,10 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{BufRead, BufReader};
-use std::net::{IpAddr, UdpSocket};
+use std::net::IpAddr;
 
 use muster_base::probes::INTERVAL;
 use muster_base::{blocking, clock};
+use muster_config::own::first_address_of_host;
+use muster_core::backoff::Backoff;
 use muster_core::id::{NodeId, ServiceName};
 use muster_core::probe::{Outcome, Probe, kind};
 use muster_core::spec::prerequisite::Prerequisite;
@@ -54,7 +56,7 @@ impl Monitor {
                         TICK
                     }
                     Some(failures) if failures.is_empty() => INTERVAL,
-                    Some(_) | None => (pause * 2).min(INTERVAL),
+                    Some(_) | None => Backoff::new(TICK, INTERVAL).after(pause),
                 };
                 due = begun + pause;
             }
@@ -124,7 +126,7 @@ fn taken_ports(mut ports: BTreeSet<u16>, other_nodes: &[IpAddr]) -> BTreeSet<u16
     let listening: BTreeSet<u16> = tables.flat_map(|file| wildcard_listeners(BufReader::new(file))).collect();
     ports.retain(|port| listening.contains(port));
     // If another node shares this network namespace, the listener may be its instance.
-    if !ports.is_empty() && other_nodes.iter().any(|address| UdpSocket::bind((*address, 0)).is_ok()) {
+    if !ports.is_empty() && first_address_of_host(other_nodes.iter().copied()).is_some() {
         ports.clear();
     }
     ports

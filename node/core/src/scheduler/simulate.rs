@@ -26,6 +26,17 @@ pub(super) const MAX_ROUNDS: usize = 200;
 /// The changes after these nodes are lost, all waits have expired and the cluster has settled.
 #[must_use]
 pub fn simulate(state: &State, lost: &[NodeId], now: Timestamp, budget: &Budget<'_>) -> Vec<Item> {
+    changes_after_loss(state, lost, now, budget, |item| reject_failing_target(state, item))
+}
+
+/// `review` may change the line of each instance that the scheduler places.
+fn changes_after_loss(
+    state: &State,
+    lost: &[NodeId],
+    now: Timestamp,
+    budget: &Budget<'_>,
+    review: impl FnMut(&mut Item),
+) -> Vec<Item> {
     if !keeps_quorum(state, lost) {
         return without_quorum(state, lost);
     }
@@ -39,7 +50,7 @@ pub fn simulate(state: &State, lost: &[NodeId], now: Timestamp, budget: &Budget<
     let (mut items, members) =
         (difference(state, &settled, then, budget), replicas::after_loss(state, lost, now));
     items.retain(|item| members.iter().all(|member| member.instance != item.instance));
-    items.iter_mut().for_each(|item| reject_failing_target(state, item));
+    items.iter_mut().for_each(review);
     items.extend(members);
     volumes::add_effects(state, lost, &mut items);
     items.sort_by(|a, b| a.instance.cmp(&b.instance));
@@ -64,7 +75,7 @@ fn reject_failing_target(state: &State, item: &mut Item) {
 }
 
 /// Whether every exclusive instance and every primary on a node would run on another one after its loss. The attempt of a job
-/// is not considered, because it cannot end while its agent is down.
+/// is not considered, because it cannot end while its agent is down. A failed probe prevents no failover.
 #[must_use]
 pub fn can_replace(state: &State, node: NodeId, now: Timestamp, budget: &Budget<'_>) -> bool {
     let is_stopped = |id: &SlotId| {
@@ -73,7 +84,7 @@ pub fn can_replace(state: &State, node: NodeId, now: Timestamp, budget: &Budget<
             state.slots.get(id).and_then(Slot::current).is_some_and(|placement| placement.node == node);
         is_here && (is_exclusive || state.is_primary(id))
     };
-    let mut items = simulate(state, &[node], now, budget).into_iter();
+    let mut items = changes_after_loss(state, &[node], now, budget, |_| {}).into_iter();
     !items.any(|item| item.action == ItemAction::Unplaced && item.instance.as_ref().is_some_and(is_stopped))
         && !budget.has_ended()
 }

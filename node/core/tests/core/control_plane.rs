@@ -475,6 +475,28 @@ fn a_host_can_be_replaced_only_if_each_of_its_exclusive_services_can_run_elsewhe
 }
 
 #[test]
+fn a_host_can_be_replaced_although_all_targets_fail_a_probe() {
+    use muster_core::probe::{Outcome, Probe, kind};
+    use muster_core::scheduler::{Budget, ItemAction, can_replace, simulate};
+
+    use super::world::{name, slot, spec};
+
+    let mut world = World::new(3, 3);
+    world.put(spec("db", muster_core::spec::Mode::Exclusive)).reply.unwrap();
+    world.come_to_rest();
+    let active = world.state.slots[&slot("db", 0)].current().unwrap().node;
+    let others: Vec<NodeId> = world.state.nodes.keys().copied().filter(|node| *node != active).collect();
+    for node in others {
+        let probes = [(Probe::of(kind::START, &name("db")), Outcome::failed("broken".to_owned()))].into();
+        let report = muster_core::problem::HostReport { probes, ..Default::default() }.into();
+        world.must(muster_core::command::Command::ReportHost { node, report });
+    }
+    let budget = Budget::patient();
+    assert_eq!(simulate(&world.state, &[active], world.now, &budget)[0].action, ItemAction::Unplaced);
+    assert!(can_replace(&world.state, active, world.now, &budget));
+}
+
+#[test]
 fn slow_commits_delay_a_change_only_while_a_service_depends_on_a_lease() {
     let mut world = World::new(3, 1);
     let changes = |world: &World, ms| {

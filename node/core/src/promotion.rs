@@ -136,6 +136,8 @@ pub struct Election {
     pub decidable_since: Option<Timestamp>,
     /// The last position that the previous primary reported.
     pub last_position: Option<Position>,
+    /// The standbys that had a failed probe when it began. They lose a tie of positions.
+    pub unfit: BTreeSet<MemberId>,
 }
 
 /// Why an election began.

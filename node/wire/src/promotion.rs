@@ -199,6 +199,7 @@ fn phase_to_proto(phase: &Phase) -> WirePhase {
             requested: election.requested,
             decidable_since_ms: election.decidable_since.map(|since| since.0),
             last_position: election.last_position.map(position_to_proto),
+            unfit: election.unfit.iter().copied().collect(),
         }),
         Phase::Serving(primary) => WirePhase::Serving(v1::StoredPrimary {
             member: primary.member,
@@ -224,6 +225,7 @@ fn phase_from_proto(phase: WirePhase) -> Result<Phase, DecodeError> {
             requested: election.requested,
             decidable_since: election.decidable_since_ms.map(Timestamp),
             last_position: election.last_position.map(position_from_proto),
+            unfit: election.unfit.into_iter().collect(),
         }),
         WirePhase::Serving(primary) => Phase::Serving(Primary {
             member: primary.member,

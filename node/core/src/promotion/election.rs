@@ -1,7 +1,7 @@
 //! Elections: when one begins, which responses count, and who wins (P1 to P7).
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::rules::{Rules, Sound};
@@ -28,7 +28,14 @@ pub(super) struct Candidate {
 
 impl Election {
     pub(super) fn new(cause: ElectionCause, since: Timestamp) -> Self {
-        Self { cause, since, requested: None, decidable_since: None, last_position: None }
+        Self {
+            cause,
+            since,
+            requested: None,
+            decidable_since: None,
+            last_position: None,
+            unfit: BTreeSet::new(),
+        }
     }
 }
 
@@ -53,7 +60,11 @@ impl ReplicaSet {
             (true, false) => ElectionCause::Failover,
         };
         let report = self.members.get(&primary.member).map(|member| &member.report);
+        // Probes are evaluated only while there is a primary.
+        let unfit =
+            context.hosts.iter().filter(|(_, host)| context.is_level_15 && host.failed_probe.is_some());
         self.phase = Phase::Electing(Election {
+            unfit: unfit.map(|(id, _)| *id).collect(),
             requested: primary.switchover.map(|(to, _)| to),
             last_position: report.and_then(|report| report.position),
             ..Election::new(cause, context.now)
@@ -155,6 +166,7 @@ impl ReplicaSet {
             (
                 position,
                 election.requested == Some(**id),
+                !election.unfit.contains(*id),
                 stays,
                 resumes,
                 self.has_failover_slots(**id),
@@ -235,7 +247,7 @@ impl ReplicaSet {
             self.quorum = if context.adopt.is_some() {
                 Quorum::alone(id)
             } else {
-                let members: std::collections::BTreeSet<_> = context.hosts.keys().copied().collect();
+                let members: BTreeSet<_> = context.hosts.keys().copied().collect();
                 let standbys = u32::try_from(members.len().saturating_sub(1)).unwrap_or(u32::MAX);
                 Quorum { members, confirmed_by: context.policy.confirmed_by.min(standbys) }
             };

@@ -1,6 +1,6 @@
 //! The probes of a promotable service: the connections that each member tests, and the consequences of the outcomes.
 //!
-//! They affect the reported readiness and the choice of a switchover's target. No election depends on them.
+//! They affect the reported readiness and the choice of a switchover's target. In an election, they only break ties.
 
 use std::collections::BTreeMap;
 

@@ -206,9 +206,10 @@ fn phase() -> BoxedStrategy<Phase> {
         any::<Option<u64>>(),
         option::of(stamp()),
         option::of(position()),
+        btree_set(any::<u64>(), 0..3),
     )
-        .prop_map(|(cause, since, requested, decidable_since, last_position)| {
-            Phase::Electing(Election { cause, since, requested, decidable_since, last_position })
+        .prop_map(|(cause, since, requested, decidable_since, last_position, unfit)| {
+            Phase::Electing(Election { cause, since, requested, decidable_since, last_position, unfit })
         });
     let primary = (
         any::<([u64; 4], bool, bool, Option<u64>)>(),

@@ -73,3 +73,11 @@ fn failed_probes_prevent_no_election() {
     lose(&mut world, 0);
     assert_eq!(settle(&mut world).0, [1]);
 }
+
+#[test]
+fn a_standby_with_a_failed_probe_loses_a_tie() {
+    let mut world = running(3);
+    fail(&mut world, 1, &[Probe::of(kind::WRITE, &name("db"))]);
+    lose(&mut world, 0);
+    assert_eq!(settle(&mut world).0, [2]);
+}

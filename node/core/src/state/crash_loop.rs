@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use super::slot::{InstanceState, Observed, Slot};
+use super::slot::{InstanceState, Observed, Phase, Slot};
 use super::{State, features};
 use crate::id::{NodeId, SlotId};
 use crate::spec::Mode;
@@ -97,6 +97,14 @@ impl Crashes {
         if let Some(placement) = slot.current() {
             let Observed { state, since, restarts, message } = &placement.observed;
             let (node, state, restarts, cause) = (placement.node, *state, *restarts, message.as_deref());
+            // The count covers the whole life of the placement, so the restarts may be long ago.
+            let are_rare = since.since(placement.since) >= STABLE_AT_MOST.saturating_mul(restarts);
+            if placement.phase != Phase::Active
+                || state == InstanceState::Stopping
+                || (state == InstanceState::Running && are_rare)
+            {
+                return None;
+            }
             return Self::after(
                 None,
                 0,

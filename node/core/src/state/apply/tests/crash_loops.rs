@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::command::Observation;
-use crate::state::slot::InstanceState::{self, Failed, Running, Starting};
+use crate::state::slot::InstanceState::{self, Failed, Running, Starting, Stopping};
 
 fn started(level: u32) -> Cluster {
     let mut cluster = Cluster::speaking(2, level);
@@ -87,4 +87,17 @@ fn below_level_15_nothing_new_is_stored_and_the_message_gives_the_count() {
     assert_eq!(looping(&mut cluster, 1), Some(4));
     let stored = &cluster.state.slots[&slot("db", 0)];
     assert!(stored.crashes.is_none() && stored.failures[0].restarts.is_none());
+}
+
+#[test]
+fn below_level_15_old_restarts_and_a_stop_are_no_loop() {
+    let mut cluster = started(features::LEVEL_15_PROBES - 1);
+    cluster.wait(450);
+    for (state, expected) in [(Running, None), (Stopping, None), (Starting, Some(3))] {
+        observe(&mut cluster, state, 3);
+        assert_eq!(looping(&mut cluster, 1), expected, "{state:?}");
+    }
+    let revoking = crate::state::slot::Phase::Revoking { target: None, since: cluster.now };
+    cluster.state.slots.get_mut(&slot("db", 0)).unwrap().placements[0].phase = revoking;
+    assert_eq!(looping(&mut cluster, 0), None);
 }

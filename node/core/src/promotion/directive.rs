@@ -47,6 +47,8 @@ pub struct Directive {
     pub peers: BTreeMap<MemberId, String>,
     /// The members to which it tests a replication connection, each with its run.
     pub probed: BTreeMap<MemberId, u64>,
+    /// Whether the cluster stores the outcomes of probes, which needs feature level 15.
+    pub stores_probes: bool,
     /// The settings that change without a restart of the task.
     pub settings: Settings,
     /// Its work in a major upgrade (P15).

@@ -148,6 +148,7 @@ impl State {
         Some(Directive {
             peers: self.member_addresses(set),
             probed: self.probed_members(slot, set),
+            stores_probes: self.has_features(features::LEVEL_15_PROBES),
             settings,
             incarnation,
             slots: self.has_features(features::LEVEL_14_POSTGRES_SLOTS).then(|| set.slot_order(slot.index)),

@@ -278,7 +278,7 @@ impl Backend for Postgres {
         };
         observation.problem = passwords.err().map(|error| error.to_string()).or(observation.problem);
         self.add_slots(directive, &mut observation).await?;
-        self.add_health(&mut observation).await?;
+        self.add_health(directive, &mut observation).await?;
         Ok(observation)
     }
 

@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
+use muster_core::promotion::Directive;
+
 use super::config::Role;
 use super::{Postgres, collations, tablespaces};
 use crate::replica::backend::{Error, Observation};
@@ -47,7 +49,11 @@ impl State {
 }
 
 impl Postgres {
-    pub(super) async fn add_health(&mut self, observation: &mut Observation) -> Result<(), Error> {
+    pub(super) async fn add_health(
+        &mut self,
+        directive: &Directive,
+        observation: &mut Observation,
+    ) -> Result<(), Error> {
         if self.health.due.is_none_or(|due| task_clock::now() >= due) {
             self.check_health().await?;
             self.test_retention().await;
@@ -55,7 +61,9 @@ impl Postgres {
         }
         observation.sample.pending_restart.clone_from(&self.health.pending_restart);
         observation.message = observation.message.take().or_else(|| self.health.message.clone());
-        observation.problem = observation.problem.take().or_else(|| self.health.problem.clone());
+        let unused_slot = self.retention.unused_slot.as_ref().filter(|_| !directive.stores_probes);
+        let problem = self.health.problem.as_ref().or(unused_slot);
+        observation.problem = observation.problem.take().or_else(|| problem.cloned());
         Ok(())
     }
 

@@ -261,9 +261,14 @@ def test_one_secret_set_changes_a_password(db):
 def both_senders(db, primary):
     """Returns the processes of the WAL senders, once both standbys stream through their slots and no other is open."""
     assert db.sql(primary, "SELECT count(*) FROM pg_replication_slots WHERE active AND plugin IS NULL") == "2"
-    processes = db.processes(primary, "walsender muster_replication")
-    assert len(processes) == len(db.sql(primary, SENDERS).split()) == 2
-    return processes
+    assert len(db.sql(primary, SENDERS).split()) == 2
+
+    def without_probes():
+        # The process of a probe has the same title, but lasts only for a moment.
+        processes = db.processes(primary, "walsender muster_replication")
+        return processes if len(processes) == 2 else None
+
+    return wait_for(without_probes, "exactly two WAL senders")
 
 
 def test_a_failover_loses_no_change_and_finishes_a_rotation(db, traffic):

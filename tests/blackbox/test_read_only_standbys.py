@@ -119,7 +119,10 @@ def test_status_and_routing(db):
     wait_for(lambda: db.rows(REPORTS) == [1, 2], "the row on the reporting standby")
     db.wait_received(primary)
     assert db.rows(DELAYED) == [1]
-    query = "SELECT client_addr FROM pg_stat_replication WHERE sync_state = 'async' ORDER BY 1"
+    query = (
+        "SELECT client_addr FROM pg_stat_replication"
+        " WHERE sync_state = 'async' AND application_name <> 'muster-probe' ORDER BY 1"
+    )
     assert db.sql(primary, query).split() == ["10.0.0.1", "10.0.0.2"]
 
     # The primary has measured the lag since the writes.

@@ -23,7 +23,8 @@ pub fn restore(cluster: &mut Cluster) -> Played {
     db.apply(cluster, &keys(&db, &archive))?;
     db.healthy(cluster)?;
     let first = db.primary(cluster)?;
-    let encrypted = "SELECT count(*) FROM pg_stat_replication JOIN pg_stat_ssl USING (pid) WHERE ssl";
+    let encrypted = "SELECT count(*) FROM pg_stat_replication JOIN pg_stat_ssl USING (pid) \
+        WHERE ssl AND application_name <> 'muster-probe'";
     db.until_sql(cluster, &first, encrypted, "2")?;
     db.sql(cluster, &first, "CREATE TABLE steps AS SELECT 'a' AS name")?;
     let backup = Plain { node: first.clone(), data: db.home(&first).join("backup") };

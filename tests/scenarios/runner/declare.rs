@@ -3,7 +3,7 @@
 //! `service NAME exclusive|replicated*N|everywhere` and then any of: require="A == b; has c" prefer="zone == a:50"
 //! spread=zone with=db apart=db,web after=db cpu=500 memory=512 priority=80 failback=auto enforcement=user
 //! replace_after=5s window=60s backoff=1s..30s command=/bin/x ports=80,443 max_per_node=1 max_parallel=2 min_healthy=5s
-//! on_failure=revert canary=1 image=app:1 volume=GIBIBYTES when_alone=wait pinned=true vip=192.0.2.1
+//! on_failure=revert canary=1 image=app:1 volume=GIBIBYTES when_alone=wait pinned=true vip=192.0.2.1 route=HOST
 //!
 //! `latest=app` is an image with `pull = "always"`. A suffix such as `#2` changes the task, but not its image.
 
@@ -13,11 +13,12 @@ use muster_core::command::Role;
 use muster_core::id::{ServiceName, TaskName, VolumeName};
 use muster_core::spec::driver::container::{ContainerSpec, Pull};
 use muster_core::spec::mount::{Device, Mount};
+use muster_core::spec::route::{CertificateSource, Host, RoutePath};
 use muster_core::spec::selector::Requirement;
 use muster_core::spec::volume::{FileSystem, VolumeSpec};
 use muster_core::spec::{
-    Driver, Enforcement, ExecSpec, Failback, HostPath, Mode, OnUpdateFailure, Preference, ServiceSpec,
-    TaskSpec, VipSpec, WhenAlone,
+    Driver, Enforcement, ExecSpec, Failback, HostPath, Mode, OnUpdateFailure, PortSpec, Preference,
+    RouteSpec, ServiceSpec, TaskSpec, VipSpec, WhenAlone,
 };
 
 use crate::cluster::{NodeTraits, service};
@@ -82,6 +83,7 @@ fn set(spec: &mut ServiceSpec, key: &str, value: &str) {
             spec.tasks[0].driver = Driver::Container(container.into());
         }
         "vip" => spec.tasks[0].driver = Driver::Vip(VipSpec::new(value.parse().expect("an address"))),
+        "route" => add_route(spec, value),
         "volume" => add_volume(spec, value.parse().expect("a number")),
         "when_alone" if value == "wait" => spec.volumes[0].when_alone = WhenAlone::Wait,
         "cpu" => spec.resources.cpu_millis = value.parse().expect("a number"),
@@ -111,6 +113,13 @@ fn set(spec: &mut ServiceSpec, key: &str, value: &str) {
         }
         other => panic!("a service has no '{other}'"),
     }
+}
+
+fn add_route(spec: &mut ServiceSpec, host: &str) {
+    let hosts = vec![Host::new(host).expect("a host name")];
+    let route = RouteSpec { hosts, path: RoutePath::default(), certificate: CertificateSource::None };
+    spec.ports.insert(8080);
+    spec.named_ports.push(PortSpec { route: Some(route), ..PortSpec::new("http", 8080) });
 }
 
 fn add_volume(spec: &mut ServiceSpec, gibibytes: u64) {

@@ -99,7 +99,14 @@ impl<'a> PlacementQuery<'a> {
             let own = failed_probe(&context.state, fit.spec(), from, *node);
             Some((*node, own.or_else(|| failed_follower(&context.state, &following, *node))?))
         };
-        let failed_probes: BTreeMap<NodeId, Refused> = context.failing.iter().filter_map(failed).collect();
+        let failed_probes: BTreeMap<NodeId, Refused> = if !context.state.ingress.settings.require.is_empty()
+            && context.state.is_site_address(fit.spec())
+        {
+            // A node without an ingress reports no failure.
+            context.state.nodes.keys().filter_map(failed).collect()
+        } else {
+            context.failing.iter().filter_map(failed).collect()
+        };
         let current =
             fit.entry.and_then(Slot::current).filter(|_| from.is_some() && !failed_probes.is_empty());
         let is_planned = current.is_some_and(|placement| is_working(&context.state, fit.service, placement));

@@ -33,8 +33,8 @@ pub fn failed_probe(state: &State, spec: &ServiceSpec, from: Option<NodeId>, to:
     if let Some((probe, cause)) = own_failure(state, &spec.name, to) {
         return Some(Refused::Probe { kind: probe.kind.clone(), cause: cause.to_owned() });
     }
-    let cause = state.ingress_failure(to)?;
-    let is_worse = from.is_none_or(|from| state.ingress_failure(from).is_none());
+    let cause = state.site_address_fault(to)?;
+    let is_worse = from.is_none_or(|from| state.site_address_fault(from).is_none());
     (is_worse && state.is_site_address(spec))
         .then(|| Refused::Probe { kind: kind::INGRESS.to_owned(), cause: cause.to_owned() })
 }
@@ -77,10 +77,11 @@ pub(super) fn is_working(state: &State, service: &Service, placement: &Placement
         && state.failed_probes(placement.node, &service.spec.name).all(|(probe, _)| probe.kind != kind::WRITE)
 }
 
-/// Moves the addresses of sites from a failed ingress to one that passes its probe. Without such a node, they stay.
+/// Moves the addresses of sites from a failed or missing ingress to one that passes its probe. Without such a node, they stay.
 pub(super) fn follow_ingress(context: &mut PlanContext<'_>) {
     let state = &context.state;
-    if !context.failing.iter().any(|node| state.ingress_failure(*node).is_some()) {
+    let has_failure = context.failing.iter().any(|node| state.ingress_failure(*node).is_some());
+    if !has_failure && state.ingress.settings.require.is_empty() {
         return;
     }
     let addresses = state.services.values().filter(|service| state.is_site_address(&service.spec));
@@ -91,7 +92,11 @@ pub(super) fn follow_ingress(context: &mut PlanContext<'_>) {
     for slot in slots {
         let Some(from) = settled(context, &slot) else { continue };
         if let Some(choice) = working_ingress(context, &slot, &from) {
-            let why = format!("the ingress on {} has failed", context.name(from.node));
+            let name = context.name(from.node);
+            let why = match context.state.ingress_failure(from.node) {
+                Some(_) => format!("the ingress on {name} has failed"),
+                None => format!("{name} is not an ingress node"),
+            };
             relocate(context, &slot, &from, &choice, &why);
         }
     }
@@ -99,7 +104,7 @@ pub(super) fn follow_ingress(context: &mut PlanContext<'_>) {
 
 fn working_ingress(context: &PlanContext<'_>, slot: &SlotId, from: &Placement) -> Option<Choice> {
     let (service, probe) = (context.service(&slot.service)?, Probe::of_host(kind::INGRESS));
-    context.state.ingress_failure(from.node)?;
+    context.state.site_address_fault(from.node)?;
     let is_target = |node: NodeId| {
         context.state.probe(node, &probe) == Some(&Outcome::Passed)
             && failed_probe(&context.state, &service.spec, None, node).is_none()

@@ -31,10 +31,13 @@ struct IngressNode<'a> {
     unreachable: Vec<&'a ServiceName>,
 }
 
-/// A service that holds an address of a site.
+/// A service that may hold an address of a site.
 struct SiteAddress<'a> {
     service: &'a Service,
-    /// Whether it is on a node whose ingress fails its probe.
+    node: NodeId,
+    /// Whether it is treated as one.
+    is_certain: bool,
+    /// Whether it is on a node without a working ingress.
     is_stranded: bool,
 }
 
@@ -46,7 +49,7 @@ impl View<'_> {
             request.services.is_empty()
                 || request.services.iter().any(|name| name == service.spec.name.as_str())
         };
-        let (mut routes, addresses) = (Vec::new(), self.site_addresses(&nodes));
+        let (mut routes, addresses) = (Vec::new(), self.site_addresses());
         for service in self.state.services.values().filter(|service| is_selected(service)) {
             for port in service.spec.named_ports.iter().filter(|port| port.route.is_some()) {
                 let ready = self.ready_instances(service, &port.name);
@@ -117,18 +120,22 @@ impl View<'_> {
         IngressNode { name, state, serves: report.ingress, is_following, problems, unreachable }
     }
 
-    /// The placed addresses of sites; empty unless an ingress fails its probe.
-    fn site_addresses(&self, nodes: &[IngressNode<'_>]) -> Vec<SiteAddress<'_>> {
-        let has_failed = |node: NodeId| self.state.ingress_failure(node).is_some();
-        if nodes.is_empty() || !self.state.nodes.keys().copied().any(has_failed) {
-            return Vec::new();
-        }
+    /// The placed addresses of sites; empty while every node has a working ingress.
+    fn site_addresses(&self) -> Vec<SiteAddress<'_>> {
+        let state = &self.state;
         let mut addresses = Vec::new();
-        for service in
-            self.state.services.values().filter(|it| it.wanted && self.state.is_site_address(&it.spec))
-        {
-            let placements = self.state.slots_of(&service.spec.name).filter_map(|(_, slot)| slot.current());
-            addresses.extend(placements.map(|it| SiteAddress { service, is_stranded: has_failed(it.node) }));
+        if state.nodes.keys().all(|node| state.site_address_fault(*node).is_none()) {
+            return addresses;
+        }
+        for service in state.services.values().filter(|it| it.wanted && state.may_be_site_address(&it.spec)) {
+            let is_certain = state.is_site_address(&service.spec);
+            for placement in state.slots_of(&service.spec.name).filter_map(|(_, slot)| slot.current()) {
+                let node = placement.node;
+                // An unrelated address may stay outside the ingress nodes.
+                let fault =
+                    if is_certain { state.site_address_fault(node) } else { state.ingress_failure(node) };
+                addresses.push(SiteAddress { service, node, is_certain, is_stranded: fault.is_some() });
+            }
         }
         addresses
     }
@@ -253,15 +260,16 @@ fn without_validity(state: &CertificateState) -> v1::RouteCertificate {
 /// The state of a route that is otherwise ready (I14). It uses the address of its own service, or else any without routes.
 fn address_state(service: &Service, addresses: &[SiteAddress<'_>]) -> (RouteState, &'static str) {
     let is_own = |address: &&SiteAddress<'_>| address.service.spec.name == service.spec.name;
-    let is_shared = |address: &&SiteAddress<'_>| address.service.spec.routes().next().is_none();
+    let is_shared =
+        |address: &&SiteAddress<'_>| address.is_certain && address.service.spec.routes().next().is_none();
     let used: Vec<&SiteAddress<'_>> = match addresses.iter().find(is_own) {
         Some(own) => vec![own],
         None => addresses.iter().filter(is_shared).collect(),
     };
     match used.iter().filter(|address| address.is_stranded).count() {
         0 => (RouteState::Ready, ""),
-        all if all == used.len() => (RouteState::Down, "its address is on a node whose ingress has failed"),
-        _ => (RouteState::Undetermined, "one of the addresses is on a node whose ingress has failed"),
+        all if all == used.len() => (RouteState::Down, "its address is on a node without a working ingress"),
+        _ => (RouteState::Undetermined, "one of the addresses is on a node without a working ingress"),
     }
 }
 

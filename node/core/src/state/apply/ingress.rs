@@ -7,13 +7,13 @@ use crate::event::{Event, EventKind};
 use crate::id::{Revision, SecretName};
 use crate::refusal::Refusal;
 use crate::spec::route::{CertificateSource, Host};
-use crate::state::State;
 use crate::state::ingress::orders::{MAX_RETRY_AFTER, backoff};
 use crate::state::ingress::{
     Account, IngressCommand, IngressRecord, IngressSettings, Issued, MAX_ROUTES, MAX_TEXT_BYTES, ManagedHost,
     OrderFailure, PutIngressSecret,
 };
 use crate::state::secret::Secret;
+use crate::state::{State, features};
 use crate::time::Timestamp;
 
 /// The maximum number of managed hosts, including those whose route was removed.
@@ -89,11 +89,13 @@ impl State {
                 }
             });
         }
+        // The addresses of sites follow the ingress nodes (I14).
+        let moves = settings.require != known.require && self.has_features(features::LEVEL_15_PROBES);
         self.ingress.settings = Arc::new(settings);
         let keys: std::collections::BTreeSet<&str> = pairs.iter().map(|(key, _)| key.as_str()).collect();
         let message = format!("ingress settings were changed: {}", Vec::from_iter(keys).join(", "));
         events.push(self.event(EventKind::IngressChanged, message));
-        Ok(Effect::CHANGED)
+        Ok(if moves { Effect::TOPOLOGY } else { Effect::CHANGED })
     }
 
     fn has_acme_route(&self, host: &Host) -> bool {

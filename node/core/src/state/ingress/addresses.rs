@@ -1,9 +1,18 @@
 //! Finds the addresses that serve routes (INGRESS.md I14). No key declares them, because only DNS relates a route to an address.
 
+use crate::command::Role;
 use crate::id::NodeId;
 use crate::probe::{Probe, kind};
 use crate::spec::{Mode, ServiceSpec};
-use crate::state::State;
+use crate::state::{State, features, labels};
+
+fn has_address(spec: &ServiceSpec) -> bool {
+    spec.mode == Mode::Exclusive && spec.tasks.iter().any(|task| task.driver.is_address())
+}
+
+fn has_routes(spec: &ServiceSpec) -> bool {
+    spec.routes().next().is_some()
+}
 
 impl State {
     /// The cause for which the ingress of a node has recently failed its probe.
@@ -12,17 +21,47 @@ impl State {
         self.probe(node, &Probe::of_host(kind::INGRESS))?.failure()
     }
 
-    /// Whether a service holds an address of a site: it is exclusive, has a virtual IP or a claim, and either has routes or
-    /// is unrelated to any other task. The address of a database or a file server therefore does not count.
+    /// Why the address of a site would not work on a node: its ingress has failed, or it has none.
+    #[must_use]
+    pub fn site_address_fault(&self, node: NodeId) -> Option<&str> {
+        let is_excluded = self.has_features(features::LEVEL_15_PROBES)
+            && self.nodes.get(&node).is_some_and(|it| it.role != Role::Witness && !self.is_ingress_node(it));
+        if is_excluded {
+            Some("the node does not satisfy ingress.require")
+        } else {
+            self.ingress_failure(node)
+        }
+    }
+
+    /// Whether the evidence justifies moving a service or refusing its move: it [may hold](Self::may_be_site_address) the address
+    /// of a site, and it has routes, repeats `ingress.require`, or is the only such service without routes.
     #[must_use]
     pub fn is_site_address(&self, spec: &ServiceSpec) -> bool {
-        let is_unrelated = || {
+        let required = &self.ingress.settings.require;
+        let is_restricted =
+            || !required.is_empty() && required.iter().all(|it| spec.placement.require.contains(it));
+        let has_rival = || {
+            let mut others = self.services.values().filter(|it| it.wanted && it.spec.name != spec.name);
+            others.any(|it| !has_routes(&it.spec) && self.may_be_site_address(&it.spec))
+        };
+        self.may_be_site_address(spec) && (has_routes(spec) || is_restricted() || !has_rival())
+    }
+
+    /// Whether an exclusive service has a virtual IP or a claim that could serve a route on an ingress node. The address of a
+    /// database or a file server does not count.
+    #[must_use]
+    pub fn may_be_site_address(&self, spec: &ServiceSpec) -> bool {
+        let specs = || self.services.values().map(|service| &*service.spec);
+        let is_shared = || {
             spec.tasks.iter().all(|task| task.driver.is_address())
                 && spec.placement.with.is_empty()
-                && !self.services.values().any(|other| other.spec.placement.with.contains(&spec.name))
+                && specs().any(|other| has_routes(other) && !has_address(other))
+                && !specs().any(|other| other.placement.with.contains(&spec.name))
         };
-        spec.mode == Mode::Exclusive
-            && spec.tasks.iter().any(|task| task.driver.is_address())
-            && (spec.routes().next().is_some() || is_unrelated())
+        let mut ingress_nodes = self.nodes.values().filter(|node| self.is_ingress_node(node));
+        has_address(spec)
+            && (has_routes(spec) || is_shared())
+            && ingress_nodes
+                .any(|node| labels::suits(node, &node.all_labels(), self.guards_secrets(spec), spec))
     }
 }

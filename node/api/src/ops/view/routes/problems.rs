@@ -31,6 +31,7 @@ impl View<'_> {
         // Without a quorum, the reports of nodes and instances are outdated.
         if !self.lacks_quorum {
             problems.splice(0..0, self.no_ingress().into_iter().chain(self.routes_down()));
+            problems.extend(self.stranded_addresses());
         }
         problems
     }
@@ -47,6 +48,22 @@ impl View<'_> {
             return None;
         };
         Some(cluster_problem(kind::NO_INGRESS, format!("the routes are not served: {cause}")))
+    }
+
+    fn stranded_addresses(&self) -> Vec<v1::Problem> {
+        let stranded = self.site_addresses().into_iter().filter(|address| address.is_stranded);
+        let problems = stranded.map(|address| {
+            let (name, node) = (&address.service.spec.name, self.state.name_of(address.node));
+            let effect = if address.is_certain {
+                "it moves once an eligible node has one"
+            } else {
+                "move it if it serves routes"
+            };
+            let message =
+                format!("the address of service {name} is on {node}, which has no working ingress; {effect}");
+            v1::Problem { service: name.to_string(), ..cluster_problem(kind::INGRESS, message) }
+        });
+        problems.collect()
     }
 
     /// A service that is not in its desired state has a finding of its own.

@@ -132,6 +132,8 @@ fn a_route_is_down_while_its_address_is_on_a_failed_ingress() {
         spec.tasks.push(address);
     });
     assert_eq!(log.route_state().0, "down");
+    let findings = Status::from(log.status()).cluster.health;
+    assert!(findings.iter().any(|it| it.message.starts_with("the address of service web is on")));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 """The hosts of the copies are two of the three voters."""
 
 import json
+import time
 
 import pytest
 
@@ -61,6 +62,20 @@ def test_a_blackout_keeps_the_process(lab):
         assert is_frozen(primary)
         in_parallel(Guest.reconnect, lab.guests)
         ledger.wait_writes(primary)
+        ledger.wait_redundant()
+        assert server_pid(primary) == pid
+        assert not ledger.errors
+
+
+def test_writes_continue_while_the_agents_of_both_copies_are_down(lab):
+    with Ledger(lab) as ledger:
+        primary, _ = ledger.hosts()
+        pid = server_pid(primary)
+        in_parallel(lambda guest: guest.run("systemctl stop muster"), lab.guests)
+        # That is many leases, and longer than DRBD's timeouts.
+        later = time.monotonic() + 30
+        wait_for(lambda: ledger.since(later, primary), "writes 30 s after the agents have stopped")
+        in_parallel(lambda guest: guest.run("systemctl start muster"), lab.guests)
         ledger.wait_redundant()
         assert server_pid(primary) == pid
         assert not ledger.errors

@@ -43,7 +43,9 @@ impl View<'_> {
             left,
             is_down: left && current().next().is_none(),
             coming: current().any(is_on_its_way) && !current().any(is_in_trouble),
-            is_crashing: crash.is_some(),
+            is_crashing: slots
+                .iter()
+                .any(|(id, slot)| !was_refused(slot) && self.crash(service, id, slot).is_some()),
             ended: current().filter(|p| has_ended(p)).count(),
         };
         let mut status = v1::ServiceStatus {
@@ -358,6 +360,11 @@ impl Tally {
             (true, true) => ServiceState::Degraded,
         }
     }
+}
+
+/// Whether a slot is vacant because its last node could not start it at all. Its service is `unplaced`, even in a crash loop.
+fn was_refused(slot: &Slot) -> bool {
+    slot.placements.is_empty() && slot.failures.last().is_some_and(|failure| failure.restart_count() == 0)
 }
 
 /// The placement that represents a slot in the counts. Until a replacement that was started first is healthy, that is its

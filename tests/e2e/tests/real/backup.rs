@@ -11,7 +11,7 @@ use muster_harness::{Cluster, HarnessError, wait};
 use muster_test_support::{PATIENCE, length};
 use serde_json::Value;
 
-use crate::expect::{comes_to_say, says};
+use crate::expect::{comes_to_say, says, until_timeout};
 use crate::stage::{Played, Stage};
 
 const VOTERS: usize = 3;
@@ -149,8 +149,10 @@ fn workers_get_no_backup(cluster: &mut Cluster, files: &Files) -> Played {
     cluster.join(&worker, "worker")?;
     cluster.whole()?;
     let file = files.path("worker.age");
-    let save = ["snapshot", "save", &file, "--recipient", &files.recipient, "--timeout", "2s"];
-    let refused = cluster.host(&worker)?.musterctl(&save)?;
+    let host = cluster.host(&worker)?;
+    let refused = until_timeout(&["is a worker"], |timeout| {
+        host.musterctl(&["snapshot", "save", &file, "--recipient", &files.recipient, "--timeout", timeout])
+    })?;
     ensure(refused.text().contains("is a worker") && !Path::new(&file).exists(), &refused.text())
 }
 

@@ -11,7 +11,7 @@ use muster_harness::{Cluster, HarnessError, Metronome, stamps};
 use muster_proto::v1;
 use muster_test_support::PATIENCE;
 
-use crate::expect::says;
+use crate::expect::{says, until_timeout};
 use crate::scene::failed_over_in_time;
 use crate::stage::{Played, Stage};
 
@@ -155,8 +155,9 @@ fn three_voters(cluster: &Cluster) -> Played {
 
 /// A drain that cannot complete reports the blocking service, and stops nothing.
 fn nowhere_to_go(cluster: &Cluster, host: &str) -> Played {
-    let said = cluster.musterctl(&["drain", host, "--timeout", "2s"])?;
-    says(&said, 124, &["on-workers"])?;
+    let words = ["on-workers"];
+    let said = until_timeout(&words, |timeout| cluster.musterctl(&["drain", host, "--timeout", timeout]))?;
+    says(&said, 124, &words)?;
     cluster.api().undrain(host)
 }
 
@@ -188,7 +189,11 @@ fn of_two_voters_none_leaves(cluster: &mut Cluster) -> Played {
     let before = cluster.api().until(PATIENCE, "two voters", voter)?;
     let left = cluster.host(&before.name)?.muster("leave", &["--timeout", "5"])?;
     says(&left, 107, &["one of 2 voters", "join another host"])?;
-    let after = cluster.api().until(PATIENCE, "the node to be as before", voter)?;
+    // The node may have become the leader in the meantime.
+    let after = cluster.api().until(PATIENCE, "the node to be as before", |status| {
+        let same = status.nodes.iter().find(|n| n.role == "voter" && n.name == before.name).cloned();
+        same.ok_or_else(|| format!("{} is not a voter", before.name))
+    })?;
     if (after.session, &after.drain) == (before.session, &None) {
         return Ok(());
     }

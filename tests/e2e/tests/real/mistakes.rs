@@ -6,7 +6,7 @@ use libtest_mimic::Trial;
 use muster_harness::{Cluster, HarnessError, network, wait};
 use muster_test_support::PATIENCE;
 
-use crate::expect::{comes_to_say, said, says};
+use crate::expect::{comes_to_say, said, says, until_timeout};
 use crate::stage::{Played, Stage};
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
@@ -202,7 +202,10 @@ fn operators(cluster: &mut Cluster) -> Played {
     says(&ctl(&["token", "revoke", "nothing"])?, 105, &["nothing", "token list"])?;
     says(&ctl(&["node", "remove", "n1", "--yes"])?, 107, &["n1", "alive", "muster leave"])?;
     says(&ctl(&["wait", "cluster", "--for", "quorum"])?, 0, &[])?;
-    says(&ctl(&["wait", "node/n1", "--for", "drained", "--timeout", "3s"])?, 124, &["n1"])?;
+    let waited = until_timeout(&["n1"], |timeout| {
+        ctl(&["wait", "node/n1", "--for", "drained", "--timeout", timeout])
+    })?;
+    says(&waited, 124, &["n1"])?;
     let json = ctl(&["drain", "n9", "-o", "json"])?;
     says(&json, 105, &["\"error\"", "\"code\"", "MU1003", "\"hint\""])?;
     let dir = cluster.dir();

@@ -249,7 +249,7 @@ fn hang(cluster: &mut Cluster, brand: Brand) -> Played {
 fn is_named(cluster: &Cluster, service: &str, run: &Run) -> Played {
     cluster.stamps().untouched(service, run)?;
     // Stopping the task does not need the engine, but starting it does.
-    cluster.musterctl(&["--timeout", "1s", "service", "restart", service])?;
+    cluster.musterctl(&["service", "restart", service, "--detach"])?.success()?;
     comes_to_say(PATIENCE, &["does not respond"], || {
         // JSON output is not wrapped.
         cluster.musterctl(&["--output", "json", "service", "explain", service])

@@ -23,7 +23,7 @@ use muster_test_support::PATIENCE;
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
-use crate::expect::says;
+use crate::expect::comes_to_say;
 use crate::scene::NEVER_SUSPENDED;
 use crate::stage::{Played, Stage};
 
@@ -254,7 +254,7 @@ impl Scene<'_> {
 
 fn is_read(scene: &mut Scene) -> Played {
     let greeting = scene.actor.greeting();
-    says(&scene.cluster.musterctl(&["service", "logs", &scene.service])?, 0, &[greeting])
+    comes_to_say(PATIENCE, &[greeting], || scene.cluster.musterctl(&["service", "logs", &scene.service]))
 }
 
 fn agent_goes(scene: &mut Scene) -> Played {

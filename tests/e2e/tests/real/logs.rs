@@ -8,7 +8,7 @@ use muster_harness::{Cluster, HarnessError, wait};
 use muster_proto::v1::act_on_service_request::Act;
 use muster_test_support::PATIENCE;
 
-use crate::expect::says;
+use crate::expect::{comes_to_say, says};
 use crate::stage::{Played, Stage};
 
 /// A service that prints its node and keeps running.
@@ -132,6 +132,8 @@ fn without_a_quorum(cluster: &mut Cluster) -> Played {
     cluster.form()?;
     cluster.api().apply(TALKER)?;
     let left = place(cluster, None)?;
+    // The instance is running before it has printed anything.
+    comes_to_say(PATIENCE, &[&begins_on(&left)], || cluster.musterctl(&["service", "logs", "talker"]))?;
     for host in cluster.others(&[&left]) {
         cluster.host(&host)?.crash()?;
     }

@@ -5,7 +5,7 @@ use muster_harness::tool::{self, Finished};
 use muster_harness::{Cluster, HarnessError, stamps, wait};
 use muster_test_support::PATIENCE;
 
-use crate::expect::says;
+use crate::expect::{comes_to_say, says};
 use crate::members::catches_up;
 use crate::mistakes::unknown_token;
 use crate::stage::{Played, Stage};
@@ -66,7 +66,7 @@ fn replaced_ca(cluster: &mut Cluster) -> Played {
     cluster.whole()?;
     says(&cluster.musterctl(&["cert", "renew", "--out", &context, "--yes"])?, 0, &["operator.toml"])?;
     says(&cluster.musterctl(&["cert", "rotate-ca", "--finish"])?, 0, &["no longer trusted"])?;
-    says(&cluster.musterctl(&["status"])?, 0, &["quorum 3/3"])?;
+    comes_to_say(PATIENCE, &["quorum 3/3"], || cluster.musterctl(&["status"]))?;
     let shown = cluster.musterctl(&["cert", "show", "-o", "json"])?.success()?.text();
     let shown: serde_json::Value =
         serde_json::from_str(&shown).map_err(|e| HarnessError::broken(format!("cert show: {e}")))?;

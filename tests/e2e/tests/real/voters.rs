@@ -6,7 +6,7 @@ use muster_harness::{Cluster, HarnessError, processes};
 use muster_test_support::{PATIENCE, length};
 use nix::sys::signal::Signal;
 
-use crate::expect::says;
+use crate::expect::{comes_to_say, says};
 use crate::members::catches_up;
 use crate::scene::Scene;
 use crate::stage::{Played, Stage};
@@ -55,7 +55,7 @@ fn five_voters(cluster: &mut Cluster) -> Played {
 
     // With both still down, the three running nodes remain as the voters.
     set(scene.cluster, 3)?;
-    says(&scene.cluster.musterctl(&["status"])?, 0, &["quorum 3/3"])?;
+    comes_to_say(PATIENCE, &["quorum 3/3"], || scene.cluster.musterctl(&["status"]))?;
     scene.cluster.stamps().untouched("orders", &moved)?;
     scene.close()
 }

@@ -137,6 +137,8 @@ pub fn of_debian(cluster: &mut Cluster) -> Played {
     cluster.api().apply(&files)?;
     for server in &servers {
         let here = server.answers(cluster)?;
+        // A server answers before its unit has finished starting.
+        comes_to_say(PATIENCE, &["1 healthy"], || cluster.musterctl(&["service", "show", server.name]))?;
         let (status, told) = server.reload;
         says(&cluster.musterctl(&["service", "reload", server.name])?, status, &[told])?;
         if status == 0 {

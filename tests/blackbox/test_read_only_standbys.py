@@ -135,7 +135,9 @@ def test_status_and_routing(db):
     shown = hosts.run("service", "show", "db").stdout
     assert re.search(r"n1 +read-only +streaming", shown)
     assert "so far, of 1h" in shown
-    assert "has not reached its delay" in hosts.run("check").stdout
+    # A finding from the copying of the standbys lasts until the next simulation, up to 12 s after the last change.
+    check = wait_for(lambda: hosts.run("check"), "the check to pass")
+    assert "has not reached its delay" in check.stdout
     assert 'muster_replica_delay_seconds{service="db",node="n2"} 3600' in hosts.leader().get("/metrics")
 
     hosts.node(REPORTS).get("/v1/services/db/replica")

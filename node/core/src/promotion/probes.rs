@@ -90,7 +90,8 @@ impl State {
         failed
     }
 
-    /// Describes the probes on which a failover depends and that have no recent outcome.
+    /// Describes the probes on which a failover depends and that have no recent outcome. With `role` commands, that always
+    /// includes the connections, which nothing tests.
     #[must_use]
     pub fn unknown_replica_probes(&self, name: &ServiceName, set: &ReplicaSet) -> Vec<String> {
         let task = self.services.get(name).and_then(|service| service.spec.replicated_task());
@@ -103,7 +104,7 @@ impl State {
             if postgres.is_some_and(|postgres| postgres.archive.is_some()) {
                 needed.push((standby, Probe::of(kind::ARCHIVE, name)));
             }
-            let followers = steady.values().filter(|node| postgres.is_some() && **node != standby);
+            let followers = steady.values().filter(|node| **node != standby);
             needed.extend(followers.map(|node| (*node, Probe::of(kind::REPLICATION, name).to(standby))));
         }
         let unknown = needed.iter().filter(|(node, probe)| self.probe(*node, probe).is_none());

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use super::{Activity, Member, MemberId, ReplicaSet};
 use crate::id::{NodeId, ServiceName, SlotId};
-use crate::probe::{Probe, kind};
+use crate::probe::{Outcome, Probe, kind};
 use crate::state::{State, features};
 
 /// A failed probe of one member.
@@ -67,9 +67,17 @@ impl State {
         let primary_lacks = set.primary().and_then(|primary| {
             self.probe(*steady.get(&primary.member)?, &Probe::of(kind::START, name))?.failure()
         });
+        // If only the primary cannot reach a standby, the remaining members can still confirm that standby's commits.
+        let is_reached_by_enough = |probe: &Probe| {
+            let passed = steady.iter().filter(|(id, node)| {
+                !set.is_read_only(**id) && self.probe(**node, probe) == Some(&Outcome::Passed)
+            });
+            u32::try_from(passed.count()).is_ok_and(|count| count >= set.active_quorum().confirmed_by.max(1))
+        };
         let judge = |member: MemberId, node: NodeId, probe: &Probe, cause: &str| {
             let is_read_only = set.is_read_only(member);
             let subject = match probe.kind.as_str() {
+                kind::REPLICATION if set.is_primary(member) && is_reached_by_enough(probe) => None,
                 kind::REPLICATION => Some(set.member_on(probe.peer?).filter(|id| steady.contains_key(id))?),
                 kind::ARCHIVE if is_read_only => return None,
                 kind::ARCHIVE => primary_archives.then_some(member),

@@ -81,3 +81,17 @@ fn a_standby_with_a_failed_probe_loses_a_tie() {
     lose(&mut world, 0);
     assert_eq!(settle(&mut world).0, [2]);
 }
+
+#[test]
+fn a_primary_that_cannot_connect_to_others_can_be_drained() {
+    let mut world = running(3);
+    let closed = [connection(&world, 1), connection(&world, 2)];
+    fail(&mut world, 0, &closed);
+    for (member, probe) in [2, 1].into_iter().zip(closed) {
+        let report = HostReport { probes: [(probe, Outcome::Passed)].into(), ..HostReport::default() }.into();
+        world.must(Command::ReportHost { node: node(&world, member), report });
+    }
+    assert_eq!(world.state.failed_replica_probes(&name("db"), set(&world)).len(), 2);
+    drain(&mut world, 0);
+    assert_eq!(settle(&mut world).0, [1]);
+}

@@ -24,10 +24,12 @@ impl State {
     /// The members that serve as the primary or stream from it, with their nodes. The probes of any other member, and those that
     /// connect to it, could fail merely because it is starting, stopping or changing its role.
     fn steady_members(&self, name: &ServiceName, set: &ReplicaSet) -> BTreeMap<MemberId, NodeId> {
-        let is_serving = set.primary().is_some_and(|primary| primary.is_open && !primary.is_stopping)
+        let is_serving = set.primary().is_some_and(|primary| primary.is_open)
             && !set.is_offline_for_upgrade()
             && self.has_features(features::LEVEL_15_PROBES);
         let Some(primary) = set.primary_report().filter(|_| is_serving) else { return BTreeMap::new() };
+        // The standbys still count while the primary stops, because the election that follows needs their outcomes.
+        let is_stopping = set.primary().is_some_and(|primary| primary.is_stopping);
         let steady = |(id, member): (&MemberId, &Member)| {
             let placement = self.slots.get(&SlotId { service: name.clone(), index: *id })?.current()?;
             let runs = placement.generation == member.generation
@@ -36,7 +38,8 @@ impl State {
             let streams = member.report.activity == Activity::Streaming
                 && member.report.timeline == set.timeline
                 && primary.standbys.as_ref().is_none_or(|all| all.contains_key(id));
-            (runs && (set.is_primary(*id) || streams)).then_some((*id, placement.node))
+            (runs && if set.is_primary(*id) { !is_stopping } else { streams })
+                .then_some((*id, placement.node))
         };
         set.members.iter().filter_map(steady).collect()
     }

@@ -35,6 +35,7 @@ fn roll_out_service(context: &mut PlanContext<'_>, service: &Service, slots: &[S
     if old.len() > 1 {
         old.retain(|(slot, _)| !context.state.is_primary(slot));
     }
+    old.retain(|(slot, from)| !(from.is_running() && has_only_unfit_successors(context, slot)));
     // Instances that are not running go first, because the change may fix them.
     old.sort_by_key(|(_, p)| p.is_running());
     for (slot, from) in &old {
@@ -53,6 +54,14 @@ fn roll_out_service(context: &mut PlanContext<'_>, service: &Service, slots: &[S
             return;
         }
     }
+}
+
+/// Whether this is a primary whose restart would elect a standby with a failed probe.
+fn has_only_unfit_successors(context: &PlanContext<'_>, slot: &SlotId) -> bool {
+    context.state.is_primary(slot)
+        && context.state.replica_set(&slot.service, context.now).is_some_and(|(set, members)| {
+            !set.has_successor(&members) && members.hosts.values().any(|host| host.failed_probe.is_some())
+        })
 }
 
 /// A node with fewer instances of the service, for an instance that is down or runs a version that was reverted. A failure may

@@ -95,3 +95,24 @@ fn a_primary_that_cannot_connect_to_others_can_be_drained() {
     drain(&mut world, 0);
     assert_eq!(settle(&mut world).0, [1]);
 }
+
+#[test]
+fn a_restart_keeps_the_primary_until_a_standby_passes_its_probes() {
+    let mut world = running(3);
+    let write = [Probe::of(kind::WRITE, &name("db"))];
+    fail(&mut world, 1, &write);
+    fail(&mut world, 2, &write);
+    world.must(Command::RestartService { service: name("db") });
+    let promotions = |world: &mut World| {
+        let mut promoted = Vec::new();
+        for _ in 0..5 {
+            promoted.extend(settle(world).0);
+            world.wait(Duration::from_secs(6));
+            world.must(promotion(PromotionCommand::Advance));
+        }
+        promoted
+    };
+    assert!(promotions(&mut world).is_empty());
+    fail(&mut world, 2, &[]);
+    assert_eq!(promotions(&mut world), [2]);
+}

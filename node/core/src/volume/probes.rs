@@ -31,10 +31,16 @@ impl State {
         let Some(set) = self.volumes.sets.get(service) else { return false };
         let is_placed =
             self.volume_placement(service).is_some_and(|it| it.node == node && it.phase == Phase::Active);
-        let can_take_over = |peer: NodeId| self.failed_probes(peer, service).next().is_none();
+        // The copies are connected, so a failed probe of new connections must not keep the service on a broken disk.
+        let can_take_over = |peer: NodeId| {
+            self.nodes.get(&peer).is_some_and(|it| !it.cordoned && !it.maintenance && it.drain.is_none())
+                && self.failed_probes(peer, service).all(|(probe, _)| probe.kind == kind::DRBD)
+        };
         self.has_features(features::LEVEL_15_PROBES)
             && is_placed
             && !self.is_held()
+            && self.pause.is_none()
+            && self.nodes.get(&node).is_some_and(|it| !it.maintenance)
             && set.moving.is_none()
             && self.missing_redundancy(set).is_none()
             && set.peer_of(node).is_some_and(|peer| can_take_over(peer.id.node))

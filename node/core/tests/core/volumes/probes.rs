@@ -46,6 +46,13 @@ fn a_primary_gives_up_its_disk_only_for_a_current_copy_that_works() {
     let mut world = running();
     report(&mut world, A, &[kind::WRITE]);
     assert!(may_give_up(&world, A) && !may_give_up(&world, B));
+    report(&mut world, B, &[kind::DRBD]);
+    assert!(may_give_up(&world, A));
+    for node in [A, B] {
+        world.state.nodes.get_mut(&node).unwrap().maintenance = true;
+        assert!(!may_give_up(&world, A));
+        world.state.nodes.get_mut(&node).unwrap().maintenance = false;
+    }
     report(&mut world, B, &[kind::WRITE]);
     assert!(!may_give_up(&world, A));
     assert!(!may_give_up(&degraded(), A));

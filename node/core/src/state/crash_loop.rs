@@ -22,7 +22,7 @@ const STABLE_AT_LEAST: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Crashes {
     pub count: u32,
-    /// Whether they are a loop: there are three, or a node has given up after a restart.
+    /// Whether they are a loop: there are three, a restart has failed within [`STABLE_AT_LEAST`], or a node has given up after one.
     pub is_loop: bool,
     /// The node of the last one.
     pub node: NodeId,
@@ -88,7 +88,8 @@ impl Crashes {
             }
         }
         let is_given_up = report.is_final && report.restarts > 0 && crashes.count > 1;
-        crashes.is_loop |= crashes.count >= LOOP_CRASHES || is_given_up;
+        let is_quick = report.restarts > 0 && crashes.count > 1 && crashes.longest_run < STABLE_AT_LEAST;
+        crashes.is_loop |= crashes.count >= LOOP_CRASHES || is_given_up || is_quick;
         Some(crashes)
     }
 

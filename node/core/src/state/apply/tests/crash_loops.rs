@@ -39,7 +39,7 @@ fn a_loop_outlasts_its_placement_and_ends_when_the_instance_has_stayed_up() {
     assert_eq!(looping(&mut cluster, 6), None);
     observe(&mut cluster, Failed, 1);
     observe(&mut cluster, Running, 2);
-    assert_eq!(looping(&mut cluster, 6), None);
+    assert_eq!(looping(&mut cluster, 6), Some(2));
     observe(&mut cluster, Running, 3);
     assert_eq!(looping(&mut cluster, 6), Some(3));
     give_up(&mut cluster, 3, "it exited");
@@ -50,6 +50,15 @@ fn a_loop_outlasts_its_placement_and_ends_when_the_instance_has_stayed_up() {
     assert_eq!(looping(&mut cluster, 1), None);
     observe(&mut cluster, Starting, 1);
     assert_eq!(looping(&mut cluster, 0), None, "a later crash counts as the first");
+}
+
+#[test]
+fn longer_runs_are_a_loop_from_the_third_crash_on() {
+    let mut cluster = started(features::HIGHEST);
+    for (restarts, expected) in [(1, None), (2, None), (3, Some(3))] {
+        observe(&mut cluster, Running, restarts);
+        assert_eq!(looping(&mut cluster, 10), expected);
+    }
 }
 
 #[test]

@@ -50,6 +50,7 @@ use tokio_util::task::TaskTracker;
 use self::health::HealthChecks;
 pub use self::instance::LocalInstance;
 use self::paths::HostPaths;
+pub use self::paths::prerequisites::Unmet;
 use self::reconcile::{HEALTH_REPORTS_MAX, Reconciler};
 use self::report::Reporter;
 use self::session::SessionKeeper;

@@ -1,7 +1,7 @@
 //! Probes the paths that tasks require on their host, such as a file system that is mounted late. They are checked
 //! before each start, and periodically for the cluster, which places no instance where a path is missing.
 
-mod prerequisites;
+pub(super) mod prerequisites;
 mod timeouts;
 mod vips;
 

@@ -11,8 +11,10 @@ use muster_config::own::first_address_of_host;
 use muster_core::backoff::Backoff;
 use muster_core::id::{NodeId, ServiceName};
 use muster_core::probe::{Outcome, Probe, kind};
+use muster_core::problem::{self, Problem};
 use muster_core::spec::prerequisite::Prerequisite;
 use muster_core::state::State;
+use muster_host::agent::Unmet;
 
 use super::services::eligible;
 use super::{Monitor, TICK};
@@ -34,7 +36,7 @@ type AllNeeds = BTreeMap<ServiceName, Needs>;
 
 impl Monitor {
     pub(super) async fn probe_starts(&self) {
-        let (mut seen, mut needs) = (None, AllNeeds::new());
+        let (mut seen, mut needs, mut was_late) = (None, AllNeeds::new(), false);
         let (mut previous, mut pause, mut due) = (BTreeMap::new(), TICK, clock::monotonic());
         loop {
             let (state, begun) = (self.state(), clock::monotonic());
@@ -45,7 +47,14 @@ impl Monitor {
                 }
             }
             if begun >= due {
-                let failures = self.start_failures(&state, &needs).await;
+                let prerequisites = needs.values().flat_map(|needs| &needs.prerequisites).cloned().collect();
+                let unmet = self.agent.unmet(&prerequisites).await;
+                let is_late = matches!(unmet, Unmet::TimedOut);
+                self.report_timeout(std::mem::replace(&mut was_late, is_late) && is_late);
+                let failures = match unmet {
+                    Unmet::Known(unmet) => self.start_failures(&state, &needs, &unmet).await,
+                    Unmet::TimedOut | Unmet::NoGuard => None,
+                };
                 // Without a result, the previous outcomes remain until they are too old.
                 if let Some(failures) = &failures {
                     self.record_confirmed(failures, &previous);
@@ -64,11 +73,25 @@ impl Monitor {
         }
     }
 
+    fn report_timeout(&self, is_repeated: bool) {
+        let problem = || {
+            let message = format!(
+                "the start probe on {} keeps timing out, so it is unknown whether services could start there; check the host's \
+                 load and file systems",
+                self.name
+            );
+            Problem::new(problem::kind::NOT_INSPECTED, message)
+        };
+        self.components.set("start probe", is_repeated.then(problem).into_iter().collect());
+    }
+
     /// The first cause for each service that could not start.
-    async fn start_failures(&self, state: &State, needs: &AllNeeds) -> Option<BTreeMap<ServiceName, String>> {
-        let prerequisites: BTreeSet<Prerequisite> =
-            needs.values().flat_map(|needs| &needs.prerequisites).cloned().collect();
-        let unmet = self.agent.unmet(&prerequisites).await?;
+    async fn start_failures(
+        &self,
+        state: &State,
+        needs: &AllNeeds,
+        unmet: &BTreeSet<Prerequisite>,
+    ) -> Option<BTreeMap<ServiceName, String>> {
         let ports: BTreeSet<u16> = needs.values().flat_map(|needs| &needs.ports).copied().collect();
         let others: Vec<IpAddr> = state
             .nodes
@@ -78,7 +101,7 @@ impl Monitor {
             .collect();
         let taken = blocking::run(move || taken_ports(ports, &others)).await.ok()?;
         let failure = |(service, needs): (&ServiceName, &Needs)| {
-            let prerequisite = needs.prerequisites.intersection(&unmet).next().map(ToString::to_string);
+            let prerequisite = needs.prerequisites.intersection(unmet).next().map(ToString::to_string);
             let port = needs.ports.intersection(&taken).next();
             let port = port.map(|port| format!("another program listens on port {port}; stop it"));
             Some((service.clone(), prerequisite.or(port)?))

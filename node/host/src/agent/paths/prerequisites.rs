@@ -18,9 +18,20 @@ const MAX_TEXT_BYTES: usize = 400;
 const MAX_DIVISIONS: usize = 24;
 const LIMIT: Duration = Duration::from_secs(10);
 
+/// The result of [`AgentHandle::unmet`].
+#[derive(Debug)]
+pub enum Unmet {
+    /// All tests have finished.
+    Known(BTreeSet<Prerequisite>),
+    /// A test has not finished, as on a hung file system.
+    TimedOut,
+    /// The guard is absent or too old.
+    NoGuard,
+}
+
 impl AgentHandle {
-    /// Returns the prerequisites that are known to be unmet; `None` if the guard is absent or too old, or a test has timed out.
-    pub async fn unmet(&self, prerequisites: &BTreeSet<Prerequisite>) -> Option<BTreeSet<Prerequisite>> {
+    /// Returns the prerequisites that are known to be unmet.
+    pub async fn unmet(&self, prerequisites: &BTreeSet<Prerequisite>) -> Unmet {
         let all: Vec<Prerequisite> =
             prerequisites.iter().filter(|it| it.to_string().len() <= MAX_TEXT_BYTES).cloned().collect();
         let mut batches: Vec<&[Prerequisite]> = all.chunks(BATCH).collect();
@@ -30,7 +41,11 @@ impl AgentHandle {
             let paths: Vec<HostPath> =
                 groups.iter().map(|group| HostPath::Prerequisites(group.to_vec())).collect();
             // A test that hangs is not divided, because hung processes would use up the guard's limit for checks before a start.
-            let bits = self.paths.look(&paths, LIMIT).await.ok().flatten()?;
+            let bits = match self.paths.look(&paths, LIMIT).await {
+                Ok(Some(bits)) => bits,
+                Ok(None) => return Unmet::TimedOut,
+                Err(_) => return Unmet::NoGuard,
+            };
             for (at, group) in groups.into_iter().enumerate() {
                 if (bits >> at) & 1 == 0 {
                     continue;
@@ -43,6 +58,6 @@ impl AgentHandle {
                 }
             }
         }
-        Some(unmet)
+        Unmet::Known(unmet)
     }
 }

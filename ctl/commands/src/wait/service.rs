@@ -19,7 +19,7 @@ use crate::run::find_service;
 /// recovering host returns within about a second.
 const UNPLACED_FOR: Duration = Duration::from_secs(3);
 /// Waiting fails at the first crash after a crash loop has lasted this long. Until then, a dependency may still come up.
-const CRASHING_FOR: Duration = Duration::from_secs(15);
+const CRASHING_FOR: Duration = Duration::from_secs(25);
 
 /// Waits for services to run.
 pub struct Running {

@@ -5,8 +5,8 @@
 //! W after it has gained that quorum, in two cases:
 //!
 //! - It had lost the quorum, and a voter meanwhile heard no majority of the voters' guards.
-//! - It is a new leader, and the session has already expired. An election after the crash of a leader ends earlier than that. The
-//!   other guards are no evidence here, because they reach the voters again before an election ends.
+//! - It is a new leader, and the session has been expired for W / 2. An election after the crash of a leader ends earlier than
+//!   that, even on a slow link. The other guards are no evidence here, because they reach the voters again before an election ends.
 
 use std::time::Duration;
 
@@ -65,7 +65,9 @@ impl Watched {
             if self.majority_within(membership, now, self.overdue_age()) {
                 self.outage.wait_until = None;
             }
-        } else if elapsed < self.closing_age() && self.majority_expired_for(membership, now, elapsed) {
+        } else if elapsed < self.closing_age()
+            && self.majority_expired_for(membership, now, elapsed + self.closing_age() / 2)
+        {
             // Later reports count too, because the first quorum may include a voter that has reset its ages (R6).
             self.wait_from(membership, first);
         }

@@ -82,6 +82,14 @@ fn an_ordinary_failover_does_not_wait() {
 }
 
 #[test]
+fn a_slow_election_is_no_outage() {
+    for (elected_at, expected) in [(1100, 1100), (1500, 1500), (1600, 1600 + W)] {
+        let mut detector = cluster(3, &[1, 2, 3]);
+        assert_eq!(first_request(&mut detector, elected_at..9000, &[1, 2], &[3]), Some(expected));
+    }
+}
+
+#[test]
 fn a_leader_that_keeps_its_role_waits_for_the_last_host() {
     for until in [700, 5000] {
         let mut detector = after_blackout(&[1, 2, 3], until);

@@ -12,6 +12,8 @@ use std::time::Duration;
 
 use muster_base::subprocess::{Process, pid_of};
 use muster_core::promotion::{Activity, Directive, Report};
+use rustix::fs::Access;
+use rustix::io::Errno;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -89,6 +91,8 @@ pub(super) fn read_counter(data: &Path) -> Result<u64, Error> {
 
 /// Writes to the disks at intervals.
 pub(super) struct Monitor {
+    /// The data directory.
+    pub data: PathBuf,
     /// The files to write, one on each disk.
     pub files: Vec<PathBuf>,
     pub counter_file: PathBuf,
@@ -113,6 +117,10 @@ impl Monitor {
                 if let Err(cause) = self.write(file, &[0; 512]).await {
                     (is_written, failure) = (false, failure.or(cause));
                 }
+            }
+            // The disk has just responded, so this call does not wait for it.
+            if is_written && let Some(cause) = denied_access(&self.data) {
+                (is_written, failure) = (false, Some(cause));
             }
             // The directories may not exist before the server runs.
             let is_steady = matches!(self.reports.borrow().activity, Activity::Streaming | Activity::Primary);
@@ -200,6 +208,14 @@ impl Monitor {
         matches!(self.reports.borrow().activity, Activity::Promoting | Activity::Primary)
             && self.directives.borrow().as_ref().is_some_and(|directive| directive.may_step_down)
     }
+}
+
+/// The test files are outside the data directory, so they do not show that the server cannot create files in it.
+fn denied_access(data: &Path) -> Option<String> {
+    let error = rustix::fs::access(data, Access::WRITE_OK | Access::EXEC_OK).err()?;
+    [Errno::ACCESS, Errno::ROFS].contains(&error).then(|| {
+        format!("{} is not writable: {error}; check its owner, its mode and its mount", data.display())
+    })
 }
 
 /// The error message of a `dd` that has exited. Its other lines are statistics, which vary.

@@ -92,6 +92,7 @@ pub(super) async fn run<B: Backend>(mut backend: B, config: &Config, keep: Optio
     };
     let counter = watch::Sender::new(0);
     let monitor = disk::Monitor {
+        data: config.data.clone(),
         counter_file: disk::counter_file(&config.data),
         counter: counter.clone(),
         files: disk::probe_files(&config.data, &backend.external()),

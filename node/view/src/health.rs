@@ -291,7 +291,7 @@ fn of_node(status: &Status, node: &Node) -> Vec<Finding> {
                 "the service moves once its other copy is current and can take it; see 'musterctl volume show {service}'"
             )
         } else {
-            "add capacity".to_owned()
+            "correct that cause, add capacity".to_owned()
         };
         let remedy = format!("{first}, or end the drain with 'musterctl undrain {name}'");
         found.push(warning(kind::DRAIN_BLOCKED, message).with_remedy(remedy));

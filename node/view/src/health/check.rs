@@ -102,7 +102,9 @@ fn of_loss(status: &Status, worst: pb::PlanReply) -> Vec<(Finding, Item)> {
         let lost = item.node.as_deref().unwrap_or("one host");
         let message = format!("{effect} after the loss of {lost}: {why}{}", objections(&item));
         let remedy = match &item.node {
-            Some(node) => format!("add a host or an instance; see 'musterctl simulate --lose {node}'"),
+            Some(node) => format!(
+                "correct that cause, or add a host or an instance; see 'musterctl simulate --lose {node}'"
+            ),
             None => format!("see 'musterctl service explain {name}'"),
         };
         let finding =

@@ -240,10 +240,10 @@ fn own_signal(cluster: &mut Cluster) -> Played {
 }
 
 /// A fork bomb within its process limit does not affect another service, and none of its processes outlives its guard or its
-/// service.
+/// service. The limit counts all processes of a user on the machine, and voter processes run as `nobody`.
 fn fork_without_end(cluster: &mut Cluster) -> Played {
     const BOMB: &str = "[[service]]\nname = \"bomb\"\nmode = \"exclusive\"\nstop_timeout = \"1s\"\n[[service.task]]\n\
-                        name = \"bomb\"\n[service.task.exec]\nuser = \"nobody\"\nlimits = { processes = 40 }\n\
+                        name = \"bomb\"\n[service.task.exec]\nuser = \"daemon\"\nlimits = { processes = 40 }\n\
                         command = [\"/bin/bash\", \"-c\", \"bomb() { bomb | bomb & }; bomb; exec sleep infinity\"]\n";
     /// Fewer than the limit of 40, because some processes are always starting or exiting.
     const MANY: usize = 20;

@@ -1,7 +1,5 @@
-//! Measures how late this machine wakes a sleeping thread and completes a write, so that tests can distinguish machine stalls from
-//! delays in Muster.
+//! Measures how late this machine wakes a sleeping thread, so that tests can distinguish machine stalls from delays in Muster.
 
-use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
@@ -11,57 +9,33 @@ use crate::Moment;
 
 /// The sleep interval.
 const BEAT: Duration = Duration::from_millis(2);
-/// The pause between two writes.
-const WRITE_EVERY: Duration = Duration::from_millis(20);
 /// Shorter delays are not recorded.
 const NOTICED: Duration = Duration::from_millis(10);
 
-/// Records delays in threads of normal priority.
-#[derive(Debug, Default)]
+/// Sleeps in a loop in a thread of normal priority, and records late wake-ups.
+#[derive(Debug)]
 pub struct Metronome {
     stalls: Arc<Mutex<Vec<(Moment, Duration)>>>,
     stop: Arc<AtomicBool>,
-    threads: Vec<JoinHandle<()>>,
+    thread: Option<JoinHandle<()>>,
 }
 
 impl Metronome {
-    /// Records late wake-ups, and slow `fsync` calls in the directory for temporary files. The hosts keep their Raft logs there,
-    /// so every failover waits for that disk.
-    ///
-    /// # Panics
-    /// If that directory is not writable.
     #[must_use]
     pub fn start() -> Self {
-        let mut file = tempfile::tempfile().expect("a temporary file");
-        Self::of_scheduler().with(move || {
-            std::thread::sleep(WRITE_EVERY);
-            let before = Moment::now();
-            let written = file.write_all(b"x").and_then(|()| file.sync_data());
-            (before, written.map_or(Duration::ZERO, |()| before.elapsed()))
-        })
-    }
-
-    /// Records only late wake-ups. A lease does not depend on the disk.
-    pub(crate) fn of_scheduler() -> Self {
-        Self::default().with(|| {
-            let before = Moment::now();
-            std::thread::sleep(BEAT);
-            (before, before.elapsed().saturating_sub(BEAT))
-        })
-    }
-
-    /// Adds a thread that repeats a measurement, which returns the start and the length of a delay.
-    fn with(mut self, mut measure: impl FnMut() -> (Moment, Duration) + Send + 'static) -> Self {
-        let (kept, stopped) = (Arc::clone(&self.stalls), Arc::clone(&self.stop));
-        self.threads.push(std::thread::spawn(move || {
+        let (stalls, stop) = (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicBool::new(false)));
+        let (kept, stopped) = (Arc::clone(&stalls), Arc::clone(&stop));
+        let thread = std::thread::spawn(move || {
             while !stopped.load(Ordering::Relaxed) {
-                let (before, late) = measure();
+                let before = Moment::now();
+                std::thread::sleep(BEAT);
+                let late = before.elapsed().saturating_sub(BEAT);
                 if late > NOTICED {
                     kept.lock().unwrap_or_else(PoisonError::into_inner).push((before, late));
                 }
             }
-        }));
-        self
+        });
+        Self { stalls, stop, thread: Some(thread) }
     }
 
     /// The sum of the delays recorded between two moments.
@@ -73,7 +47,7 @@ impl Metronome {
 
     /// The largest sum of the delays that began within any period of this length.
     #[must_use]
-    pub(crate) fn worst_stall(&self, period: Duration) -> Duration {
+    pub fn worst_stall(&self, period: Duration) -> Duration {
         worst_stall(&self.stalls.lock().unwrap_or_else(PoisonError::into_inner), period)
     }
 }
@@ -90,10 +64,8 @@ fn worst_stall(stalls: &[(Moment, Duration)], period: Duration) -> Duration {
 impl Drop for Metronome {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
-        for thread in self.threads.drain(..) {
-            if thread.join().is_err() {
-                eprintln!("the metronome panicked");
-            }
+        if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
+            eprintln!("the metronome panicked");
         }
     }
 }

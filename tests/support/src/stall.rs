@@ -29,7 +29,7 @@ pub fn safety_violation(what: impl Display) -> String {
 /// # Errors
 /// Returns the message of the last run's error or panic.
 pub fn repeat_after_stall(name: &str, test: impl FnMut() -> Result<(), String>) -> Result<(), String> {
-    let metronome = Metronome::of_scheduler();
+    let metronome = Metronome::start();
     // The test runner may have printed a test's name without a line break.
     let report = |text: String| drop(std::io::stderr().write_all(format!("\n{text}\n").as_bytes()));
     repeat_if_stalled(name, test, move || metronome.worst_stall(LEASE), report)

@@ -8,6 +8,7 @@ use muster_api::ingress_status::IngressStatus;
 use muster_base::clock;
 use muster_config::ingress::IngressSection;
 use muster_config::own::first_address_of_host;
+use muster_core::backoff::Backoff;
 use muster_core::probe::{Outcome, Probe, kind};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -25,7 +26,7 @@ const PAUSE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs
 /// The probe fails after this time without a success, and this many attempts. The count protects a host that was paused.
 const FAILED_AFTER: (Duration, u32) = (Duration::from_secs(10), 3);
 /// An ingress that fails repeatedly must work for a time before it passes. That time doubles between these bounds.
-const HOLD: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(480));
+const HOLD: Backoff = Backoff::new(Duration::from_secs(30), Duration::from_secs(480));
 /// A failure counts as repeated if the probe has passed for less than this time.
 const STABLE_AFTER: Duration = Duration::from_secs(600);
 
@@ -65,7 +66,7 @@ impl Damper {
         (self.failing, self.working) = (Some((since, attempts)), None);
         if !self.has_failed() && now - since >= FAILED_AFTER.0 && attempts >= FAILED_AFTER.1 {
             let is_repeated = self.recovered.is_some_and(|at| now - at < STABLE_AFTER);
-            self.hold = if is_repeated { (self.hold * 2).clamp(HOLD.0, HOLD.1) } else { Duration::ZERO };
+            self.hold = if is_repeated { HOLD.after(self.hold) } else { Duration::ZERO };
             self.outcome = Some(Outcome::failed(cause.to_owned()));
         }
     }

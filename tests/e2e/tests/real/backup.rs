@@ -150,10 +150,11 @@ fn workers_get_no_backup(cluster: &mut Cluster, files: &Files) -> Played {
     cluster.whole()?;
     let file = files.path("worker.age");
     let host = cluster.host(&worker)?;
-    let refused = until_timeout(&["is a worker"], |timeout| {
+    let is_refusal = |reply: &Finished| reply.text().contains("is a worker");
+    let refused = until_timeout(is_refusal, |timeout| {
         host.musterctl(&["snapshot", "save", &file, "--recipient", &files.recipient, "--timeout", timeout])
     })?;
-    ensure(refused.text().contains("is a worker") && !Path::new(&file).exists(), &refused.text())
+    ensure(is_refusal(&refused) && !Path::new(&file).exists(), &refused.text())
 }
 
 fn schedule_to_a_command(cluster: &Cluster, files: &Files) -> Played {

@@ -48,13 +48,13 @@ pub fn first_output_with(
 }
 
 /// Runs a command that lasts until its timeout, which `ask` receives and which is therefore short. On a busy machine it can expire
-/// before the response that leads to `words`, and the command is then repeated with a longer one.
+/// before the expected response, and the command is then repeated with a longer one.
 pub fn until_timeout(
-    words: &[&str],
+    is_expected: impl Fn(&Finished) -> bool,
     ask: impl Fn(&str) -> Result<Finished, HarnessError>,
 ) -> Result<Finished, HarnessError> {
     let first = ask("2s")?;
-    if first.met_an_obstacle() && says(&first, first.status, words).is_err() { ask("20s") } else { Ok(first) }
+    if first.met_an_obstacle() && !is_expected(&first) { ask("20s") } else { Ok(first) }
 }
 
 /// Like [`says`], for a program whose status and output were collected separately.

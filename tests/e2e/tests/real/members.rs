@@ -156,7 +156,10 @@ fn three_voters(cluster: &Cluster) -> Played {
 /// A drain that cannot complete reports the blocking service, and stops nothing.
 fn nowhere_to_go(cluster: &Cluster, host: &str) -> Played {
     let words = ["on-workers"];
-    let said = until_timeout(&words, |timeout| cluster.musterctl(&["drain", host, "--timeout", timeout]))?;
+    let said = until_timeout(
+        |said| says(said, 124, &words).is_ok(),
+        |timeout| cluster.musterctl(&["drain", host, "--timeout", timeout]),
+    )?;
     says(&said, 124, &words)?;
     cluster.api().undrain(host)
 }

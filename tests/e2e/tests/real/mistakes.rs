@@ -139,15 +139,9 @@ fn without_a_quorum(cluster: &mut Cluster) -> Played {
     says(&cluster.outside(&name)?.muster("join", &["--token", &token, &left])?, 0, &["joined"])
 }
 
-/// Each command retries until its timeout, which is therefore short. On a busy machine it can expire before the first response,
-/// and the command is then repeated with a longer one.
 fn reports_lost_quorum(cluster: &Cluster, command: &[&str], words: &[&str]) -> Played {
-    let run = |timeout| cluster.musterctl(&[command, &["--timeout", timeout]].concat());
-    let mut reply = run("2s")?;
-    if [69, 124].contains(&reply.status) {
-        reply = run("20s")?;
-    }
-    says(&reply, 106, words)
+    let run = |timeout: &str| cluster.musterctl(&[command, &["--timeout", timeout]].concat());
+    says(&until_timeout(|said| says(said, 106, words).is_ok(), run)?, 106, words)
 }
 
 fn joining(cluster: &mut Cluster) -> Played {
@@ -202,9 +196,10 @@ fn operators(cluster: &mut Cluster) -> Played {
     says(&ctl(&["token", "revoke", "nothing"])?, 105, &["nothing", "token list"])?;
     says(&ctl(&["node", "remove", "n1", "--yes"])?, 107, &["n1", "alive", "muster leave"])?;
     says(&ctl(&["wait", "cluster", "--for", "quorum"])?, 0, &[])?;
-    let waited = until_timeout(&["n1"], |timeout| {
-        ctl(&["wait", "node/n1", "--for", "drained", "--timeout", timeout])
-    })?;
+    let waited = until_timeout(
+        |said| says(said, 124, &["n1"]).is_ok(),
+        |timeout| ctl(&["wait", "node/n1", "--for", "drained", "--timeout", timeout]),
+    )?;
     says(&waited, 124, &["n1"])?;
     let json = ctl(&["drain", "n9", "-o", "json"])?;
     says(&json, 105, &["\"error\"", "\"code\"", "MU1003", "\"hint\""])?;

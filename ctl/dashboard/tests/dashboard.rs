@@ -177,7 +177,7 @@ fn endpoint(index: usize, ready: bool, text: &str) -> Endpoint {
 /// A service with a published port, whose autoscaling is paused.
 fn autoscaled(text: &str) -> pb::ServiceStatus {
     let route =
-        Some(pb::RouteSpec { hosts: vec![text.to_owned()], path: "/api".to_owned(), certificate: None });
+        Some(pb::RouteSpec { hosts: vec![text.to_owned()], path: "/api".to_owned(), ..Default::default() });
     let port =
         pb::NamedPort { name: text.to_owned(), port: 8080, publish: Some(80), route, ..Default::default() };
     let autoscaling = pb::AutoscalingStatus { paused: true, message: text.to_owned(), ..Default::default() };

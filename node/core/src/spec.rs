@@ -394,6 +394,7 @@ impl ServiceSpec {
             || !self.ports.is_empty();
         let own = match self.fenced_by_operator {
             _ if self.suspend_for.is_some() => features::LEVEL_15_SUSPENSION,
+            _ if self.has_route_rules() => features::LEVEL_15_ROUTE_RULES,
             _ if self.pinned || self.files().any(|file| !file.members.is_empty()) => {
                 features::LEVEL_14_PINNED
             }

@@ -209,7 +209,12 @@ async fn only_an_ingress_node_gets_certificates_and_only_those_of_routes() {
     api.put_secret(put("tls", bundle.pem().as_bytes(), true)).await.unwrap();
     api.put_secret(put("db", VALUE, true)).await.unwrap();
     let certificate = Some(v1::route_spec::Certificate::Secret("tls".into()));
-    let route = Some(v1::RouteSpec { hosts: vec![host.to_string()], path: "/".into(), certificate });
+    let route = Some(v1::RouteSpec {
+        hosts: vec![host.to_string()],
+        path: "/".into(),
+        certificate,
+        ..Default::default()
+    });
     let mut apply = with_secret("web", "db");
     apply.services[0].ports = vec![8080];
     apply.services[0].named_ports =

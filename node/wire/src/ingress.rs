@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use muster_core::id::Revision;
-use muster_core::spec::route::{CertificateSource, Host, RoutePath, RouteSpec};
+use muster_core::spec::route::rules::{Headers, Redirects, networks};
+use muster_core::spec::route::{CertificateSource, Host, RouteError, RoutePath, RouteRules, RouteSpec};
 use muster_core::state::ingress::{
     Account, Ingress, IngressCommand, IngressRecord, IngressSettings, Issued, ManagedHost, OrderFailure,
     PutIngressSecret,
@@ -21,6 +22,7 @@ fn host(text: &str) -> Result<Host, DecodeError> {
 
 pub(crate) fn route_to_proto(route: &RouteSpec) -> v1::RouteSpec {
     use v1::route_spec::Certificate;
+    let rules = &route.rules;
     v1::RouteSpec {
         hosts: route.hosts.iter().map(ToString::to_string).collect(),
         path: route.path.to_string(),
@@ -29,19 +31,38 @@ pub(crate) fn route_to_proto(route: &RouteSpec) -> v1::RouteSpec {
             CertificateSource::Secret(name) => Certificate::Secret(name.to_string()),
             CertificateSource::None => Certificate::None(true),
         }),
+        redirect: rules.redirects.table(),
+        headers: rules.headers.table().clone(),
+        strip_path: rules.strip_path,
+        compress: rules.compress,
+        allow: rules.allow.iter().map(ToString::to_string).collect(),
+        basic_auth: rules.basic_auth.as_ref().map(ToString::to_string),
+        sticky: rules.sticky,
+        access_log: rules.access_log,
     }
 }
 
 pub(crate) fn route_from_proto(route: v1::RouteSpec) -> Result<RouteSpec, DecodeError> {
     use v1::route_spec::Certificate;
+    let invalid =
+        |field: &'static str| move |error: RouteError| DecodeError::Invalid { field, why: error.to_string() };
     Ok(RouteSpec {
         hosts: route.hosts.iter().map(|text| host(text)).collect::<Result<_, _>>()?,
-        path: RoutePath::new(&route.path)
-            .map_err(|error| DecodeError::Invalid { field: "route.path", why: error.to_string() })?,
+        path: RoutePath::new(&route.path).map_err(invalid("route.path"))?,
         certificate: match required(route.certificate, "route.certificate")? {
             Certificate::Acme(_) => CertificateSource::Acme,
             Certificate::Secret(name) => CertificateSource::Secret(secret_name(&name, "route.secret")?),
             Certificate::None(_) => CertificateSource::None,
+        },
+        rules: RouteRules {
+            redirects: Redirects::new(&route.redirect).map_err(invalid("route.redirect"))?,
+            headers: Headers::new(&route.headers).map_err(invalid("route.headers"))?,
+            strip_path: route.strip_path,
+            compress: route.compress,
+            allow: networks(&route.allow).map_err(invalid("route.allow"))?,
+            basic_auth: route.basic_auth.map(|name| secret_name(&name, "route.basic_auth")).transpose()?,
+            sticky: route.sticky,
+            access_log: route.access_log,
         },
     })
 }

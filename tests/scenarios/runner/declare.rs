@@ -117,7 +117,12 @@ fn set(spec: &mut ServiceSpec, key: &str, value: &str) {
 
 fn add_route(spec: &mut ServiceSpec, host: &str) {
     let hosts = vec![Host::new(host).expect("a host name")];
-    let route = RouteSpec { hosts, path: RoutePath::default(), certificate: CertificateSource::None };
+    let route = RouteSpec {
+        hosts,
+        path: RoutePath::default(),
+        certificate: CertificateSource::None,
+        rules: Default::default(),
+    };
     spec.ports.insert(8080);
     spec.named_ports.push(PortSpec { route: Some(route), ..PortSpec::new("http", 8080) });
 }

@@ -1,5 +1,6 @@
 //! Named ports: `[[service.port]]`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::duration::Time;
@@ -7,7 +8,7 @@ use super::file::read::missing;
 use super::file::table::table;
 use super::file::{Choice, Named};
 use super::labels::MAX_LABEL_BYTES;
-use super::route::{self, CertificateEntry, CertificateSource, HostsEntry, RouteSpec};
+use super::route::{self, BasicAuthEntry, CertificateEntry, CertificateSource, HostsEntry, RouteSpec};
 use super::validate::{SpecError, wrong};
 use super::{Mode, ServiceSpec, selector};
 
@@ -124,15 +125,31 @@ table!(
         path: Option<String>,
         /// The certificate of the route: `acme`, `none` for plain HTTP, or `{ secret = "NAME" }`. Default: `acme`.
         certificate: Option<CertificateEntry>,
+        /// Permanent redirects of the route: from one of its hosts to another host, or from one path to a path or URL.
+        redirect: BTreeMap<String, String>,
+        /// Headers that are set on the route's responses. An empty value removes the header.
+        headers: BTreeMap<String, String>,
+        /// Whether the route's `path` is removed from the requests.
+        strip_path: bool,
+        /// Whether the route's text responses are compressed with gzip.
+        compress: bool,
+        /// The addresses and networks of the only clients that the route serves. Default: all clients.
+        allow: Option<Vec<String>>,
+        /// The route requires a name and a password from `{ secret = "NAME" }`. Default: none.
+        basic_auth: Option<BasicAuthEntry>,
+        /// Whether the route sends all requests of a client to the same instance.
+        sticky: bool,
+        /// Whether `musterctl service logs --access` shows all requests of the route, and not only failed ones.
+        access_log: bool,
     }
 );
 
 impl PortEntry {
     pub(super) fn read(self) -> Result<PortSpec, SpecError> {
-        let name = self.name.ok_or_else(|| missing("port.name", "add name = \"http\""))?;
+        let name = self.name.clone().ok_or_else(|| missing("port.name", "add name = \"http\""))?;
         let port = self.port.ok_or_else(|| missing("port.port", "add port = 8080"))?;
         Ok(PortSpec {
-            route: route::read(&name, self.host, self.path.as_deref(), self.certificate)?,
+            route: route::read(&name, &self)?,
             name,
             port,
             publish: self.publish,
@@ -147,6 +164,7 @@ impl PortEntry {
 impl From<&PortSpec> for PortEntry {
     fn from(port: &PortSpec) -> Self {
         let route = port.route.as_ref();
+        let rules = route.map(|route| route.rules.clone()).unwrap_or_default();
         Self {
             name: Some(port.name.clone()),
             port: Some(port.port),
@@ -160,6 +178,14 @@ impl From<&PortSpec> for PortEntry {
             certificate: route
                 .filter(|route| route.certificate != CertificateSource::Acme)
                 .map(|route| CertificateEntry(route.certificate.clone())),
+            redirect: rules.redirects.table(),
+            headers: rules.headers.table().clone(),
+            strip_path: rules.strip_path,
+            compress: rules.compress,
+            allow: (!rules.allow.is_empty()).then(|| rules.allow.iter().map(ToString::to_string).collect()),
+            basic_auth: rules.basic_auth.map(|name| BasicAuthEntry { secret: Some(name) }),
+            sticky: rules.sticky,
+            access_log: rules.access_log,
         }
     }
 }

@@ -3,12 +3,16 @@
 //! [`Host`] and [`RoutePath`] contain only characters that have no meaning in a configuration file, a map file or a header.
 
 mod file;
+pub mod rules;
+mod users;
 
 use std::fmt;
 use std::sync::Arc;
 
 pub(super) use self::file::read;
-pub use self::file::{CertificateEntry, HostsEntry};
+pub use self::file::{BasicAuthEntry, CertificateEntry, HostsEntry};
+pub use self::rules::RouteRules;
+pub use self::users::Users;
 use super::validate::{SpecError, wrong};
 use super::{PortSpec, ServiceSpec};
 use crate::id::SecretName;
@@ -175,10 +179,12 @@ impl fmt::Display for CertificateSource {
 pub struct RouteSpec {
     /// At least one.
     pub hosts: Vec<Host>,
-    /// The prefix. It is passed to the application unchanged.
+    /// The prefix.
     pub path: RoutePath,
     /// It applies to all of the hosts.
     pub certificate: CertificateSource,
+    /// They apply to all of the hosts too.
+    pub rules: RouteRules,
 }
 
 /// One host of a port's route.
@@ -190,6 +196,8 @@ pub struct Route<'a> {
     pub path: &'a RoutePath,
     /// All routes of a host have the same source.
     pub certificate: &'a CertificateSource,
+    /// The rules.
+    pub rules: &'a RouteRules,
     /// The service.
     pub service: &'a ServiceSpec,
     /// The port.
@@ -200,8 +208,8 @@ impl ServiceSpec {
     /// The routes of all ports.
     pub fn routes(&self) -> impl Iterator<Item = Route<'_>> {
         let routed = self.named_ports.iter().filter_map(|port| Some((port, port.route.as_ref()?)));
-        routed.flat_map(move |(port, RouteSpec { hosts, path, certificate })| {
-            hosts.iter().map(move |host| Route { host, path, certificate, service: self, port })
+        routed.flat_map(move |(port, RouteSpec { hosts, path, certificate, rules })| {
+            hosts.iter().map(move |host| Route { host, path, certificate, rules, service: self, port })
         })
     }
 
@@ -211,6 +219,18 @@ impl ServiceSpec {
             CertificateSource::Secret(name) => Some(name),
             CertificateSource::Acme | CertificateSource::None => None,
         })
+    }
+
+    /// The secrets for `basic_auth`. Only ingress nodes receive them too.
+    pub fn basic_auth_secrets(&self) -> impl Iterator<Item = &SecretName> {
+        self.named_ports.iter().filter_map(|port| port.route.as_ref()?.rules.basic_auth.as_ref())
+    }
+
+    /// Whether a route has a key of [`RouteRules`].
+    #[must_use]
+    pub fn has_route_rules(&self) -> bool {
+        let mut routes = self.named_ports.iter().filter_map(|port| port.route.as_ref());
+        routes.any(|route| route.rules != RouteRules::default())
     }
 
     /// Whether clients reach this service through the load balancers, by a published port or a route.
@@ -236,6 +256,7 @@ pub(super) fn check(port: &PortSpec) -> Result<(), SpecError> {
     if let Some(host) = route.hosts.iter().find(|host| !seen.insert(*host)) {
         return fail("host", format!("{host} appears twice"), "list each host once");
     }
+    rules::check(port, route)?;
     let wildcard = route.hosts.iter().find(|host| host.wildcard_domain().is_some());
     match wildcard.filter(|_| route.certificate == CertificateSource::Acme) {
         Some(host) => fail(

@@ -38,6 +38,11 @@ pub struct SecretKey {
     pub counts: bool,
 }
 
+/// The secrets of a service's tasks and routes.
+fn named_by(spec: &ServiceSpec) -> impl Iterator<Item = &SecretName> {
+    spec.secrets().chain(spec.certificate_secrets()).chain(spec.basic_auth_secrets())
+}
+
 impl State {
     /// The key for encrypting new values.
     #[must_use]
@@ -58,9 +63,7 @@ impl State {
 
     /// The services that name a secret, in order.
     pub fn users_of_secret<'a>(&'a self, name: &'a SecretName) -> impl Iterator<Item = &'a ServiceName> {
-        let uses = move |spec: &ServiceSpec| {
-            spec.secrets().chain(spec.certificate_secrets()).any(|used| used == name)
-        };
+        let uses = move |spec: &ServiceSpec| named_by(spec).any(|used| used == name);
         let users = self.services.iter().filter(move |(_, service)| {
             uses(&service.spec) || service.fallback().is_some_and(|fallback| uses(fallback.spec))
         });
@@ -72,8 +75,7 @@ impl State {
     /// # Errors
     /// [`Refusal::UnknownSecret`] with the first missing one.
     pub fn check_secrets(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
-        match spec.secrets().chain(spec.certificate_secrets()).find(|name| !self.secrets.contains_key(*name))
-        {
+        match named_by(spec).find(|name| !self.secrets.contains_key(*name)) {
             None => Ok(()),
             Some(name) => Err(Refusal::UnknownSecret { service: spec.name.clone(), secret: name.clone() }),
         }

@@ -25,7 +25,12 @@ fn shop() -> Host {
 }
 
 fn routed(service: &str, port: u16, path: &str, certificate: CertificateSource) -> ServiceSpec {
-    let route = RouteSpec { hosts: vec![shop()], path: RoutePath::new(path).unwrap(), certificate };
+    let route = RouteSpec {
+        hosts: vec![shop()],
+        path: RoutePath::new(path).unwrap(),
+        certificate,
+        rules: Default::default(),
+    };
     let mut spec = spec(service, Mode::Replicated { count: 1 });
     spec.ports.insert(port);
     spec.named_ports.push(PortSpec { route: Some(route), ..PortSpec::new("http", port) });

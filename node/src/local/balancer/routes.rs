@@ -83,7 +83,12 @@ mod tests {
 
     fn service(name: &str, hosts: &[&str]) -> ServiceSpec {
         let hosts = hosts.iter().map(|host| Host::new(host).unwrap()).collect();
-        let route = RouteSpec { hosts, path: RoutePath::default(), certificate: CertificateSource::None };
+        let route = RouteSpec {
+            hosts,
+            path: RoutePath::default(),
+            certificate: CertificateSource::None,
+            rules: Default::default(),
+        };
         let port = PortSpec { route: Some(route), ..PortSpec::new("http", 8080) };
         let spec = ServiceSpec::with_defaults(ServiceName::new(name).unwrap(), Mode::Exclusive, Vec::new());
         ServiceSpec { named_ports: vec![port], ..spec }

@@ -1,10 +1,12 @@
 //! Arbitrary routes, and commands and tables of the ingress.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use muster_core::command::{Command, PutSecret, SecretWrite};
 use muster_core::id::{Revision, SecretName};
-use muster_core::spec::route::{CertificateSource, Host, RoutePath, RouteSpec};
+use muster_core::spec::route::rules::{Headers, Redirects, networks};
+use muster_core::spec::route::{CertificateSource, Host, RoutePath, RouteRules, RouteSpec};
 use muster_core::state::ingress::{
     Account, Ingress, IngressCommand, IngressRecord, IngressSettings, Issued, ManagedHost, OrderFailure,
     PutIngressSecret,
@@ -34,12 +36,35 @@ fn order() -> impl Strategy<Value = Revision> {
     any::<u64>().prop_map(Revision)
 }
 
+fn table(pairs: [(&'static str, &'static str); 2]) -> impl Strategy<Value = BTreeMap<String, String>> {
+    subsequence(pairs.to_vec(), 0..=2)
+        .prop_map(|pairs| pairs.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect())
+}
+
+fn rules() -> impl Strategy<Value = RouteRules> {
+    let redirects = table([("a.example.com", "b"), ("/a", "https://b/?c")]);
+    let headers = table([("server", ""), ("x-a", "b; c")]);
+    let allow = subsequence(vec!["192.0.2.0/24".to_owned(), "::1".to_owned()], 0..=2);
+    (redirects, headers, allow, option::of(secret_name()), any::<[bool; 4]>()).prop_map(
+        |(redirects, headers, allow, basic_auth, [strip_path, compress, sticky, access_log])| RouteRules {
+            redirects: Redirects::new(&redirects).expect("they are valid"),
+            headers: Headers::new(&headers).expect("they are valid"),
+            strip_path,
+            compress,
+            allow: networks(&allow).expect("they are valid"),
+            basic_auth,
+            sticky,
+            access_log,
+        },
+    )
+}
+
 pub fn route() -> BoxedStrategy<RouteSpec> {
     let path = select(vec!["/", "/a/b"]).prop_map(|path| RoutePath::new(path).expect("it is valid"));
     let supplied = secret_name().prop_map(CertificateSource::Secret);
     let certificate = prop_oneof![Just(CertificateSource::Acme), Just(CertificateSource::None), supplied];
-    (vec(host(), 0..3), path, certificate)
-        .prop_map(|(hosts, path, certificate)| RouteSpec { hosts, path, certificate })
+    (vec(host(), 0..3), path, certificate, rules())
+        .prop_map(|(hosts, path, certificate, rules)| RouteSpec { hosts, path, certificate, rules })
         .boxed()
 }
 

@@ -6,8 +6,10 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{self, Deserialize, Deserializer};
 use serde::{Serialize, Serializer};
 
-use super::{CertificateSource, Host, RouteError, RoutePath, RouteSpec};
+use super::rules::{Headers, Redirects, networks};
+use super::{CertificateSource, Host, RouteError, RoutePath, RouteRules, RouteSpec};
 use crate::id::SecretName;
+use crate::spec::file::PortEntry;
 use crate::spec::file::table::table;
 use crate::spec::validate::{SpecError, wrong};
 
@@ -101,21 +103,42 @@ impl<'de> Deserialize<'de> for CertificateEntry {
     }
 }
 
+table!(
+    /// The users of a route.
+    BasicAuthEntry, "basic_auth" {
+        /// A secret with lines of `NAME:HASH`, as `htpasswd -nB NAME` prints them. Required.
+        secret: Option<SecretName>,
+    }
+);
+
 /// Reads the route of the port named `port`.
-pub(in crate::spec) fn read(
-    port: &str,
-    hosts: Option<HostsEntry>,
-    path: Option<&str>,
-    certificate: Option<CertificateEntry>,
-) -> Result<Option<RouteSpec>, SpecError> {
+pub(in crate::spec) fn read(port: &str, entry: &PortEntry) -> Result<Option<RouteSpec>, SpecError> {
     let at = |key: &str| format!("port.{port}.{key}");
-    let Some(hosts) = hosts else {
-        return match path.map(|_| "path").or(certificate.map(|_| "certificate")) {
+    let invalid = |key: &'static str| move |error: RouteError| wrong(at(key), error.problem, error.remedy);
+    // Neither mistake may leave the route open.
+    if entry.allow.as_ref().is_some_and(Vec::is_empty) {
+        return Err(wrong(at("allow"), "is empty", "list a network, or remove the key to allow all clients"));
+    }
+    if entry.basic_auth.as_ref().is_some_and(|users| users.secret.is_none()) {
+        return Err(wrong(at("basic_auth"), "names no secret", "write basic_auth = { secret = \"NAME\" }"));
+    }
+    let rules = RouteRules {
+        redirects: Redirects::new(&entry.redirect).map_err(invalid("redirect"))?,
+        headers: Headers::new(&entry.headers).map_err(invalid("headers"))?,
+        strip_path: entry.strip_path,
+        compress: entry.compress,
+        allow: networks(entry.allow.as_deref().unwrap_or_default()).map_err(invalid("allow"))?,
+        basic_auth: entry.basic_auth.as_ref().and_then(|users| users.secret.clone()),
+        sticky: entry.sticky,
+        access_log: entry.access_log,
+    };
+    let (path, certificate) = (entry.path.as_deref(), entry.certificate.as_ref());
+    let Some(hosts) = &entry.host else {
+        return match path.map(|_| "path").or(certificate.map(|_| "certificate")).or(rules.keys().next()) {
             Some(key) => Err(wrong(at(key), "applies only to a route", "add host = \"shop.example.com\"")),
             None => Ok(None),
         };
     };
-    let invalid = |key: &'static str| move |error: RouteError| wrong(at(key), error.problem, error.remedy);
     Ok(Some(RouteSpec {
         hosts: hosts
             .0
@@ -124,6 +147,7 @@ pub(in crate::spec) fn read(
             .collect::<Result<_, _>>()
             .map_err(invalid("host"))?,
         path: path.map(RoutePath::new).transpose().map_err(invalid("path"))?.unwrap_or_default(),
-        certificate: certificate.map(|entry| entry.0).unwrap_or_default(),
+        certificate: certificate.map(|entry| entry.0.clone()).unwrap_or_default(),
+        rules,
     }))
 }

@@ -40,7 +40,12 @@ impl Scene {
     /// Applies a service that routes the path with its name, or nothing.
     fn apply(&mut self, name: &str, port: u16, is_routed: bool) -> Revision {
         let path = RoutePath::new(&format!("/{name}")).unwrap();
-        let route = RouteSpec { hosts: vec![shop()], path, certificate: CertificateSource::Acme };
+        let route = RouteSpec {
+            hosts: vec![shop()],
+            path,
+            certificate: CertificateSource::Acme,
+            rules: Default::default(),
+        };
         let mut spec = muster_fixtures::service(name);
         spec.ports.insert(port);
         spec.named_ports.push(PortSpec { route: is_routed.then_some(route), ..PortSpec::new("http", port) });

@@ -34,6 +34,7 @@ fn service(seed: usize) -> ServiceSpec {
         hosts: vec![accepted(&format!("host {seed}"), |text| Host::new(text).ok())],
         path: accepted(&format!("path {seed}"), |text| RoutePath::new(&format!("/{text}")).ok()),
         certificate: if seed.is_multiple_of(2) { CertificateSource::Acme } else { CertificateSource::None },
+        rules: Default::default(),
     };
     // A port's name has a subset of the characters of a service's.
     let [name, port] =

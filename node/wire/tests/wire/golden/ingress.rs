@@ -13,6 +13,7 @@ pub fn commands() -> Vec<Command> {
         hosts: vec![host()],
         path: RoutePath::new("/a").expect("it is valid"),
         certificate: CertificateSource::Acme,
+        rules: Default::default(),
     };
     let mut service = super::spec();
     service.named_ports.push(PortSpec { route: Some(route), ..PortSpec::new("http", 8080) });

@@ -6,7 +6,12 @@ use muster_core::state::ingress::IngressCommand;
 use super::*;
 
 fn routed(host: &str, certificate: CertificateSource) -> ServiceSpec {
-    let route = RouteSpec { hosts: vec![Host::new(host).unwrap()], path: RoutePath::default(), certificate };
+    let route = RouteSpec {
+        hosts: vec![Host::new(host).unwrap()],
+        path: RoutePath::default(),
+        certificate,
+        rules: Default::default(),
+    };
     let named_ports = vec![PortSpec { route: Some(route), ..PortSpec::new("http", 8080) }];
     ServiceSpec { named_ports, ports: [8080].into(), ..muster_fixtures::service("web") }
 }

@@ -22,8 +22,12 @@ impl Log {
         let mut log = Self::of_three();
         log.declare("web", Mode::Exclusive);
         log.report("web/0", InstanceState::Running);
-        let route =
-            RouteSpec { hosts: (0..hosts).map(host).collect(), path: RoutePath::default(), certificate };
+        let route = RouteSpec {
+            hosts: (0..hosts).map(host).collect(),
+            path: RoutePath::default(),
+            certificate,
+            rules: Default::default(),
+        };
         log.edit_spec(|spec| {
             spec.named_ports = vec![PortSpec { route: Some(route), ..PortSpec::new("http", 8080) }]
         });

@@ -101,7 +101,7 @@ pub struct Member {
     pub down_since: Option<Timestamp>,
     /// Identifies a pending request to copy its data again; 0: none.
     pub reinit: u64,
-    /// The delay of a read-only standby (P14); `None` for a member that can be promoted. A member never changes between the two.
+    /// The delay of a read-only standby (P14); `None` for an ordinary member. Only a forced promotion changes its kind.
     pub read_only: Option<Duration>,
 }
 

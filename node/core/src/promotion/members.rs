@@ -44,7 +44,7 @@ impl ReplicaSet {
                 changes.push(Change::Replacing(*id));
             }
         }
-        let count = context.policy.count as usize;
+        let count = context.policy.count as usize + usize::from(self.has_taken_over(context));
         while self.staying() > count {
             let is_needed = |id: MemberId| [self.last_primary, self.seed, context.adopt].contains(&Some(id));
             let surplus = self

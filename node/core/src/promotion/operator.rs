@@ -93,7 +93,7 @@ impl ReplicaSet {
         id: MemberId,
         accept_loss: bool,
     ) -> Result<Option<Change>, String> {
-        self.refuse_read_only(context, id)?;
+        self.check_takeover(context, id)?;
         let election = match &self.phase {
             Phase::Serving(primary) if primary.member == id => return Ok(None),
             Phase::Serving(primary) => {
@@ -114,6 +114,7 @@ impl ReplicaSet {
         let is_proven = candidate.is_some_and(|candidate| candidate.member == id);
         if !is_proven && !accept_loss {
             let cause = match candidate {
+                _ if self.is_read_only(id) => "it is a read-only standby".to_owned(),
                 _ if !self.is_verified(context, id) => {
                     "its position is not on the recorded history".to_owned()
                 }
@@ -137,6 +138,9 @@ impl ReplicaSet {
             self.members.values_mut().for_each(|member| member.reinit = context.now.0.max(1));
         }
         let change = self.promote(context, id, position, is_proven);
+        if change.is_some() {
+            self.finish_takeover(id);
+        }
         if let Some(fork) = self.forks.last_mut().filter(|_| change.is_some() && !is_verified) {
             // The same holds for the copy of a removed member, which a later member on its node would find.
             fork.parent = Position::default();

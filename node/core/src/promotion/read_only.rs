@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Context, MemberId, ReplicaSet};
+use super::{Context, MemberId, Phase, ReplicaSet};
 
 impl ReplicaSet {
     /// Whether a member is a read-only standby.
@@ -25,11 +25,23 @@ impl ReplicaSet {
 
     /// Updates the delays, and retires the read-only standbys that are no longer declared.
     pub(super) fn update_read_only_members(&mut self, context: &Context) {
+        let mut ends_a_delay = false;
         for member in self.members.values_mut().filter(|member| member.read_only.is_some()) {
             match member.node.and_then(|node| context.read_only.get(&node)) {
-                Some(delay) => member.read_only = Some(*delay),
+                Some(delay) => {
+                    ends_a_delay |= delay.is_zero() && member.read_only != Some(*delay);
+                    member.read_only = Some(*delay);
+                }
                 None => member.is_retiring = true,
             }
+        }
+        // The response of a delayed standby is not the end of its log. A new timeline number asks for new responses.
+        if let Phase::Electing(election) = &mut self.phase
+            && ends_a_delay
+            && context.is_level_15
+        {
+            election.decidable_since = None;
+            self.timeline = self.timeline.saturating_add(1);
         }
     }
 
@@ -45,15 +57,47 @@ impl ReplicaSet {
         }
     }
 
-    /// Refuses an operator's request to make a read-only standby the primary.
+    /// Refuses a switchover to a read-only standby.
     pub(super) fn refuse_read_only(&self, context: &Context, id: MemberId) -> Result<(), String> {
         if self.is_read_only(id) {
             return Err(format!(
-                "{} is a read-only standby, which is never promoted; choose another instance, or remove its \
-                 read_only_standby entry from the service file",
+                "{} is a read-only standby, which is promoted only after the primary is lost; choose another instance, \
+                 or remove its read_only_standby entry from the service file",
                 context.name(id)
             ));
         }
         Ok(())
+    }
+
+    /// Refuses the promotion of a read-only standby that cannot take over.
+    pub(super) fn check_takeover(&self, context: &Context, id: MemberId) -> Result<(), String> {
+        let name = context.name(id);
+        if self.is_read_only(id) && !context.is_level_15 {
+            Err(format!(
+                "{name} is a read-only standby, whose promotion needs feature level 15; upgrade the agents of all nodes"
+            ))
+        } else if self.is_delayed(id) {
+            Err(format!(
+                "{name} is a read-only standby with a delay; remove the delay from the service file, apply it with \
+                 --detach, and repeat this command when the standby has applied all its WAL"
+            ))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Makes a read-only standby that an operator has promoted an ordinary member.
+    pub(super) fn finish_takeover(&mut self, id: MemberId) {
+        if self.members.get_mut(&id).and_then(|member| member.read_only.take()).is_some() {
+            // P13: a set from an earlier backup would not wait for this member. The higher number blocks its election.
+            self.next_member = self.next_member.saturating_add(1);
+        }
+    }
+
+    /// Whether the last primary is on the node of a declared read-only standby. It is then additional to `count`, so that the
+    /// instances that it has succeeded can return.
+    pub(super) fn has_taken_over(&self, context: &Context) -> bool {
+        let node = self.last_primary.and_then(|id| self.members.get(&id)?.node);
+        context.is_level_15 && node.is_some_and(|node| context.read_only.contains_key(&node))
     }
 }

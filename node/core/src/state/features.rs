@@ -20,7 +20,7 @@
 //! | 12 | [`LEVEL_12_ENDPOINTS`], [`LEVEL_12_AUTOSCALING`], [`LEVEL_12_FILES`], [`LEVEL_12_CONTAINER_OPTIONS`] |
 //! | 13 | [`LEVEL_13_SANDBOX`], [`LEVEL_13_MONITOR_TIMEOUT`], [`LEVEL_13_CONTAINER_GROUPS`], [`LEVEL_13_JOBS`] |
 //! | 14 | [`LEVEL_14_VERIFIED_POSITIONS`], [`LEVEL_14_SAFE_PLACEMENT`], [`LEVEL_14_SAFE_OPERATIONS`], [`LEVEL_14_AWAITED_HOSTS`], [`LEVEL_14_PORTABLE_DATA`], [`LEVEL_14_STABLE_RECOVERIES`], [`LEVEL_14_PUT_USER`], [`LEVEL_14_VOLUMES`], [`LEVEL_14_INGRESS`], [`LEVEL_14_CLAIMS`], [`LEVEL_14_READ_ONLY_STANDBYS`], [`LEVEL_14_POSTGRES_STORAGE`], [`LEVEL_14_MAJOR_UPGRADES`], [`LEVEL_14_POSTGRES_SLOTS`], [`LEVEL_14_POSTGRES_ROTATION`], [`LEVEL_14_SERVICE_LABELS`], [`LEVEL_14_SCOPED_TOKENS`], [`LEVEL_14_NEAR`], [`LEVEL_14_PINNED`], [`LEVEL_14_MIN_READY`], [`LEVEL_14_PRIMARY_FAILBACK`] |
-//! | 15 | [`LEVEL_15_PINNED_MIN_READY`], [`LEVEL_15_ALLOWED_SETTINGS`], [`LEVEL_15_DISK_MARKS`], [`LEVEL_15_LOST_COPIES`], [`LEVEL_15_VOLUME_CHECKS`], [`LEVEL_15_VOTER_PROCESS`], [`LEVEL_15_SUSPENSION`], [`LEVEL_15_ROUTE_RULES`], [`LEVEL_15_PROBES`] |
+//! | 15 | [`LEVEL_15_PINNED_MIN_READY`], [`LEVEL_15_ALLOWED_SETTINGS`], [`LEVEL_15_DISK_MARKS`], [`LEVEL_15_LOST_COPIES`], [`LEVEL_15_VOLUME_CHECKS`], [`LEVEL_15_VOTER_PROCESS`], [`LEVEL_15_SUSPENSION`], [`LEVEL_15_ROUTE_RULES`], [`LEVEL_15_PROBES`], [`LEVEL_15_REGIONS`] |
 
 use super::State;
 use super::bearer::BearerCommand;
@@ -116,7 +116,7 @@ pub const LEVEL_14_VOLUMES: u32 = 14;
 pub const LEVEL_14_INGRESS: u32 = 14;
 /// The `claim` driver, and virtual IPs that are not announced (INGRESS.md).
 pub const LEVEL_14_CLAIMS: u32 = 14;
-/// Standbys that are never promoted and confirm nothing (PROMOTION.md P14).
+/// Standbys that win no election and confirm nothing (PROMOTION.md P14).
 pub const LEVEL_14_READ_ONLY_STANDBYS: u32 = 14;
 /// PostgreSQL: a WAL directory, tablespaces, and copies from pgBackRest or with a rate limit.
 pub const LEVEL_14_POSTGRES_STORAGE: u32 = 14;
@@ -157,6 +157,8 @@ pub const LEVEL_15_SUSPENSION: u32 = 15;
 pub const LEVEL_15_ROUTE_RULES: u32 = 15;
 /// Hosts report the outcomes of probes, and placement and planned moves depend on them.
 pub const LEVEL_15_PROBES: u32 = 15;
+/// An operator can promote a read-only standby (PROMOTION.md P14), its lag is recorded in seconds, and services can have an `rpo`.
+pub const LEVEL_15_REGIONS: u32 = 15;
 
 impl Command {
     /// The level that must be active before this command is proposed, because older agents stop at a command that they do not

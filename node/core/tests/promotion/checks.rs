@@ -36,6 +36,8 @@ pub struct Ledger {
     pub tested_promotions: u64,
     /// Whether the latest request for a rollback has accepted a loss.
     pub accepts_rollback_loss: bool,
+    /// The revision and the timeline of the latest promotion of a read-only standby.
+    pub takeover: Option<(usize, u64)>,
     pub violation: Option<Violation>,
 }
 

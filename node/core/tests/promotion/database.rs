@@ -50,6 +50,8 @@ pub enum Flaw {
     ReadOnlyConfirms,
     /// P14: a member becomes a read-only standby under its own number, and leaves the quorum at once.
     KindChangedInPlace,
+    /// P14: the promotion of a read-only standby uses up no member number.
+    UnmarkedTakeover,
     /// P15: the old version keeps serving clients while its data is converted.
     ConvertedWhileServing,
     /// P15: the conversion leaves no mark in the old data.

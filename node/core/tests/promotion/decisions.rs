@@ -10,7 +10,7 @@ use muster_core::spec::WhenAlone;
 use crate::database::Disk;
 use crate::faults::Fault;
 use crate::mutants::SOUND;
-use crate::scenarios::{FAILOVERS, Scenario};
+use crate::scenarios::{FAILOVERS, READ_ONLY, Scenario};
 use crate::world::{REPLACE_AFTER, World, node_id};
 
 const MOMENT: Duration = Duration::from_millis(1);
@@ -452,4 +452,47 @@ fn the_next_member_on_a_node_inherits_a_pending_copy() {
     world.quiesce();
     assert!(world.has_converged() && world.set.stale_nodes.is_empty());
     assert_ne!(world.nodes[2].disk.copy, copy);
+}
+
+/// The instances 0 to 2 are lost. Instance 3 is a read-only standby, and instance 4 a delayed one.
+fn without_first_region() -> World {
+    let mut world = World::new(READ_ONLY, SOUND, 0);
+    world.quiesce();
+    world.commit(1);
+    (0..3).for_each(|node| world.lose_host(node, false));
+    world.quiesce();
+    world
+}
+
+#[test]
+fn a_read_only_standby_takes_over_alone_and_is_read_only_again_after_a_switchover() {
+    let mut world = without_first_region();
+    assert_refused(world.force(3, false), "(it is a read-only standby); add --accept-loss");
+    world.force(3, true).unwrap();
+    world.quiesce();
+    assert_eq!((world.open_primary(), &world.set.quorum), (Some(3), &quorum(&[3], 0)));
+    assert_eq!(world.set.members.len(), 5, "the lost instances can return");
+
+    (0..3).for_each(|node| world.return_host(node));
+    world.quiesce();
+    world.commit(1);
+    assert_eq!(world.set.quorum, quorum(&[0, 1, 2, 3], 1));
+    world.switch_over(Some(0)).unwrap();
+    world.quiesce();
+    world.commit(1);
+    assert_eq!(world.open_primary(), Some(0));
+    assert!(world.has_converged());
+}
+
+#[test]
+fn a_delayed_standby_responds_again_without_its_delay_before_it_takes_over() {
+    let mut world = without_first_region();
+    assert_refused(world.force(4, true), "remove the delay");
+    world.read_only.insert(4, Duration::ZERO);
+    world.advance();
+    assert_refused(world.force(4, true), "has not reported a position");
+    world.quiesce();
+    world.force(4, true).unwrap();
+    world.quiesce();
+    assert_eq!(world.open_primary(), Some(4));
 }

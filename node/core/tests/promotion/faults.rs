@@ -54,6 +54,8 @@ pub enum Fault {
     StopService,
     Promote,
     ForcePromotion,
+    /// All ordinary members are lost, and a read-only standby is promoted.
+    TakeOver,
     /// The cluster is recovered from a backup of its state.
     Recover,
     /// The service is healed, and a major upgrade is begun or finished.
@@ -108,6 +110,7 @@ impl World {
             // Before the first promotion, these would remove the data to adopt or leave the choice of data to an operator.
             _ if !self.set.is_initialized() => {}
             Fault::ChangeKind => self.change_kind(member, index),
+            Fault::TakeOver => self.take_over(),
             Fault::Upgrade => self.upgrade(),
             Fault::RollBack => self.roll_back(),
             Fault::RemoveNode => self.remove_node(index),
@@ -149,9 +152,7 @@ impl World {
                 }
             }
             Fault::Promote | Fault::ForcePromotion => {
-                self.request(|set, context| {
-                    set.request_promotion(context, member, fault == Fault::ForcePromotion)
-                });
+                self.promote_on_request(member, fault == Fault::ForcePromotion);
             }
             _ => {}
         }
@@ -245,7 +246,11 @@ impl World {
 
     /// Restores an earlier set, once in a run.
     fn recover(&mut self) {
-        let backup = Rc::clone(&self.history[self.random.below(self.history.len())]);
+        let revision = self.random.below(self.history.len());
+        if self.hides_takeover(revision) {
+            return;
+        }
+        let backup = Rc::clone(&self.history[revision]);
         // P1 has only the recorded hosts to ask whether the data was created, so the backup must know those of the first copies.
         let nodes =
             |set: &ReplicaSet| set.members.iter().map(|(id, member)| (*id, member.node)).collect::<Vec<_>>();

@@ -21,6 +21,7 @@ mod decisions;
 mod faults;
 mod mutants;
 mod random;
+mod regions;
 mod runner;
 mod scenarios;
 mod simulation;

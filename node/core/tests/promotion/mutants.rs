@@ -107,6 +107,7 @@ const MUTANTS: &[(&str, Scenario, Variant)] = &[
     ("read-only-counts", READ_ONLY, without!(READ_ONLY_NEVER_COUNTS)),
     ("read-only-confirms", READ_ONLY, flawed(Flaw::ReadOnlyConfirms)),
     ("kind-changed-in-place", KINDS, flawed(Flaw::KindChangedInPlace)),
+    ("takeover-forgotten-after-recovery", REGIONS, flawed(Flaw::UnmarkedTakeover)),
     ("converted-while-serving", UPGRADES, flawed(Flaw::ConvertedWhileServing)),
     ("rollback-trusts-last-report", UPGRADES, without!(ROLLBACK_NEEDS_STOPPED_SERVER)),
     ("old-version-elected-after-recovery", RECOVERED_UPGRADES, flawed(Flaw::UnmarkedOldData)),

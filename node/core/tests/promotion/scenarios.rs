@@ -113,6 +113,8 @@ pub const MOVED_RECOVERY: Scenario = Scenario {
 pub const READ_ONLY: Scenario = Scenario { name: "read-only", read_only: &[(3, 0), (4, 60)], ..FAILOVERS };
 pub const KINDS: Scenario =
     Scenario { name: "kinds", faults: &[KillPrimary, KillPrimary, ChangeKind], ..READ_ONLY };
+pub const REGIONS: Scenario =
+    Scenario { name: "regions", read_only: &[(3, 0)], faults: &[TakeOver, TakeOver, Recover], ..FAILOVERS };
 pub const UPGRADES: Scenario = Scenario {
     name: "upgrades",
     faults: &[
@@ -180,6 +182,12 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario { name: "mixed-adopted", adopts: true, ..MIXED },
     READ_ONLY,
     KINDS,
+    REGIONS,
+    Scenario {
+        name: "returning-regions",
+        faults: &[TakeOver, TakeOver, KillPrimary, IsolatePrimary, RestartTask, Switchover, Switchover],
+        ..READ_ONLY
+    },
     UPGRADES,
     RECOVERED_UPGRADES,
     Scenario {

@@ -40,7 +40,7 @@ fn only_a_standby_without_a_delay_receives_clients() {
 }
 
 #[test]
-fn it_is_neither_promoted_nor_moved_nor_needed() {
+fn it_is_neither_moved_nor_needed_and_is_promoted_only_by_force() {
     let (mut world, host) = with_standby(Duration::ZERO);
     lose(&mut world, 1);
     assert_eq!(world.state.drain_obstacle(&slot("db", 2)), None);
@@ -49,12 +49,15 @@ fn it_is_neither_promoted_nor_moved_nor_needed() {
     assert_eq!(world.state.drain_obstacle(&slot("db", 2)), None);
     for command in [
         promotion(PromotionCommand::Switchover { to: Some(host) }),
-        promotion(PromotionCommand::Promote { node: host, accept_loss: true }),
+        promotion(PromotionCommand::Promote { node: host, accept_loss: false }),
         Command::MoveInstance { slot: slot("db", 2), to: None },
     ] {
         let refusal = world.apply(command).reply.unwrap_err().to_string();
         assert!(refusal.contains("is a read-only standby"), "{refusal}");
     }
+    world.must(promotion(PromotionCommand::Promote { node: host, accept_loss: true }));
+    settle(&mut world);
+    assert_eq!((primary(&world), set(&world).members.len()), (Some(2), 3));
 }
 
 #[test]

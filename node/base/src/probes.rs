@@ -7,10 +7,14 @@ use muster_core::probe::{MAX_PROBES, Outcome, Probe};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::clock;
+
 /// The usual interval between two runs of a probe. `check` must show a new fault within a minute, also after a timeout.
 pub const INTERVAL: Duration = Duration::from_secs(20);
 /// An older outcome is unknown. One run may be missed.
 pub const MAX_AGE: Duration = Duration::from_secs(60);
+/// A test must fail this often in succession before its probe has failed. The count protects a host that was paused.
+const ATTEMPTS: u32 = 3;
 
 /// The latest outcome of each probe, with its time. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -52,6 +56,62 @@ impl Probes {
             all.retain(|probe, (_, at)| !is_removed(probe, *at));
             all.len() != before
         });
+    }
+}
+
+/// The outcomes of one component. They become unknown when this value is dropped.
+#[derive(Debug)]
+pub struct Recorder {
+    probes: Probes,
+    recorded: BTreeMap<Probe, Outcome>,
+}
+
+impl Recorder {
+    /// Begins without outcomes.
+    #[must_use]
+    pub fn new(probes: &Probes) -> Self {
+        Self { probes: probes.clone(), recorded: BTreeMap::new() }
+    }
+
+    /// Records these outcomes, and makes the component's other ones unknown.
+    pub fn replace(&mut self, outcomes: impl IntoIterator<Item = (Probe, Outcome)>) {
+        let before = std::mem::replace(&mut self.recorded, outcomes.into_iter().collect());
+        self.probes.forget(|probe| before.contains_key(probe) && !self.recorded.contains_key(probe));
+        for (probe, outcome) in &self.recorded {
+            self.probes.record(probe.clone(), outcome.clone());
+        }
+    }
+}
+
+impl Drop for Recorder {
+    fn drop(&mut self) {
+        self.replace([]);
+    }
+}
+
+/// The consecutive failures of one test.
+#[derive(Debug, Default)]
+pub struct Failures {
+    count: u32,
+    since: Option<Instant>,
+}
+
+impl Failures {
+    /// Adds the result of an attempt. Returns whether the failures are confirmed and have lasted for `min_time`.
+    pub fn confirm(&mut self, has_failed: bool, min_time: Duration) -> bool {
+        if !has_failed {
+            *self = Self::default();
+            return false;
+        }
+        let now = clock::monotonic();
+        self.count = self.count.saturating_add(1);
+        now - *self.since.get_or_insert(now) >= min_time && self.count >= ATTEMPTS
+    }
+
+    /// Their number.
+    #[must_use]
+    pub fn count(&self) -> u32 {
+        self.count
     }
 }
 
@@ -98,6 +158,18 @@ mod tests {
         assert!(has_changed());
         probes.forget(|probe| *probe == connection(1));
         assert!(has_changed() && probes.recent().is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_recorder_withdraws_only_its_own_outcomes() {
+        let probes = Probes::default();
+        let mut recorder = Recorder::new(&probes);
+        probes.record(connection(1), Outcome::Passed);
+        recorder.replace([(connection(2), failure())]);
+        recorder.replace([(connection(3), failure())]);
+        assert_eq!(Vec::from_iter(probes.recent().into_keys()), [connection(1), connection(3)]);
+        drop(recorder);
+        assert_eq!(Vec::from_iter(probes.recent().into_keys()), [connection(1)]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Fuse, FusedFuture};
 use muster_base::clock;
-use muster_base::probes::Probes;
+use muster_base::probes::{Probes, Recorder};
 use muster_base::submit::Submit;
 use muster_base::task::SecretSource;
 use muster_core::backoff::Backoff;
@@ -29,7 +29,7 @@ use tokio::time::{sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::passwords::PasswordFetcher;
-use self::probes::Recorder;
+use self::probes::outcomes_of;
 use self::reports::Reports;
 use self::silence::{SILENCE_LIMIT, Silence};
 use super::Options;
@@ -152,7 +152,7 @@ impl Link {
         let (mut reports, mut sent) = (Reports::new(clock::monotonic()), None::<Directive>);
         let mut recording: Fuse<BoxFuture<'static, ()>> = Fuse::terminated();
         let mut passwords = PasswordFetcher::new();
-        let mut probes = Recorder::new(&self.shared.probes, &self.runner.id.slot.service);
+        let mut probes = Recorder::new(&self.shared.probes);
         loop {
             let (state, now) = (Arc::clone(&self.shared.state.borrow_and_update()), clock::monotonic());
             let mut wake = reports.wake(now).unwrap_or(self.silence.deadline());
@@ -185,7 +185,7 @@ impl Link {
                 biased;
                 received = connection.receive_report() => {
                     let (mut report, outcomes) = received?;
-                    probes.record(&state, outcomes);
+                    probes.replace(outcomes_of(&state, &self.runner.id.slot.service, outcomes));
                     // The state would drop them, so the report would be submitted again and again.
                     if !state.has_features(features::LEVEL_14_VERIFIED_POSITIONS) {
                         report.remove_level_14_fields();

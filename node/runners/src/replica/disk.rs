@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use muster_base::probes::Failures;
 use muster_base::subprocess::{Process, pid_of};
 use muster_core::promotion::{Activity, Directive, Report};
 use rustix::fs::Access;
@@ -21,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::backend::Error;
 use super::external::{self, External};
-use super::probes::{ATTEMPTS, Outcomes, Test};
+use super::probes::{Outcomes, Test};
 use super::process;
 use super::{data_dir, process_tree, say};
 use crate::task_clock::{self, timeout};
@@ -109,7 +110,7 @@ pub(super) struct Monitor {
 impl Monitor {
     /// Returns when the disk responds again after the server was killed.
     pub async fn run(self) {
-        let (mut counted, mut failures, mut pause) = (None, 0, SHORT_INTERVAL);
+        let (mut counted, mut failures, mut pause) = (None, Failures::default(), SHORT_INTERVAL);
         while *self.condition.borrow() != Disk::Abandoned {
             sleep(pause).await;
             let (mut is_written, mut failure) = (true, None);
@@ -124,13 +125,13 @@ impl Monitor {
             }
             // The directories may not exist before the server runs.
             let is_steady = matches!(self.reports.borrow().activity, Activity::Streaming | Activity::Primary);
-            failures = if failure.is_some() && is_steady { ATTEMPTS.min(failures + 1) } else { 0 };
-            if is_written || failures == ATTEMPTS {
+            let is_known = failures.confirm(failure.is_some() && is_steady, Duration::ZERO) || is_written;
+            if is_known {
                 self.outcomes.record(Test::Write, failure);
-            } else if failures == 0 {
+            } else if failures.count() == 0 {
                 self.outcomes.forget(Test::Write);
             }
-            pause = if is_written || failures == ATTEMPTS { PROBE_INTERVAL } else { SHORT_INTERVAL };
+            pause = if is_known { PROBE_INTERVAL } else { SHORT_INTERVAL };
             // A run has a position only after it has compared the counter with the state.
             let position = self.reports.borrow().position;
             if position.is_some() && position != counted && self.raise_counter().await {

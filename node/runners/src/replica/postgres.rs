@@ -191,7 +191,9 @@ impl Backend for Postgres {
 
     fn start_probes(&mut self, directives: &watch::Receiver<Option<Directive>>, outcomes: &Outcomes) {
         self.outcomes = outcomes.clone();
-        tokio::spawn(probes::test_connections(self.layout.clone(), directives.clone(), outcomes.clone()));
+        let layout = self.layout.clone();
+        let connect = move |host: String| probes::connect(layout.clone(), host);
+        tokio::spawn(outcomes.clone().test_connections(directives.clone(), connect));
         tokio::spawn(probes::test_archive_program(self.layout.clone(), outcomes.clone()));
     }
 

@@ -3,17 +3,26 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use muster_base::probes::Failures;
 use muster_core::backoff::Backoff;
 use muster_core::probe::kind;
-use muster_core::promotion::MemberId;
+use muster_core::promotion::{Directive, MemberId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
 
-/// A test must fail this often in succession before its probe has failed.
-pub(super) const ATTEMPTS: u32 = 3;
+/// Each connection is tested this often. A test takes about 25 ms of CPU time, and a confirmed timeout another 18 s.
+const CONNECTION_INTERVAL: Duration = Duration::from_secs(36);
 /// The pause after a failed test. It doubles up to half the usual interval.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
+/// The pause after a test that could not be attempted.
+const UNKNOWN_PAUSE: Duration = Duration::from_secs(5);
+
+/// The error is the cause and the remedy of a failure, or `None` if the test could not be attempted.
+pub(super) type TestResult = Result<(), Option<String>>;
+/// The run and the address of a member. Its probe begins again when they change.
+type Peer = (u64, String);
 
 /// One test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -74,26 +83,77 @@ impl Outcomes {
     }
 
     /// Runs a test at once, again after `offset`, and from then on after each `interval`. A failed test is repeated sooner.
-    pub(super) async fn repeat<F: Future<Output = Result<(), String>>>(
+    pub(super) async fn repeat<F: Future<Output = TestResult>>(
         self,
         test: Test,
         (offset, interval): (Duration, Duration),
         run: impl Fn() -> F,
     ) {
-        let (mut failures, mut after_success) = (0_u32, offset);
+        let (mut failures, mut after_success) = (Failures::default(), offset);
         loop {
-            let failure = run().await.err();
-            failures = if failure.is_some() { failures.saturating_add(1) } else { 0 };
-            if failures == 0 || failures >= ATTEMPTS {
-                self.record(test, failure);
-            }
-            let pause = match failures.checked_sub(1) {
-                None => std::mem::replace(&mut after_success, interval),
-                Some(repeated) => Backoff::new(FIRST_PAUSE, interval / 2).doubled(repeated),
+            let result = run().await;
+            let is_confirmed = failures.confirm(matches!(result, Err(Some(_))), Duration::ZERO);
+            let pause = match result {
+                Ok(()) => {
+                    self.record(test, None);
+                    std::mem::replace(&mut after_success, interval)
+                }
+                Err(None) => {
+                    self.forget(test);
+                    UNKNOWN_PAUSE
+                }
+                Err(cause) => {
+                    if is_confirmed {
+                        self.record(test, cause);
+                    }
+                    Backoff::new(FIRST_PAUSE, interval / 2).doubled(failures.count() - 1)
+                }
             };
             sleep(pause).await;
         }
     }
+
+    /// Tests the connections that the current directive lists, until the runner exits. `connect` receives a member's address.
+    pub(super) async fn test_connections<F: Future<Output = TestResult> + Send + 'static>(
+        self,
+        mut directives: watch::Receiver<Option<Directive>>,
+        connect: impl Fn(String) -> F + Clone + Send + Sync + 'static,
+    ) {
+        let mut tests: BTreeMap<MemberId, (Peer, AbortOnDropHandle<()>)> = BTreeMap::new();
+        loop {
+            let wanted = directives.borrow_and_update().as_ref().map(peers).unwrap_or_default();
+            tests.retain(|member, (peer, _)| {
+                let is_wanted = wanted.get(member).is_some_and(|(now, _)| *now == *peer);
+                if !is_wanted {
+                    self.forget(Test::Connection(*member));
+                }
+                is_wanted
+            });
+            for (member, (peer, offset)) in wanted {
+                tests.entry(member).or_insert_with(|| {
+                    let (connect, host) = (connect.clone(), peer.1.clone());
+                    let run = move || connect(host.clone());
+                    let test =
+                        self.clone().repeat(Test::Connection(member), (offset, CONNECTION_INTERVAL), run);
+                    (peer, AbortOnDropHandle::new(tokio::spawn(test)))
+                });
+            }
+            if directives.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+/// The members to connect to, each with an offset that spreads the tests over the interval. A fault that affects all
+/// connections, such as an expired CA, is then noticed sooner.
+fn peers(directive: &Directive) -> BTreeMap<MemberId, (Peer, Duration)> {
+    let others = directive.peers.iter().filter(|(id, _)| **id != directive.member);
+    let count: u32 = others.clone().map(|_| 1_u32).sum();
+    let peer = |(rank, (id, host)): (u32, (&MemberId, &String))| {
+        Some((*id, ((*directive.probed.get(id)?, host.clone()), CONNECTION_INTERVAL * rank / count)))
+    };
+    (1..).zip(others).filter_map(peer).collect()
 }
 
 #[cfg(test)]
@@ -110,7 +170,7 @@ mod tests {
             let mut seen = seen.borrow_mut();
             let result = passes.get(seen.len()).copied().unwrap_or(true);
             seen.push(outcomes.list().pop().map(|outcome| outcome.failure.is_none()));
-            std::future::ready(if result { Ok(()) } else { Err("refused".to_owned()) })
+            std::future::ready(if result { Ok(()) } else { Err(Some("refused".to_owned())) })
         };
         let interval = Duration::from_secs(20);
         let repeated = outcomes.clone().repeat(Test::Write, (interval, interval), run);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use muster_api::handles::Handles;
 use muster_api::ingress_status::IngressStatus;
 use muster_base::clock;
+use muster_base::probes::Failures;
 use muster_config::ingress::IngressSection;
 use muster_config::own::first_address_of_host;
 use muster_core::backoff::Backoff;
@@ -23,8 +24,8 @@ const MAX_RESPONSE_BYTES: u64 = 4096;
 const LIMIT: Duration = Duration::from_secs(5);
 /// The pauses after a success and after a failure. A site is down until its address has moved, and a request costs little.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(1));
-/// The probe fails after this time without a success, and this many attempts. The count protects a host that was paused.
-const FAILED_AFTER: (Duration, u32) = (Duration::from_secs(10), 3);
+/// The probe fails after this time without a success.
+const FAILED_AFTER: Duration = Duration::from_secs(10);
 /// An ingress that fails repeatedly must work for a time before it passes. That time doubles between these bounds.
 const HOLD: Backoff = Backoff::new(Duration::from_secs(30), Duration::from_secs(480));
 /// A failure counts as repeated if the probe has passed for less than this time.
@@ -34,8 +35,7 @@ const STABLE_AFTER: Duration = Duration::from_secs(600);
 #[derive(Default)]
 struct Damper {
     outcome: Option<Outcome>,
-    /// The start of the current series of failures, and its length.
-    failing: Option<(Instant, u32)>,
+    failures: Failures,
     /// The start of the current series of successes.
     working: Option<Instant>,
     /// When the probe last recovered from a failure.
@@ -48,8 +48,19 @@ impl Damper {
         matches!(self.outcome, Some(Outcome::Failed(_)))
     }
 
+    /// `cause` is `None` after a success.
+    fn note(&mut self, cause: Option<&str>) {
+        let (now, is_confirmed) = (clock::monotonic(), self.failures.confirm(cause.is_some(), FAILED_AFTER));
+        let Some(cause) = cause else { return self.succeed(now) };
+        self.working = None;
+        if is_confirmed && !self.has_failed() {
+            let is_repeated = self.recovered.is_some_and(|at| now - at < STABLE_AFTER);
+            self.hold = if is_repeated { HOLD.after(self.hold) } else { Duration::ZERO };
+            self.outcome = Some(Outcome::failed(cause.to_owned()));
+        }
+    }
+
     fn succeed(&mut self, now: Instant) {
-        self.failing = None;
         let since = *self.working.get_or_insert(now);
         if self.has_failed() {
             if now - since < self.hold {
@@ -58,17 +69,6 @@ impl Damper {
             self.recovered = Some(now);
         }
         self.outcome = Some(Outcome::Passed);
-    }
-
-    fn fail(&mut self, now: Instant, cause: &str) {
-        let (since, attempts) =
-            self.failing.map_or((now, 1), |(since, attempts)| (since, attempts.saturating_add(1)));
-        (self.failing, self.working) = (Some((since, attempts)), None);
-        if !self.has_failed() && now - since >= FAILED_AFTER.0 && attempts >= FAILED_AFTER.1 {
-            let is_repeated = self.recovered.is_some_and(|at| now - at < STABLE_AFTER);
-            self.hold = if is_repeated { HOLD.after(self.hold) } else { Duration::ZERO };
-            self.outcome = Some(Outcome::failed(cause.to_owned()));
-        }
     }
 }
 
@@ -100,10 +100,7 @@ pub(super) async fn run(section: &IngressSection, handles: &Handles, fault: &wat
             (true, false) => Some("the load balancer is not running; see the agent's log"),
             (true, true) => None,
         };
-        match cause {
-            Some(cause) => damper.fail(clock::monotonic(), cause),
-            None => damper.succeed(clock::monotonic()),
-        }
+        damper.note(cause);
         // The load balancer reports its own problem.
         fault.send_replace(cause.filter(|_| !responds && damper.has_failed()).map(str::to_owned));
         if let Some(outcome) = &damper.outcome {
@@ -170,19 +167,29 @@ mod tests {
         assert_eq!([busy, stalled, refused], [true, false, false]);
     }
 
-    #[test]
-    fn a_failure_is_confirmed_and_a_repeated_one_is_held() {
-        let (mut damper, start) = (Damper::default(), clock::monotonic());
-        let mut has_failed_after = |seconds: std::ops::RangeInclusive<u64>, works: bool| {
-            for now in seconds.map(|second| start + Duration::from_secs(second)) {
-                if works { damper.succeed(now) } else { damper.fail(now, "refused") }
+    #[tokio::test(start_paused = true)]
+    async fn a_failure_is_confirmed_and_a_repeated_one_is_held() {
+        let (mut damper, refused) = (Damper::default(), Some("refused"));
+        for (step, (attempts, cause, has_failed)) in [
+            (10, refused, false),
+            (1, None, false),
+            (11, refused, true),
+            (1, None, false),
+            (11, refused, true),
+            (30, None, true),
+            (1, None, false),
+            (600, None, false),
+            (11, refused, true),
+            (1, None, false),
+        ]
+        .into_iter()
+        .enumerate()
+        {
+            for _ in 0..attempts {
+                damper.note(cause);
+                tokio::time::advance(Duration::from_secs(1)).await;
             }
-            damper.has_failed()
-        };
-        assert!(!has_failed_after(0..=9, false) && !has_failed_after(10..=10, true));
-        assert!(has_failed_after(11..=21, false) && !has_failed_after(22..=22, true));
-        assert!(has_failed_after(23..=33, false) && has_failed_after(34..=63, true));
-        assert!(!has_failed_after(64..=64, true));
-        assert!(has_failed_after(1000..=1010, false) && !has_failed_after(1011..=1011, true));
+            assert_eq!(damper.has_failed(), has_failed, "step {step}");
+        }
     }
 }

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::net::IpAddr;
 
-use muster_base::probes::INTERVAL;
+use muster_base::probes::{INTERVAL, Recorder};
 use muster_base::{blocking, clock};
 use muster_config::own::first_address_of_host;
 use muster_core::backoff::Backoff;
@@ -38,6 +38,7 @@ impl Monitor {
     pub(super) async fn probe_starts(&self) {
         let (mut seen, mut needs, mut was_late) = (None, AllNeeds::new(), false);
         let (mut previous, mut pause, mut due) = (BTreeMap::new(), TICK, clock::monotonic());
+        let mut recorder = Recorder::new(&self.components.probes);
         loop {
             let (state, begun) = (self.state(), clock::monotonic());
             if seen.replace(state.topology) != Some(state.topology) {
@@ -57,7 +58,7 @@ impl Monitor {
                 };
                 // Without a result, the previous outcomes remain until they are too old.
                 if let Some(failures) = &failures {
-                    self.record_confirmed(failures, &previous);
+                    recorder.replace(confirmed(failures, &previous));
                 }
                 pause = match failures {
                     Some(failures) if failures != previous => {
@@ -108,20 +109,17 @@ impl Monitor {
         };
         Some(needs.iter().filter_map(failure).collect())
     }
+}
 
-    /// Records the failures that two consecutive rounds have found, and forgets all others.
-    fn record_confirmed(
-        &self,
-        failures: &BTreeMap<ServiceName, String>,
-        previous: &BTreeMap<ServiceName, String>,
-    ) {
-        let probes = &self.components.probes;
-        let has_failed = |probe: &Probe| probe.service.as_ref().is_some_and(|it| failures.contains_key(it));
-        probes.forget(|probe| probe.kind == kind::START && !has_failed(probe));
-        for (service, cause) in failures.iter().filter(|(service, _)| previous.contains_key(*service)) {
-            probes.record(Probe::of(kind::START, service), Outcome::failed(cause.clone()));
-        }
-    }
+/// The failures that two consecutive rounds have found.
+fn confirmed(
+    failures: &BTreeMap<ServiceName, String>,
+    previous: &BTreeMap<ServiceName, String>,
+) -> Vec<(Probe, Outcome)> {
+    let repeated = failures.iter().filter(|(service, _)| previous.contains_key(*service));
+    repeated
+        .map(|(service, cause)| (Probe::of(kind::START, service), Outcome::failed(cause.clone())))
+        .collect()
 }
 
 fn needs_of(state: &State, me: NodeId) -> AllNeeds {

@@ -1,74 +1,21 @@
 //! The probes that run beside the server: the connections that a promotion would need, and the program that would archive.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
 use muster_base::probes::INTERVAL;
-use muster_core::promotion::{Directive, MemberId};
-use tokio::sync::watch;
-use tokio_util::task::AbortOnDropHandle;
 
 use super::{Layout, config, tools};
-use crate::replica::probes::{Outcomes, Test};
+use crate::replica::probes::{Outcomes, Test, TestResult};
 use crate::replica::process;
 
-/// Each connection is tested this often. A test takes about 25 ms of CPU time, and a confirmed timeout another 18 s.
-const CONNECTION_INTERVAL: Duration = Duration::from_secs(36);
 /// Succeeds if the shell can run `$0`.
 const FIND_PROGRAM: &str = r#"found=$(command -v "$0") && case $found in */*) test -x "$found";; esac"#;
 
-/// The run and the address of a member. Its probe begins again when they change.
-type Peer = (u64, String);
-
-/// Tests the connections that the current directive lists, until the runner exits.
-pub(super) async fn test_connections(
-    layout: Layout,
-    mut directives: watch::Receiver<Option<Directive>>,
-    outcomes: Outcomes,
-) {
-    let mut tests: BTreeMap<MemberId, (Peer, AbortOnDropHandle<()>)> = BTreeMap::new();
-    loop {
-        let wanted = directives.borrow_and_update().as_ref().map(peers).unwrap_or_default();
-        tests.retain(|member, (peer, _)| {
-            let is_wanted = wanted.get(member).is_some_and(|(now, _)| *now == *peer);
-            if !is_wanted {
-                outcomes.forget(Test::Connection(*member));
-            }
-            is_wanted
-        });
-        for (member, (peer, offset)) in wanted {
-            tests.entry(member).or_insert_with(|| {
-                let (layout, host) = (layout.clone(), peer.1.clone());
-                let run = move || connect(layout.clone(), host.clone());
-                let test =
-                    outcomes.clone().repeat(Test::Connection(member), (offset, CONNECTION_INTERVAL), run);
-                (peer, AbortOnDropHandle::new(tokio::spawn(test)))
-            });
-        }
-        if directives.changed().await.is_err() {
-            return;
-        }
-    }
-}
-
-/// The members to connect to, each with an offset that spreads the tests over the interval. A fault that affects all
-/// connections, such as an expired CA, is then noticed sooner.
-fn peers(directive: &Directive) -> BTreeMap<MemberId, (Peer, Duration)> {
-    let others = directive.peers.iter().filter(|(id, _)| **id != directive.member);
-    let count: u32 = others.clone().map(|_| 1_u32).sum();
-    let peer = |(rank, (id, host)): (u32, (&MemberId, &String))| {
-        Some((*id, ((*directive.probed.get(id)?, host.clone()), CONNECTION_INTERVAL * rank / count)))
-    };
-    (1..).zip(others).filter_map(peer).collect()
-}
-
 /// Opens the connection of a WAL receiver, with the same library, options and password file, and closes it. It runs no command.
-async fn connect(layout: Layout, host: String) -> Result<(), String> {
+pub(super) async fn connect(layout: Layout, host: String) -> TestResult {
     let mut command = tools::tool(&layout, "psql");
     command.args(["-Xqw", "--dbname"]).arg(config::probe_connection_string(&layout, &host));
     let output = process::run(&mut command, tools::QUICK_TIME).await;
     output.and_then(|output| output.success("psql")).map(drop).map_err(|error| {
-        format!("{error}; check the firewall, listen_addresses, hba and the TLS certificates")
+        Some(format!("{error}; check the firewall, listen_addresses, hba and the TLS certificates"))
     })
 }
 
@@ -88,15 +35,17 @@ fn program_of(command: &str) -> Option<&str> {
 }
 
 /// A child process searches, because the program may be on a file system that hangs.
-async fn find(program: String) -> Result<(), String> {
+async fn find(program: String) -> TestResult {
     let mut shell = process::command("/bin/sh");
     shell.args(["-c", FIND_PROGRAM, program.as_str()]);
     match process::run(&mut shell, tools::QUICK_TIME).await {
         Ok(output) if output.status.success() => Ok(()),
-        Ok(_) => {
-            Err(format!("the program {program} in archive_command is missing or not executable; install it"))
+        Ok(_) => Err(Some(format!(
+            "the program {program} in archive_command is missing or not executable; install it"
+        ))),
+        Err(error) => {
+            Err(Some(format!("cannot search for {program}: {error}; check the host's file systems")))
         }
-        Err(error) => Err(format!("cannot search for {program}: {error}; check the host's file systems")),
     }
 }
 

@@ -101,8 +101,8 @@ impl State {
         failed
     }
 
-    /// Describes the probes on which a failover depends and that have no recent outcome. With `role` commands, that always
-    /// includes the connections, which nothing tests.
+    /// Describes the probes on which a failover depends and that have no recent outcome. For `role` commands without
+    /// `probe`, that always includes the connections.
     #[must_use]
     pub fn unknown_replica_probes(&self, name: &ServiceName, set: &ReplicaSet) -> Vec<String> {
         let task = self.services.get(name).and_then(|service| service.spec.replicated_task());

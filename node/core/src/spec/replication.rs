@@ -88,6 +88,9 @@ pub struct RoleSpec {
     pub promote: Vec<String>,
     /// Makes the server replicate from the primary.
     pub follow: Vec<String>,
+    /// Tests a connection to another instance. Empty: the connections are not tested.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub probe: Vec<String>,
     /// Whether a restarted server may have lost writes that it confirmed.
     pub resync_after_restart: bool,
     /// The number of old data directories to keep; `None`: all.
@@ -109,6 +112,8 @@ table!(
         promote: Option<CommandEntry>,
         /// The command that makes the server replicate from the primary. Required.
         follow: Option<CommandEntry>,
+        /// The command that tests a connection to another instance. Default: none, and the failover readiness is unknown.
+        probe: Option<CommandEntry>,
         /// Whether a restart can lose writes that a standby has confirmed. Default: false.
         resync_after_restart: bool,
         /// The number of old data directories to keep. Default: all.
@@ -131,6 +136,7 @@ impl RoleEntry {
             position: command("position", self.position)?,
             promote: command("promote", self.promote)?,
             follow: command("follow", self.follow)?,
+            probe: self.probe.map(|probe| probe.0).unwrap_or_default(),
             resync_after_restart: self.resync_after_restart,
             keep_old_data: self.keep_old_data,
         })
@@ -147,6 +153,7 @@ impl From<&RoleSpec> for RoleEntry {
             position: command(&role.position),
             promote: command(&role.promote),
             follow: command(&role.follow),
+            probe: command(&role.probe).filter(|_| !role.probe.is_empty()),
             resync_after_restart: role.resync_after_restart,
             keep_old_data: role.keep_old_data,
         }
@@ -291,7 +298,11 @@ fn check_tasks(tasks: &[TaskSpec]) -> Result<(), SpecError> {
         }
     }
     let task = &tasks[database];
-    let (at, Some(role)) = (format!("task.{}.role", task.name), &task.role) else { return Ok(()) };
+    task.role.as_ref().map_or(Ok(()), |role| check_role(task, role))
+}
+
+fn check_role(task: &TaskSpec, role: &RoleSpec) -> Result<(), SpecError> {
+    let at = format!("task.{}.role", task.name);
     if task.driver.as_exec().is_none() {
         return Err(wrong(at, "applies only to exec tasks", "remove it, or use [service.task.exec]"));
     }
@@ -303,7 +314,8 @@ fn check_tasks(tasks: &[TaskSpec]) -> Result<(), SpecError> {
     ];
     let is_unusable =
         |command: &[String]| command.is_empty() || command.iter().any(|word| word.contains('\0'));
-    if let Some((key, _)) = commands.into_iter().find(|(_, command)| is_unusable(command)) {
+    let probe = Some(("probe", &role.probe)).filter(|_| !role.probe.is_empty());
+    if let Some((key, _)) = commands.into_iter().chain(probe).find(|(_, command)| is_unusable(command)) {
         return Err(wrong(
             format!("{at}.{key}"),
             "is empty or contains a NUL character",

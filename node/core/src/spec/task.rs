@@ -102,6 +102,9 @@ impl TaskSpec {
     /// The feature level that agents need to support this task.
     #[must_use]
     pub fn features(&self) -> u32 {
+        if self.role.as_ref().is_some_and(|role| !role.probe.is_empty()) {
+            return self.driver.features().max(features::LEVEL_15_ROLE_PROBE);
+        }
         if self.after.is_some() {
             return self.driver.features().max(features::LEVEL_13_CONTAINER_GROUPS);
         }

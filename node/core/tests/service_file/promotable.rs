@@ -61,6 +61,13 @@ fn promotable_services_are_read_and_printed() {
 }
 
 #[test]
+fn the_probe_command_is_printed_and_needs_a_feature_level() {
+    let specs = read(&format!("{ROLE}probe = ['/opt/role', 'probe']")).unwrap();
+    assert_eq!(specs[0].features(), features::LEVEL_15_ROLE_PROBE);
+    assert_eq!(read(&toml::to_string(&specs.iter().collect::<ServiceFile>()).unwrap()), Ok(specs));
+}
+
+#[test]
 fn only_settings_that_cannot_be_reloaded_restart_the_instances() {
     let restarts =
         |from, to| read(POSTGRES).unwrap()[0].needs_rollout(&read(&POSTGRES.replace(from, to)).unwrap()[0]);

@@ -10,9 +10,11 @@ use muster_core::promotion::instance::Sample;
 use muster_core::promotion::{Activity, Directive, Order, Position, Quorum};
 use muster_core::spec::RoleSpec;
 use nix::sys::signal::Signal;
+use tokio::sync::watch;
 
 use super::backend::{Backend, Error, Observation, Progress, Response};
 use super::data_dir::write_durably;
+use super::probes::Outcomes;
 use super::process::Server;
 use super::{Config, say};
 use crate::task_clock::{self, Instant};
@@ -210,6 +212,14 @@ impl Backend for RoleCommands {
 
     fn server(&mut self) -> &mut Server {
         &mut self.server
+    }
+
+    fn start_probes(&mut self, directives: &watch::Receiver<Option<Directive>>, outcomes: &Outcomes) {
+        if self.commands.has_probe() {
+            let commands = self.commands.clone();
+            let connect = move |address: String| commands.clone().probe(address);
+            tokio::spawn(outcomes.clone().test_connections(directives.clone(), connect));
+        }
     }
 
     async fn identity(&mut self) -> Option<String> {

@@ -20,6 +20,7 @@ pub(super) fn role_to_proto(role: &RoleSpec) -> v1::RoleSpec {
         position: role.position.clone(),
         promote: role.promote.clone(),
         follow: role.follow.clone(),
+        probe: role.probe.clone(),
         resync_after_restart: role.resync_after_restart,
         keep_old_data: role.keep_old_data,
     }
@@ -33,6 +34,7 @@ pub(super) fn role_from_proto(role: v1::RoleSpec) -> Result<Box<RoleSpec>, Decod
         position: role.position,
         promote: role.promote,
         follow: role.follow,
+        probe: role.probe,
         resync_after_restart: role.resync_after_restart,
         keep_old_data: role.keep_old_data,
     }))

@@ -34,9 +34,19 @@ pub fn replication() -> impl Strategy<Value = Replication> {
 }
 
 pub fn role() -> BoxedStrategy<RoleSpec> {
-    (text(), option::of(node_name()), (texts(), texts(), texts(), texts()), any::<(bool, Option<u32>)>())
+    (
+        text(),
+        option::of(node_name()),
+        (texts(), texts(), texts(), texts(), texts()),
+        any::<(bool, Option<u32>)>(),
+    )
         .prop_map(
-            |(data, adopt, (status, position, promote, follow), (resync_after_restart, keep_old_data))| {
+            |(
+                data,
+                adopt,
+                (status, position, promote, follow, probe),
+                (resync_after_restart, keep_old_data),
+            )| {
                 RoleSpec {
                     data,
                     adopt,
@@ -44,6 +54,7 @@ pub fn role() -> BoxedStrategy<RoleSpec> {
                     position,
                     promote,
                     follow,
+                    probe,
                     resync_after_restart,
                     keep_old_data,
                 }

@@ -8,8 +8,10 @@ use muster_core::promotion::{Directive, Order};
 use muster_core::spec::RoleSpec;
 use tokio::process::Command;
 
+use super::COMMAND_TIME;
 use super::output::{self, printable};
 use crate::replica::backend::Error;
+use crate::replica::probes::TestResult;
 use crate::replica::process;
 use crate::task_clock;
 
@@ -52,6 +54,7 @@ pub(super) enum Outcome {
 }
 
 /// The commands of one task.
+#[derive(Clone)]
 pub(super) struct Commands {
     role: RoleSpec,
     data: PathBuf,
@@ -118,6 +121,26 @@ impl Commands {
         }
         let result = output.success(&verb.to_string());
         result.map(Outcome::Done).map_err(|error| Error::Failed(printable(&error.to_string())))
+    }
+
+    pub fn has_probe(&self) -> bool {
+        !self.role.probe.is_empty()
+    }
+
+    /// Runs `probe` for the instance at this address. A server that is not ready or full says nothing about the connection.
+    pub async fn probe(self, address: String) -> TestResult {
+        let Some((program, arguments)) = self.role.probe.split_first() else { return Err(None) };
+        let mut command = process::command(program);
+        command.args(arguments).env("MUSTER_DATA", &self.data).env("MUSTER_PEER_ADDRESS", address);
+        let output =
+            process::run(&mut command, COMMAND_TIME).await.map(|output| self.without_secrets(output));
+        if output.as_ref().is_ok_and(|output| matches!(output.status.code(), Some(NOT_READY | FULL))) {
+            return Err(None);
+        }
+        output.and_then(|output| output.success("role.probe")).map(drop).map_err(|error| {
+            let cause = printable(&error.to_string());
+            Some(format!("{cause}; check the firewall, the server's listening address and the password"))
+        })
     }
 }
 

@@ -17,6 +17,7 @@ fn backend() -> (TempDir, RoleCommands) {
         position: command("position"),
         promote: command("promote"),
         follow: command("follow"),
+        probe: command("probe"),
         ..RoleSpec::default()
     };
     let config = Config {
@@ -73,6 +74,19 @@ async fn only_a_successful_status_is_a_response() {
         backend.detach(&directive).await,
         Ok(Response { position, doubt: Some("own writes".to_owned()) })
     );
+}
+
+#[tokio::test]
+async fn a_probe_passes_fails_or_has_no_result() {
+    let (data, backend) = backend();
+    let probe = |text: &str| {
+        script(&data, "probe", text);
+        backend.commands.clone().probe("db0".to_owned())
+    };
+    assert_eq!(probe("test \"$MUSTER_PEER_ADDRESS\" = db0").await, Ok(()));
+    assert_eq!([probe("exit 69").await, probe("exit 75").await], [Err(None), Err(None)]);
+    let cause = probe("echo 'hunter2-90210 is wrong' >&2; exit 1").await.unwrap_err().unwrap();
+    assert!(cause.contains("*** is wrong"), "{cause}");
 }
 
 #[tokio::test]

@@ -43,6 +43,10 @@ pub struct Route {
     pub nodes: Vec<String>,
     /// The host's certificate; null if it is served over plain HTTP.
     pub certificate: Option<RouteCertificate>,
+    /// The keys that the route uses, of redirect, headers, strip_path, compress, allow, basic_auth, sticky and access_log.
+    pub rules: Vec<String>,
+    /// The host to which this host's requests are redirected.
+    pub redirect: Option<String>,
 }
 
 /// The certificate of a routed host.
@@ -163,6 +167,8 @@ impl From<pb::RouteStatus> for Route {
             serving_nodes: wire.serving_nodes,
             nodes: wire.nodes,
             certificate: wire.certificate.map(RouteCertificate::from),
+            rules: wire.rules,
+            redirect: some(&wire.redirect),
         }
     }
 }
@@ -198,6 +204,11 @@ impl Route {
             }
         }
         parts.join("; ")
+    }
+
+    /// The target of a redirected host, or else the keys of the route's rules.
+    pub fn handling(&self) -> String {
+        self.redirect.as_ref().map_or_else(|| self.rules.join(", "), |host| format!("redirect to {host}"))
     }
 
     /// The nodes that serve the route: the first `most` names, and the number of the others.

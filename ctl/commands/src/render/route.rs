@@ -18,7 +18,7 @@ impl View for RouteList {
         let relative = |ms| time_format::relative(ms, screen.now_ms);
         let table = Table::new().fixed("HOST").fixed("PATH").fixed("SERVICE").wide("PORT").fixed("STATE");
         let table = table.right("READY").shrinks("NODES").spare().shrinks("CERTIFICATE");
-        let mut table = table.fixed("EXPIRES").wide("NEXT ORDER").wraps("DETAILS");
+        let mut table = table.fixed("EXPIRES").wide("NEXT ORDER").shrinks("RULES").spare().wraps("DETAILS");
         for route in &self.routes {
             let certificate = route.certificate.as_ref();
             let paint = certificate.map_or(Paint::Plain, |it| it.state.paint());
@@ -40,6 +40,7 @@ impl View for RouteList {
                 Cell::painted(source, paint),
                 certificate.and_then(|it| it.not_after_ms).map(relative).unwrap_or_default().into(),
                 certificate.and_then(|it| it.next_order_ms).map(relative).unwrap_or_default().into(),
+                route.handling().into(),
                 route.details(relative).into(),
             ]);
         }

@@ -45,7 +45,7 @@ fn routes(context: &Context<'_>, all: &[Route]) -> Markup {
     let (shown, pager) = list::paginate(context.route, &matching);
     let head = html! {
         th { "URL" } th { "State" } th { "Service" } th.r.wide { "Ready" } th.wide { "Nodes" } th { "Certificate" }
-        th.wide { "Expires" } th { "Details" }
+        th.wide { "Expires" } th.wide { "Rules" } th { "Details" }
     };
     let rows = html! { @for route in shown { (row(context, route)) } };
     let content = html! {
@@ -77,6 +77,7 @@ fn row(context: &Context<'_>, route: &Route) -> Markup {
             td.wide title=[certificate.and_then(|it| it.not_after.as_deref())] {
                 (certificate.and_then(|it| it.not_after_ms).map(due).unwrap_or_default())
             }
+            td.wide.wrap { (route.handling()) }
             td.dim.wrap { (route.details(due)) }
         }
     }

@@ -10,7 +10,7 @@ use muster_core::command::Command;
 use muster_core::id::Revision;
 use muster_core::refusal::Refusal;
 use muster_core::spec::ServiceSpec;
-use muster_core::spec::route::Host;
+use muster_core::spec::route::{Host, Users};
 use muster_core::state::State;
 use muster_core::state::ingress::{IngressCommand, IngressSettings};
 use muster_proto::v1;
@@ -91,13 +91,15 @@ impl Operations {
         Ok(reply)
     }
 
-    /// Refuses new routes whose supplied certificate is unusable.
+    /// Refuses new routes whose supplied certificate or list of users is unusable.
     pub(super) async fn check_certificates(
         &self,
         context: &CallContext,
         specs: &[ServiceSpec],
     ) -> OpResult<()> {
-        let supplying = specs.iter().filter(|spec| spec.certificate_secrets().next().is_some());
+        let supplying = specs
+            .iter()
+            .filter(|spec| spec.certificate_secrets().chain(spec.basic_auth_secrets()).next().is_some());
         let specs: Vec<ServiceSpec> = supplying.cloned().collect();
         if specs.is_empty() {
             return Ok(());
@@ -107,6 +109,11 @@ impl Operations {
         let state = self.state_at_or_lagging(context, newest).await?;
         let (keyring, now) = (self.handles.keyring.clone(), self.handles.proposer.now(&state));
         let check = move || {
+            checks::new_users(&specs, |name| {
+                let value =
+                    muster_cluster::secrets::open(&state, &keyring, name, state.secrets.get(name)?).ok()?;
+                Some(Users::parse(&value))
+            })?;
             checks::new_routes(&state, &specs, now, |name| SuppliedCertificate::read(&state, &keyring, name))
         };
         let checked = blocking::run(check).await.map_err(|error| ApiError::Internal(error.to_string()))?;

@@ -144,6 +144,13 @@ impl RoutePath {
     pub fn prefix(&self) -> &str {
         &self.0
     }
+
+    /// The prefix as the most lenient application reads it: in lower case, and without dots at the end of a segment.
+    #[must_use]
+    pub fn folded(&self) -> String {
+        let segments: Vec<&str> = self.0.split('/').map(|segment| segment.trim_end_matches('.')).collect();
+        segments.join("/").to_ascii_lowercase()
+    }
 }
 
 impl fmt::Display for RoutePath {

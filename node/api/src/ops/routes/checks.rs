@@ -10,7 +10,7 @@ use muster_core::calendar::UtcTime;
 use muster_core::id::SecretName;
 use muster_core::refusal::Refusal;
 use muster_core::spec::ServiceSpec;
-use muster_core::spec::route::{CertificateSource, Host};
+use muster_core::spec::route::{CertificateSource, Host, Users};
 use muster_core::state::State;
 use muster_core::time::Timestamp;
 
@@ -61,6 +61,24 @@ pub(in crate::ops) fn new_routes(
     Ok(())
 }
 
+/// Checks the secrets for `basic_auth`. `read` returns `None` for a secret that cannot be read.
+pub(in crate::ops) fn new_users(
+    specs: &[ServiceSpec],
+    read: impl Fn(&SecretName) -> Option<Result<Users, String>>,
+) -> Result<(), Refusal> {
+    for spec in specs {
+        for port in &spec.named_ports {
+            if let Some(name) = port.route.as_ref().and_then(|route| route.rules.basic_auth.as_ref())
+                && let Some(Err(cause)) = read(name)
+            {
+                let why = format!("port.{}.basic_auth: secret {name} is unusable: {cause}", port.name);
+                return Err(Refusal::InvalidService { service: spec.name.clone(), why });
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Checks the new value of a secret against the routes that use it.
 pub(in crate::ops) fn new_value(
     state: &State,
@@ -68,6 +86,12 @@ pub(in crate::ops) fn new_value(
     value: &[u8],
     now: Timestamp,
 ) -> Result<(), Refusal> {
+    if let Some(route) = state.routes().find(|route| route.rules.basic_auth.as_ref() == Some(name)) {
+        Users::parse(value).map_err(|cause| Refusal::InvalidSetting {
+            object: "list of users",
+            why: format!("service {} uses secret {name} for basic_auth, but {cause}", route.service.name),
+        })?;
+    }
     let (source, mut parsed) = (CertificateSource::Secret(name.clone()), None);
     for route in state.routes().filter(|route| *route.certificate == source) {
         let parsed = parsed.get_or_insert_with(|| SuppliedCertificate::parse(value));

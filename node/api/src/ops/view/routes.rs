@@ -155,7 +155,8 @@ impl View<'_> {
     ) -> v1::RouteStatus {
         let secret = self.state.certificate_of(route.host, route.certificate);
         let stored = secret.and_then(|name| self.state.secrets.get(&name)).map(|secret| secret.revision);
-        let needed = Some(service.declared).max(stored);
+        let users = route.rules.basic_auth.as_ref().and_then(|name| self.state.secrets.get(name));
+        let needed = Some(service.declared).max(stored).max(users.map(|secret| secret.revision));
         let serving = || nodes.iter().filter(|node| node.serves >= needed);
         let is_pending = |node: &&IngressNode<'_>| node.is_following && node.serves < needed;
         let mut status = v1::RouteStatus {
@@ -168,6 +169,14 @@ impl View<'_> {
             nodes: serving().take(MAX_NAMED_NODES).map(|node| node.name.to_owned()).collect(),
             pending_nodes: count(nodes.iter().filter(is_pending).count()),
             certificate: self.certificate(route.host, route.certificate),
+            rules: route.rules.keys().map(str::to_owned).collect(),
+            redirect: route
+                .rules
+                .redirects
+                .hosts()
+                .get(route.host)
+                .map(ToString::to_string)
+                .unwrap_or_default(),
             ..Default::default()
         };
         let has_rejected = |node: &IngressNode<'_>| {
@@ -180,6 +189,9 @@ impl View<'_> {
         let (state, reason) = match route_state(&status, nodes) {
             _ if self.lacks_quorum => (RouteState::Undetermined, "the cluster has no quorum"),
             _ if !service.wanted => (RouteState::Stopped, "its service is stopped"),
+            (RouteState::Ready, _) if users.is_some() && serving().all(has_rejected) => {
+                (RouteState::Undetermined, "the ingress nodes may have rejected its users or its certificate")
+            }
             (RouteState::Ready, _) if serving().all(has_rejected) => {
                 (RouteState::Undetermined, "HAProxy may have rejected its certificate")
             }

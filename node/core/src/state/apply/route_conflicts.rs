@@ -1,6 +1,6 @@
 //! Rules between routes (INGRESS.md I5).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::refusal::Refusal;
 use crate::spec::ServiceSpec;
@@ -24,7 +24,10 @@ impl State {
         {
             return Err(Refusal::Limit { what: "ports with a route", limit: MAX_ROUTED_PORTS });
         }
-        let (mut paths, mut hosts) = (BTreeMap::new(), BTreeMap::new());
+        let (mut paths, mut hosts, mut folded) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let routes = all.iter().flat_map(|spec| spec.routes());
+        let restricted: BTreeSet<_> =
+            routes.filter(|it| it.rules.is_restricted()).map(|it| it.host).collect();
         for route in all.iter().flat_map(|spec| spec.routes()) {
             let refuse = |why| Err(Refusal::InvalidService { service: route.service.name.clone(), why });
             if let Some(other) = paths.insert((route.host, route.path), route) {
@@ -32,6 +35,16 @@ impl State {
                     "port.{}.host: {}{} is already routed to port {} of service {}; use another host or path, or change both \
                      services in one apply",
                     route.port.name, route.host, route.path, other.port.name, other.service.name
+                ));
+            }
+            // I21.
+            if restricted.contains(route.host)
+                && let Some(other) = folded.insert((route.host, route.path.folded()), route.path)
+            {
+                return refuse(format!(
+                    "port.{}.path: {} differs from {other} only in case or trailing dots, and {} has a route with allow or \
+                     basic_auth; use another path",
+                    route.port.name, route.path, route.host
                 ));
             }
             let first: &Route<'_> = hosts.entry(route.host).or_insert(route);

@@ -94,6 +94,8 @@ pub struct ServiceSpec {
     pub failback: Failback,
     /// The recovery time objective, with which each failover is compared.
     pub rto: Option<Duration>,
+    /// The recovery point objective: the greatest acceptable lag of a read-only standby without a delay.
+    pub rpo: Option<Duration>,
     /// Placement constraints and preferences.
     pub placement: PlacementSpec,
     /// The resources that each instance reserves.
@@ -311,6 +313,7 @@ impl ServiceSpec {
             replace_after: Duration::from_secs(if mode.is_promotable() { 30 * 60 } else { 5 }),
             failback: Failback::Manual,
             rto: None,
+            rpo: None,
             placement: PlacementSpec::default(),
             resources: Resources::default(),
             ports: BTreeSet::new(),
@@ -394,6 +397,7 @@ impl ServiceSpec {
             || !self.ports.is_empty();
         let own = match self.fenced_by_operator {
             _ if self.suspend_for.is_some() => features::LEVEL_15_SUSPENSION,
+            _ if self.rpo.is_some() => features::LEVEL_15_REGIONS,
             _ if self.has_route_rules() => features::LEVEL_15_ROUTE_RULES,
             _ if self.pinned || self.files().any(|file| !file.members.is_empty()) => {
                 features::LEVEL_14_PINNED

@@ -174,6 +174,7 @@ fn every_key_is_read() {
         replace_after: Duration::from_secs(7),
         failback: Failback::Auto,
         rto: Some(Duration::from_secs(5)),
+        rpo: None,
         placement: PlacementSpec {
             require: vec![one_of("disk", &["ssd"]), one_of("zone", &["a", "b"])],
             prefer: vec![Preference { label: one_of("zone", &["a"]), weight: 50 }],

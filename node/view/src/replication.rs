@@ -170,9 +170,13 @@ pub struct Replica {
     /// How far a streaming standby is behind the primary, in units of the offset (PostgreSQL: bytes). For a delayed standby, the
     /// log that it has not received.
     pub lag: Option<u64>,
+    /// For a read-only standby, the age of the oldest WAL that it has not received; 0 if it has all, and null if that is unknown.
+    pub lag_seconds: Option<u64>,
+    /// For a read-only standby that can be promoted now, the writes that would be lost.
+    pub promotion_loss: Option<String>,
     /// Whether it runs and its data has caught up with a primary, so that it counts in elections. Unknown while `stale`.
     pub in_sync: bool,
-    /// Whether it is a read-only standby, which is never promoted, confirms nothing and is never `in_sync`.
+    /// Whether it is a read-only standby, which wins no election, confirms nothing and is never `in_sync`.
     pub read_only: bool,
     /// The declared delay of a read-only standby in milliseconds; null without one.
     pub delay_ms: Option<u64>,
@@ -253,6 +257,19 @@ impl Replica {
         if self.read_only { "read-only" } else { self.role.as_str() }
     }
 
+    /// Combines the formatted lag in units of the offset with the lag in seconds.
+    pub fn lag_text(&self, offset: Option<String>) -> Option<String> {
+        match (offset, self.lag_seconds) {
+            (Some(offset), Some(seconds)) => Some(format!("{offset}, {seconds} s")),
+            (offset, seconds) => offset.or(seconds.map(|seconds| format!("{seconds} s"))),
+        }
+    }
+
+    /// Describes the effect of its promotion, if it is a read-only standby that can be promoted now.
+    pub fn promotion_text(&self) -> Option<String> {
+        self.promotion_loss.as_ref().map(|loss| format!("if it is promoted, {loss}"))
+    }
+
     /// Describes the delay, if it has one.
     pub fn delay_text(&self) -> Option<String> {
         let (declared, time) = (self.delay_ms?, |ms| Time(Duration::from_millis(ms)));
@@ -322,6 +339,8 @@ impl From<pb::ReplicaStatus> for Replica {
             state: wire.state.as_str().into(),
             position: wire.position.map(position),
             lag: wire.lag,
+            lag_seconds: wire.lag_seconds,
+            promotion_loss: some(&wire.promotion_loss),
             in_sync: wire.in_sync,
             read_only: wire.read_only,
             delay_ms: Some(wire.delay_ms).filter(|ms| *ms > 0),

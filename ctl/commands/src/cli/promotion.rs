@@ -38,10 +38,12 @@ pub struct SwitchoverArgs {
 #[command(
     after_help = "Without --accept-loss, the promotion is refused unless the instance provably has every acknowledged write.
 'musterctl service show' lists the position of each instance and the responses that are missing.
+A read-only standby always needs --accept-loss. It commits alone, and is read-only again after a switchover.
 
 Examples:
   musterctl service promote orders-db --node db2                  while automatic failover is paused
-  musterctl service promote orders-db --node db3 --accept-loss    when the newer copies are gone for good"
+  musterctl service promote orders-db --node db3 --accept-loss    when the newer copies are gone for good
+  musterctl service promote orders-db --node dr1 --accept-loss    a read-only standby in another region"
 )]
 pub struct PromoteArgs {
     /// Service name

@@ -67,6 +67,7 @@ pub fn details(replication: &Replication, screen: &Screen) -> String {
     for replica in &replication.instances {
         let position = replica.position.as_ref();
         let is_bytes = position.is_some_and(|at| at.lsn.is_some());
+        let lag = replica.lag.map(|lag| if is_bytes { size(lag) } else { lag.to_string() });
         table.row([
             replica.instance.as_str().into(),
             replica.node.clone().unwrap_or_default().into(),
@@ -77,11 +78,7 @@ pub fn details(replication: &Replication, screen: &Screen) -> String {
                 .map(|at| at.lsn.clone().unwrap_or_else(|| at.offset.to_string()))
                 .unwrap_or_default()
                 .into(),
-            replica
-                .lag
-                .map(|lag| if is_bytes { size(lag) } else { lag.to_string() })
-                .unwrap_or_default()
-                .into(),
+            replica.lag_text(lag).unwrap_or_default().into(),
             replica.in_sync_text().into(),
         ]);
         for remark in remarks_of(replica, screen.now_ms) {
@@ -144,6 +141,7 @@ fn remarks_of(replica: &Replica, now_ms: u64) -> impl Iterator<Item = Cell> {
             .then(|| warn("its agent is not responding, so this report may be out of date".to_owned())),
         replica.problem.as_ref().map(|problem| Cell::painted(format!("problem: {problem}"), Paint::Bad)),
         replica.delay_text().map(Cell::from),
+        replica.promotion_text().map(warn),
         replica.retiring.then(|| "being removed".into()),
         replica.reinit_pending.then(|| reinit.into()),
         (!pending.is_empty()).then(|| warn(format!("pending restart: {}", pending.join(", ")))),

@@ -29,7 +29,7 @@ fn place(service: &Service, screen: &Screen) -> String {
     let nodes: Vec<&str> = nodes.into_iter().collect();
     let primary = service.replication.as_ref().and_then(|replication| replication.primary.as_deref());
     let nodes = match nodes.as_slice() {
-        all if primary.is_some() => roles(primary.unwrap_or_default(), all),
+        all if primary.is_some() => roles(service, primary.unwrap_or_default(), all),
         [] if service.state == ServiceState::Idle => {
             service.job.as_ref().map(|status| job::outlook(status, screen)).unwrap_or_default()
         }
@@ -54,8 +54,13 @@ fn place(service: &Service, screen: &Screen) -> String {
     }
 }
 
-fn roles(primary: &str, nodes: &[&str]) -> String {
-    let standbys: Vec<&str> = nodes.iter().copied().filter(|node| *node != primary).collect();
+fn roles(service: &Service, primary: &str, nodes: &[&str]) -> String {
+    let with_lag = |node: &str| {
+        let mut replicas = service.replication.iter().flat_map(|replication| &replication.instances);
+        let lag = replicas.find(|it| it.node.as_deref() == Some(node)).and_then(|it| it.lag_seconds);
+        lag.map_or_else(|| node.to_owned(), |seconds| format!("{node} (lag {seconds} s)"))
+    };
+    let standbys: Vec<String> = nodes.iter().copied().filter(|node| *node != primary).map(with_lag).collect();
     if standbys.is_empty() {
         format!("primary on {primary}")
     } else {

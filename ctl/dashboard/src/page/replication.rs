@@ -71,12 +71,14 @@ fn row(replica: &Replica) -> Markup {
     };
     let position = replica.position.as_ref();
     let lsn = position.and_then(|position| position.lsn.clone());
-    let lag = replica.lag.map(|lag| if lsn.is_some() { text::bytes(lag) } else { number(lag) });
+    let lag =
+        replica.lag_text(replica.lag.map(|lag| if lsn.is_some() { text::bytes(lag) } else { number(lag) }));
     let pending = &replica.pending_restart;
     let details = [
         replica.stale.then(|| "its agent is not responding, so this report may be out of date".to_owned()),
         replica.problem.clone(),
         replica.delay_text(),
+        replica.promotion_text(),
         replica.retiring.then(|| "being removed".to_owned()),
         replica.reinit_pending.then(|| "reinit in progress".to_owned()),
         (!pending.is_empty()).then(|| format!("pending restart: {}", pending.join(", "))),

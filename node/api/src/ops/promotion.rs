@@ -10,12 +10,13 @@ use muster_core::id::{NodeId, Revision, ServiceName, SlotId};
 use muster_core::problem::replication::Assessment;
 use muster_core::promotion::{Phase, Position};
 use muster_core::refusal::Refusal;
-use muster_core::spec::WhenAlone;
+use muster_core::spec::{HostPath, WhenAlone};
 use muster_core::state::State;
 use muster_core::state::replica_sets::PromotionCommand;
+use muster_core::time::Timestamp;
 use muster_proto::v1;
 
-use super::view::{lsn, switchover_warnings};
+use super::view::{lsn, promotion_loss, switchover_warnings};
 use super::{CallContext, OpResult, Operations, convert, planner};
 
 /// An operator's request.
@@ -65,7 +66,8 @@ impl Operations {
         service: &ServiceName,
         request: PromotionRequest,
     ) -> Result<v1::ActReply, ApiError> {
-        let Prepared { command, done, unchanged, warnings } = prepare(state, service, request)?;
+        let now = self.handles.proposer.now(state);
+        let Prepared { command, done, unchanged, warnings } = prepare(state, service, request, now)?;
         let command = Command::Promotion { service: service.clone(), command };
         let reply = self.act(context, id, command, done, unchanged).await?;
         Ok(v1::ActReply { warnings: if reply.changed { warnings } else { Vec::new() }, ..reply })
@@ -101,16 +103,22 @@ impl Operations {
     }
 }
 
-fn prepare(state: &State, service: &ServiceName, request: PromotionRequest) -> Result<Prepared, ApiError> {
+fn prepare(
+    state: &State,
+    service: &ServiceName,
+    request: PromotionRequest,
+    now: Timestamp,
+) -> Result<Prepared, ApiError> {
     Ok(match request {
         PromotionRequest::Switchover(act) => prepare_switchover(state, service, act)?,
         PromotionRequest::Promote(v1::PromoteAct { node: name, accept_loss }) => {
             let node = convert::node(state, &name)?.id;
+            check_virtual_ips(state, service, node)?;
             Prepared {
                 command: PromotionCommand::Promote { node, accept_loss },
                 done: format!("the instance of service {service} on {name} is being promoted"),
                 unchanged: format!("the primary of service {service} is already on {name}"),
-                warnings: loss_warnings(state, service, node).unwrap_or_default(),
+                warnings: loss_warnings(state, service, node, now).unwrap_or_default(),
             }
         }
         PromotionRequest::Reinit(v1::ReinitAct { node: name }) => {
@@ -171,8 +179,24 @@ fn prepare_switchover(
     })
 }
 
+/// A read-only standby may be in another network, where the primary's virtual IP would fail and stop the database with it.
+fn check_virtual_ips(state: &State, service: &ServiceName, node: NodeId) -> Result<(), Refusal> {
+    let set = state.replica_sets.get(service);
+    let is_read_only = set.is_some_and(|set| set.member_on(node).is_some_and(|id| set.is_read_only(id)));
+    let host = state.session_of(node).zip(state.services.get(service)).filter(|_| is_read_only);
+    let fault = host.and_then(|(session, declared)| {
+        session.lacks(&declared.spec).find(|path| matches!(path, HostPath::Vip(_)))
+    });
+    let Some(fault) = fault else { return Ok(()) };
+    let why = format!(
+        "{} {fault}; remove or change the vip task in the service file, apply it with --detach, and repeat this command",
+        state.name_of(node)
+    );
+    Err(Refusal::Promotion { service: service.clone(), why })
+}
+
 /// Describes the writes that a promotion loses; `None` if it provably loses nothing.
-fn loss_warnings(state: &State, service: &ServiceName, node: NodeId) -> Option<Vec<String>> {
+fn loss_warnings(state: &State, service: &ServiceName, node: NodeId, now: Timestamp) -> Option<Vec<String>> {
     let (set, context) = state.replica_set(service, state.now)?;
     let (Phase::Electing(election), Some(id)) = (&set.phase, set.member_on(node)) else { return None };
     set.clone().request_promotion(&context, id, false).err()?;
@@ -183,11 +207,13 @@ fn loss_warnings(state: &State, service: &ServiceName, node: NodeId) -> Option<V
     };
     let position = set.members.get(&id)?.report.position?;
     let reported = set.members.values().filter_map(|member| member.report.position);
+    let period = promotion_loss(set, id, now);
     let newest = match reported.chain(election.last_position).max().filter(|newest| *newest > position) {
         Some(newest) => format!("another instance had reached at least {}", text(newest)),
+        None if period.is_some() => "no instance has reported a later position".to_owned(),
         None => "the extent of the loss is unknown".to_owned(),
     };
-    Some(vec![
+    let warnings = [
         format!(
             "every write after {} is given up, even if it was acknowledged; {newest}. Instances that have such writes \
              are rewound or copied when they rejoin{}",
@@ -202,7 +228,8 @@ fn loss_warnings(state: &State, service: &ServiceName, node: NodeId) -> Option<V
             "{} commits alone until standbys are in sync; until then, its writes exist on one host only",
             context.name(id)
         ),
-    ])
+    ];
+    Some(period.into_iter().chain(warnings).collect())
 }
 
 /// The limit of the old data directories on each host, if there is one.

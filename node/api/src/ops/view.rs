@@ -37,6 +37,7 @@ pub(super) use self::page::Page;
 pub(super) use self::problems::cluster_problem;
 pub(super) use self::raft::raft_view;
 pub(super) use self::replication::lsn;
+pub(super) use self::replication::recovery_point::promotion_loss;
 pub(super) use self::replication::slots::switchover_warnings;
 pub(super) use self::token::token_view;
 use super::quorum::{margin, margin_over_fast_links};

@@ -278,6 +278,9 @@ problem_kinds! {
     /// A [delayed standby](../how-to/read-only-standbys.md#the-delay) has data that is newer than its delay, because it is new,
     /// was copied or rewound, or its delay was raised.
     DELAY_REDUCED = "delay_reduced": Promotable, Advice, None, InMessage;
+    /// A read-only standby [lags](../how-to/read-only-standbys.md#lag) by more than the service's `rpo`, or by an unknown time.
+    RPO_MISSED = "rpo_missed": Promotable, Warning, None,
+        Step("check its host and its link to the primary, and see 'musterctl service show SERVICE'");
     /// A change of the primary would lose a [logical replication slot](../how-to/postgres-logical-replication.md).
     SLOT_UNPROTECTED = "slot_unprotected": Promotable, Advice, None,
         Step("use PostgreSQL 17 or later and the failover option of the slot, and keep its consumer connected");

@@ -112,6 +112,8 @@ table!(
         failback: Option<Choice<Failback>>,
         /// The recovery time objective, with which each failover is compared. Default: none.
         rto: Option<Time>,
+        /// The recovery point objective, with which the lag of each read-only standby without a delay is compared. Default: none.
+        rpo: Option<Time>,
         /// The constraints and preferences that select the nodes.
         placement: PlacementEntry,
         /// The CPU, memory and host ports that each instance reserves.
@@ -122,7 +124,7 @@ table!(
         update: UpdateEntry,
         /// Replicated services: adjusts the number of instances to the load.
         scale: Option<ScaleEntry>,
-        /// PostgreSQL standbys that are never promoted and confirm no writes; at most 4.
+        /// PostgreSQL standbys that win no election and confirm no writes; at most 4.
         read_only_standby: Vec<ReadOnlyEntry>,
         /// The named TCP ports at which clients reach the service.
         port: Vec<PortEntry>,

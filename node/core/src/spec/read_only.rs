@@ -1,4 +1,4 @@
-//! `[[service.read_only_standby]]`: standbys that are never promoted and confirm nothing (PROMOTION.md P14).
+//! `[[service.read_only_standby]]`: standbys that win no election and confirm nothing (PROMOTION.md P14), and their `rpo`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,10 +14,12 @@ use crate::id::NodeName;
 pub const MAX_READ_ONLY_STANDBYS: usize = 4;
 /// The longest delay. PostgreSQL counts it in a 32-bit number of milliseconds.
 pub const MAX_DELAY: Duration = Duration::from_secs(24 * 24 * 3600);
+/// The lag is measured in whole seconds.
+const MIN_RPO: Duration = Duration::from_secs(1);
 const KEY: &str = "read_only_standby";
 
 table!(
-    /// A PostgreSQL standby that is never promoted and confirms no writes.
+    /// A PostgreSQL standby that wins no election and confirms no writes.
     ReadOnlyEntry, "read-only standby" {
         /// The node on which it runs. Required.
         node: Option<NodeName>,
@@ -58,6 +60,14 @@ pub(super) fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
     } else if let Some(node) = spec.adopted_node().filter(|node| standbys.contains_key(*node)) {
         let problem = format!("{node} has the data to adopt, so it must be the first primary");
         Err(wrong(format!("{KEY}.node"), problem, "use another node, or remove adopt after the adoption"))
+    } else if spec.rpo.is_some() && !standbys.values().any(Duration::is_zero) {
+        Err(wrong(
+            "rpo",
+            "applies only to services with a read-only standby that has no delay",
+            "add one, or remove rpo",
+        ))
+    } else if spec.rpo.is_some_and(|rpo| rpo < MIN_RPO) {
+        Err(wrong("rpo", "is too short", "use at least 1s"))
     } else {
         Ok(())
     }

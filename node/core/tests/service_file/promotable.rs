@@ -106,6 +106,23 @@ fn read_only_standbys_name_distinct_nodes_and_restart_nothing() {
 }
 
 #[test]
+fn an_rpo_needs_a_read_only_standby_without_a_delay() {
+    let with = |rpo: &str, delay: &str| {
+        let keys =
+            format!("rpo = '{rpo}'\nread_only_standby = [{{ node = 'db4', delay = '{delay}' }}]\nmode =");
+        read(&POSTGRES.replace("mode =", &keys))
+    };
+    let specs = with("5s", "0s").unwrap();
+    assert_eq!(specs[0].features(), features::LEVEL_15_REGIONS);
+    assert_eq!(read(&toml::to_string(&specs.iter().collect::<ServiceFile>()).unwrap()), Ok(specs));
+    for (rpo, delay, message) in [("5s", "1h", "rpo: applies only to"), ("500ms", "0s", "rpo: is too short")]
+    {
+        let error = with(rpo, delay).unwrap_err().to_string();
+        assert!(error.contains(message), "{error}");
+    }
+}
+
+#[test]
 fn an_unusable_promotable_service_is_refused_with_the_key() {
     let after_vip =
         "address = \"10.0.0.50\"\n[[service.task]]\nname = \"late\"\nexec = { command = [\"/bin/true\"] }";

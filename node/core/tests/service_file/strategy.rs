@@ -234,6 +234,7 @@ pub fn spec() -> impl Strategy<Value = ServiceSpec> {
                 replace_after,
                 failback,
                 rto,
+                rpo: None,
                 suspend_for: (exclusive && runs_on).then_some(Duration::ZERO),
                 placement: PlacementSpec { max_per_node: max_per_node.filter(|_| shares), ..placement },
                 resources,

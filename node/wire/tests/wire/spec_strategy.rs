@@ -461,6 +461,7 @@ pub fn spec() -> BoxedStrategy<ServiceSpec> {
                 failback,
                 rto,
                 suspend_for: rto.map(|_| stop_timeout),
+                rpo: rto.map(|_| replace_after),
                 placement,
                 resources,
                 ports,

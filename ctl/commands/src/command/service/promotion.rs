@@ -84,16 +84,17 @@ async fn confirm_loss(run: &mut Run, service: &str, node: &str) -> Result<(), Fa
     if replication.primary == node {
         return Ok(());
     }
-    let position =
-        replication.instances.into_iter().find(|replica| replica.node == node).and_then(|it| it.position);
-    let after = position.map(|at| {
+    let replica = replication.instances.into_iter().find(|replica| replica.node == node).unwrap_or_default();
+    let separator = if replica.promotion_loss.is_empty() { "" } else { "; " };
+    let after = replica.position.map(|at| {
         let offset =
             if at.lsn.is_empty() { format!("position {}", at.offset) } else { format!("LSN {}", at.lsn) };
         format!(" (all after {offset} on timeline {})", at.timeline)
     });
     run.confirm(format!(
-        "service {service} will lose the acknowledged writes that {node} does not have{}",
-        after.unwrap_or_default()
+        "service {service} will lose the acknowledged writes that {node} does not have{}{separator}{}",
+        after.unwrap_or_default(),
+        replica.promotion_loss
     ))?;
     // The time at the prompt does not count.
     run.client.set_limit(run.client.limit());

@@ -103,4 +103,11 @@ fn record_replica(page: &Page, service: &str, replica: &v1::ReplicaStatus) {
     if let Some(lag) = replica.lag {
         set("muster_replica_lag_bytes", "How far a streaming standby is behind the primary.", float(lag));
     }
+    if let Some(seconds) = replica.lag_seconds {
+        set(
+            "muster_replica_lag_seconds",
+            "The age of the oldest WAL that a read-only standby lacks.",
+            float(seconds),
+        );
+    }
 }

@@ -2,6 +2,7 @@
 
 mod connection;
 mod problems;
+pub(super) mod recovery_point;
 pub(super) mod slots;
 mod upgrade;
 
@@ -39,6 +40,7 @@ impl<'a> View<'a> {
             let mut found =
                 problems::problems(service.spec.name.as_str(), &status, assessment.has_voter_margin);
             found.extend(slots::problems(&service.spec.name, &assessment));
+            found.extend(recovery_point::problems(self.state, &service.spec, &assessment));
             let outages = zones::outages(self.state, &service.spec.name, &assessment);
             found.extend(outages.into_iter().map(|message| v1::Problem {
                 service: service.spec.name.to_string(),
@@ -196,15 +198,10 @@ impl<'a> View<'a> {
             .and_then(|report| report.delayed_since)
             .filter(|_| set.is_delayed(id) && !assessment.is_stale(id));
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        // The standby's own report is not enough: it can arrive before the primary's, or refer to the previous primary.
+        let unconfirmed = if set.is_delayed(id) { ReplicaState::Replaying } else { ReplicaState::Connecting };
         let state = match report.map(|report| report.activity) {
-            // The standby's own report is not enough: it can arrive before the primary's, or refer to the previous primary.
-            Some(Activity::Streaming) if !assessment.is_streaming(id) => {
-                if set.is_delayed(id) {
-                    ReplicaState::Replaying
-                } else {
-                    ReplicaState::Connecting
-                }
-            }
+            Some(Activity::Streaming) if !assessment.is_streaming(id) => unconfirmed,
             Some(activity) => activity.into(),
             None if is_first_start => ReplicaState::Starting,
             None => ReplicaState::Down,
@@ -223,6 +220,10 @@ impl<'a> View<'a> {
             lag: set.lag(context, id).filter(|_| {
                 primary.is_some_and(|primary| !assessment.is_stale(primary)) && assessment.is_streaming(id)
             }),
+            lag_seconds: recovery_point::lag_seconds(assessment, id),
+            promotion_loss: report
+                .and_then(|_| recovery_point::promotion_loss(set, id, now))
+                .unwrap_or_default(),
             in_sync: report.is_some() && assessment.is_in_sync(id),
             pending_restart: report.map(|report| report.pending_restart.clone()).unwrap_or_default(),
             message: report.and_then(|report| report.message.clone()).unwrap_or_default(),

@@ -136,7 +136,8 @@ impl View<'_> {
             let cause = match self.state.node_named(node.as_str()) {
                 None => "that node is not in the cluster".to_owned(),
                 Some(node) => {
-                    let other = set.member_on(node.id).filter(|id| !set.is_read_only(*id))?;
+                    let other =
+                        set.member_on(node.id).filter(|id| !set.is_read_only(*id) && !set.is_primary(*id))?;
                     format!("{name}/{other} must be replaced first")
                 }
             };

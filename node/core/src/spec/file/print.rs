@@ -56,6 +56,7 @@ impl From<&ServiceSpec> for ServiceEntry {
             replace_after: unless(spec.replace_after, &base.replace_after).map(Time),
             failback: unless(spec.failback, &base.failback).map(Choice),
             rto: spec.rto.map(Time),
+            rpo: spec.rpo.map(Time),
             placement: placement(&spec.placement),
             resources: ResourcesEntry {
                 cpu_millis: spec.resources.cpu_millis,

@@ -67,6 +67,7 @@ impl TryFrom<ServiceEntry> for ServiceSpec {
             replace_after: entry.replace_after.map_or(base.replace_after, |t| t.0),
             failback: entry.failback.map_or(base.failback, |c| c.0),
             rto: entry.rto.map(|t| t.0),
+            rpo: entry.rpo.map(|t| t.0),
             placement: placement(entry.placement)?,
             resources: Resources {
                 cpu_millis: entry.resources.cpu_millis,

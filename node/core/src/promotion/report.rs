@@ -38,6 +38,10 @@ pub struct Report {
     pub is_source: bool,
     /// Primary: the connected standbys with their lag in units of the offset, if the server reports them.
     pub standbys: Option<BTreeMap<MemberId, u64>>,
+    /// Primary: for each read-only standby whose position it knows, the age in seconds of the oldest record that it lacks.
+    pub time_lags: BTreeMap<MemberId, u64>,
+    /// Read-only standby that has responded: the commit time of the last transaction that it has replayed in this run.
+    pub last_commit: Option<Timestamp>,
     /// The last request to copy the data again that it has carried out.
     pub reinit: u64,
     /// Whether its log may contain records that no elected primary wrote, or lack records that its position implies (P12).
@@ -127,12 +131,20 @@ impl Report {
         while let Some(standbys) = self.standbys.as_mut().filter(|all| all.len() > MAX_MEMBERS) {
             standbys.pop_last();
         }
+        while self.time_lags.len() > MAX_MEMBERS {
+            self.time_lags.pop_last();
+        }
     }
 
     /// Removes the fields that agents below feature level 14 would not store.
     pub fn remove_level_14_fields(&mut self) {
         (self.is_unverified, self.next_member) = (false, 0);
         (self.delayed_since, self.upgrade, self.slots) = (None, None, None);
+    }
+
+    /// Removes the times that agents below feature level 15 would not store.
+    pub fn remove_level_15_times(&mut self) {
+        (self.time_lags, self.last_commit) = (BTreeMap::new(), None);
     }
 
     /// Whether a decision may depend on the difference from `old`. Other differences are recorded at intervals.
@@ -152,6 +164,7 @@ impl Report {
             || self.pending_restart != old.pending_restart
             || self.upgrade != old.upgrade
             || self.slots != old.slots
+            || !self.time_lags.keys().eq(old.time_lags.keys())
     }
 
     /// Whether a standby has the log of the barrier's timeline up to the barrier.
@@ -177,6 +190,9 @@ impl ReplicaSet {
         report.truncate();
         if !context.is_level_14 {
             report.remove_level_14_fields();
+        }
+        if !context.is_level_15 {
+            report.remove_level_15_times();
         }
         report.disk_mark =
             DiskMark::later(member.report.disk_mark, report.disk_mark.filter(|_| context.is_level_15));

@@ -190,6 +190,9 @@ impl Link {
                     if !state.has_features(features::LEVEL_14_VERIFIED_POSITIONS) {
                         report.remove_level_14_fields();
                     }
+                    if !state.has_features(features::LEVEL_15_REGIONS) {
+                        report.remove_level_15_times();
+                    }
                     let reported = report.disk_mark.filter(|_| state.has_features(features::LEVEL_15_DISK_MARKS));
                     report.disk_mark = DiskMark::later(self.recorded(&state).and_then(|it| it.disk_mark), reported);
                     reports.receive(report, clock::monotonic());

@@ -1,11 +1,13 @@
 //! The operations that the runner needs from a database. The order of the operations is decided by
 //! [`muster_core::promotion::instance`], and the data directory is managed by [`super::data_dir`].
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use muster_core::promotion::instance::Sample;
 use muster_core::promotion::upgrade::UpgradeReport;
-use muster_core::promotion::{Activity, Directive, Position, Report};
+use muster_core::promotion::{Activity, Directive, MemberId, Position, Report};
+use muster_core::time::Timestamp;
 use tokio::sync::watch;
 
 use super::external::External;
@@ -134,6 +136,16 @@ pub trait Backend {
 
     /// Measures the server, and applies changed settings. It is called every few milliseconds during a failover.
     async fn observe(&mut self, directive: &Directive, activity: Activity) -> Result<Observation, Error>;
+
+    /// [`Report::time_lags`] at the latest measurement.
+    fn time_lags(&self) -> BTreeMap<MemberId, u64> {
+        BTreeMap::new()
+    }
+
+    /// The commit time of the last transaction that a standby had replayed at its response or at the latest measurement.
+    fn last_commit(&self) -> Option<Timestamp> {
+        None
+    }
 
     /// Continues the work of the directive's upgrade order that leaves the server running. `own` is this instance's report.
     async fn serve_upgrade(&mut self, _directive: &Directive, _own: &Report) -> Option<UpgradeReport> {

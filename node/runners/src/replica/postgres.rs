@@ -11,6 +11,7 @@ mod copy;
 mod delay;
 mod health;
 mod history;
+mod lag;
 mod lock_file;
 mod passwords;
 mod pgbackrest;
@@ -32,13 +33,15 @@ mod wal_directory;
 mod wal_end;
 mod wal_hold;
 
+use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use muster_core::promotion::upgrade::UpgradeReport;
-use muster_core::promotion::{Activity, Directive, Password, Position, Report};
+use muster_core::promotion::{Activity, Directive, MemberId, Password, Position, Report};
 use muster_core::spec::PostgresSpec;
+use muster_core::time::Timestamp;
 use muster_guard::atomic_file::{self, Durability, Readers};
 use nix::unistd::{User, geteuid};
 use tokio::sync::watch;
@@ -282,6 +285,14 @@ impl Backend for Postgres {
         self.add_slots(directive, &mut observation).await?;
         self.add_health(directive, &mut observation).await?;
         Ok(observation)
+    }
+
+    fn time_lags(&self) -> BTreeMap<MemberId, u64> {
+        self.primary.time_lags.clone()
+    }
+
+    fn last_commit(&self) -> Option<Timestamp> {
+        self.standby.last_commit
     }
 
     async fn serve_upgrade(&mut self, directive: &Directive, own: &Report) -> Option<UpgradeReport> {

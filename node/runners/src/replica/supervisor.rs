@@ -346,6 +346,11 @@ impl<B: Backend> Supervisor<B> {
     fn publish(&mut self) {
         self.take_record();
         let mut report = self.instance.report.clone();
+        let directive = self.instance.directive();
+        let is_read_only = directive.read_only.contains_key(&directive.member);
+        report.last_commit =
+            self.backend.last_commit().filter(|_| is_read_only && report.activity == Activity::Detached);
+        report.time_lags = self.backend.time_lags();
         let doubt = self.dir.notes().doubt.as_ref().map(|doubt| {
             format!("{doubt}; this copy does not count in elections, and is replaced by a copy of the primary's data")
         });

@@ -166,6 +166,8 @@ fn report() -> BoxedStrategy<Report> {
                     position,
                     barrier,
                     is_source,
+                    time_lags: standbys.clone().filter(|_| is_source).unwrap_or_default(),
+                    last_commit: delayed_since.filter(|_| is_source),
                     standbys,
                     reinit,
                     is_unverified,

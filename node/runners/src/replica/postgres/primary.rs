@@ -5,10 +5,12 @@ mod switchover;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use muster_base::clock;
 use muster_core::promotion::{Directive, Order, Position};
 use postgres_protocol::escape::escape_identifier;
 
 use super::config::{self, Role, STANDBY_PREFIX};
+use super::lag::Tracker;
 use super::passwords::verifier;
 use super::sql::Row;
 use super::{
@@ -33,6 +35,9 @@ const REWIND_FUNCTIONS: &str = "pg_ls_dir(text, boolean, boolean), pg_stat_file(
 #[derive(Default)]
 pub(super) struct State {
     is_source: bool,
+    lag: Tracker,
+    /// The lags of the read-only standbys in seconds.
+    pub time_lags: BTreeMap<u64, u64>,
     /// Creates the replication role, and performs the timeline's first checkpoint.
     preparation: Option<Background<()>>,
     preparation_problem: Option<String>,
@@ -251,7 +256,7 @@ impl Postgres {
         position: Position,
     ) -> Result<BTreeMap<u64, u64>, Error> {
         const QUERY: &str = "SELECT pid, application_name, coalesce(replay_lsn, sent_lsn) AS replayed, \
-            coalesce(flush_lsn, sent_lsn) AS received \
+            coalesce(flush_lsn, sent_lsn) AS received, flush_lsn \
             FROM pg_stat_replication WHERE state IN ('streaming', 'catchup')";
         let standby = |row: &Row| {
             let member = member_of(row)?;
@@ -261,6 +266,9 @@ impl Postgres {
         let rows = self.session.rows(QUERY).await?;
         self.running.read_only = directive.read_only.keys().copied().collect();
         self.note_dispensable_senders(&rows);
+        let flushed = rows.iter().filter_map(|row| Some((member_of(row)?, row.lsn("flush_lsn")?)));
+        self.primary.time_lags =
+            self.primary.lag.observe(clock::monotonic(), position.offset, flushed, &self.running.read_only);
         Ok(rows.iter().filter_map(standby).collect())
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use muster_core::backoff::Backoff;
 use muster_core::promotion::instance::Sample;
 use muster_core::promotion::{Directive, Order, Position};
+use muster_core::time::Timestamp;
 
 use super::config::{Role, URGENT_RETRY};
 use super::sql::Row;
@@ -31,7 +32,8 @@ const OUT_OF_WAL: &str = "RecoveryRetrieveRetryInterval";
 const STATUS: &str = "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE backend_type = 'walreceiver') OR r.pid IS NOT NULL AS has_receiver, \
     pg_is_in_recovery() AS in_recovery, CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() END AS is_paused, \
     s.pid, s.wait_event, s.wait_event_type, r.status, r.received_tli, r.flushed_lsn, \
-    pg_last_wal_receive_lsn() AS received, pg_last_wal_replay_lsn() AS replayed \
+    pg_last_wal_receive_lsn() AS received, pg_last_wal_replay_lsn() AS replayed, \
+    (extract(epoch FROM pg_last_xact_replay_timestamp()) * 1000)::bigint AS last_commit \
     FROM (SELECT) one LEFT JOIN pg_stat_wal_receiver r ON true LEFT JOIN pg_stat_activity s ON s.backend_type = 'startup'";
 /// A startup process that waits for a query does not reload `max_standby_streaming_delay`.
 const END_TRANSACTIONS: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
@@ -45,6 +47,8 @@ pub(super) struct State {
     is_response_delayed: bool,
     /// The position of a delayed replay at the last measurement.
     pub replayed: Option<u64>,
+    /// The commit time of the last replayed transaction.
+    pub last_commit: Option<Timestamp>,
     /// When the primary is examined next; `None` while streaming.
     next_probe: Option<Instant>,
     probe: Option<Background<Source>>,
@@ -98,6 +102,7 @@ impl Postgres {
         if !row.is_true("in_recovery") {
             return Err(Error::Fatal("the standby was promoted outside Muster".to_owned()));
         }
+        self.standby.last_commit = row.number("last_commit").map(Timestamp);
         Ok(row)
     }
 

@@ -294,6 +294,14 @@ impl AgentHandle {
         task_logs::read_logs(&self.data_dir, query, past)
     }
 
+    /// Reads the requests of a service's routes that this host's ingress has logged.
+    pub fn read_access_log(
+        &self,
+        query: LogQuery,
+    ) -> impl Stream<Item = std::io::Result<LogLine>> + Send + use<> {
+        task_logs::access::read(self.daemon_log(daemons::Daemon::Ingress), query)
+    }
+
     /// Describes the output of a job's attempt that this host no longer has.
     pub async fn missing_logs(&self, query: LogQuery) -> Vec<String> {
         let data_dir = self.data_dir.clone();

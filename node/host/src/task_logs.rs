@@ -1,6 +1,7 @@
 //! Reads the task logs that each task's init writes: `TASK.log`, and the rotated files `TASK.log.1` …, of which the
 //! highest number is the oldest. A job has such files for each attempt ([`attempts`]).
 
+pub(crate) mod access;
 pub mod attempts;
 pub mod removed;
 mod tail;
@@ -102,13 +103,24 @@ pub fn read_logs<P: FnOnce() -> Past + Send + 'static>(
     query: LogQuery,
     past: P,
 ) -> impl Stream<Item = io::Result<LogLine>> + Send + use<P> {
-    let data_dir = data_dir.to_owned();
+    let (data_dir, follow) = (data_dir.to_owned(), query.follow.clone());
+    let mut reader = Reader { data_dir, query, past: Some(Box::new(past)), tasks: BTreeMap::new() };
+    stream(follow, move |to_the_end| reader.read(to_the_end))
+}
+
+/// The lines of one read, and whether there are more.
+type Round = io::Result<(Vec<LogLine>, bool)>;
+
+/// Calls `reader` on a blocking thread for as long as it has lines, or is followed.
+fn stream(
+    follow: Option<CancellationToken>,
+    reader: impl FnMut(bool) -> Round + Send + 'static,
+) -> ReceiverStream<io::Result<LogLine>> {
     let (lines, receiver) = mpsc::channel(LINES_AHEAD_MAX);
     tokio::spawn(async move {
-        let reader = Reader { data_dir, query, past: Some(Box::new(past)), tasks: BTreeMap::new() };
         tokio::select! {
             () = lines.closed() => {}
-            () = pump(reader, &lines) => {}
+            () = pump(follow, reader, &lines) => {}
         }
     });
     ReceiverStream::new(receiver)
@@ -139,13 +151,16 @@ pub(crate) fn missing(data_dir: &Path, query: &LogQuery) -> Vec<String> {
     names.iter().filter_map(is_cut).map(describe).collect()
 }
 
-async fn pump(mut reader: Reader, lines: &mpsc::Sender<io::Result<LogLine>>) {
-    let follow = reader.query.follow.clone();
+async fn pump(
+    follow: Option<CancellationToken>,
+    mut reader: impl FnMut(bool) -> Round + Send + 'static,
+    lines: &mpsc::Sender<io::Result<LogLine>>,
+) {
     loop {
         // Checked before the round, so that the round reads everything that was written before the cancellation.
         let was_all = follow.as_ref().is_none_or(CancellationToken::is_cancelled);
         let round = muster_base::blocking::run(move || {
-            let read = reader.read(was_all);
+            let read = reader(was_all);
             (reader, read)
         });
         let Ok((back, read)) = round.await else { return };
@@ -184,7 +199,7 @@ struct Reader {
 impl Reader {
     /// Reads the available lines, up to a limit, and returns whether there are more. `to_the_end`: include an unterminated last
     /// line.
-    fn read(&mut self, to_the_end: bool) -> io::Result<(Vec<LogLine>, bool)> {
+    fn read(&mut self, to_the_end: bool) -> Round {
         match self.past.take() {
             Some(past) => self.begin(past)?,
             // A task that appears later is read from its beginning.

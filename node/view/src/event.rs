@@ -78,9 +78,9 @@ impl Event {
 pub struct LogLine {
     /// The node on which the task ran.
     pub node: String,
-    /// SERVICE/INDEX.
+    /// SERVICE/INDEX; in an access log, SERVICE.
     pub instance: String,
-    /// The task's name.
+    /// The task's name, or `access`.
     pub task: String,
     /// Time at which the line was written; null if unknown.
     pub time: Option<String>,

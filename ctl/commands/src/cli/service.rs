@@ -272,6 +272,7 @@ Example:
   musterctl service logs web/2 --task server -f --tail 10
   musterctl service logs orders-db web -f           follow the logs of several services
   musterctl service logs orders-db --since 15m
+  musterctl service logs web --access -f            follow the requests of its routes
   musterctl service logs orders-db --all-hosts      include hosts where it ran before a failover")]
     Logs {
         /// SERVICE or SERVICE/INDEX
@@ -280,6 +281,9 @@ Example:
         /// Show only this task's logs
         #[arg(long)]
         task: Option<String>,
+        /// Show the requests of the service's routes: failed ones, or all with access_log = true
+        #[arg(long, conflicts_with_all = ["task", "all_hosts"])]
+        access: bool,
         /// Stream new lines, following the instance across nodes
         #[arg(short, long)]
         follow: bool,

@@ -25,6 +25,8 @@ pub struct Wanted {
     pub instances: Vec<String>,
     /// Only this task.
     pub task: Option<String>,
+    /// Whether to read the requests of routes instead of the output of tasks.
+    pub access: bool,
     /// Whether to follow new lines.
     pub follow: bool,
     /// Whether to also query hosts on which the instance ran before.
@@ -48,6 +50,7 @@ impl Wanted {
                 service,
                 index,
                 task: self.task.clone().unwrap_or_default(),
+                access: self.access,
                 follow: self.follow,
                 tail: self.tail.unwrap_or_default(),
                 since_ms: since_ms.unwrap_or_default(),
@@ -78,7 +81,11 @@ pub async fn logs(run: &mut Run, wanted: Wanted) -> Result<Exit, Failure> {
         if let Some(task) = &wanted.task {
             check_task(run, &wanted.instances, task).await?;
         }
-        run.out.note("no log output yet");
+        run.out.note(if wanted.access {
+            "no requests are logged yet; successful ones need access_log = true"
+        } else {
+            "no log output yet"
+        });
     }
     Ok(Exit::Done)
 }

@@ -131,8 +131,8 @@ pub async fn service(run: &mut Run, verb: ServiceVerb) -> Result<Exit, Failure> 
         ServiceVerb::ResumeFailover(args) => lifecycle::pause_failover(run, &args.services, false).await,
         ServiceVerb::Stop(args) => lifecycle::stop(run, &args.args).await,
         ServiceVerb::Remove(args) => lifecycle::remove(run, &args).await,
-        ServiceVerb::Logs { instances, task, follow, all_hosts, tail, since } => {
-            logs::logs(run, logs::Wanted { instances, task, follow, all_hosts, tail, since }).await
+        ServiceVerb::Logs { instances, task, access, follow, all_hosts, tail, since } => {
+            logs::logs(run, logs::Wanted { instances, task, access, follow, all_hosts, tail, since }).await
         }
         ServiceVerb::Exec(args) => exec::exec(run, args).await,
         ServiceVerb::Reload(args) => calls::reload(run, args).await,

@@ -140,9 +140,9 @@ fn select_events(arguments: Vec<String>, headers: &HeaderMap) -> Result<Selectio
 
 fn select_logs(arguments: Vec<String>) -> Result<pb::LogsRequest, Failure> {
     match parse(arguments)?.verb {
-        Verb::Service { verb: ServiceVerb::Logs { instances, task, all_hosts, tail, since, .. } } => {
+        Verb::Service { verb: ServiceVerb::Logs { instances, task, access, all_hosts, tail, since, .. } } => {
             // A route names one service.
-            Wanted { instances, task, follow: true, all_hosts, tail, since }
+            Wanted { instances, task, access, follow: true, all_hosts, tail, since }
                 .requests()?
                 .pop()
                 .ok_or_else(not_a_stream)

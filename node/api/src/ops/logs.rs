@@ -71,6 +71,9 @@ impl Operations {
         if !state.services.contains_key(&service) && !goes_on {
             return Err(Refusal::NoSuchService(service).into());
         }
+        if request.access && !request.local_only {
+            check_access_log(&state, &service, &request)?;
+        }
         if request.run != 0 {
             runs::check(&state, &service, request.run)?;
         }
@@ -128,6 +131,21 @@ impl Operations {
         let mut states = self.handles.published.state.clone();
         state_at(&mut states, APPLY_TIMEOUT, Revision(revision)).await.is_ok()
     }
+}
+
+/// Checks that a request for an access log can have a result.
+fn check_access_log(state: &State, service: &ServiceName, request: &v1::LogsRequest) -> Result<(), ApiError> {
+    if request.index.is_some() || !request.task.is_empty() || request.run != 0 {
+        return Err(ApiError::Invalid(format!(
+            "an access log belongs to a whole service; name only {service}"
+        )));
+    }
+    if state.services.get(service).is_some_and(|it| it.spec.routes().next().is_none()) {
+        return Err(ApiError::Invalid(format!(
+            "service {service} has no access log, because it has no route; add host and access_log = true to a port"
+        )));
+    }
+    Ok(())
 }
 
 /// The hosts that may have a service's output.
@@ -276,6 +294,10 @@ impl Reader {
             return [self.handles.me].into();
         }
         let Hosts { placed, askable } = Hosts::of(state, self.handles.me, &self.service, self.request.index);
+        if self.request.access {
+            let serves = |id: &NodeId| state.nodes.get(id).is_some_and(|node| state.is_ingress_node(node));
+            return askable.into_iter().filter(serves).collect();
+        }
         let asks_all = self.request.follow || self.request.all_hosts;
         if asks_all { placed.union(&askable).copied().collect() } else { placed }
     }
@@ -356,7 +378,11 @@ impl Reader {
             }
         }
         let reader = self.clone();
-        let mut lines = std::pin::pin!(self.handles.agent.read_logs(query, move || reader.past_here()));
+        let mut lines = if self.request.access {
+            self.handles.agent.read_access_log(query).boxed()
+        } else {
+            self.handles.agent.read_logs(query, move || reader.past_here()).boxed()
+        };
         while let Some(line) = lines.next().await {
             let line = line.map_err(|error| {
                 let (service, name) = (&self.service, &self.handles.name);
@@ -364,7 +390,7 @@ impl Reader {
             })?;
             let message = v1::LogLine {
                 node: self.handles.name.to_string(),
-                instance: line.slot.to_string(),
+                instance: if self.request.access { self.service.to_string() } else { line.slot.to_string() },
                 task: line.task.to_string(),
                 line: line.line.into_bytes().into(),
                 file: line.end.file,
@@ -417,7 +443,8 @@ impl Reader {
 
 /// Converts a resume position to its instance index, task and file position; `None` if it cannot be parsed.
 fn position_here(at: &v1::LogPosition) -> Option<((u64, TaskName), Position)> {
-    let index = at.instance.rsplit_once('/')?.1.parse().ok()?;
+    // The lines of an access log have no index.
+    let index = at.instance.rsplit_once('/').map_or("0", |(_, index)| index).parse().ok()?;
     // An agent that does not support positions omits them.
     let is_known = at.file != 0;
     is_known

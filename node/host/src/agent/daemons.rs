@@ -11,6 +11,7 @@ use muster_guard::protocol::{
 
 use super::AgentHandle;
 use crate::guard_link::GuardError;
+use crate::task_logs;
 
 const ORDER_TIME: Duration = Duration::from_secs(5);
 /// A start may have to read the program from a slow disk.
@@ -168,6 +169,11 @@ impl AgentHandle {
         let journal = command
             .journal
             .then(|| ("SYSLOG_IDENTIFIER".to_owned(), format!("muster-{}", command.daemon.name())));
+        // The log of the ingress includes the access logs.
+        let (max_bytes, keep) = match command.daemon {
+            Daemon::Ingress => (task_logs::LOG_BYTES_MAX, task_logs::LOG_FILES_KEPT),
+            _ => (LOG_BYTES_MAX, LOG_FILES_KEPT),
+        };
         let spec = TaskSpec {
             argv: command.argv.clone(),
             env: command.env.iter().map(|(name, value)| (name.clone(), value.as_str().into())).collect(),
@@ -177,7 +183,7 @@ impl AgentHandle {
             kill_mode: if command.daemon == Daemon::Ingress { KillMode::Main } else { KillMode::All },
             stop_grace_ms: command.stop_grace_ms,
             stops_last: command.daemon == Daemon::Voter,
-            log: Some(LogSpec { path, max_bytes: LOG_BYTES_MAX, keep: LOG_FILES_KEPT }),
+            log: Some(LogSpec { path, max_bytes, keep }),
             log_lines: LogLines { times: true, journal: journal.into_iter().collect() },
             ..TaskSpec::default()
         };

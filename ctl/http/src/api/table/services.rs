@@ -92,7 +92,7 @@ pub(super) const SERVICES: &[Route] = &[
     Route::new("getLogs", "GET /v1/services/{service}/logs", "service logs")
         .operator(&["Logs"])
         .operands(&[Instance("")])
-        .flags(&["task", "tail", "since", "all-hosts", "follow"])
+        .flags(&["task", "access", "tail", "since", "all-hosts", "follow"])
         .lists::<LogLine>("lines"),
     action("startService", "POST /v1/services/{service}/start", "service start"),
     action("stopService", "POST /v1/services/{service}/stop", "service stop"),

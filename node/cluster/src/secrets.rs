@@ -58,7 +58,7 @@ impl From<SecretError> for ApiError {
 
 /// The associated data of an encrypted value, so that it cannot be decrypted under another name, key or cluster.
 fn place(cluster: ClusterId, key: SecretKeyId, name: &SecretName) -> Vec<u8> {
-    [PLACE, &cluster.0.to_be_bytes(), &key.0, name.as_str().as_bytes()].concat()
+    [PLACE, &cluster.0.to_be_bytes(), &key.0, name.encrypted_for().as_bytes()].concat()
 }
 
 fn cluster(state: &State) -> Result<ClusterId, SecretError> {

@@ -293,6 +293,20 @@ impl SecretName {
         Self(Name::new(&format!("_certificate.{host}")))
     }
 
+    /// The copy of this secret's value of one revision, which outlives its use by a route (INGRESS.md I15).
+    #[must_use]
+    pub fn kept_copy(&self, revision: Revision) -> Self {
+        Self(Name::new(&format!("_kept.{}.{self}", revision.0)))
+    }
+
+    /// The name for which the value is encrypted. It is that of the original for a [kept copy](Self::kept_copy), because the
+    /// state machine cannot encrypt.
+    #[must_use]
+    pub fn encrypted_for(&self) -> &str {
+        let copy = self.as_str().strip_prefix("_kept.").and_then(|rest| rest.split_once('.'));
+        copy.map_or(self.as_str(), |(_, original)| original)
+    }
+
     /// Whether Muster writes this secret itself. [`Self::new`] rejects such names, so users can neither change nor read them.
     #[must_use]
     pub fn is_managed(&self) -> bool {
@@ -306,7 +320,12 @@ impl SecretName {
     pub fn stored(name: &str) -> Result<Self, NameError> {
         let host =
             name.strip_prefix("_certificate.").and_then(|host| crate::spec::route::Host::new(host).ok());
-        let managed = host.map_or_else(Self::of_acme_account, |host| Self::of_certificate(&host));
+        let copy = name.strip_prefix("_kept.").and_then(|rest| {
+            let (revision, original) = rest.split_once('.')?;
+            Some(Self::new(original).ok()?.kept_copy(Revision(revision.parse().ok()?)))
+        });
+        let managed =
+            host.map(|host| Self::of_certificate(&host)).or(copy).unwrap_or_else(Self::of_acme_account);
         if managed.as_str() == name { Ok(managed) } else { Self::new(name) }
     }
 }

@@ -396,6 +396,7 @@ impl ServiceSpec {
             || self.placement.max_per_node.is_some()
             || !self.ports.is_empty();
         let own = match self.fenced_by_operator {
+            _ if self.routes().any(|route| route.orders_wildcard()) => features::LEVEL_15_CERTIFICATES,
             _ if self.suspend_for.is_some() => features::LEVEL_15_SUSPENSION,
             _ if self.rpo.is_some() => features::LEVEL_15_REGIONS,
             _ if self.has_route_rules() => features::LEVEL_15_ROUTE_RULES,

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use muster_core::id::Revision;
+use muster_core::id::{Revision, SecretName};
 use muster_core::spec::route::rules::{Headers, Redirects, networks};
 use muster_core::spec::route::{CertificateSource, Host, RouteError, RoutePath, RouteRules, RouteSpec};
 use muster_core::state::ingress::{
-    Account, Ingress, IngressCommand, IngressRecord, IngressSettings, Issued, ManagedHost, OrderFailure,
-    PutIngressSecret,
+    Account, CaAction, CaRequest, Ingress, IngressCommand, IngressRecord, IngressSettings, Issued,
+    ManagedHost, OrderFailure, PutIngressSecret,
 };
 use muster_core::time::Timestamp;
 use muster_proto::v1;
@@ -72,6 +72,22 @@ fn settings_to_proto<K: Into<String>>(pairs: impl IntoIterator<Item = (K, String
     v1::IngressSettings { settings: settings.collect() }
 }
 
+fn action_to_proto(action: &CaAction) -> v1::CaAction {
+    match action {
+        CaAction::RotateKey => v1::CaAction::default(),
+        CaAction::Revoke { host, is_compromised } => {
+            v1::CaAction { revoke: Some(host.to_string()), compromised: *is_compromised }
+        }
+    }
+}
+
+fn action_from_proto(action: v1::CaAction) -> Result<CaAction, DecodeError> {
+    Ok(match action.revoke {
+        None => CaAction::RotateKey,
+        Some(text) => CaAction::Revoke { host: host(&text)?, is_compromised: action.compromised },
+    })
+}
+
 pub(crate) fn command_to_proto(command: &IngressCommand) -> v1::IngressCommand {
     use v1::ingress_command::Kind;
     let kind = match command {
@@ -89,6 +105,10 @@ pub(crate) fn command_to_proto(command: &IngressCommand) -> v1::IngressCommand {
         IngressCommand::Renew(host) => Kind::Renew(host.to_string()),
         IngressCommand::RemoveObsolete => Kind::RemoveObsolete(true),
         IngressCommand::RemoveAccount(thumbprint) => Kind::RemoveAccount(thumbprint.clone()),
+        IngressCommand::Request(action) => Kind::Request(action_to_proto(action)),
+        IngressCommand::FinishRequest { request, error } => {
+            Kind::FinishRequest(v1::FinishCaRequest { request: request.0, error: error.clone() })
+        }
     };
     v1::IngressCommand { kind: Some(kind) }
 }
@@ -114,6 +134,10 @@ pub(crate) fn command_from_proto(command: v1::IngressCommand) -> Result<IngressC
         Kind::Renew(text) => IngressCommand::Renew(host(&text)?),
         Kind::RemoveObsolete(_) => IngressCommand::RemoveObsolete,
         Kind::RemoveAccount(thumbprint) => IngressCommand::RemoveAccount(thumbprint),
+        Kind::Request(action) => IngressCommand::Request(action_from_proto(action)?),
+        Kind::FinishRequest(end) => {
+            IngressCommand::FinishRequest { request: Revision(end.request), error: end.error }
+        }
     })
 }
 
@@ -133,6 +157,7 @@ fn issued_to_proto(issued: &Issued) -> v1::OrderedCertificate {
         not_before_ms: issued.not_before.0,
         not_after_ms: issued.not_after.0,
         suggested_renewal_ms: issued.suggested_renewal.map(|at| at.0),
+        revoked: issued.is_revoked,
     }
 }
 
@@ -143,6 +168,7 @@ fn issued_from_proto(issued: v1::OrderedCertificate) -> Issued {
         not_before: Timestamp(issued.not_before_ms),
         not_after: Timestamp(issued.not_after_ms),
         suggested_renewal: issued.suggested_renewal_ms.map(Timestamp),
+        is_revoked: issued.revoked,
     }
 }
 
@@ -189,10 +215,22 @@ pub(crate) fn records(ingress: &Ingress) -> impl Iterator<Item = v1::StoredIngre
         failure: (managed.failure.as_ref())
             .map(|failure| v1::OrderFailure { time_ms: failure.time.0, message: failure.message.clone() }),
         renewal_requested: managed.is_renewal_requested,
+        pause_firm: managed.is_pause_firm,
+    });
+    let kept = (ingress.kept.iter())
+        .map(|(host, name)| v1::StoredKeptCertificate { host: host.to_string(), secret: name.to_string() });
+    let request = ingress.request.as_ref().map(|request| v1::StoredCaRequest {
+        revision: request.revision.0,
+        action: Some(action_to_proto(&request.action)),
+        order: request.order.0,
+        finished: request.result.is_some(),
+        error: request.result.clone().and_then(Result::err),
     });
     (settings.map(Kind::Settings).into_iter())
         .chain(ingress.account.as_deref().map(account_to_proto).map(Kind::Account))
         .chain(hosts.map(Kind::Host))
+        .chain(kept.map(Kind::Kept))
+        .chain(request.map(Kind::Request))
         .map(|kind| v1::StoredIngressRecord { kind: Some(kind) })
 }
 
@@ -218,8 +256,23 @@ pub(crate) fn read(ingress: &mut Ingress, record: v1::StoredIngressRecord) -> Re
                     message: failure.message,
                 }),
                 is_renewal_requested: stored.renewal_requested,
+                is_pause_firm: stored.pause_firm,
             };
             ingress.hosts.insert(host(&stored.host)?, Arc::new(managed)).is_none()
+        }
+        Kind::Kept(stored) => {
+            let name = SecretName::stored(&stored.secret)
+                .map_err(|error| DecodeError::Invalid { field: "ingress.kept", why: error.to_string() })?;
+            ingress.kept.insert(host(&stored.host)?, name).is_none()
+        }
+        Kind::Request(stored) => {
+            let request = CaRequest {
+                revision: Revision(stored.revision),
+                action: action_from_proto(required(stored.action, "ingress.request.action")?)?,
+                order: Revision(stored.order),
+                result: stored.finished.then_some(stored.error.map_or(Ok(()), Err)),
+            };
+            ingress.request.replace(Arc::new(request)).is_none()
         }
     })
 }

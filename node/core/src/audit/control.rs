@@ -12,7 +12,7 @@ use crate::state::failover::DrillCommand;
 use crate::state::fence::{FenceCommand, FencePurpose};
 use crate::state::hook::HookCommand;
 use crate::state::image::ImageCommand;
-use crate::state::ingress::IngressCommand;
+use crate::state::ingress::{CaAction, IngressCommand};
 use crate::state::job::JobCommand;
 use crate::state::pause::LeaseCommand;
 use crate::state::replica_sets::PromotionCommand;
@@ -85,6 +85,12 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<Act> {
             ("cluster set", pairs.iter().map(|(key, _)| key.as_str()).collect::<Vec<_>>().join(" "))
         }
         Command::Ingress(IngressCommand::Renew(host)) => ("route renew", host.to_string()),
+        Command::Ingress(IngressCommand::Request(CaAction::Revoke { host, .. })) => {
+            ("route revoke", host.to_string())
+        }
+        Command::Ingress(IngressCommand::Request(CaAction::RotateKey)) => {
+            ("route rotate-account-key", String::new())
+        }
         _ => return None,
     };
     Some(Act::new(verb, target))

@@ -87,6 +87,13 @@ impl Host {
         self.0.strip_prefix("*.")
     }
 
+    /// For `shop.example.com`, returns `*.example.com`.
+    #[must_use]
+    pub fn covering_wildcard(&self) -> Option<Self> {
+        let (label, parent) = self.0.split_once('.')?;
+        (label != "*").then(|| Self(format!("*.{parent}").into()))
+    }
+
     /// Whether a certificate for this name is valid for `other`.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
@@ -211,6 +218,14 @@ pub struct Route<'a> {
     pub port: &'a PortSpec,
 }
 
+impl Route<'_> {
+    /// Whether the certificate of a wildcard is ordered for it.
+    #[must_use]
+    pub fn orders_wildcard(&self) -> bool {
+        *self.certificate == CertificateSource::Acme && self.host.wildcard_domain().is_some()
+    }
+}
+
 impl ServiceSpec {
     /// The routes of all ports.
     pub fn routes(&self) -> impl Iterator<Item = Route<'_>> {
@@ -264,13 +279,5 @@ pub(super) fn check(port: &PortSpec) -> Result<(), SpecError> {
         return fail("host", format!("{host} appears twice"), "list each host once");
     }
     rules::check(port, route)?;
-    let wildcard = route.hosts.iter().find(|host| host.wildcard_domain().is_some());
-    match wildcard.filter(|_| route.certificate == CertificateSource::Acme) {
-        Some(host) => fail(
-            "certificate",
-            format!("a certificate for {host} cannot be ordered, because wildcards need a DNS challenge"),
-            "supply one with certificate = { secret = \"NAME\" }",
-        ),
-        None => Ok(()),
-    }
+    Ok(())
 }

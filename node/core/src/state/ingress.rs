@@ -4,6 +4,7 @@
 //! therefore encrypted, re-encrypted, backed up and withheld from workers like every other secret.
 
 mod addresses;
+mod fallbacks;
 pub mod orders;
 pub mod settings;
 
@@ -38,6 +39,37 @@ pub struct Ingress {
     /// The hosts for which an order was started. A certificate outlives its route until it expires, so that applying the
     /// route again does not count against the CA's rate limits.
     pub hosts: OrdMap<Host, Arc<ManagedHost>>,
+    /// The [copy](SecretName::kept_copy) of the supplied certificate that each host had last (I15).
+    pub kept: OrdMap<Host, SecretName>,
+    /// The latest request of an administrator to the CA.
+    pub request: Option<Arc<CaRequest>>,
+}
+
+/// An operation that an administrator asks of the CA.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CaAction {
+    /// Replaces the key of the account.
+    RotateKey,
+    /// Revokes the ordered certificate of a host.
+    Revoke {
+        /// The host.
+        host: Host,
+        /// Whether the CA is told that the private key is compromised.
+        is_compromised: bool,
+    },
+}
+
+/// A [`CaAction`] that the leader attempts once (I16).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CaRequest {
+    /// The entry that requested it.
+    pub revision: Revision,
+    /// The operation.
+    pub action: CaAction,
+    /// For a revocation, the [`Issued::order`] of the certificate.
+    pub order: Revision,
+    /// `None` until it has ended. The error is the cause of its failure.
+    pub result: Option<Result<(), String>>,
 }
 
 /// The public part of an ACME account.
@@ -66,6 +98,8 @@ pub struct ManagedHost {
     pub failure: Option<OrderFailure>,
     /// An operator has requested a new certificate.
     pub is_renewal_requested: bool,
+    /// The CA has already cut short the pause of the previous certificate, and cannot do so again (I10).
+    pub is_pause_firm: bool,
 }
 
 /// The public facts of an ordered certificate.
@@ -81,6 +115,8 @@ pub struct Issued {
     pub not_after: Timestamp,
     /// The renewal time that was chosen from the CA's renewal information.
     pub suggested_renewal: Option<Timestamp>,
+    /// Whether an administrator has revoked it.
+    pub is_revoked: bool,
 }
 
 /// A failed order.
@@ -122,10 +158,37 @@ pub enum IngressCommand {
     },
     /// An operator ends the backoff of a host and requests a new certificate.
     Renew(Host),
-    /// Removes the records of [`State::obsolete_hosts`].
+    /// Removes the records of [`State::obsolete_hosts`] and [`State::obsolete_copies`].
     RemoveObsolete,
     /// Removes the account with this thumbprint, because the CA no longer accepts it.
     RemoveAccount(String),
+    /// An administrator asks the leader for an operation. The entry's revision identifies the request.
+    Request(CaAction),
+    /// Records the end of a request.
+    FinishRequest {
+        /// See [`CaRequest::revision`].
+        request: Revision,
+        /// The cause of its failure.
+        error: Option<String>,
+    },
+}
+
+impl IngressCommand {
+    /// Whether agents of feature level 14 do not know this command, or one of its keys.
+    pub(super) fn needs_level_15(&self) -> bool {
+        if let Self::Configure(pairs) = self {
+            return pairs.iter().any(|(key, _)| key.starts_with("acme.dns_") || key.starts_with("acme.eab_"));
+        }
+        matches!(self, Self::Request(_) | Self::FinishRequest { .. })
+    }
+}
+
+impl Ingress {
+    /// The request that the leader has yet to complete.
+    #[must_use]
+    pub fn pending_request(&self) -> Option<&Arc<CaRequest>> {
+        self.request.as_ref().filter(|request| request.result.is_none())
+    }
 }
 
 /// Stores a private key together with its public record.
@@ -142,7 +205,7 @@ pub struct PutIngressSecret {
 /// The public record of a managed secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum IngressRecord {
-    /// An account. Another key never replaces the account of the configured directory.
+    /// An account. Another key replaces that of the configured directory only during a rotation.
     Account(Account),
     /// A certificate. It replaces only one of an earlier order (I8).
     Certificate(Host, Issued),
@@ -182,7 +245,7 @@ impl State {
             })
     }
 
-    /// The name of the secret with the certificate that a host is served with, if there is one.
+    /// The name of the secret with the certificate of a host's declared source, if there is one.
     #[must_use]
     pub fn certificate_of(&self, host: &Host, source: &CertificateSource) -> Option<SecretName> {
         let name = match source {
@@ -199,6 +262,6 @@ impl State {
         if !self.nodes.get(&node).is_some_and(|node| self.is_ingress_node(node)) {
             return BTreeSet::new();
         }
-        self.routes().filter_map(|route| self.certificate_of(route.host, route.certificate)).collect()
+        self.routes().flat_map(|route| self.certificates_of(route.host, route.certificate)).collect()
     }
 }

@@ -11,7 +11,9 @@ use muster_core::refusal::Refusal;
 use muster_core::spec::route::{CertificateSource, Host, RoutePath};
 use muster_core::spec::{Driver, Mode, PortSpec, RouteSpec, ServiceSpec, VipSpec};
 use muster_core::state::ingress::orders::{NoOrders, expires_soon};
-use muster_core::state::ingress::{Account, IngressCommand, IngressRecord, Issued, PutIngressSecret};
+use muster_core::state::ingress::{
+    Account, CaAction, IngressCommand, IngressRecord, Issued, PutIngressSecret,
+};
 use muster_core::state::restore::Restore;
 use muster_core::time::Timestamp;
 
@@ -69,7 +71,8 @@ fn put(world: &mut World, record: IngressRecord) -> Result<bool, Refusal> {
 fn store(world: &mut World, order: Revision) -> bool {
     let directory = world.state.ingress.settings.directory().to_owned();
     let (not_before, not_after) = (world.now, world.now.plus(90 * DAY));
-    let issued = Issued { order, directory, not_before, not_after, suggested_renewal: None };
+    let issued =
+        Issued { order, directory, not_before, not_after, suggested_renewal: None, is_revoked: false };
     put(world, IngressRecord::Certificate(shop(), issued)).unwrap()
 }
 
@@ -172,24 +175,104 @@ fn a_certificate_is_renewed_when_the_ca_suggests_or_after_two_thirds_of_its_life
     };
     assert_eq!(suggest(Revision(1), 10), issued.plus(60 * DAY), "it concerns another certificate");
     assert_eq!(suggest(order, 10), issued.plus(10 * DAY));
-    assert!(suggest(order, 0) > issued.plus(DAY), "a CA cannot cause a loop of orders");
     assert!(!expires_soon(issued, issued.plus(90 * DAY), suggest(order, 100)));
     assert!(expires_soon(issued, issued.plus(90 * DAY), issued.plus(76 * DAY)));
 }
 
 #[test]
-fn another_directory_or_a_lost_key_causes_a_new_order() {
+fn a_demand_to_renew_now_is_followed_at_once_but_causes_no_loop() {
+    let mut world = world();
+    for is_followed in [true, false, false] {
+        let (order, at) = (issue(&mut world), world.now);
+        world.must(Command::Ingress(IngressCommand::SuggestRenewal { host: shop(), order, at }));
+        assert_eq!(world.state.next_order(&shop()) <= at, is_followed);
+        world.wait(if is_followed { Duration::ZERO } else { 2 * DAY });
+    }
+}
+
+#[test]
+fn a_host_that_keeps_failing_is_tried_daily_unless_its_certificate_is_about_to_expire() {
+    let hours_after_failures = |world: &mut World| {
+        for _ in 0..8 {
+            world.must(Command::Ingress(IngressCommand::Renew(shop())));
+            let order = start(world).unwrap();
+            fail(world, order, None);
+        }
+        world.state.next_order(&shop()).since(world.state.now).as_secs() / 3600
+    };
+    let mut world = world();
+    assert_eq!(hours_after_failures(&mut world), 24);
+    world.wait(2 * DAY);
+    issue(&mut world);
+    world.wait(89 * DAY);
+    assert!((3..=6).contains(&hours_after_failures(&mut world)));
+    world.wait(2 * DAY);
+    assert_eq!(hours_after_failures(&mut world), 24);
+}
+
+#[test]
+fn a_certificate_outlives_its_directory_unless_that_is_the_staging_ca() {
     let mut world = world();
     issue(&mut world);
+    let (issued, renew) = (world.now, || Command::Ingress(IngressCommand::Renew(shop())));
+    world.must(renew());
     world.must(configure("acme.directory", "https://ca.example.com/dir"));
-    assert!(
-        world.state.certificate_of(&shop(), &CertificateSource::Acme).is_some(),
-        "it is served meanwhile"
-    );
+    assert_eq!(world.state.next_order(&shop()), issued.plus(60 * DAY));
+    world.must(configure("acme.directory", "https://acme-staging-v02.api.letsencrypt.org/directory"));
+    assert_eq!(world.state.next_order(&shop()), issued.plus(90 * DAY));
+    assert!(world.apply(renew()).reply.unwrap_err().to_string().contains("no client trusts"));
+    world.wait(90 * DAY);
+    issue(&mut world);
+    world.must(configure("acme.directory", ""));
     issue(&mut world);
     assert_eq!(start(&mut world), None);
     world.state.secrets.remove(&SecretName::of_certificate(&shop()));
-    assert!(start(&mut world).is_some());
+    assert!(start(&mut world).is_some(), "its key is lost");
+}
+
+#[test]
+fn a_supplied_certificate_outlives_its_route_and_its_secret_until_the_host_has_another() {
+    for removes_secret_first in [false, true] {
+        let mut world = world();
+        create_password(&mut world);
+        let supplied = CertificateSource::Secret(password());
+        let copy = password().kept_copy(world.state.secrets[&password()].revision);
+        assert_eq!(SecretName::stored(copy.as_str()).unwrap().encrypted_for(), password().as_str());
+        world.put(routed("web", 8080, "/", supplied.clone())).reply.unwrap();
+        if !removes_secret_first {
+            world.put(spec("web", Mode::Replicated { count: 1 })).reply.unwrap();
+        }
+        world.must(Command::RemoveSecret { name: password(), forced: true });
+        assert_eq!(world.state.certificates_of(&shop(), &supplied), std::slice::from_ref(&copy));
+        world.put(routed("web", 8080, "/", CertificateSource::Acme)).reply.unwrap();
+        world.wait(40 * DAY);
+        world.must(Command::Ingress(IngressCommand::RemoveObsolete));
+        assert!(world.state.certificates_for(NodeId(1)).contains(&copy));
+        issue(&mut world);
+        let ordered = SecretName::of_certificate(&shop());
+        assert_eq!(world.state.certificates_of(&shop(), &CertificateSource::Acme), [ordered.clone(), copy]);
+        world.must(Command::Ingress(IngressCommand::RemoveObsolete));
+        assert_eq!(world.state.certificates_of(&shop(), &supplied), [ordered]);
+        assert_eq!(world.state.secrets.len(), 1);
+    }
+}
+
+#[test]
+fn only_a_successful_revocation_causes_an_order() {
+    let mut world = world();
+    let revoke =
+        || Command::Ingress(IngressCommand::Request(CaAction::Revoke { host: shop(), is_compromised: true }));
+    assert!(world.apply(revoke()).reply.is_err());
+    issue(&mut world);
+    for error in [Some("refused".to_owned()), None] {
+        assert_eq!(start(&mut world), None);
+        let request = world.must(revoke()).reply.unwrap().revision;
+        assert!(world.apply(revoke()).reply.is_err(), "one request at a time");
+        world.must(Command::Ingress(IngressCommand::FinishRequest { request, error }));
+    }
+    assert!(!world.must(revoke()).reply.unwrap().changed);
+    assert!(world.state.certificates_of(&shop(), &CertificateSource::Secret(password())).is_empty());
+    issue(&mut world);
 }
 
 #[test]
@@ -241,6 +324,8 @@ fn the_first_account_of_a_directory_stays() {
     assert!(world.state.certificates_for(NodeId(1)).is_empty(), "no ingress node receives the account's key");
     world.must(Command::Ingress(IngressCommand::RemoveAccount("first".to_owned())));
     assert_eq!(put(&mut world, account("second")), Ok(true));
+    world.must(Command::Ingress(IngressCommand::Request(CaAction::RotateKey)));
+    assert_eq!(put(&mut world, account("rotated")), Ok(true));
 }
 
 #[test]
@@ -281,6 +366,11 @@ fn invalid_settings_are_named_and_change_nothing() {
         ("acme.ca", "/etc/ssl/ca.pem", "PEM"),
         ("ingress.require", "edge ==", "ingress.require"),
         ("ingress.trusted_proxies", "10.0.0.0/8, 10.0.0.0/33", "\"10.0.0.0/33\" is not"),
+        ("acme.dns_provider", "/bin/sh", "the name of a program in /etc/muster/dns-providers"),
+        ("acme.dns_provider", "..", "the name of a program"),
+        ("acme.dns_domains", "*.example.com", "is a wildcard"),
+        ("acme.dns_secret", "absent", "does not exist"),
+        ("acme.eab_secret", "_acme-account", "the name of a secret"),
         ("acme.mail", "", "expected one of"),
     ] {
         let pairs =

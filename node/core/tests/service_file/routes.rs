@@ -52,7 +52,6 @@ fn mistakes_are_named() {
         ("\"/api/\"", "'/api/*'", "already matches all paths below it"),
         ("\"/api/\"", "'/a/../b'", "'..' segments"),
         ("\"/api/\"", "'/.well-known/acme-challenge'", "is reserved"),
-        (SUPPLIED, "'acme'", "wildcards need a DNS challenge"),
         (SUPPLIED, "'shop-tls'", "{ secret = \"NAME\" }"),
         (SUPPLIED, "{ secret = '_acme-account' }", "not a valid secret name"),
         ("host =", "#", "port.http.path: applies only to a route"),

@@ -8,8 +8,8 @@ use muster_core::id::{Revision, SecretName};
 use muster_core::spec::route::rules::{Headers, Redirects, networks};
 use muster_core::spec::route::{CertificateSource, Host, RoutePath, RouteRules, RouteSpec};
 use muster_core::state::ingress::{
-    Account, Ingress, IngressCommand, IngressRecord, IngressSettings, Issued, ManagedHost, OrderFailure,
-    PutIngressSecret,
+    Account, CaAction, CaRequest, Ingress, IngressCommand, IngressRecord, IngressSettings, Issued,
+    ManagedHost, OrderFailure, PutIngressSecret,
 };
 use proptest::collection::vec;
 use proptest::option;
@@ -19,10 +19,15 @@ use proptest::sample::{select, subsequence};
 use crate::command_strategy::{put_secret, stamp};
 use crate::spec_strategy::{secret_name, text};
 
-const SETTINGS: [(&str, &str); 6] = [
+const SETTINGS: [(&str, &str); 11] = [
     ("acme.accept_terms", "true"),
     ("acme.ca", "-----BEGIN CERTIFICATE-----\nAA==\n-----END CERTIFICATE-----"),
     ("acme.directory", "https://ca.example.com/dir"),
+    ("acme.dns_domains", "example.com, b"),
+    ("acme.dns_provider", "nsupdate"),
+    ("acme.dns_secret", "dns"),
+    ("acme.eab_key_id", "kid-1"),
+    ("acme.eab_secret", "eab"),
     ("acme.email", "ops@example.com"),
     ("ingress.require", "has edge; zone in (a, b)"),
     ("ingress.trusted_proxies", "192.0.2.0/24, ::1"),
@@ -75,15 +80,22 @@ fn account() -> BoxedStrategy<Account> {
 }
 
 fn issued() -> BoxedStrategy<Issued> {
-    (order(), text(), stamp(), stamp(), option::of(stamp()))
-        .prop_map(|(order, directory, not_before, not_after, suggested_renewal)| Issued {
+    (order(), text(), stamp(), stamp(), option::of(stamp()), any::<bool>())
+        .prop_map(|(order, directory, not_before, not_after, suggested_renewal, is_revoked)| Issued {
             order,
             directory,
             not_before,
             not_after,
             suggested_renewal,
+            is_revoked,
         })
         .boxed()
+}
+
+fn action() -> BoxedStrategy<CaAction> {
+    let revoke =
+        (host(), any::<bool>()).prop_map(|(host, is_compromised)| CaAction::Revoke { host, is_compromised });
+    prop_oneof![Just(CaAction::RotateKey), revoke].boxed()
 }
 
 pub fn put() -> BoxedStrategy<PutIngressSecret> {
@@ -108,6 +120,9 @@ pub fn command() -> BoxedStrategy<Command> {
         host().prop_map(IngressCommand::Renew),
         Just(IngressCommand::RemoveObsolete),
         text().prop_map(IngressCommand::RemoveAccount),
+        action().prop_map(IngressCommand::Request),
+        (order(), option::of(text()))
+            .prop_map(|(request, error)| IngressCommand::FinishRequest { request, error }),
     ];
     let reseal = (host(), order(), put_secret()).prop_map(|(host, of, put)| {
         Command::PutSecret(PutSecret {
@@ -121,12 +136,39 @@ pub fn command() -> BoxedStrategy<Command> {
 
 pub fn tables() -> BoxedStrategy<Ingress> {
     let failure = (stamp(), text()).prop_map(|(time, message)| OrderFailure { time, message });
-    let managed = (option::of(issued()), order(), any::<(u32, bool)>(), stamp(), option::of(failure))
-        .prop_map(|(certificate, order, (attempts, is_renewal_requested), next_order, failure)| {
-            Arc::new(ManagedHost { certificate, order, attempts, next_order, failure, is_renewal_requested })
-        });
-    (subsequence(SETTINGS.to_vec(), 0..=6), option::of(account()), vec((host(), managed), 0..3))
-        .prop_map(|(pairs, account, hosts)| {
+    let managed = (option::of(issued()), order(), any::<(u32, bool, bool)>(), stamp(), option::of(failure))
+        .prop_map(
+            |(certificate, order, (attempts, is_renewal_requested, is_pause_firm), next_order, failure)| {
+                Arc::new(ManagedHost {
+                    certificate,
+                    order,
+                    attempts,
+                    next_order,
+                    failure,
+                    is_renewal_requested,
+                    is_pause_firm,
+                })
+            },
+        );
+    let kept = vec((host(), (secret_name(), order()).prop_map(|(name, of)| name.kept_copy(of))), 0..3);
+    let request = (order(), action(), order(), option::of(option::of(text()))).prop_map(
+        |(revision, action, order, end)| {
+            Arc::new(CaRequest {
+                revision,
+                action,
+                order,
+                result: end.map(|error| error.map_or(Ok(()), Err)),
+            })
+        },
+    );
+    (
+        subsequence(SETTINGS.to_vec(), 0..=SETTINGS.len()),
+        option::of(account()),
+        vec((host(), managed), 0..3),
+        kept,
+        option::of(request),
+    )
+        .prop_map(|(pairs, account, hosts, kept, request)| {
             let mut settings = IngressSettings::default();
             for (key, value) in pairs {
                 settings.set(key, value).expect("it is valid");
@@ -135,6 +177,8 @@ pub fn tables() -> BoxedStrategy<Ingress> {
                 settings: Arc::new(settings),
                 account: account.map(Arc::new),
                 hosts: hosts.into_iter().collect(),
+                kept: kept.into_iter().collect(),
+                request,
             }
         })
         .boxed()

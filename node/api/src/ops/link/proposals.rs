@@ -56,9 +56,12 @@ fn origin(command: &Command) -> Origin {
         Command::IfUnchanged { command, .. } if origin(command) == Origin::Leader => Origin::Leader,
         Command::IfUnchanged { .. } | Command::Bearer(_) | Command::Hook(_) => Origin::Caller,
         Command::Promotion { command, .. } => origin_of_promotion(command),
-        Command::Ingress(IngressCommand::Configure(_) | IngressCommand::Renew(_)) => Origin::Caller,
+        Command::Ingress(
+            IngressCommand::Configure(_) | IngressCommand::Renew(_) | IngressCommand::Request(_),
+        ) => Origin::Caller,
         // A former leader forwards the result of its order. As a member, it could also replace a secret or the ACME directory.
-        Command::Ingress(IngressCommand::FailOrder { .. }) | Command::PutIngressSecret(_) => Origin::Caller,
+        Command::Ingress(IngressCommand::FailOrder { .. } | IngressCommand::FinishRequest { .. })
+        | Command::PutIngressSecret(_) => Origin::Caller,
         Command::Ingress(_) => Origin::Leader,
         Command::Volume(command) => origin_of_volume(command),
         // A Raft member also requests certificates on behalf of other nodes.

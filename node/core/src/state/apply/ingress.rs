@@ -1,5 +1,8 @@
 //! Commands that configure the ingress, and record certificate orders and their results (INGRESS.md I8, I10).
 
+mod kept;
+mod requests;
+
 use std::sync::Arc;
 
 use super::{Applied, Effect};
@@ -7,10 +10,11 @@ use crate::event::{Event, EventKind};
 use crate::id::{Revision, SecretName};
 use crate::refusal::Refusal;
 use crate::spec::route::{CertificateSource, Host};
-use crate::state::ingress::orders::{MAX_RETRY_AFTER, backoff};
+use crate::state::ingress::orders::MAX_RETRY_AFTER;
+use crate::state::ingress::settings::is_staging;
 use crate::state::ingress::{
-    Account, IngressCommand, IngressRecord, IngressSettings, Issued, MAX_ROUTES, MAX_TEXT_BYTES, ManagedHost,
-    OrderFailure, PutIngressSecret,
+    Account, CaAction, IngressCommand, IngressRecord, IngressSettings, Issued, MAX_ROUTES, MAX_TEXT_BYTES,
+    ManagedHost, OrderFailure, PutIngressSecret,
 };
 use crate::state::secret::Secret;
 use crate::state::{State, features};
@@ -33,16 +37,18 @@ impl State {
             IngressCommand::FailOrder { host, order, message, retry_at } => {
                 self.fail_order(host, *order, message, *retry_at, events)
             }
-            IngressCommand::SuggestRenewal { host, order, at } => Ok(self.change_host(host, |managed| {
-                if let Some(issued) = managed.certificate.as_mut().filter(|issued| issued.order == *order) {
-                    issued.suggested_renewal = Some(*at);
-                }
-            })),
+            IngressCommand::SuggestRenewal { host, order, at } => Ok(self.suggest_renewal(host, *order, *at)),
             IngressCommand::Renew(host) => self.request_renewal(host),
             IngressCommand::RemoveObsolete => {
                 let obsolete: Vec<Host> = self.obsolete_hosts(self.now).cloned().collect();
                 obsolete.iter().for_each(|host| self.remove_managed_host(host));
-                Ok(if obsolete.is_empty() { Effect::NONE } else { Effect::CHANGED })
+                let copies = self.obsolete_copies(self.now);
+                self.forget_copies(&copies);
+                Ok(if obsolete.is_empty() && copies.is_empty() { Effect::NONE } else { Effect::CHANGED })
+            }
+            IngressCommand::Request(action) => self.request_of_ca(action),
+            IngressCommand::FinishRequest { request, error } => {
+                self.finish_ca_request(*request, error.as_deref(), events)
             }
             IngressCommand::RemoveAccount(thumbprint) => {
                 if self.ingress.account.take_if(|account| account.thumbprint == *thumbprint).is_none() {
@@ -66,6 +72,19 @@ impl State {
         Effect::CHANGED
     }
 
+    /// A suggestion ends the pause after an issuance, but not the backoff after a failure.
+    fn suggest_renewal(&mut self, host: &Host, order: Revision, at: Timestamp) -> Effect {
+        let may_end_pause = self.has_features(features::LEVEL_15_CERTIFICATES);
+        self.change_host(host, |managed| {
+            if let Some(issued) = managed.certificate.as_mut().filter(|issued| issued.order == order) {
+                issued.suggested_renewal = Some(at);
+                if may_end_pause && managed.attempts == 0 && !managed.is_pause_firm {
+                    managed.next_order = managed.next_order.min(at);
+                }
+            }
+        })
+    }
+
     fn remove_managed_host(&mut self, host: &Host) {
         self.ingress.hosts.remove(host);
         self.secrets.remove(&SecretName::of_certificate(host));
@@ -79,11 +98,27 @@ impl State {
         if settings == *known {
             return Ok(Effect::NONE);
         }
-        // The backoff protects the limits of one CA. A new address or root certificate may correct the cause of a failure.
+        let is_set_now = |key: &str| pairs.iter().any(|(set, _)| set == key);
+        if let Some((key, _)) =
+            settings.secrets().find(|(key, name)| is_set_now(key) && !self.secrets.contains_key(*name))
+        {
+            return Err(invalid(format!(
+                "the secret that {key} names does not exist; run 'musterctl secret create NAME'"
+            )));
+        }
+        // The backoff protects the limits of one CA. Other settings may correct the cause of a failure.
         let is_other_ca = settings.directory() != known.directory();
-        let may_correct = settings.ca != known.ca || settings.email != known.email;
+        let may_correct = settings.ca != known.ca
+            || settings.email != known.email
+            || settings.eab_key_id != known.eab_key_id
+            || settings.dns_provider != known.dns_provider
+            || settings.dns_domains != known.dns_domains
+            || !settings.secrets().eq(known.secrets());
+        // A renewal was requested from the previous CA, and must not replace a certificate with one of this CA.
+        let ends_requests = is_other_ca && self.has_features(features::LEVEL_15_CERTIFICATES);
         for host in self.ingress.hosts.clone().keys() {
             self.change_host(host, |managed| {
+                managed.is_renewal_requested &= !ends_requests;
                 if is_other_ca || (may_correct && managed.failure.is_some()) {
                     (managed.next_order, managed.attempts) = (Timestamp(0), 0);
                 }
@@ -110,10 +145,10 @@ impl State {
             self.make_room_for_host();
             self.ingress.hosts.insert(host.clone(), Arc::default());
         }
-        let (order, now) = (self.revision, self.now);
+        let attempts = self.ingress.hosts.get(host).map_or(0, |managed| managed.attempts).saturating_add(1);
+        let (order, next_order) = (self.revision, self.now.plus(self.backoff_of(host, attempts)));
         self.change_host(host, |managed| {
-            managed.attempts = managed.attempts.saturating_add(1);
-            (managed.order, managed.next_order) = (order, now.plus(backoff(managed.attempts)));
+            (managed.order, managed.attempts, managed.next_order) = (order, attempts, next_order);
         })
     }
 
@@ -140,10 +175,11 @@ impl State {
         if message.len() > MAX_TEXT_BYTES {
             return Err(TOO_LONG);
         }
-        if !self.ingress.hosts.get(host).is_some_and(|managed| managed.order == order && managed.attempts > 0)
-        {
+        let running =
+            self.ingress.hosts.get(host).filter(|managed| managed.order == order && managed.attempts > 0);
+        let Some(pause) = running.map(|managed| self.backoff_of(host, managed.attempts)) else {
             return Ok(Effect::NONE);
-        }
+        };
         let text = format!("the certificate order for {host} failed: {message}");
         events.push(
             self.event(EventKind::CertificateOrderFailed, text).with("host", host).with("error", message),
@@ -151,7 +187,7 @@ impl State {
         let now = self.now;
         Ok(self.change_host(host, |managed| {
             let demanded = retry_at.unwrap_or_default().min(now.plus(MAX_RETRY_AFTER));
-            managed.next_order = now.plus(backoff(managed.attempts)).max(demanded);
+            managed.next_order = now.plus(pause).max(demanded);
             managed.failure = Some(OrderFailure { time: now, message: message.to_owned() });
         }))
     }
@@ -164,6 +200,15 @@ impl State {
             )));
         }
         self.check_orders().map_err(|why| refuse(why.to_string()))?;
+        if self.has_features(features::LEVEL_15_CERTIFICATES)
+            && is_staging(self.ingress.settings.directory())
+            && self.trusted_certificate(host).is_some_and(|issued| self.now < issued.not_after)
+        {
+            return Err(refuse(format!(
+                "the staging CA would replace the valid certificate of {host} with one that no client trusts; change \
+                 acme.directory first"
+            )));
+        }
         Ok(self.change_host(host, |managed| {
             (managed.next_order, managed.is_renewal_requested) = (Timestamp(0), true)
         }))
@@ -202,7 +247,8 @@ impl State {
                 && known.thumbprint != account.thumbprint
                 && self.secrets.contains_key(&SecretName::of_acme_account())
         });
-        if has_other_key || account.directory != self.ingress.settings.directory() {
+        let is_rotating = self.ingress.pending_request().is_some_and(|it| it.action == CaAction::RotateKey);
+        if (has_other_key && !is_rotating) || account.directory != self.ingress.settings.directory() {
             return Ok(false);
         }
         self.ingress.account = Some(Arc::new(account.clone()));
@@ -227,10 +273,13 @@ impl State {
             return Ok(false);
         }
         let next_order = self.now.plus(issued.pause());
+        let may_end_pause = self.has_features(features::LEVEL_15_CERTIFICATES);
+        let was_due_in_pause = |old: &Issued| old.renewal() < old.not_before.plus(old.pause());
         self.change_host(host, |managed| {
-            let certificate = Some(issued.clone());
+            let is_pause_firm = may_end_pause && managed.certificate.as_ref().is_some_and(was_due_in_pause);
+            let (certificate, order) = (Some(issued.clone()), managed.order);
             *managed =
-                ManagedHost { certificate, order: managed.order, next_order, ..ManagedHost::default() };
+                ManagedHost { certificate, order, next_order, is_pause_firm, ..ManagedHost::default() };
         });
         let event = self.event(EventKind::CertificateOrdered, format!("a certificate for {host} was issued"));
         events.push(event.with("host", host).with("not_after_ms", issued.not_after.0));

@@ -105,6 +105,7 @@ impl State {
         if !forced && !users.is_empty() {
             return Err(Refusal::SecretInUse { secret: name.clone(), services: users.join(", ") });
         }
+        self.keep_certificate_in_secret(name);
         self.secrets.remove(name);
         let left = if users.is_empty() {
             String::new()
@@ -116,12 +117,14 @@ impl State {
         Ok(Effect::CHANGED)
     }
 
-    /// The names of the services, fence devices and hooks that need a secret.
+    /// The names of the services, fence devices, hooks and settings that need a secret.
     #[must_use]
     pub fn dependents_of_secret(&self, name: &SecretName) -> Vec<String> {
         let devices = self.fence_devices_using(name).map(|device| format!("fence device {device}"));
         let hooks = self.hooks.values().filter(|hook| hook.config.secret() == Some(name));
         let others = devices.chain(hooks.map(|hook| format!("hook {}", hook.config.name)));
+        let settings = self.ingress.settings.secrets().filter(|(_, used)| *used == name);
+        let others = others.chain(settings.map(|(key, _)| format!("setting {key}")));
         self.users_of_secret(name).map(ToString::to_string).chain(others).collect()
     }
 

@@ -113,6 +113,7 @@ impl State {
     /// [`Self::runs_since`].
     pub(super) fn declare(&mut self, spec: ServiceSpec, runs_since: Option<Revision>) {
         let spec = ServiceSpec { mode: self.with_present_count(&spec).mode, ..spec };
+        self.keep_certificates_of_service(&spec.name, Some(&spec));
         self.declare_replica_set(&spec);
         self.declare_volumes(&spec);
         let (at, now) = (self.revision, self.now);
@@ -210,6 +211,7 @@ impl State {
     pub(super) fn finish_removal(&mut self, name: &ServiceName, events: &mut Vec<Event>) {
         let removing = self.services.get(name).is_some_and(|s| s.removing);
         if removing && self.slots_of(name).next().is_none() {
+            self.keep_certificates_of_service(name, None);
             self.services.remove(name);
             self.replica_sets.remove(name);
             self.remove_from_scopes(name);

@@ -2,14 +2,18 @@
 
 use std::time::Duration;
 
+use super::settings::is_staging;
 use super::{Issued, ManagedHost};
 use crate::spec::route::{CertificateSource, Host};
-use crate::state::State;
+use crate::state::{State, features};
 use crate::time::Timestamp;
 
 /// The pauses after the first orders without a certificate; the last one repeats. Four orders fit into the first hour, and
 /// Let's Encrypt allows five failed validations an hour.
 const BACKOFF_SECONDS: [u64; 5] = [15, 120, 600, 3600, 3 * 3600];
+/// The pauses after further orders, in hours; the last one repeats. Let's Encrypt forgives one failure a day, and suspends a
+/// host that keeps failing more often.
+const SLOW_BACKOFF_HOURS: [u64; 3] = [6, 12, 24];
 /// The longest pause after a new certificate. It bounds the orders if a CA or a wrong clock always demands a renewal.
 const MAX_PAUSE_AFTER_ISSUANCE: Duration = Duration::from_secs(36 * 3600);
 /// The longest `Retry-After` that is honoured. The limits of Let's Encrypt refill within a week.
@@ -91,11 +95,36 @@ impl State {
         if !has_key && managed.attempts == 0 {
             return Timestamp(0);
         }
-        let is_usable = |issued: &&Issued| {
-            has_key && !managed.is_renewal_requested && issued.directory == self.ingress.settings.directory()
+        let is_usable = |issued: &&Issued| has_key && !managed.is_renewal_requested && !issued.is_revoked;
+        let usable = managed.certificate.as_ref().filter(is_usable);
+        usable.map_or(Timestamp(0), |issued| self.replacement_time(issued)).max(managed.next_order)
+    }
+
+    /// The certificate of another CA stays until it is due. The staging CA replaces it only when it expires (I15).
+    fn replacement_time(&self, issued: &Issued) -> Timestamp {
+        let directory = self.ingress.settings.directory();
+        if issued.directory == directory {
+            issued.renewal()
+        } else if is_staging(&issued.directory) || !self.has_features(features::LEVEL_15_CERTIFICATES) {
+            Timestamp(0)
+        } else if is_staging(directory) {
+            issued.not_after
+        } else {
+            issued.renewal()
+        }
+    }
+
+    /// The pause after a host's order with this number. It grows beyond [`backoff`] unless the host's certificate is about to
+    /// expire.
+    pub(in crate::state) fn backoff_of(&self, host: &Host, attempt: u32) -> Duration {
+        let index = usize::try_from(attempt).unwrap_or(usize::MAX).checked_sub(BACKOFF_SECONDS.len() + 1);
+        let Some(index) = index.filter(|_| self.has_features(features::LEVEL_15_CERTIFICATES)) else {
+            return backoff(attempt);
         };
-        let renewal = managed.certificate.as_ref().filter(is_usable).map_or(Timestamp(0), Issued::renewal);
-        renewal.max(managed.next_order)
+        let [.., longest] = SLOW_BACKOFF_HOURS;
+        let slow = Duration::from_secs(3600 * SLOW_BACKOFF_HOURS.get(index).copied().unwrap_or(longest));
+        let valid = self.trusted_certificate(host).filter(|issued| self.now < issued.not_after);
+        valid.map_or(slow, |issued| slow.min(issued.not_after.since(self.now) / 4)).max(backoff(attempt))
     }
 
     /// The hosts without an ACME route whose certificate and backoff have both expired.

@@ -3,15 +3,26 @@
 use std::fmt;
 use std::net::IpAddr;
 
+use crate::id::SecretName;
+use crate::spec::route::Host;
 use crate::spec::selector::Requirement;
 
 /// The directory of Let's Encrypt.
 pub const DEFAULT_DIRECTORY: &str = "https://acme-v02.api.letsencrypt.org/directory";
+/// The server of the staging CA of Let's Encrypt, whose certificates no client trusts.
+const STAGING_ORIGIN: &str = "https://acme-staging-v02.api.letsencrypt.org/";
+/// The only directory from which DNS providers are run. The agent cannot write to it.
+pub const DNS_PROVIDER_DIRECTORY: &str = "/etc/muster/dns-providers";
 /// The keys of `cluster set`.
-pub const KEYS: [&str; 6] = [
+pub const KEYS: [&str; 11] = [
     "acme.accept_terms",
     "acme.ca",
     "acme.directory",
+    "acme.dns_domains",
+    "acme.dns_provider",
+    "acme.dns_secret",
+    "acme.eab_key_id",
+    "acme.eab_secret",
     "acme.email",
     "ingress.require",
     "ingress.trusted_proxies",
@@ -20,6 +31,8 @@ pub const KEYS: [&str; 6] = [
 const MAX_VALUE_BYTES: usize = 32 * 1024;
 /// The maximum length of the directory's URL and of the contact address.
 const MAX_ADDRESS_BYTES: usize = 254;
+/// The maximum number of domains in `acme.dns_domains`. Their printed form fits into [`MAX_VALUE_BYTES`].
+const MAX_DNS_DOMAINS: usize = 100;
 /// The maximum number of conditions in `ingress.require`.
 const MAX_CONDITIONS: usize = 16;
 /// The maximum size of `ingress.require`, as it is printed.
@@ -36,6 +49,16 @@ pub struct IngressSettings {
     pub ca: Option<String>,
     /// `acme.directory`; see [`Self::directory`].
     pub directory: Option<String>,
+    /// `acme.dns_domains`: the domains whose hosts are validated by DNS-01, separated by commas.
+    pub dns_domains: Vec<Host>,
+    /// `acme.dns_provider`: `nsupdate`, or the name of a program in [`DNS_PROVIDER_DIRECTORY`].
+    pub dns_provider: Option<String>,
+    /// `acme.dns_secret`: the secret with the provider's variables.
+    pub dns_secret: Option<SecretName>,
+    /// `acme.eab_key_id`: the key ID of the external account binding.
+    pub eab_key_id: Option<String>,
+    /// `acme.eab_secret`: the secret with its HMAC key.
+    pub eab_secret: Option<SecretName>,
     /// `acme.email`: the account's contact address.
     pub email: Option<String>,
     /// `ingress.require`: the conditions that ingress nodes satisfy, separated by semicolons.
@@ -69,11 +92,35 @@ impl fmt::Display for Network {
     }
 }
 
+/// Whether a directory is that of the staging CA.
+#[must_use]
+pub fn is_staging(directory: &str) -> bool {
+    directory.starts_with(STAGING_ORIGIN)
+}
+
 impl IngressSettings {
     /// The URL of the ACME directory.
     #[must_use]
     pub fn directory(&self) -> &str {
         self.directory.as_deref().unwrap_or(DEFAULT_DIRECTORY)
+    }
+
+    /// Whether a host is validated by DNS-01 instead of HTTP-01.
+    #[must_use]
+    pub fn uses_dns(&self, host: &Host) -> bool {
+        let contains = |domain: &Host| {
+            host.as_str()
+                .strip_suffix(domain.as_str())
+                .is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+        };
+        host.wildcard_domain().is_some() || self.dns_domains.iter().any(contains)
+    }
+
+    /// The keys that name a secret, with those secrets.
+    pub fn secrets(&self) -> impl Iterator<Item = (&'static str, &SecretName)> {
+        let all =
+            [("acme.dns_secret", self.dns_secret.as_ref()), ("acme.eab_secret", self.eab_secret.as_ref())];
+        all.into_iter().filter_map(|(key, name)| Some((key, name?)))
     }
 
     /// Sets one key. An empty value restores its default.
@@ -104,6 +151,17 @@ impl IngressSettings {
                 let is_url = is_word && value.strip_prefix("https://").is_some_and(|rest| !rest.is_empty());
                 self.directory = text(is_url, "an https:// URL of at most 254 characters")?;
             }
+            "acme.dns_domains" => self.dns_domains = domains(value)?,
+            "acme.dns_provider" => {
+                let is_name = is_word
+                    && value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+                let expected =
+                    format!("nsupdate, or the name of a program in {DNS_PROVIDER_DIRECTORY} without a dot");
+                self.dns_provider = text(is_name, &expected)?;
+            }
+            "acme.dns_secret" => self.dns_secret = secret(key, value)?,
+            "acme.eab_key_id" => self.eab_key_id = text(is_word, "one word of at most 254 characters")?,
+            "acme.eab_secret" => self.eab_secret = secret(key, value)?,
             "acme.email" => {
                 let parts = value.split_once('@').filter(|_| is_word && !value.contains([',', '?', ':']));
                 let is_address = parts.is_some_and(|(user, domain)| !user.is_empty() && domain.contains('.'));
@@ -126,12 +184,40 @@ impl IngressSettings {
             self.accept_terms.then(|| "true".to_owned()),
             self.ca.clone(),
             self.directory.clone(),
+            join(&self.dns_domains, ","),
+            self.dns_provider.clone(),
+            self.dns_secret.as_ref().map(ToString::to_string),
+            self.eab_key_id.clone(),
+            self.eab_secret.as_ref().map(ToString::to_string),
             self.email.clone(),
             join(&self.require, "; "),
             join(&self.trusted_proxies, ","),
         ];
         KEYS.into_iter().zip(values).filter_map(|(key, value)| Some((key, value?))).collect()
     }
+}
+
+/// The value may be a pasted credential, so the error does not repeat it.
+fn secret(key: &str, value: &str) -> Result<Option<SecretName>, String> {
+    let name = (!value.is_empty()).then(|| SecretName::new(value)).transpose();
+    name.map_err(|_| {
+        format!("{key} must be the name of a secret; store the value with 'musterctl secret create NAME'")
+    })
+}
+
+fn domains(value: &str) -> Result<Vec<Host>, String> {
+    let parts = value.split(',').map(str::trim).filter(|part| !part.is_empty());
+    if parts.clone().count() > MAX_DNS_DOMAINS {
+        return Err(format!("acme.dns_domains has more than {MAX_DNS_DOMAINS} domains"));
+    }
+    let domain = |part: &str| match Host::new(part) {
+        Ok(host) if host.wildcard_domain().is_none() => Ok(host),
+        Ok(host) => {
+            Err(format!("acme.dns_domains: {host} is a wildcard; a domain includes all names below it"))
+        }
+        Err(error) => Err(format!("acme.dns_domains: {error}")),
+    };
+    parts.map(domain).collect()
 }
 
 fn conditions(value: &str) -> Result<Vec<Requirement>, String> {

@@ -61,7 +61,8 @@ impl Scene {
         let order = self.write(Command::Ingress(IngressCommand::StartOrder(shop())));
         let directory = self.state.ingress.settings.directory().to_owned();
         let (not_before, not_after) = (self.now, self.now.plus(90 * DAY));
-        let issued = Issued { order, directory, not_before, not_after, suggested_renewal: None };
+        let issued =
+            Issued { order, directory, not_before, not_after, suggested_renewal: None, is_revoked: false };
         let record = IngressRecord::Certificate(shop(), issued);
         self.write(Command::PutIngressSecret(PutIngressSecret {
             record,

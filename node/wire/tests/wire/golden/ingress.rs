@@ -20,8 +20,14 @@ pub fn commands() -> Vec<Command> {
     let directory = "https://ca".to_owned();
     let account =
         Account { directory: directory.clone(), thumbprint: "t".to_owned(), email: Some("e".to_owned()) };
-    let issued =
-        Issued { order, directory, not_before: Timestamp(1), not_after: at, suggested_renewal: Some(at) };
+    let issued = Issued {
+        order,
+        directory,
+        not_before: Timestamp(1),
+        not_after: at,
+        suggested_renewal: Some(at),
+        is_revoked: false,
+    };
     let puts = [IngressRecord::Account(account), IngressRecord::Certificate(host(), issued)].map(|record| {
         PutIngressSecret { record, key: SecretKeyId([1; 16]), sealed: SealedValue([2].into()) }
     });

@@ -66,6 +66,7 @@ impl Log {
             not_before: Timestamp(0),
             not_after: Timestamp(not_after),
             suggested_renewal: None,
+            is_revoked: false,
         });
         if certificate.is_some() {
             self.store_secret(SecretName::of_certificate(&host(number)), Revision(1));

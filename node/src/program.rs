@@ -36,6 +36,9 @@ pub fn main() -> ExitCode {
     if arguments.get(1).is_some_and(|a| a == muster_runners::sandbox::SUBCOMMAND) {
         return ExitCode::from(muster_runners::sandbox::run(&arguments[2..]));
     }
+    if arguments.get(1).is_some_and(|a| a == container::launcher::SUBCOMMAND) {
+        return ExitCode::from(container::launcher::run(&arguments[2..]));
+    }
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => return usage(&error),

@@ -5,6 +5,7 @@ pub mod bind_mount;
 mod group;
 mod init_system;
 mod inside;
+pub mod launcher;
 mod leftovers;
 mod limits;
 mod main_process;
@@ -39,6 +40,7 @@ use bind_mount::{Lent, Taken, TemporaryBindMount};
 use group::Membership;
 pub use group::{known_instances as instances_with_networks, release as release_networks};
 pub use inside::{Inside, run as run_inside};
+use launcher::Launcher;
 use leftovers::remove;
 use namespace::Namespace;
 use order::Order;
@@ -187,7 +189,7 @@ async fn hold(
     // Handle signals from here on, so that one that arrives while secrets are on the host does not leave them there.
     let mut signals = Signals::listen().map_err(failed("install signal handlers"))?;
     let (wanted, name) = (order.engine.into(), order.name.clone());
-    let secrets: Vec<String> = order.secrets.values().cloned().collect();
+    let secrets: Vec<String> = order.secrets.values().chain(order.secret_env.values()).cloned().collect();
     let (begun, membership) = tokio::select! {
         begun = begin(order, namespace, volumes) => begun.map_err(|error| error.without(&secrets))?,
         signal = signals.next_that_ends() => {
@@ -213,6 +215,8 @@ async fn begin(
     };
     volumes::provide(&engine, &mut order, &image).await?;
     let membership = group::join(&engine, &mut order).await?;
+    let launcher =
+        Launcher::prepare(&mut order, &image).await.map_err(failed("prepare its secret variables"))?;
     let files = SecretFiles::write(&order.name, &order.secrets).map_err(failed("write its secrets"))?;
     files.put_into(&mut order.container);
     let host = &mut order.container["HostConfig"];
@@ -227,6 +231,9 @@ async fn begin(
     }
     let begun = loop {
         let (mut container, (place, path)) = (order.container.clone(), place(&order, &image, namespace)?);
+        if let Some(launcher) = &launcher {
+            launcher.put_into(&mut container);
+        }
         let preparation = path.map(|path| {
             namespace::put_into(&path, &mut container, engine.kind);
             let dns = order.dns.clone().filter(|_| !resolver::is_name_server(&image));

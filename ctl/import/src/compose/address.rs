@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use muster_core::id::TaskName;
-use muster_core::spec::driver::container::{Protocol, PublishedPort};
+use muster_core::spec::driver::container::{HostAddress, Protocol, PublishedPort};
 use muster_core::spec::file::{Choice, ModeName, PortEntry, TaskEntry, VipEntry};
 use muster_core::spec::port::MAX_NAMED_PORTS;
 
@@ -28,8 +28,8 @@ pub fn provide(parts: &mut [Part], vip: Option<IpAddr>) -> Result<(), String> {
             None => publish(part, &mut used),
         }
         for port in ports(part) {
-            let is_for_all = port.address.is_none_or(|address| address.is_unspecified());
-            if !(is_for_all && (vip.is_some() && is_exclusive(part) || is_inner(part, port))) {
+            let is_for_all = port.is_on_all_addresses();
+            if !(is_inner(part, port) || (is_for_all && vip.is_some() && is_exclusive(part))) {
                 let remedy =
                     if is_for_all { "use --vip" } else { "remove its address from the Compose file" };
                 part.notes.push(format!("port {port} does not fail over: clients must know its current host; to change that, {remedy}"));
@@ -46,7 +46,8 @@ fn ports(part: &Part) -> Vec<PublishedPort> {
 
 /// Whether the load balancer forwards to this port.
 fn is_inner(part: &Part, port: PublishedPort) -> bool {
-    port.protocol == Protocol::Tcp && part.entry.port.iter().any(|named| named.port == Some(port.outside))
+    port.address == Some(HostAddress::Service)
+        && part.entry.port.iter().any(|named| named.port == Some(port.outside))
 }
 
 fn add_vip(part: &mut Part, address: IpAddr) {
@@ -71,8 +72,7 @@ fn publish(part: &mut Part, used: &mut BTreeSet<u16>) {
     let containers = entry.task.iter_mut().flat_map(|task| &mut task.container);
     for text in containers.flat_map(|container| &mut container.ports) {
         let Ok(port) = text.parse::<PublishedPort>() else { continue };
-        let is_for_all = port.address.is_none_or(|address| address.is_unspecified());
-        if !is_for_all || port.protocol != Protocol::Tcp {
+        if !port.is_on_all_addresses() || port.protocol != Protocol::Tcp {
             continue;
         }
         // A project may list a port once for IPv4 and once for IPv6.
@@ -82,11 +82,15 @@ fn publish(part: &mut Part, used: &mut BTreeSet<u16>) {
             (0..INNER_PORTS).map(|step| FIRST_INNER_PORT + (port.outside % INNER_PORTS + step) % INNER_PORTS);
         let mut free = candidates.filter(|inner| !used.contains(inner) && entry.port.len() < MAX_NAMED_PORTS);
         let Some(inner) = known.or_else(|| free.next()) else { continue };
-        *text = PublishedPort { outside: inner, ..port }.to_string();
+        *text = PublishedPort { address: Some(HostAddress::Service), outside: inner, ..port }.to_string();
         if used.insert(inner) {
             let (name, publish) = (Some(format!("tcp-{}", port.outside)), Some(port.outside));
             entry.port.push(PortEntry { name, port: Some(inner), publish, ..PortEntry::default() });
         }
+    }
+    for container in entry.task.iter_mut().flat_map(|task| &mut task.container) {
+        let mut seen = BTreeSet::new();
+        container.ports.retain(|port| seen.insert(port.clone()));
     }
     let published: Vec<u16> = entry.port.iter().filter_map(|port| port.publish).collect();
     if published.is_empty() {

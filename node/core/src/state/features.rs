@@ -20,7 +20,7 @@
 //! | 12 | [`LEVEL_12_ENDPOINTS`], [`LEVEL_12_AUTOSCALING`], [`LEVEL_12_FILES`], [`LEVEL_12_CONTAINER_OPTIONS`] |
 //! | 13 | [`LEVEL_13_SANDBOX`], [`LEVEL_13_MONITOR_TIMEOUT`], [`LEVEL_13_CONTAINER_GROUPS`], [`LEVEL_13_JOBS`] |
 //! | 14 | [`LEVEL_14_VERIFIED_POSITIONS`], [`LEVEL_14_SAFE_PLACEMENT`], [`LEVEL_14_SAFE_OPERATIONS`], [`LEVEL_14_AWAITED_HOSTS`], [`LEVEL_14_PORTABLE_DATA`], [`LEVEL_14_STABLE_RECOVERIES`], [`LEVEL_14_PUT_USER`], [`LEVEL_14_VOLUMES`], [`LEVEL_14_INGRESS`], [`LEVEL_14_CLAIMS`], [`LEVEL_14_READ_ONLY_STANDBYS`], [`LEVEL_14_POSTGRES_STORAGE`], [`LEVEL_14_MAJOR_UPGRADES`], [`LEVEL_14_POSTGRES_SLOTS`], [`LEVEL_14_POSTGRES_ROTATION`], [`LEVEL_14_SERVICE_LABELS`], [`LEVEL_14_SCOPED_TOKENS`], [`LEVEL_14_NEAR`], [`LEVEL_14_PINNED`], [`LEVEL_14_MIN_READY`], [`LEVEL_14_PRIMARY_FAILBACK`] |
-//! | 15 | [`LEVEL_15_PINNED_MIN_READY`], [`LEVEL_15_ALLOWED_SETTINGS`], [`LEVEL_15_DISK_MARKS`], [`LEVEL_15_LOST_COPIES`], [`LEVEL_15_VOLUME_CHECKS`], [`LEVEL_15_VOTER_PROCESS`], [`LEVEL_15_SUSPENSION`], [`LEVEL_15_ROUTE_RULES`], [`LEVEL_15_PROBES`], [`LEVEL_15_ROLE_PROBE`], [`LEVEL_15_REGIONS`], [`LEVEL_15_CERTIFICATES`] |
+//! | 15 | [`LEVEL_15_PINNED_MIN_READY`], [`LEVEL_15_ALLOWED_SETTINGS`], [`LEVEL_15_DISK_MARKS`], [`LEVEL_15_CONTAINER_KEYS`], [`LEVEL_15_DATABASES`], [`LEVEL_15_PUBLIC_PORTS`], [`LEVEL_15_LOST_COPIES`], [`LEVEL_15_VOLUME_CHECKS`], [`LEVEL_15_VOTER_PROCESS`], [`LEVEL_15_SUSPENSION`], [`LEVEL_15_ROUTE_RULES`], [`LEVEL_15_PROBES`], [`LEVEL_15_ROLE_PROBE`], [`LEVEL_15_REGIONS`] |
 
 use super::State;
 use super::bearer::BearerCommand;
@@ -144,6 +144,12 @@ pub const LEVEL_15_PINNED_MIN_READY: u32 = 15;
 pub const LEVEL_15_ALLOWED_SETTINGS: u32 = 15;
 /// The state records a counter on the disk of each database copy, which shows a rollback of that disk (PROMOTION.md P7).
 pub const LEVEL_15_DISK_MARKS: u32 = 15;
+/// A container can have secrets in its environment, a registry login, and ports on the service address.
+pub const LEVEL_15_CONTAINER_KEYS: u32 = 15;
+/// PostgreSQL: the primary creates the declared databases and their roles.
+pub const LEVEL_15_DATABASES: u32 = 15;
+/// Hosts report ports that are open on a public address. An older agent would show this advice as a warning.
+pub const LEVEL_15_PUBLIC_PORTS: u32 = 15;
 /// A copy of a volume whose files are lost is replaced on the same host, if no other host can store it.
 pub const LEVEL_15_LOST_COPIES: u32 = 15;
 /// Hosts report sector sizes, unknown data, rollbacks, differences and mounted snapshots of volumes, and `apply` acts on them.
@@ -157,8 +163,6 @@ pub const LEVEL_15_SUSPENSION: u32 = 15;
 pub const LEVEL_15_ROUTE_RULES: u32 = 15;
 /// Hosts report the outcomes of probes, and placement and planned moves depend on them.
 pub const LEVEL_15_PROBES: u32 = 15;
-/// Certificates outlive changes of their source. ACME has revocation, key rotation, external account binding and DNS-01.
-pub const LEVEL_15_CERTIFICATES: u32 = 15;
 /// The key `role.probe`.
 pub const LEVEL_15_ROLE_PROBE: u32 = 15;
 /// An operator can promote a read-only standby (PROMOTION.md P14), its lag is recorded in seconds, and services can have an `rpo`.
@@ -203,7 +207,6 @@ impl Command {
                 ..
             }) => Some(LEVEL_15_VOLUME_CHECKS),
             Self::Volume(_) => Some(LEVEL_14_VOLUMES),
-            Self::Ingress(command) if command.needs_level_15() => Some(LEVEL_15_CERTIFICATES),
             Self::Ingress(_) | Self::PutIngressSecret(_) => Some(LEVEL_14_INGRESS),
             _ => None,
         }

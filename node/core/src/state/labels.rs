@@ -47,7 +47,7 @@ impl State {
         {
             return false;
         }
-        let has_secrets = |spec: &ServiceSpec| spec.secrets().next().is_some();
+        let has_secrets = |spec: &ServiceSpec| spec.secrets().chain(spec.registry_secrets()).next().is_some();
         let mut services = self.services.values();
         has_secrets(spec)
             || services.any(|s| s.spec.placement.with.contains(&spec.name) && has_secrets(&s.spec))

@@ -7,7 +7,7 @@ use crate::command::SealedValue;
 use crate::id::{Generation, NodeId, Revision, SecretKeyId, SecretName, ServiceName, SlotId, TaskName};
 use crate::refusal::Refusal;
 use crate::spec::ServiceSpec;
-use crate::state::State;
+use crate::state::{State, labels};
 use crate::time::Timestamp;
 
 /// A secret.
@@ -38,9 +38,12 @@ pub struct SecretKey {
     pub counts: bool,
 }
 
-/// The secrets of a service's tasks and routes.
+/// The secrets of a service's tasks, images and routes.
 fn named_by(spec: &ServiceSpec) -> impl Iterator<Item = &SecretName> {
-    spec.secrets().chain(spec.certificate_secrets()).chain(spec.basic_auth_secrets())
+    spec.secrets()
+        .chain(spec.registry_secrets())
+        .chain(spec.certificate_secrets())
+        .chain(spec.basic_auth_secrets())
 }
 
 impl State {
@@ -79,6 +82,20 @@ impl State {
             None => Ok(()),
             Some(name) => Err(Refusal::UnknownSecret { service: spec.name.clone(), secret: name.clone() }),
         }
+    }
+
+    /// Whether a node may receive a secret to pull an image: it is the registry login of a service that may be placed there.
+    #[must_use]
+    pub fn may_pull_with(&self, node: NodeId, name: &SecretName) -> bool {
+        let Some(node) = self.nodes.get(&node) else { return false };
+        let all = node.all_labels();
+        let versions = self
+            .services
+            .values()
+            .flat_map(|service| std::iter::once(service.current()).chain(service.fallback()));
+        versions
+            .filter(|version| version.spec.registry_secrets().any(|used| used == name))
+            .any(|version| labels::suits(node, &all, true, version.spec))
     }
 
     /// The secrets that a node may receive to start a task: the node holds this exact placement, the placement is not being

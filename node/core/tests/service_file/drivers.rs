@@ -185,6 +185,22 @@ fn a_container_is_read_and_printed() {
 }
 
 #[test]
+fn secret_variables_logins_and_service_ports_need_level_15() {
+    for (from, to, secrets) in [
+        ("\"UTC\"", "{ secret = \"tz\" }", 2),
+        ("pull = \"never\"", "registry_login = { secret = \"login\" }", 1),
+        ("127.0.0.1:", "service:", 1),
+    ] {
+        let specs = read(&CONTAINER.replacen(from, to, 1)).unwrap();
+        assert_eq!(
+            (specs[0].features(), specs[0].secrets().count()),
+            (features::LEVEL_15_CONTAINER_KEYS, secrets)
+        );
+        assert_eq!(read(&toml::to_string(&specs.iter().collect::<ServiceFile>()).unwrap()), Ok(specs));
+    }
+}
+
+#[test]
 fn a_container_that_can_not_be_run_is_named() {
     for (from, to, message) in [
         ("image = \"docker.io/library/redis:7\"", "", "task.t.container.image: is missing; add image"),
@@ -197,10 +213,11 @@ fn a_container_that_can_not_be_run_is_named() {
         ("cache:/cache:ro", "cache:/cache:rx", "container.volumes: 'cache:/cache:rx' is not a valid volume"),
         ("redis_password =", "\"../a\" =", "container.secrets: '../a' is not a valid file name"),
         (
-            "\"UTC\"",
-            "{ secret = \"tz\" }",
-            "container.env: TZ is a secret, and the container engine would write",
+            "TZ = \"UTC\"",
+            "MUSTER_X = { secret = \"tz\" }",
+            "container.env: 'MUSTER_X' starts with the prefix",
         ),
+        ("pull = \"never\"", "registry_login = {}", "container.registry_login.secret: is missing"),
         (
             "TZ =",
             "MUSTER_X =",

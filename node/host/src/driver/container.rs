@@ -3,6 +3,7 @@
 mod network;
 mod options;
 
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -31,13 +32,14 @@ const CLEANS_UP: u32 = 2;
 /// Engines count in billionths of a CPU.
 const NANOS_PER_PERCENT: u64 = 10_000_000;
 
-/// The task spec for the guard; `muster` is this host's program.
+/// The task spec for the guard; `muster` is this host's program, and `addresses` are the node's service addresses.
 pub(super) fn work(
     container: &ContainerSpec,
     order: &StartOrder,
     secrets: &SecretValues,
     muster: &Path,
     dns: Option<&ClusterDns>,
+    addresses: &[IpAddr],
 ) -> Result<guard::TaskSpec, Cause> {
     let value = |(file, name): (&String, _)| Some((file.clone(), secrets.get(name)?.as_str().to_owned()));
     let company = NetworkMode::of(&order.service, &order.id.task);
@@ -59,10 +61,11 @@ pub(super) fn work(
         leftovers: vec![leftovers],
         guests: guests.collect(),
         secrets: container.secrets.iter().filter_map(value).collect(),
+        secret_env: container.secret_env.iter().filter_map(value).collect(),
         loan,
-        container: description(container, order, &company, &binds),
+        container: description(container, order, &company, &binds, addresses),
         pid_namespace: container.options.pid_namespace,
-        group: network::group(container, order, &company),
+        group: network::group(container, order, &company, addresses),
         dns: dns.filter(|_| network::has_resolver(container, &order.service)).cloned(),
     };
     let clean_up = clean_up(&told, order, muster).map_err(|error| Cause::Guard(error.to_string()))?;
@@ -139,6 +142,7 @@ fn description(
     order: &StartOrder,
     company: &NetworkMode,
     binds: &[String],
+    addresses: &[IpAddr],
 ) -> Value {
     let texts = container.env.iter().map(|(name, text)| (name.clone(), EnvText::from(text.as_str())));
     let base = ["PATH", "LANG"];
@@ -146,7 +150,7 @@ fn description(
     let env = environment(order, texts).into_iter();
     let env = env.filter(|(name, _)| !base.contains(&name.as_str()) || container.env.contains_key(name));
     let env: Vec<String> = env.map(|(name, text)| format!("{name}={}", text.as_str())).collect();
-    let mut all = network::description(container, order, company);
+    let mut all = network::description(container, order, company, addresses);
     let host = &mut all["HostConfig"];
     host["AutoRemove"] = json!(true);
     host["RestartPolicy"] = json!({ "Name": "no" });

@@ -4,6 +4,7 @@
 pub mod reason;
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -189,6 +190,13 @@ impl UnderGuard {
         self.secrets.fetch(order).await.map_err(DriverError::NoSecrets)
     }
 
+    fn service_addresses(&self, order: &StartOrder) -> Vec<IpAddr> {
+        let Some(state) = self.state.as_ref().map(|state| Arc::clone(&state.borrow())) else {
+            return Vec::new();
+        };
+        state.node_named(order.node.as_str()).map(|node| node.service_addresses()).unwrap_or_default()
+    }
+
     pub(super) fn task_spec(
         &self,
         order: &StartOrder,
@@ -200,7 +208,8 @@ impl UnderGuard {
             spec::Driver::Ocf(ocf) => ocf::work(ocf, order, &self.muster),
             spec::Driver::Unit(unit) => unit::work(unit, order, &self.muster),
             spec::Driver::Container(container) => {
-                container::work(container, order, secrets, &self.muster, self.dns.as_ref())?
+                let addresses = self.service_addresses(order);
+                container::work(container, order, secrets, &self.muster, self.dns.as_ref(), &addresses)?
             }
             spec::Driver::Claim(claim) => claim::work(claim, order, secrets, &self.muster),
             spec::Driver::Vip(vip) => vip::work(vip, order, &self.muster, self.guard.run_dir()),

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::namespace::reveal_host;
 use super::order::Order;
-use super::{HoldError, ask, failed, in_runtime, leftovers, processes};
+use super::{HoldError, ask, failed, in_runtime, launcher, leftovers, processes};
 use crate::engine::{Engine, EngineError, EngineRequest};
 use crate::task_clock;
 
@@ -36,7 +36,8 @@ pub fn run(inside: &Inside) -> Result<i32, HoldError> {
 
 async fn execute(Inside { command, limit }: &Inside, order: &Order) -> Result<i32, HoldError> {
     let engine = Engine::find(order.engine.into()).await?;
-    let wish = json!({ "Cmd": command, "AttachStdout": true, "AttachStderr": true });
+    let wish =
+        json!({ "Cmd": launcher::command(order, command), "AttachStdout": true, "AttachStderr": true });
     let id = create(&engine, &order.name, &wish).await?;
     let start = format!("/exec/{id}/start");
     let how = json!({ "Detach": false, "Tty": false });

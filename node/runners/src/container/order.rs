@@ -37,6 +37,9 @@ pub struct Order {
     pub guests: Vec<String>,
     /// Files with secrets.
     pub secrets: BTreeMap<String, String>,
+    /// Environment variables with secrets.
+    #[serde(default)]
+    pub secret_env: BTreeMap<String, String>,
     /// Its mounts.
     pub loan: Option<TemporaryBindMount>,
     /// The description that is sent to the engine, without the namespace and the secrets.

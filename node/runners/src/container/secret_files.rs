@@ -11,6 +11,8 @@ use nix::fcntl::{Flock, FlockArg};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use serde_json::{Value, json};
 
+use super::launcher;
+
 /// The candidate directories; one is used only if it is in memory.
 const PLACES: [&str; 2] = ["/run", "/dev/shm"];
 /// The directory of the files in the container.
@@ -61,7 +63,14 @@ impl SecretFiles {
         else {
             return;
         };
-        let bind = |name: &String| json!(format!("{}:{INSIDE}/{name}:ro,z", directory.join(name).display()));
+        let bind = |name: &String| {
+            let inside = if name == launcher::FILE {
+                launcher::FILE_INSIDE.to_owned()
+            } else {
+                format!("{INSIDE}/{name}")
+            };
+            json!(format!("{}:{inside}:ro,z", directory.join(name).display()))
+        };
         binds.extend(self.names.iter().map(bind));
     }
 }

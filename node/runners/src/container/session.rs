@@ -26,7 +26,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, WriteHalf};
 use super::inside::{create, inspect, kill};
 use super::namespace::reveal_host;
 use super::order::Order;
-use super::{HoldError, failed, in_runtime, runtime};
+use super::{HoldError, failed, in_runtime, launcher, runtime};
 use crate::engine::{Duplex, Engine, EngineError, EngineRequest, Kind};
 use crate::task_clock;
 use output::Output;
@@ -131,7 +131,7 @@ impl<'a> Session<'a> {
             env.push(runtime::VARIABLE.to_owned());
         }
         let mut description = json!({
-            "Cmd": command, "Env": env, "Tty": has_terminal, "DetachKeys": DETACH_KEYS,
+            "Cmd": launcher::command(order, command), "Env": env, "Tty": has_terminal, "DetachKeys": DETACH_KEYS,
             "AttachStdin": true, "AttachStdout": true, "AttachStderr": true,
         });
         if let Some((rows, columns)) = terminal::size() {

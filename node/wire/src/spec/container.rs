@@ -15,6 +15,8 @@ pub(super) fn container_to_proto(container: &ContainerSpec) -> v1::ContainerSpec
         entrypoint: container.entrypoint.clone(),
         env: container.env.iter().map(|(name, text)| (name.clone(), text.clone())).collect(),
         secrets: container.secrets.iter().map(|(file, name)| (file.clone(), name.to_string())).collect(),
+        secret_env: container.secret_env.iter().map(|(key, name)| (key.clone(), name.to_string())).collect(),
+        registry_login: container.registry_login.as_ref().map(ToString::to_string),
         ports: container.ports.iter().map(PublishedPort::to_string).collect(),
         volumes: container.volumes.clone(),
         network: container.network.clone(),
@@ -49,6 +51,11 @@ pub(super) fn container_from_proto(container: v1::ContainerSpec) -> Result<Conta
         entrypoint: container.entrypoint,
         env: container.env.into_iter().collect(),
         secrets: container.secrets.into_iter().map(secret).collect::<Result<_, DecodeError>>()?,
+        secret_env: container.secret_env.into_iter().map(secret).collect::<Result<_, DecodeError>>()?,
+        registry_login: container
+            .registry_login
+            .map(|name| secret_name(&name, "container.registry_login"))
+            .transpose()?,
         ports: container.ports.into_iter().map(port).collect::<Result<_, DecodeError>>()?,
         volumes: container.volumes,
         network: container.network,

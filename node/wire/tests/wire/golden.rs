@@ -188,7 +188,7 @@ fn with_container() -> ServiceSpec {
         cpu_max_percent: Some(50),
         engine: Engine::Docker,
         pull: Pull::Never,
-        options: Default::default(),
+        ..ContainerSpec::default()
     };
     let mut spec = spec();
     spec.tasks[0].driver = Driver::Container(Box::new(container));

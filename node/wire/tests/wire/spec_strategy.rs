@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use muster_core::id::{NodeName, SecretName, ServiceName, TaskName};
-use muster_core::spec::driver::container::{ContainerOptions, Engine, Protocol, PublishedPort, Pull, Ulimit};
+use muster_core::spec::driver::container::{
+    ContainerOptions, Engine, HostAddress, Protocol, PublishedPort, Pull, Ulimit,
+};
 use muster_core::spec::selector::{Requirement, Test};
 use muster_core::spec::{
     Check, ClaimSpec, CleanUp, ContainerSpec, Driver, Enforcement, ExecSpec, Failback, HealthSpec, HostPath,
@@ -284,9 +286,12 @@ fn container() -> impl Strategy<Value = ContainerSpec> {
     let texts = || prop::collection::vec(text(), 0..3);
     let secrets = prop::collection::btree_map(text(), "[a-z]{1,3}", 0..2);
     let protocol = select(vec![Protocol::Tcp, Protocol::Udp]);
-    let port = (option::of(any::<std::net::IpAddr>()), 1_u16.., 1_u16.., protocol).prop_map(
-        |(address, outside, inside, protocol)| PublishedPort { address, outside, inside, protocol },
-    );
+    let address =
+        option::of(any::<std::net::IpAddr>()).prop_map(|ip| ip.map_or(HostAddress::Service, HostAddress::Ip));
+    let port =
+        (option::of(address), 1_u16.., 1_u16.., protocol).prop_map(|(address, outside, inside, protocol)| {
+            PublishedPort { address, outside, inside, protocol }
+        });
     let place = (prop::collection::vec(port, 0..2), texts(), option::of(text()), option::of(text()));
     let limits = (option::of(text()), option::of(any::<u64>()), option::of(any::<u32>()));
     let engine = select(vec![Engine::Auto, Engine::Podman, Engine::Docker]);
@@ -298,8 +303,10 @@ fn container() -> impl Strategy<Value = ContainerSpec> {
             let (ports, volumes, network, user) = place;
             let (stop_signal, memory_max_bytes, cpu_max_percent) = limits;
             let secret = |(file, name): (String, String)| (file, SecretName::new(&name).expect("legal"));
-            let secrets = secrets.into_iter().map(secret).collect();
+            let secrets: std::collections::BTreeMap<_, _> = secrets.into_iter().map(secret).collect();
             ContainerSpec {
+                secret_env: secrets.iter().map(|(file, name)| (format!("{file}_"), name.clone())).collect(),
+                registry_login: secrets.values().next().cloned(),
                 image,
                 command,
                 entrypoint,

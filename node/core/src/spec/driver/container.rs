@@ -19,7 +19,7 @@ use crate::state::features;
 pub use file::{AttachmentEntry, NetworksEntry};
 pub use networks::{Attachment, Subnet};
 pub use options::{ContainerOptions, PidNamespace, Ulimit};
-pub use port::{Protocol, PublishedPort};
+pub use port::{HostAddress, Protocol, PublishedPort};
 
 /// Exit status: the host has no container engine.
 pub const NO_ENGINE: i32 = 240;
@@ -57,6 +57,8 @@ pub struct ContainerSpec {
     pub entrypoint: Vec<String>,
     /// Added to the image's own environment.
     pub env: BTreeMap<String, String>,
+    /// Maps further environment variables to the secrets that they contain.
+    pub secret_env: BTreeMap<String, SecretName>,
     /// Maps the files in `/run/secrets` to the secrets that they contain.
     pub secrets: BTreeMap<String, SecretName>,
     /// The host ports that are forwarded to the container.
@@ -78,6 +80,8 @@ pub struct ContainerSpec {
     pub engine: Engine,
     /// When hosts pull the image.
     pub pull: Pull,
+    /// The secret with `USER:PASSWORD` for the image's registry.
+    pub registry_login: Option<SecretName>,
     /// Privileges, kernel parameters, limits and names.
     pub options: ContainerOptions,
 }
@@ -148,6 +152,14 @@ impl ContainerSpec {
     }
 }
 
+impl ServiceSpec {
+    /// The secrets with registry credentials. Hosts need them before any placement, and tasks never receive them, so they are not
+    /// among [`Self::secrets`].
+    pub fn registry_secrets(&self) -> impl Iterator<Item = &SecretName> {
+        self.containers().filter_map(|container| container.registry_login.as_ref())
+    }
+}
+
 impl DriverTable for ContainerSpec {
     fn name(&self) -> &'static str {
         "container"
@@ -162,7 +174,12 @@ impl DriverTable for ContainerSpec {
 
     fn features(&self) -> u32 {
         let options = &self.options;
-        if !options.networks.is_empty()
+        if !self.secret_env.is_empty()
+            || self.registry_login.is_some()
+            || self.ports.iter().any(|port| port.address == Some(HostAddress::Service))
+        {
+            features::LEVEL_15_CONTAINER_KEYS
+        } else if !options.networks.is_empty()
             || options.name_key().is_some()
             || options.pid_namespace != PidNamespace::Auto
         {
@@ -216,6 +233,6 @@ impl DriverTable for ContainerSpec {
     }
 
     fn secrets(&self) -> Vec<&SecretName> {
-        self.secrets.values().collect()
+        self.secrets.values().chain(self.secret_env.values()).collect()
     }
 }

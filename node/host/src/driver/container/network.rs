@@ -1,6 +1,7 @@
 //! Decides which network a container uses, and describes it for the engine and the runner.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use muster_core::id::TaskName;
 use muster_core::spec::driver::container::{PublishedPort, networks};
@@ -12,6 +13,8 @@ use super::name_of;
 use crate::driver::StartOrder;
 
 const LOCALHOST: &str = "127.0.0.1";
+/// The name by which a container reaches its node's service address, and there the published ports of all services.
+const HOST_NAME: &str = "host.muster.internal";
 const DNS_PORT: u16 = 53;
 
 /// The network namespace that a container uses.
@@ -59,15 +62,20 @@ fn host_names<'a>(task: &'a TaskSpec, container: &'a ContainerSpec) -> impl Iter
     std::iter::once(task.name.as_str()).chain(options.aliases.iter().chain(hostname).map(String::as_str))
 }
 
-/// The part of a container's description that concerns its network.
-pub(super) fn description(container: &ContainerSpec, order: &StartOrder, mode: &NetworkMode) -> Value {
+/// The part of a container's description that concerns its network. `addresses` are the node's service addresses.
+pub(super) fn description(
+    container: &ContainerSpec,
+    order: &StartOrder,
+    mode: &NetworkMode,
+    addresses: &[IpAddr],
+) -> Value {
     let (mut all, network) = match mode {
-        NetworkMode::Alone => (namespace(&[container], Vec::new()), container.network.clone()),
-        NetworkMode::Host => (shared_namespace(&order.service), None),
+        NetworkMode::Alone => (namespace(&[container], Vec::new(), addresses), container.network.clone()),
+        NetworkMode::Host => (shared_namespace(&order.service, addresses), None),
         NetworkMode::Guest(of) => {
-            (namespace(&[], Vec::new()), Some(format!("container:{}", name_of(&order.id.slot, of))))
+            (namespace(&[], Vec::new(), &[]), Some(format!("container:{}", name_of(&order.id.slot, of))))
         }
-        NetworkMode::Held => (namespace(&[], Vec::new()), None),
+        NetworkMode::Held => (namespace(&[], Vec::new(), &[]), None),
     };
     if let Some(network) = network {
         all["HostConfig"]["NetworkMode"] = json!(network);
@@ -81,26 +89,26 @@ pub(super) fn description(container: &ContainerSpec, order: &StartOrder, mode: &
     all
 }
 
-fn shared_namespace(service: &ServiceSpec) -> Value {
+fn shared_namespace(service: &ServiceSpec, addresses: &[IpAddr]) -> Value {
     let names = sharing(service).flat_map(|(task, container)| host_names(task, container));
     let users: Vec<&ContainerSpec> = sharing(service).map(|(_, container)| container).collect();
-    namespace(&users, names.map(|name| format!("{name}:{LOCALHOST}")).collect())
+    namespace(&users, names.map(|name| format!("{name}:{LOCALHOST}")).collect(), addresses)
 }
 
 /// The settings that only the owner of a network namespace can have, for all containers that use it.
-fn namespace(users: &[&ContainerSpec], names: Vec<String>) -> Value {
+fn namespace(users: &[&ContainerSpec], names: Vec<String>, addresses: &[IpAddr]) -> Value {
     let inside = |port: &PublishedPort| format!("{}/{}", port.inside, port.protocol.as_str());
     let mut published: BTreeMap<String, Vec<Value>> = BTreeMap::new();
     for port in users.iter().flat_map(|user| &user.ports) {
-        let address = port.address.map(|address| address.to_string()).unwrap_or_default();
-        published
-            .entry(inside(port))
-            .or_default()
-            .push(json!({ "HostIp": address, "HostPort": port.outside.to_string() }));
+        for address in port.addresses(addresses) {
+            let address = address.map(|address| address.to_string()).unwrap_or_default();
+            let binding = json!({ "HostIp": address, "HostPort": port.outside.to_string() });
+            published.entry(inside(port)).or_default().push(binding);
+        }
     }
     let exposed: Map<String, Value> = published.keys().map(|port| (port.clone(), json!({}))).collect();
-    let hosts: Vec<String> =
-        users.iter().flat_map(|user| user.options.extra_hosts.clone()).chain(names).collect();
+    let declared = users.iter().flat_map(|user| user.options.extra_hosts.clone());
+    let hosts: Vec<String> = declared.chain(names).chain(host_entry(users, addresses)).collect();
     let mut all =
         json!({ "ExposedPorts": exposed, "HostConfig": { "PortBindings": published, "ExtraHosts": hosts } });
     for (name, value) in
@@ -109,6 +117,15 @@ fn namespace(users: &[&ContainerSpec], names: Vec<String>) -> Value {
         all["HostConfig"]["Sysctls"][name] = json!(value);
     }
     all
+}
+
+/// The entry of the hosts file for [`HOST_NAME`]. The networks of the engines have only IPv4 by default.
+fn host_entry(users: &[&ContainerSpec], addresses: &[IpAddr]) -> Option<String> {
+    // Engines refuse entries for a container that joins the namespace of another, as with `container:NAME`.
+    let joins_other = users.iter().filter_map(|user| user.network.as_deref()).any(|name| name.contains(':'));
+    let address =
+        addresses.iter().filter(|address| !address.is_loopback()).min_by_key(|address| address.is_ipv6())?;
+    (!joins_other).then(|| format!("{HOST_NAME}:{address}"))
 }
 
 /// Whether the runner provides the container's name server. That server occupies port 53 of a loopback address, which would
@@ -128,12 +145,20 @@ pub(super) fn is_network_sysctl(name: &str) -> bool {
 }
 
 /// The networks that the runner must provide, if there are any.
-pub(super) fn group(container: &ContainerSpec, order: &StartOrder, mode: &NetworkMode) -> Option<Group> {
+pub(super) fn group(
+    container: &ContainerSpec,
+    order: &StartOrder,
+    mode: &NetworkMode,
+    addresses: &[IpAddr],
+) -> Option<Group> {
     let slot = &order.id.slot;
     let prefix = format!("muster-{}-{}", slot.service, slot.index);
     let group = Group { instance: slot.to_string(), ..Group::default() };
     if *mode == NetworkMode::Held {
-        let holder = Holder { name: format!("{prefix}.network"), network: shared_namespace(&order.service) };
+        let holder = Holder {
+            name: format!("{prefix}.network"),
+            network: shared_namespace(&order.service, addresses),
+        };
         return Some(Group { holder: Some(holder), ..group });
     }
     if container.options.networks.is_empty() {

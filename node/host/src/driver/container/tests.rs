@@ -39,7 +39,8 @@ fn order(containers: &[ContainerSpec], which: usize, once: &[usize]) -> StartOrd
 
 fn told(order: &StartOrder, secrets: &SecretValues) -> Order {
     let container = order.spec.driver.as_container().unwrap();
-    let work = work(container, order, secrets, Path::new("/usr/bin/muster"), None).unwrap();
+    let addresses = [IpAddr::from([10, 0, 0, 1])];
+    let work = work(container, order, secrets, Path::new("/usr/bin/muster"), None, &addresses).unwrap();
     assert_eq!(work.argv, ["/usr/bin/muster", "hold-container"]);
     assert_eq!(work.kill_mode, guard::KillMode::Main);
     Order::read(|name| work.env.get(name).map(|text| text.as_str().to_owned())).unwrap()
@@ -51,7 +52,8 @@ fn an_engine_is_told_what_is_declared() {
         command: vec!["serve".to_owned()],
         env: [("A".to_owned(), "b c".to_owned())].into(),
         secrets: [("word".to_owned(), SecretName::new("db-word").unwrap())].into(),
-        ports: vec!["127.0.0.1:8080:80".parse().unwrap(), "53:53/udp".parse().unwrap()],
+        secret_env: [("WORD".to_owned(), SecretName::new("db-word").unwrap())].into(),
+        ports: ["127.0.0.1:8080:80", "53:53/udp", "service:8081:81"].map(|port| port.parse().unwrap()).into(),
         volumes: vec!["/srv:/data:ro".to_owned()],
         user: Some("app".to_owned()),
         stop_signal: Some("QUIT".to_owned()),
@@ -62,6 +64,7 @@ fn an_engine_is_told_what_is_declared() {
     let values = [(SecretName::new("db-word").unwrap(), EnvText::from("s3cret"))].into();
     let order = told(&order(&[spec], 0, &[]), &values);
     assert_eq!((order.name.as_str(), order.secrets["word"].as_str()), ("muster-shop-2-web", "s3cret"));
+    assert_eq!(order.secret_env["WORD"], "s3cret");
     let container = order.container;
     assert!(!container.to_string().contains("s3cret"), "what the engine is told lies on its disk");
     let env: Vec<&str> = container["Env"].as_array().unwrap().iter().filter_map(Value::as_str).collect();
@@ -75,6 +78,9 @@ fn an_engine_is_told_what_is_declared() {
     assert_eq!((&host["Memory"], &host["NanoCpus"]), (&json!(64 << 20), &json!(1_500_000_000)));
     assert_eq!(host["PortBindings"]["80/tcp"], json!([{ "HostIp": "127.0.0.1", "HostPort": "8080" }]));
     assert_eq!(host["PortBindings"]["53/udp"], json!([{ "HostIp": "", "HostPort": "53" }]));
+    let bound = ["10.0.0.1", "127.0.0.1"].map(|address| json!({ "HostIp": address, "HostPort": "8081" }));
+    assert_eq!(host["PortBindings"]["81/tcp"], json!(bound));
+    assert_eq!(host["ExtraHosts"], json!(["web:127.0.0.1", "host.muster.internal:10.0.0.1"]));
     assert_eq!((&host["AutoRemove"], &host["RestartPolicy"]["Name"]), (&json!(true), &json!("no")));
 }
 
@@ -171,8 +177,14 @@ fn what_lies_on_its_mounts_is_lent_and_taken_back() {
         json!(told.loan.unwrap().parts),
         json!([["/srv/a", "/db"], ["/srv/b", "/in"], ["/srv/a", ""]])
     );
-    let work =
-        work(order.spec.driver.as_container().unwrap(), &order, &SecretValues::new(), Path::new("/m"), None);
+    let work = work(
+        order.spec.driver.as_container().unwrap(),
+        &order,
+        &SecretValues::new(),
+        Path::new("/m"),
+        None,
+        &[],
+    );
     assert_eq!(work.unwrap().clean_up.unwrap().argv, ["/m", "take-back-mounts", folder]);
 }
 

@@ -61,9 +61,10 @@ pub(super) fn check(container: &ContainerSpec, at: &str) -> Result<(), SpecError
 }
 
 fn check_texts(container: &ContainerSpec, at: &str) -> Result<(), SpecError> {
+    let names = || container.env.keys().chain(container.secret_env.keys());
     let texts = || {
         let words = container.command.iter().chain(&container.entrypoint).chain(&container.volumes);
-        words.chain(&container.directory).chain(container.env.keys()).chain(container.env.values())
+        words.chain(&container.directory).chain(names()).chain(container.env.values())
     };
     if texts().map(String::len).sum::<usize>() > MAX_EXEC_BYTES {
         return Err(wrong(at, "command and env exceed 64 KiB", "use a file"));
@@ -71,11 +72,11 @@ fn check_texts(container: &ContainerSpec, at: &str) -> Result<(), SpecError> {
     if texts().any(|text| text.contains('\0')) {
         return Err(wrong(at, "contains a NUL character", "remove it"));
     }
-    if let Some(name) = container.env.keys().find(|name| name.starts_with(OWN_VARIABLES)) {
+    if let Some(name) = names().find(|name| name.starts_with(OWN_VARIABLES)) {
         let problem = format!("'{name}' starts with the prefix reserved for Muster's environment variables");
         return Err(wrong(format!("{at}.env"), problem, "use another name"));
     }
-    match container.env.keys().find(|name| name.is_empty() || name.contains('=')) {
+    match names().find(|name| name.is_empty() || name.contains('=')) {
         Some(name) => Err(wrong(
             format!("{at}.env"),
             format!("'{name}' is not a valid environment variable name"),
@@ -91,6 +92,10 @@ fn check_parts(container: &ContainerSpec, at: &str) -> Result<(), SpecError> {
         ("volumes", container.volumes.len()),
         ("secrets", container.secrets.len()),
     ];
+    if container.secret_env.len() > MAX_PARTS {
+        let problem = format!("has {} secrets", container.secret_env.len());
+        return Err(wrong(format!("{at}.env"), problem, "declare at most 32"));
+    }
     if let Some((key, count)) = counts.into_iter().find(|(_, count)| *count > MAX_PARTS) {
         return Err(wrong(format!("{at}.{key}"), format!("has {count} entries"), "declare at most 32"));
     }

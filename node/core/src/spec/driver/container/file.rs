@@ -9,10 +9,11 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use super::options::capability;
 use super::{Attachment, ContainerOptions, ContainerSpec, Engine, PidNamespace, PublishedPort, Pull, Ulimit};
 use crate::id::SecretName;
+use crate::spec::driver::exec::file::{env_entries, split_env};
 use crate::spec::file::print::unless;
 use crate::spec::file::read::missing;
 use crate::spec::file::table::table;
-use crate::spec::file::{Choice, CommandEntry, EnvEntry, Named, Percent, Size};
+use crate::spec::file::{Choice, CommandEntry, EnvEntry, Named, Percent, SecretEntry, Size};
 use crate::spec::validate::{SpecError, wrong};
 
 table!(
@@ -28,7 +29,8 @@ table!(
         user: Option<String>,
         /// The working directory. Default: from the image.
         directory: Option<String>,
-        /// The published ports, with the host port first: `8080:80`, `127.0.0.1:8080:80` or `53:53/udp`.
+        /// The published ports, with the host port first: `service:8080:80` on the node's service address, `8080:80` on all
+        /// addresses, `127.0.0.1:8080:80` or `53:53/udp`.
         ports: Vec<String>,
         /// Host paths or named volumes: `/srv/data:/data` or `name:/data`. Append `:ro` for read-only access.
         volumes: Vec<String>,
@@ -44,6 +46,8 @@ table!(
         engine: Option<Choice<Engine>>,
         /// When a host pulls the image. With `always`, the tag is resolved whenever a task changes. Default: `missing`.
         pull: Option<Choice<Pull>>,
+        /// The secret with `USER:PASSWORD` for the registry of the image. Default: the login that each host has stored.
+        registry_login: Option<SecretEntry>,
         /// The capabilities to add, such as `NET_ADMIN`.
         cap_add: BTreeSet<String>,
         /// The capabilities to remove, such as `ALL`.
@@ -79,7 +83,7 @@ table!(
         ulimits: BTreeMap<String, Ulimit>,
         /// The labels of the container in its engine.
         labels: BTreeMap<String, String>,
-        /// Environment variables, in addition to those of the image.
+        /// Environment variables, in addition to those of the image. A value is a string or a secret.
         env: BTreeMap<String, EnvEntry>,
         /// Files in `/run/secrets`: the name of each file, and the name of the secret that it contains.
         secrets: BTreeMap<String, SecretName>,
@@ -193,7 +197,7 @@ impl ContainerEntry {
             .image
             .ok_or_else(|| missing(format!("{path}.image"), "add image = \"docker.io/library/redis:7\""))?;
         let port = |text: String| {
-            let remedy = "write the host port and the container port: \"8080:80\", \"127.0.0.1:8080:80\" or \"53:53/udp\"";
+            let remedy = "write the host port and the container port: \"service:8080:80\", \"8080:80\", \"127.0.0.1:8080:80\" or \"53:53/udp\"";
             text.parse().map_err(|_| {
                 wrong(format!("{path}.ports"), format!("'{text}' is not a valid port mapping"), remedy)
             })
@@ -201,15 +205,19 @@ impl ContainerEntry {
         let attachment = |(name, entry): (String, AttachmentEntry)| {
             entry.read(&format!("{path}.networks.{name}")).map(|attachment| (name, attachment))
         };
+        let login = |entry: SecretEntry| {
+            entry.secret.ok_or_else(|| {
+                missing(format!("{path}.registry_login.secret"), "write { secret = \"NAME\" }")
+            })
+        };
+        let (env, secret_env) = split_env(self.env, path)?;
         Ok(ContainerSpec {
             image,
             command: self.command.0,
             entrypoint: self.entrypoint.0,
-            env: self
-                .env
-                .into_iter()
-                .map(|(name, value)| text(path, name, value))
-                .collect::<Result<_, _>>()?,
+            env,
+            secret_env,
+            registry_login: self.registry_login.map(login).transpose()?,
             secrets: self.secrets,
             ports: self.ports.into_iter().map(port).collect::<Result<_, _>>()?,
             volumes: self.volumes,
@@ -245,21 +253,8 @@ impl ContainerEntry {
     }
 }
 
-/// Rejects a secret as a variable, because the engine would store it on disk.
-fn text(path: &str, name: String, value: EnvEntry) -> Result<(String, String), SpecError> {
-    match value {
-        EnvEntry::Text(text) => Ok((name, text)),
-        EnvEntry::Secret(_) => {
-            let problem = format!("{name} is a secret, and the container engine would write it to disk");
-            let remedy = "list it in secrets, which provides it as a file in /run/secrets; many images read that path from NAME_FILE";
-            Err(wrong(format!("{path}.env"), problem, remedy))
-        }
-    }
-}
-
 impl From<&ContainerSpec> for ContainerEntry {
     fn from(container: &ContainerSpec) -> Self {
-        let text = |(name, text): (&String, &String)| (name.clone(), EnvEntry::Text(text.clone()));
         let options = container.options.clone();
         Self {
             image: Some(container.image.clone()),
@@ -275,7 +270,8 @@ impl From<&ContainerSpec> for ContainerEntry {
             cpu_max: container.cpu_max_percent.map(Percent),
             engine: unless(container.engine, &Engine::default()).map(Choice),
             pull: unless(container.pull, &Pull::default()).map(Choice),
-            env: container.env.iter().map(text).collect(),
+            registry_login: container.registry_login.clone().map(|name| SecretEntry { secret: Some(name) }),
+            env: env_entries(&container.env, &container.secret_env),
             secrets: container.secrets.clone(),
             cap_add: options.cap_add,
             cap_drop: options.cap_drop,

@@ -13,6 +13,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::progress::Progress;
 use crate::wait::service::Instance;
+use crate::wait::service::output::with_current_output;
 use crate::wait::{self, Verdict};
 
 /// The default time limit for the recovery, unless twice the longest `rto` is more.
@@ -140,7 +141,8 @@ async fn wait_for_instances(
         }
         progress.show(&waiting_for);
         if Instant::now() + POLL_INTERVAL >= run.client.deadline() {
-            return Err(Failure::TimedOut { limit: run.client.limit(), waiting_for, goes_on: true });
+            let failure = Failure::TimedOut { limit: run.client.limit(), waiting_for, goes_on: true };
+            return Err(with_current_output(run, failure, &[]).await);
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -5,6 +5,7 @@ use muster_proto::v1 as pb;
 use muster_view::state::{FileState, HasState};
 use tokio::time::{Instant, sleep};
 
+use super::service::output::with_current_output;
 use super::{Verdict, pause_after};
 use crate::failure::Failure;
 use crate::progress::Progress;
@@ -48,7 +49,8 @@ async fn until_service_is_current(run: &mut Run, spec: &ServiceSpec, revision: u
         }
         sleep(pause).await;
     }
-    Err(Failure::TimedOut { limit: run.client.limit(), waiting_for: missing, goes_on: true })
+    let failure = Failure::TimedOut { limit: run.client.limit(), waiting_for: missing, goes_on: true };
+    Err(with_current_output(run, failure, &[]).await)
 }
 
 /// Ignores the files whose changes restart the task; the rollout accounts for those.

@@ -5,6 +5,7 @@ use muster_view::route::{Route, RouteList};
 use muster_view::state::{CertificateSource, CertificateState, HasState, RouteState};
 use tokio::time::{Instant, sleep};
 
+use super::service::output::with_current_output;
 use super::{Verdict, is_progress, pause_after};
 use crate::failure::Failure;
 use crate::progress::Progress;
@@ -17,7 +18,7 @@ const MAX_REPORTED: usize = 3;
 /// Reads the routes until `evaluate` is satisfied.
 ///
 /// # Errors
-/// The failure from `evaluate`, or [`Failure::TimedOut`].
+/// The failure from `evaluate`, or [`Failure::TimedOut`] with the last output of a requested service that does not run properly.
 pub async fn until(
     run: &mut Run,
     request: pb::ListRoutesRequest,
@@ -49,7 +50,8 @@ pub async fn until(
         }
         sleep(pause).await;
     }
-    Err(Failure::TimedOut { limit: run.client.limit(), waiting_for: missing, goes_on: true })
+    let failure = Failure::TimedOut { limit: run.client.limit(), waiting_for: missing, goes_on: true };
+    Err(with_current_output(run, failure, &request.services).await)
 }
 
 /// Waits for the responding ingress nodes that report no problem.

@@ -68,14 +68,34 @@ async fn fetch(run: &mut Run, service: &Service) -> Option<String> {
 }
 
 /// Adds to the error that ended a wait the last output of the first service that it names and that does not run properly.
-pub async fn with_output(run: &mut Run, mut failure: Failure, services: Vec<pb::ServiceStatus>) -> Failure {
+pub async fn with_output(run: &mut Run, failure: Failure, services: Vec<pb::ServiceStatus>) -> Failure {
     let text = failure.to_string();
+    add_output(run, failure, services, &text).await
+}
+
+/// The same for a wait that does not read the status. The services in `subjects` count as named.
+pub async fn with_current_output(run: &mut Run, failure: Failure, subjects: &[String]) -> Failure {
+    let mut client = run.client.another();
+    client.set_limit(FETCH_TIMEOUT);
+    let Ok(Ok(status)) = Box::pin(timeout(FETCH_TIMEOUT, client.get_status(false))).await else {
+        return failure;
+    };
+    let text = format!("{failure} {}", subjects.join(" "));
+    add_output(run, failure, status.services, &text).await
+}
+
+async fn add_output(
+    run: &mut Run,
+    mut failure: Failure,
+    services: Vec<pb::ServiceStatus>,
+    text: &str,
+) -> Failure {
     let end = match &mut failure {
         Failure::Ended { message, .. } => Some(message),
         Failure::TimedOut { waiting_for, .. } => waiting_for.last_mut(),
         _ => None,
     };
-    let named = services.into_iter().filter(|service| names(&text, &service.name));
+    let named = services.into_iter().filter(|service| names(text, &service.name));
     if let Some(end) = end
         && let Some(service) = named.map(Service::from).find(is_in_doubt)
         && let Some(output) = Box::pin(fetch(run, &service)).await

@@ -100,6 +100,8 @@ pub struct Declared {
     /// The line where it begins.
     line: usize,
     pub spec: ServiceSpec,
+    /// Whether the file sets `update.min_healthy`. The spec cannot distinguish that from the default.
+    pub sets_min_healthy: bool,
     /// The reason why the service must not or cannot run as specified, with the line.
     objection: Option<(usize, SpecError)>,
 }
@@ -212,6 +214,7 @@ fn declared(
     let service = entry.name.as_ref().map_or_else(|| format!("#{}", at + 1), ToString::to_string);
     let line = |error: &SpecError| node.nearest(&error.path).line;
     let file = file.to_owned();
+    let sets_min_healthy = entry.update.min_healthy.is_some();
     let sources = task_files::read_sources(&mut entry, directory);
     match sources.and_then(|sources| Ok((ServiceSpec::try_from(entry)?, sources))) {
         Ok((spec, sources)) => {
@@ -222,7 +225,7 @@ fn declared(
             let objection = delegate::check(&spec).and_then(|()| lint::errors(&spec));
             let objection = objection.and_then(|()| muster_cron::check(&spec)).err();
             let objection = objection.map(|error| (line(&error), error));
-            Ok(Declared { file, line: node.line, spec, objection })
+            Ok(Declared { file, line: node.line, spec, sets_min_healthy, objection })
         }
         Err(error) => Err(FileError::Spec { file, line: line(&error), service, error }),
     }

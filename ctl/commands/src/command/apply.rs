@@ -242,7 +242,9 @@ async fn declare(
     let has_volumes = services.iter().any(|declared| !declared.spec.volumes.is_empty());
     let limit = if has_volumes { limit.max(wait::volume::STEP_TIME) } else { limit };
     run.wait_at_most(limit + min_healthy.unwrap_or_default());
-    let mut running = Running::new(names).or_stopped().for_min_healthy().declared(applied.revision);
+    // The default `min_healthy` applies only to rollouts, so that a first `apply` stays quick.
+    let awaited = services.iter().filter(|it| it.sets_min_healthy).map(|it| it.spec.name.to_string());
+    let mut running = Running::new(names).or_stopped().for_min_healthy(awaited).declared(applied.revision);
     let result = wait::until(run, |status, now| {
         for service in &mut applied.services {
             let found = status.services.iter().find(|found| found.name == service.name);

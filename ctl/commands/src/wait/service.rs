@@ -36,8 +36,8 @@ pub struct Running {
     patient: bool,
     /// Whether surplus instances must have stopped.
     alone: bool,
-    /// Whether the instances must have been healthy for a `min_healthy` that the spec sets.
-    min_healthy: bool,
+    /// The services whose instances must have been healthy for `min_healthy`.
+    min_healthy: Vec<String>,
     unplaced_since: Option<Instant>,
     /// The time since which each service has had a crash loop.
     looping_since: BTreeMap<String, Instant>,
@@ -54,7 +54,7 @@ impl Running {
             may_be_stopped: false,
             patient: false,
             alone: false,
-            min_healthy: false,
+            min_healthy: Vec::new(),
             unplaced_since: None,
             looping_since: BTreeMap::new(),
         }
@@ -78,10 +78,10 @@ impl Running {
         Self { healthy: true, ..self }
     }
 
-    /// They must also have been healthy for `min_healthy`, if the spec sets it.
+    /// Those of these services must also have been healthy for `min_healthy`.
     #[must_use]
-    pub fn for_min_healthy(self) -> Self {
-        Self { min_healthy: true, ..self }
+    pub fn for_min_healthy(self, services: impl IntoIterator<Item = String>) -> Self {
+        Self { min_healthy: services.into_iter().collect(), ..self }
     }
 
     /// Accepts a stopped service.
@@ -199,7 +199,9 @@ impl Running {
                 }
             } else if instance.crash_loop && !self.patient {
                 missing.push(format!("{place} to stay up after its crashes"));
-            } else if instance.settling || (self.min_healthy && instance.below_min_healthy) {
+            } else if instance.settling
+                || (instance.below_min_healthy && self.min_healthy.contains(&service.name))
+            {
                 missing.push(format!("{place} to stay up"));
             }
         }

@@ -306,5 +306,8 @@ fn min_healthy_is_awaited_on_request() {
     let (seen, now) = (status("running", 1, 0, vec![young]), Instant::now());
     let mut running = Running::new(vec!["web".to_owned()]);
     assert_eq!(waits_for(running.evaluate(&seen, now)), ["done"]);
-    assert_eq!(waits_for(running.for_min_healthy().evaluate(&seen, now)), ["web/0 on n1 to stay up"]);
+    running = running.for_min_healthy(["other".to_owned()]);
+    assert_eq!(waits_for(running.evaluate(&seen, now)), ["done"]);
+    running = running.for_min_healthy(["web".to_owned()]);
+    assert_eq!(waits_for(running.evaluate(&seen, now)), ["web/0 on n1 to stay up"]);
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use muster_core::calendar::UtcTime;
 use muster_core::id::{NodeId, ServiceName, SlotId};
 use muster_core::scheduler;
-use muster_core::spec::{Mode, OnQuorumLoss, Restart, TaskSpec, UpdatePolicy};
+use muster_core::spec::{Mode, OnQuorumLoss, Restart, TaskSpec};
 use muster_core::state::State;
 use muster_core::state::labels::suits;
 use muster_core::state::service::{Halt, Service};
@@ -251,7 +251,8 @@ impl View<'_> {
             unwanted: !wants || (is_everywhere(self.state, id) && p.is_orphaned()),
             settling: p.is_running() && self.is_settling(service, p),
             crash_loop: crash_loop && newest == Some(p.generation),
-            below_min_healthy: self.is_below_min_healthy(service, p),
+            below_min_healthy: p.is_running()
+                && !p.has_run_for(service.spec.update.min_healthy, self.live_status.now),
         };
         if !slot.placements.is_empty() {
             return slot.placements.iter().map(of).collect();
@@ -278,14 +279,6 @@ impl View<'_> {
         let is_checked = |task: &TaskSpec| task.check().is_some() || task.restart == Restart::Once;
         !service.spec.tasks.iter().all(is_checked)
             && self.live_status.now.since(placement.observed.since) < SETTLED_AFTER
-    }
-
-    /// The default `min_healthy` applies only to rollouts, so that a first `apply` stays quick.
-    fn is_below_min_healthy(&self, service: &Service, placement: &Placement) -> bool {
-        let min_healthy = service.spec.update.min_healthy;
-        min_healthy != UpdatePolicy::default().min_healthy
-            && placement.is_running()
-            && !placement.has_run_for(min_healthy, self.live_status.now)
     }
 
     /// The reason why a service is not in its desired state: its removal first, then the newest failure.

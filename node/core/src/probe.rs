@@ -23,6 +23,8 @@ pub mod kind {
     pub const DRBD: &str = "drbd";
     /// A request through this host's ingress. It concerns no single service.
     pub const INGRESS: &str = "ingress";
+    /// A connection to the HTTP port of the peer's ingress, and one to its HTTPS port.
+    pub const INGRESS_PORTS: [&str; 2] = ["http-port", "https-port"];
     /// The prerequisites for starting a service on this host. Every host tests every service, so only failures are reported.
     pub const START: &str = "start";
     /// The write to a volume finds a free block and a free inode. Only failures are reported.

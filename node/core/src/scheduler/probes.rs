@@ -17,11 +17,14 @@ use crate::state::slot::{Phase, Placement};
 /// The kinds of probes that test whether a host can take over an instance.
 const KINDS: [&str; 3] = [kind::START, kind::WRITE, kind::DRBD];
 
-/// The nodes that report any failed probe. Usually there are none.
+/// The nodes that report any failed probe, or have a closed ingress port. Usually there are none.
 pub(super) fn failing_nodes(state: &State) -> Vec<NodeId> {
     let nodes = state.nodes.values();
     nodes
-        .filter(|node| node.report.probes.values().any(|it| it.failure().is_some()))
+        .filter(|node| {
+            node.report.probes.values().any(|it| it.failure().is_some())
+                || state.closed_ingress_port(node.id).is_some()
+        })
         .map(|node| node.id)
         .collect()
 }
@@ -33,8 +36,9 @@ pub fn failed_probe(state: &State, spec: &ServiceSpec, from: Option<NodeId>, to:
     if let Some((probe, cause)) = own_failure(state, &spec.name, to) {
         return Some(Refused::Probe { kind: probe.kind.clone(), cause: cause.to_owned() });
     }
-    let cause = state.site_address_fault(to)?;
-    let is_worse = from.is_none_or(|from| state.site_address_fault(from).is_none());
+    let fault = |node: NodeId| state.site_address_fault(node).or_else(|| state.closed_ingress_port(node));
+    let cause = fault(to)?;
+    let is_worse = from.is_none_or(|from| fault(from).is_none());
     (is_worse && state.is_site_address(spec))
         .then(|| Refused::Probe { kind: kind::INGRESS.to_owned(), cause: cause.to_owned() })
 }
@@ -107,8 +111,12 @@ fn working_ingress(context: &PlanContext<'_>, slot: &SlotId, from: &Placement) -
     context.state.site_address_fault(from.node)?;
     let is_target = |node: NodeId| {
         context.state.probe(node, &probe) == Some(&Outcome::Passed)
-            && failed_probe(&context.state, &service.spec, None, node).is_none()
+            && context.state.site_address_fault(node).is_none()
+            && own_failure(&context.state, &service.spec.name, node).is_none()
             && (!service.is_outdated(from) || has_looked(context, node, &service))
     };
-    PlacementQuery::new(context, slot, Purpose::Improve(from.node))?.choose_among(is_target)
+    // A port that is closed to other nodes may still be open to clients.
+    let is_open = |node: NodeId| is_target(node) && context.state.closed_ingress_port(node).is_none();
+    let query = PlacementQuery::new(context, slot, Purpose::Improve(from.node))?;
+    query.choose_among(is_open).or_else(|| query.choose_among(is_target))
 }

@@ -430,3 +430,33 @@ fn the_address_of_a_site_leaves_a_node_that_is_no_ingress_node() {
     });
     assert_eq!(settled_node(&mut world), edge);
 }
+
+#[test]
+fn a_port_is_closed_if_a_neighbour_fails_to_reach_it_and_none_succeeds() {
+    let mut world = World::new(3, 3);
+    let [one, two, three] = [1, 2, 3].map(NodeId);
+    world.put(routed("web", 8080, "/", CertificateSource::None)).reply.unwrap();
+    assert!(world.state.ingress_neighbours(one).is_empty(), "no address can fail over");
+    let entry = address("entry", 1, &[]);
+    world.put(entry.clone()).reply.unwrap();
+    let neighbours: Vec<NodeId> = world.state.ingress_neighbours(one).iter().map(|node| node.id).collect();
+    assert_eq!(neighbours, [two, three]);
+
+    let to = |peer: NodeId| Probe::of_host(kind::INGRESS_PORTS[0]).to(peer);
+    let report = |world: &mut World, node: NodeId, mut probes: Vec<(Probe, Outcome)>| {
+        probes.push((Probe::of_host(kind::INGRESS), Outcome::Passed));
+        let report = Arc::new(HostReport { probes: probes.into_iter().collect(), ..HostReport::default() });
+        world.must(Command::ReportHost { node, report });
+    };
+    report(&mut world, two, Vec::new());
+    assert!(!world.state.expects_to_reach(one, &to(two)), "the port is closed in both directions");
+    report(&mut world, two, vec![(to(one), Outcome::Passed), (to(three), Outcome::Passed)]);
+    assert!(world.state.expects_to_reach(one, &to(two)));
+
+    report(&mut world, one, vec![(to(two), Outcome::failed("closed".to_owned()))]);
+    assert_eq!([one, two].map(|node| world.state.closed_ingress_port(node)), [None, Some("closed")]);
+    assert!(muster_core::scheduler::failed_probe(&world.state, &entry, Some(one), two).is_some());
+    assert_eq!(world.state.site_address_fault(two), None, "an address does not leave the node");
+    report(&mut world, three, vec![(to(two), Outcome::Passed)]);
+    assert_eq!(world.state.closed_ingress_port(two), None);
+}

@@ -1,5 +1,7 @@
 //! The probe `ingress`: sends a request through this host's HAProxy (INGRESS.md I13).
 
+mod ports;
+
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
@@ -74,6 +76,14 @@ impl Damper {
 
 /// Runs while the agent does. `fault` holds the cause of a confirmed failure until a request succeeds.
 pub(super) async fn run(section: &IngressSection, handles: &Handles, fault: &watch::Sender<Option<String>>) {
+    tokio::select! {
+        biased;
+        () = test_own(section, handles, fault) => {}
+        () = ports::run(section, handles) => {}
+    }
+}
+
+async fn test_own(section: &IngressSection, handles: &Handles, fault: &watch::Sender<Option<String>>) {
     let (probe, mut status) = (Probe::of_host(kind::INGRESS), handles.ingress.subscribe());
     let mut damper = Damper::default();
     loop {

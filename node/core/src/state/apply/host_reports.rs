@@ -57,5 +57,9 @@ impl State {
 
 /// The outcomes on which placement depends: all failures, and a working ingress, to which an address may move.
 fn scheduler_inputs(report: &HostReport) -> impl Iterator<Item = (&Probe, &Outcome)> {
-    report.probes.iter().filter(|(probe, outcome)| outcome.failure().is_some() || probe.kind == kind::INGRESS)
+    let is_of_ingress = |name: &str| name == kind::INGRESS || kind::INGRESS_PORTS.contains(&name);
+    report
+        .probes
+        .iter()
+        .filter(move |(probe, outcome)| outcome.failure().is_some() || is_of_ingress(&probe.kind))
 }

@@ -2,9 +2,13 @@
 
 use crate::command::Role;
 use crate::id::NodeId;
-use crate::probe::{Probe, kind};
+use crate::probe::{Outcome, Probe, kind};
 use crate::spec::{Mode, ServiceSpec};
+use crate::state::node::Node;
 use crate::state::{State, features, labels};
+
+/// A node tests the ports of this many nodes before it and after it, which bounds the connections in a large cluster.
+const NEIGHBOURS: usize = 2;
 
 fn has_address(spec: &ServiceSpec) -> bool {
     spec.mode == Mode::Exclusive && spec.tasks.iter().any(|task| task.driver.is_address())
@@ -19,6 +23,50 @@ impl State {
     #[must_use]
     pub fn ingress_failure(&self, node: NodeId) -> Option<&str> {
         self.probe(node, &Probe::of_host(kind::INGRESS))?.failure()
+    }
+
+    /// The nodes whose ingress ports a node tests: the nearest ones by ID that may hold the same address of a site.
+    #[must_use]
+    pub fn ingress_neighbours(&self, me: NodeId) -> Vec<&Node> {
+        let may_hold = |node: &Node, spec: &ServiceSpec| {
+            self.is_ingress_node(node)
+                && labels::suits(node, &node.all_labels(), self.guards_secrets(spec), spec)
+        };
+        let Some(own) = self.nodes.get(&me) else { return Vec::new() };
+        let wanted = self.services.values().filter(|it| it.wanted).map(|it| &*it.spec);
+        let sites: Vec<&ServiceSpec> =
+            wanted.filter(|spec| self.may_be_site_address(spec) && may_hold(own, spec)).collect();
+        let is_member =
+            |node: &&Node| node.session.is_some() && sites.iter().any(|spec| may_hold(node, spec));
+        let ring: Vec<&Node> = self.nodes.values().filter(is_member).collect();
+        let Some(at) = ring.iter().position(|node| node.id == me) else { return Vec::new() };
+        let is_near = |index: usize| {
+            let distance = index.abs_diff(at);
+            distance > 0 && distance.min(ring.len() - distance) <= NEIGHBOURS
+        };
+        ring.iter().enumerate().filter(|(index, _)| is_near(*index)).map(|(_, node)| *node).collect()
+    }
+
+    /// Whether a node's probe of an ingress port should pass, because the peer's ingress works and the peer reaches that node.
+    #[must_use]
+    pub fn expects_to_reach(&self, me: NodeId, probe: &Probe) -> bool {
+        let evidence = [Probe::of_host(kind::INGRESS), probe.clone().to(me)];
+        probe
+            .peer
+            .is_some_and(|peer| evidence.iter().all(|it| self.probe(peer, it) == Some(&Outcome::Passed)))
+    }
+
+    /// The cause for which a neighbour cannot connect to a port of a node's ingress, unless another one can.
+    #[must_use]
+    pub fn closed_ingress_port(&self, node: NodeId) -> Option<&str> {
+        let own = &self.nodes.get(&node).filter(|_| self.reports_probes(node))?.report.probes;
+        let of_host = || own.keys().take_while(|probe| probe.service.is_none());
+        kind::INGRESS_PORTS.into_iter().find_map(|port| {
+            let peers = of_host().filter(|probe| probe.kind == port).filter_map(|probe| probe.peer);
+            let inbound: Vec<&Outcome> =
+                peers.filter_map(|peer| self.probe(peer, &Probe::of_host(port).to(node))).collect();
+            inbound.first().copied().filter(|_| !inbound.contains(&&Outcome::Passed))?.failure()
+        })
     }
 
     /// Why the address of a site would not work on a node: its ingress has failed, or it has none.

@@ -32,6 +32,7 @@ impl View<'_> {
         if !self.lacks_quorum {
             problems.splice(0..0, self.no_ingress().into_iter().chain(self.routes_down()));
             problems.extend(self.stranded_addresses());
+            problems.extend(self.closed_ports());
         }
         problems
     }
@@ -48,6 +49,16 @@ impl View<'_> {
             return None;
         };
         Some(cluster_problem(kind::NO_INGRESS, format!("the routes are not served: {cause}")))
+    }
+
+    fn closed_ports(&self) -> impl Iterator<Item = v1::Problem> + '_ {
+        self.state.nodes.values().filter_map(|node| {
+            let cause = self.state.closed_ingress_port(node.id)?;
+            Some(cluster_problem(
+                kind::INGRESS,
+                format!("clients may be unable to reach the ingress on {}: {cause}", node.name),
+            ))
+        })
     }
 
     fn stranded_addresses(&self) -> Vec<v1::Problem> {

@@ -8,6 +8,7 @@ use std::rc::Rc;
 use super::occupancy::{Site, home};
 use super::placement_query::{PlacementQuery, Purpose};
 use super::plan_context::PlanContext;
+use super::refused::Refused;
 use crate::spec::Preference;
 use crate::spec::selector::Requirement;
 
@@ -26,7 +27,7 @@ pub(super) const INSTANCE: i64 = 100;
 pub(super) enum Part<'a> {
     Requested,
     Stays,
-    FailedProbe,
+    FailedProbe(&'a Refused),
     Sibling,
     Spread(&'a str),
     Prefer(&'a Requirement),
@@ -47,7 +48,7 @@ impl Part<'_> {
         let reason = match self {
             Self::Requested => "requested by an operator".to_owned(),
             Self::Stays => "already runs there".to_owned(),
-            Self::FailedProbe => "a failed probe".to_owned(),
+            Self::FailedProbe(refused) => format!("a node that {refused}"),
             Self::Sibling => "other instances of the service on the node".to_owned(),
             Self::Spread(label) => format!("other instances in the same {label}"),
             Self::Prefer(what) if points < 0 => format!("avoids {what}"),
@@ -108,10 +109,11 @@ impl PlacementQuery<'_> {
     /// The non-zero components of a node's score.
     pub(super) fn parts(&self, site: &Site<'_>) -> Vec<(Part<'_>, i64)> {
         let placement = &self.spec().placement;
+        let probe = self.failed_probes.get(&site.node.id).map(Part::FailedProbe);
         let label = placement.spread.as_deref().unwrap_or_default();
-        let own = [Part::Requested, Part::Stays, Part::FailedProbe, Part::Sibling, Part::Spread(label)]
-            .into_iter()
-            .zip(self.own(site));
+        let own =
+            [Some(Part::Requested), Some(Part::Stays), probe, Some(Part::Sibling), Some(Part::Spread(label))];
+        let own = own.into_iter().zip(self.own(site)).filter_map(|(part, points)| Some((part?, points)));
         let preferences = placement.prefer.iter().filter(|preference| site.suits(preference));
         let preferences = preferences
             .map(|preference| (Part::Prefer(&preference.label), PREFER * i64::from(preference.weight)));

@@ -74,4 +74,9 @@ pub struct NoSecrets(pub String);
 pub trait SecretSource: Send + Sync {
     /// Fetches the values for this start. None of them is cached.
     fn fetch<'a>(&'a self, order: &'a StartOrder) -> BoxFuture<'a, Result<SecretValues, NoSecrets>>;
+
+    /// Fetches the registry login of a service that may be placed on this node.
+    fn fetch_login<'a>(&'a self, name: &'a SecretName) -> BoxFuture<'a, Result<EnvText, NoSecrets>> {
+        Box::pin(async move { Err(NoSecrets(format!("secret {name} is not available on this node"))) })
+    }
 }

@@ -122,7 +122,7 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
     let arming = WatchdogKeeper::new(&keeper, watchdog.clone()).run();
     let (unclean_sender, unclean) = mpsc::channel(1);
     let cleaning = unclean::watch(state.clone(), guard.clone(), unclean_sender);
-    let paths = HostPaths::new(guard.clone());
+    let paths = HostPaths::new(guard.clone(), &options);
     let looking = paths::watch(options.node, paths.clone(), state.clone(), Arc::clone(&submit));
     let (links, replica_reports) = replica::Links::new(&keeper, &options, &health_sender);
     let drainer = draining::Drainer::new(&options, &state);

@@ -53,6 +53,14 @@ pub struct Credentials {
 }
 
 impl Credentials {
+    /// The credentials in a secret of the form `USER:PASSWORD`, for a registry as returned by [`of_image`].
+    #[must_use]
+    pub fn of_secret(value: &str, registry: &str) -> Option<Self> {
+        let (username, password) = value.split_once(':').filter(|(_, password)| !password.is_empty())?;
+        let serveraddress = if registry == DOCKER_HUB { DOCKER_HUB_KEY } else { registry }.to_owned();
+        Some(Self { username: username.into(), password: password.into(), serveraddress, ..Self::default() })
+    }
+
     fn secrets(&self) -> impl Iterator<Item = &str> {
         let all = [&self.password, &self.identitytoken, &self.registrytoken];
         all.into_iter().map(EnvText::as_str).filter(|secret| !secret.is_empty())

@@ -1,4 +1,5 @@
 //! Delivers the certificates of routes, with their private keys, to ingress nodes (INGRESS.md I12).
+//! Registry logins, which a node also needs without a placement, are delivered in the same way.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,11 +34,13 @@ pub fn open_for(
     let allowed = state.certificates_for(node);
     let mut values = Values::new();
     for name in names {
-        let Some(secret) = state.secrets.get(name).filter(|_| allowed.contains(name)) else {
+        let Some(secret) =
+            state.secrets.get(name).filter(|_| allowed.contains(name) || state.may_pull_with(node, name))
+        else {
             let who = format!("node {}", state.name_of(node));
             return Err(ApiError::NotAllowed {
                 who,
-                needs: "an ingress node and a route with this certificate",
+                needs: "an ingress node and a route with this certificate, or a service for this node with this registry login",
             });
         };
         let value = match open(state, keyring, name, secret) {

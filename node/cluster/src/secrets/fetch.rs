@@ -9,11 +9,12 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use muster_core::id::{NodeId, SecretName};
 use muster_core::state::State;
+use muster_guard::protocol::EnvText;
 use muster_proto::v1;
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
-use super::{Keyring, open};
+use super::{Keyring, certificates, open};
 use crate::peers::{Peers, sender};
 use muster_base::task::{NoSecrets, SecretSource, SecretValues, StartOrder};
 
@@ -45,6 +46,16 @@ impl SecretSource for Fetcher {
                 None => Ok(values),
                 Some(name) => Err(NoSecrets(format!("secret {name} is missing from the response"))),
             }
+        }
+        .boxed()
+    }
+
+    fn fetch_login<'a>(&'a self, name: &'a SecretName) -> BoxFuture<'a, Result<EnvText, NoSecrets>> {
+        async move {
+            let state = self.state.borrow().clone();
+            let names = std::slice::from_ref(name);
+            let values = certificates::fetch(&state, &self.keyring, &self.peers, self.me, names).await;
+            text(name, values.map_err(NoSecrets)?.remove(name).unwrap_or_default())
         }
         .boxed()
     }
@@ -108,7 +119,7 @@ fn values_of(reply: v1::GetSecretsReply) -> Result<SecretValues, NoSecrets> {
 }
 
 /// An environment variable must be text. The value was validated when the secret was created.
-fn text(name: &SecretName, value: Zeroizing<Vec<u8>>) -> Result<muster_guard::protocol::EnvText, NoSecrets> {
+fn text(name: &SecretName, value: Zeroizing<Vec<u8>>) -> Result<EnvText, NoSecrets> {
     match std::str::from_utf8(&value) {
         Ok(text) => Ok(text.into()),
         Err(_) => Err(NoSecrets(format!("secret {name} is not valid text"))),

@@ -5,13 +5,16 @@
 mod login;
 mod progress;
 mod pull;
+mod pulled;
+mod removal;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use muster_core::backoff::Backoff;
-use muster_core::id::{NodeId, Revision};
+use muster_core::id::{NodeId, Revision, SecretName};
 use muster_core::spec::HostPath;
 use muster_core::spec::driver::container::{Engine as Wanted, Pull};
 use muster_core::state::image::{in_engine, is_about};
@@ -20,11 +23,13 @@ use muster_core::state::{State, features};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::driver::SecretSource;
 use crate::guard_link::GuardLink;
 use login::{Login, Logins};
 use muster_base::clock;
 use muster_runners::engine::{Engine, EngineError, Kind, Sockets};
 use pull::{has, pull, resolve, said};
+use pulled::Pulled;
 
 /// The interval at which a present image is checked again, because it may have been removed. `check` must show that
 /// within a minute.
@@ -47,9 +52,16 @@ pub(super) struct Wish {
     resolves: bool,
     /// Another engine needs the same image, so the report names this one.
     names_engine: bool,
+    /// The secret with the registry's credentials. `declared` is at least its revision, so a new value is tried at once.
+    login: Option<SecretName>,
 }
 
 impl Wish {
+    /// Whether the secret of its login has been set since this was derived from the state.
+    pub(super) fn has_newer_login(&self, state: &State) -> bool {
+        login_revision(state, self.login.as_ref()) > self.declared
+    }
+
     /// Whether an image that is present has to be pulled or resolved again for a newer spec.
     fn is_stale(&self, known: &Known) -> bool {
         // A host that cannot reach the registry tries to resolve a tag once, not whenever the service is scaled.
@@ -65,6 +77,7 @@ impl Wish {
         self.pull = std::cmp::max_by_key(self.pull, other.pull, rank);
         self.declared = self.declared.max(other.declared);
         self.resolves |= other.resolves;
+        self.login = self.login.take().or_else(|| other.login.clone());
     }
 
     fn report(&self, known: &Known) -> Option<HostPath> {
@@ -76,6 +89,10 @@ impl Wish {
         };
         Some(HostPath::Image(text))
     }
+}
+
+fn login_revision(state: &State, login: Option<&SecretName>) -> Revision {
+    login.and_then(|name| state.secrets.get(name)).map(|secret| secret.revision).unwrap_or_default()
 }
 
 /// The images that this host should have, by image and engine.
@@ -105,7 +122,9 @@ pub(super) fn wishes(state: &State, node: NodeId) -> Wishes {
                 let pull =
                     if container.pull == Pull::Always && !is_new { Pull::Missing } else { container.pull };
                 let resolves = is_new && state.accepts_pin(node, service, container);
-                let wish = Wish { image, engine, pull, declared, resolves, names_engine: false };
+                let login = container.registry_login.clone();
+                let declared = declared.max(login_revision(state, login.as_ref()));
+                let wish = Wish { image, engine, pull, declared, resolves, names_engine: false, login };
                 all.entry(in_engine(&wish.image, engine))
                     .and_modify(|known| known.merge(&wish))
                     .or_insert(wish);
@@ -129,6 +148,7 @@ pub(super) struct Images {
     news: Arc<Notify>,
     sockets: Sockets,
     logins: Option<Logins>,
+    pulled: Option<Arc<Pulled>>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -201,12 +221,13 @@ impl Known {
 
 impl Images {
     pub fn new(news: Arc<Notify>, sockets: Sockets) -> Self {
-        Self { known: Arc::default(), news, sockets, logins: None }
+        Self { known: Arc::default(), news, sockets, logins: None, pulled: None }
     }
 
-    /// Enables Docker's registry credentials, which a task of this guard reads.
-    pub fn with_logins(self, guard: &GuardLink) -> Self {
-        Self { logins: Logins::new(guard), ..self }
+    /// Enables registry credentials and the removal of images, unless there are no real processes.
+    pub fn on_host(self, guard: &GuardLink, secrets: Arc<dyn SecretSource>, data_dir: &Path) -> Self {
+        let pulled = guard.run_dir().map(|_| Arc::new(Pulled::new(data_dir)));
+        Self { logins: Logins::new(guard, secrets), pulled, ..self }
     }
 
     /// Returns the images that are absent, or whose digests are not pinned yet. Starts a pull for those that can be pulled.
@@ -237,6 +258,11 @@ impl Images {
     }
 
     async fn look(&self, key: &str, wish: &Wish, known: &Known, engines: &mut Engines) -> Known {
+        // A removal that began before this image was needed may be about to delete it.
+        let is_new = known.valid_until.is_none() && known.image != Image::There;
+        if is_new && self.pulled.as_ref().is_some_and(|pulled| pulled.is_removing()) {
+            return Known { image: Image::Fetched(0), ..known.clone() };
+        }
         let set = |image| self.edit(key, |known| known.set(image));
         let (engine, is_there) = match engines.look(self.sockets, wish.engine, &wish.image).await {
             Ok(found) => found,
@@ -259,10 +285,12 @@ impl Images {
 
     async fn fetch(self, engine: Engine, key: &str, wish: &Wish, was_there: bool) {
         let (image, mut is_fresh) = (wish.image.as_str(), false);
-        let login = match &self.logins {
-            Some(logins) if engine.kind == Kind::Docker => logins.find(image).await,
+        let login = match (&self.logins, &wish.login) {
+            (Some(logins), Some(secret)) => logins.of_secret(secret, image).await,
+            (Some(logins), None) if engine.kind == Kind::Docker => logins.find(image).await,
             _ => Login::Anonymous,
         };
+        let before = if self.pulled.is_some() { pulled::inventory(engine).await } else { None };
         if !was_there || wish.pull == Pull::Always {
             tracing::info!(image, "{} is pulling an image", engine.kind.name());
             let tell = |percent| drop(self.edit(key, |known| known.set(Image::Fetched(percent))));
@@ -291,6 +319,9 @@ impl Images {
             (known.fetched_for, known.digest, known.failure) = (Some(wish.declared), digest, None);
         });
         self.news.notify_one();
+        if let (Some(pulled), Some(before)) = (&self.pulled, &before) {
+            pulled.note(engine, wish, before).await;
+        }
     }
 }
 

@@ -22,8 +22,8 @@ use tokio::time::Instant;
 
 use self::timeouts::{MAX_LIMIT, PROBLEM_AFTER, Timeouts, UNUSABLE_AFTER};
 use self::vips::VipChecks;
-use super::AgentHandle;
 use super::images::{self, Images, Wishes};
+use super::{AgentHandle, Options};
 use crate::driver::{LookError, StartOrder};
 use crate::guard_link::{GuardError, GuardLink};
 use muster_base::clock;
@@ -74,9 +74,10 @@ impl AgentHandle {
 }
 
 impl HostPaths {
-    pub fn new(guard: GuardLink) -> Self {
+    pub fn new(guard: GuardLink, options: &Options) -> Self {
         let found = Arc::default();
-        let images = Images::new(Arc::clone(&found), Sockets::USUAL).with_logins(&guard);
+        let images = Images::new(Arc::clone(&found), Sockets::USUAL);
+        let images = images.on_host(&guard, Arc::clone(&options.secrets), &options.data_dir);
         Self { guard, images, found, vips: Arc::default(), timeouts: Arc::default() }
     }
 
@@ -176,6 +177,7 @@ pub(super) async fn watch(
         biased;
         () = vips::report_faults(node, &paths, state.clone(), submit.as_ref()) => {}
         () = paths.retry_timeouts() => {}
+        () = paths.images.remove_unneeded(node, state.clone()) => {}
         () = report_needs(node, &paths, state, submit.as_ref()) => {}
     }
 }
@@ -279,7 +281,8 @@ impl Wanted {
     /// Applies a new state. Returns whether there is something new to probe.
     fn follow(&mut self, state: &State, node: NodeId) -> bool {
         self.stores_timeouts = state.has_features(features::LEVEL_14_SAFE_PLACEMENT);
-        if self.seen.replace(state.topology) == Some(state.topology) {
+        let has_newer_login = self.images.values().any(|wish| wish.has_newer_login(state));
+        if self.seen.replace(state.topology) == Some(state.topology) && !has_newer_login {
             return false;
         }
         let services = || state.services.values().filter(|service| state.checks_hosts_for(&service.spec));

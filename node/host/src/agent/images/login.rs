@@ -4,10 +4,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_core::id::SecretName;
 use muster_runners::engine::Kind;
 use muster_runners::registry::{self, Answer, Credentials, HELPER_TIME, Request};
 use tokio::sync::Semaphore;
 
+use crate::driver::SecretSource;
 use crate::driver::one_shot::OneShot;
 use crate::guard_link::GuardLink;
 
@@ -27,19 +29,33 @@ const REFUSALS: [&str; 8] = [
     "403 forbidden",
 ];
 
-/// Looks up the credentials that `docker login` has stored on this host.
+/// Looks up the credentials in a secret, or those that `docker login` has stored on this host.
 #[derive(Clone)]
 pub(super) struct Logins {
     guard: GuardLink,
     run_dir: PathBuf,
     running: Arc<Semaphore>,
+    secrets: Arc<dyn SecretSource>,
 }
 
 impl Logins {
     /// Returns `None` where there are no real processes.
-    pub fn new(guard: &GuardLink) -> Option<Self> {
+    pub fn new(guard: &GuardLink, secrets: Arc<dyn SecretSource>) -> Option<Self> {
         let running = Arc::new(Semaphore::new(MAX_LOOKUPS));
-        Some(Self { guard: guard.clone(), run_dir: guard.run_dir()?.to_owned(), running })
+        Some(Self { guard: guard.clone(), run_dir: guard.run_dir()?.to_owned(), running, secrets })
+    }
+
+    /// Fetches a service's `registry_login`. After a failure, the pull proceeds without it.
+    pub async fn of_secret(&self, name: &SecretName, image: &str) -> Login {
+        let why = match self.secrets.fetch_login(name).await {
+            Ok(value) => match Credentials::of_secret(value.as_str(), registry::of_image(image)) {
+                Some(credentials) => return Login::Secret(name.clone(), credentials),
+                None => format!("secret {name} does not have the form USER:PASSWORD"),
+            },
+            Err(error) => format!("secret {name} was not fetched: {error}"),
+        };
+        tracing::warn!(image, "pulling without credentials: {why}");
+        Login::Unreadable(why)
     }
 
     /// Reads the credentials again for each pull, because tokens expire. After a failure, the pull proceeds without
@@ -79,13 +95,18 @@ pub(super) enum Login {
     /// None are sent. Podman reads its own.
     Anonymous,
     Stored(Credentials),
+    Secret(SecretName, Credentials),
     /// None are sent, for this reason.
     Unreadable(String),
 }
 
 impl Login {
     pub fn credentials(&self) -> Option<&Credentials> {
-        if let Self::Stored(credentials) = self { Some(credentials) } else { None }
+        if let Self::Stored(credentials) | Self::Secret(_, credentials) = self {
+            Some(credentials)
+        } else {
+            None
+        }
     }
 
     /// Removes the credentials from an engine's error. If the registry refused the pull, the remedy comes first, because the
@@ -102,10 +123,15 @@ impl Login {
             Kind::Docker => format!("docker login {registry}"),
             Kind::Podman => format!("podman login --authfile ~/.config/containers/auth.json {registry}"),
         };
-        let remedy = format!("check the image name, and run '{command}' as root on this host");
+        let remedy =
+            format!("check the image name, and set registry_login or run '{command}' as root on this host");
         match self {
             Self::Anonymous => format!("{registry} refused the pull: {remedy} ({shown})"),
             Self::Stored(_) => format!("{registry} refused the stored credentials: {remedy} ({shown})"),
+            Self::Secret(name, _) => format!(
+                "{registry} refused the credentials in secret {name}: check the image name, and store USER:PASSWORD with \
+                 'musterctl secret set {name}' ({shown})"
+            ),
             Self::Unreadable(why) => format!(
                 "{registry} refused the pull, and its credentials are unavailable: {why}; correct this, or run \
                  '{command}' as root on this host"

@@ -26,7 +26,7 @@ pub(super) fn said(why: &dyn std::fmt::Display) -> String {
     line.chars().take(WHY_CHARS_MAX).collect::<String>().trim_end_matches('%').to_owned()
 }
 
-async fn inspect(engine: Engine, path: &str) -> Result<Value, EngineError> {
+pub(super) async fn inspect(engine: Engine, path: &str) -> Result<Value, EngineError> {
     let step = "inspecting an image";
     engine.ask(EngineRequest { step, method: Method::GET, path, body: None, limit: LOOK_TIME }).await
 }

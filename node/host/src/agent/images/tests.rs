@@ -76,6 +76,7 @@ fn wish(image: &str, engine: Wanted, pull: Pull) -> Wish {
         declared: Revision(1),
         resolves: false,
         names_engine: false,
+        login: None,
     }
 }
 

@@ -1,11 +1,12 @@
-//! An HTTP and HTTPS client for requests that leave the cluster: webhooks, OpenID Connect and traces.
+//! An HTTP and HTTPS client for requests that leave the cluster: webhooks, OpenID Connect, ACME and traces.
 //!
-//! Every request has a time limit and every response a size limit. Redirects are not followed, and no proxy is used.
+//! Every request has a time limit and every response a size limit. Redirects are not followed. HTTPS honours `HTTPS_PROXY`.
 //!
 //! **Architecture invariant:** no error contains the path or the query of a URL, because either may be a credential.
 
 #![forbid(unsafe_code)]
 
+mod proxy;
 mod trust;
 mod url;
 
@@ -20,6 +21,8 @@ use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::{self, connect::HttpConnector};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 
+use self::proxy::Connector;
+pub use self::proxy::PROXY_VARIABLES;
 pub use self::trust::check_ca;
 pub use self::url::{origin, parse_url};
 
@@ -79,7 +82,7 @@ pub enum Error {
 
 /// A client. Clones share its connections.
 #[derive(Clone, Debug)]
-pub struct Client(legacy::Client<HttpsConnector<HttpConnector>, Full<Bytes>>);
+pub struct Client(legacy::Client<HttpsConnector<Connector>, Full<Bytes>>);
 
 impl Client {
     /// Creates a client that trusts the system's CAs and those in `extra_ca_pem`. The first call in a process reads files.
@@ -94,7 +97,10 @@ impl Client {
         let mut builder = legacy::Client::builder(TokioExecutor::new());
         builder.pool_timer(TokioTimer::new());
         builder.pool_idle_timeout(IDLE_TIMEOUT).pool_max_idle_per_host(MAX_IDLE_CONNECTIONS);
-        Ok(Self(builder.build(tls.https_or_http().enable_http1().wrap_connector(tcp))))
+        Ok(Self(
+            builder
+                .build(tls.https_or_http().enable_http1().wrap_connector(Connector::from_environment(tcp))),
+        ))
     }
 
     /// Sends a request, and returns the response whatever its status. `timeout` covers everything from the name lookup to

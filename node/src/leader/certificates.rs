@@ -1,4 +1,4 @@
-//! Orders and renews the certificates of routes with ACME (INGRESS.md I8 to I11).
+//! Orders and renews the certificates of routes with ACME (INGRESS.md I8 to I11, I15 to I17).
 //!
 //! The state machine decides when an order is due and records its backoff before the CA is contacted, so a new leader needs
 //! nothing from this task. Only the leader starts work. An order that has started outlives the term, and its result is forwarded
@@ -9,9 +9,11 @@
 mod account;
 mod agenda;
 mod challenges;
+mod dns;
 mod failure;
 mod order;
 mod renewal_info;
+mod requests;
 mod store;
 mod transport;
 
@@ -25,7 +27,7 @@ use muster_base::submit::Submit;
 use muster_core::command::Command;
 use muster_core::spec::route::Host;
 use muster_core::state::State;
-use muster_core::state::ingress::IngressCommand;
+use muster_core::state::ingress::{CaAction, IngressCommand};
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -48,6 +50,7 @@ pub(crate) async fn run(handles: Handles, stop: CancellationToken) {
         context: Arc::new(Context { handles: handles.clone(), sessions: Sessions::default() }),
         tasks: JoinSet::new(),
         hosts: BTreeSet::new(),
+        request: JoinSet::new(),
         cleaned: clock::monotonic(),
     });
     stop.run_until_cancelled(while_leading(&handles, || async { dispatcher.lock().await.lead().await }))
@@ -60,12 +63,19 @@ struct Context {
     sessions: Sessions,
 }
 
+/// A new key would fail the orders in progress, so a rotation waits for them, and other tasks wait for it.
+fn is_rotating(state: &State) -> bool {
+    state.ingress.pending_request().is_some_and(|request| request.action == CaAction::RotateKey)
+}
+
 /// Starts a task for each host that is due.
 struct Dispatcher {
     context: Arc<Context>,
     tasks: JoinSet<(Host, Option<NextCheck>)>,
     /// The hosts that have a task.
     hosts: BTreeSet<Host>,
+    /// The task of an administrator's request, if there is one.
+    request: JoinSet<()>,
     cleaned: Instant,
 }
 
@@ -84,29 +94,41 @@ impl Dispatcher {
                 self.hosts.remove(&host);
                 agenda.finish(&state, &host, next_check, now);
             }
-            while self.has_capacity()
+            self.start_request(&state);
+            while self.has_capacity(&state)
                 && let Some(due) = agenda.take_due(&state, now)
             {
                 self.start(due);
             }
-            let has_records = state.check_orders().is_ok() && !state.ingress.hosts.is_empty();
+            let has_records = (state.check_orders().is_ok() && !state.ingress.hosts.is_empty())
+                || !state.ingress.kept.is_empty();
             if has_records {
                 self.clean_up(&state).await;
             }
-            let next = agenda.next().filter(|_| self.has_capacity());
+            let next = agenda.next().filter(|_| self.has_capacity(&state));
             let pause = next.map_or(CLOCK_CHECK_INTERVAL, |next| next.since(now).min(CLOCK_CHECK_INTERVAL));
             drop(state);
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() { return },
                 // A task fails only while the runtime ends, because a panic aborts the agent.
                 Some(Ok(result)) = self.tasks.join_next() => finished = Some(result),
+                Some(_) = self.request.join_next() => {}
                 () = sleep(pause), if has_records || next.is_some() => {}
             }
         }
     }
 
-    fn has_capacity(&self) -> bool {
-        self.hosts.len() < MAX_CONCURRENT_HOSTS
+    fn has_capacity(&self, state: &State) -> bool {
+        self.hosts.len() < MAX_CONCURRENT_HOSTS && !is_rotating(state)
+    }
+
+    fn start_request(&mut self, state: &State) {
+        if let Some(request) = state.ingress.pending_request()
+            && self.request.is_empty()
+            && (self.hosts.is_empty() || !is_rotating(state))
+        {
+            self.request.spawn(requests::run(Arc::clone(&self.context), Arc::clone(request)));
+        }
     }
 
     /// A host whose task is still running returns to the agenda when that task ends.
@@ -133,7 +155,10 @@ impl Dispatcher {
         }
         self.cleaned = clock::monotonic();
         let proposer = &self.context.handles.proposer;
-        if state.obsolete_hosts(proposer.now(state)).next().is_some()
+        let now = proposer.now(state);
+        let has_obsolete =
+            state.obsolete_hosts(now).next().is_some() || !state.obsolete_copies(now).is_empty();
+        if has_obsolete
             && let Err(error) = proposer.submit(Command::Ingress(IngressCommand::RemoveObsolete)).await
         {
             tracing::debug!(%error, "cannot remove the expired certificates of former routes");

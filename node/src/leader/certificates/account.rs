@@ -1,9 +1,10 @@
-//! The cluster's ACME account: registers it, updates its contact address, and shares it among the tasks of all hosts.
+//! The cluster's ACME account: registers, updates and replaces it, and shares it among the tasks of all hosts.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use instant_acme::{Account, AccountCredentials, NewAccount};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use instant_acme::{Account, AccountCredentials, ExternalAccountKey, Key, NewAccount};
 use muster_api::handles::Handles;
 use muster_base::clock;
 use muster_core::id::SecretName;
@@ -25,6 +26,7 @@ pub(super) struct Session {
     pub account: Account,
     /// The URL of its directory.
     pub directory: String,
+    transport: Transport,
     opened: Instant,
 }
 
@@ -74,7 +76,10 @@ impl Sessions {
                 }
             }
             FailureKind::UnknownAccount => remove(handles, session.account.key_thumbprint()).await,
-            FailureKind::RateLimited | FailureKind::Other => {}
+            FailureKind::RateLimited
+            | FailureKind::Unauthorized
+            | FailureKind::AlreadyRevoked
+            | FailureKind::Other => {}
         }
     }
 }
@@ -90,11 +95,41 @@ async fn open(handles: &Handles, settings: &IngressSettings) -> Result<Session, 
     };
     let account = match resumed.map_err(|failure| failure.during(format!("cannot read {directory}")))? {
         Some(account) => account,
-        None => register(handles, settings, transport)
+        None => register(handles, settings, transport.clone())
             .await
             .map_err(|failure| failure.during(format!("cannot register an account at {directory}")))?,
     };
-    Ok(Session { account, directory: directory.to_owned(), opened: clock::monotonic() })
+    Ok(Session { account, directory: directory.to_owned(), transport, opened: clock::monotonic() })
+}
+
+/// After a failed request, asks the CA about the stored key, and removes the account if it is deactivated or has another key.
+/// The type of the request's own error does not show that. Returns the failure, with that finding.
+pub(super) async fn verify(handles: &Handles, session: &Session, failure: Failure) -> Failure {
+    let stored = store::read(handles, &SecretName::of_acme_account(), |bytes| {
+        let credentials: AccountCredentials = serde_json::from_slice(bytes).ok()?;
+        let der = credentials.private_key();
+        Some((Key::from_pkcs8_der(der.clone_key()).ok()?, der.clone_key()))
+    });
+    let Some((key, der)) = stored else { return failure };
+    let builder = Account::builder_with_http(Box::new(session.transport.clone()));
+    let lookup = builder.from_key((key, der.into()), session.directory.clone()).await;
+    let kind = lookup.err().map(|error| Failure::from(error).kind);
+    let is_deactivated = kind == Some(FailureKind::Unauthorized) && failure.kind == FailureKind::Unauthorized;
+    if !is_deactivated && kind != Some(FailureKind::UnknownAccount) {
+        return failure;
+    }
+    remove(handles, session.account.key_thumbprint()).await;
+    failure.during("the CA no longer accepts the account, so the next order registers a new one")
+}
+
+/// Replaces the account's key at the CA, and then in the state. If the new key is lost in between, [`verify`] finds that.
+pub(super) async fn rotate_key(handles: &Handles, session: &Session) -> Result<(), Failure> {
+    let email = store::state(handles).ingress.account.as_ref().and_then(|known| known.email.clone());
+    let mut account = session.account.clone();
+    let credentials = account.update_key().await?;
+    let bytes = serde_json::to_vec(&credentials).map_err(Failure::other)?;
+    let thumbprint = account.key_thumbprint().to_owned();
+    put(handles, ingress::Account { directory: session.directory.clone(), thumbprint, email }, &bytes).await
 }
 
 /// Loads the stored account. Removes it and returns `None` if its key is unreadable, or if the CA does not know it.
@@ -115,7 +150,7 @@ async fn resume(
     let account = Account::builder_with_http(Box::new(transport)).from_credentials(credentials).await?;
     if known.email != settings.email {
         match account.update_contacts(contact(settings).as_deref().as_slice()).await.map_err(Failure::from) {
-            Ok(()) => put(handles, settings, &account, &bytes).await?,
+            Ok(()) => put(handles, record(settings, &account), &bytes).await?,
             Err(failure) if failure.kind == FailureKind::UnknownAccount => {
                 remove(handles, &known.thumbprint).await;
                 return Ok(None);
@@ -140,27 +175,43 @@ async fn register(
         only_return_existing: false,
     };
     let builder = Account::builder_with_http(Box::new(transport));
-    let (account, credentials) = builder.create(&request, settings.directory().to_owned(), None).await?;
-    put(handles, settings, &account, &serde_json::to_vec(&credentials).map_err(Failure::other)?).await?;
+    let binding = binding(handles, settings)?;
+    let (account, credentials) =
+        builder.create(&request, settings.directory().to_owned(), binding.as_ref()).await?;
+    put(handles, record(settings, &account), &serde_json::to_vec(&credentials).map_err(Failure::other)?)
+        .await?;
     tracing::info!(account = account.id(), "registered an ACME account");
     Ok(account)
+}
+
+/// The external account binding, if one is configured.
+fn binding(handles: &Handles, settings: &IngressSettings) -> Result<Option<ExternalAccountKey>, Failure> {
+    let (id, name) = match (&settings.eab_key_id, &settings.eab_secret) {
+        (Some(id), Some(name)) => (id, name),
+        (None, None) => return Ok(None),
+        _ => return Err(Failure::other("set both acme.eab_key_id and acme.eab_secret, or neither")),
+    };
+    // Some CAs print the key with padding, or in the standard alphabet.
+    let text = store::text(handles, name)?.trim().trim_end_matches('=').replace('+', "-").replace('/', "_");
+    let key = BASE64_URL_SAFE_NO_PAD.decode(text).map_err(|_| {
+        Failure::other(format!("secret {name} is not Base64; store the HMAC key as the CA has printed it"))
+    })?;
+    Ok(Some(ExternalAccountKey::new(id.clone(), &key)))
 }
 
 fn contact(settings: &IngressSettings) -> Option<String> {
     settings.email.as_ref().map(|email| format!("mailto:{email}"))
 }
 
-async fn put(
-    handles: &Handles,
-    settings: &IngressSettings,
-    account: &Account,
-    credentials: &[u8],
-) -> Result<(), Failure> {
-    let record = ingress::Account {
+fn record(settings: &IngressSettings, account: &Account) -> ingress::Account {
+    ingress::Account {
         directory: settings.directory().to_owned(),
         thumbprint: account.key_thumbprint().to_owned(),
         email: settings.email.clone(),
-    };
+    }
+}
+
+async fn put(handles: &Handles, record: ingress::Account, credentials: &[u8]) -> Result<(), Failure> {
     let is_stored = store::put(handles, IngressRecord::Account(record), credentials).await?;
     if is_stored {
         Ok(())

@@ -27,6 +27,10 @@ pub(super) enum FailureKind {
     RateLimited,
     /// The CA does not know the account.
     UnknownAccount,
+    /// The account may not do this, for example because it is deactivated.
+    Unauthorized,
+    /// The certificate has been revoked before.
+    AlreadyRevoked,
     /// Any other failure.
     Other,
 }
@@ -53,12 +57,16 @@ impl Failure {
         let kind = match name {
             "rateLimited" => FailureKind::RateLimited,
             "accountDoesNotExist" => FailureKind::UnknownAccount,
+            "unauthorized" => FailureKind::Unauthorized,
+            "alreadyRevoked" => FailureKind::AlreadyRevoked,
             _ => FailureKind::Other,
         };
         let details =
             problem.detail.iter().chain(problem.subproblems.iter().filter_map(|it| it.detail.as_ref()));
         let details: Vec<&str> = details.map(String::as_str).collect();
-        Self::new(kind, format!("the CA reported \"{name}\": {}", details.join("; ")))
+        let remedy =
+            if name == "externalAccountRequired" { "; set acme.eab_key_id and acme.eab_secret" } else { "" };
+        Self::new(kind, format!("the CA reported \"{name}\": {}{remedy}", details.join("; ")))
     }
 
     /// Names the step that failed.

@@ -1,4 +1,4 @@
-//! One order: records its start, proves control of the host with HTTP-01, and stores the certificate or the failure.
+//! One order: records its start, proves control of the host, and stores the certificate or the failure.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,10 +19,10 @@ use muster_tls::KeyPair;
 use muster_tls::served::{self, Bundle};
 use tokio::time::{sleep, timeout};
 
-use super::account::Session;
+use super::account::{self, Session};
 use super::agenda::Due;
 use super::failure::{Failure, FailureKind};
-use super::{Context, challenges, renewal_info, store};
+use super::{Context, challenges, dns, renewal_info, store};
 
 /// The time limit of all requests of one order.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(300);
@@ -37,12 +37,14 @@ const FETCH_PAUSE: Duration = Duration::from_secs(2);
 pub(super) async fn run(context: &Context, due: &Due) {
     let (handles, host) = (&context.handles, &due.host);
     let settings = Arc::clone(&store::state(handles).ingress.settings);
-    let session = match check_name(host, settings.directory()) {
-        Ok(()) => context.sessions.get(handles, due.since).await,
-        Err(failure) => Err(failure),
+    let prepared =
+        check_name(host, settings.directory()).and_then(|()| dns::Challenge::of(handles, &settings, host));
+    let (mut dns, session) = match prepared {
+        Ok(dns) => (dns, context.sessions.get(handles, due.since).await),
+        Err(failure) => (None, Err(failure)),
     };
     let mut not_ready = Vec::new();
-    if session.is_ok() {
+    if session.is_ok() && dns.is_none() {
         let responders = challenges::wait(handles, due).await;
         // The validation would fail. Without a backoff, the order starts as soon as a node is repaired.
         if !responders.has_ready {
@@ -60,11 +62,14 @@ pub(super) async fn run(context: &Context, due: &Due) {
         Err(error) => return tracing::debug!(%host, %error, "cannot start a certificate order"),
     };
     let result = match session {
-        Ok(session) => complete(context, &session, host, order, &not_ready).await,
+        Ok(session) => complete(context, &session, host, order, &not_ready, dns.as_mut()).await,
         Err(failure) => Err(failure),
     };
     if let Err(failure) = result {
         record_failure(handles, host, order, &failure).await;
+    }
+    if let Some(dns) = dns {
+        dns.withdraw().await;
     }
 }
 
@@ -85,13 +90,14 @@ async fn complete(
     host: &Host,
     order: Revision,
     not_ready: &[String],
+    dns: Option<&mut dns::Challenge>,
 ) -> Result<(), Failure> {
     let handles = &context.handles;
     tracing::info!(%host, "ordering a certificate");
     let key = KeyPair::generate().map_err(Failure::other)?;
     let requests = async {
         let mut order = create(handles, session, host).await?;
-        validate(&mut order).await.map_err(|failure| match not_ready {
+        validate(&mut order, dns).await.map_err(|failure| match not_ready {
             [] => failure.during("validation failed"),
             nodes => {
                 failure.during(format!("validation failed (the route was not loaded on {})", listed(nodes)))
@@ -112,6 +118,7 @@ async fn complete(
         not_before: bundle.not_before(),
         not_after: bundle.not_after(),
         suggested_renewal: None,
+        is_revoked: false,
     };
     let record = IngressRecord::Certificate(host.clone(), issued);
     let stored = store::put(handles, record, bundle.pem().as_bytes()).await;
@@ -135,19 +142,24 @@ fn listed(nodes: &[String]) -> String {
 /// ordered it, or if an earlier order has replaced it.
 async fn create(handles: &Handles, session: &Session, host: &Host) -> Result<Order, Failure> {
     let (account, names) = (&session.account, [Identifier::Dns(host.to_string())]);
+    let is_refusal =
+        |failure: &Failure| matches!(failure.kind, FailureKind::Other | FailureKind::Unauthorized);
     if let Some((_, current)) = renewal_info::current(handles, session, host) {
         match account.new_order(&NewOrder::new(&names).replaces(current)).await.map_err(Failure::from) {
-            Err(failure) if failure.kind == FailureKind::Other => {
+            Err(failure) if is_refusal(&failure) => {
                 tracing::debug!(%host, %failure, "ordering without naming the current certificate");
             }
             result => return result,
         }
     }
-    Ok(account.new_order(&NewOrder::new(&names)).await?)
+    match account.new_order(&NewOrder::new(&names)).await.map_err(Failure::from) {
+        Err(failure) if is_refusal(&failure) => Err(account::verify(handles, session, failure).await),
+        result => result,
+    }
 }
 
 /// Asks the CA to validate the host, unless an earlier validation still holds.
-async fn validate(order: &mut Order) -> Result<(), Failure> {
+async fn validate(order: &mut Order, mut dns: Option<&mut dns::Challenge>) -> Result<(), Failure> {
     if order.state().status == OrderStatus::Ready {
         return Ok(());
     }
@@ -155,9 +167,18 @@ async fn validate(order: &mut Order) -> Result<(), Failure> {
     while let Some(authorization) = authorizations.next().await {
         let mut authorization = authorization?;
         if authorization.status == AuthorizationStatus::Pending {
-            let challenge = authorization.challenge(ChallengeType::Http01);
+            let (kind, name) = if dns.is_some() {
+                (ChallengeType::Dns01, "DNS-01")
+            } else {
+                (ChallengeType::Http01, "HTTP-01")
+            };
+            let challenge = authorization.challenge(kind);
             let mut challenge =
-                challenge.ok_or_else(|| Failure::other("the CA offers no HTTP-01 challenge"))?;
+                challenge.ok_or_else(|| Failure::other(format!("the CA offers no {name} challenge")))?;
+            if let Some(dns) = &mut dns {
+                let value = challenge.key_authorization().dns_value();
+                dns.publish(value).await?;
+            }
             if challenge.status == ChallengeStatus::Pending {
                 challenge.set_ready().await?;
             }

@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use instant_acme::CertificateIdentifier;
 use muster_api::handles::Handles;
-use muster_core::id::{Revision, SecretName};
+use muster_core::id::Revision;
 use muster_core::spec::route::Host;
 use muster_core::state::ingress::{IngressCommand, Issued};
 use muster_core::time::Timestamp;
-use muster_tls::Certificate;
 
 use super::account::Session;
 use super::agenda::{Due, NextCheck};
@@ -32,11 +31,8 @@ pub(super) fn current(
     session: &Session,
     host: &Host,
 ) -> Option<(Issued, CertificateIdentifier<'static>)> {
-    let issued = store::state(handles).ingress.hosts.get(host)?.certificate.clone()?;
-    let identifier = store::read(handles, &SecretName::of_certificate(host), |pem| {
-        let leaf = Certificate::from_pem(std::str::from_utf8(pem).ok()?).ok()?;
-        CertificateIdentifier::try_from(leaf.der()).ok().map(CertificateIdentifier::into_owned)
-    })?;
+    let (issued, leaf) = store::leaf(handles, host)?;
+    let identifier = CertificateIdentifier::try_from(leaf.der()).ok()?.into_owned();
     (issued.directory == session.directory).then_some((issued, identifier))
 }
 

@@ -13,9 +13,11 @@ use muster_core::audit::Actor;
 use muster_core::command::Command;
 use muster_core::id::{RequestId, SecretKeyId, SecretName};
 use muster_core::refusal::Refusal;
+use muster_core::spec::route::Host;
 use muster_core::state::State;
 use muster_core::state::apply::Reply;
-use muster_core::state::ingress::{IngressCommand, IngressRecord, PutIngressSecret};
+use muster_core::state::ingress::{IngressCommand, IngressRecord, Issued, PutIngressSecret};
+use muster_tls::Certificate;
 use tokio::time::sleep;
 
 use super::failure::{Failure, FailureKind};
@@ -80,6 +82,23 @@ pub(super) fn read<T>(
 ) -> Option<T> {
     let state = state(handles);
     parse(&secrets::open(&state, &handles.keyring, name, state.secrets.get(name)?).ok()?)
+}
+
+/// Decrypts a secret that a setting names.
+pub(super) fn text(handles: &Handles, name: &SecretName) -> Result<String, Failure> {
+    read(handles, name, |value| String::from_utf8(value.to_vec()).ok()).ok_or_else(|| {
+        Failure::other(format!(
+            "secret {name} is missing or unreadable; run 'musterctl secret set {name} --create'"
+        ))
+    })
+}
+
+/// The record and the certificate of a host's latest successful order.
+pub(super) fn leaf(handles: &Handles, host: &Host) -> Option<(Issued, Certificate)> {
+    let (state, name) = (state(handles), SecretName::of_certificate(host));
+    let issued = state.ingress.hosts.get(host)?.certificate.clone()?;
+    let pem = secrets::open(&state, &handles.keyring, &name, state.secrets.get(&name)?).ok()?;
+    Some((issued, Certificate::from_pem(std::str::from_utf8(&pem).ok()?).ok()?))
 }
 
 /// Stores a private key with its record, across key rotations and elections. Returns whether the state has changed.

@@ -5,6 +5,7 @@
 
 mod machine;
 mod provider;
+mod targets;
 
 use std::convert::Infallible;
 use std::io;
@@ -20,6 +21,7 @@ use tokio::time::sleep;
 
 use self::machine::{Call, Machine, Next, Outcome};
 use self::provider::Provider;
+use self::targets::Targets;
 use crate::replica::channel::Connection;
 
 /// The pause after the socket has failed to accept a connection.
@@ -97,9 +99,10 @@ async fn keep(
     log: &dyn Fn(&str),
 ) -> Infallible {
     let (start, mut machine, mut call) = (clock::monotonic(), Machine::default(), Call::Read);
+    let mut targets = Targets::default();
     loop {
         let began = start.elapsed();
-        let outcome = provider.call(&call).await;
+        let outcome = provider.call(&call, &mut targets).await;
         match &outcome {
             Outcome::Failed { reason, .. } => log(reason),
             Outcome::Conflict => log("take: the address has changed since it was read"),

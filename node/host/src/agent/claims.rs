@@ -10,7 +10,10 @@ use muster_base::submit::{Submit, SubmitError};
 use muster_core::command::{ClaimRepair, Command, Role};
 use muster_core::id::{Generation, NodeId, NodeName};
 use muster_core::problem::{Problem, kind};
+use muster_core::spec::ServiceSpec;
+use muster_core::spec::driver::claim::HOST_ID;
 use muster_core::state::State;
+use muster_core::state::node::Node;
 use muster_runners::claim::{Report, socket_name};
 use muster_runners::replica::channel::Connection;
 use tokio::sync::watch;
@@ -112,7 +115,7 @@ fn problems_of(node: &NodeName, id: &TaskId, report: &Report) -> impl Iterator<I
     failure.into_iter().chain(unclaimed).map(|problem| problem.of(service))
 }
 
-/// A problem for each claim that could be placed on this node, but whose `hosts` lists only other nodes.
+/// A problem for each claim that could be placed on this node, but whose `hosts` has no usable entry for it.
 fn unlisted(state: &State, node: NodeId) -> Vec<Problem> {
     let Some(node) = state.nodes.get(&node).filter(|node| node.role != Role::Witness) else {
         return Vec::new();
@@ -131,7 +134,38 @@ fn unlisted(state: &State, node: NodeId) -> Vec<Problem> {
             problems.push(Problem::new(kind::CLAIM, message).of(&spec.name));
         }
     }
+    problems.extend(shared_private_address(state, node));
     problems
+}
+
+/// Finds two Elastic IPs that a failover could point at the same private address of this node, which holds only one.
+fn shared_private_address(state: &State, node: &Node) -> Option<Problem> {
+    let (name, mut seen) = (&node.name, Vec::<(&ServiceSpec, Option<&String>)>::new());
+    let is_apart = |one: &ServiceSpec, other: &ServiceSpec| one.placement.apart.contains(&other.name);
+    for spec in state.services.values().filter(|service| service.wanted).map(|service| &*service.spec) {
+        let claims = spec.tasks.iter().filter_map(|task| task.driver.as_claim());
+        for claim in
+            claims.filter(|claim| claim.provider() == "aws-eip" && !claim.secrets.contains_key(HOST_ID))
+        {
+            if !spec.placement.require.iter().all(|it| it.holds(name.as_str(), &node.all_labels())) {
+                continue;
+            }
+            let target = claim.hosts.get(name).or_else(|| claim.env().get(HOST_ID));
+            let rival = seen
+                .iter()
+                .find(|(other, its)| *its == target && !is_apart(spec, other) && !is_apart(other, spec));
+            if let Some((other, _)) = rival {
+                let message = format!(
+                    "Elastic IPs of {} and {} would share a private address on {name}, which holds only one; give each its own \
+                     in claim.hosts, or use placement.apart",
+                    other.name, spec.name
+                );
+                return Some(Problem::new(kind::CLAIM, message).of(&spec.name));
+            }
+            seen.push((spec, target));
+        }
+    }
+    None
 }
 
 impl Shared {

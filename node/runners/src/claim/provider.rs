@@ -1,7 +1,7 @@
 //! Runs a provider's commands and interprets their output.
 //!
 //! ```text
-//!   read            exit 0, and "mine VERSION" or "other VERSION"; the version is optional
+//!   read            exit 0, and "mine VERSION" or "other VERSION"; the version is optional, and so is a line "target NAME..."
 //!   take VERSION    exit 0: written; exit 75: conflict
 //!   any failure     the reason is the last line of the error output; "retry-after SECONDS" delays the next call
 //! ```
@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use super::machine::{Call, Outcome};
+use super::targets::Targets;
 use crate::replica::process;
 
 /// The exit status of a `take` whose version is outdated (`EX_TEMPFAIL`).
@@ -36,7 +37,7 @@ pub(super) struct Provider<'a> {
 
 impl Provider<'_> {
     /// Runs one call. All its processes are killed at the time limit.
-    pub async fn call(&self, call: &Call) -> Outcome {
+    pub async fn call(&self, call: &Call, targets: &mut Targets) -> Outcome {
         let script = SCRIPTS.iter().find(|(name, _)| *name == self.name);
         let mut command = process::command(if script.is_some() { "/bin/sh" } else { self.name });
         command.args(script.into_iter().flat_map(|(name, text)| ["-c", *text, *name]));
@@ -46,7 +47,20 @@ impl Provider<'_> {
         };
         // The inner limit is never reached. This one gives the better message.
         match tokio::time::timeout(self.timeout, process::run(&mut command, 2 * self.timeout)).await {
-            Ok(Ok(output)) => self.interpret(call, output.status.code(), &output.stdout, &output.stderr),
+            Ok(Ok(output)) => {
+                let (stdout, names) =
+                    output.stdout.split_once("\ntarget ").unwrap_or((output.stdout.as_str(), ""));
+                let outcome = self.interpret(call, output.status.code(), stdout, &output.stderr);
+                if matches!(outcome, Outcome::Read { .. })
+                    && let Err(target) = targets.lock(names)
+                {
+                    let cause = format!(
+                        "another claim on this host uses {target}; give each its own target in claim.hosts"
+                    );
+                    return self.failed(call, &cause, "");
+                }
+                outcome
+            }
             Ok(Err(error)) => self.failed(call, &error.to_string(), ""),
             Err(_) => self.failed(call, &format!("no result within {:?}", self.timeout), ""),
         }

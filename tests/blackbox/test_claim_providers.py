@@ -314,9 +314,42 @@ def test_nsupdate_creates_records_and_reports_errors(dns):
 def test_a_route_is_created_and_replaced(route):
     with Gate(route) as gate:
         assert (call(gate, 1, "take", "absent")[0], route.owner()) == (0, 1)
-        assert (call(gate, 2, "take", "present")[0], route.owner()) == (0, 2)
-        assert call(gate, 2, "read") == (0, "mine present", "")
+        assert (call(gate, 2, "take", "192.168.100.1/32")[0], route.owner()) == (0, 2)
+        assert call(gate, 2, "read") == (0, "mine 192.168.100.1/32", "")
         assert "the metadata service is disabled" in call(gate, 2, "read", HOST_ID="")[2]
+
+
+@pytest.mark.parametrize(
+    ("destination", "expected"),
+    [
+        ("100.68.0.18/18", "mine 100.68.0.0/18"),
+        ("100.68.64.0/18", "other absent"),
+        ("100.68.0.0/19", "other absent"),
+        ("2001:DB8:0:0::00a1/128", "mine 2001:db8::a1/128"),
+        ("2001:db8::a1:0/128", "other absent"),
+        ("::1/0", "mine ::/0"),
+        *((wrong, "") for wrong in ("356.68.0.0/18", "100.68.0/18", "100.68.0.0/33", "1::2::3/64", "100.068.0.0/18")),
+    ],
+)
+def test_a_route_is_found_in_its_canonical_form(tmp_path, destination, expected):
+    # moto stores a destination as it was written, so a script replaces the client.
+    routes = " ".join(f"{known} active eni-1" for known in ("100.68.0.0/18", "2001:db8::a1/128", "::/0"))
+    (tmp_path / "aws").symlink_to(mutant(tmp_path, f"#!/bin/sh\necho {routes}\n"))
+    env = {"PATH": str(tmp_path), "ROUTE_TABLE_ID": "rtb-1", "DESTINATION": destination, "HOST_ID": "eni-1"}
+    done = subprocess.run([PROVIDERS / "aws-route", "read"], env=env, capture_output=True, text=True, timeout=TIMEOUT)
+    assert (done.returncode, done.stdout.strip()) == (0 if expected else 1, expected), done.stderr
+
+
+def test_an_elastic_ip_does_not_displace_that_of_a_running_claim(tmp_path, eip, ec2):
+    second = ElasticIp(ec2)
+    with Gate(eip) as gate, Gate(second) as other, contextlib.ExitStack() as first:
+        first.enter_context(Runner(tmp_path, gate, 1)).wait_confirmed()
+        with Runner(tmp_path, other, 1) as runner:
+            wait_for(lambda: "another claim on this host uses eni-" in runner.log(), "the refusal")
+            assert not any(map(second.is_write, other.requests))
+            first.close()
+            wait_for(lambda: second.owner() == 1, "the second claim to take over")
+    second.point_at(None)
 
 
 @pytest.mark.long

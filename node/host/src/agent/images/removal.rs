@@ -148,6 +148,7 @@ impl Round<'_> {
         }
         // This precedes the last look at the state, so a service that is applied later waits for the removal.
         self.pulled.set_removing(true);
+        self.forget_unneeded();
         let removed = if self.is_current(record) {
             remove(engine, &record.id, &names).await
         } else {
@@ -155,6 +156,12 @@ impl Round<'_> {
         };
         self.pulled.set_removing(false);
         removed
+    }
+
+    /// A service that is applied again must not rely on an earlier result for its image.
+    fn forget_unneeded(&self) {
+        let is_kept = |key: &str| key.rsplit_once('(').is_some_and(|(image, _)| self.kept.contains(image));
+        self.images.with(|all| all.retain(|key, known| known.image != Image::There || is_kept(key)));
     }
 
     /// Whether the state needs no further image, and no pull can be adding a name to this one.

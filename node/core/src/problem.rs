@@ -2,6 +2,7 @@
 
 pub mod kind;
 pub mod local_data;
+pub mod public_ports;
 pub mod replication;
 pub mod runbook;
 pub mod volume;
@@ -55,10 +56,10 @@ impl Problem {
         [kind::DISK_HUNG, kind::LOG_STALLED].contains(&self.kind.as_str())
     }
 
-    /// Returns whether nothing is broken yet, and only a further failure would cause an outage.
+    /// Returns whether nothing is broken yet, and only a further failure or an attack would cause harm.
     #[must_use]
     pub fn is_advisory(&self) -> bool {
-        self.kind == kind::NO_FAILOVER_TARGET
+        [kind::NO_FAILOVER_TARGET, kind::PUBLIC_PORT].contains(&self.kind.as_str())
     }
 }
 

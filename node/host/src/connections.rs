@@ -13,6 +13,7 @@ use std::net::IpAddr;
 use muster_core::id::SlotId;
 use muster_core::spec::ServiceSpec;
 
+pub use self::table::listeners;
 pub(crate) use self::table::{Namespace, Table};
 
 /// The number of open connections, by host port.

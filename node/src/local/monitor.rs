@@ -11,6 +11,7 @@ mod disk;
 mod guard;
 mod links;
 mod programs;
+mod public_ports;
 mod restarts;
 mod services;
 mod start;
@@ -93,6 +94,7 @@ enum Inspection {
     Links,
     Dashboard,
     Components,
+    PublicPorts,
 }
 
 type Findings = watch::Sender<BTreeMap<Inspection, Vec<Problem>>>;
@@ -127,6 +129,7 @@ impl Monitor {
                 self.watch_guard(&findings, &links),
                 self.watch_dashboard(&findings),
                 self.watch_components(&findings),
+                self.watch_public_ports(&findings),
                 self.assemble(&findings, &links),
                 self.submit(),
             )

@@ -243,6 +243,9 @@ problem_kinds! {
     /// A service could move away from the [data on its host](../concepts/placement.md#local-data). Advisory if it is pinned to
     /// one node.
     LOCAL_DATA = "local_data": Host, Warning, None, InMessage;
+    /// The backend of a route, or a promotable service or its published port, listens on a public address of the host. Muster
+    /// does not inspect firewalls. A host reports at most four such ports.
+    PUBLIC_PORT = "public_port": Host, Advice, None, InMessage;
     /// The latest run of a started job failed, timed out or was lost.
     JOB_FAILED = "job_failed": Host, Warning, None, InMessage;
     /// Ticks were skipped, queued or replaced without a completed run: 10 over at least 30 s, or 3 over at least an hour.

@@ -1,9 +1,9 @@
 //! Reads and parses `/proc/PID/net/tcp` and `tcp6`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 // From include/net/tcp_states.h.
@@ -13,6 +13,7 @@ const FIN_WAIT1: u8 = 4;
 const FIN_WAIT2: u8 = 5;
 const CLOSE_WAIT: u8 = 8;
 const LAST_ACK: u8 = 9;
+const LISTEN: u8 = 10;
 const CLOSING: u8 = 11;
 
 /// A network namespace.
@@ -71,6 +72,20 @@ impl Table {
         }
         Ok(())
     }
+}
+
+/// The listening sockets of the host. The kernel lists them first, so the connections are not read.
+pub fn listeners() -> BTreeSet<SocketAddr> {
+    let mut all = BTreeSet::new();
+    for file in
+        ["/proc/self/net/tcp", "/proc/self/net/tcp6"].into_iter().filter_map(|path| File::open(path).ok())
+    {
+        let sockets = BufReader::new(file).lines().skip(1).map_while(|line| Socket::parse(&line.ok()?));
+        all.extend(
+            sockets.take_while(|it| it.state == LISTEN).map(|it| SocketAddr::new(it.address, it.port)),
+        );
+    }
+    all
 }
 
 /// One line of a table.
@@ -205,7 +220,6 @@ mod tests {
         fn connections_are_counted_by_local_port_and_address(
             sockets in prop::collection::vec((any::<IpAddr>(), 79..83_u16, any::<bool>(), any::<u32>(), any::<u64>()), 0..40),
         ) {
-            const LISTEN: u8 = 10;
             let (mut text, mut expected) = (String::new(), Table::default());
             for (address, port, is_open, unacknowledged, inode) in sockets {
                 text += &line(address, port, if is_open { ESTABLISHED } else { LISTEN }, unacknowledged, inode);

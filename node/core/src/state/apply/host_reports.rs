@@ -43,9 +43,11 @@ impl State {
                 .node_event(kind, id, format!("{prefix}{}: {}", problem.kind, problem.message))
                 .with("problem", &problem.kind)
         };
-        let resolved = before.problems.difference(&report.problems);
+        // Hooks would notify operators of this advice whenever an instance moves.
+        let is_event = |problem: &&Problem| problem.kind != crate::problem::kind::PUBLIC_PORT;
+        let resolved = before.problems.difference(&report.problems).filter(is_event);
         events.extend(resolved.map(|problem| event(EventKind::ProblemResolved, "resolved: ", problem)));
-        let found = report.problems.difference(&before.problems);
+        let found = report.problems.difference(&before.problems).filter(is_event);
         events.extend(found.map(|problem| event(EventKind::ProblemFound, "", problem)));
         // Below the feature level of probes, both reports have none.
         if !scheduler_inputs(&before).eq(scheduler_inputs(report)) {

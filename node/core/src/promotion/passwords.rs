@@ -1,5 +1,7 @@
 //! The passwords in a directive. The agent adds them; they are never part of the replicated state.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::id::Revision;
@@ -11,6 +13,9 @@ pub struct Passwords {
     pub replication: Password,
     /// The password of the superuser.
     pub superuser: Option<Password>,
+    /// The declared databases, with the passwords of their owners. `None`: the secret is not one line of text.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub databases: BTreeMap<String, Option<Password>>,
 }
 
 /// The value of a secret. It is redacted in debug output.

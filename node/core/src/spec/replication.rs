@@ -178,6 +178,10 @@ impl TaskSpec {
         task.role.iter_mut().for_each(|role| role.adopt = None);
         if let Driver::Postgres(postgres) = &mut task.driver {
             (postgres.settings, postgres.adopt) = Default::default();
+            // Only the presence of the key counts, because a runner of release 0.3.0 would ignore it.
+            if !postgres.databases.is_empty() {
+                postgres.databases = [(String::new(), postgres.password.clone())].into();
+            }
         }
         std::borrow::Cow::Owned(task)
     }

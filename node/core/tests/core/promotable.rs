@@ -54,6 +54,7 @@ fn postgres(version: u32, port: u16) -> ServiceSpec {
         user: None,
         password: crate::secrets::password(),
         superuser_password: None,
+        databases: Default::default(),
         adopt: None,
         settings: Default::default(),
         tls: None,

@@ -8,6 +8,7 @@ mod archive;
 mod collations;
 mod config;
 mod copy;
+mod databases;
 mod delay;
 mod health;
 mod history;

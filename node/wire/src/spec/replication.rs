@@ -53,6 +53,7 @@ pub(super) fn postgres_to_proto(spec: &PostgresSpec) -> v1::PostgresSpec {
         adopt: spec.adopt.as_ref().map(NodeName::to_string),
         parameters: spec.settings.parameters.clone(),
         hba: spec.settings.hba.clone(),
+        databases: spec.databases.iter().map(|(name, secret)| (name.clone(), secret.to_string())).collect(),
         tls: spec.tls.clone().map(|Tls { certificate, key, ca }| v1::PostgresTls { certificate, key, ca }),
         archive: spec.archive.clone().map(|(archive_command, restore_command)| v1::PostgresArchive {
             archive_command,
@@ -76,7 +77,9 @@ pub(super) fn postgres_from_proto(spec: v1::PostgresSpec) -> Result<Box<Postgres
     let pgbackrest =
         spec.pgbackrest.map(|v1::PostgresBackups { stanza, config }| PgBackRest { stanza, config });
     let copy = CopySettings { rate: spec.copy_rate, pgbackrest };
+    let databases = spec.databases.into_iter().map(|(name, password)| secret(password).map(|it| (name, it)));
     Ok(Box::new(PostgresSpec {
+        databases: databases.collect::<Result<_, DecodeError>>()?,
         programs: Programs::new(spec.version, spec.bin),
         data: spec.data,
         directories: Directories { wal: spec.wal, tablespaces: spec.tablespaces },

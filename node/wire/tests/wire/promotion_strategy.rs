@@ -95,6 +95,7 @@ pub fn postgres() -> BoxedStrategy<PostgresSpec> {
                 (port, keep_old_data),
             )| {
                 PostgresSpec {
+                    databases: user.iter().cloned().zip(superuser_password.clone()).collect(),
                     programs,
                     data,
                     directories,

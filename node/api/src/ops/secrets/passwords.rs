@@ -10,8 +10,9 @@ use muster_core::state::{State, features};
 /// How many passwords of the service's database are this secret.
 pub(super) fn uses(spec: &ServiceSpec, name: &SecretName) -> usize {
     let postgres = spec.replicated_task().and_then(|task| task.driver.as_postgres());
-    let passwords =
-        postgres.into_iter().flat_map(|it| std::iter::once(&it.password).chain(&it.superuser_password));
+    let passwords = postgres.into_iter().flat_map(|it| {
+        std::iter::once(&it.password).chain(&it.superuser_password).chain(it.databases.values())
+    });
     passwords.filter(|used| *used == name).count()
 }
 

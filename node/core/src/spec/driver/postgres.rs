@@ -1,10 +1,12 @@
 //! The `postgres` driver: a PostgreSQL server that is one instance of a promotable service.
 
+mod databases;
 mod file;
 mod storage;
 
 use serde::{Deserialize, Serialize};
 
+pub use databases::{DatabaseEntry, Databases};
 pub use file::{PgBackRestEntry, PostgresEntry, TlsEntry};
 pub use storage::{CopySettings, Directories, PgBackRest};
 
@@ -77,6 +79,9 @@ pub struct PostgresSpec {
     pub password: SecretName,
     /// The password of the superuser.
     pub superuser_password: Option<SecretName>,
+    /// The databases that the primary creates.
+    #[serde(default, skip_serializing_if = "Databases::is_empty")]
+    pub databases: Databases,
     /// The node whose existing data is the first copy.
     pub adopt: Option<NodeName>,
     /// Parameters and `pg_hba.conf`.
@@ -183,6 +188,9 @@ impl DriverTable for PostgresSpec {
     }
 
     fn features(&self) -> u32 {
+        if !self.databases.is_empty() {
+            return features::LEVEL_15_DATABASES;
+        }
         if self.has_storage_keys() {
             features::LEVEL_14_POSTGRES_STORAGE
         } else {
@@ -239,6 +247,7 @@ impl DriverTable for PostgresSpec {
         check_data_path(at, &self.data)?;
         self.check_directories(at)?;
         self.check_copy(at)?;
+        databases::check(self, at)?;
         self.check_settings(at)
     }
 
@@ -263,6 +272,9 @@ impl DriverTable for PostgresSpec {
     }
 
     fn secrets(&self) -> Vec<&SecretName> {
-        std::iter::once(&self.password).chain(&self.superuser_password).collect()
+        std::iter::once(&self.password)
+            .chain(&self.superuser_password)
+            .chain(self.databases.values())
+            .collect()
     }
 }

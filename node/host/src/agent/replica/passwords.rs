@@ -1,5 +1,6 @@
 //! Fetches the passwords of a `postgres` task whenever their secrets change. A directive never waits for that.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,8 +16,10 @@ use crate::agent::running_order;
 /// The pause after a failed fetch.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// The secrets of the replication role and of the superuser, each with its revision.
-type Wanted = ((SecretName, Revision), Option<(SecretName, Revision)>);
+type Secret = (SecretName, Revision);
+
+/// The secrets of the replication role, of the superuser, and of the owner of each database.
+type Wanted = (Secret, Option<Secret>, BTreeMap<String, Secret>);
 
 /// The passwords are `None` if the secret of the replication role is not one line of text.
 type Fetched = (Wanted, Option<Passwords>);
@@ -29,16 +32,16 @@ pub(super) struct PasswordFetcher {
 fn wanted(state: &State, runner: &Runner) -> Option<Wanted> {
     let slot = &runner.id.slot;
     let placement = state.slots.get(slot)?.placement(runner.generation)?;
-    let spec = state
-        .services
-        .get(&slot.service)?
-        .declaration_of(placement)
-        .replicated_task()?
-        .driver
-        .as_postgres()?;
+    let service = state.services.get(&slot.service)?;
+    let spec = service.declaration_of(placement).replicated_task()?.driver.as_postgres()?;
+    // An instance that waits for a rollout must not restore a password that the service has replaced.
+    let newest = service.spec.replicated_task().and_then(|task| task.driver.as_postgres()).unwrap_or(spec);
+    let declared =
+        spec.databases.iter().filter(|(name, secret)| newest.databases.get(*name) == Some(*secret));
     let current = |name: &SecretName| Some((name.clone(), state.secrets.get(name)?.revision));
     let superuser = spec.superuser_password.as_ref().map_or(Some(None), |name| current(name).map(Some))?;
-    Some((current(&spec.password)?, superuser))
+    let databases = declared.filter_map(|(name, secret)| Some((name.clone(), current(secret)?))).collect();
+    Some((current(&spec.password)?, superuser, databases))
         .filter(|_| state.has_features(features::LEVEL_14_POSTGRES_ROTATION))
 }
 
@@ -71,7 +74,10 @@ impl PasswordFetcher {
                     Some(Password { revision: *revision, value })
                 };
                 let superuser = wanted.1.as_ref().and_then(password);
-                let passwords = password(&wanted.0).map(|replication| Passwords { replication, superuser });
+                let databases =
+                    wanted.2.iter().map(|(name, secret)| (name.clone(), password(secret))).collect();
+                let passwords =
+                    password(&wanted.0).map(|replication| Passwords { replication, superuser, databases });
                 Some((wanted, passwords))
             };
             self.fetching = fetch.boxed().fuse();

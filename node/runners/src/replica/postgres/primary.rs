@@ -43,6 +43,7 @@ pub(super) struct State {
     preparation_problem: Option<String>,
     archiving: Option<Background<()>>,
     archiving_problem: Option<String>,
+    databases: super::databases::State,
     /// Checkpoints that prove that the checkpointer has loaded the quorum.
     quorum_checkpoints: Option<Background<()>>,
     switchover_checkpoint: Option<Background<()>>,
@@ -236,7 +237,13 @@ impl Postgres {
             ));
         }
         let passwords = self.apply_passwords(directive, self.primary.is_source).await;
-        let problem = self.try_configure(directive).await?.or(passwords);
+        // This waits for the first checkpoint, which the standbys need.
+        let databases = if self.primary.is_source {
+            self.primary.databases.follow(&self.layout, directive).await
+        } else {
+            None
+        };
+        let problem = self.try_configure(directive).await?.or(passwords).or(databases);
         let problem = problem.or_else(|| self.primary.preparation_problem.clone());
         let mut observation = Observation {
             problem: problem.or_else(|| self.primary.archiving_problem.clone()),

@@ -41,6 +41,7 @@ impl Fixture {
             user: None,
             password: SecretName::new("replication").unwrap(),
             superuser_password: None,
+            databases: Default::default(),
             adopt: None,
             settings: Settings::default(),
             tls: None,

@@ -6,6 +6,7 @@ use std::fmt;
 use schemars::{Schema, SchemaGenerator};
 use serde::{Deserialize, Deserializer, Serialize, de};
 
+use super::databases::{self, DatabaseEntry};
 use super::{CopySettings, DEFAULT_PORT, Directories, PgBackRest, PostgresSpec, Programs, Tls};
 use crate::id::{NodeName, SecretName};
 use crate::promotion::Settings;
@@ -53,6 +54,8 @@ table!(
         pgbackrest: Option<PgBackRestEntry>,
         /// The certificate and key of the server. Default: no TLS.
         tls: Option<TlsEntry>,
+        /// The databases to create, each owned by a role of the same name; at most 32. Muster never drops one.
+        databases: BTreeMap<String, DatabaseEntry>,
         /// Server parameters, as in `postgresql.conf`; at most 256.
         parameters: BTreeMap<String, Parameter>,
     }
@@ -133,6 +136,7 @@ impl PostgresEntry {
                 .superuser_password
                 .map(|entry| secret("superuser_password", Some(entry)))
                 .transpose()?,
+            databases: databases::read(self.databases, at)?,
             adopt: self.adopt,
             settings: Settings { parameters, hba: self.hba, copy },
             tls: tls.transpose()?,
@@ -157,6 +161,7 @@ impl From<&PostgresSpec> for PostgresEntry {
             user: spec.user.clone(),
             password: Some(secret(&spec.password)),
             superuser_password: spec.superuser_password.as_ref().map(secret),
+            databases: databases::print(&spec.databases),
             adopt: spec.adopt.clone(),
             hba: spec.settings.hba.clone(),
             archive_command,

@@ -50,7 +50,7 @@ CLOSED = """
     moveInstance failOverInstance resumeRollout revertRollout reloadService signalService annotateService drillService
     switchOver promoteInstance reinitInstance upgradeDatabase pauseFailover resumeFailover listVolumes getVolumes
     moveVolumes promoteVolumes snapshotVolume restoreVolume verifyVolumes importVolume removeVolumes
-    listSecrets getSecret
+    listSecrets getSecret revokeCertificateOfHost rotateAccountKey
     createSecret putSecret removeSecret rotateSecretsKey listUsers getUser putUser createUser removeUser
     issueCertificate revokeUserCertificates createApiToken listApiTokens revokeApiToken listJoinTokens createJoinToken
     revokeJoinToken listCertificates renewCertificate revokeNodeCertificates getCa rotateCa finishCaRotation listHooks

@@ -157,7 +157,7 @@ pub enum Verb {
         #[command(subcommand)]
         verb: volume::VolumeVerb,
     },
-    /// List the HTTP routes of services, or renew a route's certificate
+    /// List the HTTP routes of services, or renew and revoke their certificates
     Route {
         /// The subcommand.
         #[command(subcommand)]

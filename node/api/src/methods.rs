@@ -22,6 +22,7 @@ macro_rules! cluster_methods {
                 drill(DrillRequest) -> DrillReply;
                 list_routes(ListRoutesRequest) -> ListRoutesReply;
                 renew_route(RenewRouteRequest) -> ActReply;
+                act_on_acme(ActOnAcmeRequest) -> ActOnAcmeReply;
                 configure_ingress(ConfigureIngressRequest) -> ActReply;
                 get_fencing(GetFencingRequest) -> FencingView;
                 create_bearer_token(CreateBearerTokenRequest) -> CreateBearerTokenReply;

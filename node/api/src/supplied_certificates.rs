@@ -1,4 +1,4 @@
-//! The public facts of the certificates that users supply in secrets.
+//! The public facts of the certificates that users supply in secrets, and of those that may stand in for another.
 //!
 //! The replicated state has only the encrypted value, so Raft members decrypt and parse it, once for each revision.
 
@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use muster_cluster::secrets::{self, Keyring};
 use muster_core::id::{Revision, SecretName};
-use muster_core::spec::route::Host;
+use muster_core::spec::route::{CertificateSource, Host};
 use muster_core::state::State;
 use muster_core::time::Timestamp;
 use muster_tls::served::{Bundle, BundleError};
@@ -67,8 +67,15 @@ pub struct SuppliedCertificates(Arc<Mutex<Supplied>>);
 impl SuppliedCertificates {
     /// Returns the certificates of a state, and forgets all others. It may parse many keys, so call it on a blocking thread.
     pub(crate) fn of(&self, state: &State, keyring: &Keyring) -> Supplied {
-        let used: BTreeSet<&SecretName> =
-            state.services.values().flat_map(|service| service.spec.certificate_secrets()).collect();
+        // The state has the facts of a host's own ordered certificate.
+        let of_host = |(host, source): (&Host, &CertificateSource)| {
+            let mut names = state.certificates_of(host, source);
+            if *source == CertificateSource::Acme {
+                names.retain(|name| *name != SecretName::of_certificate(host));
+            }
+            names
+        };
+        let used: BTreeSet<SecretName> = state.routed_hosts().into_iter().flat_map(of_host).collect();
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let entry = |name: &SecretName| {
             let revision = state.secrets.get(name)?.revision;
@@ -78,7 +85,7 @@ impl SuppliedCertificates {
             };
             Some((name.clone(), (revision, parsed)))
         };
-        let current: Supplied = used.into_iter().filter_map(entry).collect();
+        let current: Supplied = used.iter().filter_map(entry).collect();
         known.clone_from(&current);
         current
     }

@@ -11,7 +11,7 @@ use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::rt::TokioIo;
 use percent_encoding::percent_decode_str;
 use tokio::net::TcpStream;
-use tower::{BoxError, Service, ServiceExt};
+use tower::{BoxError, Service};
 
 use crate::{innermost, origin, parse_url};
 
@@ -38,12 +38,13 @@ impl Connector {
         Self { tcp, url, exceptions }
     }
 
-    async fn connect(self, target: Uri) -> Result<TokioIo<TcpStream>, BoxError> {
+    /// `HttpConnector` is always ready, so it is called without a poll.
+    async fn connect(mut self, target: Uri) -> Result<TokioIo<TcpStream>, BoxError> {
         let is_direct = self.url.is_empty()
             || target.scheme_str() != Some("https")
             || is_exempt(target.host().unwrap_or_default(), &self.exceptions);
         if is_direct {
-            return Ok(self.tcp.oneshot(target).await?);
+            return Ok(self.tcp.call(target).await?);
         }
         let (proxy, authorization) = parse(&self.url).ok_or(INVALID)?;
         let name = origin(&proxy);
@@ -51,7 +52,6 @@ impl Connector {
         if let Some(authorization) = authorization {
             tunnel = tunnel.with_auth(authorization);
         }
-        // `HttpConnector` is always ready.
         let connecting = tunnel.call(target);
         connecting
             .await

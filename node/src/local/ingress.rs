@@ -144,7 +144,11 @@ impl Supervisor {
                     .into(),
             );
         }
-        if !self.goal.as_ref().is_some_and(|goal| goal.guard == guard && has_same_routes(&goal.state, state))
+        if self.certificates.is_outdated(self.handles.proposer.now(state))
+            || !self
+                .goal
+                .as_ref()
+                .is_some_and(|goal| goal.guard == guard && has_same_routes(&goal.state, state))
         {
             self.goal = Some(self.goal_of(state, guard).await?);
         }
@@ -183,7 +187,7 @@ impl Supervisor {
                 "does not open port {port}, because the agent uses it for {key}; change one of them in agent.toml"
             ));
         }
-        self.certificates.describe(state, &mut configuration);
+        self.certificates.describe(&mut configuration);
         configuration.revision = revision_of(state, &names).0;
         sleep((clock::monotonic() - started) * BUILD_PAUSE_FACTOR).await;
         Ok(Goal { state: Arc::clone(state), guard, configuration })

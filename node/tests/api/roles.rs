@@ -35,6 +35,7 @@ const WHO_MAY: &[(&str, &str)] = &[
     ("Cluster/AdministerVolume", "admin member voter local"),
     ("Cluster/ListRoutes", "viewer operator admin worker member voter local"),
     ("Cluster/RenewRoute", "operator admin member voter local"),
+    ("Cluster/ActOnAcme", "admin member voter local"),
     ("Cluster/ConfigureIngress", "admin member voter local"),
     ("Cluster/Apply", "operator admin member voter local"),
     ("Cluster/ActOnService", "operator admin member voter local"),

@@ -58,6 +58,8 @@ pub struct RouteCertificate {
     pub secret: Option<String>,
     /// valid, expiring (less than a sixth of its lifetime is left), expired, pending, missing or unknown.
     pub state: CertificateState,
+    /// Whether a certificate of an earlier configuration or of a wildcard stands in. The state and the validity then describe it.
+    pub fallback: bool,
     /// The start of its validity.
     pub not_before: Option<String>,
     /// The end of its validity.
@@ -107,6 +109,16 @@ pub struct AcmeSettings {
     pub email: Option<String>,
     /// The number of root certificates in `acme.ca`.
     pub ca_certificates: u32,
+    /// The domains whose hosts are validated by DNS-01.
+    pub dns_domains: Vec<String>,
+    /// The program that publishes DNS-01 challenges.
+    pub dns_provider: Option<String>,
+    /// The secret with its variables.
+    pub dns_secret: Option<String>,
+    /// The key ID of the external account binding.
+    pub eab_key_id: Option<String>,
+    /// The secret with its HMAC key.
+    pub eab_secret: Option<String>,
 }
 
 /// The cluster settings `ingress.*`.
@@ -125,10 +137,25 @@ pub(crate) fn settings(wire: pb::IngressSettingsStatus) -> (AcmeSettings, Ingres
         directory,
         email,
         ca_certificates,
+        dns_domains,
+        dns_provider,
+        dns_secret,
+        eab_key_id,
+        eab_secret,
         require,
         trusted_proxies,
     } = wire;
-    let acme = AcmeSettings { accept_terms, directory, email: some(&email), ca_certificates };
+    let acme = AcmeSettings {
+        accept_terms,
+        directory,
+        email: some(&email),
+        ca_certificates,
+        dns_domains,
+        dns_provider: some(&dns_provider),
+        dns_secret: some(&dns_secret),
+        eab_key_id: some(&eab_key_id),
+        eab_secret: some(&eab_secret),
+    };
     (acme, IngressSettings { require, trusted_proxies })
 }
 
@@ -181,6 +208,7 @@ impl From<pb::RouteCertificate> for RouteCertificate {
             source: if wire.secret.is_empty() { CertificateSource::Acme } else { CertificateSource::Secret },
             secret: some(&wire.secret),
             state: wire.state(),
+            fallback: wire.fallback,
             not_before: time(wire.not_before_ms),
             not_after: time(wire.not_after_ms),
             error: some(&wire.error),
@@ -197,6 +225,7 @@ impl Route {
     pub fn details(&self, relative: impl Fn(u64) -> String) -> String {
         let mut parts: Vec<String> = self.reason.iter().cloned().collect();
         if let Some(certificate) = &self.certificate {
+            parts.extend(certificate.fallback.then(|| "another certificate is served meanwhile".to_owned()));
             parts.extend(certificate.error.clone());
             if let Some(failure) = &certificate.last_failure {
                 parts.push(format!("the last order failed: {}", failure.message));

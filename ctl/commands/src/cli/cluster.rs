@@ -19,6 +19,7 @@ timing.heartbeat_ms, timing.lease_ttl_ms, timing.kill_budget_ms, timing.raft_hea
 timing.raft_election_ms (MIN-MAX).
 
 Keys for routes: acme.accept_terms (true, false), acme.email, acme.directory (URL), acme.ca (PEM or @FILE),
+acme.dns_provider, acme.dns_secret, acme.dns_domains (separated by ','), acme.eab_key_id, acme.eab_secret,
 ingress.require (conditions, separated by ';'), ingress.trusted_proxies (networks, separated by ',', or @FILE).
 An empty value restores the default of these keys.
 

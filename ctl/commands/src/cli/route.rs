@@ -39,4 +39,28 @@ Example:
         #[arg(long)]
         detach: bool,
     },
+    /// Revoke the ordered certificate of a host, and wait for its replacement
+    #[command(
+        after_help = "A revocation cannot be undone. If the new order fails, clients may reject the host until one succeeds.
+The certificate of a removed route can be revoked too; it is not replaced.
+
+Example:
+  musterctl route revoke shop.example.com --key-compromise"
+    )]
+    Revoke {
+        /// Host name for which a certificate was ordered
+        #[arg(add = ArgValueCandidates::new(complete::hosts))]
+        host: String,
+        /// Tell the certificate authority that others may have the private key
+        #[arg(long)]
+        key_compromise: bool,
+    },
+    /// Replace the key of the cluster's ACME account
+    #[command(
+        after_help = "The account and all certificates stay. The command first waits for orders in progress.
+
+Example:
+  musterctl route rotate-account-key"
+    )]
+    RotateAccountKey,
 }

@@ -81,6 +81,8 @@ writes! {
     administer_volume(AdministerVolumeRequest) -> ActReply;
     /// Requests a new certificate for a host.
     renew_route(RenewRouteRequest) -> ActReply;
+    /// Revokes a certificate, or replaces the key of the ACME account.
+    act_on_acme(ActOnAcmeRequest) -> ActOnAcmeReply;
     /// Sets keys of `acme.*` and `ingress.*`.
     configure_ingress(ConfigureIngressRequest) -> ActReply;
     /// Sets or removes a note on a service.

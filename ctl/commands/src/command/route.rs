@@ -30,6 +30,15 @@ pub async fn route(run: &mut Run, verb: RouteVerb) -> Result<Exit, Failure> {
             run.out.show(&RouteList::from(list))?;
         }
         RouteVerb::Renew { host, detach } => renew(run, parse_host(&host)?.as_str(), detach).await?,
+        RouteVerb::Revoke { host, key_compromise } => {
+            revoke(run, parse_host(&host)?.as_str(), key_compromise).await?
+        }
+        RouteVerb::RotateAccountKey => {
+            let reply =
+                ask_ca(run, pb::ActOnAcmeRequest::default(), "cannot replace the key of the ACME account")
+                    .await?;
+            run.acted(reply, "account", "the ACME account has a new key")?;
+        }
     }
     Ok(Exit::Done)
 }
@@ -81,6 +90,34 @@ async fn renew(run: &mut Run, host: &str, detach: bool) -> Result<(), Failure> {
     let expiry = time_format::iso(certificate(&after).map_or(0, |it| it.not_after_ms));
     let message = format!("{host} has a new certificate, which expires at {expiry}");
     run.told(vec![Outcome::new(pb::ActReply { changed: true, message, ..reply }, host, "")])
+}
+
+/// Waits for the CA's response. `failed` starts the message of an error.
+async fn ask_ca(run: &mut Run, request: pb::ActOnAcmeRequest, failed: &str) -> Result<pb::ActReply, Failure> {
+    run.wait_at_most(ORDER_TIME);
+    let pb::ActOnAcmeReply { revision, changed, failure } = run.client.act_on_acme(request).await?;
+    match failure {
+        None => Ok(pb::ActReply { revision, changed, ..Default::default() }),
+        Some(cause) => {
+            let hint = format!("see {} for the usual causes", Runbook::Ingress);
+            Err(Failure::Ended { message: format!("{failed}: {cause}"), hint: Some(hint) })
+        }
+    }
+}
+
+async fn revoke(run: &mut Run, host: &str, compromised: bool) -> Result<(), Failure> {
+    run.confirm(format!("the certificate for {host} will be revoked before a new one is ordered"))?;
+    let routes = pb::ListRoutesRequest { host: host.to_owned(), ..Default::default() };
+    let before = run.client.list_routes(routes.clone()).await?;
+    let request = pb::ActOnAcmeRequest { revoke: Some(host.to_owned()), compromised, request: None };
+    let reply = ask_ca(run, request, &format!("cannot revoke the certificate for {host}")).await?;
+    let revoked = format!("the certificate for {host} is revoked");
+    let Some(ordered) = certificate(&before).filter(|it| it.secret.is_empty() && reply.changed) else {
+        return run.acted(reply, host, &revoked);
+    };
+    run.out.note(&format!("{revoked}; ordering a new one"));
+    wait::routes::until(run, routes, |list| renewal(host, list, ordered.failure.as_ref())).await?;
+    run.acted(reply, host, &format!("{revoked}, and the host has a new one"))
 }
 
 /// A new certificate clears the request. A failure counts only if it is newer than the request.

@@ -79,6 +79,11 @@ pub(super) fn add_settings(table: &mut Table, acme: &AcmeSettings, ingress: &Ing
         ("acme.directory", acme.directory.clone()),
         ("acme.email", acme.email.clone().unwrap_or_default()),
         ("acme.ca", ca),
+        ("acme.dns_domains", acme.dns_domains.join(", ")),
+        ("acme.dns_provider", acme.dns_provider.clone().unwrap_or_default()),
+        ("acme.dns_secret", acme.dns_secret.clone().unwrap_or_default()),
+        ("acme.eab_key_id", acme.eab_key_id.clone().unwrap_or_default()),
+        ("acme.eab_secret", acme.eab_secret.clone().unwrap_or_default()),
         ("ingress.require", ingress.require.join("; ")),
         ("ingress.trusted_proxies", ingress.trusted_proxies.join(", ")),
     ] {

@@ -70,6 +70,11 @@ impl Cluster for Service {
         super::changed(self.write("route renew", request.into_inner().request)?.status.revision)
     }
 
+    async fn act_on_acme(&self, request: Request<pb::ActOnAcmeRequest>) -> Reply<pb::ActOnAcmeReply> {
+        let revision = self.write("acme", request.into_inner().request)?.status.revision;
+        Ok(tonic::Response::new(pb::ActOnAcmeReply { revision, changed: true, failure: None }))
+    }
+
     async fn configure_ingress(&self, request: Request<pb::ConfigureIngressRequest>) -> Reply<pb::ActReply> {
         let request = request.into_inner();
         let mut scene = self.write("ingress", request.request)?;

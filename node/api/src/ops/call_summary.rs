@@ -35,6 +35,7 @@ summaries! {
     SetVotersRequest(it) => "cluster set", format!("voters={}", it.count);
     ConfigureIngressRequest(it) => "cluster set", it.settings.iter().map(|it| it.key.as_str()).collect::<Vec<_>>().join(" ");
     RenewRouteRequest(it) => "route renew", it.host.clone();
+    ActOnAcmeRequest(it) => if it.revoke.is_some() { "route revoke" } else { "route rotate-account-key" }, it.revoke.clone().unwrap_or_default();
     PinVoteRequest(it) => pin_verb(it.pin()), it.node.clone();
     PauseRequest(it) => "cluster pause", format!("for={}ms", it.length_ms);
     ResumeRequest(_it) => "cluster resume", "";

@@ -1,4 +1,4 @@
-//! Operations that list routes, renew their certificates and configure the ingress.
+//! Operations that list routes, renew and revoke their certificates, and configure the ingress.
 
 pub(super) mod checks;
 
@@ -12,12 +12,12 @@ use muster_core::refusal::Refusal;
 use muster_core::spec::ServiceSpec;
 use muster_core::spec::route::{Host, Users};
 use muster_core::state::State;
-use muster_core::state::ingress::{IngressCommand, IngressSettings};
+use muster_core::state::ingress::{CaAction, IngressCommand, IngressSettings};
 use muster_proto::v1;
 
 use super::forward::CallKind;
 use super::view::View;
-use super::{CallContext, OpResult, Operations};
+use super::{CallContext, OpResult, Operations, convert};
 use crate::supplied_certificates::SuppliedCertificate;
 
 fn host(text: &str) -> Result<Host, ApiError> {
@@ -65,6 +65,36 @@ impl Operations {
         Ok(self.act(context, request.request, command, done.clone(), done).await?)
     }
 
+    /// Revokes a certificate or replaces the key of the account, and waits for the CA.
+    pub(crate) async fn act_on_acme(
+        &self,
+        context: &CallContext,
+        request: v1::ActOnAcmeRequest,
+    ) -> OpResult<v1::ActOnAcmeReply> {
+        context.summarize(&request);
+        let action = match &request.revoke {
+            Some(name) => CaAction::Revoke { host: host(name)?, is_compromised: request.compromised },
+            None => CaAction::RotateKey,
+        };
+        let command = Command::Ingress(IngressCommand::Request(action));
+        let reply = self.submit(context, convert::request_id(request.request), command).await?;
+        let revision = reply.revision;
+        if !reply.changed {
+            return Ok(v1::ActOnAcmeReply { revision: revision.0, ..Default::default() });
+        }
+        let has_ended = |state: &State| {
+            state.revision >= revision
+                && state.ingress.pending_request().is_none_or(|it| it.revision != revision)
+        };
+        let state = self.state_when(context, "the response of the CA", has_ended).await?;
+        let own = state.ingress.request.as_ref().filter(|it| it.revision == revision);
+        let failure = match own.and_then(|it| it.result.clone()) {
+            Some(result) => result.err(),
+            None => Some("a later request has replaced its result; see 'musterctl events'".to_owned()),
+        };
+        Ok(v1::ActOnAcmeReply { revision: revision.0, changed: true, failure })
+    }
+
     /// Sets keys of `acme.*` and `ingress.*`, all or none.
     pub(crate) async fn configure_ingress(
         &self,
@@ -82,11 +112,15 @@ impl Operations {
             return Err(invalid(format!("acme.ca is unusable: {error}")).into());
         }
         let keys = pairs.iter().map(|(key, _)| key.as_str()).collect::<Vec<_>>().join(", ");
+        let sets_directory = pairs.iter().any(|(key, _)| key == "acme.directory");
         let command = Command::Ingress(IngressCommand::Configure(pairs));
         let (done, nothing) = (format!("changed: {keys}"), format!("unchanged: {keys}"));
         let mut reply = self.act(context, request.request, command, done, nothing).await?;
         if let Ok(state) = self.state_at_or_lagging(context, Revision(reply.revision)).await {
             reply.warnings.extend(checks::no_ingress_node(&state));
+            if sets_directory {
+                reply.warnings.extend(checks::other_ca(&state, self.handles.proposer.now(&state)));
+            }
         }
         Ok(reply)
     }

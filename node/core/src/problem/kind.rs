@@ -333,7 +333,7 @@ problem_kinds! {
     CERTIFICATE_EXPIRED = "certificate_expired": Routes, Critical, Some(Ingress), Step("see 'musterctl route list'");
     /// Less than a sixth of the lifetime of an ordered or supplied certificate is left.
     CERTIFICATE_EXPIRING = "certificate_expiring": Routes, Warning, Some(Ingress), Step("see 'musterctl route list'");
-    /// A renewal has failed, and the previous certificate is still served. The message includes that of the CA.
+    /// An order has failed or a secret is unusable, and the previous certificate is still served. The message has the cause.
     CERTIFICATE_ORDER_FAILED = "certificate_order_failed": Routes, Warning, Some(Ingress), InMessage;
     /// The first order of a host has no result yet.
     CERTIFICATE_PENDING = "certificate_pending": Routes, Warning, Some(Ingress),

@@ -159,6 +159,7 @@ impl Supervisor {
         self.keep_previous_certificates(&mut configuration);
         // Each round removes or replaces one certificate.
         let directory = loop {
+            self.keep_certificates_of_hosts(&mut configuration);
             let directory = Directory::create(&self.id, &configuration).map_err(|error| {
                 format!(
                     "cannot write its files: {error}; check the space and the permissions of {}",
@@ -199,6 +200,19 @@ impl Supervisor {
         for certificate in &mut configuration.certificates {
             if certificate.pem.is_none() || self.rejected.contains_key(&certificate.name) {
                 certificate.pem = self.previous_pem(&certificate.name).cloned();
+            }
+        }
+    }
+
+    /// Gives the hosts of a certificate that is still unusable the certificates that they have now, whatever their names.
+    fn keep_certificates_of_hosts(&self, configuration: &mut Configuration) {
+        let unusable = configuration.certificates.iter_mut().filter(|it| it.pem.is_none());
+        let bare: std::collections::BTreeSet<String> =
+            unusable.flat_map(|it| std::mem::take(&mut it.hosts)).collect();
+        for previous in self.accepted.iter().flat_map(|it| &it.configuration.certificates) {
+            let hosts: Vec<String> = previous.hosts.iter().filter(|it| bare.contains(*it)).cloned().collect();
+            if !hosts.is_empty() && !self.rejected.contains_key(&previous.name) {
+                configuration.certificates.push(super::protocol::Certificate { hosts, ..previous.clone() });
             }
         }
     }

@@ -9,6 +9,7 @@ use muster_core::id::{Revision, SecretName};
 use muster_core::problem::{Problem, kind};
 use muster_core::spec::route::{Host, Route};
 use muster_core::state::State;
+use muster_core::time::Timestamp;
 use muster_runners::ingress::protocol::{Certificate, Configuration};
 use muster_tls::served::Bundle;
 
@@ -19,17 +20,12 @@ struct Entry {
 }
 
 #[derive(Default)]
-pub(super) struct Certificates(BTreeMap<SecretName, Entry>);
-
-/// Returns the hosts of each certificate.
-fn hosts_by_secret(state: &State) -> BTreeMap<SecretName, BTreeSet<&Host>> {
-    let mut all: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-    for route in state.routes() {
-        if let Some(name) = state.certificate_of(route.host, route.certificate) {
-            all.entry(name).or_default().insert(route.host);
-        }
-    }
-    all
+pub(super) struct Certificates {
+    entries: BTreeMap<SecretName, Entry>,
+    /// The hosts for which each certificate is served.
+    served: BTreeMap<SecretName, BTreeSet<Host>>,
+    /// The next expiry of a served certificate for which another may stand in.
+    next_choice: Option<Timestamp>,
 }
 
 /// Returns a problem for each service with a certificate that HAProxy has rejected.
@@ -67,7 +63,7 @@ impl Certificates {
     ) -> Result<(), String> {
         let revision_of = |name: &SecretName| state.secrets.get(name).map(|secret| secret.revision);
         let is_current =
-            |name: &SecretName| self.0.get(name).map(|entry| entry.revision) == revision_of(name);
+            |name: &SecretName| self.entries.get(name).map(|entry| entry.revision) == revision_of(name);
         let missing: Vec<_> = names.iter().filter(|name| !is_current(name)).cloned().collect();
         for chunk in missing.chunks(MAX_PER_REQUEST) {
             let values = fetch(state, &handles.keyring, &handles.peers, handles.me, chunk).await?;
@@ -75,18 +71,40 @@ impl Certificates {
                 values.into_iter().map(|(name, value)| (name, Bundle::parse(&value).ok())).collect::<Vec<_>>()
             });
             for (name, bundle) in parsing.await.map_err(|error| error.to_string())? {
-                self.0.extend(revision_of(&name).map(|revision| (name, Entry { revision, bundle })));
+                self.entries.extend(revision_of(&name).map(|revision| (name, Entry { revision, bundle })));
             }
         }
-        self.0.retain(|name, _| names.binary_search(name).is_ok());
+        self.entries.retain(|name, _| names.binary_search(name).is_ok());
+        self.choose(state, handles.proposer.now(state));
         Ok(())
     }
 
+    /// Serves each host with the best certificate that is valid for it, or else with the first (INGRESS.md I15).
+    fn choose(&mut self, state: &State, now: Timestamp) {
+        (self.served, self.next_choice) = (BTreeMap::new(), None);
+        for (host, source) in state.routed_hosts() {
+            let names = state.certificates_of(host, source);
+            let valid = names.iter().filter(|_| names.len() > 1).find_map(|name| {
+                let bundle = self.entries.get(name)?.bundle.as_ref()?;
+                (now < bundle.not_after() && bundle.covers(host)).then_some((name, bundle.not_after()))
+            });
+            self.next_choice = self.next_choice.into_iter().chain(valid.map(|(_, end)| end)).min();
+            if let Some(name) = valid.map(|(name, _)| name).or(names.first()) {
+                self.served.entry(name.clone()).or_default().insert(host.clone());
+            }
+        }
+    }
+
+    /// Whether [`Self::update`] must choose again, although the state has not changed.
+    pub fn is_outdated(&self, now: Timestamp) -> bool {
+        self.next_choice.is_some_and(|at| at <= now)
+    }
+
     /// Lists the certificates in a configuration, without their contents, and sets its digest.
-    pub fn describe(&self, state: &State, configuration: &mut Configuration) {
+    pub fn describe(&self, configuration: &mut Configuration) {
         let mut hasher = blake3::Hasher::new();
-        for (name, hosts) in hosts_by_secret(state) {
-            let Some(entry) = self.0.get(&name) else { continue };
+        for (name, hosts) in &self.served {
+            let Some(entry) = self.entries.get(name) else { continue };
             hasher.update(&entry.revision.0.to_be_bytes());
             let hosts = hosts.iter().map(ToString::to_string).collect();
             configuration.certificates.push(Certificate { name: name.to_string(), hosts, pem: None });
@@ -99,7 +117,7 @@ impl Certificates {
     /// Adds the contents to the certificates of [`Self::describe`].
     pub fn fill(&self, mut configuration: Configuration) -> Configuration {
         for certificate in &mut configuration.certificates {
-            let entry = SecretName::stored(&certificate.name).ok().and_then(|name| self.0.get(&name));
+            let entry = SecretName::stored(&certificate.name).ok().and_then(|name| self.entries.get(&name));
             certificate.pem = entry.and_then(|entry| entry.bundle.as_ref()).map(|bundle| bundle.pem().into());
         }
         configuration

@@ -58,7 +58,8 @@ pub(super) const CLUSTER: &[Route] = &[
             Kind::Settings,
             "New values by key: voters, timing.profile, timing.heartbeat_ms, timing.lease_ttl_ms, \
              timing.kill_budget_ms, timing.raft_heartbeat_ms, timing.raft_election_ms, acme.accept_terms, \
-             acme.email, acme.directory, acme.ca (PEM text), ingress.require, ingress.trusted_proxies",
+             acme.email, acme.directory, acme.ca (PEM text), acme.dns_provider, acme.dns_secret, acme.dns_domains, \
+             acme.eab_key_id, acme.eab_secret, ingress.require, ingress.trusted_proxies",
         )])
         .detaches()
         .confirms()

@@ -2,7 +2,7 @@
 
 use muster_view::route::RouteList;
 
-use crate::api::route::Route;
+use crate::api::route::{Route, Waiting};
 
 pub(super) const ROUTES: &[Route] = &[
     Route::new("listRoutes", "GET /v1/routes", "route list")
@@ -14,4 +14,13 @@ pub(super) const ROUTES: &[Route] = &[
         .operator(&["RenewRoute"])
         .named()
         .detaches(),
+    Route::new("revokeCertificateOfHost", "POST /v1/routes/{host}/revoke", "route revoke")
+        .admin(&["ActOnAcme"])
+        .named()
+        .flags(&["key-compromise"])
+        .waiting(Waiting::Always)
+        .confirms(),
+    Route::new("rotateAccountKey", "POST /v1/acme/rotate-account-key", "route rotate-account-key")
+        .admin(&["ActOnAcme"])
+        .waiting(Waiting::Always),
 ];

@@ -110,6 +110,21 @@ pub(in crate::ops) fn no_ingress_node(state: &State) -> Option<String> {
     (!state.nodes.values().any(|node| state.is_ingress_node(node))).then(|| message.to_owned())
 }
 
+/// Warns about the routes that keep a certificate of another CA than `acme.directory`.
+pub(in crate::ops) fn other_ca(state: &State, now: Timestamp) -> Option<String> {
+    let is_kept = |host: &Host| {
+        let issued = state.ingress.hosts.get(host).and_then(|managed| managed.certificate.as_ref());
+        issued.is_some_and(|it| it.directory != state.ingress.settings.directory())
+            && state.next_order(host) > now
+    };
+    let mut routes = state.routes().filter(|route| *route.certificate == CertificateSource::Acme);
+    let host = routes.find(|route| is_kept(route.host))?.host;
+    Some(format!(
+        "certificates of the previous CA, such as that of {host}, stay until they are due; 'musterctl route list -o wide' \
+         shows when"
+    ))
+}
+
 /// Lists the reasons why routes would not work after these specs are applied.
 pub(in crate::ops) fn warnings(state: &State, specs: &[ServiceSpec]) -> Vec<String> {
     let routes = || specs.iter().flat_map(ServiceSpec::routes);
@@ -117,6 +132,15 @@ pub(in crate::ops) fn warnings(state: &State, specs: &[ServiceSpec]) -> Vec<Stri
     let mut warnings = Vec::new();
     if let (Some(route), Err(why)) = (ordered().next(), state.check_orders()) {
         warnings.push(format!("no certificate is ordered for {}: {why}", route.host));
+    }
+    let settings = &state.ingress.settings;
+    if let Some(route) =
+        ordered().find(|route| settings.dns_provider.is_none() && settings.uses_dns(route.host))
+    {
+        warnings.push(format!(
+            "service {}: {} needs a DNS challenge; set acme.dns_provider, or supply a certificate",
+            route.service.name, route.host
+        ));
     }
     // A private CA needs a root certificate of its own.
     if let Some(route) = ordered().find(|route| route.host.is_local() && state.ingress.settings.ca.is_none())

@@ -77,6 +77,11 @@ impl View<'_> {
             directory: settings.directory().to_owned(),
             email: settings.email.clone().unwrap_or_default(),
             ca_certificates: count(certificates.unwrap_or(0)),
+            dns_domains: settings.dns_domains.iter().map(ToString::to_string).collect(),
+            dns_provider: settings.dns_provider.clone().unwrap_or_default(),
+            dns_secret: settings.dns_secret.as_ref().map(ToString::to_string).unwrap_or_default(),
+            eab_key_id: settings.eab_key_id.clone().unwrap_or_default(),
+            eab_secret: settings.eab_secret.as_ref().map(ToString::to_string).unwrap_or_default(),
             require: settings.require.iter().map(ToString::to_string).collect(),
             trusted_proxies: settings.trusted_proxies.iter().map(ToString::to_string).collect(),
         }
@@ -153,8 +158,9 @@ impl View<'_> {
         nodes: &[IngressNode<'_>],
         addresses: &[SiteAddress<'_>],
     ) -> v1::RouteStatus {
-        let secret = self.state.certificate_of(route.host, route.certificate);
-        let stored = secret.and_then(|name| self.state.secrets.get(&name)).map(|secret| secret.revision);
+        let names = self.state.certificates_of(route.host, route.certificate);
+        let stored =
+            names.iter().filter_map(|name| self.state.secrets.get(name)).map(|secret| secret.revision).max();
         let users = route.rules.basic_auth.as_ref().and_then(|name| self.state.secrets.get(name));
         let needed = Some(service.declared).max(stored).max(users.map(|secret| secret.revision));
         let serving = || nodes.iter().filter(|node| node.serves >= needed);
@@ -205,8 +211,32 @@ impl View<'_> {
         status
     }
 
-    /// `None` for plain HTTP.
+    /// `None` for plain HTTP. The state and the validity are those of the certificate that is served (I15).
     fn certificate(&self, host: &Host, source: &CertificateSource) -> Option<v1::RouteCertificate> {
+        let mut declared = self.declared_certificate(host, source)?;
+        let is_unusable = matches!(
+            declared.state(),
+            CertificateState::Missing | CertificateState::Pending | CertificateState::Expired
+        );
+        let (own, names) =
+            (self.state.certificate_of(host, source), self.state.certificates_of(host, source));
+        let mut others = names.iter().take_while(|name| is_unusable || Some(*name) != own.as_ref());
+        let fallback = others.find_map(|name| {
+            let (_, parsed) = self.live_status.supplied.get(name)?;
+            let found = (**parsed).as_ref().ok()?;
+            (self.live_status.now < found.not_after && found.check_covers(host).is_ok()).then_some(found)
+        });
+        let Some(fallback) = fallback else { return Some(declared) };
+        if declared.error.is_empty() && !declared.secret.is_empty() {
+            declared.error =
+                format!("the certificate in secret {} has expired; supply a current one", declared.secret);
+        }
+        let v1::RouteCertificate { state, not_before_ms, not_after_ms, .. } =
+            self.with_validity(fallback.not_before, fallback.not_after);
+        Some(v1::RouteCertificate { state, not_before_ms, not_after_ms, fallback: true, ..declared })
+    }
+
+    fn declared_certificate(&self, host: &Host, source: &CertificateSource) -> Option<v1::RouteCertificate> {
         let is_stored = self.state.certificate_of(host, source).is_some();
         let name = match source {
             CertificateSource::None => return None,
@@ -232,7 +262,9 @@ impl View<'_> {
         let managed = self.state.ingress.hosts.get(host);
         let failure = managed.and_then(|managed| managed.failure.as_ref());
         let obstacle = self.state.check_orders().err();
-        let certificate = match managed.and_then(|managed| managed.certificate.as_ref()).filter(|_| is_stored)
+        let certificate = match managed
+            .and_then(|managed| managed.certificate.as_ref())
+            .filter(|issued| is_stored && !issued.is_revoked)
         {
             Some(issued) => self.with_validity(issued.not_before, issued.not_after),
             None if failure.is_none() && obstacle.is_none() => without_validity(&CertificateState::Pending),

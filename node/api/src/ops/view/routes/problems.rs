@@ -120,7 +120,11 @@ fn kind_of(certificate: &v1::RouteCertificate) -> Option<&'static str> {
         CertificateState::Pending => Some(kind::CERTIFICATE_PENDING),
         CertificateState::Expired => Some(kind::CERTIFICATE_EXPIRED),
         CertificateState::Expiring => Some(kind::CERTIFICATE_EXPIRING),
-        CertificateState::Valid => certificate.failure.is_some().then_some(kind::CERTIFICATE_ORDER_FAILED),
+        CertificateState::Valid => {
+            let has_failed =
+                certificate.failure.is_some() || (certificate.fallback && !certificate.error.is_empty());
+            has_failed.then_some(kind::CERTIFICATE_ORDER_FAILED)
+        }
         CertificateState::Undetermined | CertificateState::Unknown(_) => None,
     }
 }
@@ -135,6 +139,7 @@ fn problem(kind: &str, mut group: Group<'_>) -> Option<v1::Problem> {
         kind::CERTIFICATE_PENDING => "has not been issued yet".to_owned(),
         kind::CERTIFICATE_EXPIRED => format!("expired at {expiry}"),
         kind::CERTIFICATE_EXPIRING => format!("expires at {expiry}"),
+        _ if certificate.fallback => "comes from an earlier configuration".to_owned(),
         _ => "was not renewed".to_owned(),
     };
     let named: Vec<&str> = others.iter().take(MAX_NAMED_HOSTS).map(|(host, _)| host.as_str()).collect();

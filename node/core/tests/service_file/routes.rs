@@ -1,7 +1,8 @@
 //! Routes in a service file, and the ingress settings.
 
 use muster_core::spec::file::ServiceFile;
-use muster_core::spec::route::{Host, RoutePath};
+use muster_core::spec::route::{Host, RoutePath, Users};
+use muster_core::state::features;
 use muster_core::state::ingress::IngressSettings;
 use muster_core::state::ingress::settings::KEYS;
 use proptest::prelude::*;
@@ -59,6 +60,83 @@ fn mistakes_are_named() {
     ] {
         let error = read(&WEB.replace(right, wrong)).unwrap_err();
         assert!(error.contains(expected), "{wrong}: {error}");
+    }
+}
+
+fn with_keys(keys: &str) -> String {
+    WEB.replace("port = 8080", &format!("port = 8080\n{keys}"))
+}
+
+#[test]
+fn each_rule_is_printed_and_needs_level_15_but_no_restart() {
+    let plain = read(WEB).unwrap();
+    assert_eq!(plain[0].features(), features::LEVEL_14_INGRESS);
+    for keys in [
+        "redirect = { '*.Example.com' = 'shop.example.com', '/api' = '/api/', '/api/a' = 'https://b/?c' }",
+        "headers = { X-Frame-Options = ' DENY ', Server = '' }",
+        "strip_path = true",
+        "compress = true",
+        "allow = ['192.0.2.7', '2001:db8::/32']",
+        "basic_auth = { secret = 'users' }",
+        "sticky = true",
+        "access_log = true",
+    ] {
+        let specs = read(&with_keys(keys)).unwrap();
+        let printed = toml::to_string(&specs.iter().collect::<ServiceFile>()).unwrap();
+        assert_eq!(read(&printed).unwrap(), specs);
+        assert_eq!(specs[0].features(), features::LEVEL_15_ROUTE_RULES, "{keys}");
+        assert!(!plain[0].needs_rollout(&specs[0]));
+    }
+}
+
+#[test]
+fn mistakes_in_rules_are_named() {
+    let large = format!("headers = {{ a = '{}' }}", "x".repeat(3072));
+    for (keys, expected) in [
+        ("allow = []", "port.http.allow: is empty"),
+        ("allow = ['10.0.0.0/33']", "is not a network"),
+        ("allow = ['10.0.0.1']\npublish = 81", "would bypass"),
+        ("basic_auth = {}", "names no secret"),
+        ("sticky = true\nnear = 'zone'", "near"),
+        ("headers = { 'a b' = 'c' }", "not a valid header name"),
+        ("headers = { a = \"b\\nc\" }", "one line"),
+        ("headers = { a = 'b', A = 'c' }", "list each header once"),
+        ("headers = { Content-Length = '1' }", "the ingress sets it"),
+        (large.as_str(), "3073 bytes"),
+        ("redirect = { 'www.example.org' = 'example.org' }", "add it to host"),
+        ("redirect = { 'shop.example.com' = 'https://example.org' }", "the path is kept"),
+        ("redirect = { 'shop.example.com' = 'shop.example.com' }", "is redirected itself"),
+        ("redirect = { '*.example.com' = 'www.example.com' }", "also matches its target"),
+        ("redirect = { '/apis' = '/' }", "is outside /api"),
+        ("redirect = { '/api/a/' = '/' }", "trailing slash"),
+        ("redirect = { '/api/a' = '/api/a?b' }", "is redirected itself"),
+        ("redirect = { '/api/a' = '/b c' }", "not a valid target"),
+    ] {
+        let error = read(&with_keys(keys)).unwrap_err();
+        assert!(error.contains(expected), "{keys}: {error}");
+    }
+    let error = read(&WEB.replace("path = \"/api/\"", "strip_path = true")).unwrap_err();
+    assert!(error.contains("has no effect without a prefix"), "{error}");
+}
+
+#[test]
+fn users_need_hashes_that_are_fast_enough() {
+    let bcrypt = |cost: &str| format!("$2y${cost}${}", "a".repeat(53));
+    let valid = format!("# staff\nann:{}\r\n\nb@c.d:$6$salt${}\n", bcrypt("05"), "b".repeat(86));
+    assert!(Users::parse(valid.as_bytes()).unwrap().hashes().keys().eq(["ann", "b@c.d"]));
+    let many: String = (0..101).map(|number| format!("u{number}:{}\n", bcrypt("04"))).collect();
+    for (value, expected) in [
+        ("\n".to_owned(), "has no user"),
+        ("hunter2".to_owned(), "line 1 is not NAME:HASH"),
+        ("ann:hunter2".to_owned(), "has no bcrypt"),
+        (format!("a n:{}", bcrypt("05")), "needs a name"),
+        (format!("ann:{}", bcrypt("14")), "too slow"),
+        (format!("ann:$5$rounds=900000$salt${}", "a".repeat(43)), "too slow"),
+        (format!("{valid}ann:{}", bcrypt("05")), "line 5 repeats a name"),
+        (many, "101 users"),
+    ] {
+        let error = Users::parse(value.as_bytes()).err().unwrap();
+        assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
     }
 }
 

@@ -195,6 +195,9 @@ impl View<'_> {
         let (state, reason) = match route_state(&status, nodes) {
             _ if self.lacks_quorum => (RouteState::Undetermined, "the cluster has no quorum"),
             _ if !service.wanted => (RouteState::Stopped, "its service is stopped"),
+            _ if route.rules.basic_auth.is_some() && users.is_none() => {
+                (RouteState::Down, "the secret for basic_auth does not exist")
+            }
             (RouteState::Ready, _) if users.is_some() && serving().all(has_rejected) => {
                 (RouteState::Undetermined, "the ingress nodes may have rejected its users or its certificate")
             }

@@ -25,15 +25,16 @@ class Database:
     def __init__(self, hosts):
         self.hosts = hosts
 
-    def apply(self, *arguments, delay="1h", reports="0s", count=3, keys=None):
+    def apply(self, *arguments, delay="1h", reports="0s", keys=""):
         entries = f'{{ node = "{REPORTS}", delay = "{reports}" }}, {{ node = "{DELAYED}", delay = "{delay}" }}'
-        keys = keys or f'read_only_standby = [{entries}]\nplacement.require = ["node != {DELAYED}"]'
         text = f"""
             [[service]]
             name = "db"
             mode = "promotable"
-            count = {count}
+            count = 3
             stop_timeout = "{2 * WAL_SENDER_TIMEOUT}s"
+            read_only_standby = [{entries}]
+            placement.require = ["node != {DELAYED}"]
             {keys}
             port = [{{ name = "read", port = 5432, role = "replica" }}]
             [[service.task]]
@@ -212,26 +213,51 @@ def test_frozen_standbys_delay_no_commit_switchover_or_failover(db):
     wait_for(lambda: db.rows(REPORTS) == [1, 2, 3, 4, 5], "the reporting standby to catch up")
 
 
+def test_the_lag_in_seconds_is_compared_with_the_rpo(db):
+    def findings():
+        return [each for each in db.hosts.ctl("check", check=False)["health"] if each["kind"] == "rpo_missed"]
+
+    db.apply("--detach", keys='rpo = "1s"')
+    wait_for(lambda: db.on(REPORTS)["lag_seconds"] == 0, "no lag")
+    receiver = wait_for(lambda: db.processes(REPORTS, "postgres: walreceiver"), "the WAL receiver")
+    send_signal(receiver, signal.SIGSTOP)
+    try:
+        db.sql(db.primary(), "CREATE TABLE late ()")
+        [finding] = wait_for(findings, "the finding")
+        assert f"the read-only standby on {REPORTS} lacks the writes of the last" in finding["message"]
+        metric = rf'muster_replica_lag_seconds{{service="db",node="{REPORTS}"}} [1-9]'
+        wait_for(lambda: re.search(metric, db.hosts.leader().get("/metrics")), "the metric")
+    finally:
+        send_signal(receiver, signal.SIGCONT)
+    wait_for(lambda: db.on(REPORTS)["lag_seconds"] == 0 and not findings(), "the standby to catch up")
+
+
 def test_reinit_does_not_call_a_read_only_standby_in_sync(db):
     assert "was copied and replicates" in db.hosts.run("--yes", "service", "reinit", "db", "--node", REPORTS).stdout
     assert wait_for(lambda: db.rows(REPORTS), "the copy") == [1, 2, 3, 4, 5]
 
 
-def test_the_last_survivor_is_promoted_only_as_a_new_instance(db):
+def test_the_last_survivor_is_promoted_only_if_a_loss_is_accepted(db):
     hosts = db.hosts
+    db.sql(db.primary(), "INSERT INTO ledger VALUES (6)")
+    wait_for(lambda: 6 in db.rows(REPORTS), "the row on the reporting standby")
     for node in hosts.nodes[2:]:
         node.kill()
     db.wait_state(REPORTS, "detached")
     db.wait_state(DELAYED, "detached")
     assert db.replication()["primary"] is None
-    for command in (["promote", "db", "--accept-loss", "--node"], ["switchover", "db", "--to"]):
-        refused = hosts.run("--yes", "service", *command, REPORTS, check=False)
+    for command in (
+        ["promote", "db", "--node", REPORTS],
+        ["promote", "db", "--node", DELAYED, "--accept-loss"],
+        ["switchover", "db", "--to", REPORTS],
+    ):
+        refused = hosts.run("--yes", "service", *command, check=False)
         assert refused.returncode != 0
-        assert "is a read-only standby" in refused.stderr
-    assert (db.rows(REPORTS), db.rows(DELAYED)) == ([1, 2, 3, 4, 5], [1, 2, 3])
+        assert "is a read-only standby" in " ".join(refused.stderr.split())
+    assert (db.rows(REPORTS), db.rows(DELAYED)) == ([1, 2, 3, 4, 5, 6], [1, 2, 3])
 
-    db.apply("--detach", count=4, keys=f'placement.require = ["node == {REPORTS}"]')
-    wait_for(lambda: any(each["node"] == REPORTS for each in db.replication()["instances"]), "a new instance")
-    db.wait_state(REPORTS, "detached")
-    hosts.ctl("service", "promote", "db", "--node", REPORTS, "--accept-loss")
-    db.sql(REPORTS, "INSERT INTO ledger VALUES (6)")
+    db.apply("--detach", delay="0s")
+    wait_for(lambda: db.on(DELAYED)["promotion_loss"] and db.on(REPORTS)["promotion_loss"], "new responses")
+    promoted = hosts.ctl("service", "promote", "db", "--node", REPORTS, "--accept-loss")
+    assert re.search(r"at most \d+ s of writes are lost", str(promoted)), promoted
+    db.sql(REPORTS, "INSERT INTO ledger VALUES (7)")

@@ -12,7 +12,7 @@ use muster_commands::exit::Exit;
 use muster_commands::failure::Failure;
 use muster_commands::output::Printer;
 
-use crate::{local_node, man, service_import, ui};
+use crate::{local_node, man, relay, service_import, setup, ui};
 
 /// Runs the command. Ctrl-C interrupts it at any point.
 pub async fn run(cli: Cli) -> Exit {
@@ -57,9 +57,13 @@ async fn dispatch(cli: Cli, out: Printer, writes: Rc<Cell<WriteState>>) -> Resul
     if let Some(result) = command::without_cluster(&cli, out) {
         return result;
     }
+    if matches!(cli.verb, Verb::Relay) {
+        return relay::relay(&cli.global.endpoint);
+    }
     let connect = || command::connect(cli.global, out, writes);
     match cli.verb {
         Verb::Version => out.put(&crate::definition().render_long_version()).map(|()| Exit::Done),
+        Verb::Setup(args) => Box::pin(setup::setup(&args, out)).await,
         Verb::Man { directory } => man::write(&directory),
         Verb::Service { verb: ServiceVerb::Import { sources, crontab, compose } } => {
             let node = if sources.iter().any(|source| muster_import::needs_local_node(source)) {

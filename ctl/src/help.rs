@@ -18,7 +18,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ),
     ("Maintain nodes", &["node", "drain", "undrain", "cordon", "uncordon"]),
     ("Prepare for failures", &["simulate", "drill", "snapshot", "recover", "fence", "hook"]),
-    ("Configure the cluster", &["cluster", "raft"]),
+    ("Configure the cluster", &["setup", "cluster", "raft"]),
     ("Control access", &["user", "token", "cert"]),
     ("Set up this client", &["context", "completion", "version"]),
 ];

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use muster_commands::context::Endpoint;
 use muster_commands::run::Run;
 
 /// A local agent responds from its own state well within this time.
@@ -9,8 +10,8 @@ const AGENT_TIME: Duration = Duration::from_secs(3);
 
 /// Asks the local agent. Without one, returns [`default_name`].
 pub async fn name(run: Option<Run>) -> String {
-    // A client with a certificate may be connected to the agent of another host.
-    if let Some(mut run) = run.filter(|run| run.own.is_none()) {
+    let is_local = |run: &Run| run.client.agents().0.iter().all(|it| matches!(it, Endpoint::Unix(_)));
+    if let Some(mut run) = run.filter(is_local) {
         run.wait_at_most(AGENT_TIME);
         if let Ok(status) = run.client.get_status(true).await {
             return status.answered_by;

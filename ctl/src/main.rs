@@ -6,7 +6,9 @@ mod dispatch;
 mod help;
 mod local_node;
 mod man;
+mod relay;
 mod service_import;
+mod setup;
 mod ui;
 
 use std::process::ExitCode;

@@ -29,6 +29,7 @@ pub mod recoveries;
 pub mod route;
 pub mod secret;
 pub mod service;
+pub mod setup;
 pub mod snapshot;
 pub mod token;
 pub mod ui;
@@ -79,7 +80,7 @@ pub struct Cli {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Global options")]
 pub struct Global {
-    /// Agent to contact: HOST:PORT or unix:PATH; may be repeated
+    /// Agent to contact: HOST:PORT, ssh://HOST or unix:PATH; may be repeated
     #[arg(long, global = true, value_name = "HOST:PORT", value_parser = Endpoint::parse)]
     pub endpoint: Vec<Endpoint>,
     /// Context name in ~/.config/muster/config.toml, or a file with endpoints (or set MUSTER_CONTEXT)
@@ -119,6 +120,8 @@ pub enum Verb {
         #[arg(long)]
         check: bool,
     },
+    /// Install Muster on hosts over SSH and form a cluster, or add or remove a host
+    Setup(setup::SetupArgs),
     /// Show or change cluster settings, or pause the cluster for maintenance
     Cluster {
         #[command(subcommand)]
@@ -273,6 +276,9 @@ Example:\n  musterctl completion bash > /etc/bash_completion.d/musterctl")]
     },
     /// Print the version
     Version,
+    /// Connect stdin and stdout to the agent's socket (for ssh:// endpoints)
+    #[command(hide = true)]
+    Relay,
     /// Write the man pages to a directory (for packaging)
     #[command(hide = true, after_help = "Example:\n  musterctl man /usr/share/man/man1")]
     Man {

@@ -26,6 +26,7 @@ mod connection;
 mod credentials;
 mod exec;
 mod idempotency;
+mod over_ssh;
 mod rejection;
 mod retry;
 mod snapshot;
@@ -34,6 +35,7 @@ mod target;
 
 pub use connection::{Connection, Transport};
 pub use idempotency::Idempotency;
+pub use over_ssh::RELAY_GREETING;
 use retry::{Again, RetryRound};
 pub use stream::{EventStream, LogStream};
 
@@ -47,6 +49,8 @@ type Attempt<'a> = dyn Fn(Grpc, Duration) -> LocalBoxFuture<'a, Result<(), Statu
 /// The first round through the endpoints skips an agent that is slow to accept; later rounds allow more time.
 const CONNECT_FIRST: Duration = Duration::from_millis(300);
 const CONNECT_LATER: Duration = Duration::from_secs(2);
+/// A login with ssh and sudo takes this many times longer than a TLS connection.
+const SSH_SLOWDOWN: u32 = 8;
 /// The reason given for an agent that has not accepted the connection within these limits.
 const CONNECT_TIMED_OUT: &str = "connection timed out";
 /// The delay between two rounds doubles from the first value up to the longest.
@@ -334,6 +338,8 @@ impl Client {
             return Ok(self.adopt(transport));
         }
         let limit = if round.skips_slow_agents() { CONNECT_FIRST } else { CONNECT_LATER };
+        let is_ssh = matches!(self.endpoints[self.next], Endpoint::Ssh(_));
+        let limit = if is_ssh { limit * SSH_SLOWDOWN } else { limit };
         let left = self.deadline.saturating_duration_since(Instant::now());
         self.disconnect = DisconnectWatch::default();
         let connecting = connect_to(&self.endpoints[self.next], self.live.as_ref(), &self.disconnect)?;
@@ -422,7 +428,7 @@ fn random_client() -> u64 {
     getrandom::u64().unwrap_or(1).max(1)
 }
 
-/// Connects with mutual TLS to other hosts, and without encryption to the local socket.
+/// Connects with mutual TLS or ssh to other hosts, and without encryption to the local socket.
 fn connect_to<'a>(
     endpoint: &'a Endpoint,
     live: Option<&ReloadableCredentials>,
@@ -435,7 +441,9 @@ fn connect_to<'a>(
             (format!("http://{address}"), Some(disconnect.connector(connector)))
         }
         Endpoint::Unix(path) => (format!("unix:{}", path.display()), None),
+        Endpoint::Ssh(_) => ("http://localhost".to_owned(), None),
     };
+    let ssh = if let Endpoint::Ssh(destination) = endpoint { Some(destination.clone()) } else { None };
     let endpoint = tonic::transport::Endpoint::from_shared(uri).map_err(|error| innermost(&error))?;
     let endpoint = endpoint
         .tcp_nodelay(true)
@@ -443,9 +451,13 @@ fn connect_to<'a>(
         .keep_alive_timeout(PING_TIMEOUT)
         .keep_alive_while_idle(true);
     Ok(async move {
-        match connector {
-            Some(connector) => endpoint.connect_with_connector(connector).await,
-            None => endpoint.connect().await,
+        match (connector, ssh) {
+            (Some(connector), _) => endpoint.connect_with_connector(connector).await,
+            (None, Some(destination)) => {
+                let connect = move |_: tonic::transport::Uri| over_ssh::connect(destination.clone());
+                endpoint.connect_with_connector(tower::service_fn(connect)).await
+            }
+            (None, None) => endpoint.connect().await,
         }
     })
 }

@@ -140,9 +140,13 @@ fn run_verb(run: &mut Run, verb: Verb) -> Running<'_> {
         Verb::Fence { verb } => Box::pin(fence::fence(run, verb)),
         Verb::Hook { verb } => Box::pin(hook::hook(run, verb)),
         Verb::Check => Box::pin(check::check(run)),
-        Verb::Completion { .. } | Verb::Context { .. } | Verb::Man { .. } | Verb::Ui(_) | Verb::Version => {
-            Box::pin(ready(Err(only_in_program())))
-        }
+        Verb::Completion { .. }
+        | Verb::Context { .. }
+        | Verb::Man { .. }
+        | Verb::Relay
+        | Verb::Setup(_)
+        | Verb::Ui(_)
+        | Verb::Version => Box::pin(ready(Err(only_in_program()))),
     }
 }
 

@@ -14,6 +14,7 @@ use tokio::net::TcpStream;
 
 use crate::failure::Failure;
 use crate::local;
+use crate::ssh::Destination;
 
 pub mod configured;
 
@@ -33,6 +34,8 @@ pub enum Endpoint {
     Tcp(String),
     /// The path of a Unix socket.
     Unix(PathBuf),
+    /// The socket of the agent on another host, reached with ssh and sudo.
+    Ssh(Destination),
 }
 
 impl fmt::Display for Endpoint {
@@ -40,18 +43,25 @@ impl fmt::Display for Endpoint {
         match self {
             Self::Tcp(address) => f.write_str(address),
             Self::Unix(path) => write!(f, "{}", path.display()),
+            Self::Ssh(destination) => write!(f, "ssh://{destination}"),
         }
     }
 }
 
 impl Endpoint {
-    /// Parses `HOST`, `HOST:PORT`, `[IPV6]:PORT`, `unix:PATH` or an absolute path.
+    /// Parses `HOST`, `HOST:PORT`, `[IPV6]:PORT`, `ssh://DESTINATION`, `unix:PATH` or an absolute path.
     ///
     /// # Errors
     /// A message that lists the accepted forms.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let wrong =
-            || format!("'{text}' is not an endpoint; write HOST, HOST:PORT, [IPV6]:PORT or unix:PATH");
+        let wrong = || {
+            format!(
+                "'{text}' is not an endpoint; write HOST, HOST:PORT, [IPV6]:PORT, ssh://HOST or unix:PATH"
+            )
+        };
+        if let Some(destination) = text.strip_prefix("ssh://") {
+            return Destination::parse(destination).map(Self::Ssh);
+        }
         if let Some(path) = text.strip_prefix("unix:") {
             return if path.is_empty() { Err(wrong()) } else { Ok(Self::Unix(PathBuf::from(path))) };
         }
@@ -237,8 +247,9 @@ pub fn target(
     context: Option<&str>,
     environment: &Environment,
 ) -> Result<Target, ContextError> {
-    let local_only = !given.is_empty() && given.iter().all(|endpoint| matches!(endpoint, Endpoint::Unix(_)));
-    if local_only {
+    let sockets_only =
+        !given.is_empty() && !given.iter().any(|endpoint| matches!(endpoint, Endpoint::Tcp(_)));
+    if sockets_only {
         return Ok(Target::without_credentials(given.to_vec()));
     }
     let found = found(context, environment)?;

@@ -142,6 +142,16 @@ pub enum Failure {
         /// The exit status.
         exit: Exit,
     },
+    /// `setup` has found obstacles, or one of its steps has failed.
+    #[error("{message}")]
+    Setup {
+        /// One line for each host and cause.
+        message: String,
+        /// The remedy.
+        hint: &'static str,
+        /// The exit status.
+        exit: Exit,
+    },
     /// A local read or write failed.
     #[error("{doing}: {source}")]
     Io {
@@ -175,7 +185,7 @@ impl Failure {
     /// The exit status.
     pub fn exit(&self) -> Exit {
         match self {
-            Self::Remote { exit, .. } | Self::Backup { exit, .. } => *exit,
+            Self::Remote { exit, .. } | Self::Backup { exit, .. } | Self::Setup { exit, .. } => *exit,
             Self::NoAgent { .. } => Exit::NoAgent,
             Self::NoCertificate { .. } | Self::Rejected { .. } => Exit::Denied,
             Self::TimedOut { .. } => Exit::TimedOut,
@@ -220,6 +230,7 @@ impl Failure {
             Self::NoCertificate { .. } => "MU9013",
             Self::Rejected { .. } => "MU9014",
             Self::Backup { .. } => "MU9015",
+            Self::Setup { .. } => "MU9016",
         }
     }
 
@@ -254,7 +265,7 @@ impl Failure {
             Self::TimedOut { .. } => Some("increase --timeout to wait longer".to_owned()),
             Self::Unconfirmed { .. } => Some("add --yes to confirm".to_owned()),
             Self::File(error) => Some(error.hint().to_owned()),
-            Self::Import { hint, .. } => Some((*hint).to_owned()),
+            Self::Import { hint, .. } | Self::Setup { hint, .. } => Some((*hint).to_owned()),
             Self::Context(error) => Some(error.hint().to_owned()),
             Self::Usage(_) => Some("add --help to any command for usage and examples".to_owned()),
             Self::NoSuch { what: "node", .. } => Some("list the nodes with 'musterctl node list'".to_owned()),
@@ -302,7 +313,7 @@ mod tests {
     fn every_code_of_this_command_is_documented() {
         let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/errors/README.md");
         let page = std::fs::read_to_string(path).unwrap();
-        for code in 9000..=9015 {
+        for code in 9000..=9016 {
             assert!(page.contains(&format!("\n## MU{code}\n")), "docs/errors/README.md lacks MU{code}");
         }
         let known = |failure: Failure| (9000..=9015).any(|code| failure.code() == format!("MU{code}"));

@@ -24,6 +24,7 @@ mod output_path;
 mod progress;
 pub mod render;
 pub mod run;
+pub mod ssh;
 mod terminal;
 pub mod time_format;
 mod wait;

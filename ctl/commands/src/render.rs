@@ -26,6 +26,7 @@ mod rollout;
 mod route;
 mod secret;
 pub mod service;
+pub mod setup;
 pub mod status;
 mod token;
 mod ui;

@@ -29,6 +29,8 @@ pub const COMMANDS_WITHOUT_ROUTE: &[(&str, &str)] = &[
     ("cert export", "It converts a local context file."),
     ("top", "It draws on a terminal. Use `GET /v1/watch`."),
     ("ui", "It starts a local server."),
+    ("setup", "It runs the local ssh."),
+    ("relay", "It is the remote end of an `ssh://` endpoint."),
     ("completion", "It needs no cluster."),
     ("man", "It needs no cluster."),
     ("version", "It needs no cluster. `GET /v1/nodes` has the version of each agent."),

@@ -1,4 +1,7 @@
-//! Lists the contexts of the user's configuration, and changes its key `current`.
+//! Lists the contexts of the user's configuration, adds one, and changes its key `current`.
+
+use std::io::ErrorKind;
+use std::path::Path;
 
 use muster_backup::IfExists;
 use serde::Serialize;
@@ -56,6 +59,44 @@ pub fn select(name: &str, environment: &Environment) -> Result<(), Failure> {
     local::store(&path, text.as_bytes(), IfExists::Replace).map_err(failed)
 }
 
+/// Creates or replaces a context of `ssh://` endpoints. It becomes the default if there is none. `name` must be usable as a
+/// file name.
+///
+/// # Errors
+/// If the configuration defines the name in another way, or a file cannot be written.
+pub fn store(name: &str, endpoints: &[String], environment: &Environment) -> Result<(), Failure> {
+    let path = environment.config_path();
+    let (config, file) = (user_config(&path)?, format!("{name}.ssh.toml"));
+    let by_hand = || {
+        let path = path.display();
+        Failure::Usage(format!("cannot edit {path}; set endpoints = {endpoints:?} in its context '{name}'"))
+    };
+    let existing = config.contexts.get(name);
+    if existing.is_some_and(|context| context.file.as_deref() != Some(Path::new(&file))) {
+        return Err(by_hand());
+    }
+    let failed = |source| Failure::Io { doing: "writing the context to ~/.config/muster", source };
+    let directory = path.parent().unwrap_or(&path);
+    local::create_private_dir(directory).map_err(failed)?;
+    let text = format!("endpoints = {endpoints:?}\n");
+    local::store(&directory.join(&file), text.as_bytes(), IfExists::Replace).map_err(failed)?;
+    if existing.is_some() {
+        return Ok(());
+    }
+    let mut text = match local::read(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
+        read => String::from_utf8(read.map_err(failed)?).map_err(|_| by_hand())?,
+    };
+    if config.current.is_none() {
+        text.insert_str(0, &format!("current = {name:?}\n"));
+    }
+    text.push_str(&format!("\n[contexts.{name:?}]\nfile = {file:?}\n"));
+    toml::from_str::<toml::Table>(&text).map_err(|_| by_hand())?;
+    // The file may be a symbolic link, which must stay one.
+    let target = local::canonicalize(&path).unwrap_or_else(|_| path.clone());
+    local::store(&target, text.as_bytes(), IfExists::Replace).map_err(failed)
+}
+
 /// Replaces or adds the line that sets `current`. Returns `None` if the result would not select the context.
 fn with_current(text: &str, name: &str) -> Option<String> {
     let line = format!("current = {}\n", toml::Value::from(name));
@@ -73,6 +114,19 @@ fn with_current(text: &str, name: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_stored_context_becomes_the_default_only_if_there_is_none() {
+        let home = tempfile::tempdir().unwrap();
+        let environment = Environment { context: None, home: Some(home.path().to_owned()) };
+        for (name, endpoint) in [("prod", "ssh://h1"), ("lab.a", "ssh://root@h2:22"), ("prod", "ssh://h3")] {
+            store(name, &[endpoint.to_owned()], &environment).unwrap();
+        }
+        let describe =
+            |it: &ConfiguredContext| format!("{} {} {}", it.name, it.current, it.endpoints.concat());
+        let stored: Vec<String> = list(&environment).unwrap().iter().map(describe).collect();
+        assert_eq!(stored, ["lab.a false ssh://root@h2:22", "prod true ssh://h3"]);
+    }
 
     #[test]
     fn only_the_line_with_current_changes() {

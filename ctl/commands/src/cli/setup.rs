@@ -1,0 +1,47 @@
+//! Arguments of `setup`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use crate::ssh::Destination;
+
+/// `setup`
+#[derive(Debug, Args)]
+#[command(
+    after_help = "The hosts need Debian or Ubuntu, and a login as root or with sudo that asks for no password. The
+command checks all hosts before it changes any, and writes a context that reaches the cluster over SSH. Repeat it to continue
+after an interruption, or with a further host to add that host. It changes no firewall, and upgrades nothing.
+
+Examples:
+  musterctl setup h1 h2 h3 --package muster_1.0.0-1_amd64.deb --dry-run
+  musterctl setup h1 h2 h3 --package muster_1.0.0-1_amd64.deb --with docker,haproxy,postgresql
+  musterctl setup root@h1 root@h2 root@h3 --package muster_1.0.0-1_amd64.deb --wireguard
+  musterctl setup h1 h2 h3 --remove h4"
+)]
+pub struct SetupArgs {
+    /// Hosts of the cluster, as for ssh
+    #[arg(required = true, value_name = "[USER@]HOST[:PORT]", value_parser = Destination::parse)]
+    pub hosts: Vec<Destination>,
+    /// Muster's .deb, for the hosts that lack Muster; may be repeated, once for each architecture
+    #[arg(long, value_name = "FILE")]
+    pub package: Vec<PathBuf>,
+    /// Also install these programs: docker, podman, haproxy, postgresql, postgresql-VERSION, pgbouncer, drbd
+    #[arg(long, value_name = "PROGRAM", value_delimiter = ',')]
+    pub with: Vec<String>,
+    /// Connect the hosts with WireGuard, over UDP port 51820
+    #[arg(long)]
+    pub wireguard: bool,
+    /// IPv4 network of the cluster's addresses [default: the hosts' private network; with --wireguard, 10.74.20.0/24]
+    #[arg(long, value_name = "CIDR")]
+    pub network: Option<String>,
+    /// Name of a new cluster, and of the context [default: muster, or the existing cluster's name]
+    #[arg(long)]
+    pub name: Option<String>,
+    /// Drain this host, and remove it from the cluster and from the WireGuard network
+    #[arg(long, value_name = "HOST", value_parser = Destination::parse)]
+    pub remove: Option<Destination>,
+    /// Check the hosts and show the steps, but change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+}

@@ -1,0 +1,107 @@
+//! Builds the command line of the user's own `ssh`, for `setup` and for `ssh://` endpoints.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use tokio::process::Command;
+
+/// The path of a Unix socket has at most 103 bytes on every system, and ssh appends 65 to this directory.
+const MAX_SOCKET_DIRECTORY_BYTES: usize = 38;
+
+/// A host as ssh knows it: `[USER@]HOST[:PORT]`, where HOST may be an alias of the ssh configuration.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Destination {
+    text: String,
+    host: String,
+    port: Option<u16>,
+}
+
+/// Whether ssh may ask the user for a passphrase, or to verify an unknown host key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Prompts {
+    /// It asks at the terminal.
+    Allowed,
+    /// It fails instead.
+    Forbidden,
+}
+
+impl fmt::Display for Destination {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+impl Destination {
+    /// Parses `[USER@]HOST[:PORT]`. An IPv6 address needs brackets only before a port.
+    ///
+    /// # Errors
+    /// A message that names the accepted form.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let wrong = || format!("'{text}' is not an SSH destination; write [USER@]HOST[:PORT]");
+        let (host, port) = match text.rsplit_once(':') {
+            Some((host, port)) if host.ends_with(']') || !host.contains(':') => {
+                (host, Some(port.parse::<u16>().map_err(|_| wrong())?))
+            }
+            _ => (text, None),
+        };
+        let host = host.replace(['[', ']'], "");
+        let is_legal = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | ':' | '@');
+        if !host.chars().all(is_legal) || host.split('@').any(|part| part.is_empty() || part.starts_with('-'))
+        {
+            return Err(wrong());
+        }
+        Ok(Self { text: text.to_owned(), host, port })
+    }
+
+    /// Returns ssh with `options` and this destination; the caller appends the remote command. The host key is verified
+    /// whatever the ssh configuration says. Commands that follow each other share one connection.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a destination comes from the operator's command line or context, never from an HTTP request"
+    )]
+    #[must_use]
+    pub fn command(&self, prompts: Prompts, options: &[&str]) -> Command {
+        let mut command = Command::new("ssh");
+        command.kill_on_drop(true).args(options).args(["-T", "-oLogLevel=ERROR", "-oRemoteCommand=none"]);
+        command.args(["-oClearAllForwardings=yes", "-oConnectTimeout=10", "-oServerAliveInterval=5"]);
+        match prompts {
+            Prompts::Allowed => command.arg("-oStrictHostKeyChecking=ask"),
+            Prompts::Forbidden => command.args(["-oStrictHostKeyChecking=yes", "-oBatchMode=yes"]),
+        };
+        let directory = std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".ssh"));
+        let directory =
+            directory.filter(|it| it.as_os_str().len() <= MAX_SOCKET_DIRECTORY_BYTES && it.is_dir());
+        if let Some(directory) = directory {
+            command
+                .args(["-oControlMaster=auto", "-oControlPersist=60", "-S"])
+                .arg(directory.join("muster-%C"));
+        } else {
+            // A connection that the user has opened may have skipped the verification.
+            command.args(["-S", "none"]);
+        }
+        command.args(self.port.map(|port| format!("-p{port}"))).arg("--").arg(&self.host);
+        command
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_destination_has_a_host_and_perhaps_a_user_and_a_port() {
+        for (text, host, port) in [
+            ("h1", "h1", None),
+            ("root@203.0.113.1:2222", "root@203.0.113.1", Some(2222)),
+            ("root@2001:db8::1", "root@2001:db8::1", None),
+            ("root@[2001:db8::1]:22", "root@2001:db8::1", Some(22)),
+        ] {
+            let parsed = Destination::parse(text).unwrap();
+            assert_eq!((parsed.host.as_str(), parsed.port), (host, port));
+            assert_eq!(parsed.to_string(), text);
+        }
+        for text in ["", "root@", "-v", "root@-v", "h1:ssh", "h1 h2", "h1/a"] {
+            assert!(Destination::parse(text).is_err(), "{text}");
+        }
+    }
+}

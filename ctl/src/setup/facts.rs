@@ -1,0 +1,160 @@
+//! The facts that `host.sh` reports about a host and its cluster.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use muster_commands::ssh::Destination;
+use muster_view::state::NodeState;
+use serde_json::Value;
+
+/// Lines of the form `KEY=VALUE`. A key may be repeated. Other lines, such as those of a login script, are ignored.
+#[derive(Clone, Debug, Default)]
+pub struct Facts(Vec<(String, String)>);
+
+impl Facts {
+    pub fn parse(text: &str) -> Self {
+        let pairs = text.lines().filter_map(|line| line.split_once('='));
+        Self(pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect())
+    }
+
+    pub fn extend(&mut self, more: Self) {
+        self.0.extend(more.0);
+    }
+
+    pub fn all(&self, key: &'static str) -> impl Iterator<Item = &str> {
+        self.0.iter().filter(move |(name, _)| name == key).map(|(_, value)| value.as_str())
+    }
+
+    pub fn one(&self, key: &'static str) -> Option<&str> {
+        self.all(key).next()
+    }
+
+    pub fn has(&self, key: &'static str, value: &str) -> bool {
+        self.all(key).any(|it| it == value)
+    }
+
+    /// The values of a key that consist of two words.
+    pub fn pairs(&self, key: &'static str) -> impl Iterator<Item = (&str, &str)> {
+        self.all(key).filter_map(|value| value.split_once(' '))
+    }
+
+    /// The version of a package that is `installed` or `available`.
+    pub fn version(&self, key: &'static str, package: &str) -> Option<&str> {
+        self.pairs(key).find(|(name, _)| *name == package).map(|(_, version)| version)
+    }
+
+    /// The host's own address of the SSH connection.
+    pub fn reached(&self) -> Option<IpAddr> {
+        self.one("reached")?.parse().ok()
+    }
+
+    /// Whether commands can run as root.
+    pub fn is_privileged(&self) -> bool {
+        self.has("uid", "0") || self.has("sudo", "yes")
+    }
+
+    pub fn is_debian(&self) -> bool {
+        self.all("family").flat_map(str::split_whitespace).any(|name| name == "debian" || name == "ubuntu")
+    }
+
+    /// Whether Muster is installed completely, from a package or otherwise.
+    pub fn has_muster(&self) -> bool {
+        let unfinished = ["half-installed", "unpacked", "half-configured"];
+        self.has("program", "muster")
+            && unfinished.into_iter().all(|state| self.version(state, "muster").is_none())
+    }
+
+    fn json(&self, key: &'static str) -> Option<Value> {
+        serde_json::from_str(self.one(key)?).ok()
+    }
+
+    /// The cluster, if the host's agent has responded with a quorum.
+    pub fn cluster(&self) -> Option<Cluster> {
+        let status = self.json("status")?;
+        let cluster = &status["cluster"];
+        let node = |node: &Value| Node {
+            name: text(&node["name"]),
+            agent: text(&node["addresses"][0]),
+            is_alive: node["state"].as_str().map(NodeState::from) == Some(NodeState::Alive),
+        };
+        Some(Cluster {
+            name: text(&cluster["name"]),
+            profile: text(&cluster["timing"]["profile"]),
+            voters: cluster["quorum"]["voters"].as_u64()?,
+            wanted_voters: cluster["voting"]["target"].as_u64().unwrap_or(0),
+            nodes: status["nodes"].as_array()?.iter().map(node).collect(),
+        })
+    }
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().unwrap_or_default().to_owned()
+}
+
+/// A host that ssh has reached.
+#[derive(Clone, Debug)]
+pub struct Host {
+    pub destination: Destination,
+    pub facts: Facts,
+    /// The address to which this machine resolves the host's name; known only if the host itself sees a private one.
+    pub resolved: Option<IpAddr>,
+    /// Whether `--remove` names it.
+    pub is_leaving: bool,
+}
+
+impl Host {
+    /// The ID of the cluster to which its data directory belongs.
+    pub fn cluster_id(&self) -> Option<String> {
+        self.facts.json("identity").map(|identity| text(&identity["cluster_id"]))
+    }
+
+    pub fn is_member(&self) -> bool {
+        self.facts.one("identity").is_some()
+    }
+
+    /// The name that its node has, or would get.
+    pub fn node_name(&self) -> String {
+        let hostname = self.facts.one("hostname").unwrap_or_default();
+        let default = || hostname.split('.').next().unwrap_or_default().to_lowercase();
+        self.facts.json("identity").map_or_else(default, |identity| text(&identity["node_name"]))
+    }
+
+    /// Prefixes a text with the host.
+    pub fn about(&self, text: &str) -> String {
+        format!("{}: {text}", self.destination)
+    }
+}
+
+/// The parts of `musterctl status` that `setup` needs.
+#[derive(Clone, Debug)]
+pub struct Cluster {
+    pub name: String,
+    pub profile: String,
+    pub voters: u64,
+    pub wanted_voters: u64,
+    pub nodes: Vec<Node>,
+}
+
+impl Cluster {
+    pub fn node(&self, name: &str) -> Option<&Node> {
+        self.nodes.iter().find(|node| node.name == name)
+    }
+}
+
+/// A node of the cluster.
+#[derive(Clone, Debug)]
+pub struct Node {
+    pub name: String,
+    /// The first advertised HOST:PORT.
+    pub agent: String,
+    pub is_alive: bool,
+}
+
+impl Node {
+    /// Its address, unless it advertises a host name or IPv6.
+    pub fn address(&self) -> Option<Ipv4Addr> {
+        match self.agent.parse::<SocketAddr>().ok()? {
+            SocketAddr::V4(address) => Some(*address.ip()),
+            SocketAddr::V6(_) => None,
+        }
+    }
+}

@@ -1,0 +1,203 @@
+# shellcheck shell=sh
+# The part of 'musterctl setup' that runs on a host. It arrives on stdin, followed by the call of one function, so its arguments
+# appear in no command line. Functions print facts as KEY=VALUE lines, and decide nothing.
+export LC_ALL=C PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
+export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
+lock=/run/muster-setup.lock
+tunnel=muster0
+wireguard=/etc/wireguard/$tunnel
+
+ctl() { musterctl --endpoint unix:/run/muster/api.sock "$@"; }
+each() { sed "s/^/$1=/"; }
+
+# Runs without sudo, which would clear SSH_CONNECTION.
+login() {
+    echo "uid=$(id -u)"
+    echo "$SSH_CONNECTION" | cut -d' ' -f3 | each reached
+    [ "$(id -u)" = 0 ] || ! sudo -n sh -c true 2>/dev/null || echo sudo=yes
+}
+
+cluster_status() {
+    json=$(ctl --timeout 10s -o json status) || return 0
+    printf 'status=%s\n' "$(printf %s "$json" | tr -d '\n')"
+}
+
+# survey [PACKAGE]...
+survey() {
+    exec 2>/dev/null
+    # A step of an interrupted run may still be at work.
+    [ ! -r $lock ] || flock $lock true
+    # shellcheck disable=SC1091
+    (. /etc/os-release && echo "system=$PRETTY_NAME" && echo "family=$ID ${ID_LIKE:-}")
+    echo "hostname=$(uname -n)"
+    echo "kernel=$(uname -r)"
+    getconf GNU_LIBC_VERSION | cut -d' ' -f2 | each libc
+    dpkg --print-architecture | each architecture
+    df -Pk /var/lib | awk 'NR == 2 { print "free_kib=" $4 }'
+    ip -o -4 address show scope global | awk '{ print "address=" $2, $4 }'
+    ip -4 route show | grep -v " dev $tunnel " | cut -d' ' -f1 | each route
+    ss -Hlntu | awk '{ sub(/.*:/, "", $5); print "port=" $1, $5 }'
+    if [ -d /run/systemd/system ]; then
+        systemctl --version | awk 'NR == 1 { print "systemd=" $2 }'
+        systemctl list-units --state=active --type=service --plain --no-legend | awk '{ print "active=" $1 }'
+        systemctl list-unit-files --state=enabled,masked --no-legend | awk '{ print $2 "=" $1 }'
+        ! systemd-detect-virt --quiet --vm || echo virtual=yes
+        ! systemctl --quiet is-enabled wg-quick@$tunnel || echo "enabled=wg-quick@$tunnel.service"
+    fi
+    for module in drbd wireguard; do
+        if [ -d /sys/module/$module ] || modinfo $module >/dev/null; then echo "module=$module"; fi
+    done
+    for program in muster ip wireguard-go; do
+        ! command -v $program >/dev/null || echo "program=$program"
+    done
+    if [ -e /etc/docker/daemon.json ]; then
+        if grep -q container-runtime /etc/docker/daemon.json; then echo docker=muster; else echo docker=other; fi
+    fi
+    grep -v '^PrivateKey' $wireguard.conf | each tunnel
+    [ ! -r $wireguard.key ] || wg pubkey <$wireguard.key | each key
+    if [ -r /var/lib/muster/identity.json ]; then
+        printf 'identity=%s\n' "$(tr -d '\n' </var/lib/muster/identity.json)"
+        cluster_status
+    fi
+    # shellcheck disable=SC2016
+    dpkg-query -W -f '${db:Status-Status}=${Package} ${Version}\n' muster "$@"
+    return 0
+}
+
+# Prints the versions that apt would install. It updates a copy of the package lists, so that the host does not change.
+candidates() {
+    lists=$(mktemp -d /var/tmp/muster-setup.XXXXXX)
+    chmod 755 "$lists"
+    cp -a /var/lib/apt/lists/. "$lists" 2>/dev/null
+    options="-o Dir::State::lists=$lists -o Dir::Cache::pkgcache= -o Dir::Cache::srcpkgcache="
+    # shellcheck disable=SC2086
+    {
+        apt-get $options update >/dev/null 2>&1
+        apt-cache $options policy "$@" |
+            awk '/^[^ ]/ { sub(/:$/, ""); name = $0 } $1 == "Candidate:" && $2 != "(none)" { print "available=" name, $2 }'
+    }
+    rm -rf "$lists"
+}
+
+# measure ADDRESS...
+# Times TCP connections to the agent's port, in microseconds. A refusal takes one round trip too. Firewalls often drop pings.
+measure() {
+    for peer; do
+        # shellcheck disable=SC2016
+        timeout 15 bash -c 'for _ in 1 2 3 4 5; do
+            start=${EPOCHREALTIME/./}
+            error=$({ exec 3<>"/dev/tcp/$1/7420"; } 2>&1)
+            case $error in "" | *refused*) echo "round_trip=$1 $((${EPOCHREALTIME/./} - start))" ;; *) sleep 1 ;; esac
+        done' measure "$peer" &
+    done
+    wait
+}
+
+# change FUNCTION [ARGUMENT]...
+# Runs one step at a time on this host. Its output goes to a file, so that it completes even if the connection is lost.
+change() {
+    (umask 077 && : >>$lock) && exec 9<$lock && flock 9 || exit
+    log=$(mktemp) || exit
+    (set -e; umask 022; "$@") >"$log" 2>&1 9<&-
+    result=$?
+    last=$(tail -n 15 "$log")
+    rm -f "$log"
+    [ $result = 0 ] || printf '%s\n' "$last" >&2
+    exit $result
+}
+
+apt_install() {
+    apt-get install -qq -y --no-remove -o DPkg::Lock::Timeout=600 -o Dpkg::Options::=--force-confold "$@" </dev/null
+}
+
+# A new server often updates its lists at this moment, and one broken source must not prevent the installation.
+refresh_apt() {
+    [ -z "$(ls /var/lib/dpkg/updates)" ] || dpkg --configure -a </dev/null || true
+    for _ in 1 2 3; do apt-get update -qq </dev/null && break; sleep 5; done
+}
+
+# install_muster BYTES, with the package on stdin
+install_muster() {
+    directory=$(mktemp -d /var/tmp/muster-setup.XXXXXX)
+    trap 'rm -rf "$directory"' EXIT
+    chmod 755 "$directory"
+    cat >"$directory/muster.deb"
+    [ "$(wc -c <"$directory/muster.deb")" = "$1" ] || { echo "the package arrived incomplete"; exit 1; }
+    refresh_apt
+    apt_install --reinstall --no-install-recommends "$directory/muster.deb"
+}
+
+# install_program UNIT [PACKAGE]...
+# The unit, if there is one, is masked first, so that the package cannot start it.
+install_program() {
+    [ -z "$1" ] || systemctl --quiet mask "$1"
+    if [ "$1" = postgresql.service ]; then
+        mkdir -p /etc/postgresql-common/createcluster.d
+        echo 'create_main_cluster = false' >/etc/postgresql-common/createcluster.d/muster.conf
+    fi
+    shift
+    [ $# = 0 ] || { refresh_apt; apt_install --no-install-recommends "$@"; }
+}
+
+# install_engine UNIT [PACKAGE]...
+# The engines need the packages that they recommend, which differ between releases.
+install_engine() {
+    unit=$1
+    shift
+    if [ "$unit" = docker.service ] && [ ! -e /etc/docker/daemon.json ]; then
+        mkdir -p /etc/docker
+        echo '{ "runtimes": { "muster": { "path": "/usr/bin/muster", "runtimeArgs": ["container-runtime"] } } }' \
+            >/etc/docker/daemon.json
+        ! systemctl --quiet is-active docker || systemctl reload docker
+    fi
+    [ $# = 0 ] || { refresh_apt; apt_install "$@"; }
+    systemctl --quiet enable --now "$unit"
+}
+
+create_key() {
+    umask 077
+    mkdir -p /etc/wireguard
+    [ ! -s $wireguard.key ] || return 0
+    wg genkey >$wireguard.key
+    sync $wireguard.key
+}
+
+public_key() { wg pubkey <$wireguard.key | each key; }
+
+# configure_tunnel TEXT, whose first line is [Interface]
+# A running tunnel keeps its sessions. The file is replaced only once the tunnel has accepted it.
+configure_tunnel() {
+    umask 077
+    { echo '[Interface]'; printf 'PrivateKey = '; cat $wireguard.key; printf %s "$1" | sed 1d; } >$wireguard-new.conf
+    if systemctl --quiet is-active wg-quick@$tunnel; then
+        stripped=$(wg-quick strip $wireguard-new.conf)
+        printf '%s\n' "$stripped" | wg syncconf $tunnel /dev/stdin
+    fi
+    sync $wireguard-new.conf
+    mv $wireguard-new.conf $wireguard.conf
+    systemctl --quiet enable --now wg-quick@$tunnel || { journalctl -q -o cat -n 10 -u wg-quick@$tunnel; exit 1; }
+}
+
+remove_tunnel() {
+    [ ! -e $wireguard.conf ] || systemctl --quiet disable --now wg-quick@$tunnel
+    rm -f $wireguard.conf $wireguard.key
+}
+
+# init_cluster NAME ADDRESS PROFILE
+# The token that 'init' prints is discarded and revoked; each host gets its own.
+init_cluster() {
+    MUSTER_TIMING__PROFILE=$3 muster init --now --name "$1" --listen "$2" >/dev/null
+    for id in $(ctl -o name token list); do ctl -q token revoke "$id"; done
+}
+
+create_token() { token=$(ctl -q token create --ttl 10m) && echo "token=$token"; }
+
+# join_cluster TOKEN ADDRESS AGENT
+join_cluster() { printf '%s\n' "$1" | muster join --now --listen "$2" "$3"; }
+
+start_node() {
+    systemctl --quiet enable --now muster-guard muster muster-handoff
+    ctl -q --timeout 60s wait cluster --for quorum || true
+}
+
+leave_cluster() { muster leave --now --timeout 15m; }

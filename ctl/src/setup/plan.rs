@@ -1,0 +1,222 @@
+//! Derives the steps and the obstacles from the facts. Only missing steps are planned, so a repeated run continues an
+//! interrupted one, and changes nothing after a complete one.
+
+#[cfg(test)]
+mod tests;
+
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+
+use super::facts::{Cluster, Host, Node};
+use super::network::{self, Network};
+use super::obstacles;
+use super::programs::{self, Program};
+use super::tunnel::{self, Peer};
+
+const AGENT_UNIT: &str = "muster.service";
+
+/// The cluster that the operator asks for.
+#[derive(Clone, Debug, Default)]
+pub struct Request {
+    /// Muster's packages, with their architectures.
+    pub packages: Vec<(String, PathBuf)>,
+    pub programs: Vec<Program>,
+    pub wireguard: bool,
+    pub network: Option<Network>,
+}
+
+/// A change to a host.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Starts a member whose units were never enabled. The other steps are planned once it responds.
+    Start,
+    InstallMuster(PathBuf),
+    Install(Program),
+    CreateKey,
+    Leave,
+    RemoveTunnel,
+    ConfigureTunnel(Peer),
+    Init(Ipv4Addr),
+    Join(Ipv4Addr),
+}
+
+impl Action {
+    /// Whether it depends on no other host.
+    pub fn is_preparation(&self) -> bool {
+        matches!(self, Self::Start | Self::InstallMuster(_) | Self::Install(_) | Self::CreateKey)
+    }
+
+    pub fn adds_node(&self) -> bool {
+        matches!(self, Self::Init(_) | Self::Join(_))
+    }
+
+    pub fn describe(&self, host: &Host) -> String {
+        host.about(&match self {
+            Self::Start => "start Muster".to_owned(),
+            Self::InstallMuster(package) => format!("install {}", package.display()),
+            Self::Install(program) => format!("install {}", program.describe(&host.facts)),
+            Self::CreateKey => "create a WireGuard key".to_owned(),
+            Self::Leave => "leave the cluster".to_owned(),
+            Self::RemoveTunnel => "remove the tunnel and its key".to_owned(),
+            Self::ConfigureTunnel(peer) => format!("configure the tunnel with the address {}", peer.address),
+            Self::Init(address) => format!("create the cluster as node {} at {address}", host.node_name()),
+            Self::Join(address) => format!("join as node {} at {address}", host.node_name()),
+        })
+    }
+}
+
+/// The steps, which may be carried out only if there is no obstacle.
+#[derive(Debug, Default)]
+pub struct Plan {
+    pub obstacles: Vec<String>,
+    /// Each action with the index of its host.
+    pub steps: Vec<(usize, Action)>,
+    /// The cluster, if it exists, and the index of a host that responds for it.
+    pub cluster: Option<(usize, Cluster)>,
+    /// The cluster addresses that are known, with the indices of their hosts.
+    pub addresses: Vec<(usize, Ipv4Addr)>,
+    /// The WireGuard network; empty without one.
+    pub peers: Vec<Peer>,
+}
+
+impl Plan {
+    pub fn adds_nodes(&self) -> bool {
+        self.steps.iter().any(|(_, action)| action.adds_node())
+    }
+
+    pub fn starts_nodes(&self) -> bool {
+        self.steps.iter().any(|(_, action)| *action == Action::Start)
+    }
+
+    fn refuse(&mut self, host: &Host, obstacles: &[String]) {
+        for obstacle in obstacles.iter().map(|obstacle| host.about(obstacle)) {
+            if !self.obstacles.contains(&obstacle) {
+                self.obstacles.push(obstacle);
+            }
+        }
+    }
+}
+
+fn staying(hosts: &[Host]) -> impl Iterator<Item = (usize, &Host)> {
+    hosts.iter().enumerate().filter(|(_, host)| !host.is_leaving)
+}
+
+fn find_cluster(hosts: &[Host]) -> Option<(usize, Cluster)> {
+    staying(hosts).find_map(|(index, host)| Some((index, host.facts.cluster()?)))
+}
+
+/// Whether the hosts are connected by WireGuard. An existing cluster keeps its network.
+fn uses_wireguard(request: &Request, hosts: &[Host]) -> bool {
+    find_cluster(hosts).map_or(request.wireguard, |(_, cluster)| tunnel::is_used(hosts, &cluster))
+}
+
+/// The programs that every host needs.
+pub fn needed_programs(request: &Request, hosts: &[Host]) -> Vec<Program> {
+    let wireguard = uses_wireguard(request, hosts).then(Program::wireguard);
+    request.programs.iter().cloned().chain(wireguard).collect()
+}
+
+/// Plans the changes to these hosts.
+pub fn plan(request: &Request, hosts: &[Host]) -> Plan {
+    let found = find_cluster(hosts);
+    let cluster = found.as_ref().map(|(_, cluster)| cluster);
+    let mut plan = Plan { cluster: found.clone(), ..Plan::default() };
+    for host in hosts {
+        plan.refuse(host, &obstacles::of_system(host));
+    }
+    plan.obstacles.extend(obstacles::of_membership(hosts, cluster));
+    let stopped =
+        staying(hosts).filter(|(_, host)| host.is_member() && !host.facts.has("enabled", AGENT_UNIT));
+    plan.steps.extend(stopped.map(|(index, _)| (index, Action::Start)));
+    if plan.starts_nodes() {
+        return plan;
+    }
+    if cluster.is_none() && hosts.iter().any(Host::is_member) {
+        plan.obstacles.push(
+            "the cluster does not respond, or has no quorum; run 'musterctl status' on a member".into(),
+        );
+        return plan;
+    }
+    plan_installation(&mut plan, request, hosts);
+    for (index, host) in hosts.iter().enumerate().filter(|(_, host)| host.is_leaving) {
+        if host.is_member() || host.facts.has("enabled", AGENT_UNIT) {
+            plan.steps.push((index, Action::Leave));
+        }
+        if tunnel::address_of(host).is_some() || tunnel::public_key(host).is_some() {
+            plan.steps.push((index, Action::RemoveTunnel));
+        }
+    }
+    if uses_wireguard(request, hosts) {
+        plan_tunnel(&mut plan, request, hosts, cluster);
+    } else {
+        choose_addresses(&mut plan, request, hosts, cluster);
+    }
+    let new = plan.addresses.iter().filter(|(index, _)| !hosts[*index].is_member());
+    for (position, &(index, address)) in new.enumerate() {
+        let is_first = position == 0 && cluster.is_none();
+        plan.steps.push((index, if is_first { Action::Init(address) } else { Action::Join(address) }));
+    }
+    plan
+}
+
+fn plan_installation(plan: &mut Plan, request: &Request, hosts: &[Host]) {
+    let programs = needed_programs(request, hosts);
+    plan.obstacles.extend(programs::version_obstacle(&programs, hosts));
+    for (index, host) in staying(hosts).filter(|(_, host)| host.facts.is_debian()) {
+        if !host.facts.has_muster() {
+            let architecture = host.facts.one("architecture").unwrap_or_default();
+            match request.packages.iter().find(|(built_for, _)| built_for == architecture) {
+                Some((_, package)) => plan.steps.push((index, Action::InstallMuster(package.clone()))),
+                None => plan.refuse(
+                    host,
+                    &[format!("it lacks Muster; add --package with the .deb for {architecture}")],
+                ),
+            }
+        }
+        for program in programs.iter().filter(|program| !program.is_ready(&host.facts)) {
+            plan.refuse(host, &program.obstacles(host));
+            plan.steps.push((index, Action::Install(program.clone())));
+        }
+    }
+}
+
+fn plan_tunnel(plan: &mut Plan, request: &Request, hosts: &[Host], cluster: Option<&Cluster>) {
+    let peers = match tunnel::lay_out(hosts, cluster, request.network) {
+        Ok(peers) => peers,
+        Err(obstacles) => return plan.obstacles.extend(obstacles),
+    };
+    let keyless = peers.iter().filter(|peer| tunnel::public_key(&hosts[peer.host]).is_none());
+    plan.steps.extend(keyless.map(|peer| (peer.host, Action::CreateKey)));
+    let outdated = peers.iter().filter(|peer| !tunnel::is_current(peer, &peers, hosts));
+    plan.steps.extend(outdated.map(|peer| (peer.host, Action::ConfigureTunnel(*peer))));
+    plan.addresses = peers.iter().map(|peer| (peer.host, peer.address.address)).collect();
+    plan.peers = peers;
+}
+
+fn choose_addresses(plan: &mut Plan, request: &Request, hosts: &[Host], cluster: Option<&Cluster>) {
+    let members: Vec<Ipv4Addr> = cluster.iter().flat_map(|it| &it.nodes).filter_map(Node::address).collect();
+    if request.wireguard {
+        plan.obstacles
+            .push("the cluster already uses another network than WireGuard; omit --wireguard".to_owned());
+    }
+    if members.iter().any(Ipv4Addr::is_loopback) && staying(hosts).any(|(_, host)| !host.is_member()) {
+        plan.obstacles
+            .push("the cluster listens on loopback; set node.listen, and restart its agent".to_owned());
+    }
+    for (index, host) in staying(hosts) {
+        if host.is_member() {
+            let address = cluster.and_then(|cluster| cluster.node(&host.node_name())?.address());
+            plan.addresses.extend(address.map(|address| (index, address)));
+            continue;
+        }
+        match network::choose_address(&host.facts, request.network, &members) {
+            Ok(address)
+                if members.contains(&address) || plan.addresses.iter().any(|(_, it)| *it == address) =>
+            {
+                plan.refuse(host, &[format!("another host also has the address {address}; add --wireguard")]);
+            }
+            Ok(address) => plan.addresses.push((index, address)),
+            Err(obstacle) => plan.refuse(host, &[obstacle]),
+        }
+    }
+}

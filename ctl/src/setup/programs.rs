@@ -1,0 +1,145 @@
+//! The programs that `setup` installs beside Muster: their packages and units, and the obstacles to installing them.
+
+use std::collections::BTreeSet;
+
+use super::facts::{Facts, Host};
+
+/// Docker's own package, which replaces the distribution's.
+pub const DOCKER_CE: &str = "docker-ce";
+const DOCKER: &str = "docker.io";
+const POSTGRESQL: &str = "postgresql";
+const WIREGUARD: &str = "wireguard-tools";
+
+/// The treatment of the unit that a program brings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unit {
+    /// Muster runs the program itself.
+    Masked(&'static str),
+    /// Muster is the client of this engine.
+    Enabled(&'static str),
+    /// There is none.
+    Absent,
+}
+
+/// A program and its Debian packages.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Program {
+    pub packages: Vec<String>,
+    pub unit: Unit,
+}
+
+impl Program {
+    fn new(packages: &[&str], unit: Unit) -> Self {
+        Self { packages: packages.iter().map(|it| (*it).to_owned()).collect(), unit }
+    }
+
+    /// Parses a value of `--with`.
+    pub fn parse(name: &str) -> Result<Self, String> {
+        let has_version = name.strip_prefix("postgresql-").is_some_and(|it| it.parse::<u8>().is_ok());
+        Ok(match name {
+            "docker" => Self::new(&[DOCKER], Unit::Enabled("docker.service")),
+            "podman" => Self::new(&["podman"], Unit::Enabled("podman.socket")),
+            // The agent needs the public CAs to order certificates.
+            "haproxy" => Self::new(&["haproxy", "ca-certificates"], Unit::Masked("haproxy.service")),
+            "pgbouncer" => Self::new(&["pgbouncer"], Unit::Masked("pgbouncer.service")),
+            "drbd" => Self::new(&["drbd-utils"], Unit::Masked("drbd.service")),
+            _ if name == POSTGRESQL || has_version => Self::new(&[name], Unit::Masked("postgresql.service")),
+            _ => {
+                return Err(format!(
+                    "--with does not know '{name}'; choose from docker, podman, haproxy, postgresql, \
+                     postgresql-VERSION, pgbouncer and drbd"
+                ));
+            }
+        })
+    }
+
+    pub fn wireguard() -> Self {
+        Self::new(&[WIREGUARD], Unit::Absent)
+    }
+
+    fn is(&self, package: &str) -> bool {
+        self.packages.iter().any(|it| it == package)
+    }
+
+    /// The packages that the host lacks.
+    pub fn missing(&self, facts: &Facts) -> Vec<String> {
+        let has = |package: &str| facts.version("installed", package).is_some();
+        let is_there = |package: &str| has(package) || (package == DOCKER && has(DOCKER_CE));
+        self.packages.iter().filter(|package| !is_there(package)).cloned().collect()
+    }
+
+    /// Whether nothing remains to be done on the host.
+    pub fn is_ready(&self, facts: &Facts) -> bool {
+        let is_unit_ready = match self.unit {
+            Unit::Masked(unit) => facts.has("masked", unit),
+            Unit::Enabled(unit) => facts.has("enabled", unit),
+            Unit::Absent => true,
+        };
+        is_unit_ready && self.missing(facts).is_empty() && (!self.is(DOCKER) || facts.has("docker", "muster"))
+    }
+
+    /// The package with the version that the host has or would get, for messages.
+    pub fn describe(&self, facts: &Facts) -> String {
+        match postgresql_major(facts) {
+            Some(major) if self.is(POSTGRESQL) => format!("{POSTGRESQL} (version {major})"),
+            _ => self.packages.first().cloned().unwrap_or_default(),
+        }
+    }
+
+    /// The obstacles on one host. A server that is running may be in use, so `setup` never stops one.
+    pub fn obstacles(&self, host: &Host) -> Vec<String> {
+        let (facts, mut found) = (&host.facts, Vec::new());
+        for package in self.missing(facts).iter().filter(|it| facts.version("available", it).is_none()) {
+            found.push(format!(
+                "apt finds no package {package}; check the name, and run 'apt-get update' there"
+            ));
+        }
+        if let Unit::Masked(unit) = self.unit {
+            let instances = unit.replace(".service", "@");
+            for running in facts.all("active").filter(|it| *it == unit || it.starts_with(&instances)) {
+                found.push(format!(
+                    "{running} is running; if nothing uses it, run 'systemctl disable --now {running}' there"
+                ));
+            }
+        }
+        if self.is("haproxy")
+            && !host.is_member()
+            && (facts.has("port", "tcp 80") || facts.has("port", "tcp 443"))
+        {
+            found.push("port 80 or 443 is in use; stop the program that 'ss -ltnp' shows there".to_owned());
+        }
+        if self.is(DOCKER) && facts.has("docker", "other") {
+            found.push(
+                "/etc/docker/daemon.json lacks Muster's runtime; add it as docs/reference/drivers/container.md describes"
+                    .to_owned(),
+            );
+        }
+        if self.is("drbd-utils") && !facts.has("module", "drbd") {
+            found.push("its kernel has no module drbd; install the distribution's generic kernel".to_owned());
+        }
+        if self.is(WIREGUARD) && !facts.has("module", "wireguard") && !facts.has("program", "wireguard-go") {
+            found.push(
+                "its kernel has no module wireguard; install another kernel, or wireguard-go".to_owned(),
+            );
+        }
+        found
+    }
+}
+
+fn postgresql_major(facts: &Facts) -> Option<&str> {
+    let version =
+        facts.version("installed", POSTGRESQL).or_else(|| facts.version("available", POSTGRESQL))?;
+    version.split(|c: char| !c.is_ascii_digit()).next()
+}
+
+/// Standbys need the major version of their primary.
+pub fn version_obstacle(programs: &[Program], hosts: &[Host]) -> Option<String> {
+    let staying = hosts.iter().filter(|host| !host.is_leaving);
+    let majors: BTreeSet<&str> = staying.filter_map(|host| postgresql_major(&host.facts)).collect();
+    (majors.len() > 1 && programs.iter().any(|program| program.is(POSTGRESQL))).then(|| {
+        format!(
+            "the hosts would get the PostgreSQL versions {}; use one release on all, or --with postgresql-VERSION",
+            Vec::from_iter(majors).join(" and ")
+        )
+    })
+}

@@ -1,0 +1,171 @@
+//! Carries out the steps of a plan, and waits for their effect.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use muster_commands::context::DEFAULT_PORT;
+use muster_commands::output::Printer;
+
+use super::facts::{Cluster, Facts, Host};
+use super::plan::{Action, Plan};
+use super::programs::Unit;
+use super::remote::Remote;
+use super::tunnel;
+
+/// How long the nodes may take to become alive and to get their votes.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+
+/// Carries out a plan. An error names the host, the step and the cause.
+pub struct Executor<'a> {
+    pub remote: Remote,
+    pub out: Printer,
+    pub plan: &'a Plan,
+    /// The name and the timing profile of a new cluster.
+    pub name: &'a str,
+    pub profile: &'a str,
+}
+
+impl Executor<'_> {
+    /// Prepares all hosts at once, and adds their new public keys to their facts.
+    pub async fn prepare(&self, hosts: &mut [Host]) -> Result<(), Vec<String>> {
+        let all: &[Host] = hosts;
+        let results = join_all((0..all.len()).map(|index| self.prepare_host(all, index))).await;
+        let mut errors = Vec::new();
+        for (host, result) in hosts.iter_mut().zip(results) {
+            match result {
+                Ok(facts) => host.facts.extend(facts),
+                Err(error) => errors.push(error),
+            }
+        }
+        if errors.is_empty() { Ok(()) } else { Err(errors) }
+    }
+
+    async fn prepare_host(&self, hosts: &[Host], index: usize) -> Result<Facts, String> {
+        let mut facts = Facts::default();
+        for (_, action) in
+            self.plan.steps.iter().filter(|(at, action)| *at == index && action.is_preparation())
+        {
+            facts.extend(self.step(hosts, index, action).await?);
+        }
+        Ok(facts)
+    }
+
+    /// Carries out the selected steps one after the other.
+    pub async fn in_order(
+        &self,
+        hosts: &[Host],
+        is_selected: fn(&Action) -> bool,
+    ) -> Result<(), Vec<String>> {
+        for (index, action) in self.plan.steps.iter().filter(|(_, action)| is_selected(action)) {
+            self.step(hosts, *index, action).await.map_err(|error| vec![error])?;
+        }
+        Ok(())
+    }
+
+    async fn step(&self, hosts: &[Host], index: usize, action: &Action) -> Result<Facts, String> {
+        let step = action.describe(&hosts[index]);
+        self.out.note(&step);
+        self.act(hosts, &hosts[index], action).await.map_err(|cause| format!("{step}: {cause}"))
+    }
+
+    async fn change(&self, host: &Host, words: &[&str]) -> Result<Facts, String> {
+        self.remote.call(host, &[["change"].as_slice(), words].concat()).await
+    }
+
+    async fn act(&self, hosts: &[Host], host: &Host, action: &Action) -> Result<Facts, String> {
+        match action {
+            Action::Start => self.change(host, &["start_node"]).await,
+            Action::InstallMuster(path) => {
+                let package =
+                    std::fs::read(path).map_err(|error| format!("cannot read the package: {error}"))?;
+                let size = package.len().to_string();
+                self.remote.call_with(host, &["change", "install_muster", size.as_str()], &package).await
+            }
+            Action::Install(program) => {
+                let mut words = match program.unit {
+                    Unit::Masked(unit) => vec!["install_program", unit],
+                    Unit::Enabled(unit) => vec!["install_engine", unit],
+                    Unit::Absent => vec!["install_program", ""],
+                };
+                let missing = program.missing(&host.facts);
+                words.extend(missing.iter().map(String::as_str));
+                self.change(host, &words).await
+            }
+            Action::CreateKey => {
+                self.change(host, &["create_key"]).await?;
+                self.remote.call(host, &["public_key"]).await
+            }
+            Action::Leave => self.change(host, &["leave_cluster"]).await,
+            Action::RemoveTunnel => self.change(host, &["remove_tunnel"]).await,
+            Action::ConfigureTunnel(peer) => {
+                let text =
+                    tunnel::configuration(peer, &self.plan.peers, hosts).ok_or("a public key is missing")?;
+                self.change(host, &["configure_tunnel", text.as_str()]).await
+            }
+            Action::Init(address) => {
+                let address = address.to_string();
+                self.change(host, &["init_cluster", self.name, address.as_str(), self.profile]).await
+            }
+            Action::Join(address) => {
+                let member = self.member(hosts);
+                let cluster = self.status(hosts).await?;
+                let agent =
+                    &cluster.node(&member.node_name()).ok_or("the member has left the cluster")?.agent;
+                let created = self.remote.call(member, &["create_token"]).await?;
+                let token = created.one("token").ok_or("no token was created")?;
+                let address = address.to_string();
+                self.change(host, &["join_cluster", token, address.as_str(), agent.as_str()]).await
+            }
+        }
+    }
+
+    /// The host that responds for the cluster. The first host creates a new one.
+    fn member<'h>(&self, hosts: &'h [Host]) -> &'h Host {
+        &hosts[self.plan.cluster.as_ref().map_or(0, |(index, _)| *index)]
+    }
+
+    async fn status(&self, hosts: &[Host]) -> Result<Cluster, String> {
+        let member = self.member(hosts);
+        let facts =
+            self.remote.call(member, &["cluster_status"]).await.map_err(|cause| member.about(&cause))?;
+        facts.cluster().ok_or_else(|| member.about("the cluster has no quorum; run 'musterctl status' there"))
+    }
+
+    /// Waits until the nodes of all hosts are alive and, after a join, until the cluster has its voters.
+    pub async fn settle(&self, hosts: &[Host]) -> Result<Cluster, Vec<String>> {
+        let mut missing = vec!["the cluster does not respond".to_owned()];
+        let waiting = async {
+            loop {
+                match self.status(hosts).await {
+                    Ok(cluster) => {
+                        missing = unsettled(&cluster, hosts, self.plan.adds_nodes());
+                        if missing.is_empty() {
+                            return cluster;
+                        }
+                    }
+                    Err(cause) => missing = vec![cause],
+                }
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+        };
+        let settled = tokio::time::timeout(SETTLE_TIMEOUT, waiting).await;
+        settled.map_err(|_| missing)
+    }
+}
+
+fn unsettled(cluster: &Cluster, hosts: &[Host], has_grown: bool) -> Vec<String> {
+    let is_down =
+        |host: &&Host| !host.is_leaving && !cluster.node(&host.node_name()).is_some_and(|it| it.is_alive);
+    let down = format!(
+        "its node is not alive; check that UDP port {DEFAULT_PORT} is open, and see 'journalctl -u muster'"
+    );
+    let mut missing: Vec<String> = hosts.iter().filter(is_down).map(|host| host.about(&down)).collect();
+    if has_grown && cluster.voters < cluster.wanted_voters {
+        let Cluster { voters, wanted_voters, .. } = cluster;
+        missing.push(format!(
+            "the cluster has {voters} of {wanted_voters} voters; see 'musterctl cluster show'"
+        ));
+    }
+    missing
+}

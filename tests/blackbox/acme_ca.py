@@ -9,6 +9,7 @@ import contextlib
 import http.client
 import json
 import os
+import select
 import socketserver
 import ssl
 import sys
@@ -28,6 +29,10 @@ from support import TIMEOUT, require_tool, wait_for
 
 ORIGIN = f"https://{CLIENT_IP}"
 DIRECTORY = f"{ORIGIN}/dir"
+# No DNS server knows this name of the CA, so agents reach it only through `PROXY`.
+PROXIED_NAME = "ca.example.test"
+_TUNNEL_PORT = 3128
+PROXY = f"http://muster:p%40ss@{CLIENT_IP}:{_TUNNEL_PORT}"
 
 _PEBBLE_PORT = 14000
 _MANAGEMENT_PORT = 15000
@@ -46,6 +51,8 @@ _STEPS = {
     "finalize-order": "finalize",
     "certZ": "certificate",
     "renewal-info": "renewal-info",
+    "rollover-account-key": "key-change",
+    "revoke-cert": "revoke",
 }
 
 
@@ -136,7 +143,7 @@ class Ca:
             require_tool(tool)
         run(
             *("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"),
-            *("-subj", "/CN=pebble", "-addext", f"subjectAltName=IP:{CLIENT_IP},IP:127.0.0.1"),
+            *("-subj", "/CN=pebble", "-addext", f"subjectAltName=IP:{CLIENT_IP},IP:127.0.0.1,DNS:{PROXIED_NAME}"),
             *("-addext", "basicConstraints=CA:FALSE", "-keyout", self._key, "-out", self._certificate),
         )
         self._upstream = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -163,8 +170,8 @@ class Ca:
         self._cleanup.enter_context(self._cluster.client.background(command, self._cluster.dir / "dns.txt"))
         wait_for(lambda: self._call(_DNS_MANAGEMENT_PORT, "GET", "/"), "the DNS server")
 
-    def restart(self) -> None:
-        """Starts a new Pebble, which has a new root certificate and knows no account."""
+    def restart(self, dns: str = _DNS_ADDRESS, bindings: dict[str, str] | None = None) -> None:
+        """Starts a new Pebble, which has a new root certificate and knows no account. `bindings` are HMAC keys by ID."""
         self._pebble.close()
         settings = {
             "listenAddress": f"127.0.0.1:{_PEBBLE_PORT}",
@@ -173,12 +180,14 @@ class Ca:
             "privateKey": str(self._key),
             "httpPort": 80,
             "certificateValidityPeriod": self._lifetime,
+            "externalAccountBindingRequired": bool(bindings),
+            "externalAccountMACKeys": bindings or {},
         }
         config = self._cluster.dir / "pebble.json"
         config.write_text(json.dumps({"pebble": settings}))
         # Random rejections of nonces would now and then fail an order. Tests reject them with `respond`.
         options = {"PEBBLE_VA_NOSLEEP": "1", "PEBBLE_AUTHZREUSE": "0", "PEBBLE_WFE_NONCEREJECT": "0"}
-        command = ["pebble", "-config", str(config), "-dnsserver", _DNS_ADDRESS]
+        command = ["pebble", "-config", str(config), "-dnsserver", dns]
         log = self._cluster.dir / "pebble.log"
         self._pebble.enter_context(self._cluster.client.background(command, log, env=os.environ | options))
         wait_for(lambda: self._call(_PEBBLE_PORT, "GET", "/dir"), "Pebble")
@@ -188,11 +197,13 @@ class Ca:
     def _start_proxy(self) -> None:
         with self._cluster.client.entered():
             server = self._cleanup.enter_context(_Server((CLIENT_IP, 443), _Handler))
-        server.ca = self
+            tunnel = self._cleanup.enter_context(_Tunnel((CLIENT_IP, _TUNNEL_PORT), _TunnelHandler))
+        server.ca, tunnel.cluster = self, self._cluster
         server.context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         server.context.load_cert_chain(self._certificate, self._key)
-        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
-        self._cleanup.callback(server.shutdown)
+        for each in (server, tunnel):
+            threading.Thread(target=each.serve_forever, args=(0.05,), daemon=True).start()
+            self._cleanup.callback(each.shutdown)
 
     def resolve(self, host: str, ip: str) -> None:
         """Sets the address at which a host is validated."""
@@ -279,6 +290,33 @@ class Ca:
             self._hosts.update((url.rpartition("/")[2], host) for url in urls if url)
             if "replaces" in payload:
                 response.body = json.dumps(document | {"replaces": payload["replaces"]}).encode()
+
+
+class _Tunnel(socketserver.ThreadingTCPServer):
+    allow_reuse_address = True
+    daemon_threads = True
+    cluster: Hosts
+
+
+class _TunnelHandler(BaseHTTPRequestHandler):
+    """An HTTP proxy that needs a password, and connects only to `PROXIED_NAME`."""
+
+    server: _Tunnel
+
+    def do_CONNECT(self) -> None:
+        password = f"Basic {base64.b64encode(b'muster:p@ss').decode()}"
+        if (self.path, self.headers["Proxy-Authorization"]) != (f"{PROXIED_NAME}:443", password):
+            self.send_error(407)
+            return
+        with contextlib.suppress(OSError), self.server.cluster.client.connect(CLIENT_IP, 443) as upstream:
+            self.send_response(200)
+            self.end_headers()
+            peers = {self.connection: upstream, upstream: self.connection}
+            while (ready := select.select(list(peers), [], [], TIMEOUT)[0]) and (data := ready[0].recv(65536)):
+                peers[ready[0]].sendall(data)
+
+    def log_message(self, format: str, *arguments: object) -> None:
+        pass
 
 
 class _Server(socketserver.ThreadingTCPServer):

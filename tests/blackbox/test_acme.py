@@ -1,4 +1,4 @@
-"""Certificate orders and renewals against Pebble (INGRESS.md I8 to I11)."""
+"""Certificate orders and renewals against Pebble (INGRESS.md I8 to I11, I15 to I17)."""
 
 import contextlib
 import re
@@ -7,11 +7,12 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from acme_ca import Ca, identifier, problem
+from acme_ca import PROXIED_NAME, PROXY, Ca, identifier, problem
+from clouds import TSIG_KEY, TSIG_SECRET, knot
 from cluster import run
 from hosts import CLIENT_IP, Host, Hosts, Namespace
 from load import Load
-from routes import Connection, fetch, routed_service
+from routes import Authority, Connection, fetch, routed_service, secret
 from support import binary, wait_for
 
 SHOP = "shop.example.com"
@@ -104,10 +105,13 @@ class Site(Hosts):
 
 @pytest.fixture(scope="module")
 def site():
-    with Site() as site, site.ca:
-        site.ca.windows[SHOP] = WINDOW
-        site.issue(SHOP)
-        yield site
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("HTTPS_PROXY", PROXY)
+        patch.setenv("NO_PROXY", f"{CLIENT_IP}/24")
+        with Site() as site, site.ca:
+            site.ca.windows[SHOP] = WINDOW
+            site.issue(SHOP)
+            yield site
 
 
 def test_one_order_serves_a_host_on_all_nodes(site):
@@ -252,6 +256,85 @@ def test_an_account_that_the_ca_has_lost_is_replaced(site):
     assert len(site.ca.seen("new-account")) == 2
 
 
+def test_a_supplied_certificate_is_served_without_its_secret_until_an_order_succeeds(site):
+    name, authority = "own.example.com", Authority()
+
+    def assert_served(tls, is_fallback):
+        def is_loaded():
+            [route] = site.ctl("route", "list", "--host", name)["routes"]
+            return (route["state"], route["serving_nodes"]) == ("ready", len(site.nodes))
+
+        wait_for(is_loaded, "all nodes to load the route")
+        assert site.certificate(name)["fallback"] == is_fallback
+        for node in site.nodes:
+            wait_for(lambda node=node: fetch(site, node.ip, name, tls=tls).status == 200, "a response")
+
+    site.run("secret", "create", "own", input=authority.issue(name))
+    site.apply(routed_service("own", name, port=8082, certificate=secret("own")), "--detach")
+    site.run("--yes", "secret", "remove", "own", "--force")
+    assert_served(authority.context(), True)
+    assert "secret own does not exist" in site.run("check", "-o", "json", check=False).stdout
+    site.ca.respond("new-order", name, problem(429, "rateLimited", "later", {"Retry-After": "7200"}))
+    site.apply(routed_service("own", name, port=8082), "--detach")
+    site.failure(name)
+    assert_served(authority.context(), True)
+    site.renew(name)
+    assert_served(site.ca.tls, False)
+
+
+def test_a_revoked_certificate_is_replaced_with_a_rotated_account_key(site):
+    old, accounts = site.served(SHOP), len(site.ca.seen("new-account"))
+    site.run("route", "rotate-account-key")
+    assert [it.status for it in site.ca.seen("key-change")] == [200]
+    site.run("--yes", "route", "revoke", SHOP, "--key-compromise")
+    assert [(it.status, it.payload["reason"]) for it in site.ca.seen("revoke")] == [(200, 1)]
+    site.served(SHOP, instead_of=old)
+    assert len(site.ca.seen("new-account")) == accounts
+
+
+def test_an_account_is_replaced_after_a_lost_key_or_a_deactivation(site):
+    site.ca.hold("key-change").drop()
+    assert "registers a new one" in " ".join(site.run("route", "rotate-account-key", check=False).stderr.split())
+    site.renew(SHOP)
+    name = "late.example.com"
+    site.ca.respond("new-order", name, problem(403, "unauthorized", "Account has been deactivated"))
+    site.ca.respond("new-account", "", problem(403, "unauthorized", "The account exists but is deactivated"))
+    site.route(name)
+    assert "registers a new one" in site.failure(name)[0]
+    site.renew(name)
+    assert [it.status for it in site.ca.seen("new-account")[-4:]] == [400, 201, 403, 201]
+
+
+def test_a_demand_to_renew_now_is_followed_at_once(site):
+    name, now = "now.example.com", datetime.now(UTC)
+    site.ca.windows[name] = (now - timedelta(hours=2), now - timedelta(hours=1))
+    site.route(name)
+    wait_for(lambda: len(site.ca.seen("renewal-info", name)) >= 2, "the check of the second certificate")
+    assert site.ca.issued(name) == 2 and site.next_order(name) > now + timedelta(days=1)
+
+
+def test_another_ca_behind_a_proxy_needs_a_binding_and_validates_by_dns(site):
+    """It comes last, because the CA no longer resolves the other hosts."""
+    wildcard, private, key = "*.example.test", "db.lan.example.test", "-__7" * 10 + "-_8"
+    old = site.served(SHOP)
+    with site.client.entered(), knot(site.dir, CLIENT_IP) as dns:
+        site.ca.restart(f"{CLIENT_IP}:53", {"kid-1": key})
+        orders = len(site.ca.seen("new-order", SHOP))
+        site.run("secret", "create", "eab", input=f"{key}=\n")
+        site.run("secret", "create", "dns", input=f"DNS_SERVER={CLIENT_IP}\nTSIG_KEY={TSIG_KEY}\n")
+        site.run(
+            *("cluster", "set", f"acme.directory=https://{PROXIED_NAME}/dir"),
+            *("acme.eab_key_id=kid-1", "acme.eab_secret=eab"),
+            *("acme.dns_provider=nsupdate", "acme.dns_secret=dns", "acme.dns_domains=lan.example.test"),
+        )
+        site.route(wildcard, private)
+        site.served(private)
+        wait_for(lambda: site.ca.served(site.worker, "a.example.test") == site.ca.latest[wildcard], "the wildcard")
+        wait_for(lambda: dns.records("_acme-challenge.example.test", "TXT") == ['"v=spf1 -all"'], "the removal")
+    assert (site.served(SHOP), len(site.ca.seen("new-order", SHOP))) == (old, orders)
+    assert not any(TSIG_SECRET in node.log.read_text() for node in site.nodes)
+
+
 @pytest.mark.long
 def test_certificates_are_renewed_under_load_without_a_command():
     early, lifetime = "early.example.com", 72
@@ -265,8 +348,8 @@ def test_certificates_are_renewed_under_load_without_a_command():
             third = site.served(SHOP, instead_of=second)
         for old, new in ((first, second), (second, third)):
             assert lifetime * 2 / 3 - 1 <= (new.not_valid_before_utc - old.not_valid_before_utc).seconds < lifetime
-        # A CA that always demands a renewal gets one after each quarter of the lifetime.
-        times = [request.time for request in site.ca.seen("new-order", early)]
+        # A CA that always demands a renewal gets one at once, and then one after each quarter of the lifetime.
+        times = [request.time for request in site.ca.seen("new-order", early)][1:]
         assert len(times) > 3 and all(b - a > lifetime / 4 - 1 for a, b in zip(times, times[1:], strict=False))
         assert site.ca.issued(SHOP) == 3
 

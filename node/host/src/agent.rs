@@ -232,6 +232,12 @@ impl AgentHandle {
         self.view.borrow().clone()
     }
 
+    /// Whether its tasks are processes of this machine, and not simulated.
+    #[must_use]
+    pub fn has_processes(&self) -> bool {
+        self.run_dir.is_some()
+    }
+
     /// The status of the agent and its guard. Waits at most one second for the guard.
     pub async fn status(&self) -> AgentStatus {
         let lease = match self.guard.call(Request::LeaseStatus, STATUS_TIME).await {

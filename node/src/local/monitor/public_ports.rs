@@ -17,9 +17,9 @@ impl Monitor {
     pub(super) async fn watch_public_ports(&self, findings: &Findings) {
         loop {
             tokio::time::sleep(INTERVAL).await;
-            // Simulated agents have no run directory, and must not depend on the machine.
+            // A simulation must not depend on the machine.
             let network =
-                if self.agent.run_dir().is_some() { blocking::run(read).await.ok().flatten() } else { None };
+                if self.agent.has_processes() { blocking::run(read).await.ok().flatten() } else { None };
             let problems = network.map(|network| network.problems(&self.state(), self.me));
             record(findings, Inspection::PublicPorts, problems.unwrap_or_default());
         }

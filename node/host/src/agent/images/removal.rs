@@ -44,7 +44,8 @@ fn needed(state: &State, node: NodeId) -> Option<References> {
 fn may_name(reference: &str, record: &Record) -> bool {
     let (name, digest) = reference.split_once('@').unwrap_or((reference, reference));
     let last = repository_and_tag(name).0.rsplit('/').next().unwrap_or_default();
-    record.names.iter().chain([&record.id]).any(|known| known.contains(last) || known.contains(digest))
+    let is_id = record.id.starts_with(reference.trim_start_matches("sha256:"));
+    is_id || record.names.iter().any(|known| known.contains(last) || known.contains(digest))
 }
 
 /// Returns `None` if the engine has no such image.
@@ -135,7 +136,9 @@ impl Round<'_> {
                 return Ok(Outcome::Needed);
             }
         }
-        let Some(image) = describe(engine, &record.id).await? else { return Ok(Outcome::Gone) };
+        // Podman rejects an unknown ID without its algorithm.
+        let id = format!("sha256:{}", record.id);
+        let Some(image) = describe(engine, &id).await? else { return Ok(Outcome::Gone) };
         let names = names_of(&image);
         // Podman would remove the tags of an image that is in use.
         let containers =
@@ -149,11 +152,8 @@ impl Round<'_> {
         // This precedes the last look at the state, so a service that is applied later waits for the removal.
         self.pulled.set_removing(true);
         self.forget_unneeded();
-        let removed = if self.is_current(record) {
-            remove(engine, &record.id, &names).await
-        } else {
-            Ok(Outcome::Postponed)
-        };
+        let removed =
+            if self.is_current(record) { remove(engine, &id, &names).await } else { Ok(Outcome::Postponed) };
         self.pulled.set_removing(false);
         removed
     }

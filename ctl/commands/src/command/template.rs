@@ -137,10 +137,10 @@ mode = "exclusive"              # at most one instance; or: replicated (with cou
 name = "web"
 [service.task.container]
 image = "docker.io/library/nginx:1.27"
-ports = ["8080:80"]             # HOST_PORT:CONTAINER_PORT
+ports = ["service:8080:80"]     # on the node's service address; "8080:80" opens all addresses
 # command = ["nginx", "-g", "daemon off;"]
 # entrypoint = ["/docker-entrypoint.sh"]
-# env = { TZ = "UTC" }
+# env = { TZ = "UTC", DB_PASSWORD = { secret = "db-password" } }
 # secrets = { db_password = "db-password" }   # the file /run/secrets/db_password, from 'secret create db-password'
 # volumes = ["/srv/NAME:/usr/share/nginx/html:ro"]
 # user = "101"

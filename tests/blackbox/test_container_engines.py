@@ -317,6 +317,60 @@ def test_a_pull_uses_the_stored_login(site: Site, engine: str) -> None:
     assert_pulled(site, engine, "a")
 
 
+def images(site: Site, engine: str) -> str:
+    return site.host.run(*site.clients[engine], "images", "--format", "{{.Repository}}").stdout
+
+
+@pytest.mark.usefixtures("registry")
+def test_an_application_gets_its_login_variables_and_addresses_and_its_image_is_removed(site: Site) -> None:
+    hosts, host, docker = site.hosts, site.host, site.clients["docker"]
+    image, public, value = f"{REGISTRY}/application:1", "203.0.113.1", "it's\n$ecret-41f7"
+    host.run(*docker, "import", "--change", "ENV LD_PRELOAD=absent.so", site.dir / "image.tar", image)
+    host.run(*docker, "push", image)
+    host.run(*docker, "rmi", image)
+    site.docker_config({})
+    host.run("ip", "address", "add", f"{public}/32", "dev", "lo")
+    hosts.run("secret", "create", "login", input="ann:wrong")
+    hosts.run("secret", "create", "variable", input=value)
+
+    def application(engine: str, port: int) -> str:
+        keys = f'registry_login = {{ secret = "login" }}\nports = ["service:{port}:8080", "{port + 10}:8080"]\n'
+        keys += '[service.task.health]\nexec = ["sh", "-c", "test -n \\"$WORD\\""]\ntimeout = "1m"\n'
+        for named in (port, port + 10):
+            keys += f'[[service.port]]\nname = "p{named}"\nport = {named}\nhost = "p{named}.test"\ncertificate = "none"\n'
+        text = service(f"app-{engine}", engine, image, "missing", keys)
+        return text.replace('COLOUR = "green"', 'WORD = { secret = "variable" }')
+
+    ports = {"podman": 8001, "docker": 8002}
+    hosts.apply("".join(application(engine, port) for engine, port in ports.items()), "--detach")
+    for engine in ports:
+        explain = ("service", "explain", f"app-{engine}")
+        wait_for(lambda words=explain: "secret login" in " ".join(hosts.run(*words).stdout.split()), "the refusal")
+    hosts.run("secret", "set", "login", input=f"ann:{PASSWORD}")
+    script = 'echo "$WORD" $LD_PRELOAD; grep host.muster.internal /etc/hosts | cut -f1'
+    for engine, port in ports.items():
+        name = f"app-{engine}"
+        wait_for(lambda name=name: hosts.running_on(name), "the container")
+        assert site.exec(name, "--", "sh", "-c", script).stdout == f"{value} absent.so\n{host.ip}\n"
+        inspected = host.run(*site.clients[engine], "inspect", f"muster-{name}-0-main").stdout
+        [container] = json.loads(inspected)
+        assert f"WORD={value}" in Path(f"/proc/{container['State']['Pid']}/environ").read_text().split("\0")
+        assert "ecret-41f7" not in inspected
+        wait_for(lambda port=port: host.run("curl", "-fsS", f"{host.ip}:{port}/group"), "the port")
+        assert host.run("curl", "-fsS", f"{public}:{port}/group", check=False).returncode != 0
+
+    def advice() -> list[tuple[str, str]]:
+        health = hosts.ctl("check", check=False)["health"]
+        return sorted((it["severity"], it["message"][:9]) for it in health if it["kind"] == "public_port")
+
+    wait_for(lambda: advice() == [("advice", "port 8011"), ("advice", "port 8012")], "the advice")
+    site.assert_no_leak()
+    for engine in ports:
+        hosts.ctl("service", "remove", f"app-{engine}")
+    wait_for(lambda: all("application" not in images(site, engine) for engine in ports), "the removal of the image")
+    assert all("localhost/test" in images(site, engine) for engine in ports)
+
+
 def install_helper(name: str, script: str) -> None:
     path = Path(f"/usr/local/sbin/docker-credential-{name}")
     path.write_text(f"#!/bin/sh\n{script}\n")

@@ -11,6 +11,7 @@ from support import require_tool, wait_for
 
 BIN = "/usr/lib/postgresql/15/bin"
 PUBLISHED = 15432
+OWNER = "Ann's shop"
 
 
 class Database:
@@ -23,6 +24,7 @@ class Database:
             directory.mkdir()
             shutil.chown(directory, "postgres")
         self.hosts.run("secret", "create", "password", input="test")
+        self.hosts.run("secret", "create", "owner", input="first")
         # The command refuses to archive a file twice, and hangs on a node for which a marker exists.
         hang = f"while test -e {self.archive}/hangs-on-$(basename $PWD); do sleep 0.1; done"
         store = f"test ! -e {self.archive}/%f && cp %p {self.archive}/.%f && mv {self.archive}/.%f {self.archive}/%f"
@@ -39,7 +41,8 @@ class Database:
             version = 15
             data = "{self.hosts.dir}/pg/${{MUSTER_NODE}}"
             password = {{ secret = "password" }}
-            hba = ["host all postgres 10.0.0.0/24 trust"]
+            hba = ["host all postgres 10.0.0.0/24 trust", "host sameuser all 10.0.0.0/24 scram-sha-256"]
+            databases."{OWNER}".password = {{ secret = "owner" }}
             archive_command = "{hang}; {store}"
             restore_command = "cp {self.archive}/%f %p"
             parameters = {{ shared_buffers = "16MB", wal_keep_size = "96MB", max_wal_size = "32MB" }}
@@ -97,6 +100,17 @@ def test_every_node_leads_to_the_primary(db):
     for node in db.hosts.nodes:
         command = db.psql("SELECT inet_server_addr(), inet_client_addr()", target=f"host=127.0.0.1 port={PUBLISHED}")
         assert node.run(*command).stdout.strip() == f"{primary.ip}|{node.ip}"
+
+
+def test_a_declared_database_has_an_owner_whose_password_follows_its_secret(db):
+    def as_owner(password, statement):
+        psql = [f"{BIN}/psql", "-XAtq", "-h10.0.0.1", f"-p{PUBLISHED}", f"-U{OWNER}", f"-c{statement}"]
+        return db.hosts.client.run("env", f"PGPASSWORD={password}", *psql, check=False)
+
+    wait_for(lambda: as_owner("first", "CREATE TABLE IF NOT EXISTS t AS SELECT 7").returncode == 0, "the database")
+    db.hosts.run("secret", "set", "owner", input="it's new")
+    wait_for(lambda: as_owner("it's new", "TABLE t").stdout == "7\n", "the new password")
+    assert "password authentication failed" in as_owner("first", "TABLE t").stderr
 
 
 def test_a_switchover_does_not_wait_for_the_archive(db):

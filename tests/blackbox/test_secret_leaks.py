@@ -193,6 +193,8 @@ class World:
             common = {"image": IMAGE, "engine": engine, "network": "none", "volumes": [f"{self.dir}:{self.dir}"]}
             self.secret(engine)
             container = {**common, "command": SLEEP, "secrets": {"token": engine}}
+            container["env"] = {"TOKEN": self.secret(f"{engine}-variable")}
+            container["registry_login"] = self.secret(f"{engine}-login", "ann:", delivered=False)
             health = {"exec": [self.program("refuse"), "/run/secrets/token"], "timeout": "1m"}
             self.service(engine, "status 1", {"container": container, "health": health})
             self.secret(f"{engine}-absent", delivered=False)
@@ -223,6 +225,7 @@ class World:
             "data": f"{data}-postgres",
             "password": self.secret("replication"),
             "superuser_password": self.secret("superuser", delivered=False),
+            "databases": {"APP": {"password": self.secret("owner", delivered=False)}},
             "hba": ["host all postgres 10.0.0.0/24 scram-sha-256"],
             "parameters": {"shared_buffers": "16MB", "log_statement": "all"},
             # Its output goes to the task's log.
@@ -241,6 +244,8 @@ class World:
 
         port = {"name": "http", "port": 8080, "host": "shop.test"}
         port["certificate"] = self.store("route", issue("route", "shop.test"))
+        password_hash = self.mark("password hash", delivered=False).ljust(43, "a")
+        port["basic_auth"] = self.store("users", f"ann:$5$abcdefgh${password_hash}\n")
         health = {"http": "http://127.0.0.1:8080/"}
         self.service("route", "refused", {"exec": {"command": SLEEP}, "health": health}, port=[port])
         self.other_certificate = issue("refused certificate", "other.test")
@@ -284,7 +289,7 @@ class World:
 
     def change_passwords(self):
         """The server logs all statements meanwhile."""
-        for name in ("replication", "superuser"):
+        for name in ("replication", "owner", "superuser"):
             password = self.mark(f"new {name}", delivered=False) + SUFFIX
             self.ctl("secret", "set", name, input=password)
         login = ("env", f"PGPASSWORD={password}", POSTGRES / "psql", "host=10.0.0.1 user=postgres", "-c", "SELECT")
@@ -301,8 +306,7 @@ class World:
             for body in ({"value": value}, {"value": [value]}, {"unknown": value}, value):
                 assert self.reader.request("POST", f"/v1/secrets/{urllib.parse.quote(name)}", body)[0] >= 400
         self.ctl("hook", "add", "invalid", "--url", self.receiver.origin, "--secret", "exits", succeeds=None)
-        # An engine would store the variable on disk.
-        container = {"image": IMAGE, "env": {"TOKEN": {"secret": "exits"}}}
+        container = {"image": IMAGE, "env": {"TOKEN": {"secret": "never-created"}}}
         self.refused = [{"name": "refused", "task": [{"name": "main", "container": container}]}]
         self.apply(self.refused, succeeds=False)
         # Events are delivered in order, so those of the failures precede this one.
@@ -419,7 +423,7 @@ def schema_keys(schema, node, path=""):
 
 
 def used_keys(value, path=""):
-    """Yields the paths in a service file, as `schema_keys` does. Variables are the only names in upper case."""
+    """Yields the paths in a service file, as `schema_keys` does. Only the names in maps are in upper case."""
     if isinstance(value, list):
         for inner in value:
             yield from used_keys(inner, path)

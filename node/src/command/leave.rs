@@ -1,7 +1,8 @@
-//! `muster leave`: removes this host from its cluster gracefully.
+//! `muster leave`: removes this host from its cluster gracefully. A repeated run finishes an interrupted one.
 
 use std::time::Duration;
 
+use muster_config::Config;
 use muster_core::state::min_ready;
 use muster_proto::v1;
 use muster_proto::v1::cluster_client::ClusterClient;
@@ -44,8 +45,12 @@ pub async fn run(args: &Leave) -> Result<(), CommandError> {
     let config = muster_config::load(args.config.config.as_deref(), &variables).map_err(NodeError::from)?;
     // Use the name with which it joined: the host may have been renamed, and another node may have its new name.
     let identity = directory::identity_in(&config.node.data_dir).map_err(NodeError::from)?;
-    let name = match identity {
-        Some(identity) => identity.node_name,
+    let name = match &identity {
+        Some(identity) => identity.node_name.clone(),
+        None if directory::has_left(&config.node.data_dir) => {
+            super::say("this host has already left its cluster");
+            return stop_units(args, &config);
+        }
         None => config.node_name().map_err(NodeError::from)?.to_string(),
     };
     let channel = local_agent(&config).await?;
@@ -53,45 +58,86 @@ pub async fn run(args: &Leave) -> Result<(), CommandError> {
     let until = clock::monotonic() + args.timeout;
 
     // Check this first, so that a node that cannot be removed is left unchanged.
-    act(&mut cluster, &name, false).await?;
-    warn_of_pinned_instances(&mut cluster, &name).await;
-
-    super::say(&format!("draining {name}"));
-    let wish = v1::DrainRequest { node: name.clone(), ..v1::DrainRequest::default() };
-    cluster.drain(wish).await.map_err(|s| CommandError::from_status(&s))?;
-    wait_empty(&mut cluster, &name, until).await?;
-
-    // The other copy of a volume may have failed during the drain.
-    act(&mut cluster, &name, false).await?;
+    let is_member = match act(&mut cluster, &name, false).await {
+        Ok(()) => true,
+        Err(status) if identity.is_some() && is_removed(&status) => false,
+        Err(status) => return Err(CommandError::from_status(&status)),
+    };
+    if is_member {
+        drain(&mut cluster, &name, until).await?;
+    } else {
+        super::say(&format!("node {name} was already removed from the cluster"));
+    }
 
     super::say("closing the session of this host's guard");
-    let mut link = NodeLinkClient::new(channel);
-    link.leave(v1::LeaveRequest {}).await.map_err(|s| CommandError::from_status(&s))?;
+    if let Err(status) = NodeLinkClient::new(channel).leave(v1::LeaveRequest {}).await {
+        // An earlier run may have stopped the guard.
+        if is_member && wait_closed(&mut cluster, &name, clock::monotonic()).await.is_err() {
+            return Err(CommandError::from_status(&status));
+        }
+    }
     // The agent removes files through the guard, which has exited. Instances may have run until just now.
     let remaining = muster_host::agent::files::remove_all(&config.node.run_dir, &config.node.data_dir).await;
     for failure in &remaining {
         super::say(&format!("files of a task remain, and may contain secrets: {failure}"));
     }
-    wait_closed(&mut cluster, &name, until).await?;
-
-    super::say("removing the node");
-    act(&mut cluster, &name, true).await?;
+    if is_member {
+        wait_closed(&mut cluster, &name, until).await?;
+        super::say("removing the node");
+        remove(&mut cluster, &name, until).await?;
+    }
 
     let old = directory::retire(&config.node.data_dir)
         .map_err(|source| CommandError::Io { what: "archiving the node's identity".to_owned(), source })?;
     super::say(&format!("node {name} has left; its identity is kept as {}", old.display()));
-    if args.now {
-        systemd::disable(&config)?;
-        super::say("its units are stopped and disabled; 'muster join' adds this host again as a new node");
-    } else {
-        super::say("stop its agent and guard now; 'muster join' adds this host again as a new node");
-    }
+    stop_units(args, &config)?;
     if remaining.is_empty() {
         return Ok(());
     }
     let source =
         std::io::Error::other("the node has left, but the files listed above remain; delete them manually");
     Err(CommandError::Io { what: "removing the files of tasks".to_owned(), source })
+}
+
+fn stop_units(args: &Leave, config: &Config) -> Result<(), CommandError> {
+    if args.now {
+        systemd::disable(config)?;
+        super::say("its units are stopped and disabled; 'muster join' adds this host again as a new node");
+    } else {
+        super::say("stop its agent and guard now; 'muster join' adds this host again as a new node");
+    }
+    Ok(())
+}
+
+async fn drain(
+    cluster: &mut ClusterClient<Channel>,
+    name: &str,
+    until: tokio::time::Instant,
+) -> Result<(), CommandError> {
+    warn_of_pinned_instances(cluster, name).await;
+    super::say(&format!("draining {name}"));
+    let wish = v1::DrainRequest { node: name.to_owned(), ..v1::DrainRequest::default() };
+    cluster.drain(wish).await.map_err(|s| CommandError::from_status(&s))?;
+    wait_empty(cluster, name, until).await?;
+    // The other copy of a volume may have failed during the drain.
+    act(cluster, name, false).await.map_err(|s| CommandError::from_status(&s))
+}
+
+/// Removes the node. An agent that has just been shut out may find no quorum before it learns the reason.
+async fn remove(
+    cluster: &mut ClusterClient<Channel>,
+    name: &str,
+    until: tokio::time::Instant,
+) -> Result<(), CommandError> {
+    loop {
+        match act(cluster, name, true).await {
+            Ok(()) => return Ok(()),
+            Err(status) if is_removed(&status) => return Ok(()),
+            Err(status) if api_error::is_without_leader(&status) && clock::monotonic() < until => {}
+            Err(status) => return Err(CommandError::from_status(&status)),
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
 }
 
 /// Names the instances that no other node will take over. A failed request does not prevent the removal.
@@ -106,7 +152,7 @@ async fn warn_of_pinned_instances(cluster: &mut ClusterClient<Channel>, name: &s
 }
 
 /// Removes the node, or only checks that it can be removed.
-async fn act(cluster: &mut ClusterClient<Channel>, name: &str, remove: bool) -> Result<(), CommandError> {
+async fn act(cluster: &mut ClusterClient<Channel>, name: &str, remove: bool) -> Result<(), tonic::Status> {
     let act = Some(v1::act_on_node_request::Act::Remove(remove));
     // The guard has stopped all tasks, so none can run concurrently with its replacement.
     let request = v1::ActOnNodeRequest {
@@ -116,11 +162,7 @@ async fn act(cluster: &mut ClusterClient<Channel>, name: &str, remove: bool) -> 
         host_is_off: true,
         conditions: None,
     };
-    match cluster.act_on_node(request).await {
-        Ok(_) => Ok(()),
-        Err(status) if remove && is_removed(&status) => Ok(()),
-        Err(status) => Err(CommandError::from_status(&status)),
-    }
+    cluster.act_on_node(request).await.map(drop)
 }
 
 /// The removal closes this node's connections, sometimes before the response arrives. The agent then retries the request,

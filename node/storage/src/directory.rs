@@ -267,6 +267,12 @@ pub fn retire(directory: &Path) -> io::Result<PathBuf> {
     Ok(retired)
 }
 
+/// Whether [`retire`] has ever archived an identity in this directory.
+#[must_use]
+pub fn has_left(directory: &Path) -> bool {
+    directory.join(RETIRED_FILE).exists()
+}
+
 /// Whether less than [`HEADROOM_BYTES`] are free. Returns false if the file system cannot be queried, because the result only
 /// causes warnings and deferrals.
 #[must_use]

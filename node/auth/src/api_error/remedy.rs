@@ -137,7 +137,7 @@ pub const REMEDIES: &[(&str, &str)] = &[
     ("MU2006", "specify SERVICE/INDEX; 'musterctl service show NAME' lists the instances"),
     (
         "MU2007",
-        "bring more voters back or join another host first; 'musterctl raft status' shows which voters are up",
+        "bring more voters back, join another host, or run 'musterctl cluster set voters=1' first; 'musterctl raft status' shows which voters are up",
     ),
     ("MU2008", "'musterctl raft status' shows the voters; another one must be up and not drained"),
     ("MU2009", "stop some 'events --follow' or 'logs -f' commands, or use another agent"),

@@ -103,6 +103,7 @@ fn workers(cluster: &mut Cluster) -> Played {
     cluster.host(&new.node)?.rename("renamed")?;
     let left = cluster.host(&new.node)?.muster("leave", &["--timeout", "20"])?;
     says(&left, 0, &[&format!("node {} has left", new.node)])?;
+    says(&cluster.host(&new.node)?.muster("leave", &[])?, 0, &["has already left"])?;
     a_lost_voter_is_removed(cluster)?;
     of_two_voters_none_leaves(cluster)
 }
@@ -191,7 +192,7 @@ fn of_two_voters_none_leaves(cluster: &mut Cluster) -> Played {
     };
     let before = cluster.api().until(PATIENCE, "two voters", voter)?;
     let left = cluster.host(&before.name)?.muster("leave", &["--timeout", "5"])?;
-    says(&left, 107, &["one of 2 voters", "join another host"])?;
+    says(&left, 107, &["one of 2 voters", "join another host", "voters=1"])?;
     // The node may have become the leader in the meantime.
     let after = cluster.api().until(PATIENCE, "the node to be as before", |status| {
         let same = status.nodes.iter().find(|n| n.role == "voter" && n.name == before.name).cloned();

@@ -112,7 +112,7 @@ pub(super) async fn own_addresses(config: &Config, agents: &[String]) -> Result<
     }
     let remedy = match address_towards(agents).await {
         Some(address) => {
-            format!("write listen = [\"{address}\"], or run 'muster join' with --listen {address}")
+            format!("write listen = [\"{address}\"], or add --listen {address}")
         }
         None => "specify an address of this host that other hosts can reach".to_owned(),
     };

@@ -60,11 +60,14 @@ pub struct Recover {
     /// Join token for --follow; note that arguments are visible in 'ps' [default: prompt for it, or read it from stdin]
     #[arg(long, env = "MUSTER_TOKEN", hide_env_values = true)]
     pub token: Option<String>,
+    /// IP address at which the other hosts reach this one; it is written to the configuration file [default: the configured
+    /// address; without a configuration file, this host's address on the route to the old hosts]
+    #[arg(long, value_name = "IP[:PORT]", value_parser = super::listen::parse)]
+    pub listen: Option<SocketAddr>,
     /// Run the checks and show the plan, but change nothing
     #[arg(long)]
     pub dry_run: bool,
-    /// Stop the agent's systemd unit first; afterwards enable and start the units, and wait until the node is alive. Also
-    /// writes the configuration if it is missing
+    /// Stop the agent's systemd unit first; afterwards enable and start the units, and wait until the node is alive
     #[arg(long)]
     pub now: bool,
 }
@@ -83,10 +86,10 @@ pub async fn run(args: &Recover) -> Result<(), CommandError> {
     // A backup that cannot be read must leave the host untouched.
     let backup = args.from.as_deref().zip(args.key.as_deref());
     let backup = backup.map(|(file, key)| Source::from_backup(file, key)).transpose()?;
-    if let Some(backup) = &backup {
-        write_missing_config(args, backup).await?;
-    }
-    let config = load_config(args)?;
+    let config = match &backup {
+        Some(backup) if needs_config(args) => create_config(args, backup).await?,
+        _ => load_config(args)?,
+    };
     let _agent = stop_agent(args, &config).await?;
     let mut directory = open_directory(&config).map_err(|error| match error {
         // Stopping a production agent would not help.
@@ -122,24 +125,44 @@ pub async fn run(args: &Recover) -> Result<(), CommandError> {
     started
 }
 
-async fn write_missing_config(args: &Recover, backup: &Source) -> Result<(), CommandError> {
+/// Whether a restore has to create the configuration file. Without the units, a copy needs none, and variables may replace it.
+fn needs_config(args: &Recover) -> bool {
     let path = args.config.config.as_deref();
-    if !args.now || args.dry_run || path.unwrap_or(Path::new(DEFAULT_PATH)).exists() {
-        return Ok(());
-    }
+    let has_variables = std::env::vars().any(|(name, _)| name.starts_with("MUSTER_NODE__"));
+    let is_wanted = args.now || (path.is_none() && !args.as_copy && !has_variables);
+    is_wanted && args.listen.is_none() && !path.unwrap_or(Path::new(DEFAULT_PATH)).exists()
+}
+
+async fn create_config(args: &Recover, backup: &Source) -> Result<Config, CommandError> {
     let own = match join::address_towards(&backup.addresses()).await {
         // A copy needs no network.
         _ if args.as_copy => None,
         Some(own) => Some(own),
         None => only_address_of_host().map(|ip| SocketAddr::new(ip, DEFAULT_PORT)),
     };
-    systemd::write_missing_config(path, own)
+    if !args.dry_run {
+        systemd::write_missing_config(args.config.config.as_deref(), own)?;
+    }
+    read_config(args, own.filter(|_| args.dry_run))
 }
 
-fn load_config(args: &Recover) -> Result<Config, NodeError> {
+/// Applies `--listen`, and reads the configuration.
+fn load_config(args: &Recover) -> Result<Config, CommandError> {
+    if let Some(address) = args.listen.filter(|_| !args.dry_run) {
+        super::listen::configure(args.config.config.as_deref(), address)?;
+    }
+    read_config(args, args.listen.filter(|_| args.dry_run))
+}
+
+/// `unwritten` is the address that a dry run has not written to the file.
+fn read_config(args: &Recover, unwritten: Option<SocketAddr>) -> Result<Config, CommandError> {
     let variables: Vec<_> = std::env::vars().collect();
-    let config = muster_config::load(args.config.config.as_deref(), &variables)?;
-    config.check()?;
+    let mut config =
+        muster_config::load(args.config.config.as_deref(), &variables).map_err(NodeError::from)?;
+    if let Some(address) = unwritten {
+        config.node.listen = vec![address];
+    }
+    config.check().map_err(NodeError::from)?;
     Ok(config)
 }
 

@@ -352,7 +352,8 @@ impl ApiError {
     }
 }
 
-fn with_causes(error: &muster_wire::DecodeError) -> String {
+/// The text of an error, followed by those of its causes.
+pub fn with_causes(error: &impl std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = std::error::Error::source(error);
     while let Some(cause) = source {

@@ -202,7 +202,7 @@ impl Operations {
         let named: Vec<SecretKeyId> = self.state().secret_keys.iter().map(|key| key.id).collect();
         let made = muster_base::blocking::run(move || keyring.make(&named)).await;
         let made = made.map_err(|error| ApiError::Internal(error.to_string()))?;
-        let key = made.map_err(|error| ApiError::Internal(error.to_string()))?;
+        let key = made.map_err(|error| ApiError::Internal(muster_auth::api_error::with_causes(&error)))?;
         let reply = self.submit(context, request, Command::OfferSecretKey { key }).await?;
         let state = self.state_at(context, reply.revision).await?;
         Ok(state.secret_keys.last().map_or(key, |newest| newest.id))

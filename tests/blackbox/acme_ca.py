@@ -171,7 +171,7 @@ class Ca:
         wait_for(lambda: self._call(_DNS_MANAGEMENT_PORT, "GET", "/"), "the DNS server")
 
     def restart(self, dns: str = _DNS_ADDRESS, bindings: dict[str, str] | None = None) -> None:
-        """Starts a new Pebble, which has a new root certificate and knows no account. `bindings` are HMAC keys by ID."""
+        """Starts a new Pebble, with a new root certificate and no account. `bindings` are HMAC keys by ID."""
         self._pebble.close()
         settings = {
             "listenAddress": f"127.0.0.1:{_PEBBLE_PORT}",

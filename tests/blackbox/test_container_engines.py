@@ -337,26 +337,30 @@ def test_an_application_gets_its_login_variables_and_addresses_and_its_image_is_
         keys = f'registry_login = {{ secret = "login" }}\nports = ["service:{port}:8080", "{port + 10}:8080"]\n'
         keys += '[service.task.health]\nexec = ["sh", "-c", "test -n \\"$WORD\\""]\ntimeout = "1m"\n'
         for named in (port, port + 10):
-            keys += f'[[service.port]]\nname = "p{named}"\nport = {named}\nhost = "p{named}.test"\ncertificate = "none"\n'
+            keys += f'[[service.port]]\nname = "p{named}"\nport = {named}\n'
+            keys += f'host = "p{named}.test"\ncertificate = "none"\n'
         text = service(f"app-{engine}", engine, image, "missing", keys)
         return text.replace('COLOUR = "green"', 'WORD = { secret = "variable" }')
 
     ports = {"podman": 8001, "docker": 8002}
     hosts.apply("".join(application(engine, port) for engine, port in ports.items()), "--detach")
-    for engine in ports:
-        explain = ("service", "explain", f"app-{engine}")
-        wait_for(lambda words=explain: "secret login" in " ".join(hosts.run(*words).stdout.split()), "the refusal")
+
+    def is_refused(engine: str) -> bool:
+        shown = hosts.run("service", "explain", f"app-{engine}", check=False).stdout
+        return "refused the credentials in secret login" in " ".join(shown.split())
+
+    wait_for(lambda: all(map(is_refused, ports)), "the refusals")
     hosts.run("secret", "set", "login", input=f"ann:{PASSWORD}")
     script = 'echo "$WORD" $LD_PRELOAD; grep host.muster.internal /etc/hosts | cut -f1'
     for engine, port in ports.items():
         name = f"app-{engine}"
-        wait_for(lambda name=name: hosts.running_on(name), "the container")
+        wait_for(lambda port=port: host.run("curl", "-fsS", f"{host.ip}:{port}/group"), "the port")
+        wait_for(lambda name=name: site.exec(name, "--", "true").returncode == 0, "the container")
         assert site.exec(name, "--", "sh", "-c", script).stdout == f"{value} absent.so\n{host.ip}\n"
         inspected = host.run(*site.clients[engine], "inspect", f"muster-{name}-0-main").stdout
         [container] = json.loads(inspected)
         assert f"WORD={value}" in Path(f"/proc/{container['State']['Pid']}/environ").read_text().split("\0")
         assert "ecret-41f7" not in inspected
-        wait_for(lambda port=port: host.run("curl", "-fsS", f"{host.ip}:{port}/group"), "the port")
         assert host.run("curl", "-fsS", f"{public}:{port}/group", check=False).returncode != 0
 
     def advice() -> list[tuple[str, str]]:

@@ -16,6 +16,7 @@ mod history;
 pub mod instance;
 mod members;
 pub mod notes;
+mod opening;
 mod operator;
 mod passwords;
 pub mod probes;
@@ -184,6 +185,8 @@ pub struct Primary {
     pub since: Timestamp,
     /// Whether enough standbys have a record of its timeline, so that clients may be sent to it (P9).
     pub is_open: bool,
+    /// Whether enough standbys had the log that it inherited before it was open. Its ports then accept clients (P9).
+    pub is_fork_confirmed: bool,
     /// Whether its placement was revoked.
     pub is_stopping: bool,
     /// Counts the barriers of this timeline. A barrier is a position that the primary reads after it was requested and after
@@ -204,6 +207,8 @@ pub struct Context {
     pub is_level_14: bool,
     /// Whether the rules of feature level 15 are active.
     pub is_level_15: bool,
+    /// Whether clients may connect once the fork is confirmed (P9): the database makes their commits wait for standbys.
+    pub admits_early: bool,
     /// From the service spec.
     pub policy: Replication,
     /// From the service spec.
@@ -349,6 +354,7 @@ impl ReplicaSet {
         self.pass_barrier::<R>(context, &mut changes);
         self.plan_members(context, &mut changes);
         self.plan_quorum(context);
+        self.confirm_fork::<R>(context);
         // A member that has just left may have been the last one that the checks waited for.
         self.conclude_checks::<R>(context, &mut changes);
         changes

@@ -273,6 +273,7 @@ impl ReplicaSet {
             session,
             since: context.now,
             is_open: false,
+            is_fork_confirmed: false,
             is_stopping: false,
             barrier: 1,
             switchover: None,

@@ -34,6 +34,14 @@ pub trait Rules {
     const REWINDS_DIVERGED: bool = true;
     /// P9: clients wait until standbys have a record of the new timeline.
     const OPEN_NEEDS_BARRIER: bool = true;
+    /// P9: a fork is confirmed only if it lies on the timeline of the previous promotion.
+    const FORK_FOLLOWS_LAST_PROMOTION: bool = true;
+    /// P9: a standby confirms the fork only if its log reaches it.
+    const FORK_NEEDS_WHOLE_LOG: bool = true;
+    /// P9: only members of the quorum confirm the fork.
+    const FORK_NEEDS_QUORUM_MEMBERS: bool = true;
+    /// P9: the primary does not confirm its own fork.
+    const FORK_NEEDS_OTHER_MEMBERS: bool = true;
     /// P10: during a change, elections satisfy the old quorum.
     const ELECTION_NEEDS_OLD_QUORUM: bool = true;
     /// P10: during a change, elections satisfy the new quorum.

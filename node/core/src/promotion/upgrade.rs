@@ -182,7 +182,9 @@ impl ReplicaSet {
         (upgrade.request, upgrade.since) = (context.revision.0, context.now);
         if stage.is_offline() {
             (upgrade.timeline, upgrade.must_stop) = (self.timeline, true);
-            self.primary_mut().into_iter().for_each(|primary| primary.is_open = false);
+            if let Some(primary) = self.primary_mut() {
+                (primary.is_open, primary.is_fork_confirmed) = (false, false);
+            }
             self.renew_barrier();
         }
         Some(Change::Upgrade(stage))

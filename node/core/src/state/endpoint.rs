@@ -140,10 +140,12 @@ impl State {
     }
 }
 
-/// A primary serves once it is open (PROMOTION.md P9). A standby serves while it replicates, unless it is delayed.
+/// A primary serves once it is open or its fork is confirmed (PROMOTION.md P9).
+/// A standby serves while it replicates, unless it is delayed.
 fn is_serving(set: &ReplicaSet, slot: &SlotId, placement: &Placement) -> bool {
     if let Some(primary) = set.primary().filter(|primary| primary.member == slot.index) {
-        return primary.is_open && !primary.is_stopping && primary.generation == placement.generation;
+        let admits = primary.is_open || primary.is_fork_confirmed;
+        return admits && !primary.is_stopping && primary.generation == placement.generation;
     }
     !set.is_delayed(slot.index)
         && set.members.get(&slot.index).is_some_and(|member| {

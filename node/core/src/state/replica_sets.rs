@@ -62,6 +62,8 @@ impl State {
             revision: self.revision,
             is_level_14: self.has_features(features::LEVEL_14_VERIFIED_POSITIONS),
             is_level_15: self.has_features(features::LEVEL_15_DISK_MARKS),
+            admits_early: self.has_features(features::LEVEL_15_CONFIRMED_FORKS)
+                && service.spec.replicated_task().is_some_and(|task| task.driver.as_postgres().is_some()),
             policy,
             replace_after: service.spec.replace_after,
             resync_after_restart: role.is_some_and(|role| role.resync_after_restart),

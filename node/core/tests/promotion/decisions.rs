@@ -7,9 +7,10 @@ use std::time::Duration;
 use muster_core::promotion::{Data, KEPT_FORKS, MemberId, Quorum};
 use muster_core::spec::WhenAlone;
 
+use crate::checks::Violation;
 use crate::database::Disk;
 use crate::faults::Fault;
-use crate::mutants::SOUND;
+use crate::mutants::{FORK_ON_OLDER_TIMELINE, SOUND};
 use crate::scenarios::{FAILOVERS, READ_ONLY, Scenario};
 use crate::world::{REPLACE_AFTER, World, node_id};
 
@@ -159,6 +160,45 @@ fn a_switchover_promotes_its_target_and_keeps_every_copy() {
     world.switch_over(None).unwrap();
     world.quiesce();
     assert_eq!(world.open_primary(), Some(1));
+}
+
+#[test]
+fn a_primary_admits_clients_before_it_is_open_if_a_standby_has_its_log() {
+    for (lags, is_confirmed) in [(false, true), (true, false)] {
+        let mut world = three();
+        world.nodes[2].pace.receive = 0;
+        world.commit(usize::from(lags));
+        world.crash(0);
+        let primary = world.set.primary().unwrap();
+        assert_eq!((primary.member, primary.is_open, primary.is_fork_confirmed), (1, false, is_confirmed));
+        assert_eq!([0, 1, 2].map(|id| world.set.opens_without(&world.context(), id)), [true, false, false]);
+    }
+}
+
+#[test]
+fn a_fork_on_an_older_timeline_is_not_confirmed() {
+    for (variant, loses) in [(SOUND, false), (FORK_ON_OLDER_TIMELINE, true)] {
+        let mut world = three();
+        world.variant = variant;
+        // Only instance 0 has this write. Instance 1 then begins timeline 2 without it, which no other copy receives.
+        world.nodes.iter_mut().for_each(|node| node.pace.receive = 0);
+        world.commit(1);
+        world.crash(0);
+        world.lose_host(1, false);
+        world.return_host(0);
+        world.quiesce();
+        assert!(world.set.is_primary(0));
+        // Instance 2 receives the write, but no record of timeline 3. Its restart makes it report that position.
+        world.receive(2, 1);
+        world.kill_task(2);
+        world.quiesce();
+        assert_eq!(world.set.primary().unwrap().is_fork_confirmed, loses);
+        world.lose_host(0, false);
+        world.return_host(1);
+        (0..40).for_each(|_| world.act());
+        assert!(world.set.is_primary(1));
+        assert_eq!(matches!(world.ledger.violation, Some(Violation::LostWrite { .. })), loses);
+    }
 }
 
 #[test]

@@ -50,6 +50,9 @@ macro_rules! without {
     }};
 }
 
+/// It needs three particular elections in a row, so a directed test catches it.
+pub const FORK_ON_OLDER_TIMELINE: Variant = without!(FORK_FOLLOWS_LAST_PROMOTION);
+
 struct OneTooFew;
 
 impl Rules for OneTooFew {
@@ -89,6 +92,9 @@ const MUTANTS: &[(&str, Scenario, Variant)] = &[
     ("undeclared-volatility", VOLATILE, flawed(Flaw::UndeclaredVolatility)),
     ("diverged-copy-follows", FAILOVERS, without!(REWINDS_DIVERGED)),
     ("open-at-once", FAILOVERS, without!(OPEN_NEEDS_BARRIER)),
+    ("fork-confirmed-by-shorter-log", FAILOVERS, without!(FORK_NEEDS_WHOLE_LOG)),
+    ("fork-confirmed-by-primary", FAILOVERS, without!(FORK_NEEDS_OTHER_MEMBERS)),
+    ("fork-confirmed-by-read-only", READ_ONLY, without!(FORK_NEEDS_QUORUM_MEMBERS)),
     ("confirmations-raised-at-once", CONFIRMATIONS, without!(ELECTION_NEEDS_OLD_QUORUM)),
     ("confirmations-raised-without-barrier", CONFIRMATIONS, without!(CHANGE_NEEDS_BARRIER)),
     ("count-lowered-without-barrier", COUNTS, without!(CHANGE_NEEDS_BARRIER)),

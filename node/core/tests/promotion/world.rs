@@ -181,6 +181,7 @@ impl World {
             revision: Revision(self.history.len() as u64),
             is_level_14: true,
             is_level_15: true,
+            admits_early: !self.scenario.is_volatile,
             policy: self.policy,
             replace_after: REPLACE_AFTER,
             resync_after_restart: self.scenario.is_volatile && !self.has(Flaw::UndeclaredVolatility),
@@ -205,6 +206,8 @@ impl World {
         let (context, mut set) = (self.context(), ReplicaSet::clone(&self.set));
         let mut changes = Vec::from_iter(edit(&mut set, &context)?);
         changes.extend((self.variant.advance)(&mut set, &context));
+        let confirmed = |set: &ReplicaSet| set.primary().is_some_and(|primary| primary.is_fork_confirmed);
+        let admits = confirmed(&set) && !confirmed(&self.set);
         self.set = Rc::new(set);
         self.history.push(Rc::clone(&self.set));
         if self.variant.is_sound {
@@ -220,6 +223,10 @@ impl World {
                 self.set.next_quorum
             );
             self.carry_out(&change);
+        }
+        if admits {
+            note!(self, "set: the fork of timeline {} is confirmed", self.set.timeline);
+            self.note_opening();
         }
         Ok(())
     }

@@ -100,6 +100,7 @@ impl Cluster {
             session: self.session,
             since: Timestamp(0),
             is_open,
+            is_fork_confirmed: false,
             is_stopping: false,
             barrier: 0,
             switchover: None,

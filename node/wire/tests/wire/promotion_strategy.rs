@@ -226,14 +226,14 @@ fn phase() -> BoxedStrategy<Phase> {
             Phase::Electing(Election { cause, since, requested, decidable_since, last_position, unfit })
         });
     let primary = (
-        any::<([u64; 4], bool, bool, Option<u64>)>(),
+        any::<([u64; 4], [bool; 3], Option<u64>)>(),
         session_id(),
         stamp(),
         option::of((any::<u64>(), stamp())),
     )
         .prop_map(
             |(
-                ([member, run, generation, barrier], is_open, is_stopping, token),
+                ([member, run, generation, barrier], [is_open, is_fork_confirmed, is_stopping], token),
                 session,
                 since,
                 switchover,
@@ -247,6 +247,7 @@ fn phase() -> BoxedStrategy<Phase> {
                     session,
                     since,
                     is_open,
+                    is_fork_confirmed,
                     is_stopping,
                     barrier,
                     switchover,

@@ -398,7 +398,9 @@ fn summary(set: &ReplicaSet, context: &Context) -> impl PartialEq + use<> {
     let is_ready =
         |id| set.can_take_over(context, id) || (set.is_read_only(id) && set.is_streaming(context, id));
     let members = set.members.iter().map(|(id, member)| (*id, member.node, is_ready(*id)));
-    let primary = set.primary().map(|primary| (primary.member, primary.is_open, primary.is_stopping));
+    let primary = set
+        .primary()
+        .map(|primary| (primary.member, primary.is_open, primary.is_fork_confirmed, primary.is_stopping));
     let stage = set.upgrade.as_ref().map(|upgrade| upgrade.stage);
     (members.collect::<Vec<_>>(), primary, set.timeline, set.active_quorum().clone(), set.is_paused, stage)
 }

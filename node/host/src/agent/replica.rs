@@ -19,7 +19,7 @@ use muster_base::task::SecretSource;
 use muster_core::backoff::Backoff;
 use muster_core::command::Command;
 use muster_core::id::{Generation, NodeId, NodeName, SlotId};
-use muster_core::promotion::{Activity, Directive, DiskMark, Order, Report};
+use muster_core::promotion::{Activity, Data, Directive, DiskMark, Order, Report};
 use muster_core::state::replica_sets::PromotionCommand;
 use muster_core::state::{State, features};
 use muster_guard::protocol::Request;
@@ -46,6 +46,8 @@ const CONNECT_PAUSES: Backoff = Backoff::new(Duration::from_millis(2), Duration:
 const APPLY_TIME: Duration = Duration::from_secs(2);
 /// The pause after a report or a request to the guard has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// The longest time for which a new run gets no directive, and so starts no server, while the other members open a primary.
+const DEFER_TIME: Duration = Duration::from_secs(1);
 
 /// A running runner.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -153,13 +155,16 @@ impl Link {
         let mut recording: Fuse<BoxFuture<'static, ()>> = Fuse::terminated();
         let mut passwords = PasswordFetcher::new();
         let mut probes = Recorder::new(&self.shared.probes);
+        let deferred_until = clock::monotonic() + DEFER_TIME;
         loop {
             let (state, now) = (Arc::clone(&self.shared.state.borrow_and_update()), clock::monotonic());
             let mut wake = reports.wake(now).unwrap_or(self.silence.deadline());
             if let Some(report) = reports.take_for_host(now) {
                 self.shared.reports.send((self.runner.clone(), report)).await.map_err(io::Error::other)?;
             }
-            if let Some(mut directive) = self.directive(&state) {
+            if sent.is_none() && now < deferred_until && self.can_wait(&state, reports.latest()) {
+                wake = wake.min(deferred_until);
+            } else if let Some(mut directive) = self.directive(&state) {
                 directive.passwords = passwords.current(&self.shared, &self.runner, &state);
                 let recorded = self.recorded(&state);
                 if let Some(report) =
@@ -206,6 +211,15 @@ impl Link {
                 },
             }
         }
+    }
+
+    /// Whether the runner has not examined its data yet, and no client waits for it.
+    fn can_wait(&self, state: &State, report: Option<&Report>) -> bool {
+        let slot = &self.runner.id.slot;
+        report.is_some_and(|report| report.data == Data::Unknown)
+            && state
+                .replica_set(&slot.service, state.now)
+                .is_some_and(|(set, context)| set.opens_without(&context, slot.index))
     }
 
     /// The directive, if the state has the runner's placement.

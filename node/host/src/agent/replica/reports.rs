@@ -85,10 +85,12 @@ impl Reports {
     ) -> Option<Report> {
         let old = self.in_flight.as_ref().unwrap_or(recorded);
         let report = self.latest.as_ref().filter(|report| *report != old)?;
-        let is_intermediate =
-            matches!(report.activity, Activity::Starting | Activity::Connecting | Activity::Promoting)
-                && (report.run, report.copy, report.data) == (old.run, old.copy, old.data)
-                && now < self.changed + INTERMEDIATE_TIME;
+        // The first barrier follows a promotion within milliseconds, and clients wait for its entry.
+        let lacks_barrier = report.activity == Activity::Primary && report.barrier.is_none();
+        let is_intermediate = (lacks_barrier
+            || matches!(report.activity, Activity::Starting | Activity::Connecting | Activity::Promoting))
+            && (report.run, report.copy, report.data) == (old.run, old.copy, old.data)
+            && now < self.changed + INTERMEDIATE_TIME;
         let is_due = report.is_urgent(old, barrier) || (self.in_flight.is_none() && now >= self.details_due);
         if is_intermediate || !is_due || (report.data == Data::Unknown && report.problem.is_none()) {
             return None;
@@ -127,6 +129,17 @@ mod tests {
         assert_eq!(reports.take_for_state(&streaming, None, now), Some(response.clone()));
         assert_eq!(reports.take_for_state(&streaming, None, now), None, "it is in flight");
         assert_eq!(reports.take_for_host(reports.wake(now).unwrap()), Some(response));
+    }
+
+    #[tokio::test]
+    async fn a_promotion_is_recorded_with_its_barrier() {
+        let (now, response) = (muster_base::clock::monotonic(), report(Activity::Detached, 1));
+        let mut reports = Reports::new(now);
+        let primary = report(Activity::Primary, 1);
+        reports.receive(primary.clone(), now);
+        assert_eq!(reports.take_for_state(&response, None, now), None);
+        reports.receive(Report { barrier: primary.position.map(|at| (1, at)), ..primary }, now);
+        assert!(reports.take_for_state(&response, None, now).is_some());
     }
 
     #[tokio::test]

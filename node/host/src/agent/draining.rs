@@ -132,7 +132,9 @@ impl Shared {
         }
         let mut progress = Progress::Routed;
         let (mut counter, mut reported) = (Counter::default(), None);
-        while self.observations.send((slot.clone(), subject.generation, progress)).await.is_ok() {
+        while self.observations.send((slot.clone(), subject.generation, progress)).await.is_ok()
+            && !subject.ports.is_empty()
+        {
             progress = loop {
                 let counts = counter.count(&self, &slot, &subject).await.map_err(|error| error.to_string());
                 if reported.as_ref() != Some(&counts) {

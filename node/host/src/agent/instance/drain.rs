@@ -5,6 +5,8 @@
 //!           ≤ ROUTING_TIME              SETTLE_TIME                 ≤ the longest `drain`
 //! ```
 //!
+//! A primary with a task of its own, such as the gate of connection poolers, takes the first step even if no port drains.
+//!
 //! Nothing is stored. A restarted agent begins again, and deducts the time since the revocation from `drain`.
 
 use std::collections::BTreeMap;
@@ -12,8 +14,8 @@ use std::time::Duration;
 
 use muster_base::routing::ROUTING_TIME;
 use muster_core::lifecycle::{Report as Seen, TaskState};
-use muster_core::spec::ServedBy;
 use muster_core::spec::duration::Time;
+use muster_core::spec::{Driver, ServedBy, TaskSpec};
 use muster_core::state::slot::InstanceState;
 use tokio::time::Instant;
 
@@ -128,6 +130,13 @@ fn limits(placed: &Placed) -> Limits {
     limits
 }
 
+/// Whether a task of the primary may make clients connect again when it is stopped. No load balancer must send them back here.
+fn awaits_routing(placed: &Placed) -> bool {
+    let is_program =
+        |task: &TaskSpec| task.only_primary && !matches!(task.driver, Driver::Vip(_) | Driver::Claim(_));
+    placed.primary.is_some() && placed.spec.is_balanced() && placed.spec.tasks.iter().any(is_program)
+}
+
 /// Whether some task is running, and none has been signalled.
 fn can_serve(life: &Life) -> bool {
     let tasks = life.cycle.tasks();
@@ -140,17 +149,21 @@ impl Instance {
     /// Starts, continues or ends the drain of a placement that is to stop. Returns when to check again, or `None` once its tasks
     /// may be stopped. The life cycle takes no step meanwhile, so a task that exits is not restarted.
     pub(super) fn drain(&mut self, now: Instant, view: &GuardView) -> Option<Instant> {
-        let limits = self.drain_limits(view);
+        let planned = self.planned_stop(view);
+        let (limits, waits) = (planned.map(limits).unwrap_or_default(), planned.is_some_and(awaits_routing));
         let is_ready = self.was_ready();
         let life = self.life.as_mut()?;
-        if matches!(life.drain, Drain::NotStarted) && is_ready && !limits.is_empty() {
+        if matches!(life.drain, Drain::NotStarted) && is_ready && (waits || !limits.is_empty()) {
             life.drain = Drain::Waiting(Wait::new(now, self.wanted.revoked_for));
-            let (restarts, message) = (life.cycle.restart_count(), Some(DRAINING.to_owned()));
-            self.seen = Some(Seen { state: InstanceState::Stopping, restarts, message });
+            if !limits.is_empty() {
+                let (restarts, message) = (life.cycle.restart_count(), Some(DRAINING.to_owned()));
+                self.seen = Some(Seen { state: InstanceState::Stopping, restarts, message });
+            }
         }
         let decision = match &life.drain {
             Drain::Ended(_) => return None,
             Drain::Waiting(wait) if !limits.is_empty() => wait.decide(&limits, now),
+            Drain::Waiting(wait) if waits && now < wait.routed_at => Decision::WaitUntil(wait.routed_at),
             Drain::NotStarted | Drain::Waiting(_) => Decision::Stop(None),
         };
         match decision {
@@ -165,8 +178,8 @@ impl Instance {
         }
     }
 
-    /// The limits that apply now. They are empty unless this is a planned stop of an instance that can still serve.
-    fn drain_limits(&self, view: &GuardView) -> Limits {
+    /// The placement, if this is a planned stop of an instance that can still serve.
+    fn planned_stop(&self, view: &GuardView) -> Option<&Placed> {
         let may_drain = |placed: &&Placed| {
             let has_lease =
                 if placed.may_end_with_lease() { placed.has_lease(view) } else { placed.session.is_some() };
@@ -175,7 +188,7 @@ impl Instance {
                 && !self.wanted.is_drilled
                 && self.life.as_ref().is_some_and(can_serve)
         };
-        self.placed_now().filter(may_drain).map(limits).unwrap_or_default()
+        self.placed_now().filter(may_drain)
     }
 
     /// Whether clients were sent to it. After a restart of the agent, only the state may know that.

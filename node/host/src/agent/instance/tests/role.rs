@@ -1,9 +1,10 @@
 //! Tests of the tasks of a promotable service.
 
-use muster_core::spec::{Replication, RoleSpec};
+use muster_core::spec::{PortSpec, Replication, RoleSpec};
 
 use super::super::wanted::PrimaryRole;
 use super::*;
+use crate::agent::draining::Progress;
 
 const RUN: u64 = 7;
 const TOKEN: Generation = Generation(900);
@@ -115,4 +116,23 @@ fn a_run_that_ends_without_an_exit_is_reported_once_its_virtual_ip_is_gone() {
     assert_eq!(instance.primary_exit(NodeId(1), &leased()), None);
     exits(&mut instance, "address");
     assert!(instance.primary_exit(NodeId(1), &leased()).is_some());
+}
+
+#[test]
+fn a_program_of_the_primary_is_stopped_only_after_the_load_balancers_have_seen_the_stop() {
+    let mut wanted = wanted(Some(true));
+    let spec = std::sync::Arc::make_mut(&mut wanted.placed.as_mut().unwrap().spec);
+    spec.tasks[1].driver = spec.tasks[0].driver.clone();
+    spec.named_ports = vec![PortSpec { publish: Some(15432), ..PortSpec::new("sql", 5432) }];
+    let task = spec.tasks[1].name.clone();
+    let mut instance = reporting(wanted.clone(), RUN, Activity::Primary);
+    assert!(matches!(next(&mut instance), Next::Do(_, Step::Start(_))));
+    instance.take_result(PLACED_AT, StepResult::Start(task.clone(), Ok(())), Instant::now());
+    assert!(matches!(next(&mut instance), Next::Wait));
+    wanted.placed.as_mut().unwrap().is_revoked = true;
+    instance.take_state(wanted);
+    assert!(matches!(next(&mut instance), Next::Wait));
+    assert!(instance.drain_subject().is_some());
+    instance.take_drain_progress(Progress::Routed, Instant::now());
+    assert!(matches!(next(&mut instance), Next::Do(_, Step::Stop { task: stopped, .. }) if stopped == task));
 }

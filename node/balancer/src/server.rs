@@ -8,7 +8,7 @@ mod listeners;
 mod probes;
 mod relay;
 mod requests;
-mod response_head;
+mod response;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -127,6 +127,8 @@ pub struct Server {
     connect_timeout: Duration,
     /// See [`crate::table::Table::validity_ms`].
     validity: Option<Duration>,
+    /// See [`crate::table::Table::health`].
+    health: Option<RouteId>,
     ports: BTreeMap<PortId, Port>,
     listeners: Listeners,
     connections: Slab<Connection>,
@@ -174,6 +176,7 @@ impl Server {
             version: None,
             connect_timeout: Duration::ZERO,
             validity: None,
+            health: None,
             ports: BTreeMap::new(),
             listeners: Listeners::default(),
             connections: Slab::new(),

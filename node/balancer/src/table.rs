@@ -35,6 +35,9 @@ pub struct Table {
     /// The ports to which this node's ingress sends requests. Processes of earlier releases ignore them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<Route>,
+    /// The listener on which the ingress asks whether this node can serve routes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health: Option<RouteId>,
 }
 
 impl Table {

@@ -31,10 +31,14 @@ const CLOSE_DELAY: Duration = Duration::from_millis(250);
 const UNAVAILABLE: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: text/plain\r\ncache-control: no-store\r\n\
     content-length: 24\r\nconnection: close\r\n\r\n503 Service Unavailable\n";
-/// Replaces the response of an instance that may have received the request. It is not HTTP, so the ingress retries an idempotent
-/// request and answers any other with 502. After an empty response it would signal an unprocessed request to its client, which
-/// would then send even a POST again.
-const NO_RESPONSE: &[u8] = b"no response\r\n\r\n";
+/// The responses on [`crate::table::Table::health`].
+const HEALTHY: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-type: text/plain\r\ncache-control: no-store\r\n\
+    content-length: 3\r\nconnection: close\r\n\r\nok\n";
+const UNHEALTHY: &[u8] =
+    b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: text/plain\r\ncache-control: no-store\r\n\
+    content-length: 39\r\nconnection: close\r\n\r\nthis host reaches no route's instances\n";
+/// Enlarges the full buffer of a slow client, so that the signal of a failure fits. The kernel may grant less.
+const LAST_WRITE_BUFFER_BYTES: usize = 1 << 20;
 
 pub(super) struct Connection {
     port: PortId,
@@ -139,8 +143,20 @@ impl Server {
                 timer: None,
                 stage,
             });
-            self.dispatch(key);
+            if self.health.map(PortId::Route) == Some(port) {
+                self.answer_client(key, if self.is_cut_off() { UNHEALTHY } else { HEALTHY });
+            } else {
+                self.dispatch(key);
+            }
         }
+    }
+
+    /// Returns whether routes have ready instances, but none of them can be used (INGRESS.md I16). A service that is down, or a lost
+    /// quorum, must not make all hosts fail their health checks while other routes work.
+    fn is_cut_off(&self) -> bool {
+        let routes = self.ports.iter().filter(|(id, port)| id.is_route() && port.is_listed);
+        let mut counts = routes.map(|(_, port)| port.pool.count_ready(self.now));
+        counts.clone().all(|(usable, _)| usable == 0) && counts.any(|(_, aside)| aside > 0)
     }
 
     /// Abandons the connection's current stage, and looks for an instance.
@@ -185,10 +201,15 @@ impl Server {
 
     /// Ends a connection that has found no instance.
     fn refuse(&mut self, key: usize) {
+        self.answer_client(key, UNAVAILABLE);
+    }
+
+    /// Ends a connection without an instance. Only a routed one gets the response.
+    fn answer_client(&mut self, key: usize, response: &[u8]) {
         let Connection { port, client, .. } = &mut self.connections[key];
         let token = Source::Client(key).token();
         if port.is_route() && self.poll.registry().register(client, token, Interest::READABLE).is_ok() {
-            self.respond(key, UNAVAILABLE);
+            self.respond(key, response);
         } else {
             self.reset(key);
         }
@@ -399,8 +420,9 @@ impl Server {
         reset_on_close(&connection.client);
         if let Stage::Open { socket, relay, .. } = &connection.stage {
             reset_on_close(socket);
-            if relay.awaits_response() {
-                return self.respond(key, NO_RESPONSE);
+            if let Some(last) = relay.failure() {
+                SockRef::from(&connection.client).set_send_buffer_size(LAST_WRITE_BUFFER_BYTES).ok();
+                return self.respond(key, &last);
             }
         }
         self.close(key);

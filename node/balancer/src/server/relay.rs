@@ -2,7 +2,8 @@
 //!
 //! All connections share one buffer and one pipe. A connection holds memory only for bytes that were read and that the
 //! destination did not take, and reads nothing more until it has. Once all connections together hold [`MAX_HELD_BYTES`], data
-//! is peeked instead of read, so that the remainder stays in the kernel.
+//! is peeked instead of read, so that the remainder stays in the kernel. The parts of a routed response that are translated
+//! are always read.
 
 use std::io::{self, PipeReader, PipeWriter, Read, Write};
 use std::net::Shutdown;
@@ -12,7 +13,7 @@ use mio::net::TcpStream;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, SpliceFFlags, fcntl, splice};
 
-use super::response_head::{self, Head, MAX_HEAD_BYTES};
+use super::response::Response;
 
 const BUFFER_BYTES: usize = 32 << 10;
 /// A flow that fills the buffer is spliced through a pipe of this size, which avoids two copies.
@@ -107,31 +108,30 @@ impl Flow {
         self.copy(from, to, may_hold, buffers)
     }
 
-    /// Passes on an interim response, and leaves other bytes in the kernel. Returns whether the final head has arrived.
-    fn await_head(
+    /// Makes one read, and passes on its translation. Returns the number of bytes that were read.
+    fn translate(
         &mut self,
+        response: &mut Response,
         mut from: &TcpStream,
         to: &TcpStream,
         buffers: &mut Buffers,
-    ) -> Result<bool, Fault> {
-        let count = match from.peek(&mut buffers.bytes[..MAX_HEAD_BYTES]) {
-            Ok(0) => return Err(Fault::Read),
+    ) -> Result<usize, Fault> {
+        let count = match from.read(&mut buffers.bytes) {
             Ok(count) => count,
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                self.is_readable = false;
+                return Ok(0);
+            }
             Err(_) => return Err(Fault::Read),
         };
-        match response_head::inspect(&buffers.bytes[..count]) {
-            Head::Final => return Ok(true),
-            // The rest of the head will not arrive.
-            Head::Incomplete if self.is_irregular && count > 0 => return Err(Fault::Read),
-            Head::Incomplete => self.is_readable = false,
-            Head::Interim(length) => {
-                from.read_exact(&mut buffers.bytes[..length]).map_err(|_| Fault::Read)?;
-                self.hold(buffers.bytes[..length].to_vec(), buffers);
-                self.step(from, to, buffers)?;
-            }
+        // An ordinary read finds the end again, once the translation has been written.
+        self.is_readable = count == 0 || count == BUFFER_BYTES || self.is_irregular;
+        let output = response.translate(&buffers.bytes[..count]).ok_or(Fault::Read)?;
+        if !output.is_empty() {
+            self.hold(output, buffers);
+            self.step(from, to, buffers)?;
         }
-        Ok(false)
+        Ok(count)
     }
 
     fn copy(
@@ -217,7 +217,6 @@ fn write(mut to: &TcpStream, bytes: &[u8]) -> Result<usize, Fault> {
 }
 
 /// Both directions of a connection.
-#[derive(Default)]
 pub(super) struct Relay {
     /// By the side that is read.
     flows: [Flow; 2],
@@ -225,14 +224,18 @@ pub(super) struct Relay {
     is_broken: [bool; 2],
     /// The end of the client's data is passed on only by [`Self::forward_deferred_close`].
     defers_close: bool,
-    /// It carries a routed request, and the head of the response is not complete yet.
-    awaits_response: bool,
+    response: Response,
 }
 
 impl Relay {
     /// `header` is sent to the instance before the client's data.
     pub fn new(header: Vec<u8>, is_route: bool, buffers: &mut Buffers) -> Self {
-        let mut relay = Self { defers_close: is_route, awaits_response: is_route, ..Self::default() };
+        let mut relay = Self {
+            flows: Default::default(),
+            is_broken: [false; 2],
+            defers_close: is_route,
+            response: Response::new(is_route),
+        };
         relay.flows[Side::Client as usize].hold(header, buffers);
         relay
     }
@@ -251,7 +254,18 @@ impl Relay {
     }
 
     pub fn awaits_response(&self) -> bool {
-        self.awaits_response
+        self.response.is_awaited()
+    }
+
+    /// Returns the last bytes for the ingress after a failure, unless closing its connection signals that.
+    pub fn failure(&self) -> Option<Vec<u8>> {
+        let flow = &self.flows[Side::Backend as usize];
+        Some([&flow.held[flow.held_from..], self.response.failure()?].concat())
+    }
+
+    /// Returns whether a write to this side has reported a reset. That clears the error, after which a read reports an ordinary end.
+    fn was_reset(&self, side: usize) -> bool {
+        self.flows[1 - side].write_error.is_some_and(|kind| kind != io::ErrorKind::BrokenPipe)
     }
 
     /// Returns whether the client's data has ended, and the instance has not been told.
@@ -291,14 +305,20 @@ impl Relay {
     }
 
     fn step(&mut self, side: usize, sockets: [&TcpStream; 2], buffers: &mut Buffers) -> Result<usize, Fault> {
+        let was_reset = self.was_reset(side);
         let (flow, from, to) = (&mut self.flows[side], sockets[side], sockets[1 - side]);
-        if self.awaits_response && side == Side::Backend as usize && flow.held.is_empty() {
-            self.awaits_response = !flow.await_head(from, to, buffers)?;
-            if self.awaits_response {
-                return Ok(0);
+        if side == Side::Backend as usize && self.response.is_translated() && flow.held.is_empty() {
+            if was_reset && matches!(from.peek(&mut [0]), Ok(0)) {
+                return Err(Fault::Read);
             }
+            return flow.translate(&mut self.response, from, to, buffers);
         }
-        flow.step(from, to, buffers)
+        let count = flow.step(from, to, buffers)?;
+        // The first read of a flow is never spliced.
+        if side == Side::Client as usize && count > 0 && self.response.needs_request() {
+            self.response.note_request(&buffers.bytes[..count]);
+        }
+        Ok(count)
     }
 
     fn conclude(&self, sockets: [&TcpStream; 2], had_ended: [bool; 2]) -> Progress {
@@ -309,8 +329,7 @@ impl Relay {
             if !self.flows[from].has_ended {
                 continue;
             }
-            // A write that reports a reset clears the error, after which a read reports an ordinary end.
-            if self.flows[to].write_error.is_some_and(|kind| kind != io::ErrorKind::BrokenPipe) {
+            if self.was_reset(from) {
                 return Progress::Failed;
             }
             if self.is_broken[from] || self.flows[to].has_ended {

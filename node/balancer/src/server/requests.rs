@@ -57,6 +57,7 @@ impl Server {
         self.version = Some(version);
         self.connect_timeout = Duration::from_millis(table.connect_timeout_ms.into());
         self.validity = table.validity_ms.map(|ms| Duration::from_millis(ms.into()));
+        self.health = table.health;
         self.ports.values_mut().for_each(|port| port.is_listed = false);
         let (mut gained, mut reassigned) = (BTreeSet::new(), BTreeSet::new());
         let published = table
@@ -86,7 +87,7 @@ impl Server {
         if self.exit_at.is_none() {
             let addresses =
                 |number| table.listen.iter().map(move |ip| Address::Tcp(SocketAddr::new(*ip, number)));
-            let routes = table.routes.iter().map(|route| Address::Route(route.id));
+            let routes = table.routes.iter().map(|route| route.id).chain(table.health).map(Address::Route);
             let wanted = table.ports.iter().flat_map(|port| addresses(port.number)).chain(routes).collect();
             self.listeners.set(&wanted, self.poll.registry(), &mut self.log, self.now);
         }

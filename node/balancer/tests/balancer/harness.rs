@@ -69,6 +69,7 @@ impl Balancer {
             sessions: [SESSION].into(),
             ports: vec![Port { number: PORT, service: "web".to_owned(), backends: backends.to_vec() }],
             routes: Vec::new(),
+            health: None,
         }
     }
 

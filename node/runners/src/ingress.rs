@@ -3,7 +3,7 @@
 //! ```text
 //!   agent ──Unix socket──▶ this process ──starts──▶ haproxy (current), haproxy (retiring) …
 //!          (configuration,      │                      ▲
-//!           reports)            └─ listening sockets ──┘
+//!           maps, reports)      └─ listening sockets ──┘
 //! ```
 //!
 //! This process owns the listening sockets, so a reload or a crash of HAProxy refuses no connection. It keeps the last
@@ -14,6 +14,7 @@ mod directory;
 mod haproxy;
 pub mod protocol;
 mod sockets;
+mod steering;
 mod supervisor;
 
 use std::fmt;
@@ -67,12 +68,16 @@ pub fn run(arguments: Arguments) -> io::Result<()> {
 async fn serve(Arguments { socket, agent_user, id, label }: Arguments) -> io::Result<()> {
     let mut termination = signal(SignalKind::terminate())?;
     let listener = tokio::net::UnixListener::bind(format!("\0{socket}"))?;
-    let (wanted, report) =
-        (watch::Sender::new(None), watch::Sender::new(Report { label, ..Report::default() }));
+    let (wanted, report) = (
+        watch::Sender::new(None),
+        watch::Sender::new(Report { label, can_steer: true, ..Report::default() }),
+    );
+    let (steering, current) = (watch::Sender::new(None), watch::Sender::new(None));
     directory::remove_leftovers(&id);
-    let mut supervisor = Supervisor::new(id, wanted.subscribe(), report.clone());
+    let mut supervisor = Supervisor::new(id, wanted.subscribe(), report.clone(), current.clone());
     tokio::select! {
-        () = protocol::serve(&listener, agent_user, &wanted, &report) => {}
+        () = protocol::serve(&listener, agent_user, &wanted, &steering, &report) => {}
+        () = steering::run(steering.subscribe(), current.subscribe()) => {}
         () = supervisor.run() => {}
         _ = termination.recv() => {}
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -26,9 +26,18 @@ const START_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const STATS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Holds the statistics of the largest number of backends several times.
 const MAX_STATS_BYTES: u64 = 8 << 20;
-/// Parts of the messages of a normal reload. One of them is repeated for each backend.
-const ROUTINE_MESSAGES: [&str; 5] =
-    ["[NOTICE]", " stopped (cumulated", "Exiting Master", "with code 0", "All workers exited"];
+/// The oldest branch with which Muster is tested. An older one is used if it accepts the configuration.
+const OLDEST_BRANCH: (u32, u32) = (2, 6);
+/// Parts of the messages of a normal reload or drain. Some are repeated for each backend.
+const ROUTINE_MESSAGES: [&str; 7] = [
+    "[NOTICE]",
+    " stopped (cumulated",
+    "Exiting Master",
+    "with code 0",
+    "All workers exited",
+    "is going DOWN for maintenance",
+    "(leaving forced maintenance)",
+];
 const RESPONSE_COLUMNS: [&str; 5] = ["hrsp_1xx", "hrsp_2xx", "hrsp_3xx", "hrsp_4xx", "hrsp_5xx"];
 
 /// The installed executable. It compares unequal after a package upgrade.
@@ -104,6 +113,26 @@ pub(super) fn first_alert(output: &str) -> &str {
     line.map_or("no message", |line| line.split_once(") : ").map_or(line, |(_, message)| message))
 }
 
+/// Returns the version in the output of a failed check, if it is older than [`OLDEST_BRANCH`].
+pub(super) fn outdated_version(output: &str) -> Option<&str> {
+    let version = output.split_once("haproxy version is ")?.1.split_whitespace().next()?;
+    let mut numbers = version.split(['.', '-']).map(|number| number.parse::<u32>().ok());
+    let branch = (numbers.next()??, numbers.next()??);
+    (branch < OLDEST_BRANCH).then_some(version)
+}
+
+/// Sends a line to the runtime API on this socket, and returns the reply.
+pub(super) async fn ask(socket: &Path, line: &str) -> io::Result<String> {
+    let exchange = async {
+        let mut stream = UnixStream::connect(socket).await?;
+        stream.write_all(format!("{line}\n").as_bytes()).await?;
+        let mut text = String::new();
+        stream.take(MAX_STATS_BYTES).read_to_string(&mut text).await?;
+        Ok::<_, io::Error>(text)
+    };
+    timeout(STATS_TIMEOUT, exchange).await?
+}
+
 /// A process that accepts connections. Dropping it kills it.
 pub(super) struct Process {
     pub master: Master,
@@ -113,15 +142,14 @@ pub(super) struct Process {
 impl Process {
     /// Reads the response counters of the backends. A reply also shows that the process works.
     pub async fn responses(&self) -> io::Result<BTreeMap<String, [u64; 5]>> {
-        let reading = async {
-            let mut stream = UnixStream::connect(self.directory.path().join(STATS_SOCKET)).await?;
-            // The type 2 selects backends.
-            stream.write_all(b"show stat -1 2 -1\n").await?;
-            let mut text = String::new();
-            stream.take(MAX_STATS_BYTES).read_to_string(&mut text).await?;
-            parse_responses(&text).ok_or_else(|| io::Error::other("its statistics have an unknown format"))
-        };
-        timeout(STATS_TIMEOUT, reading).await?
+        // The type 2 selects backends.
+        let text = ask(&self.socket(), "show stat -1 2 -1").await?;
+        parse_responses(&text).ok_or_else(|| io::Error::other("its statistics have an unknown format"))
+    }
+
+    /// Returns the socket of its runtime API. No other process has the same path.
+    pub fn socket(&self) -> PathBuf {
+        self.directory.path().join(STATS_SOCKET)
     }
 
     /// Makes the process stop accepting, and removes its files.
@@ -197,6 +225,16 @@ mod tests {
         let output = "[NOTICE]   (71) : haproxy version is 2.6\n[ALERT]    (71) : config : cannot load 'keys/12.pem'.\n";
         assert_eq!(first_alert(output), "config : cannot load 'keys/12.pem'.");
         assert_eq!([certificate_in(output), certificate_in("keys/x.pem")], [Some(12), None]);
+    }
+
+    #[test]
+    fn only_an_old_branch_is_blamed_for_a_rejection() {
+        let output =
+            |version: &str| format!("[NOTICE] 364/022051 (13) : haproxy version is {version}\n[ALERT]");
+        assert_eq!(outdated_version(&output("2.2.9-2+deb11u6")), Some("2.2.9-2+deb11u6"));
+        for version in ["2.6.12-1+deb12u4", "2.10.1", "3.0-dev1", "x"] {
+            assert_eq!(outdated_version(&output(version)), None);
+        }
     }
 
     proptest! {

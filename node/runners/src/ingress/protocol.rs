@@ -60,6 +60,18 @@ pub struct Certificate {
     pub pem: Option<EnvText>,
 }
 
+/// Changes to the current HAProxy process that need no reload. The agent repeats them about once a second.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Steering {
+    /// The contents of maps of [`Configuration::files`], by name. Each is replaced as a whole.
+    pub maps: BTreeMap<String, String>,
+    /// Commands of HAProxy's runtime API. They run once all maps are replaced, but only shortly after `decided_ms`.
+    pub commands: Vec<String>,
+    /// The time at which the agent knew its state to be current, in milliseconds since 1970.
+    pub decided_ms: u64,
+}
+
 /// A request of the agent.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -68,6 +80,8 @@ pub enum Request {
     Report,
     /// Replaces the wanted configuration. It is loaded after the reply.
     Configure(Configuration),
+    /// Takes effect after the reply. It needs [`Report::can_steer`].
+    Steer(Steering),
 }
 
 /// The state of the process.
@@ -76,6 +90,8 @@ pub enum Request {
 pub struct Report {
     /// The label with which it was started.
     pub label: String,
+    /// Whether it knows [`Request::Steer`].
+    pub can_steer: bool,
     /// The digest of the latest configuration that it has received.
     pub wanted: Option<String>,
     /// The digest of the current HAProxy process, while that runs and responds.
@@ -113,6 +129,7 @@ pub(super) async fn serve(
     listener: &UnixListener,
     agent_user: u32,
     wanted: &watch::Sender<Option<Arc<Configuration>>>,
+    steering: &watch::Sender<Option<Arc<Steering>>>,
     report: &watch::Sender<Report>,
 ) {
     loop {
@@ -124,9 +141,15 @@ pub(super) async fn serve(
             continue;
         }
         let exchange = async {
-            if let Request::Configure(configuration) = receive(&mut stream).await? {
-                report.send_modify(|report| report.wanted = Some(configuration.digest.clone()));
-                wanted.send_replace(Some(Arc::new(configuration)));
+            match receive::<Request>(&mut stream).await? {
+                Request::Report => {}
+                Request::Configure(configuration) => {
+                    report.send_modify(|report| report.wanted = Some(configuration.digest.clone()));
+                    wanted.send_replace(Some(Arc::new(configuration)));
+                }
+                Request::Steer(next) => {
+                    steering.send_replace(Some(Arc::new(next)));
+                }
             }
             let report = report.borrow().clone();
             send(&mut stream, &report).await

@@ -1,6 +1,7 @@
 //! Keeps one HAProxy process with the wanted configuration running. A process is replaced only by one that already serves.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,6 +42,8 @@ pub(super) struct Supervisor {
     id: String,
     wanted: watch::Receiver<Option<Arc<Configuration>>>,
     report: watch::Sender<Report>,
+    /// The socket of the current process.
+    runtime_api: watch::Sender<Option<PathBuf>>,
     sockets: Sockets,
     /// It outlives its process, so that a crash is repaired even while the wanted configuration is rejected.
     accepted: Option<Accepted>,
@@ -60,11 +63,13 @@ impl Supervisor {
         id: String,
         wanted: watch::Receiver<Option<Arc<Configuration>>>,
         report: watch::Sender<Report>,
+        runtime_api: watch::Sender<Option<PathBuf>>,
     ) -> Self {
         Self {
             id,
             wanted,
             report,
+            runtime_api,
             sockets: Sockets::default(),
             accepted: None,
             current: None,
@@ -142,7 +147,7 @@ impl Supervisor {
         let name = configuration.program.clone();
         let program = Program::find(&name).ok_or_else(|| {
             format!(
-                "cannot find the program {name}; install the package haproxy (version 2.4 or later), or set ingress.program \
+                "cannot find the program {name}; install the package haproxy (version 2.6 or later), or set ingress.program \
                  in agent.toml"
             )
         })?;
@@ -173,9 +178,7 @@ impl Supervisor {
             let at_fault = directory::certificate_in(&output)
                 .and_then(|index| configuration.certificates.get_mut(index));
             let Some((pem, certificate)) = at_fault.and_then(|it| Some((it.pem.take()?, it))) else {
-                return Err(format!(
-                    "has a configuration that {name} rejects; it needs HAProxy 2.4 or later with TLS: {alert}"
-                ));
+                return Err(rejection(&name, &output));
             };
             log(format_args!("HAProxy rejects the certificate in secret {}: {alert}", certificate.name));
             if !self.rejected.contains_key(&certificate.name) {
@@ -186,6 +189,7 @@ impl Supervisor {
         };
         let process = program.start(directory, &environment).await.map_err(cannot_run)?;
         log(format_args!("HAProxy serves the routes of revision {}", configuration.revision));
+        self.runtime_api.send_replace(Some(process.socket()));
         self.retiring.extend(self.current.replace(process).map(Process::retire));
         if self.retiring.len() > MAX_RETIRING {
             log(format_args!("killing the oldest of {} retiring HAProxy processes", self.retiring.len()));
@@ -237,6 +241,7 @@ impl Supervisor {
     fn lose_current(&mut self) {
         let now = clock::monotonic();
         self.current = None;
+        self.runtime_api.send_replace(None);
         self.exits.push_front(now);
         self.exits.truncate(CRASH_LOOP.0);
         self.next_load = if self.is_crash_looping() { now + TICK } else { now };
@@ -262,6 +267,20 @@ impl Supervisor {
                 report.responses = responses;
             }
         });
+    }
+}
+
+/// Returns the [`Report::failure`] for the output of a failed check.
+fn rejection(name: &str, output: &str) -> String {
+    match haproxy::outdated_version(output) {
+        Some(version) => format!(
+            "cannot use {name}, because version {version} is too old; install HAProxy 2.6 or later, or set ingress.program in \
+             agent.toml"
+        ),
+        None => format!(
+            "has a configuration that {name} rejects; it needs HAProxy 2.6 or later with TLS: {}",
+            haproxy::first_alert(output)
+        ),
     }
 }
 

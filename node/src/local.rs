@@ -24,8 +24,10 @@ pub fn start(
     stop: &CancellationToken,
 ) {
     tasks.spawn(monitor.run(stop.clone()));
-    tasks.spawn(balancer::run(config.clone(), handles.clone(), stop.clone()));
-    tasks.spawn(stop.clone().run_until_cancelled_owned(ingress::run(config.clone(), handles.clone())));
+    let (confirmation, confirmations) = tokio::sync::watch::channel(None);
+    tasks.spawn(balancer::run(config.clone(), handles.clone(), confirmation, stop.clone()));
+    let ingress = ingress::run(config.clone(), handles.clone(), confirmations);
+    tasks.spawn(stop.clone().run_until_cancelled_owned(ingress));
     let pause = pause::run(config.node.run_dir.clone(), handles.published.structural_changes.clone());
     tasks.spawn(stop.clone().run_until_cancelled_owned(pause));
     tasks.spawn(dns::run(config.clone(), handles.clone(), stop.clone()));

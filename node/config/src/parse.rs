@@ -22,8 +22,9 @@ const SECTIONS: [&str; 12] = [
 /// Tables within sections.
 const TABLES: [&str; 3] = ["labels", "capacity", "oidc"];
 /// Keys whose values are lists.
-const LISTS: [&str; 10] = [
+const LISTS: [&str; 11] = [
     "listen",
+    "proxy_protocol_from",
     "advertise",
     "service_address",
     "peers",

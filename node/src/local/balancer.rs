@@ -1,5 +1,6 @@
 //! Keeps this node's load balancer running, and sends it the endpoints of published and routed ports.
 
+pub(super) mod direct;
 mod launcher;
 mod processes;
 pub(super) mod routes;
@@ -24,6 +25,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use self::direct::Confirmation;
 use self::launcher::Launcher;
 use self::processes::{Goal, Processes, REPORT_INTERVAL};
 use self::status::Inspector;
@@ -39,7 +41,13 @@ const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A balancer that is missing or fails is reported after this time. A start or a hand-over takes less.
 const PROBLEM_AFTER: Duration = Duration::from_secs(5);
 
-pub(crate) async fn run(config: Config, handles: Handles, stop: CancellationToken) {
+/// `confirmation` receives the instances of the routed ports about once a second, while the state is current.
+pub(crate) async fn run(
+    config: Config,
+    handles: Handles,
+    confirmation: watch::Sender<Option<Confirmation>>,
+    stop: CancellationToken,
+) {
     if config.node.role == RoleName::Witness {
         return;
     }
@@ -49,6 +57,7 @@ pub(crate) async fn run(config: Config, handles: Handles, stop: CancellationToke
     let tracking = track_freshness(handles.clone(), deadline);
     let supervisor = Supervisor {
         current_until,
+        confirmation,
         tables: Tables::new(&config, handles.me),
         processes: Processes { label: launcher.label(), ..Processes::default() },
         launcher,
@@ -78,6 +87,7 @@ async fn track_freshness(handles: Handles, deadline: watch::Sender<Option<Instan
 struct Supervisor {
     handles: Handles,
     current_until: watch::Receiver<Option<Instant>>,
+    confirmation: watch::Sender<Option<Confirmation>>,
     tables: Tables,
     launcher: Launcher,
     processes: Processes,
@@ -101,7 +111,7 @@ impl Supervisor {
                 self.has_caught_up |= freshness::has_caught_up(&self.handles);
             }
             // The deadline holds only for a state that is read after it.
-            let current_until = *self.current_until.borrow();
+            let (checked, current_until) = (clock::wall_now(), *self.current_until.borrow());
             let was_current = is_current(&current_until);
             let state = Arc::clone(&states.borrow_and_update());
             let node = state.nodes.get(&self.handles.me);
@@ -111,6 +121,10 @@ impl Supervisor {
             }
             let started = clock::monotonic();
             let goal = self.goal(&state, current_until);
+            if was_current && self.has_caught_up && !self.tables.direct.is_empty() {
+                let ports = Arc::clone(&self.tables.direct);
+                self.confirmation.send_replace(Some(Confirmation { ports, at: checked }));
+            }
             let pause = MIN_PAUSE.max((clock::monotonic() - started) * BUILD_PAUSE_FACTOR);
             let Some(is_settled) = self.round(&goal).await else { return };
             self.publish(&goal, is_settled);

@@ -4,9 +4,11 @@
 
 mod certificates;
 mod config;
+mod direct;
 mod probe;
 mod runner;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,8 +25,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::certificates::Certificates;
+use self::direct::Target;
 use self::runner::Runner;
-use super::balancer::routes::route_id;
+use super::balancer::direct::Confirmation;
+use super::balancer::routes::{health_id, route_id};
 use super::freshness;
 
 /// The pause between two rounds doubles from the first of these times to the second, and starts again with each change.
@@ -55,18 +59,30 @@ struct Supervisor {
     failing_since: Option<Instant>,
     /// The cause for which the probe's requests keep failing.
     probe_fault: watch::Receiver<Option<String>>,
+    target: watch::Sender<Option<Target>>,
 }
 
-pub(crate) async fn run(config: Config, handles: Handles) {
+pub(crate) async fn run(
+    config: Config,
+    handles: Handles,
+    confirmations: watch::Receiver<Option<Confirmation>>,
+) {
     let (fault, probe_fault) = watch::channel(None);
+    let (target, steered) = watch::channel(None);
     tokio::select! {
         biased;
-        () = supervise(config.clone(), handles.clone(), probe_fault) => {}
+        () = supervise(config.clone(), handles.clone(), probe_fault, target) => {}
+        () = direct::run(confirmations, steered) => {}
         () = probe::run(&config.ingress, &handles, &fault) => {}
     }
 }
 
-async fn supervise(config: Config, handles: Handles, probe_fault: watch::Receiver<Option<String>>) {
+async fn supervise(
+    config: Config,
+    handles: Handles,
+    probe_fault: watch::Receiver<Option<String>>,
+    target: watch::Sender<Option<Target>>,
+) {
     let mut states = handles.published.state.clone();
     let mut supervisor = Supervisor {
         runner: Runner::new(&config, handles.agent.clone()),
@@ -77,6 +93,7 @@ async fn supervise(config: Config, handles: Handles, probe_fault: watch::Receive
         has_caught_up: false,
         failing_since: None,
         probe_fault,
+        target,
     };
     let mut pause = PAUSE.first;
     loop {
@@ -102,6 +119,28 @@ fn has_same_routes(one: &State, other: &State) -> bool {
         && one.secrets.ptr_eq(&other.secrets)
         && Arc::ptr_eq(&one.ingress.settings, &other.ingress.settings)
         && one.ingress.account == other.ingress.account
+        && lease_ms(one) == lease_ms(other)
+}
+
+fn lease_ms(state: &State) -> u32 {
+    state.cluster.as_ref().map_or(0, |cluster| cluster.timing.lease_ttl_ms)
+}
+
+/// Adds up the two backends of each port.
+fn responses_by_port(report: &Report) -> Vec<ResponseCounts> {
+    let mut totals = BTreeMap::<(&str, &str), [u64; 5]>::new();
+    for (backend, by_class) in &report.responses {
+        let Some(port) = config::port_of_backend(backend) else { continue };
+        for (total, count) in totals.entry(port).or_default().iter_mut().zip(by_class) {
+            *total = total.saturating_add(*count);
+        }
+    }
+    let counts = |((service, port), by_class): ((&str, &str), [u64; 5])| ResponseCounts {
+        service: service.to_owned(),
+        port: port.to_owned(),
+        by_class,
+    };
+    totals.into_iter().map(counts).collect()
 }
 
 /// See [`muster_core::problem::HostReport::ingress`].
@@ -124,12 +163,16 @@ impl Supervisor {
             (self.goal, self.certificates, self.failing_since) = Default::default();
             self.handles.ingress.send_if_modified(|status| std::mem::take(status) != *status);
             self.handles.problems.set("ingress", Vec::new());
+            self.target.send_replace(None);
             let is_stopped = self.has_caught_up && self.runner.stop().await;
             return (!is_stopped).then_some(PAUSE.longest);
         }
         let mut report = self.runner.call(&Request::Report).await;
         let error = self.configure(state, &mut report).await.err();
         self.publish(report.as_ref(), error);
+        // A runner of an earlier release cannot be steered, so all of its requests pass through the load balancer.
+        let can_steer = report.as_ref().is_some_and(|it| it.can_steer);
+        self.target.send_replace(self.runner.target().filter(|_| can_steer));
         let is_loading = report.as_ref().is_some_and(|it| it.loaded != it.wanted && it.failure.is_none());
         Some(if is_loading { LOADING_PAUSE } else { PAUSE.longest })
     }
@@ -174,6 +217,8 @@ impl Supervisor {
         let started = clock::monotonic();
         let inputs = config::Inputs {
             routes: state.routes().map(|it| (it, route_id(guard, &it.service.name, &it.port.name))).collect(),
+            health: health_id(guard),
+            lease_ms: lease_ms(state),
             trusted_proxies: &state.ingress.settings.trusted_proxies,
             thumbprint: state.ingress.account.as_ref().map(|account| account.thumbprint.as_str()),
             local: &self.config.ingress,
@@ -197,15 +242,11 @@ impl Supervisor {
         let (now, name) = (clock::monotonic(), &self.handles.name);
         let serving = report.filter(|report| report.loaded.is_some());
         let revision = serving.and_then(|report| self.served_revision(report));
-        let counts = |(backend, by_class): (&String, &[u64; 5])| {
-            let (service, port) = config::port_of_backend(backend)?;
-            Some(ResponseCounts { service: service.to_owned(), port: port.to_owned(), by_class: *by_class })
-        };
         self.handles.ingress.send_replace(IngressStatus {
             is_up: Some(serving.is_some()),
             revision,
             retiring_processes: report.map_or(0, |report| report.retiring_processes),
-            responses: serving.iter().flat_map(|report| &report.responses).filter_map(counts).collect(),
+            responses: serving.map(responses_by_port).unwrap_or_default(),
         });
         let silence = || format!("does not respond; see {} on that host", self.runner.log().display());
         // A failure that the task reports is more specific than that of the probe.

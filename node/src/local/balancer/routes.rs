@@ -19,11 +19,17 @@ type PortName = (ServiceName, String);
 
 /// Returns the listener of a routed port. A restarted agent derives the same one, but another user cannot predict it.
 pub(in crate::local) fn route_id(guard: BootId, service: &ServiceName, port: &str) -> RouteId {
+    listener(&format!("{guard} {service} {port}"))
+}
+
+/// Returns the listener of [`muster_balancer::table::Table::health`].
+pub(in crate::local) fn health_id(guard: BootId) -> RouteId {
+    listener(&format!("{guard} health"))
+}
+
+fn listener(seed: &str) -> RouteId {
     let mut bytes = [0; 8];
-    blake3::Hasher::new()
-        .update(format!("{guard} {service} {port}").as_bytes())
-        .finalize_xof()
-        .fill(&mut bytes);
+    blake3::Hasher::new().update(seed.as_bytes()).finalize_xof().fill(&mut bytes);
     RouteId(u64::from_be_bytes(bytes))
 }
 

@@ -15,7 +15,8 @@ use muster_core::state::State;
 use muster_core::state::endpoint::{Endpoint, Readiness};
 use muster_core::state::node::Node;
 
-use super::routes::{MovedRoutes, route_id};
+use super::direct::{DirectPort, DirectPorts};
+use super::routes::{MovedRoutes, health_id, route_id};
 
 /// A client waits for an instance for this long, or for two leases if that is longer, so that the wait covers a failover.
 const MIN_WAIT_MS: u32 = 5000;
@@ -49,6 +50,8 @@ pub(super) struct Tables {
     publishers: BTreeSet<ServiceName>,
     pub conflicts: Vec<Conflict>,
     table: Arc<Table>,
+    /// Like the table, it is the same allocation for as long as its contents stay the same.
+    pub direct: Arc<DirectPorts>,
 }
 
 impl Tables {
@@ -64,6 +67,7 @@ impl Tables {
             publishers: BTreeSet::new(),
             conflicts: Vec::new(),
             table: Arc::default(),
+            direct: Arc::default(),
         }
     }
 
@@ -86,7 +90,10 @@ impl Tables {
         if !previous.sessions.ptr_eq(&state.sessions)
             || (is_used && (!has_same_services || self.is_affected(&previous, state)))
         {
-            let table = self.build(state);
+            let (table, direct) = self.build(state);
+            if direct != *self.direct {
+                self.direct = Arc::new(direct);
+            }
             if table != *self.table {
                 self.table = Arc::new(table);
             }
@@ -126,8 +133,9 @@ impl Tables {
             })
     }
 
-    fn build(&self, state: &State) -> Table {
-        let (mut ports, mut routes) = (Vec::new(), BTreeMap::new());
+    fn build(&self, state: &State) -> (Table, DirectPorts) {
+        let (mut ports, mut routes, mut direct) = (Vec::new(), BTreeMap::new(), DirectPorts::new());
+        let sessions: BTreeSet<u64> = state.sessions.keys().map(|session| session.0).collect();
         let wait_ms = lease_ms(state).saturating_mul(2).max(MIN_WAIT_MS);
         let me = state.nodes.get(&self.me);
         let is_ingress = me.is_some_and(|node| state.is_ingress_node(node));
@@ -147,25 +155,27 @@ impl Tables {
                     let longest = if service.wanted { MAX_ROUTE_WAIT } else { Duration::ZERO };
                     let longest = u32::try_from(longest.as_millis()).unwrap_or(u32::MAX);
                     let wait_ms = wait_ms.saturating_mul(ROUTE_WAIT_FACTOR).min(longest);
-                    routes.insert(
-                        id,
-                        Route { id, service: spec.name.to_string(), wait_ms, backends: backends() },
-                    );
+                    let route = Route { id, service: spec.name.to_string(), wait_ms, backends: backends() };
+                    let instances = DirectPort::new(&route.backends, &endpoints, |it| sessions.contains(&it));
+                    direct.insert((spec.name.clone(), port.name.clone()), instances);
+                    routes.insert(id, route);
                 }
             }
         }
         let alias = |(id, target): (RouteId, RouteId)| Some(Route { id, ..routes.get(&target)?.clone() });
         let aliases: Vec<_> =
             guard.into_iter().flat_map(|guard| self.moved.ids(guard)).filter_map(alias).collect();
-        Table {
+        let table = Table {
             listen: self.listen.clone(),
             connect_timeout_ms: (lease_ms(state) / 4).max(MIN_CONNECT_TIMEOUT_MS),
             wait_ms,
             validity_ms: u32::try_from(ROUTE_VALIDITY.as_millis()).ok(),
-            sessions: state.sessions.keys().map(|session| session.0).collect(),
+            sessions,
             ports,
+            health: guard.filter(|_| !routes.is_empty()).map(health_id),
             routes: routes.into_values().chain(aliases).collect(),
-        }
+        };
+        (table, direct)
     }
 }
 

@@ -1,8 +1,10 @@
-//! Generates HAProxy's configuration (INGRESS.md I3 to I7, I9). It uses only keywords of HAProxy 2.4.
+//! Generates HAProxy's configuration (INGRESS.md I3 to I7, I9, I16, I17, Q1, Q8). It uses only keywords of HAProxy 2.4, so
+//! that hosts with a late release of that branch keep serving.
 //!
 //! Hosts and paths appear only in map files, and local paths nowhere. Of users' text, [`MAIN_FILE`] has only the names of services
 //! and ports, which consist of letters, digits and `-._`.
 
+mod backends;
 #[cfg(test)]
 mod tests;
 
@@ -11,6 +13,7 @@ use std::net::SocketAddr;
 
 use muster_balancer::table::RouteId;
 use muster_config::ingress::IngressSection;
+use muster_core::id::ServiceName;
 use muster_core::spec::route::{CHALLENGE_PATH, CertificateSource, Route};
 use muster_core::state::ingress::Network;
 use muster_runners::ingress::protocol::{CERTIFICATE_LIST, Configuration, MAIN_FILE, STATS_SOCKET};
@@ -20,6 +23,24 @@ const HOSTS: &str = "hosts.map";
 /// The backend of each `HOST/PREFIX/`.
 const PATHS: &str = "paths.map";
 const TRUSTED_PROXIES: &str = "trusted.list";
+/// The clients that send a PROXY protocol header.
+const PROXY_SENDERS: &str = "senders.list";
+/// `BACKEND COUNT` and `INDEX/BACKEND ADDRESS/PORT`. Only the runtime API fills it (Q3).
+pub(super) const DIRECT_MAP: &str = "direct.map";
+/// Whether the responses of a backend have a length: `yes` or `no`. HAProxy fills it from the responses (Q1).
+const FRAMED_MAP: &str = "framed.map";
+/// Has an entry while [`DIRECT_MAP`] is current (Q4).
+pub(super) const VALIDITY_TABLE: &str = "current";
+/// Distinguishes the second backend of a port.
+pub(super) const DIRECT_SUFFIX: &str = ":direct";
+/// Encloses the direct path. Early releases of 2.6 can return another key's entry while a map is being replaced.
+const IF_DIRECT: &str = ".if version_atleast(2.6.12)";
+const HEALTH_PATH: &str = "/.well-known/muster/health";
+const HEALTH_BACKEND: &str = "health";
+/// The size of the head of a request or a response.
+const MAX_HEADER_BYTES: usize = 64 << 10;
+/// It includes `tune.maxrewrite` and HAProxy's own overhead. The load balancer repeats it as `MAX_HEAD_BYTES`.
+const BUFFER_BYTES: usize = MAX_HEADER_BYTES + (8 << 10);
 /// The environment variables that list the listening sockets.
 const HTTP_SOCKETS: &str = "HTTP_SOCKETS";
 const HTTPS_SOCKETS: &str = "HTTPS_SOCKETS";
@@ -30,16 +51,25 @@ const SETTINGS: &str = include_str!("config/settings.cfg");
 /// Routes are matched against the path as an application would normalise it. The request itself is not changed.
 const PATH_RULES: [&str; 4] = [
     "http-request return status 400 content-type text/plain string \"400 Bad Request\\n\" \
-     if { path_reg -i '/([.]|%2e){1,2}(/|$)' }",
+     if { path_sub /. % } { path_reg -i '/([.]|%2e){1,2}(/|$)' }",
     "http-request set-var(txn.path) path",
     // If the path has an invalid escape, the variable keeps its value.
     "http-request set-var(txn.path) path,url_dec if { path_sub % }",
     "http-request set-var(txn.path) var(txn.path),regsub(//+,/,g) if { var(txn.path) -m sub // }",
 ];
 
+/// Describes the client once for each connection. `Forwarded` has an IPv6 address in brackets and quotes.
+const CLIENT_RULES: [&str; 2] = [
+    "tcp-request session set-var(sess.proto) ssl_fc,iif(https,http)",
+    r#"tcp-request session set-var(sess.forwarded) 'src,regsub("^(.*:.*)$","\"[\1]\""),regsub(^,for=),concat(;proto=,sess.proto)'"#,
+];
+
 pub(super) struct Inputs<'a> {
     /// Each route with the load balancer's listener for its port.
     pub routes: Vec<(Route<'a>, RouteId)>,
+    /// The load balancer's listener for the health URL.
+    pub health: RouteId,
+    pub lease_ms: u32,
     pub trusted_proxies: &'a [Network],
     /// The thumbprint of the ACME account.
     pub thumbprint: Option<&'a str>,
@@ -48,9 +78,9 @@ pub(super) struct Inputs<'a> {
 
 /// Returns the configuration, without its certificates, digest and revision.
 pub(super) fn generate(inputs: &Inputs<'_>) -> Configuration {
-    let (mut hosts, mut paths, mut backends) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-    for (route, listener) in &inputs.routes {
-        let backend = format!("{}:{}", route.service.name, route.port.name);
+    let (mut hosts, mut paths) = (BTreeSet::new(), BTreeSet::new());
+    for (route, _) in &inputs.routes {
+        let backend = backend_of(&route.service.name, &route.port.name);
         let source = match route.certificate {
             CertificateSource::Acme => "acme",
             CertificateSource::Secret(_) => "secret",
@@ -58,22 +88,22 @@ pub(super) fn generate(inputs: &Inputs<'_>) -> Configuration {
         };
         hosts.insert(format!("{} {source}\n", route.host));
         paths.insert(format!("{}{}/ {backend}\n", route.host, route.path.prefix()));
-        backends.insert(format!(
-            "\nbackend {backend}\n  http-request disable-l7-retry unless {{ method GET HEAD OPTIONS PUT DELETE }}\n  \
-             server balancer abns@{listener}\n"
-        ));
     }
     let has_tls = inputs.routes.iter().any(|(route, _)| *route.certificate != CertificateSource::None);
     let IngressSection { listen, http_port, https_port, program, .. } = inputs.local;
     let on = |variable: &str, port| {
         (variable.to_owned(), listen.iter().map(|ip| SocketAddr::new(*ip, port)).collect())
     };
-    let settings = SETTINGS.replace("@STATS_SOCKET@", STATS_SOCKET);
-    let files: [(&str, String); 4] = [
-        (MAIN_FILE, [settings, frontend(inputs, has_tls)].into_iter().chain(backends).collect()),
+    let settings =
+        SETTINGS.replace("@STATS_SOCKET@", STATS_SOCKET).replace("@BUFFER_BYTES@", &BUFFER_BYTES.to_string());
+    let files: [(&str, String); 7] = [
+        (MAIN_FILE, [settings, frontend(inputs, has_tls), backends::generate(inputs)].concat()),
         (HOSTS, hosts.into_iter().collect()),
         (PATHS, paths.into_iter().collect()),
-        (TRUSTED_PROXIES, inputs.trusted_proxies.iter().map(|network| format!("{network}\n")).collect()),
+        (TRUSTED_PROXIES, list(inputs.trusted_proxies)),
+        (PROXY_SENDERS, list(&inputs.local.proxy_protocol_networks())),
+        (DIRECT_MAP, String::new()),
+        (FRAMED_MAP, String::new()),
     ];
     Configuration {
         program: program.clone(),
@@ -86,9 +116,19 @@ pub(super) fn generate(inputs: &Inputs<'_>) -> Configuration {
     }
 }
 
-/// Returns the service and the port of a backend.
+fn list(networks: &[Network]) -> String {
+    networks.iter().map(|network| format!("{network}\n")).collect()
+}
+
+/// Returns the name of a port's first backend.
+pub(super) fn backend_of(service: &ServiceName, port: &str) -> String {
+    format!("{service}:{port}")
+}
+
+/// Returns the service and the port of either of its backends.
 pub(super) fn port_of_backend(backend: &str) -> Option<(&str, &str)> {
-    backend.split_once(':')
+    let mut parts = backend.split(':');
+    parts.next().zip(parts.next())
 }
 
 fn frontend(inputs: &Inputs<'_>, has_tls: bool) -> String {
@@ -98,32 +138,60 @@ fn frontend(inputs: &Inputs<'_>, has_tls: bool) -> String {
             "bind \"${HTTPS_SOCKETS}\" ssl crt-list {CERTIFICATE_LIST} strict-sni alpn h2,http/1.1"
         ));
     }
-    // An exact host has all of its paths, so a request never reaches a route with another kind of certificate.
-    lines.extend([
-        "http-request set-var(txn.host) req.fhdr(host),field(1,:),lower,rtrim(.)".to_owned(),
-        "http-request set-var(txn.name) var(txn.host)".to_owned(),
-        format!(
-            "http-request set-var(txn.name) 'var(txn.host),regsub(\"^[a-z0-9_-]+[.]\",\"*.\")' \
-             unless {{ var(txn.host),map_str({HOSTS}) -m found }}"
-        ),
-        format!("http-request set-var(txn.source) var(txn.name),map_str({HOSTS})"),
-    ]);
+    if !inputs.local.proxy_protocol_from.is_empty() {
+        // I17. The agent's probe connects from this host.
+        lines.push(format!(
+            "tcp-request connection expect-proxy layer4 if {{ src -f {PROXY_SENDERS} }} !{{ src_is_local }}"
+        ));
+    }
+    lines.extend(CLIENT_RULES.map(str::to_owned));
+    // It skips all further rules, and so reaches the default backend.
+    lines.push(format!("http-request allow if {{ path {HEALTH_PATH} }}"));
+    lines.push("http-request set-var(txn.host) req.fhdr(host),field(1,:),lower,rtrim(.)".to_owned());
+    // The variable with the host as the maps have it.
+    let has_wildcard = inputs.routes.iter().any(|(route, _)| route.host.wildcard_domain().is_some());
+    let name = if has_wildcard { "txn.name" } else { "txn.host" };
+    if has_wildcard {
+        // An exact host has all of its paths, so a request never reaches a route with another kind of certificate.
+        lines.extend([
+            "http-request set-var(txn.name) var(txn.host)".to_owned(),
+            format!(
+                "http-request set-var(txn.name) 'var(txn.host),regsub(\"^[a-z0-9_-]+[.]\",\"*.\")' \
+                 unless {{ var(txn.host),map_str({HOSTS}) -m found }}"
+            ),
+        ]);
+    }
+    lines.push(format!("http-request set-var(txn.source) var({name}),map_str({HOSTS})"));
     lines.extend(PATH_RULES.map(str::to_owned));
     lines.extend(inputs.thumbprint.and_then(challenge));
-    lines.extend(redirects(inputs.local));
+    if has_tls {
+        lines.extend(redirects(inputs.local));
+    }
     lines.extend([
-        format!("http-request set-var(txn.backend) var(txn.name),concat(,txn.path,/),map_beg({PATHS})"),
+        format!("http-request set-var(txn.backend) var({name}),concat(,txn.path,/),map_beg({PATHS})"),
         "http-request return status 404 content-type text/plain string \"404 Not Found\\n\" \
          unless { var(txn.source) -m found } { var(txn.backend) -m found }"
             .to_owned(),
     ]);
-    lines.extend(forwarding_headers());
-    lines.extend([
-        // Only a request that is complete in the buffer can be retried.
-        "http-request wait-for-body time 60s if { method PUT DELETE }".to_owned(),
-        "use_backend %[var(txn.backend)]".to_owned(),
-    ]);
+    lines.extend(forwarding_headers(!inputs.trusted_proxies.is_empty()));
+    lines.extend(choice_of_backend());
     format!("\nfrontend ingress\n  {}\n", lines.join("\n  "))
+}
+
+/// Q1. No `http-request` rule may follow these lines.
+fn choice_of_backend() -> [String; 6] {
+    [
+        IF_DIRECT.to_owned(),
+        format!(
+            "http-request set-var(txn.instances) var(txn.backend),map_str({DIRECT_MAP}) \
+             if {{ method GET HEAD }} !{{ req.hdr(upgrade) -m found }} {{ req.body_size eq 0 }} \
+             {{ var(txn.backend),map_str({FRAMED_MAP}) -m str yes }} {{ int(1),in_table({VALIDITY_TABLE}) }}"
+        ),
+        format!("use_backend %[var(txn.backend)]{DIRECT_SUFFIX} if {{ var(txn.instances) -m found }}"),
+        ".endif".to_owned(),
+        "use_backend %[var(txn.backend)] if { var(txn.backend) -m found }".to_owned(),
+        format!("default_backend {HEALTH_BACKEND}"),
+    ]
 }
 
 /// Answers HTTP-01 challenges (I9). Returns `None` unless the thumbprint is base64url.
@@ -155,19 +223,29 @@ fn redirects(local: &IngressSection) -> Vec<String> {
 }
 
 /// I6. A trusted proxy's headers are kept, and its address is appended to `X-Forwarded-For`.
-fn forwarding_headers() -> impl Iterator<Item = String> {
-    let rules = [
-        // CGI and its successors do not distinguish underscores from hyphens.
-        "del-header '^x[-_](forwarded[-_]|real[-_]ip$)' -m reg if !trusted",
+fn forwarding_headers(has_trusted: bool) -> Vec<String> {
+    // CGI and its successors do not distinguish underscores from hyphens.
+    let removal = "http-request del-header '^x[-_](forwarded[-_]|real[-_]ip$)' -m reg \
+                   if { req.hdr_names -m sub forwarded real }";
+    let rule = |rule: &str| format!("http-request {rule}");
+    if !has_trusted {
+        return vec![
+            removal.to_owned(),
+            rule("add-header x-forwarded-for %[src]"),
+            rule("add-header x-forwarded-proto %[var(sess.proto)]"),
+            rule("set-header forwarded %[var(sess.forwarded)]"),
+        ];
+    }
+    vec![
+        format!("acl trusted src -f {TRUSTED_PROXIES}"),
+        format!("{removal} !trusted"),
         // Many applications read only the first line of a header.
-        "set-var(txn.hops) req.fhdr(x-forwarded-for) if { req.fhdr_cnt(x-forwarded-for) eq 1 }",
-        "set-header x-forwarded-for \"%[var(txn.hops)], %[src]\" if { var(txn.hops) -m found }",
-        "add-header x-forwarded-for %[src] unless { var(txn.hops) -m found }",
-        "set-header x-forwarded-proto %[ssl_fc,iif(https,http)] unless { req.fhdr(x-forwarded-proto) -m found }",
-        "set-header forwarded for=%[src];proto=%[ssl_fc,iif(https,http)] if !trusted !{ src -m sub : }",
-        "set-header forwarded 'for=\"[%[src]]\";proto=%[ssl_fc,iif(https,http)]' if !trusted { src -m sub : }",
-    ];
-    [format!("acl trusted src -f {TRUSTED_PROXIES}")]
-        .into_iter()
-        .chain(rules.map(|rule| format!("http-request {rule}")))
+        rule("set-var(txn.hops) req.fhdr(x-forwarded-for) if { req.fhdr_cnt(x-forwarded-for) eq 1 }"),
+        rule("set-header x-forwarded-for \"%[var(txn.hops)], %[src]\" if { var(txn.hops) -m found }"),
+        rule("add-header x-forwarded-for %[src] unless { var(txn.hops) -m found }"),
+        rule(
+            "set-header x-forwarded-proto %[var(sess.proto)] unless { req.fhdr(x-forwarded-proto) -m found }",
+        ),
+        rule("set-header forwarded %[var(sess.forwarded)] if !trusted"),
+    ]
 }

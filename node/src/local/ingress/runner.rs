@@ -16,6 +16,7 @@ use muster_runners::ingress::protocol::{self, Report, Request};
 use muster_runners::ingress::{SOCKET_VARIABLE, STOP_TIME_MS};
 use tokio::time::Instant;
 
+use super::direct::Target;
 use crate::daemon::{Proxy, Starter};
 
 /// The user that HAProxy's packages create. Unlike `nobody`, it runs no other program that could read the private keys.
@@ -69,6 +70,10 @@ impl Runner {
 
     pub fn log(&self) -> PathBuf {
         self.agent.daemon_log(Daemon::Ingress)
+    }
+
+    pub fn target(&self) -> Option<Target> {
+        self.task.as_ref().map(|task| (task.socket.clone(), task.pid))
     }
 
     /// Sends a request. Returns `None` if no task runs, or it does not respond.

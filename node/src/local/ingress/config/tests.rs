@@ -43,12 +43,24 @@ fn service(seed: usize) -> ServiceSpec {
     ServiceSpec { named_ports: vec![port], ..ServiceSpec::with_defaults(name, Mode::Exclusive, Vec::new()) }
 }
 
+/// A service with plain names that needs the same rules.
+fn service_like(other: &ServiceSpec) -> ServiceSpec {
+    let known = other.routes().next().unwrap();
+    let host = if known.host.wildcard_domain().is_some() { "*.example.com" } else { "example.com" };
+    let mut like = service(0);
+    let route = like.named_ports[0].route.as_mut().unwrap();
+    (route.hosts, route.certificate) = (vec![Host::new(host).unwrap()], known.certificate.clone());
+    like
+}
+
 fn generate_for(services: &[ServiceSpec], thumbprint: &str, local: &IngressSection) -> Configuration {
     let mut settings = IngressSettings::default();
     settings.set("ingress.trusted_proxies", "192.0.2.7/24, 2001:db8::/32, ::ffff:192.0.2.1").unwrap();
     let routes = services.iter().flat_map(ServiceSpec::routes).map(|route| (route, RouteId(1))).collect();
     generate(&Inputs {
         routes,
+        health: RouteId(2),
+        lease_ms: 1000,
         trusted_proxies: &settings.trusted_proxies,
         thumbprint: Some(thumbprint),
         local,
@@ -70,7 +82,7 @@ fn no_text_of_a_user_changes_the_structure_of_a_file() {
                 "{words:?}"
             );
         }
-        let reference = generate_for(&[service(seed % 2)], "x", &IngressSection::default()).files;
+        let reference = generate_for(&[service_like(&services[0])], "x", &IngressSection::default()).files;
         let fixed = |file: &str| -> Vec<String> {
             let is_variable = |line: &&str| {
                 line.strip_prefix("backend ").is_some_and(is_plain) || line.contains("lf-string")
@@ -88,7 +100,9 @@ fn haproxy_accepts_the_files() {
     let services: Vec<_> = (0..500).map(service).collect();
     for (http_port, https_port) in [(80, 443), (80, 8443), (8080, 8443)] {
         let directory = tempfile::tempdir().unwrap();
-        let local = IngressSection { http_port, https_port, ..IngressSection::default() };
+        let proxy_protocol_from = vec!["192.0.2.0/24".to_owned(), "2001:db8::1".to_owned()];
+        let local =
+            IngressSection { http_port, https_port, proxy_protocol_from, ..IngressSection::default() };
         for (name, content) in generate_for(&services, "a-_9", &local).files {
             std::fs::write(directory.path().join(name), content).unwrap();
         }

@@ -1,0 +1,48 @@
+//! Generates HAProxy's backends: two for each routed port (INGRESS.md Q2), and one for the health URL (I16).
+
+use std::collections::BTreeMap;
+
+use muster_balancer::table::RouteId;
+
+use super::{HEALTH_BACKEND, IF_DIRECT, Inputs, VALIDITY_TABLE, backend_of};
+
+/// Sends each request to the load balancer.
+const BALANCED: &str = include_str!("balanced.cfg");
+/// Sends the first attempt to an instance.
+const DIRECT: &str = include_str!("direct.cfg");
+/// Q4. With the delay of a steering, it stays within `ROUTE_VALIDITY`. It also ends before a drain may.
+const VALIDITY_MS: u32 = 3000;
+/// Q5. A direct connection fails if the instance's kernel is silent for this long, or for a lease if that is longer.
+const MIN_SILENCE_MS: u32 = 3000;
+
+pub(super) fn generate(inputs: &Inputs<'_>) -> String {
+    let ports: BTreeMap<String, RouteId> = inputs
+        .routes
+        .iter()
+        .map(|(route, listener)| (backend_of(&route.service.name, &route.port.name), *listener))
+        .collect();
+    let silence_ms = inputs.lease_ms.max(MIN_SILENCE_MS).to_string();
+    let for_each_port = |template: &str| -> String {
+        let lines: Vec<&str> = template.lines().filter(|line| !line.trim_start().starts_with('#')).collect();
+        let template = lines.join("\n").replace("@SILENCE_MS@", &silence_ms) + "\n";
+        ports
+            .iter()
+            .map(|(name, listener)| {
+                template.replace("@NAME@", name).replace("@LISTENER@", &listener.to_string())
+            })
+            .collect()
+    };
+    [
+        format!(
+            "\nbackend {HEALTH_BACKEND}\n  option http-server-close\n  timeout server 5s\n  server balancer abns@{}\n",
+            inputs.health
+        ),
+        for_each_port(BALANCED),
+        format!(
+            "\n{IF_DIRECT}\nbackend {VALIDITY_TABLE}\n  stick-table type integer size 1 expire {VALIDITY_MS}ms store gpc0\n"
+        ),
+        for_each_port(DIRECT),
+        ".endif\n".to_owned(),
+    ]
+    .concat()
+}

@@ -7,11 +7,18 @@ import time
 import pytest
 
 from hosts import Hosts
-from support import require_tool, wait_for
+from support import REPOSITORY, require_tool, wait_for
 
 BIN = "/usr/lib/postgresql/15/bin"
 PUBLISHED = 15432
 OWNER = "Ann's shop"
+
+
+def pooler_declarations():
+    """The gate and the pooler of the example, for the user postgres. The limit leaves room for a slow machine."""
+    text = (REPOSITORY / "deploy/examples/pgbouncer.toml").read_text()
+    text = text[text.index('[[service.task]]\nname = "gate"') :]
+    return text.replace('\n"orders" ', '\n"postgres" ').replace("timeout 2 ", "timeout 6 ")
 
 
 class Database:
@@ -23,7 +30,8 @@ class Database:
         for directory in (self.archive.parent, self.archive):
             directory.mkdir()
             shutil.chown(directory, "postgres")
-        self.hosts.run("secret", "create", "password", input="test")
+        for name in ("password", "orders-app", "orders-gate"):
+            self.hosts.run("secret", "create", name, input="test")
         self.hosts.run("secret", "create", "owner", input="first")
         # The command refuses to archive a file twice, and hangs on a node for which a marker exists.
         hang = f"while test -e {self.archive}/hangs-on-$(basename $PWD); do sleep 0.1; done"
@@ -46,6 +54,7 @@ class Database:
             archive_command = "{hang}; {store}"
             restore_command = "cp {self.archive}/%f %p"
             parameters = {{ shared_buffers = "16MB", wal_keep_size = "96MB", max_wal_size = "32MB" }}
+            {pooler_declarations()}
         """)
 
     def replication(self):
@@ -80,6 +89,7 @@ class Database:
 @pytest.fixture(scope="module")
 def db():
     require_tool(f"{BIN}/postgres")
+    require_tool("/usr/sbin/pgbouncer")
     with Hosts(3) as hosts:
         database = Database(hosts)
         database.create()
@@ -111,6 +121,40 @@ def test_a_declared_database_has_an_owner_whose_password_follows_its_secret(db):
     db.hosts.run("secret", "set", "owner", input="it's new")
     wait_for(lambda: as_owner("it's new", "TABLE t").stdout == "7\n", "the new password")
     assert "password authentication failed" in as_owner("first", "TABLE t").stderr
+
+
+def test_behind_pgbouncer_a_switchover_fails_only_a_transaction_that_outlasts_the_limit(db):
+    old, client, directory = db.hosts.node(db.ready()), db.hosts.client, db.hosts.dir
+    pooler = f"host={old.ip} port=6432 password=test"
+    db.sql("CREATE TABLE pooled (client int, server inet)")
+    wait_for(lambda: db.sql("SELECT 1", target=pooler), "the pooler")
+
+    def gate_knows_the_pooler():
+        scripts = [path.read_text() for path in (old.socket.parent / "files").glob("db/*/gate/gate")]
+        return any(f"PGHOST={old.ip} " in script for script in scripts)
+
+    def clients_of(node):
+        return db.sql(f"SELECT count(DISTINCT client) FROM pooled WHERE server = '{node.ip}'")
+
+    # A slow disk must not make these transactions outlast the limit.
+    insert = "SET LOCAL synchronous_commit = off;\nINSERT INTO pooled VALUES (:client_id, inet_server_addr());"
+    (directory / "script").write_text(f"BEGIN;\n{insert}\nCOMMIT;\n\\sleep 50 ms\n")
+    pgbench = [f"{BIN}/pgbench", "-n", "-c4", "-T600", f"-f{directory}/script", f"{pooler} user=postgres"]
+    with (
+        client.background(pgbench, directory / "pgbench.log"),
+        client.background(db.psql("SELECT pg_sleep(601)", target=pooler), directory / "long.log") as long,
+    ):
+        sleeping = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
+        wait_for(lambda: clients_of(old) == "4" and db.sql(sleeping) == "1", "all clients")
+        wait_for(gate_knows_the_pooler, "the gate's file")
+        db.hosts.ctl("service", "switchover", "db")
+        new = db.hosts.node(db.ready())
+        # pgbench ends a client at its first error.
+        wait_for(lambda: clients_of(new) == "4", "every client to continue")
+        assert "error" not in (directory / "pgbench.log").read_text()
+        assert long.wait(30) != 0
+    console = [f"{BIN}/psql", "-XAt", f"{pooler} user=gate dbname=pgbouncer", "-cSHOW CONFIG"]
+    wait_for(lambda: "server_lifetime|3600|" in client.run(*console).stdout, "the pooler's normal setting")
 
 
 def test_a_switchover_does_not_wait_for_the_archive(db):

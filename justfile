@@ -87,6 +87,10 @@ bench-peers *ARGS:
 bench-postgres *ARGS: _dist
     /var/tmp/patroni/bin/python tests/peers/postgres.py "{{programs}}" {{ARGS}}
 
+# Planned changes of a primary behind PgBouncer, beside Patroni and plain PostgreSQL; needs the same, and pgbouncer.
+bench-planned *ARGS: _dist
+    /var/tmp/patroni/bin/python tests/peers/planned.py "{{programs}}" {{ARGS}}
+
 # Failed agents and network outages beside Patroni and Pacemaker; needs root and the prerequisites in tests/peers/README.md.
 bench-survival *ARGS: _dist
     /var/tmp/patroni/bin/python tests/peers/survival.py "{{programs}}" {{ARGS}}

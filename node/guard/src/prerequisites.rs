@@ -1,11 +1,12 @@
 //! Tests the prerequisites of a start, in the helper process that checks paths. A test without a clear result passes.
 
 use std::fs::File;
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Read};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use muster_core::spec::prerequisite::{Prerequisite, has_own_files, is_system_program};
+use muster_unit_ocf::agent::ROOT;
 use muster_unit_ocf::unit::{RunPlan, load, values};
 use nix::errno::Errno;
 use nix::sys::statvfs::{FsFlags, statvfs};
@@ -14,6 +15,9 @@ use crate::account::{HostUser, find_group};
 use crate::init::program;
 use crate::lan::TUN_DEVICE;
 use crate::probe_paths::PROGRAM_DIRECTORIES;
+
+/// A resource agent loads its library within this many bytes.
+const AGENT_HEAD_BYTES: u64 = 16 * 1024;
 
 pub(crate) fn is_met(prerequisite: &Prerequisite) -> bool {
     match prerequisite {
@@ -29,6 +33,7 @@ pub(crate) fn is_met(prerequisite: &Prerequisite) -> bool {
             can_execute(Path::new(name), *has_default_path) && !is_forbidden(Path::new(name), user.as_deref())
         }
         Prerequisite::Executable(path) => is_absent(Path::new(path)) || can_execute(Path::new(path), false),
+        Prerequisite::OcfLibrary(agent) => has_library(Path::new(agent), Path::new(ROOT)),
         Prerequisite::Unit { name, is_self_contained, is_sandboxed } => {
             let Ok(unit) = load::find(name) else { return true };
             match RunPlan::read_with(&unit, values::of_this_host(), *is_sandboxed) {
@@ -39,6 +44,18 @@ pub(crate) fn is_met(prerequisite: &Prerequisite) -> bool {
         }
         Prerequisite::Tun => has_driver(Path::new(TUN_DEVICE)),
     }
+}
+
+fn has_library(agent: &Path, ocf_root: &Path) -> bool {
+    let uses_library = || {
+        let mut head = Vec::new();
+        File::open(agent).and_then(|file| file.take(AGENT_HEAD_BYTES).read_to_end(&mut head)).is_ok()
+            && String::from_utf8_lossy(&head)
+                .lines()
+                .any(|line| line.starts_with(". ") && line.contains("ocf-shellfuncs"))
+    };
+    let places = ["lib/heartbeat/ocf-shellfuncs", "resource.d/heartbeat/.ocf-shellfuncs"];
+    places.iter().any(|place| ocf_root.join(place).exists()) || !uses_library()
 }
 
 /// Opening a device loads its kernel module, as a start would.
@@ -175,6 +192,19 @@ mod tests {
                 assert!(can_create(point) && !can_create(&point.join("a/b")));
             });
         });
+    }
+
+    #[test]
+    fn only_an_agent_that_loads_the_library_needs_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let (root, agent) = (directory.path(), directory.path().join("agent"));
+        std::fs::write(&agent, "#!/bin/sh\n# needs no ocf-shellfuncs\n").unwrap();
+        assert!(has_library(&agent, root));
+        std::fs::write(&agent, "#!/bin/sh\n. ${OCF_FUNCTIONS_DIR}/ocf-shellfuncs\n").unwrap();
+        assert!(!has_library(&agent, root));
+        std::fs::create_dir_all(root.join("lib/heartbeat")).unwrap();
+        std::fs::write(root.join("lib/heartbeat/ocf-shellfuncs"), "").unwrap();
+        assert!(has_library(&agent, root));
     }
 
     #[test]

@@ -149,6 +149,23 @@ impl Engine {
         Err(EngineError::Absent)
     }
 
+    /// Whether Docker would run a container with this setting, and is known to lack Muster's runtime. Podman is not asked, because a request
+    /// may start it.
+    pub async fn lacks_runtime(wanted: container::Engine) -> bool {
+        let is_docker = match wanted {
+            container::Engine::Auto => tokio::fs::metadata(Sockets::USUAL.podman).await.is_err(),
+            container::Engine::Podman => false,
+            container::Engine::Docker => true,
+        };
+        let found = if is_docker { Self::find(container::Engine::Docker).await.ok() } else { None };
+        let Some(docker) = found.filter(|engine| engine.kind == Kind::Docker) else { return false };
+        let step = "listing the runtimes";
+        let request =
+            EngineRequest { step, method: Method::GET, path: "/info", body: None, limit: PING_TIME };
+        let info = docker.ask(request).await.unwrap_or_default();
+        info["Runtimes"].as_object().is_some_and(|all| !all.contains_key(crate::container::runtime::NAME))
+    }
+
     /// Sends a request, and returns the whole response, or null if it is empty.
     ///
     /// # Errors

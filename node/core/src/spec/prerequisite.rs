@@ -12,6 +12,8 @@ use super::{Check, Driver, ExecSpec, PostgresSpec, SandboxSpec, ServiceSpec, Tas
 
 /// The programs of PostgreSQL without which a standby can be neither started nor elected.
 const POSTGRES_PROGRAMS: [&str; 4] = ["postgres", "pg_controldata", "pg_ctl", "pg_waldump"];
+/// The parent of the resource agents' state directories.
+pub const OCF_STATE: &str = "/run/resource-agents";
 
 /// One prerequisite. Its text describes a host that does not meet it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -36,6 +38,8 @@ pub enum Prerequisite {
     },
     /// If this file exists, it can be executed. Its absence is reported as a missing path.
     Executable(String),
+    /// If this resource agent uses the shell library of OCF, that library exists.
+    OcfLibrary(String),
     /// The settings, user, group, paths and first `ExecStart` program of a unit. Its absence is reported as a missing path.
     Unit {
         /// The name of the unit, or its file.
@@ -65,6 +69,9 @@ impl fmt::Display for Prerequisite {
                     f,
                     "{name} cannot be executed; check that it and its interpreter are installed and executable"
                 )
+            }
+            Self::OcfLibrary(agent) => {
+                write!(f, "{agent} needs ocf-shellfuncs; install the package resource-agents")
             }
             Self::Unit { name, .. } => write!(
                 f,
@@ -119,7 +126,14 @@ impl ServiceSpec {
         let executables = || programs().map(|path| Prerequisite::Executable(path.to_owned()));
         let mut all = match &task.driver {
             Driver::Exec(exec) => self.prerequisites_of_exec(task, exec, is_independent),
-            Driver::Ocf(_) | Driver::Claim(_) => executables().collect(),
+            Driver::Ocf(_) => {
+                let libraries = programs().map(|path| Prerequisite::OcfLibrary(path.to_owned()));
+                executables()
+                    .chain(libraries)
+                    .chain([Prerequisite::Directory(OCF_STATE.to_owned())])
+                    .collect()
+            }
+            Driver::Claim(_) => executables().collect(),
             Driver::Postgres(postgres) => self.prerequisites_of_postgres(postgres, is_independent),
             Driver::Unit(unit) => {
                 let provides_nothing = |task: &TaskSpec| task.mounts.is_empty() && task.files.is_empty();

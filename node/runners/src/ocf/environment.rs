@@ -8,13 +8,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use muster_core::spec::prerequisite::OCF_STATE;
 use muster_guard::protocol::EnvText;
 use muster_unit_ocf::agent::ROOT;
 
 use crate::reload_socket;
 
-/// The parent of the agents' state directories.
-const FOLDERS: &str = "/run/resource-agents";
 /// The prefix of parameter variables.
 const PARAMETER: &str = "OCF_RESKEY_";
 const INTERVAL: &str = "OCF_RESKEY_CRM_meta_interval";
@@ -55,7 +54,7 @@ impl ProcessEnvironment {
             given.keys().filter_map(|name| name.strip_prefix(PARAMETER)).map(str::to_owned).collect();
         let (provider, kind) = name.split_once(':').unwrap_or(("heartbeat", name));
         let instance = given.get(INSTANCE).map_or(kind, String::as_str).replace('/', "-");
-        let folder = Path::new(FOLDERS).join(format!("muster-{instance}"));
+        let folder = Path::new(OCF_STATE).join(format!("muster-{instance}"));
         let tools = folder.join("tools");
         match fs::remove_dir_all(&folder) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

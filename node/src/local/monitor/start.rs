@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::net::IpAddr;
+use std::time::Duration;
 
 use muster_base::probes::{INTERVAL, Recorder};
 use muster_base::{blocking, clock};
@@ -12,9 +13,11 @@ use muster_core::backoff::Backoff;
 use muster_core::id::{NodeId, ServiceName};
 use muster_core::probe::{Outcome, Probe, kind};
 use muster_core::problem::{self, Problem};
+use muster_core::spec::driver::container::{self, PidNamespace};
 use muster_core::spec::prerequisite::Prerequisite;
 use muster_core::state::State;
 use muster_host::agent::Unmet;
+use muster_runners::engine::Engine;
 
 use super::services::eligible;
 use super::{Monitor, TICK};
@@ -23,6 +26,9 @@ use super::{Monitor, TICK};
 const LISTEN: &str = "0A";
 /// After a round, the next one waits at least this many times as long, which limits its share of a core.
 const PAUSE_FACTOR: u32 = 10;
+/// The longest wait for a container engine. The checks of images report one that does not respond.
+const ENGINE_TIME: Duration = Duration::from_secs(3);
+const NO_RUNTIME: &str = "Docker has no runtime named 'muster'; add it to /etc/docker/daemon.json";
 
 /// The needs of one service on this host.
 #[derive(PartialEq, Eq)]
@@ -30,6 +36,8 @@ struct Needs {
     prerequisites: BTreeSet<Prerequisite>,
     /// The declared ports that no instance on this host may be using.
     ports: BTreeSet<u16>,
+    /// The engine of each container that needs Muster's runtime under Docker.
+    engines: Vec<container::Engine>,
 }
 
 type AllNeeds = BTreeMap<ServiceName, Needs>;
@@ -101,14 +109,31 @@ impl Monitor {
             .flat_map(|node| node.service_addresses())
             .collect();
         let taken = blocking::run(move || taken_ports(ports, &others)).await.ok()?;
+        let unfit = without_runtime(needs).await;
         let failure = |(service, needs): (&ServiceName, &Needs)| {
             let prerequisite = needs.prerequisites.intersection(unmet).next().map(ToString::to_string);
             let port = needs.ports.intersection(&taken).next();
             let port = port.map(|port| format!("another program listens on port {port}; stop it"));
-            Some((service.clone(), prerequisite.or(port)?))
+            let runtime =
+                needs.engines.iter().any(|engine| unfit.contains(engine)).then(|| NO_RUNTIME.to_owned());
+            Some((service.clone(), prerequisite.or(port).or(runtime)?))
         };
         Some(needs.iter().filter_map(failure).collect())
     }
+}
+
+/// The needed engines that lack Muster's runtime.
+async fn without_runtime(needs: &AllNeeds) -> Vec<container::Engine> {
+    let mut unfit = Vec::new();
+    for engine in [container::Engine::Auto, container::Engine::Docker] {
+        let is_needed = needs.values().any(|needs| needs.engines.contains(&engine));
+        if is_needed
+            && tokio::time::timeout(ENGINE_TIME, Engine::lacks_runtime(engine)).await.unwrap_or(false)
+        {
+            unfit.push(engine);
+        }
+    }
+    unfit
 }
 
 /// The failures that two consecutive rounds have found.
@@ -132,7 +157,9 @@ fn needs_of(state: &State, me: NodeId) -> AllNeeds {
         let spec = service.fallback().unwrap_or(service.current()).spec;
         let is_free = |port: &u16| !here.contains(&spec.name) && !in_use.contains(port);
         let ports = spec.ports.iter().copied().filter(is_free).collect();
-        all.insert(spec.name.clone(), Needs { prerequisites: spec.prerequisites(), ports });
+        let enclosed = spec.containers().filter(|it| it.options.pid_namespace != PidNamespace::Engine);
+        let engines = enclosed.map(|it| it.engine).collect();
+        all.insert(spec.name.clone(), Needs { prerequisites: spec.prerequisites(), ports, engines });
     }
     all
 }

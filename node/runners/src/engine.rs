@@ -153,7 +153,9 @@ impl Engine {
     /// may start it.
     pub async fn lacks_runtime(wanted: container::Engine) -> bool {
         let is_docker = match wanted {
-            container::Engine::Auto => tokio::fs::metadata(Sockets::USUAL.podman).await.is_err(),
+            container::Engine::Auto => {
+                matches!(tokio::fs::try_exists(Sockets::USUAL.podman).await, Ok(false))
+            }
             container::Engine::Podman => false,
             container::Engine::Docker => true,
         };

@@ -5,6 +5,7 @@ import ctypes
 import json
 import os
 import shutil
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -20,7 +21,7 @@ SOCKETS = {"podman": "/run/podman/podman.sock", "docker": "/run/docker.sock"}
 _CLONE_FS = 0x200
 _CLONE_NEWNS = 0x20000
 # Podman's default limits may exceed the machine's, and its default locks are shared by the whole machine.
-_CONTAINERS_CONF = """
+CONTAINERS_CONF = """
 [containers]
 default_ulimits = ["nofile=16384:16384", "nproc=16384:16384"]
 [engine]
@@ -54,7 +55,7 @@ def private_mounts() -> Iterator[None]:
     """Gives the calling thread, and the programs that it starts, an empty `/run` for the engines' sockets."""
     require_namespaces()
     libc = ctypes.CDLL(None)
-    group = Path(f"/sys/fs/cgroup/devices/muster-test-{os.getpid()}")
+    group = Path(f"/sys/fs/cgroup/devices/muster-test-{threading.get_native_id()}")
     with contextlib.ExitStack() as stack:
         if is_v1 := group.parent.is_dir():
             group.mkdir()
@@ -96,7 +97,7 @@ def engines(namespace: Namespace, directory: Path) -> Iterator[dict[str, list[st
     """Runs both engines with `IMAGE`, inside `private_mounts`. Yields the command line of each engine's client."""
     for tool in ("podman", "docker", "dockerd", "runc"):
         require_tool(tool)
-    (directory / "containers.conf").write_text(_CONTAINERS_CONF)
+    (directory / "containers.conf").write_text(CONTAINERS_CONF)
     (directory / "registries.conf").write_text(f'[[registry]]\nlocation = "{REGISTRY}"\ninsecure = true\n')
     runtimes = {"muster": {"path": binary("muster"), "runtimeArgs": ["container-runtime"]}}
     (directory / "daemon.json").write_text(json.dumps({"runtimes": runtimes}))

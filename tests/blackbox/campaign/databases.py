@@ -83,7 +83,8 @@ class Database(abc.ABC):
 
     def _role_driver(self, user: str, variable: str, options: str) -> str:
         script = f"{self.site.dir}/deploy/{self.name}"
-        verbs = "".join(f'{verb} = ["{script}", "{verb}"]\n' for verb in ("status", "position", "promote", "follow"))
+        names = ("status", "position", "promote", "follow", "probe")
+        verbs = "".join(f'{verb} = ["{script}", "{verb}"]\n' for verb in names)
         return (
             f'[service.task.exec]\ncommand = {json.dumps([script, "server", *options.split()])}\nuser = "{user}"\n'
             f'env = {{ {variable} = {{ secret = "password" }} }}\n'

@@ -6,6 +6,7 @@ from typing import Literal
 
 from campaign.databases import PSQL
 from campaign.latent.workloads import HTTP_PORT, VIRTUAL_IP
+from engines import IMAGE, SOCKETS
 
 
 @dataclass(frozen=True)
@@ -45,6 +46,8 @@ def _present(certificate: str) -> str:
     return f"{replace}; {_sql('SELECT pg_reload_conf()')}"
 
 
+_TAKE_PORT = f"bin/httpd -p {HTTP_PORT} -h etc </dev/null >/dev/null 2>&1"
+_AGENT = "ocf/resource.d/heartbeat/anything"
 _FILL_SPACE = 'mount -o remount,size=$(($(df -k --output=used . | tail -1) + 64))k "$LOCAL"'
 _FILL_INODES = 'mount -o remount,nr_inodes=$(($(df --output=iused . | tail -1) + 1)) "$LOCAL"; touch last || true'
 
@@ -62,7 +65,20 @@ def _of_program(workload: str) -> list[Fault]:
         Fault(f"{workload}:directory-missing", "rm -r work"),
         Fault(f"{workload}:environment-file-missing", "rm etc/environment"),
         Fault(f"{workload}:runtime-directory-read-only", "mount -o remount,bind,ro /run"),
-        Fault(f"{workload}:port-taken", f"bin/httpd -p {HTTP_PORT} -h etc </dev/null >/dev/null 2>&1"),
+        Fault(f"{workload}:port-taken", _TAKE_PORT),
+    ]
+
+
+def _of_engine(engine: str) -> list[Fault]:
+    return [
+        Fault(f"{engine}:image-missing", f"bin/engine rmi {IMAGE}"),
+        Fault(f"{engine}:image-missing-on-one", f"bin/engine rmi {IMAGE}", "one standby"),
+        Fault(f"{engine}:engine-stopped", "kill -KILL $(cat engine.pid)"),
+        Fault(f"{engine}:engine-hangs", "kill -STOP $(cat engine.pid)"),
+        Fault(f"{engine}:socket-missing", f"rm {SOCKETS[engine]}"),
+        Fault(f"{engine}:directory-missing", "rm -r work"),
+        Fault(f"{engine}:port-taken", _TAKE_PORT),
+        Fault(f"{engine}:space-full", _FILL_SPACE, gap="the engine's storage is not tested"),
     ]
 
 
@@ -73,6 +89,18 @@ FAULTS = [
     *_of_program("unit"),
     Fault("unit:file-missing", "rm etc/latent.service"),
     Fault("unit:unsupported-setting", "echo DynamicUser=yes >>etc/latent.service"),
+    Fault("ocf:agent-missing", f"rm {_AGENT}"),
+    Fault("ocf:agent-missing-on-one", f"rm {_AGENT}", "one standby"),
+    Fault("ocf:agent-not-executable", f"chmod 644 {_AGENT}"),
+    Fault("ocf:interpreter-missing", f"echo '#!/missing/sh' >{_AGENT}"),
+    Fault("ocf:library-missing", "rm -r ocf/lib"),
+    Fault("ocf:state-directory-read-only", "mount -o remount,bind,ro /run"),
+    Fault("ocf:port-taken", _TAKE_PORT),
+    Fault("ocf:program-missing", "rm bin/httpd", gap="programs that a script calls are not tested"),
+    *_of_engine("podman"),
+    Fault("podman:runtime-missing", "rm bin/runc", gap="programs that an engine calls are not tested"),
+    *_of_engine("docker"),
+    Fault("docker:runtime-not-registered", """echo '{"runtimes": {}}' >etc/daemon.json; kill -HUP $(cat engine.pid)"""),
     Fault("vip:interface-down", "ip link set eth1 down"),
     Fault("vip:interface-down-on-one", "ip link set eth1 down", "one standby"),
     Fault("vip:interface-missing", "ip link delete eth1"),
@@ -86,7 +114,8 @@ FAULTS = [
     Fault("vip:tun-module-missing", "mount -t tmpfs none /dev/net"),
     Fault("ingress:proxy-missing", "rm bin/haproxy", kills="bin/haproxy"),
     Fault("ingress:proxy-missing-on-one", "rm bin/haproxy", "one standby", kills="bin/haproxy"),
-    Fault("ingress:port-closed", _drop_connections("input", 80), gap="each host probes only its own ingress"),
+    Fault("ingress:port-closed", _drop_connections("input", 80)),
+    Fault("ingress:port-closed-on-one", _drop_connections("input", 80), "one standby"),
     Fault("postgres:port-closed", _drop_connections("input", 5432)),
     Fault("postgres:port-closed-on-one", _drop_connections("input", 5432), "one standby"),
     Fault("postgres:outgoing-port-closed", _drop_connections("output", 5432)),
@@ -107,9 +136,10 @@ FAULTS = [
     Fault("postgres:archiver-hangs", "printf '#!/bin/sh\\nexec sleep 3600\\n' >bin/archive", "active"),
     Fault("postgres:archiver-fails", "printf '#!/bin/sh\\nexit 1\\n' >bin/archive", "active"),
     Fault("postgres:archiver-missing-on-standbys", "rm bin/archive"),
-    Fault("redis:port-closed", _drop_connections("input", 6379), gap="role commands have no connection probe"),
+    Fault("redis:port-closed", _drop_connections("input", 6379)),
+    Fault("redis:outgoing-port-closed", _drop_connections("output", 6379)),
     Fault("redis:role-script-missing", "rm bin/role"),
-    Fault("redis:server-missing", "rm bin/redis-server", gap="programs that a script calls are not tested"),
+    Fault("redis:server-missing", "rm bin/redis-server"),
     Fault("redis:user-missing", _remove_account("passwd", "redis")),
     Fault("redis:space-full", _FILL_SPACE),
 ]

@@ -37,7 +37,7 @@ def try_fault(fault: Fault) -> Result:
     site = LatentSite()
     workload = WORKLOADS[fault.name.partition(":")[0]](site)
     site.installation = workload.installation()
-    with site:
+    with workload.surroundings(), site:
         site.run("secret", "create", "password", input=PASSWORD)
         site.run("service", "apply", "-f", "-", "--detach", input=workload.service_file())
         wait_for(lambda: site.run("check") and workload.serves(), "the service to be well", SETUP_TIMEOUT)

@@ -10,9 +10,10 @@ from pathlib import Path
 from campaign.databases import PASSWORD, PSQL
 from campaign.latent.site import SUBNET, LatentHost, LatentSite
 from campaign.sessions import RedisSession, SessionError
+from engines import CONTAINERS_CONF, IMAGE, SOCKETS, private_mounts, root_file_system
 from hosts import CLIENT_NUMBER
 from routes import Authority, Connection, require_haproxy
-from support import REPOSITORY, require_tool
+from support import REPOSITORY, binary, require_tool
 
 SERVICE = "app"
 HTTP_PORT = 8080
@@ -37,6 +38,10 @@ class Workload:
 
     def __init__(self, site: LatentSite) -> None:
         self.site = site
+
+    def surroundings(self) -> contextlib.AbstractContextManager[None]:
+        """Returns the context in which the hosts run."""
+        return contextlib.nullcontext()
 
     def installation(self) -> str:
         """Returns the commands that install the service on a host, in `$LOCAL`."""
@@ -103,6 +108,74 @@ class Unit(Workload):
 
     def _server(self) -> str:
         return f'{_TASK}[service.task.unit]\nname = "{self.site.local}/etc/latent.service"\n'
+
+
+class Ocf(Workload):
+    """The same server under a resource agent, in a private copy of the agents' library."""
+
+    def installation(self) -> str:
+        require_tool("ocf-tester")
+        return super().installation() + (
+            "mkdir -p ocf/resource.d/heartbeat; cp -r /usr/lib/ocf/lib ocf\n"
+            "cp /usr/lib/ocf/resource.d/heartbeat/anything ocf/resource.d/heartbeat; mount --bind ocf /usr/lib/ocf\n"
+        )
+
+    def _server(self) -> str:
+        local = self.site.local
+        return (
+            f'{_TASK}[service.task.ocf]\nagent = "heartbeat:anything"\n[service.task.ocf.parameters]\n'
+            f'binfile = "{local}/bin/httpd"\ncmdline_options = "-f -p {HTTP_PORT} -h {local}/work"\n'
+        )
+
+
+class Podman(Workload):
+    """The same server in a container. No registry has its image. `bin/engine` is the engine's client."""
+
+    engine = "podman"
+
+    def surroundings(self) -> contextlib.AbstractContextManager[None]:
+        return private_mounts()
+
+    def installation(self) -> str:
+        require_tool(self.engine)
+        return super().installation() + (
+            f"cp {require_tool('runc')} bin\n{self._start_engine()} </dev/null >engine.log 2>&1 &\n"
+            "echo $! >engine.pid; chmod +x bin/engine\n"
+            f"until test -S {SOCKETS[self.engine]}; do kill -0 $!; sleep 0.1; done\n"
+            f"bin/engine import {root_file_system(self.site.dir)} {IMAGE}\n"
+        )
+
+    def _start_engine(self) -> str:
+        """Returns commands that write the client. The last one runs the engine."""
+        runtime = f'[engine.runtimes]\nrunc = ["{self.site.local}/bin/runc"]\n'
+        (self.site.dir / "containers.conf").write_text(CONTAINERS_CONF + runtime)
+        return (
+            'cat >bin/engine <<END\n#!/bin/sh\nexport CONTAINERS_CONF="$SHARED/containers.conf" HOME="$LOCAL"\n'
+            'exec podman --root "$LOCAL/engine" --runroot /run/podman/run --storage-driver vfs "\\$@"\nEND\n'
+            f"mkdir /run/podman; sh bin/engine system service --time 0 unix://{SOCKETS['podman']}"
+        )
+
+    def _server(self) -> str:
+        return (
+            f'{_TASK}[service.task.container]\nimage = "{IMAGE}"\nengine = "{self.engine}"\nnetwork = "host"\n'
+            f'command = ["httpd", "-f", "-p", "{HTTP_PORT}", "-h", "/srv"]\n'
+            f'volumes = ["{self.site.local}/work:/srv:ro"]\n'
+        )
+
+
+class Docker(Podman):
+    """The same container under Docker."""
+
+    engine = "docker"
+
+    def _start_engine(self) -> str:
+        runtimes = {"muster": {"path": binary("muster"), "runtimeArgs": ["container-runtime"]}}
+        return (
+            f"cat >bin/engine <<END\n#!/bin/sh\nexec docker --config=$LOCAL --host unix://{SOCKETS['docker']} "
+            f"\"\\$@\"\nEND\necho '{json.dumps({'runtimes': runtimes})}' >etc/daemon.json\n"
+            f'{require_tool("dockerd")} --config-file="$LOCAL/etc/daemon.json" --data-root="$LOCAL/engine" '
+            "--storage-driver=vfs --iptables=false --bridge=none --default-ulimit=nofile=16384:16384"
+        )
 
 
 class Vip(Workload):
@@ -201,7 +274,7 @@ class Redis(Workload):
         local = self.site.local
         role = f"{local}/bin/role"
         verbs = "".join(
-            f"{verb} = {json.dumps([role, verb])}\n" for verb in ("status", "position", "promote", "follow")
+            f"{verb} = {json.dumps([role, verb])}\n" for verb in ("status", "position", "promote", "follow", "probe")
         )
         return (
             f'{_PROMOTABLE}[[service.port]]\nname = "client"\nport = 6379\n{_TASK}'
@@ -224,6 +297,9 @@ class Redis(Workload):
 WORKLOADS: dict[str, type[Workload]] = {
     "exec": Workload,
     "unit": Unit,
+    "ocf": Ocf,
+    "podman": Podman,
+    "docker": Docker,
     "vip": Vip,
     "ingress": Ingress,
     "postgres": Postgres,

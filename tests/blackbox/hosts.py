@@ -128,6 +128,13 @@ class Host(Node):
     def run(self, *command: str | Path, input: str = "", check: bool = True) -> subprocess.CompletedProcess[str]:
         return self.namespace.run(*command, input=input, check=check)
 
+    def write_config(self, extra: str = "") -> None:
+        """Also selects the HAProxy of MUSTER_TEST_HAPROXY, unless the test names a program."""
+        if (program := os.environ.get("MUSTER_TEST_HAPROXY")) and "\nprogram =" not in extra:
+            extra += "" if "[ingress]" in extra else "\n[ingress]"
+            extra = extra.replace("[ingress]", f'[ingress]\nprogram = "{program}"')
+        super().write_config(extra)
+
     def get(self, path: str) -> str:
         with self.namespace.entered():
             return super().get(path)

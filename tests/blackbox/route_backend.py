@@ -1,13 +1,16 @@
 """An HTTP server for tests of routes. Like `backend.py`, it has no graceful shutdown.
 
-Each response is a JSON object with `service`, `node`, `version`, `method`, `path`, `body_bytes` and `headers` (lists of
-values by lower-case name). The query selects further behaviour:
+Each response is a JSON object with `service`, `node`, `version`, `method`, `path`, `body_bytes`, `peer_port` and
+`headers` (lists of values by lower-case name). The query selects further behaviour:
 
     seconds=S   responds after S seconds
     status=N    responds with this status
     id=TEXT     first appends "METHOD TEXT" to the journal, which all instances share
     drop=1      closes the connection without a response
     drop=head   closes the connection inside the head of the response
+    cookies=N   sets N cookies of 4,000 bytes
+    end=close   responds with "row" and no length, and closes the connection
+    end=reset   the same, but resets the connection
 
 A request with `Upgrade: websocket` is accepted, and all bytes that follow are echoed.
 """
@@ -19,6 +22,7 @@ import json
 import os
 import socket
 import socketserver
+import struct
 import time
 from http.server import BaseHTTPRequestHandler
 from urllib.parse import parse_qsl, urlsplit
@@ -49,6 +53,13 @@ class Handler(BaseHTTPRequestHandler):
         if "drop" in query:
             self.wfile.write(b"HTTP/1.1 200 OK\r\nx-a: " if query["drop"] == "head" else b"")
             self.close_connection = True
+        elif "end" in query:
+            self.wfile.write(b"HTTP/1.0 200 OK\r\n\r\nrow")
+            self.close_connection = True
+            if query["end"] == "reset":
+                self.connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+                # The server would first shut the connection down in order.
+                os.close(self.connection.detach())
         elif self.headers.get("Upgrade") == "websocket":
             self.echo()
         else:
@@ -59,6 +70,7 @@ class Handler(BaseHTTPRequestHandler):
                 "method": self.command,
                 "path": self.path,
                 "body_bytes": len(received),
+                "peer_port": self.client_address[1],
                 "headers": {name.lower(): self.headers.get_all(name) for name in self.headers},
             }
             body = json.dumps(fields).encode()
@@ -67,6 +79,8 @@ class Handler(BaseHTTPRequestHandler):
             self.send_response(int(query.get("status", "200")))
             self.send_header("Content-Type", "application/json")
             self.send_header("Content-Length", str(len(body)))
+            for number in range(int(query.get("cookies", "0"))):
+                self.send_header("Set-Cookie", f"c{number}={'x' * 4000}")
             self.end_headers()
             self.wfile.write(b"" if self.command == "HEAD" else body)
             self.connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 0)

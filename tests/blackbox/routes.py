@@ -25,13 +25,15 @@ from support import TIMEOUT, arguments_of, is_running, missing
 
 # The value of `certificate` for plain HTTP.
 PLAIN = '"none"'
+HEALTH_PATH = "/.well-known/muster/health"
 # The remaining validity of a new certificate.
 LIFETIME = datetime.timedelta(days=30)
 
 
 def require_haproxy() -> str:
     """Returns the path of HAProxy, or skips the test."""
-    return shutil.which("haproxy", path="/usr/local/sbin:/usr/sbin:/usr/bin") or missing("haproxy is not installed")
+    name = os.environ.get("MUSTER_TEST_HAPROXY") or "haproxy"
+    return shutil.which(name, path="/usr/local/sbin:/usr/sbin:/usr/bin") or missing(f"{name} is not installed")
 
 
 def secret(name: str) -> str:
@@ -130,6 +132,10 @@ class Response:
     def json(self) -> Any:
         assert self.status == 200, self
         return json.loads(self.body)
+
+    def is_direct(self) -> bool:
+        """Returns whether `route_backend.py` received the request on a connection that HAProxy keeps."""
+        return "connection" not in self.json()["headers"]
 
 
 def connect(hosts: Hosts, ip: str, name: str, tls: ssl.SSLContext | None = None) -> Connection:

@@ -11,7 +11,7 @@ import pytest
 import cluster as cluster_module
 from hosts import Hosts
 from load import Load
-from routes import Authority, Connection, fetch, haproxies, require_haproxy, routed_service, secret
+from routes import HEALTH_PATH, Authority, Connection, fetch, haproxies, require_haproxy, routed_service, secret
 from support import LONG, arguments_of, binary, require_tool, wait_for
 
 CA = Authority()
@@ -42,9 +42,18 @@ def arrivals(hosts) -> Counter[str]:
     return Counter((hosts.dir / "journal").read_text().splitlines())
 
 
+def is_direct(hosts, name: str) -> bool:
+    return fetch(hosts, hosts.nodes[0].ip, name, tls=TLS).is_direct()
+
+
+def has_drain_timed_out(hosts) -> bool:
+    return any("draining timed out" in node.log.read_text() for node in hosts.nodes)
+
+
 @contextlib.contextmanager
 def traffic(hosts, *names: str, may_lose_posts: bool = False) -> Iterator[list[Load]]:
     """Sends GET and POST requests to each host. Checks that none fails, and that no POST arrives twice."""
+    wait_for(lambda: all(is_direct(hosts, name) for name in names), "the direct path")
     (hosts.dir / "journal").write_text("")
     options = {"namespace": hosts.client, "clients": 2, "rate": 40, "keep_alive": True}
     with contextlib.ExitStack() as stack:
@@ -82,8 +91,9 @@ def test_only_idempotent_requests_without_a_response_are_retried(hosts):
         response = fetch(hosts, hosts.nodes[0].ip, WEB, f"/?{query}=503&id={query}", tls=TLS, method=method, body=body)
         return response.status, arrivals(hosts)[f"{method} {query}"]
 
+    wait_for(lambda: is_direct(hosts, WEB), "the direct path")
     for method in ("GET", "HEAD", "OPTIONS", "PUT", "DELETE"):
-        assert (send(method, "drop"), send(method, "status")) == ((502, 4), (503, 1)), method
+        assert (send(method, "drop"), send(method, "status")) == ((502, 2), (503, 1)), method
     for method in ("POST", "PATCH"):
         assert (send(method, "drop"), send(method, "status")) == ((502, 1), (503, 1)), method
 
@@ -106,6 +116,7 @@ def test_a_rolling_update_fails_no_request(hosts):
         hosts.apply(service(hosts, "web", WEB, 8080, mode="everywhere", version="2"))
         assert haproxies(hosts.nodes[0]) == before
     assert all(load.results[-1].body["version"] == "2" for load in loads)
+    assert not has_drain_timed_out(hosts)
 
 
 def test_a_drain_fails_no_request(hosts):
@@ -113,6 +124,7 @@ def test_a_drain_fails_no_request(hosts):
     with traffic(hosts, WEB, SINGLE):
         hosts.ctl("drain", node.name)
     hosts.ctl("undrain", node.name)
+    assert not has_drain_timed_out(hosts)
 
 
 def test_a_route_moves_to_another_service_without_a_failed_request(hosts):
@@ -144,7 +156,9 @@ def test_a_restart_and_an_upgrade_of_the_agent_fail_no_request(hosts, monkeypatc
     [balancer] = balancers()
     with traffic(hosts, WEB) as loads:
         host.kill_agent()
+        wait_for(lambda: not is_direct(hosts, WEB), "the direct path to be withdrawn")
         loads[0].wait_for_successes(4)
+        assert fetch(hosts, host.ip, host.ip, HEALTH_PATH).status == 200
         host.start()
         wait_for(is_found, "the agent to find the ingress")
         host.run(binary("muster"), "guard", "--upgrade", "--run-dir", host.socket.parent)
@@ -155,6 +169,7 @@ def test_a_restart_and_an_upgrade_of_the_agent_fail_no_request(hosts, monkeypatc
             host.start()
         wait_for(lambda: balancer not in balancers() and is_found(), "the hand-over of the load balancer")
     assert haproxies(host) == before
+    wait_for(lambda: is_direct(hosts, WEB), "the direct path")
 
 
 @pytest.mark.parametrize("round", range(3 if LONG else 1))
@@ -167,3 +182,17 @@ def test_a_crash_of_an_instances_host_fails_no_get(hosts, round):
     assert victim.name not in {load.successes[-1].body["node"] for load in loads}
     if LONG:
         victim.start()
+
+
+def test_the_health_url_fails_on_a_host_that_reaches_no_instance(hosts):
+    host = hosts.nodes[0]
+
+    def status() -> int:
+        with host.namespace.entered(), contextlib.closing(Connection(host.ip, host.ip)) as connection:
+            connection.request("GET", HEALTH_PATH)
+            return connection.getresponse().status
+
+    wait_for(lambda: status() == 200, "a healthy host")
+    host.cut()
+    wait_for(lambda: status() == 503, "the health check to fail")
+    host.heal()

@@ -8,6 +8,7 @@ import re
 import signal
 import socket
 import ssl
+import struct
 import subprocess
 import time
 from pathlib import Path
@@ -15,7 +16,18 @@ from pathlib import Path
 import pytest
 
 from hosts import CLIENT_IP, Host, Hosts
-from routes import PLAIN, Authority, connect, fetch, haproxies, require_haproxy, routed_service, runners, secret
+from routes import (
+    HEALTH_PATH,
+    PLAIN,
+    Authority,
+    connect,
+    fetch,
+    haproxies,
+    require_haproxy,
+    routed_service,
+    runners,
+    secret,
+)
 from support import binary, is_running, require_tool, wait_for
 
 CA = Authority()
@@ -34,11 +46,12 @@ def supplied(name: str, host: str | list[str], port: int, certificate: str = "tl
 
 @pytest.fixture(scope="module")
 def hosts():
-    """n1 is the only voter. n2 is a worker whose HAProxy is not installed yet."""
+    """n1 is the only voter. n2 is a worker whose HAProxy is not installed yet, and a sender of PROXY headers."""
     require_haproxy()
 
     def config(node):
-        return f'[ingress]\nprogram = "{node.cluster.dir}/haproxy"' if node.name == "n2" else ""
+        keys = {"n1": 'proxy_protocol_from = ["10.0.0.1", "10.0.0.2"]', "n2": f'program = "{node.cluster.dir}/haproxy"'}
+        return f"[ingress]\n{keys[node.name]}"
 
     with Hosts(nodes=2, config=config, node_settings=lambda node: 'role = "worker"' * (node.name == "n2")) as hosts:
         hosts.dir.chmod(0o755)
@@ -66,6 +79,13 @@ def service_of(hosts, name, path="/", tls=TLS, **options):
 
 def problems(hosts) -> str:
     return "\n".join(item["reason"] for item in hosts.ctl("check", check=False)["items"])
+
+
+def curl(hosts, *arguments: str) -> subprocess.CompletedProcess[str]:
+    authority = hosts.dir / "ca.pem"
+    authority.write_text(CA.pem)
+    options = ["-fsS", "--noproxy", "*", "--cacert", authority, "--resolve", f"{SHOP}:443:{hosts.nodes[0].ip}"]
+    return hosts.client.run(require_tool("curl"), *options, *arguments, check=False)
 
 
 def served_certificate(hosts, host: Host, name: str) -> bytes:
@@ -138,6 +158,66 @@ def test_http_2_and_ipv6_are_served(hosts, tmp_path):
         assert response["headers"]["forwarded"] == ['for="[fd00:1::200]";proto=https']
 
 
+def test_only_a_get_without_a_body_reuses_a_connection_to_the_instance(hosts):
+    def is_reused() -> bool:
+        ports = [get(hosts, OPEN).json()["peer_port"] for _ in range(8)]
+        return len(set(ports)) < len(ports)
+
+    wait_for(lambda: get(hosts, OPEN).is_direct() and is_reused(), "a reused connection")
+    for method, body in [("GET", b"x"), ("POST", b""), ("DELETE", None)]:
+        assert not get(hosts, OPEN, method=method, body=body).is_direct(), method
+    counter = r'muster_ingress_responses_total\{(?=.*"open")(?=.*"2xx").*\} (\d+)'
+    wait_for(lambda: [int(n) >= 12 for n in re.findall(counter, hosts.nodes[0].get("/metrics"))] == [True], "one total")
+
+
+def test_a_cut_response_without_a_length_does_not_look_complete(hosts):
+    url = f"https://{SHOP}/api?end="
+    wait_for(lambda: get(hosts, SHOP, "/api", tls=TLS).is_direct(), "the direct path")
+    # Only the load balancer can signal the cut, so the first such response ends the direct path.
+    wait_for(
+        lambda: curl(hosts, f"{url}close").stdout == "row" and not get(hosts, SHOP, "/api", tls=TLS).is_direct(),
+        "the direct path to end",
+    )
+    for options in (["--http1.1"], ["--http2"], ["--http2", "-d", "x"]):
+        complete = curl(hosts, *options, "-i", f"{url}close")
+        assert (complete.returncode, complete.stdout[-3:]) == (0, "row") and "muster" not in complete.stdout, options
+        assert curl(hosts, *options, f"{url}reset").returncode != 0, options
+
+
+def test_large_headers_pass_and_the_http_2_window_is_large(hosts):
+    # Older releases of curl cannot send much more over HTTP/2.
+    cookies = "; ".join(f"c{number}={'x' * 4000}" for number in range(15))
+    for options in (["--http1.1"], ["--http2"], ["--http2", "-d", "x"]):
+        done = curl(hosts, *options, "-i", "-H", f"Cookie: {cookies}", f"https://{SHOP}/?cookies=16")
+        assert done.stdout.count("set-cookie: ") == 16 and cookies in done.stdout, (options, done.stderr)
+    assert get(hosts, SHOP, tls=TLS, headers={"Cookie": "x" * 65_000}).status == 200
+    context = CA.context()
+    context.set_alpn_protocols(["h2"])
+    with contextlib.closing(connect(hosts, hosts.nodes[0].ip, SHOP, context)) as connection:
+        # The preface and empty settings. The reply begins with the server's settings, of which 4 is the window.
+        connection.sock.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes([0, 0, 0, 4, 0, 0, 0, 0, 0]))
+        assert struct.pack(">HI", 4, 1 << 20) in connection.sock.recv(4096)
+
+
+def test_only_listed_addresses_send_a_proxy_header_and_the_health_url_needs_no_host(hosts):
+    host, sender = hosts.nodes
+
+    def exchange(namespace, header: str, path: str = "/") -> str:
+        with namespace.connect(host.ip, 80) as connection, contextlib.suppress(ConnectionResetError):
+            connection.sendall(f"{header}GET {path} HTTP/1.1\r\nhost: {OPEN}\r\nconnection: close\r\n\r\n".encode())
+            return b"".join(iter(lambda: connection.recv(4096), b"")).decode()
+        return ""
+
+    header = f"PROXY TCP4 192.0.2.7 {host.ip} 1234 80\r\n"
+    assert '"x-forwarded-for": ["192.0.2.7"]' in exchange(sender.namespace, header)
+    assert exchange(sender.namespace, header, HEALTH_PATH).endswith("\r\n\r\nok\n")
+    assert exchange(sender.namespace, "") == ""
+    assert "192.0.2.7" not in exchange(hosts.client, header)
+    # The agent's probe sends no header, although its host is listed.
+    assert exchange(host.namespace, "").startswith("HTTP/1.1 200")
+    assert get(hosts, host.ip, HEALTH_PATH).status == get(hosts, SHOP, HEALTH_PATH).status == 200
+
+
 def test_forwarding_headers_are_replaced_unless_the_client_is_trusted(hosts):
     sent = {"X-Forwarded-For": "192.0.2.1", "X-Forwarded-Proto": "ftp", "X-Forwarded-Host": "other"}
     sent |= {"X-Real-IP": "192.0.2.1", "Forwarded": "for=192.0.2.1", "X_Forwarded_For": "192.0.2.1"}
@@ -203,6 +283,7 @@ def test_a_stopped_service_gets_503_which_is_counted_and_logged(hosts):
     host = hosts.nodes[0]
     hosts.ctl("service", "stop", "open")
     assert service_of(hosts, OPEN, "/page?token=1", tls=None, method="POST", body=b"x") == 503
+    assert get(hosts, host.ip, HEALTH_PATH).status == 200
     counter = r'muster_ingress_responses_total\{(?=.*"open")(?=.*"5xx").*\} 1'
     wait_for(lambda: re.search(counter, host.get("/metrics")), "the metric")
     line = f'"{OPEN}" POST "/page" status=503 backend=open:http'

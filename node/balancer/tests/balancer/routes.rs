@@ -3,10 +3,11 @@
 use std::io::{Read, Write};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
+use std::time::Duration;
 
 use muster_balancer::table::{Backend, Route, RouteId, Table};
 use muster_test_support::PATIENCE;
-use socket2::{Domain, SockAddr, Socket, Type};
+use socket2::{Domain, SockAddr, SockRef, Socket, Type};
 
 use crate::harness::{Balancer, accept, echo, listen, wait_for};
 
@@ -78,6 +79,45 @@ fn an_incomplete_head_is_replaced_too_even_after_an_interim_response() {
         drop(server);
         let count = stream.read(&mut bytes).unwrap();
         assert_eq!(&bytes[..count], expected.as_bytes());
+    }
+}
+
+#[test]
+fn only_an_orderly_close_completes_a_body_without_a_length() {
+    let (balancer, id, (listener, backend)) = (Balancer::start(), RouteId(fastrand::u64(..)), listen());
+    balancer.set(table(&balancer, id, "web", 60_000, &[backend]));
+    let request = b"GET / HTTP/1.1\r\n\r\n";
+    for (linger, end) in
+        [(None, "\r\n\r\n3\r\nrow\r\n0\r\n\r\n"), (Some(Duration::ZERO), "\r\n\r\n3\r\nrow\r\n")]
+    {
+        let mut stream = connect(id);
+        stream.write_all(request).unwrap();
+        let mut server = accept(&listener);
+        server.read_exact(&mut vec![0; request.len()]).unwrap();
+        server.write_all(b"HTTP/1.0 200 OK\r\n\r\nrow").unwrap();
+        let mut first = [0; 8];
+        stream.read_exact(&mut first).unwrap();
+        SockRef::from(&server).set_linger(linger).unwrap();
+        drop(server);
+        let mut rest = String::new();
+        stream.read_to_string(&mut rest).unwrap();
+        assert!(first == *b"HTTP/1.1" && rest.ends_with(end), "{rest:?}");
+    }
+}
+
+#[test]
+fn the_health_check_fails_only_if_no_route_reaches_its_ready_instances() {
+    let (balancer, id, health) = (Balancer::start(), RouteId(fastrand::u64(..)), RouteId(fastrand::u64(..)));
+    for (validity_ms, backends, expected) in [
+        (0, vec![], b"HTTP/1.1 200"),
+        (600_000, vec![echo(b'a')], b"HTTP/1.1 200"),
+        (0, vec![echo(b'b')], b"HTTP/1.1 503"),
+    ] {
+        let routed = table(&balancer, id, "web", 60_000, &backends);
+        balancer.set(Table { health: Some(health), validity_ms: Some(validity_ms), ..routed });
+        let mut status = [0; 12];
+        connect(health).read_exact(&mut status).unwrap();
+        assert_eq!(&status, expected);
     }
 }
 

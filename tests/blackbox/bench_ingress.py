@@ -1,4 +1,4 @@
-"""Compares routes with Caddy, Traefik and HAProxy alone. It needs root, these programs, nginx and h2load.
+"""Compares routes with Caddy, Traefik and HAProxy. It needs root, these programs, nginx and h2load.
 
 All proxies run on n1, with the same certificates and backends. Hosts and clients are network namespaces without
 a default route, and with the kernel's default settings. Run it with `just bench-ingress`.
@@ -21,8 +21,8 @@ from backend import backend_service
 from cluster import environment, run
 from hosts import Hosts
 from load import Load
-from peer_proxies import BACKEND_IP, DNS, PEERS, Peer, Site, traefik_endpoints
-from routes import Authority, Connection, haproxies, runners, secret
+from peer_proxies import BACKEND_IP, DNS, PEERS, Peer, Site, haproxy_like, traefik_endpoints
+from routes import Authority, Connection, haproxies, require_haproxy, runners, secret
 from support import arguments_of, process_tree, require_tool, wait_for
 
 PARTS = ["rate", "hosts", "failures"]
@@ -31,8 +31,12 @@ MUSTER_PORT = 443
 # nginx listens on all of these.
 BACKEND_PORTS = range(9000, 9500)
 PORTS_PER_SERVICE = 16
-# The options of h2load. Both keep 32 requests in flight, which fits into each peer's default pool of idle connections.
-PROTOCOLS = {"HTTP/1.1": ["--h1", "-c32"], "HTTP/2": ["-c4", "-m8"]}
+# The options of h2load. All keep 32 requests in flight, which fits into each peer's default pool of idle connections.
+LOADS = {
+    "GET, HTTP/1.1": ["--h1", "-c32"],
+    "GET, HTTP/2": ["-c4", "-m8"],
+    "POST, HTTP/1.1": ["--h1", "-c32", "--data={body}"],
+}
 # Seconds after which a request has failed.
 REQUEST_TIMEOUT = 10
 
@@ -55,6 +59,12 @@ def memory_mib(pids: Sequence[int], field: str) -> float:
 
 def row(label: str, cells: Sequence[str]) -> None:
     print(f"| {label} | {' | '.join(cells)} |", flush=True)
+
+
+def heading(peers: Sequence[Peer]) -> None:
+    print()
+    row("", ["Muster", *(peer.name for peer in peers)])
+    print("|---" * (len(peers) + 2) + "|")
 
 
 class Bench:
@@ -101,10 +111,10 @@ class Bench:
             yield Proxy(peer.name, peer.port, lambda: process_tree(process.pid)), time.monotonic() - started
 
     @contextlib.contextmanager
-    def all_proxies(self, site: Site) -> Iterator[list[Proxy]]:
+    def all_proxies(self, site: Site, peers: Sequence[Peer] = PEERS) -> Iterator[list[Proxy]]:
         self.wait_until_serving(MUSTER_PORT, HOST)
         with contextlib.ExitStack() as stack:
-            yield [self.muster, *(stack.enter_context(self.peer(peer, [site]))[0] for peer in PEERS)]
+            yield [self.muster, *(stack.enter_context(self.peer(peer, [site]))[0] for peer in peers)]
 
     @contextlib.contextmanager
     def nginx(self) -> Iterator[None]:
@@ -151,16 +161,27 @@ class Bench:
     def rate(self, rounds: int, seconds: int) -> None:
         site = Site([HOST], BACKEND_PORTS[0], self.certificate("bench", HOST))
         self.apply_sites([site])
-        with self.all_proxies(site) as proxies:
-            for protocol, options in PROTOCOLS.items():
+        self.wait_until_serving(MUSTER_PORT, HOST)
+        wait_for(lambda: len(haproxies(self.entry)) == 1, "one HAProxy")
+        [pid] = haproxies(self.entry)
+        peers = [*PEERS, haproxy_like(Path(f"/proc/{pid}/cwd").readlink())]
+        body = self.hosts.dir / "body"
+        body.write_text("x" * 100)
+        heading(peers)
+        with self.all_proxies(site, peers) as proxies:
+            # The direct path needs a first response, and the agent's next confirmation.
+            self.measure_rate(self.muster, LOADS["GET, HTTP/1.1"], 2)
+            for load, template in LOADS.items():
+                options = [option.format(body=body) for option in template]
                 samples: dict[Proxy, list[tuple[float, float]]] = {proxy: [] for proxy in proxies}
                 for number in range(rounds):
                     first = number % len(proxies)
                     for proxy in proxies[first:] + proxies[:first]:
                         samples[proxy].append(self.measure_rate(proxy, options, seconds))
-                for column, unit in enumerate(("requests/s", "CPU per request, µs")):
-                    medians = [statistics.median(one[column] for one in samples[proxy]) for proxy in proxies]
-                    row(f"{protocol} {unit}", [f"{median:,.0f}" for median in medians])
+                rates, costs = ([statistics.median(one[at] for one in samples[it]) for it in proxies] for at in (0, 1))
+                row(f"{load}: requests/s", [f"{rate:,.0f}" for rate in rates])
+                row(f"{load}: Muster's rate divided by this", ["", *(f"{rates[0] / rate:.2f}" for rate in rates[1:])])
+                row(f"{load}: CPU per request, µs", [f"{cost:,.0f}" for cost in costs])
 
     def during(self, label: str, proxies: list[Proxy], event: Callable[[], object]) -> None:
         """Loads all proxies at once with keep-alive clients that never repeat a request."""
@@ -251,19 +272,20 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", choices=PARTS, action="append")
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--seconds", type=int, default=3, help="the duration of one measurement of the rate")
+    parser.add_argument("--seconds", type=int, default=2, help="the duration of one measurement of the rate")
     options = parser.parse_args()
-    for program, option in (("caddy", "version"), ("traefik", "version"), ("haproxy", "-v")):
-        print(program, run(require_tool(program), option).stdout.splitlines()[0])
+    for program in ("caddy", "traefik"):
+        print(program, run(require_tool(program), "version").stdout.splitlines()[0])
+    print(run(require_haproxy(), "-v").stdout.splitlines()[0])
     with Hosts(nodes=4, config=lambda node: f'[dns]\nlisten = ["{DNS}"]' if node.name == "n1" else "") as hosts:
         assert hosts.nodes[1].ip == BACKEND_IP
         hosts.run("cluster", "set", "ingress.require=node == n1")
         bench, parts = Bench(hosts), options.only or PARTS
-        row("", ["Muster", *(peer.name for peer in PEERS)])
-        print("|---" * (len(PEERS) + 2) + "|")
         with bench.nginx():
             if "rate" in parts:
                 bench.rate(options.rounds, options.seconds)
+            if set(parts) != {"rate"}:
+                heading(PEERS)
             if "hosts" in parts:
                 bench.hosts_at_scale()
         if "failures" in parts:

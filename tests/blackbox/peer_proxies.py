@@ -5,10 +5,13 @@ uses the proxy's own means against failed backends.
 """
 
 import json
+import re
+import shutil
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
+from routes import require_haproxy
 from support import require_tool
 
 BACKEND_IP = "10.0.0.2"
@@ -129,7 +132,27 @@ frontend https
     for site in sites:
         text += f"backend site{site.port}\n  {f'server one {BACKEND_IP}:{site.port}' if site.port else discovery}\n"
     (directory / "haproxy.cfg").write_text(text)
-    return [require_tool("haproxy"), "-db", "-f", str(directory / "haproxy.cfg")]
+    return [require_haproxy(), "-db", "-f", str(directory / "haproxy.cfg")]
+
+
+def haproxy_like(ingress: Path) -> Peer:
+    """Returns an HAProxy for one site, with the settings and request rules in the directory of a running ingress."""
+
+    def configure(directory: Path, port: int, sites: list[Site]) -> list[str]:
+        [site] = sites
+        for path in filter(Path.is_file, ingress.iterdir()):
+            shutil.copy(path, directory)
+        text = (ingress / "haproxy.cfg").read_text().partition("\nbackend ")[0]
+        text = re.sub(r"(?ms)^ *\.if .*?\.endif\n", "", text)
+        text = re.sub(r"(?m)^ *(bind|default_backend) .*\n", "", text)
+        bind = f"bind :{port} ssl crt {site.pem} alpn h2,http/1.1"
+        text = text.replace("\nfrontend ingress\n", f"\nfrontend ingress\n  {bind}\n")
+        backend = (ingress / "paths.map").read_text().split()[1]
+        text += f"\nbackend {backend}\n  http-reuse always\n  server one {BACKEND_IP}:{site.port}\n"
+        (directory / "haproxy.cfg").write_text(text)
+        return [require_haproxy(), "-db", "-n", "4000", "-C", str(directory), "-f", "haproxy.cfg"]
+
+    return Peer("HAProxy, same rules", 8444, configure)
 
 
 PEERS = [Peer("Caddy", 8441, caddy), Peer("Traefik", 8442, traefik), Peer("HAProxy", 8443, haproxy)]

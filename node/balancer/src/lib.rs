@@ -16,4 +16,5 @@ pub mod program;
 pub mod proxy_header;
 pub mod report;
 pub mod server;
+pub mod sticky;
 pub mod table;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 use slab::Slab;
 
+use crate::sticky::Affinity;
 use crate::table::{Admission, Backend};
 
 /// After a failed connect an instance is set aside for the first of these times, doubling up to the second.
@@ -235,6 +236,17 @@ impl Pool {
         pair.into_iter().min_by_key(|id| self.members[*id].connections)
     }
 
+    /// Returns the ready member for a sticky request. One that its cookie names is tried even if it is set aside, because one
+    /// failed connect must not end all of its sessions.
+    fn choose_sticky(&self, affinity: Affinity, now: Instant, excluded: &[MemberId]) -> Option<MemberId> {
+        let is_usable = |member: &Member| {
+            !member.is_set_aside(now) || (affinity.names(&member.backend) && !member.is_expired(now))
+        };
+        let usable =
+            self.ready.iter().copied().filter(|id| is_usable(&self.members[*id]) && !excluded.contains(id));
+        usable.max_by_key(|id| affinity.rank(&self.members[*id].backend))
+    }
+
     /// Counts a connect that starts now. After a member was set aside, only one connect at a time tests it.
     pub fn acquire(&mut self, id: MemberId, now: Instant, connect_timeout: Duration) {
         let Some(member) = self.members.get_mut(id) else { return };
@@ -299,6 +311,8 @@ pub enum Step {
 /// A client connection's search for an instance.
 #[derive(Clone, Debug)]
 pub struct Attempts {
+    /// The preference of a sticky request.
+    pub affinity: Option<Affinity>,
     deadline: Instant,
     tried: [MemberId; MAX_ATTEMPTS],
     count: usize,
@@ -309,7 +323,7 @@ impl Attempts {
     /// Starts a search that begins no connect after `deadline`.
     #[must_use]
     pub fn until(deadline: Instant) -> Self {
-        Self { deadline, tried: [0; MAX_ATTEMPTS], count: 0, rounds: 0 }
+        Self { affinity: None, deadline, tried: [0; MAX_ATTEMPTS], count: 0, rounds: 0 }
     }
 
     /// Returns the end of the search.
@@ -326,8 +340,10 @@ impl Attempts {
         // Connects that time out can outlast the time for which their instances are set aside. If all rounds preferred local
         // instances, a connection could then spend its whole wait on them.
         let prefers_remote = self.rounds % 2 == 1;
+        let tried = &self.tried[..self.count];
+        let sticky = self.affinity.and_then(|affinity| pool.choose_sticky(affinity, now, tried));
         if self.count < MAX_ATTEMPTS
-            && let Some(id) = pool.choose(now, &self.tried[..self.count], prefers_remote, rng)
+            && let Some(id) = sticky.or_else(|| pool.choose(now, tried, prefers_remote, rng))
         {
             self.tried[self.count] = id;
             self.count += 1;

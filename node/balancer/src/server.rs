@@ -107,6 +107,7 @@ impl PortId {
 struct Port {
     service: String,
     is_listed: bool,
+    is_sticky: bool,
     /// How long a client waits for an instance.
     wait: Duration,
     pool: Pool,
@@ -135,6 +136,8 @@ pub struct Server {
     /// Connections that had more to transfer than one turn allows.
     unfinished: Vec<usize>,
     buffers: Buffers,
+    /// For the head of a sticky request. It is empty until the first one.
+    request_head: Vec<u8>,
     probes: Slab<Probe>,
     suspects: VecDeque<(PortId, MemberId)>,
     /// An instance's verdict or eligibility may have changed since the connections were last checked.
@@ -182,6 +185,7 @@ impl Server {
             connections: Slab::new(),
             unfinished: Vec::new(),
             buffers: Buffers::new(),
+            request_head: Vec::new(),
             probes: Slab::new(),
             suspects: VecDeque::new(),
             needs_sweep: false,

@@ -84,6 +84,9 @@ pub struct Route {
     pub service: String,
     /// How long a request waits for an instance before it gets the status 503.
     pub wait_ms: u32,
+    /// Whether its requests may name their instance. Processes of earlier releases ignore this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_sticky: bool,
     /// The service's instances.
     pub backends: Vec<Backend>,
 }

@@ -14,16 +14,21 @@ use socket2::{Domain, SockRef, Socket, Type};
 
 use super::listeners::Accepted;
 use super::relay::{Progress, Relay, Side};
+use super::response::MAX_HEAD_BYTES;
 use super::{KEEPALIVE, PortId, Server, Source, count};
 use crate::policy::{self, Attempts, Member, MemberId, Step, Verdict};
 use crate::proxy_header;
 use crate::report::Counters;
+use crate::sticky::{self, Search};
+use crate::table::Backend;
 
 const INTEREST: Interest = Interest::READABLE.add(Interest::WRITABLE).add(Interest::PRIORITY);
 /// Waiting connections resume at this interval, so that they do not overflow the listen queue of a new instance.
 const WAKE_INTERVAL: Duration = Duration::from_micros(200);
 /// After a write to one side has failed, the other has this long to read the remaining data.
 const FLUSH_TIME: Duration = Duration::from_secs(5);
+/// A sticky request whose head takes longer is sent to any instance. The ingress writes a head at once.
+const HEAD_TIME: Duration = Duration::from_secs(5);
 /// After the ingress has closed a connection, the instance has this long to close first. The side that closes first keeps
 /// the connection in `TIME_WAIT`, which at one connection per request would exhaust this host's local ports.
 const CLOSE_DELAY: Duration = Duration::from_millis(250);
@@ -52,6 +57,8 @@ pub(super) struct Connection {
 enum Stage {
     /// Between two other stages.
     Unassigned,
+    /// The instance depends on the head of the request, which has not arrived yet.
+    Inspecting,
     Waiting,
     /// The balancer has responded itself, and the ingress has not closed the connection yet.
     Responded,
@@ -145,6 +152,8 @@ impl Server {
             });
             if self.health.map(PortId::Route) == Some(port) {
                 self.answer_client(key, if self.is_cut_off() { UNHEALTHY } else { HEALTHY });
+            } else if self.ports.get(&port).is_some_and(|port| port.is_sticky) {
+                self.await_request(key);
             } else {
                 self.dispatch(key);
             }
@@ -157,6 +166,28 @@ impl Server {
         let routes = self.ports.iter().filter(|(id, port)| id.is_route() && port.is_listed);
         let mut counts = routes.map(|(_, port)| port.pool.count_ready(self.now));
         counts.clone().all(|(usable, _)| usable == 0) && counts.any(|(_, aside)| aside > 0)
+    }
+
+    fn await_request(&mut self, key: usize) {
+        let Connection { client, stage, .. } = &mut self.connections[key];
+        if self.poll.registry().register(client, Source::Client(key).token(), Interest::READABLE).is_err() {
+            return self.dispatch(key);
+        }
+        *stage = Stage::Inspecting;
+        self.set_timer(key, Some(self.now + HEAD_TIME));
+    }
+
+    /// Dispatches a sticky request once its affinity is known. Its bytes stay in the kernel.
+    fn inspect_request(&mut self, key: usize, event: &Event) {
+        self.request_head.resize(MAX_HEAD_BYTES, 0);
+        let connection = &mut self.connections[key];
+        let count = connection.client.peek(&mut self.request_head).unwrap_or(0);
+        match sticky::search(&self.request_head[..count]) {
+            Search::Incomplete if count < MAX_HEAD_BYTES && !event.is_read_closed() => return,
+            Search::Incomplete | Search::Absent => {}
+            Search::Found(affinity) => connection.attempts.affinity = Some(affinity),
+        }
+        self.dispatch(key);
     }
 
     /// Abandons the connection's current stage, and looks for an instance.
@@ -232,6 +263,9 @@ impl Server {
         if matches!(connection.stage, Stage::Responded) && event.is_read_closed() {
             return self.close(key);
         }
+        if matches!(connection.stage, Stage::Inspecting) {
+            return self.inspect_request(key, event);
+        }
         if let Stage::Connecting { socket, .. } = &connection.stage {
             let Some(result) = connect_result(socket, event) else { return };
             self.finish_connect(key, result);
@@ -254,14 +288,17 @@ impl Server {
         if result.is_err() {
             return self.dispatch(key);
         }
-        let wants_header = self.member(port, member).is_some_and(|member| member.backend.proxy_protocol);
-        if self.open(key, wants_header).is_err() {
+        let backend = self.member(port, member).map(|member| member.backend);
+        if self.open(key, backend).is_err() {
             self.reset(key);
         }
     }
 
-    fn open(&mut self, key: usize, wants_header: bool) -> io::Result<()> {
-        let Connection { port, client, peer, stage, .. } = &mut self.connections[key];
+    fn open(&mut self, key: usize, backend: Option<Backend>) -> io::Result<()> {
+        let Connection { port, client, peer, attempts, stage, .. } = &mut self.connections[key];
+        let wants_header = backend.is_some_and(|backend| backend.proxy_protocol);
+        let line =
+            attempts.affinity.zip(backend).and_then(|(affinity, backend)| affinity.response_line(&backend));
         let header = match *peer {
             Some(peer) if wants_header => proxy_header::encode(peer, client.local_addr()?),
             Some(_) | None => Vec::new(),
@@ -270,7 +307,8 @@ impl Server {
         *stage = match std::mem::replace(stage, Stage::Unassigned) {
             Stage::Connecting { member, socket, .. } => {
                 socket.set_nodelay(true).ok();
-                let relay = Relay::new(header, port.is_route(), &mut self.buffers);
+                let mut relay = Relay::new(header, port.is_route(), &mut self.buffers);
+                relay.add_to_response(line.unwrap_or_default());
                 Stage::Open { member, socket, relay, is_queued: false, is_flushing: false }
             }
             other => other,
@@ -321,7 +359,7 @@ impl Server {
         let Some(connection) = self.connections.get_mut(key) else { return };
         connection.timer = None;
         match &mut connection.stage {
-            Stage::Unassigned | Stage::Waiting => self.dispatch(key),
+            Stage::Unassigned | Stage::Inspecting | Stage::Waiting => self.dispatch(key),
             Stage::Responded => self.close(key),
             Stage::Connecting { .. } => self.finish_connect(key, Err(io::ErrorKind::TimedOut.into())),
             Stage::Open { is_flushing: true, .. } => self.reset(key),
@@ -440,6 +478,8 @@ impl Server {
         let port = connection.port;
         match std::mem::replace(&mut connection.stage, Stage::Unassigned) {
             Stage::Unassigned | Stage::Responded => {}
+            // A later stage registers it again.
+            Stage::Inspecting => drop(self.poll.registry().deregister(&mut connection.client)),
             Stage::Waiting => self.update_counters(port, |counters| counters.waiting -= 1),
             Stage::Connecting { member, .. } => self.release(port, member),
             Stage::Open { member, relay, .. } => {

@@ -240,6 +240,11 @@ impl Relay {
         relay
     }
 
+    /// Adds a header line to the response of a route.
+    pub fn add_to_response(&mut self, line: String) {
+        self.response.added_line = line;
+    }
+
     pub fn note(&mut self, side: Side, event: &Event) {
         let side = side as usize;
         let is_irregular = event.is_read_closed() || event.is_error() || event.is_priority();

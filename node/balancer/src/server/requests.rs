@@ -81,6 +81,9 @@ impl Server {
                 port.pool.limit_validity(self.now + validity);
             }
         }
+        for route in &table.routes {
+            self.ports.entry(PortId::Route(route.id)).or_default().is_sticky = route.is_sticky;
+        }
         for port in self.ports.values_mut().filter(|port| !port.is_listed) {
             port.pool.update(&[], &table.sessions);
         }

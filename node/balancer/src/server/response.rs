@@ -7,7 +7,7 @@
 //! chunks, and only an orderly close of the instance produces the last one.
 
 /// The size of the ingress's buffer. It rejects a longer head itself.
-const MAX_HEAD_BYTES: usize = 72 << 10;
+pub(super) const MAX_HEAD_BYTES: usize = 72 << 10;
 const PREFIX: &[u8] = b"HTTP/";
 /// The only version that has chunks.
 const VERSION: &[u8] = b"HTTP/1.1";
@@ -102,6 +102,8 @@ enum Stage {
 
 /// The bytes from an instance.
 pub(super) struct Response {
+    /// A header line that is added to the final head, or nothing.
+    pub added_line: String,
     request: Option<Request>,
     stage: Stage,
 }
@@ -109,7 +111,8 @@ pub(super) struct Response {
 impl Response {
     /// Only the bytes of a route are HTTP.
     pub fn new(is_route: bool) -> Self {
-        Self { request: None, stage: if is_route { Stage::Head(Vec::new()) } else { Stage::Unchanged } }
+        let stage = if is_route { Stage::Head(Vec::new()) } else { Stage::Unchanged };
+        Self { added_line: String::new(), request: None, stage }
     }
 
     /// Returns whether the final head has not been passed on yet.
@@ -173,11 +176,19 @@ impl Response {
                     let end = length - lines(head).last().map_or(0, <[u8]>::len);
                     output.extend_from_slice(VERSION);
                     output.extend_from_slice(head.get(VERSION.len()..end).unwrap_or_default());
+                    output.extend_from_slice(self.added_line.as_bytes());
                     output.extend_from_slice(CHUNKED);
                     append_chunk(output, body);
                     return Stage::Chunks;
                 }
-                Head::Final(_) | Head::Invalid => {
+                Head::Final(_) => {
+                    let (status, rest) = bytes.split_at(lines(bytes).next().map_or(0, <[u8]>::len));
+                    for part in [status, self.added_line.as_bytes(), rest] {
+                        output.extend_from_slice(part);
+                    }
+                    return Stage::Unchanged;
+                }
+                Head::Invalid => {
                     output.extend_from_slice(bytes);
                     return Stage::Unchanged;
                 }

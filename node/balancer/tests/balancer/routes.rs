@@ -12,7 +12,8 @@ use socket2::{Domain, SockAddr, SockRef, Socket, Type};
 use crate::harness::{Balancer, accept, echo, listen, wait_for};
 
 fn table(balancer: &Balancer, id: RouteId, service: &str, wait_ms: u32, backends: &[Backend]) -> Table {
-    let route = Route { id, service: service.to_owned(), wait_ms, backends: backends.to_vec() };
+    let route =
+        Route { id, service: service.to_owned(), wait_ms, is_sticky: false, backends: backends.to_vec() };
     Table { routes: vec![route], ..balancer.table(&[]) }
 }
 
@@ -39,6 +40,35 @@ fn a_waiting_request_follows_its_route_to_another_service() {
     wait_for("the request to wait", || balancer.report().routes[0].counters.waiting == 1);
     balancer.set(table(&balancer, id, "green", 60_000, &[echo(b'g')]));
     assert_eq!(exchange(&stream), "g?");
+}
+
+#[test]
+fn a_sticky_request_reaches_the_instance_that_an_earlier_response_has_named() {
+    let (balancer, id, (listener, backend)) = (Balancer::start(), RouteId(fastrand::u64(..)), listen());
+    let set = |backends: &[Backend]| {
+        let mut table = table(&balancer, id, "web", 60_000, backends);
+        table.routes[0].is_sticky = true;
+        balancer.set(table);
+    };
+    let ask = |tag: &str, client: u8| {
+        let (mut stream, mut bytes) = (connect(id), [0; 512]);
+        let request = format!("GET / HTTP/1.1\r\nmuster-sticky: {tag};192.0.2.{client}\r\n\r\n");
+        let (first, second) = request.as_bytes().split_at(20);
+        stream.write_all(first).and_then(|()| stream.write_all(second)).unwrap();
+        let mut server = accept(&listener);
+        server.read_exact(&mut bytes[..request.len()]).unwrap();
+        assert_eq!(&bytes[..request.len()], request.as_bytes());
+        server.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").unwrap();
+        let count = stream.read(&mut bytes).unwrap();
+        String::from_utf8_lossy(&bytes[..count]).into_owned()
+    };
+    set(&[backend]);
+    let response = ask("", 0);
+    let tag = response.lines().nth(1).unwrap().strip_prefix("muster-sticky: ").unwrap();
+    set(&[echo(b'a'), backend, echo(b'b')]);
+    for client in 0..20 {
+        assert_eq!(ask(tag, client), "HTTP/1.1 204 No Content\r\n\r\n");
+    }
 }
 
 #[test]

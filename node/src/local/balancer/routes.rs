@@ -50,19 +50,25 @@ impl MovedRoutes {
         now: Instant,
     ) {
         let port_of = |route: &Route<'a>| (&route.service.name, &route.port.name);
-        let current: BTreeMap<_, _> =
-            after.map(|route| ((route.host, route.path), port_of(&route))).collect();
-        let routed: BTreeSet<_> = current.values().copied().collect();
+        let current: BTreeMap<_, _> = after.map(|route| ((route.host, route.path), route)).collect();
+        let routed: BTreeSet<_> = current.values().map(port_of).collect();
         let mut successors: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
         for route in before.filter(|route| !routed.contains(&port_of(route))) {
-            successors.entry(port_of(&route)).or_default().extend(current.get(&(route.host, route.path)));
+            // Until its reload, the ingress applies the access rules of the previous port.
+            let is_covered = |new: &&Route<'a>| {
+                !new.rules.is_restricted()
+                    || (new.rules.allow == route.rules.allow
+                        && new.rules.basic_auth == route.rules.basic_auth)
+            };
+            let successor = current.get(&(route.host, route.path)).filter(is_covered);
+            successors.entry(port_of(&route)).or_default().extend(successor.map(port_of));
         }
         self.0.retain(|(service, port), (_, since)| {
             now - *since < MOVED_FOR && !routed.contains(&(service, port))
         });
         for ((service, port), targets) in successors {
             let only = targets.first().copied().filter(|_| targets.len() == 1);
-            if let Some(&(to_service, to_port)) = only.filter(|_| self.0.len() < MAX_ROUTED_PORTS) {
+            if let Some((to_service, to_port)) = only.filter(|_| self.0.len() < MAX_ROUTED_PORTS) {
                 let (from, to) = ((service.clone(), port.clone()), (to_service.clone(), to_port.clone()));
                 self.0
                     .values_mut()
@@ -82,6 +88,7 @@ impl MovedRoutes {
 
 #[cfg(test)]
 mod tests {
+    use muster_core::id::SecretName;
     use muster_core::spec::route::{CertificateSource, Host, RoutePath, RouteSpec};
     use muster_core::spec::{Mode, PortSpec, ServiceSpec};
 
@@ -100,6 +107,11 @@ mod tests {
         ServiceSpec { named_ports: vec![port], ..spec }
     }
 
+    fn restricted(mut spec: ServiceSpec) -> ServiceSpec {
+        spec.named_ports[0].route.as_mut().unwrap().rules.basic_auth = SecretName::new("users").ok();
+        spec
+    }
+
     #[test]
     fn a_listener_follows_its_routes_only_if_the_remaining_ones_have_one_successor() {
         let (mut moved, mut previous) = (MovedRoutes::default(), Vec::<ServiceSpec>::new());
@@ -112,6 +124,8 @@ mod tests {
             (vec![service("d", &["x"]), service("e", &["y"])], MOVED_FOR, ""),
             (vec![service("d", &["x", "z"])], MOVED_FOR, ""),
             (vec![service("f", &["x"])], MOVED_FOR, "d>f"),
+            (vec![restricted(service("g", &["x"]))], MOVED_FOR * 2, ""),
+            (vec![restricted(service("h", &["x"]))], MOVED_FOR * 2, "g>h"),
         ] {
             let before = previous.iter().flat_map(ServiceSpec::routes);
             moved.follow(before, services.iter().flat_map(ServiceSpec::routes), start + elapsed);

@@ -155,8 +155,17 @@ impl Tables {
                     let longest = if service.wanted { MAX_ROUTE_WAIT } else { Duration::ZERO };
                     let longest = u32::try_from(longest.as_millis()).unwrap_or(u32::MAX);
                     let wait_ms = wait_ms.saturating_mul(ROUTE_WAIT_FACTOR).min(longest);
-                    let route = Route { id, service: spec.name.to_string(), wait_ms, backends: backends() };
-                    let instances = DirectPort::new(&route.backends, &endpoints, |it| sessions.contains(&it));
+                    let is_sticky = port.route.as_ref().is_some_and(|route| route.rules.sticky);
+                    let route = Route {
+                        id,
+                        service: spec.name.to_string(),
+                        wait_ms,
+                        is_sticky,
+                        backends: backends(),
+                    };
+                    // I22.
+                    let candidates: &[Backend] = if is_sticky { &[] } else { &route.backends };
+                    let instances = DirectPort::new(candidates, &endpoints, |it| sessions.contains(&it));
                     direct.insert((spec.name.clone(), port.name.clone()), instances);
                     routes.insert(id, route);
                 }

@@ -286,7 +286,7 @@ def test_a_stopped_service_gets_503_which_is_counted_and_logged(hosts):
     assert get(hosts, host.ip, HEALTH_PATH).status == 200
     counter = r'muster_ingress_responses_total\{(?=.*"open")(?=.*"5xx").*\} 1'
     wait_for(lambda: re.search(counter, host.get("/metrics")), "the metric")
-    line = f'"{OPEN}" POST "/page" status=503 backend=open:http'
+    line = f'open:http {CLIENT_IP} "{OPEN}" POST "/page" status=503 '
     wait_for(lambda: line in (host.data_dir / "logs/ingress.log").read_text(), "the log line")
     hosts.ctl("service", "start", "open")
 

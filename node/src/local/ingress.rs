@@ -211,15 +211,17 @@ impl Supervisor {
         let names: Vec<_> = state.certificates_for(self.handles.me).into_iter().collect();
         self.certificates.update(&self.handles, state, &names).await.map_err(|cause| {
             format!(
-                "cannot be updated, because it cannot obtain a certificate: {cause}; check the control plane"
+                "cannot be updated, because it cannot obtain a certificate or a list of users: {cause}; check the control plane"
             )
         })?;
         let started = clock::monotonic();
+        let users = self.certificates.users();
         let inputs = config::Inputs {
             routes: state.routes().map(|it| (it, route_id(guard, &it.service.name, &it.port.name))).collect(),
             health: health_id(guard),
             lease_ms: lease_ms(state),
             trusted_proxies: &state.ingress.settings.trusted_proxies,
+            users: &users,
             thumbprint: state.ingress.account.as_ref().map(|account| account.thumbprint.as_str()),
             local: &self.config.ingress,
         };
@@ -262,6 +264,7 @@ impl Supervisor {
             .collect();
         if let Some((goal, report)) = self.goal.as_ref().zip(report) {
             problems.extend(certificates::rejections(&goal.state, name, &report.rejected));
+            problems.extend(self.certificates.closed_routes(&goal.state, name));
         }
         self.handles.problems.set("ingress", problems);
     }

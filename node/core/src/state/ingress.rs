@@ -256,12 +256,17 @@ impl State {
         self.secrets.contains_key(&name).then_some(name)
     }
 
-    /// The certificates, with their keys, that a node may receive. This is the only place where that is decided (I12).
+    /// The certificates, with their keys, and the lists of users that a node may receive. This is the only place where that is decided (I12).
     #[must_use]
     pub fn certificates_for(&self, node: NodeId) -> BTreeSet<SecretName> {
         if !self.nodes.get(&node).is_some_and(|node| self.is_ingress_node(node)) {
             return BTreeSet::new();
         }
-        self.routes().flat_map(|route| self.certificates_of(route.host, route.certificate)).collect()
+        let users = self.services.values().flat_map(|service| service.spec.basic_auth_secrets());
+        let users = users.filter(|name| self.secrets.contains_key(*name)).cloned();
+        self.routes()
+            .flat_map(|route| self.certificates_of(route.host, route.certificate))
+            .chain(users)
+            .collect()
     }
 }

@@ -1,4 +1,4 @@
-//! The certificates that this node serves. Each version is fetched and parsed once, and is kept only in memory.
+//! The certificates that this node serves, and the users of `basic_auth`. Each version is fetched and parsed once, and is kept only in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use muster_api::ingress_status::MAX_REJECTION_PROBLEMS;
 use muster_cluster::secrets::certificates::{MAX_PER_REQUEST, fetch};
 use muster_core::id::{Revision, SecretName};
 use muster_core::problem::{Problem, kind};
-use muster_core::spec::route::{Host, Route};
+use muster_core::spec::route::{Host, Route, Users};
 use muster_core::state::State;
 use muster_core::time::Timestamp;
 use muster_runners::ingress::protocol::{Certificate, Configuration};
@@ -17,6 +17,7 @@ struct Entry {
     revision: Revision,
     /// `None` if it cannot be parsed. `check` reports that from the state.
     bundle: Option<Bundle>,
+    users: Result<Users, String>,
 }
 
 #[derive(Default)]
@@ -68,10 +69,14 @@ impl Certificates {
         for chunk in missing.chunks(MAX_PER_REQUEST) {
             let values = fetch(state, &handles.keyring, &handles.peers, handles.me, chunk).await?;
             let parsing = muster_base::blocking::run(move || {
-                values.into_iter().map(|(name, value)| (name, Bundle::parse(&value).ok())).collect::<Vec<_>>()
+                let parsed = values
+                    .into_iter()
+                    .map(|(name, value)| (name, Bundle::parse(&value).ok(), Users::parse(&value)));
+                parsed.collect::<Vec<_>>()
             });
-            for (name, bundle) in parsing.await.map_err(|error| error.to_string())? {
-                self.entries.extend(revision_of(&name).map(|revision| (name, Entry { revision, bundle })));
+            for (name, bundle, users) in parsing.await.map_err(|error| error.to_string())? {
+                self.entries
+                    .extend(revision_of(&name).map(|revision| (name, Entry { revision, bundle, users })));
             }
         }
         self.entries.retain(|name, _| names.binary_search(name).is_ok());
@@ -98,6 +103,34 @@ impl Certificates {
     /// Whether [`Self::update`] must choose again, although the state has not changed.
     pub fn is_outdated(&self, now: Timestamp) -> bool {
         self.next_choice.is_some_and(|at| at <= now)
+    }
+
+    /// The secrets that are usable for `basic_auth`.
+    pub fn users(&self) -> BTreeMap<SecretName, Users> {
+        self.entries
+            .iter()
+            .filter_map(|(name, entry)| Some((name.clone(), entry.users.as_ref().ok()?.clone())))
+            .collect()
+    }
+
+    /// Returns a problem for each service with a route whose secret for `basic_auth` is unusable.
+    pub fn closed_routes(&self, state: &State, node: &str) -> Vec<Problem> {
+        let fault = |name: &SecretName| {
+            if !state.secrets.contains_key(name) {
+                return Some(format!(
+                    "secret {name} does not exist; create it with 'musterctl secret create'"
+                ));
+            }
+            Some(format!("secret {name} is unusable: {}", self.entries.get(name)?.users.as_ref().err()?))
+        };
+        let problems = state.services.iter().filter_map(|(name, service)| {
+            let cause = service.spec.basic_auth_secrets().find_map(fault)?;
+            let message = format!(
+                "the ingress on {node} refuses all requests of a route with basic_auth, because {cause}"
+            );
+            Some(Problem::new(kind::INGRESS, message).of(name))
+        });
+        problems.take(MAX_REJECTION_PROBLEMS).collect()
     }
 
     /// Lists the certificates in a configuration, without their contents, and sets its digest.

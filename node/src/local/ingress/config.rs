@@ -2,9 +2,10 @@
 //! that hosts with a late release of that branch keep serving.
 //!
 //! Hosts and paths appear only in map files, and local paths nowhere. Of users' text, [`MAIN_FILE`] has only the names of services
-//! and ports, which consist of letters, digits and `-._`.
+//! and ports, which consist of letters, digits and `-._`, and the text that [`keys`] describes.
 
 mod backends;
+mod keys;
 #[cfg(test)]
 mod tests;
 
@@ -13,10 +14,12 @@ use std::net::SocketAddr;
 
 use muster_balancer::table::RouteId;
 use muster_config::ingress::IngressSection;
-use muster_core::id::ServiceName;
-use muster_core::spec::route::{CHALLENGE_PATH, CertificateSource, Route};
+use muster_core::id::{SecretName, ServiceName};
+use muster_core::spec::route::{CHALLENGE_PATH, CertificateSource, Route, Users};
 use muster_core::state::ingress::Network;
 use muster_runners::ingress::protocol::{CERTIFICATE_LIST, Configuration, MAIN_FILE, STATS_SOCKET};
+
+use self::keys::Keys;
 
 /// The source of each host's certificate.
 const HOSTS: &str = "hosts.map";
@@ -71,6 +74,8 @@ pub(super) struct Inputs<'a> {
     pub health: RouteId,
     pub lease_ms: u32,
     pub trusted_proxies: &'a [Network],
+    /// The usable secrets for `basic_auth`. A route with another one refuses all requests.
+    pub users: &'a BTreeMap<SecretName, Users>,
     /// The thumbprint of the ACME account.
     pub thumbprint: Option<&'a str>,
     pub local: &'a IngressSection,
@@ -96,8 +101,11 @@ pub(super) fn generate(inputs: &Inputs<'_>) -> Configuration {
     };
     let settings =
         SETTINGS.replace("@STATS_SOCKET@", STATS_SOCKET).replace("@BUFFER_BYTES@", &BUFFER_BYTES.to_string());
+    let keys = Keys::generate(inputs);
+    let sections =
+        [frontend(inputs, has_tls, keys.has_access_log), backends::generate(inputs, &keys.backends)];
     let files: [(&str, String); 7] = [
-        (MAIN_FILE, [settings, frontend(inputs, has_tls), backends::generate(inputs)].concat()),
+        (MAIN_FILE, [settings, keys.sections, sections.concat()].concat()),
         (HOSTS, hosts.into_iter().collect()),
         (PATHS, paths.into_iter().collect()),
         (TRUSTED_PROXIES, list(inputs.trusted_proxies)),
@@ -111,7 +119,11 @@ pub(super) fn generate(inputs: &Inputs<'_>) -> Configuration {
             .into_iter()
             .chain(has_tls.then(|| on(HTTPS_SOCKETS, *https_port)))
             .collect(),
-        files: BTreeMap::from(files.map(|(name, content)| (name.to_owned(), content))),
+        files: files
+            .map(|(name, content)| (name.to_owned(), content))
+            .into_iter()
+            .chain(keys.files)
+            .collect(),
         ..Configuration::default()
     }
 }
@@ -131,8 +143,16 @@ pub(super) fn port_of_backend(backend: &str) -> Option<(&str, &str)> {
     parts.next().zip(parts.next())
 }
 
-fn frontend(inputs: &Inputs<'_>, has_tls: bool) -> String {
-    let mut lines = vec!["log global".to_owned(), format!("bind \"${HTTP_SOCKETS}\"")];
+/// Returns the variable with the host as the maps have it.
+fn host_variable(inputs: &Inputs<'_>) -> &'static str {
+    let has_wildcard = inputs.routes.iter().any(|(route, _)| route.host.wildcard_domain().is_some());
+    if has_wildcard { "txn.name" } else { "txn.host" }
+}
+
+fn frontend(inputs: &Inputs<'_>, has_tls: bool, has_access_log: bool) -> String {
+    let logger = if has_access_log { keys::LOGGER } else { "log global" };
+    let mut lines: Vec<String> = logger.lines().map(str::to_owned).collect();
+    lines.push(format!("bind \"${HTTP_SOCKETS}\""));
     if has_tls {
         lines.push(format!(
             "bind \"${HTTPS_SOCKETS}\" ssl crt-list {CERTIFICATE_LIST} strict-sni alpn h2,http/1.1"
@@ -148,10 +168,8 @@ fn frontend(inputs: &Inputs<'_>, has_tls: bool) -> String {
     // It skips all further rules, and so reaches the default backend.
     lines.push(format!("http-request allow if {{ path {HEALTH_PATH} }}"));
     lines.push("http-request set-var(txn.host) req.fhdr(host),field(1,:),lower,rtrim(.)".to_owned());
-    // The variable with the host as the maps have it.
-    let has_wildcard = inputs.routes.iter().any(|(route, _)| route.host.wildcard_domain().is_some());
-    let name = if has_wildcard { "txn.name" } else { "txn.host" };
-    if has_wildcard {
+    let name = host_variable(inputs);
+    if name != "txn.host" {
         // An exact host has all of its paths, so a request never reaches a route with another kind of certificate.
         lines.extend([
             "http-request set-var(txn.name) var(txn.host)".to_owned(),

@@ -15,7 +15,8 @@ const VALIDITY_MS: u32 = 3000;
 /// Q5. A direct connection fails if the instance's kernel is silent for this long, or for a lease if that is longer.
 const MIN_SILENCE_MS: u32 = 3000;
 
-pub(super) fn generate(inputs: &Inputs<'_>) -> String {
+/// `rules` has the lines with which both backends of a port begin.
+pub(super) fn generate(inputs: &Inputs<'_>, rules: &BTreeMap<String, String>) -> String {
     let ports: BTreeMap<String, RouteId> = inputs
         .routes
         .iter()
@@ -28,7 +29,11 @@ pub(super) fn generate(inputs: &Inputs<'_>) -> String {
         ports
             .iter()
             .map(|(name, listener)| {
-                template.replace("@NAME@", name).replace("@LISTENER@", &listener.to_string())
+                let own = rules.get(name).map_or("", String::as_str);
+                template
+                    .replace("@NAME@", name)
+                    .replace("@LISTENER@", &listener.to_string())
+                    .replace("@RULES@\n", own)
             })
             .collect()
     };

@@ -25,11 +25,11 @@ fn text(seed: &str) -> String {
 }
 
 /// The first of the texts of `seed` that `parse` accepts.
-fn accepted<T>(seed: &str, parse: impl Fn(&str) -> Option<T>) -> T {
+pub(super) fn accepted<T>(seed: &str, parse: impl Fn(&str) -> Option<T>) -> T {
     (0..).find_map(|attempt| parse(&text(&format!("{seed} {attempt}")))).unwrap()
 }
 
-fn service(seed: usize) -> ServiceSpec {
+pub(super) fn service(seed: usize) -> ServiceSpec {
     let route = RouteSpec {
         hosts: vec![accepted(&format!("host {seed}"), |text| Host::new(text).ok())],
         path: accepted(&format!("path {seed}"), |text| RoutePath::new(&format!("/{text}")).ok()),
@@ -62,6 +62,7 @@ fn generate_for(services: &[ServiceSpec], thumbprint: &str, local: &IngressSecti
         health: RouteId(2),
         lease_ms: 1000,
         trusted_proxies: &settings.trusted_proxies,
+        users: &BTreeMap::new(),
         thumbprint: Some(thumbprint),
         local,
     })
@@ -95,27 +96,31 @@ fn no_text_of_a_user_changes_the_structure_of_a_file() {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the test runs HAProxy's own check")]
 fn haproxy_accepts_the_files() {
     let services: Vec<_> = (0..500).map(service).collect();
     for (http_port, https_port) in [(80, 443), (80, 8443), (8080, 8443)] {
-        let directory = tempfile::tempdir().unwrap();
         let proxy_protocol_from = vec!["192.0.2.0/24".to_owned(), "2001:db8::1".to_owned()];
         let local =
             IngressSection { http_port, https_port, proxy_protocol_from, ..IngressSection::default() };
-        for (name, content) in generate_for(&services, "a-_9", &local).files {
-            std::fs::write(directory.path().join(name), content).unwrap();
-        }
-        std::fs::write(directory.path().join(CERTIFICATE_LIST), "").unwrap();
-        let mut check = Command::new("haproxy");
-        check
-            .args(["-c", "-f", MAIN_FILE])
-            .current_dir(directory.path())
-            .env("PATH", "/usr/local/sbin:/usr/sbin:/usr/bin");
-        let Ok(output) = check.envs([(HTTP_SOCKETS, "127.0.0.1:1"), (HTTPS_SOCKETS, "127.0.0.1:2")]).output()
-        else {
-            return muster_test_support::skip("haproxy is not installed").unwrap();
-        };
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        check_with_haproxy(generate_for(&services, "a-_9", &local));
     }
+}
+
+#[expect(clippy::disallowed_methods, reason = "the test runs HAProxy's own check")]
+pub(super) fn check_with_haproxy(configuration: Configuration) {
+    let directory = tempfile::tempdir().unwrap();
+    for (name, content) in configuration.files {
+        std::fs::write(directory.path().join(name), content).unwrap();
+    }
+    std::fs::write(directory.path().join(CERTIFICATE_LIST), "").unwrap();
+    let mut check = Command::new("haproxy");
+    check
+        .args(["-c", "-f", MAIN_FILE])
+        .current_dir(directory.path())
+        .env("PATH", "/usr/local/sbin:/usr/sbin:/usr/bin");
+    let Ok(output) = check.envs([(HTTP_SOCKETS, "127.0.0.1:1"), (HTTPS_SOCKETS, "127.0.0.1:2")]).output()
+    else {
+        return muster_test_support::skip("haproxy is not installed").unwrap();
+    };
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }

@@ -258,7 +258,7 @@ pub struct NodeDetail {
 /// The recent outcome of one of a node's probes.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct NodeProbe {
-    /// replication, archive, write, drbd, ingress or start. Later versions may add values.
+    /// replication, archive, write, drbd, ingress, http-port, https-port or start. Later versions may add values.
     pub kind: String,
     /// The tested service; null if the probe concerns the whole host.
     pub service: Option<String>,

@@ -45,7 +45,9 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
 fn start(cluster: &mut Cluster, engine: Engine) -> Result<(Service, Load), HarnessError> {
     let service = Service::prepare(cluster, engine)?;
     service.apply(cluster, 1, "")?;
-    let primary = service.healthy(cluster)?;
+    let primary = service.primary_when(cluster, "standbys in sync, and passed probes", |status| {
+        status.is_healthy() && status.json["failover_readiness"] == "ready"
+    })?;
     engine.create_schema(cluster, &service.data(&primary))?;
     let load = Load::start(cluster, engine);
     load.progress(&primary)?;

@@ -160,7 +160,7 @@ impl Server {
         }
     }
 
-    /// Returns whether routes have ready instances, but none of them can be used (INGRESS.md I16). A service that is down, or a lost
+    /// Returns whether routes have ready instances, but none of them can be used (INGRESS.md I25). A service that is down, or a lost
     /// quorum, must not make all hosts fail their health checks while other routes work.
     fn is_cut_off(&self) -> bool {
         let routes = self.ports.iter().filter(|(id, port)| id.is_route() && port.is_listed);

@@ -1,4 +1,4 @@
-//! Changes a routed response where necessary, so that its client can tell a failure from a success (INGRESS.md I4, I15).
+//! Changes a routed response where necessary, so that its client can tell a failure from a success (INGRESS.md I4, I24).
 //!
 //! If a connection ends inside the head, the ingress tells its client that the request was not processed, and the client repeats
 //! even a POST. A response is therefore passed on only once its head is complete.

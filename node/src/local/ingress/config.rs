@@ -1,4 +1,4 @@
-//! Generates HAProxy's configuration (INGRESS.md I3 to I7, I9, I16, I17, Q1, Q8). It uses only keywords of HAProxy 2.4, so
+//! Generates HAProxy's configuration (INGRESS.md I3 to I7, I9, I25, I26, Q1, Q8). It uses only keywords of HAProxy 2.4, so
 //! that hosts with a late release of that branch keep serving.
 //!
 //! Hosts and paths appear only in map files, and local paths nowhere. Of users' text, [`MAIN_FILE`] has only the names of services
@@ -159,7 +159,7 @@ fn frontend(inputs: &Inputs<'_>, has_tls: bool, has_access_log: bool) -> String 
         ));
     }
     if !inputs.local.proxy_protocol_from.is_empty() {
-        // I17. The agent's probe connects from this host.
+        // I26. The agent's probe connects from this host.
         lines.push(format!(
             "tcp-request connection expect-proxy layer4 if {{ src -f {PROXY_SENDERS} }} !{{ src_is_local }}"
         ));

@@ -1,4 +1,4 @@
-//! Generates HAProxy's backends: two for each routed port (INGRESS.md Q2), and one for the health URL (I16).
+//! Generates HAProxy's backends: two for each routed port (INGRESS.md Q2), and one for the health URL (I25).
 
 use std::collections::BTreeMap;
 

@@ -78,7 +78,7 @@ class Server:
 
 
 def switch(old: Server, new: Server, other: Server, rate: int) -> float:
-    """Returns the seconds from the start of the shutdown to the first confirmed commit, on a connection that is open."""
+    """Returns the seconds from the start of the shutdown to the first confirmed commit on an open connection."""
     streaming = "select count(*) = 2 from pg_stat_replication where state = 'streaming'"
     wait("two standbys", lambda: old.sql(streaming))
     command = [

@@ -15,6 +15,7 @@ async fn start(id: u64, directory: &Path, address: std::net::SocketAddr) -> Node
 
 /// Copies the directory of the last node, which is restarted for that.
 async fn take_image(nodes: &mut Vec<Node>, directory: &Path) -> tempfile::TempDir {
+    until("the last node knows that it votes", || nodes[2].raft.status().role == Role::Follower).await;
     let (node, image) = (nodes.pop().unwrap(), tempfile::tempdir().unwrap());
     let (id, address) = (node.id, node.address);
     node.stop().await;
@@ -52,6 +53,19 @@ async fn a_restored_voter_receives_its_entries_again_and_votes() {
 
     nodes.remove(0).vanish().await;
     propose(&nodes, command(2)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_voter_whose_image_predates_its_membership_recovers_in_an_idle_cluster() {
+    let (directories, image) = (directories(), tempfile::tempdir().unwrap());
+    let mut nodes = three(&directories, Timing::LAN, 10_000).await;
+    replicate(&nodes, 1).await;
+
+    let address = nodes[2].address;
+    nodes.pop().unwrap().stop().await;
+    nodes.push(start(3, image.path(), address).await);
+    until("the entry is back", || nodes[2].published().commands == [command(1)]).await;
+    until("the recovery has ended", || nodes[2].raft.awaited_after_rollback().is_none()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

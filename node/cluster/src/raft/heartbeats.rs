@@ -9,11 +9,13 @@
 
 use std::time::Duration;
 
+use openraft::RaftMetrics;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::MissedTickBehavior;
 
 use super::handle::OpenRaft;
 use super::rollback::Rollback;
+use super::types::{LogId, TypeConfig};
 use super::{LeadershipWatch, Role};
 
 /// Sends heartbeats every `period` whenever this node is the leader. Returns when Raft has stopped.
@@ -55,12 +57,23 @@ async fn lead(
             },
             _ = due.tick() => {
                 rollback.note_progress(&metrics.borrow_watched());
+                if is_idle(&metrics.borrow_watched()) && rollback.take_refusal() {
+                    // A rolled-back member accepts a leader that commits without it (LEASES.md R27). It may not know that it is a
+                    // voter, in which case it never asks the others for their state.
+                    let raft = raft.clone();
+                    tokio::spawn(async move { drop(raft.write_blank().await) });
+                }
                 if raft.trigger().heartbeat().await.is_err() {
                     return false;
                 }
             }
         }
     }
+}
+
+/// Whether all entries of the log are committed.
+fn is_idle(metrics: &RaftMetrics<TypeConfig>) -> bool {
+    metrics.last_log_index == metrics.local_committed.as_ref().map(LogId::index)
 }
 
 /// Re-enables the ticks when it is dropped.

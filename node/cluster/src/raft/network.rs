@@ -42,6 +42,8 @@ use muster_storage::snapshot::SnapshotFile;
 pub const MAX_MESSAGE_BYTES: usize = 8 << 20;
 /// The metadata key under which every call carries its origin.
 const ORIGIN_KEY: &str = "muster-origin-bin";
+/// The metadata key that marks the refusal of a node whose log was rolled back.
+const ROLLED_BACK_KEY: &str = "muster-rolled-back";
 /// Calls that [`Client::connect`] makes at most: the first may only reveal that the peer has restarted, or that an address
 /// is unreachable.
 const CONNECT_ATTEMPTS: usize = 2;
@@ -206,6 +208,9 @@ impl Client {
     }
 
     fn refused(&self, status: &tonic::Status) -> Unreachable<TypeConfig> {
+        if status.metadata().contains_key(ROLLED_BACK_KEY) {
+            self.rollback.note_refusal();
+        }
         Unreachable::from_string(format!("node {}: {}: {}", self.target, status.code(), status.message()))
     }
 

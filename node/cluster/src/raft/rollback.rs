@@ -42,6 +42,8 @@ struct Inner {
     /// Incremented by each change of `bounds`.
     version: u64,
     recovery: Option<Recovery>,
+    /// A rolled-back member has refused a call of this node.
+    was_refused: bool,
 }
 
 pub(super) fn log_position(id: Option<&LogId>) -> LogPosition {
@@ -100,6 +102,16 @@ impl Rollback {
             let log = log_position(matched.as_ref()).min(committed);
             inner.raise(*node, Stored { term: log.0, log });
         }
+    }
+
+    /// Records that a rolled-back member has refused a call.
+    pub(super) fn note_refusal(&self) {
+        self.lock().was_refused = true;
+    }
+
+    /// Whether a rolled-back member has refused a call since this function last returned true.
+    pub(super) fn take_refusal(&self) -> bool {
+        std::mem::take(&mut self.lock().was_refused)
     }
 
     /// Records that a node has given its vote in a term.

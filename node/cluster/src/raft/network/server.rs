@@ -12,9 +12,10 @@ use muster_proto::v1::raft_server::{Raft as RaftRpc, RaftServer};
 use muster_proto::v1::snapshot_part::Part;
 use openraft::raft::{AppendEntriesRequest, AppendError};
 use prost::Message;
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Group, MAX_MESSAGE_BYTES, Network, ORIGIN_KEY};
+use super::{Group, MAX_MESSAGE_BYTES, Network, ORIGIN_KEY, ROLLED_BACK_KEY};
 use crate::raft::contact::Contact;
 use crate::raft::prevote_tiebreak::{PrevoteTiebreak, Rank};
 use crate::raft::rollback::{Rollback, log_position};
@@ -267,7 +268,10 @@ fn check_vote(from: u64, vote: Option<&v1::RaftVote>) -> Result<(), Status> {
 }
 
 fn rolled_back() -> Status {
-    Status::unavailable("the Raft log of this node was rolled back, and it waits for the other voters")
+    let mut status =
+        Status::unavailable("the Raft log of this node was rolled back, and it waits for the other voters");
+    status.metadata_mut().insert(ROLLED_BACK_KEY, MetadataValue::from_static("1"));
+    status
 }
 
 fn bad(error: &WireError) -> Status {

@@ -329,6 +329,22 @@ fn the_first_account_of_a_directory_stays() {
 }
 
 #[test]
+fn only_ingress_nodes_receive_the_users_of_a_route() {
+    let mut world = world();
+    let mut admin = routed("admin", 8081, "/admin", CertificateSource::Acme);
+    admin.named_ports[0].route.as_mut().unwrap().rules.basic_auth = Some(password());
+    assert!(world.state.check_secrets(&admin).is_err());
+    create_password(&mut world);
+    world.put(admin).reply.unwrap();
+    let refusal = world.put(routed("open", 8082, "/Admin", CertificateSource::Acme)).reply.unwrap_err();
+    assert!(refusal.to_string().contains("only in case"), "{refusal}");
+    let worker = world.add_worker();
+    assert!(world.state.certificates_for(worker).contains(&password()));
+    world.must(configure("ingress.require", "edge == yes"));
+    assert!(world.state.certificates_for(worker).is_empty());
+}
+
+#[test]
 fn a_worker_cannot_make_itself_an_ingress_node() {
     let mut world = world();
     issue(&mut world);

@@ -55,8 +55,9 @@ const REDIRECT_PATH: &str = r#"http-request redirect location %[path,map_str(@BA
 
 /// The time to compute a hash grows with the password's length.
 const BASIC_AUTH: &str = r#"http-request return status 401 content-type text/plain string "401 Unauthorized\n" hdr www-authenticate 'Basic realm="Restricted", charset="UTF-8"' if { req.fhdr(authorization) -m len gt 256 } || !{ http_auth(@USERS@) }"#;
+/// Without a condition, HAProxy would warn about the rules that follow.
 const NO_USERS: &str =
-    r#"http-request return status 503 content-type text/plain string "503 Service Unavailable\n""#;
+    r#"http-request return status 503 content-type text/plain string "503 Service Unavailable\n" if TRUE"#;
 
 /// The route was selected by the decoded path. If the first segments have no escape, they are the prefix.
 const STRIP_PATH: &str = r#"http-request return status 400 content-type text/plain string "400 Bad Request\n" unless { path_reg '^(/[^/%]+){@N@}(/|$)' }

@@ -8,9 +8,10 @@ import subprocess
 
 import pytest
 
+from cluster import environment
 from hosts import CLIENT_IP, Hosts
 from routes import PLAIN, Authority, connect, fetch, require_haproxy, routed_service, secret
-from support import environment, wait_for
+from support import wait_for
 
 CA = Authority()
 TLS = CA.context()
@@ -51,7 +52,7 @@ SERVICE = routed_service("shop", [SHOP, WWW], certificate=secret("tls"), port_ex
 def hosts():
     """The voter n1 and the worker n2 serve routes. The client is a trusted proxy, so it can act for any address."""
     require_haproxy()
-    with Hosts(nodes=3, node_settings=lambda node: 'role = "worker"' * (node.name != "n1")) as hosts:
+    with Hosts(nodes=4, node_settings=lambda node: 'role = "worker"' * (node.name == "n2")) as hosts:
         hosts.ctl("cluster", "set", "ingress.require=node in (n1, n2)", f"ingress.trusted_proxies={CLIENT_IP}")
         hosts.ctl("secret", "create", "tls", input=CA.issue(SHOP, WWW))
         hosts.ctl("secret", "create", "users", input=ANN)

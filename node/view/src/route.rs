@@ -33,7 +33,7 @@ pub struct Route {
     pub port: String,
     /// ready, pending, down, stopped or unknown.
     pub state: RouteState,
-    /// The reason why the route is not ready.
+    /// The reason why the route is not ready, and the nodes that may still apply earlier access rules.
     pub reason: Option<String>,
     /// The number of ready instances that have the port.
     pub ready_instances: u32,

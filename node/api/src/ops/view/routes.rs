@@ -24,6 +24,8 @@ struct IngressNode<'a> {
     state: IngressState,
     /// The revision whose routes and certificates it is known to serve.
     serves: Option<Revision>,
+    /// The revision in its latest report. Its HAProxy may still run although its agent does not respond.
+    last_served: Option<Revision>,
     /// Whether it responds and reports no problem that would keep it from loading a change.
     is_following: bool,
     problems: Vec<&'a Problem>,
@@ -106,6 +108,7 @@ impl View<'_> {
                 name,
                 state,
                 serves: None,
+                last_served: node.report.ingress,
                 is_following: false,
                 problems: Vec::new(),
                 unreachable: Vec::new(),
@@ -122,7 +125,24 @@ impl View<'_> {
         };
         let of_balancer = report.problems.iter().filter(|it| it.kind == kind::BALANCER);
         let unreachable = of_balancer.filter_map(|problem| problem.service.as_ref()).collect();
-        IngressNode { name, state, serves: report.ingress, is_following, problems, unreachable }
+        let serves = report.ingress;
+        IngressNode { name, state, serves, last_served: serves, is_following, problems, unreachable }
+    }
+
+    /// The nodes that cannot load the latest change of a restricted route, and so may admit clients that it refuses.
+    fn unenforcing<'n, 'm>(
+        &self,
+        service: &Service,
+        route: Route<'_>,
+        nodes: &'n [IngressNode<'m>],
+    ) -> Vec<&'n IngressNode<'m>> {
+        if !route.rules.is_restricted() || !service.wanted {
+            return Vec::new();
+        }
+        let users = route.rules.basic_auth.as_ref().and_then(|name| self.state.secrets.get(name));
+        let needed = Some(service.declared).max(users.map(|secret| secret.revision));
+        let is_behind = |node: &IngressNode<'_>| node.last_served.is_some() && node.last_served < needed;
+        nodes.iter().filter(|node| !node.is_following && is_behind(node)).collect()
     }
 
     /// The placed addresses of sites; empty while every node has a working ingress.
@@ -211,6 +231,7 @@ impl View<'_> {
             other => other,
         };
         (status.state, status.reason) = (state.to_string(), reason.to_owned());
+        note_unenforced(&mut status, &self.unenforcing(service, route, nodes));
         status
     }
 
@@ -297,6 +318,27 @@ impl View<'_> {
             not_after_ms: not_after.0,
             ..without_validity(&state)
         }
+    }
+}
+
+fn note_unenforced(status: &mut v1::RouteStatus, nodes: &[&IngressNode<'_>]) {
+    if nodes.is_empty() {
+        return;
+    }
+    // A lost host is usually down, and must not make a working route look unavailable.
+    if status.state() == RouteState::Ready && nodes.iter().any(|node| node.state != IngressState::Lost) {
+        status.state = RouteState::Undetermined.to_string();
+    }
+    let separator = if status.reason.is_empty() { "" } else { "; " };
+    status.reason =
+        format!("{}{separator}earlier access rules may still apply on {}", status.reason, names_of(nodes));
+}
+
+fn names_of(nodes: &[&IngressNode<'_>]) -> String {
+    let named: Vec<&str> = nodes.iter().take(MAX_NAMED_NODES).map(|node| node.name).collect();
+    match nodes.len() - named.len() {
+        0 => named.join(", "),
+        more => format!("{} and {more} more", named.join(", ")),
     }
 }
 

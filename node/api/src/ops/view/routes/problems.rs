@@ -10,6 +10,7 @@ use muster_proto::v1;
 use muster_view::service::Service as ServiceView;
 use muster_view::state::{CertificateState, HasState, IngressState};
 
+use super::names_of;
 use crate::ops::view::{View, cluster_problem};
 
 /// The number of further hosts that a problem names.
@@ -33,6 +34,7 @@ impl View<'_> {
             problems.splice(0..0, self.no_ingress().into_iter().chain(self.routes_down()));
             problems.extend(self.stranded_addresses());
             problems.extend(self.closed_ports());
+            problems.extend(self.unenforced_rules());
         }
         problems
     }
@@ -58,6 +60,29 @@ impl View<'_> {
                 kind::INGRESS,
                 format!("clients may be unable to reach the ingress on {}: {cause}", node.name),
             ))
+        })
+    }
+
+    /// Describes the first route that is affected.
+    fn unenforced_rules(&self) -> Option<v1::Problem> {
+        let nodes = self.ingress_nodes();
+        let mut routes = self
+            .state
+            .services
+            .values()
+            .flat_map(|service| service.spec.routes().map(move |it| (service, it)));
+        routes.find_map(|(service, route)| {
+            let behind = self.unenforcing(service, route, &nodes);
+            (!behind.is_empty()).then(|| {
+                let message = format!(
+                    "earlier access rules for {}{} may still apply on {}, where the latest change is not loaded; repair the \
+                     ingress there, or block its ports; 'musterctl route list' shows all such routes",
+                    route.host,
+                    route.path,
+                    names_of(&behind)
+                );
+                cluster_problem(kind::INGRESS, message)
+            })
         })
     }
 

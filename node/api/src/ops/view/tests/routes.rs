@@ -142,6 +142,32 @@ fn a_route_is_down_while_its_address_is_on_a_failed_ingress() {
 }
 
 #[test]
+fn a_node_that_cannot_load_a_restriction_is_reported() {
+    let mut log = Log::routed(1, CertificateSource::None);
+    log.report_ingress(Some(log.state.revision), None);
+    let mut node = log.state.nodes.values().next().unwrap().clone();
+    let problems = [Problem::new(kind::INGRESS, "cannot write its files".to_owned())].into();
+    node.report = Arc::new(HostReport { problems, ingress: Some(Revision(0)), ..HostReport::default() });
+    let expected = format!("may still apply on {}", node.name);
+    log.state.nodes.insert(node.id, node);
+    let seen = |log: &Log| {
+        let (route, findings) =
+            (log.route_as_seen(&log.live_status()), Status::from(log.status()).cluster.health);
+        (
+            route.state,
+            route.reason.ends_with(&expected),
+            findings.iter().any(|it| it.message.contains(&expected)),
+        )
+    };
+    assert_eq!(seen(&log), ("ready".into(), false, false));
+    let allow = muster_core::spec::route::rules::networks(&["192.0.2.0/24".to_owned()]).unwrap();
+    log.edit_spec(|spec| spec.named_ports[0].route.as_mut().unwrap().rules.allow = allow);
+    assert_eq!(seen(&log), ("unknown".into(), true, true));
+    log.report_ingress(Some(log.state.revision), None);
+    assert_eq!(seen(&log), ("ready".into(), false, false));
+}
+
+#[test]
 fn a_route_without_instances_is_reported_unless_its_service_is() {
     let mut log = Log::routed(1, CertificateSource::None);
     log.report_ingress(Some(log.state.revision), None);

@@ -1,6 +1,6 @@
 //! An HTTP and HTTPS client for requests that leave the cluster: webhooks, OpenID Connect, ACME and traces.
 //!
-//! Every request has a time limit and every response a size limit. Redirects are not followed. HTTPS honours `HTTPS_PROXY`.
+//! Every request has a time limit and every response a size limit. Redirects are not followed.
 //!
 //! **Architecture invariant:** no error contains the path or the query of a URL, because either may be a credential.
 
@@ -90,6 +90,18 @@ impl Client {
     /// # Errors
     /// [`Error::Ca`] or [`Error::Tls`].
     pub fn new(extra_ca_pem: Option<&str>) -> Result<Self, Error> {
+        Self::build(extra_ca_pem, Connector::direct)
+    }
+
+    /// Creates a client like [`Self::new`] that honours `HTTPS_PROXY` and `NO_PROXY`.
+    ///
+    /// # Errors
+    /// [`Error::Ca`] or [`Error::Tls`].
+    pub fn with_proxy(extra_ca_pem: Option<&str>) -> Result<Self, Error> {
+        Self::build(extra_ca_pem, Connector::from_environment)
+    }
+
+    fn build(extra_ca_pem: Option<&str>, connector: fn(HttpConnector) -> Connector) -> Result<Self, Error> {
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
@@ -97,10 +109,7 @@ impl Client {
         let mut builder = legacy::Client::builder(TokioExecutor::new());
         builder.pool_timer(TokioTimer::new());
         builder.pool_idle_timeout(IDLE_TIMEOUT).pool_max_idle_per_host(MAX_IDLE_CONNECTIONS);
-        Ok(Self(
-            builder
-                .build(tls.https_or_http().enable_http1().wrap_connector(Connector::from_environment(tcp))),
-        ))
+        Ok(Self(builder.build(tls.https_or_http().enable_http1().wrap_connector(connector(tcp)))))
     }
 
     /// Sends a request, and returns the response whatever its status. `timeout` covers everything from the name lookup to

@@ -30,6 +30,10 @@ pub(crate) struct Connector {
 }
 
 impl Connector {
+    pub(crate) fn direct(tcp: HttpConnector) -> Self {
+        Self { tcp, url: String::new(), exceptions: String::new() }
+    }
+
     pub(crate) fn from_environment(tcp: HttpConnector) -> Self {
         let [url, exceptions] = PROXY_VARIABLES.map(|names| {
             let mut values = names.into_iter().filter_map(|name| std::env::var(name).ok());

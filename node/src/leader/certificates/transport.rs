@@ -27,7 +27,7 @@ pub(super) struct Transport(Client);
 impl Transport {
     /// Trusts the system's CAs and those of `acme.ca`.
     pub(super) async fn new(ca: Option<String>) -> Result<Self, Failure> {
-        let client = muster_base::blocking::run(move || Client::new(ca.as_deref())).await;
+        let client = muster_base::blocking::run(move || Client::with_proxy(ca.as_deref())).await;
         let client = client.map_err(Failure::other)?;
         client.map(Self).map_err(|error| Failure::other(error).during("cannot use acme.ca"))
     }

@@ -276,6 +276,19 @@ fn only_a_successful_revocation_causes_an_order() {
 }
 
 #[test]
+fn only_a_compromised_certificate_is_revoked_while_orders_fail() {
+    let mut world = world();
+    issue(&mut world);
+    world.must(Command::Ingress(IngressCommand::Renew(shop())));
+    let order = start(&mut world).unwrap();
+    assert!(fail(&mut world, order, None));
+    for is_compromised in [false, true] {
+        let request = IngressCommand::Request(CaAction::Revoke { host: shop(), is_compromised });
+        assert_eq!(world.apply(Command::Ingress(request)).reply.is_ok(), is_compromised);
+    }
+}
+
+#[test]
 fn nothing_is_ordered_without_the_terms_during_a_recovery_or_in_a_copy() {
     let mut world = world();
     let (recovered, _) = world.state.clone().recovered(super::restore::inputs("n1", 2_000_000_000)).unwrap();
@@ -450,7 +463,8 @@ fn the_address_of_a_site_leaves_a_node_that_is_no_ingress_node() {
 #[test]
 fn a_port_is_closed_if_a_neighbour_fails_to_reach_it_and_none_succeeds() {
     let mut world = World::new(3, 3);
-    let [one, two, three] = [1, 2, 3].map(NodeId);
+    let ids: Vec<NodeId> = world.state.nodes.keys().copied().collect();
+    let [one, two, three] = ids[..] else { panic!("{ids:?}") };
     world.put(routed("web", 8080, "/", CertificateSource::None)).reply.unwrap();
     assert!(world.state.ingress_neighbours(one).is_empty(), "no address can fail over");
     let entry = address("entry", 1, &[]);

@@ -34,10 +34,17 @@ impl State {
                 }
                 Revision(0)
             }
-            CaAction::Revoke { host, .. } => {
+            CaAction::Revoke { host, is_compromised } => {
                 let issued = self.revocable_certificate(host).map_err(refuse)?;
                 if issued.is_revoked {
                     return Ok(Effect::NONE);
+                }
+                let has_failed = self.ingress.hosts.get(host).is_some_and(|it| it.failure.is_some());
+                if has_failed && !is_compromised && self.has_acme_route(host) {
+                    return Err(refuse(format!(
+                        "the latest order for {host} failed, so its certificate could not be replaced; correct the cause \
+                         that 'musterctl route list' shows, or use --key-compromise if others may have the key"
+                    )));
                 }
                 issued.order
             }

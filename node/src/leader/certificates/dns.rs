@@ -8,7 +8,7 @@
 //! **Architecture invariant:** API users cannot choose the code that runs. The program is built in or was installed by root, and
 //! no variable that a shell, an interpreter or the dynamic linker reads can be set.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use muster_api::handles::Handles;
@@ -32,6 +32,8 @@ const MIN_CREDENTIAL_BYTES: usize = 8;
 /// The challenge of one order.
 pub(super) struct Challenge {
     provider: String,
+    /// The program, unless the provider is built in.
+    path: PathBuf,
     variables: Vec<(String, String)>,
     /// The name of the record.
     name: String,
@@ -61,7 +63,8 @@ impl Challenge {
             None => Vec::new(),
         };
         let name = format!("_acme-challenge.{}", host.wildcard_domain().unwrap_or(host.as_str()));
-        Ok(Some(Self { provider, variables, name, value: None }))
+        let path = Path::new(DNS_PROVIDER_DIRECTORY).join(&provider);
+        Ok(Some(Self { provider, path, variables, name, value: None }))
     }
 
     /// Adds the record.
@@ -80,7 +83,10 @@ impl Challenge {
     }
 
     async fn call(&self, action: &str, value: &str) -> Result<(), Failure> {
-        let (process, credentials) = (self.spawn(action, value)?, self.credentials());
+        let (process, mut credentials) = (self.spawn(action, value)?, self.credentials());
+        let [names, _] = muster_outbound::PROXY_VARIABLES;
+        let proxies = names.map(|name| std::env::var(name).unwrap_or_default());
+        credentials.extend(proxies.iter().filter_map(|url| url.rsplit_once('@')).map(|(login, _)| login));
         let finished = process.finish(&[], CALL_TIMEOUT, &credentials).await.map_err(Failure::other)?;
         let cause = match finished.status {
             Some(status) if status.success() => return Ok(()),
@@ -107,9 +113,8 @@ impl Challenge {
         reason = "a DNS provider belongs to an order, not to a slot of the guard"
     )]
     fn spawn(&self, action: &str, value: &str) -> Result<Process, Failure> {
-        let path = Path::new(DNS_PROVIDER_DIRECTORY).join(&self.provider);
         let is_built_in = self.provider == BUILT_IN.0;
-        let program = if is_built_in { Path::new("/bin/sh") } else { path.as_path() };
+        let program = if is_built_in { Path::new("/bin/sh") } else { self.path.as_path() };
         let mut command = Command::new(program);
         if is_built_in {
             command.args(["-c", BUILT_IN.1, BUILT_IN.0]);
@@ -150,11 +155,42 @@ fn parse(text: &str) -> Result<Vec<(String, String)>, Failure> {
 mod tests {
     use super::*;
 
+    fn challenge(path: PathBuf, secret: &str) -> Challenge {
+        let (provider, name) = ("own".to_owned(), "_acme-challenge.example.com".to_owned());
+        Challenge { provider, path, variables: parse(secret).unwrap(), name, value: None }
+    }
+
+    #[tokio::test]
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "a file that this process has written may be busy in a fork"
+    )]
+    async fn a_program_adds_and_removes_the_record_and_its_errors_hide_the_secret() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("own");
+        let mut challenge = challenge(path.clone(), "DNS_TOKEN=hunter2hunter2");
+        let error = challenge.publish("a".to_owned()).await.unwrap_err().to_string();
+        assert!(error.ends_with("install it on every voter"), "{error}");
+
+        let script = r#"#!/bin/sh
+echo "$* $DNS_TOKEN ${HOME:-}" >>"$0.log"
+[ "$3" != bad ] || { echo "$DNS_TOKEN is invalid" >&2; exit 1; }"#;
+        let mut install = Command::new("/bin/sh");
+        install.args(["-c", r#"printf '%s\n' "$0" >"$1" && chmod +x "$1""#, script]).arg(&path);
+        assert!(install.status().await.unwrap().success());
+        let error = challenge.publish("bad".to_owned()).await.unwrap_err().to_string();
+        assert!(error.ends_with("cannot add _acme-challenge.example.com: [secret] is invalid"), "{error}");
+        challenge.publish("b".to_owned()).await.unwrap();
+        challenge.withdraw().await;
+        let calls = [("add", "bad"), ("add", "b"), ("remove", "b")]
+            .map(|(action, value)| format!("{action} _acme-challenge.example.com {value} hunter2hunter2 \n"));
+        assert_eq!(std::fs::read_to_string(path.with_extension("log")).unwrap(), calls.concat());
+    }
+
     #[test]
     fn only_the_variables_of_providers_can_be_set() {
-        let variables =
-            parse("# zone\r\nDNS_SERVER=ns1.example.com\r\n\nTSIG_KEY=a:b:c2VjcmV0cw==\n").unwrap();
-        let challenge = Challenge { provider: String::new(), variables, name: String::new(), value: None };
+        let secret = "# zone\r\nDNS_SERVER=ns1.example.com\r\n\nTSIG_KEY=a:b:c2VjcmV0cw==\n";
+        let challenge = challenge(PathBuf::new(), secret);
         assert_eq!(challenge.credentials(), ["a:b:c2VjcmV0cw==", "c2VjcmV0cw=="]);
         for line in ["PATH=hunter2", "LD_PRELOAD=hunter2", "hunter2", "DNS_A B=hunter2", "DNS_A=hunter2\rx"] {
             let error = parse(line).unwrap_err().to_string();

@@ -121,11 +121,12 @@ fn preloaded(entry: &str) -> Option<&str> {
     entry.strip_prefix(PRELOAD)?.strip_prefix('=')
 }
 
-/// As in the engines, a declared entry point also discards the image's command.
+/// As in the engines, a declared entry point also discards the image's command, and the entry point `[""]` is none.
 fn own_command(container: &Value, image: &Value) -> Vec<String> {
     let of_entrypoint = if container["Entrypoint"].is_null() { image } else { container };
     let of_command = if container["Cmd"].is_null() { of_entrypoint } else { container };
-    words(&of_entrypoint["Entrypoint"]).chain(words(&of_command["Cmd"])).map(str::to_owned).collect()
+    let entrypoint = words(&of_entrypoint["Entrypoint"]).skip_while(|word| word.is_empty());
+    entrypoint.chain(words(&of_command["Cmd"])).map(str::to_owned).collect()
 }
 
 /// The output of `ldd` for this program.
@@ -164,6 +165,7 @@ mod tests {
             (json!({ "Cmd": ["migrate"] }), "/entry migrate"),
             (json!({ "Entrypoint": ["sh"] }), "sh"),
             (json!({ "Entrypoint": ["sh"], "Cmd": ["-x"] }), "sh -x"),
+            (json!({ "Entrypoint": [""], "Cmd": ["migrate"] }), "migrate"),
         ] {
             assert_eq!(own_command(&container, &image).join(" "), expected);
         }

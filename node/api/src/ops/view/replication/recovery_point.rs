@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use muster_core::calendar::UtcTime;
 use muster_core::problem::kind;
 use muster_core::problem::replication::Assessment;
-use muster_core::promotion::{Activity, MemberId, Phase, ReplicaSet};
+use muster_core::promotion::{Activity, Data, MemberId, Phase, ReplicaSet};
 use muster_core::spec::ServiceSpec;
 use muster_core::spec::duration::Time;
 use muster_core::state::State;
@@ -20,13 +20,16 @@ fn lags<'a>(assessment: &Assessment<'a>) -> Option<&'a BTreeMap<MemberId, u64>> 
 
 /// The lag of a read-only standby in seconds, if it is known.
 pub(super) fn lag_seconds(assessment: &Assessment<'_>, id: MemberId) -> Option<u64> {
-    lags(assessment)?.get(&id).copied().filter(|_| assessment.set.is_read_only(id))
+    let member = assessment.set.members.get(&id)?;
+    // The primary remembers the position of a standby that has since lost its data.
+    let has_copy = member.read_only.is_some() && member.report.data == Data::Present;
+    lags(assessment)?.get(&id).copied().filter(|_| has_copy)
 }
 
 /// One problem for each standby that misses the `rpo`.
 pub(super) fn problems(state: &State, spec: &ServiceSpec, assessment: &Assessment<'_>) -> Vec<v1::Problem> {
     let (set, context, name) = (assessment.set, &assessment.context, &spec.name);
-    let (Some(rpo), Some(primary), Some(lags)) = (spec.rpo, set.primary(), lags(assessment)) else {
+    let (Some(rpo), Some(primary), Some(_)) = (spec.rpo, set.primary(), lags(assessment)) else {
         return Vec::new();
     };
     let standbys =
@@ -34,8 +37,8 @@ pub(super) fn problems(state: &State, spec: &ServiceSpec, assessment: &Assessmen
     let found = standbys.filter_map(|(id, member)| {
         // After a change of the primary, a standby has that long to catch up.
         let unknown_since = member.down_since.unwrap_or(primary.since).min(primary.since);
-        let fault = match lags.get(id) {
-            Some(lag) if *lag > rpo.as_secs() => format!("lacks the writes of the last {lag} s"),
+        let fault = match lag_seconds(assessment, *id) {
+            Some(lag) if lag > rpo.as_secs() => format!("lacks the writes of the last {lag} s"),
             None if context.now.since(unknown_since) > rpo => {
                 "has an unknown lag, because it has not caught up with this primary".to_owned()
             }

@@ -7,6 +7,7 @@ use muster_core::state::min_ready;
 use muster_proto::v1;
 use muster_proto::v1::cluster_client::ClusterClient;
 use muster_proto::v1::node_link_client::NodeLinkClient;
+use muster_tls::{Expected, ReloadableCredentials, SecureConnector};
 use muster_view::state::AgentState;
 use tonic::transport::Channel;
 
@@ -16,13 +17,18 @@ use muster_base::clock;
 
 use crate::node::NodeError;
 use muster_auth::api_error;
-use muster_cluster::peers::MAX_ANSWER_BYTES;
+use muster_auth::store::Store;
+use muster_cluster::peers::{MAX_ANSWER_BYTES, settings};
 use muster_storage::directory;
+use muster_storage::seed::Seed;
 
 /// The polling interval for the status.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// If the leader has not heard from the local agent for this long, that agent will not learn of the drain.
 const UNHEARD_AFTER: Duration = Duration::from_secs(5);
+/// The peers that are asked about a removal, and the time limit for each. The voters are listed first.
+const MAX_ASKED_PEERS: usize = 7;
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longer time limits are reduced to a year, so that the deadline cannot overflow.
 const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 
@@ -61,6 +67,7 @@ pub async fn run(args: &Leave) -> Result<(), CommandError> {
     let is_member = match act(&mut cluster, &name, false).await {
         Ok(()) => true,
         Err(status) if identity.is_some() && is_removed(&status) => false,
+        Err(status) if api_error::is_without_leader(&status) && peers_report_removal(&config).await => false,
         Err(status) => return Err(CommandError::from_status(&status)),
     };
     if is_member {
@@ -169,6 +176,24 @@ async fn act(cluster: &mut ClusterClient<Channel>, name: &str, remove: bool) -> 
 /// and gets one of these errors.
 fn is_removed(status: &tonic::Status) -> bool {
     status.code() == tonic::Code::NotFound || api_error::is_node_removed(status)
+}
+
+/// Asks the last known peers whether this node was removed. An agent that was restarted since then only finds no leader.
+async fn peers_report_removal(config: &Config) -> bool {
+    let data_dir = &config.node.data_dir;
+    let credentials = Store::new(data_dir).load().ok().and_then(|own| ReloadableCredentials::new(own).ok());
+    let (Some(credentials), Ok(Some(seed))) = (credentials, Seed::read(data_dir)) else { return false };
+    for address in seed.peers.iter().take(MAX_ASKED_PEERS) {
+        let Ok(settings) = settings(address) else { continue };
+        let connector = SecureConnector::new(credentials.clone(), address, Expected::AnyNode);
+        let mut peer = ClusterClient::new(muster_tls::channel(&settings, connector));
+        let response =
+            tokio::time::timeout(PEER_TIMEOUT, peer.get_raft(v1::GetRaftRequest { stale: true })).await;
+        if matches!(&response, Ok(Err(status)) if api_error::is_node_removed(status)) {
+            return true;
+        }
+    }
+    false
 }
 
 async fn wait_empty(

@@ -15,6 +15,8 @@ login() {
     echo "uid=$(id -u)"
     echo "$SSH_CONNECTION" | cut -d' ' -f3 | each reached
     [ "$(id -u)" = 0 ] || ! sudo -n sh -c true 2>/dev/null || echo sudo=yes
+    # A step of an interrupted run may still be at work, and may change the facts of other hosts too.
+    [ ! -e $lock ] || { flock $lock true || sudo -n flock $lock true; } 2>/dev/null || true
 }
 
 cluster_status() {
@@ -25,8 +27,6 @@ cluster_status() {
 # survey [PACKAGE]...
 survey() {
     exec 2>/dev/null
-    # A step of an interrupted run may still be at work.
-    [ ! -r $lock ] || flock $lock true
     # shellcheck disable=SC1091
     (. /etc/os-release && echo "system=$PRETTY_NAME" && echo "family=$ID ${ID_LIKE:-}")
     echo "hostname=$(uname -n)"
@@ -39,7 +39,7 @@ survey() {
     ss -Hlntu | awk '{ sub(/.*:/, "", $5); print "port=" $1, $5 }'
     if [ -d /run/systemd/system ]; then
         systemctl --version | awk 'NR == 1 { print "systemd=" $2 }'
-        systemctl list-units --state=active --type=service --plain --no-legend | awk '{ print "active=" $1 }'
+        systemctl list-units --state=active --type=service,socket --plain --no-legend | awk '{ print "active=" $1 }'
         systemctl list-unit-files --state=enabled,masked --no-legend | awk '{ print $2 "=" $1 }'
         ! systemd-detect-virt --quiet --vm || echo virtual=yes
         ! systemctl --quiet is-enabled wg-quick@$tunnel || echo "enabled=wg-quick@$tunnel.service"
@@ -106,6 +106,11 @@ change() {
     exit $result
 }
 
+enable_unit() {
+    systemctl reset-failed "$1" 2>/dev/null || true
+    systemctl --quiet enable --now "$1" || { echo "$1 does not start; see 'journalctl -u $1'"; exit 1; }
+}
+
 apt_install() {
     apt-get install -qq -y --no-remove -o DPkg::Lock::Timeout=600 -o Dpkg::Options::=--force-confold "$@" </dev/null
 }
@@ -151,7 +156,7 @@ install_engine() {
         ! systemctl --quiet is-active docker || systemctl reload docker
     fi
     [ $# = 0 ] || { refresh_apt; apt_install "$@"; }
-    systemctl --quiet enable --now "$unit"
+    enable_unit "$unit"
 }
 
 create_key() {
@@ -175,7 +180,7 @@ configure_tunnel() {
     fi
     sync $wireguard-new.conf
     mv $wireguard-new.conf $wireguard.conf
-    systemctl --quiet enable --now wg-quick@$tunnel || { journalctl -q -o cat -n 10 -u wg-quick@$tunnel; exit 1; }
+    enable_unit wg-quick@$tunnel
 }
 
 remove_tunnel() {

@@ -72,7 +72,7 @@ impl Program {
     pub fn is_ready(&self, facts: &Facts) -> bool {
         let is_unit_ready = match self.unit {
             Unit::Masked(unit) => facts.has("masked", unit),
-            Unit::Enabled(unit) => facts.has("enabled", unit),
+            Unit::Enabled(unit) => facts.has("enabled", unit) && facts.has("active", unit),
             Unit::Absent => true,
         };
         is_unit_ready && self.missing(facts).is_empty() && (!self.is(DOCKER) || facts.has("docker", "muster"))
@@ -96,7 +96,10 @@ impl Program {
         }
         if let Unit::Masked(unit) = self.unit {
             let instances = unit.replace(".service", "@");
-            for running in facts.all("active").filter(|it| *it == unit || it.starts_with(&instances)) {
+            // postgresql.service only groups its instances, and is active without any.
+            let is_server =
+                |it: &&str| it.starts_with(&instances) || (*it == unit && !it.starts_with(POSTGRESQL));
+            for running in facts.all("active").filter(is_server) {
                 found.push(format!(
                     "{running} is running; if nothing uses it, run 'systemctl disable --now {running}' there"
                 ));

@@ -161,7 +161,9 @@ fn unsettled(cluster: &Cluster, hosts: &[Host], has_grown: bool) -> Vec<String> 
         "its node is not alive; check that UDP port {DEFAULT_PORT} is open, and see 'journalctl -u muster'"
     );
     let mut missing: Vec<String> = hosts.iter().filter(is_down).map(|host| host.about(&down)).collect();
-    if has_grown && cluster.voters < cluster.wanted_voters {
+    let has_enough_nodes =
+        u64::try_from(cluster.nodes.len()).is_ok_and(|nodes| nodes >= cluster.wanted_voters);
+    if has_grown && has_enough_nodes && cluster.voters < cluster.wanted_voters {
         let Cluster { voters, wanted_voters, .. } = cluster;
         missing.push(format!(
             "the cluster has {voters} of {wanted_voters} voters; see 'musterctl cluster show'"

@@ -57,10 +57,12 @@ put 755 "$here/systemd/handoff" /usr/lib/muster/handoff
 for script in redis mariadb; do
     put 755 "$here/roles/$script" "/usr/lib/muster/roles/$script"
 done
-for unit in muster-guard.service muster.service muster-handoff.service muster@.service muster-guard@.service; do
+for unit in muster-guard.service muster.service muster-handoff.service muster-tunnels.service muster@.service \
+    muster-guard@.service; do
     put 644 "$here/systemd/$unit" "/usr/lib/systemd/system/$unit"
 done
 put 644 "$here/systemd/libpod-scope.conf" /usr/lib/systemd/system/libpod-.scope.d/50-muster.conf
+put 644 "$here/systemd/wg-quick.conf" /usr/lib/systemd/system/wg-quick@.service.d/50-muster.conf
 # Without it needrestart restarts the guard, and so ends all tasks, when a library of one of them was updated.
 put 644 "$here/needrestart.conf" /etc/needrestart/conf.d/muster.conf
 put 644 "$here/agent.toml" /usr/share/doc/muster/agent.toml

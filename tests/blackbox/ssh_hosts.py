@@ -1,0 +1,152 @@
+"""Hosts with sshd for `musterctl setup`, and the operator's computer from which it runs."""
+
+import os
+import shutil
+import subprocess
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+from cluster import environment, run
+from support import BIN_DIR, REPOSITORY, background, binary, missing, require_tool, wait_for
+from systemd_host import DIRECTORY, LIMIT, TAG, booted, hosts, shell
+
+# PID 1 of a light host. It has private copies of the directories that `setup` changes. strace records every
+# command line that arrives through sshd. The agent starts once its unit is enabled.
+LIGHT_HOST = """set -e
+hostname "$1"
+mount -t tmpfs tmpfs /run
+mount -t tmpfs -o size=4G tmpfs /var/lib
+mount -t tmpfs tmpfs /usr/local/sbin
+mkdir -p /run/sshd /run/systemd/system /run/etc /run/etc.work
+mount -t overlay -o lowerdir=/etc,upperdir=/run/etc,workdir=/run/etc.work overlay /etc
+rm -rf /etc/muster
+ln -s "$3/muster" "$3/musterctl" "$2/systemctl" /usr/local/sbin
+strace -f --seccomp-bpf -qq -e trace=execve -e signal=none -s 9999 -o "$2/$1.commands" \
+    /usr/sbin/sshd -D -e -f "$2/sshd_config" &
+until [ -e /run/enabled ]; do sleep 0.1; done
+/usr/local/sbin/muster agent
+"""
+SYSTEMCTL = """#!/bin/sh
+case $* in
+--version) echo systemd 252 ;;
+list-unit-files*) [ ! -e /run/enabled ] || echo muster.service enabled ;;
+enable*muster.service*) : >/run/enabled ;;
+*) exit 1 ;;
+esac
+"""
+# The packages that the mirror of the hosts with systemd has, with their dependencies.
+MIRRORED = "haproxy ca-certificates postgresql wireguard-tools wireguard-go"
+
+
+class Operator:
+    """A user with an SSH key, whose ssh configuration would accept any host key."""
+
+    def __init__(self, home: Path, namespace: str, user: str) -> None:
+        self.home, self.namespace = home, namespace
+        self.key, self.known_hosts, self.commands = home / "key", home / "known_hosts", home / "ssh.commands"
+        run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", self.key)
+        settings = f"User {user}\nIdentityFile {self.key}\nUserKnownHostsFile {self.known_hosts}\n"
+        (home / "config").write_text(settings + "StrictHostKeyChecking no\n")
+        (home / ".ssh").mkdir()
+        # ssh does not look for its configuration in HOME.
+        ssh = f'printf "%s\\n" "$*" >>{self.commands}\nexec {require_tool("ssh")} -F {home}/config "$@"\n'
+        (home / "ssh").write_text(f"#!/bin/sh\n{ssh}")
+        (home / "ssh").chmod(0o755)
+
+    def trust(self, address: str, public_key: Path) -> None:
+        with self.known_hosts.open("a") as file:
+            file.write(f"{address} {public_key.read_text()}")
+
+    def command(self, *arguments: str | Path) -> list[str]:
+        """Returns the command line that runs musterctl on this user's computer."""
+        variables = [f"HOME={self.home}", f"PATH={self.home}:{os.environ['PATH']}"]
+        enter = ["nsenter", f"--net=/run/netns/{self.namespace}"]
+        return [*enter, "env", *variables, binary("musterctl"), *map(str, arguments)]
+
+    def run(self, *arguments: str | Path, input: str = "", status: int = 0) -> subprocess.CompletedProcess[str]:
+        """Runs musterctl, which must exit with this status."""
+        command = self.command(*arguments)
+        done = subprocess.run(command, input=input, capture_output=True, text=True, env=environment(), timeout=LIMIT)
+        assert done.returncode == status, f"{arguments} exited with {done.returncode}:\n{done.stdout}{done.stderr}"
+        return done
+
+
+@contextmanager
+def light_hosts() -> Iterator[Operator]:
+    """Runs h1 and h2 at 10.0.0.1 and 10.0.0.2, with Muster installed and a script in place of systemd.
+
+    The operator is on the network of h1, and has yet to trust the key of both hosts, `host_key.pub`.
+    """
+    if os.geteuid() != 0:
+        missing("the hosts need root")
+    for tool in ("/usr/sbin/sshd", "strace"):
+        require_tool(tool)
+    first, second = (f"muster-ssh-{os.getpid()}-{number}" for number in (1, 2))
+    with ExitStack() as stack:
+        home = Path(stack.enter_context(tempfile.TemporaryDirectory(dir="/tmp")))
+        operator = Operator(home, first, "root")
+        run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", home / "host_key")
+        settings = f"HostKey {home}/host_key\nAuthorizedKeysFile {operator.key}.pub\nStrictModes no\n"
+        (home / "sshd_config").write_text(settings)
+        (home / "systemctl").write_text(SYSTEMCTL)
+        (home / "systemctl").chmod(0o755)
+        for namespace in (first, second):
+            run("ip", "netns", "add", namespace)
+            stack.callback(run, "ip", "netns", "delete", namespace)
+        run("ip", "-n", first, "link", "add", "eth0", "type", "veth", "peer", "name", "eth0", "netns", second)
+        for number, namespace in enumerate((first, second), 1):
+            setting = f"address add 10.0.0.{number}/24 dev eth0\nlink set eth0 up\nlink set lo up\n"
+            run("ip", "-n", namespace, "-batch", "-", input=setting)
+            unshare = ["unshare", "--uts", "--pid", "--mount-proc", "--kill-child"]
+            boot = ["sh", "-c", LIGHT_HOST, "init", f"h{number}", str(home), str(BIN_DIR)]
+            command = ["ip", "netns", "exec", namespace, *unshare, *boot]
+            stack.enter_context(background(command, home / f"h{number}.log", env=environment()))
+        logs = [home / "h1.log", home / "h2.log"]
+        wait_for(lambda: all("Server listening" in log.read_text() for log in logs), "sshd")
+        try:
+            yield operator
+        finally:
+            print(*(log.read_text() for log in logs), sep="\n")
+
+
+def build_package(directory: Path) -> Path:
+    """Packs the programs under test as a .deb."""
+    root = directory / "package"
+    run("env", f"BINARIES={BIN_DIR}", f"DESTDIR={root}", REPOSITORY / "deploy/install.sh")
+    shutil.copy(REPOSITORY / "deploy/packages/host", root / "usr/lib/muster/package")
+    run("strip", *(root / "usr/bin").iterdir())
+    run("env", "DPKG_DEB_COMPRESSOR_LEVEL=0", REPOSITORY / "deploy/packages/build-deb", root, directory)
+    return next(directory.glob("muster_*.deb"))
+
+
+def mirror(packages: str = MIRRORED) -> Path:
+    """Returns an apt repository with these packages, which is kept for later runs."""
+    suite = os.environ.get("HOSTS_SUITE", "bookworm")
+    directory = DIRECTORY / f"mirror-{suite}-{'+'.join(packages.split())}"
+    if not directory.exists():
+        hosts("base")
+        with tempfile.TemporaryDirectory(dir=DIRECTORY) as work:
+            download = f"apt-get update -qq; apt-get install -y -qq --no-install-recommends --download-only {packages}"
+            script = f"""cp -a ../base-{suite} root; cp /etc/resolv.conf root/etc; chroot root sh -ec '{download}'
+                cd root/var/cache/apt/archives; rm -r lock partial; dpkg-scanpackages . >Packages"""
+            subprocess.run(["sh", "-ec", script], cwd=work, check=True, timeout=LIMIT)
+            (Path(work) / "root/var/cache/apt/archives").rename(directory)
+    return directory
+
+
+@contextmanager
+def debian_hosts(names: Sequence[str], packages: str = MIRRORED) -> Iterator[Operator]:
+    """Boots new Debian hosts with systemd, a mirror, and the user admin, who may use sudo."""
+    with booted(len(names)), tempfile.TemporaryDirectory(dir="/tmp") as home:
+        operator, repository = Operator(Path(home), f"{TAG}-operator", "admin"), mirror(packages)
+        for number, name in enumerate(names, 1):
+            root = DIRECTORY / name
+            run("cp", "-al", repository, root / "srv/mirror")
+            (root / "etc/apt/sources.list").write_text("deb [trusted=yes] file:/srv/mirror ./\n")
+            (root / "etc/sudoers.d/admin").write_text("admin ALL=(ALL) NOPASSWD: ALL\n")
+            shell("useradd --create-home admin; mkdir ~admin/.ssh; rm -rf /var/lib/apt/lists/*", name)
+            shutil.copy(f"{operator.key}.pub", root / "home/admin/.ssh/authorized_keys")
+            operator.trust(f"10.0.0.{number}", root / "etc/ssh/ssh_host_ed25519_key.pub")
+        yield operator

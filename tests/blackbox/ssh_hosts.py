@@ -59,6 +59,10 @@ class Operator:
         with self.known_hosts.open("a") as file:
             file.write(f"{address} {public_key.read_text()}")
 
+    def ssh(self, address: str, command: str) -> str:
+        """Runs a command on a host, and returns its output."""
+        return run("nsenter", f"--net=/run/netns/{self.namespace}", self.home / "ssh", address, command).stdout
+
     def command(self, *arguments: str | Path) -> list[str]:
         """Returns the command line that runs musterctl on this user's computer."""
         variables = [f"HOME={self.home}", f"PATH={self.home}:{os.environ['PATH']}"]

@@ -3,6 +3,7 @@
 import json
 import re
 import signal
+import tomllib
 
 import pytest
 
@@ -60,6 +61,9 @@ def test_setup_checks_the_hosts_and_forms_a_cluster_without_showing_a_token():
         assert json.loads(formed.stdout)["steps"] == planned["steps"]
         wait_for(lambda: nodes(operator) == {"h1": "10.0.0.1:7420", "h2": "10.0.0.2:7420"}, "the context to work")
         assert ctl(operator, "setup", *both)["steps"] == []
+        for address in both:
+            config = tomllib.loads(operator.ssh(address, "cat /etc/muster/agent.toml"))
+            assert config["balancer"]["listen"] == [address, "127.0.0.1"]
 
         commands = "".join(file.read_text() for file in operator.home.glob("*.commands"))
         assert '"muster", "join"' in commands

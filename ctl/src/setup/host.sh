@@ -188,9 +188,24 @@ remove_tunnel() {
     rm -f $wireguard.conf $wireguard.key
 }
 
+# restrict_balancer ADDRESS
+# Keeps published ports off the public addresses. A line or a file that the operator has written is left alone.
+restrict_balancer() {
+    config=/etc/muster/agent.toml
+    mark="# chosen by musterctl setup"
+    setting="listen = [\"$1\", \"127.0.0.1\"] $mark"
+    if [ -s $config ]; then
+        ! grep -q "$mark\$" $config || sed -i --follow-symlinks "s/.*$mark\$/$setting/" $config
+    else
+        mkdir -p /etc/muster
+        printf '# /usr/share/doc/muster/agent.toml shows the other keys.\n[balancer]\n%s\n\n' "$setting" >$config
+    fi
+}
+
 # init_cluster NAME ADDRESS PROFILE
 # The token that 'init' prints is discarded and revoked; each host gets its own.
 init_cluster() {
+    restrict_balancer "$2"
     MUSTER_TIMING__PROFILE=$3 muster init --now --name "$1" --listen "$2" >/dev/null
     for id in $(ctl -o name token list); do ctl -q token revoke "$id"; done
 }
@@ -198,7 +213,10 @@ init_cluster() {
 create_token() { token=$(ctl -q token create --ttl 10m) && echo "token=$token"; }
 
 # join_cluster TOKEN ADDRESS AGENT
-join_cluster() { printf '%s\n' "$1" | muster join --now --listen "$2" "$3"; }
+join_cluster() {
+    restrict_balancer "$2"
+    printf '%s\n' "$1" | muster join --now --listen "$2" "$3"
+}
 
 start_node() {
     systemctl --quiet enable --now muster-guard muster muster-handoff

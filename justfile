@@ -25,7 +25,7 @@ verify:
 test-busy ROUNDS="1" *ARGS:
     .ci/busy {{ROUNDS}} {{ARGS}}
 
-# Runs the long forms of the tests and the tests of the tools, as a release requires; needs root and '.ci/install vm'.
+# Runs the long forms of the tests and the tests of the tools, as a release requires; needs root, '.ci/install vm' and '.ci/install arm64'.
 test-long:
     .ci/long-forms all
     just real-postgres
@@ -167,9 +167,9 @@ mutants-fullstack SEEDS="100":
 soak-fullstack SEEDS="20000":
     MUSTER_FULLSTACK_SEEDS={{SEEDS}} cargo test --release -p muster-fullstack --test fullstack
 
-# The .deb and the .rpm in target/packages.
-packages:
-    deploy/packages/build
+# The .deb and the .rpm in target/packages; 'just packages arm64' cross-builds them into target/packages-arm64.
+packages *ARCHITECTURE:
+    deploy/packages/build {{ARCHITECTURE}}
 
 # Installs, upgrades and removes the packages on three hosts with systemd, as the manual says; needs root, takes minutes.
 try-packages:

@@ -1,14 +1,14 @@
-"""Tests docs/tutorials/rented-servers.md.
+"""Tests docs/tutorials/rented-servers.md, and the rules for ufw in docs/how-to/hosts.md.
 
-The short test types the commands from the settings to the first row, with this machine's packages and without systemd.
-The long test types the page's commands on Debian hosts with systemd, the package and the page's firewall. The only
-difference is the CA: Pebble and a DNS server run on a fourth host, which is also the client. No host has a default
-route.
+The short test types the commands that follow `setup`, with this machine's packages and a program in place of the
+container. The long test types all commands on a fourth Debian host, against three with systemd and Docker. The CA is
+Pebble, and the image is made from Debian's package of the application. No host has a default route.
 """
 
 import contextlib
 import json
 import re
+import shlex
 import shutil
 from concurrent.futures import ThreadPoolExecutor
 
@@ -18,58 +18,76 @@ from acme_ca import Ca
 from cluster import Cluster, run
 from package_hosts import PackageHosts
 from routes import fetch
-from support import BIN_DIR, REPOSITORY, background, missing, require_tool, wait_for
-from systemd_host import DIRECTORY, TAG, booted, hosts, shell
+from ssh_hosts import MIRRORED, build_package, debian_hosts, mirror
+from support import REPOSITORY, background, require_tool, wait_for
+from systemd_host import DIRECTORY, TAG, hosts, shell
 
 PAGE = (REPOSITORY / "docs/tutorials/rented-servers.md").read_text()
-INSTALL, FORM, SETTINGS, DATABASE, SITE, APPLY = re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL)
-ROUTES, WRITE, SHOW, READ, CHECK = re.findall(r"```console\n\$ (.*?)\n(.*?)```", PAGE, re.DOTALL)
+BLOCKS = re.findall(r"^```(\w*)\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
+assert [kind for kind, _ in BLOCKS] == ["", "sh", "sh", "toml", "sh", "console"], "a block would not be counted"
+RECORDS, FORM, SETTINGS, FILE, APPLY, CONSOLE = (text for _, text in BLOCKS)
+SHOW, *SHOWN = CONSOLE.removeprefix("$ ").splitlines()
+IMAGE = re.search(r'image = "(.*)"', FILE)[1]
+UFW = re.search(r"```sh\n(.*?)```", (REPOSITORY / "docs/how-to/hosts.md").read_text(), re.DOTALL)[1]
+PASSWORD = "typed-by-the-reader"
+# Only the last of these commands reads the terminal.
+TYPED_SETTINGS = f"{SETTINGS.rstrip()} <<<{PASSWORD}\n"
 SERVERS = ["h1", "h2", "h3"]
 CLIENT, CLIENT_IP = "h4", "203.0.113.4"
-APT_SETTINGS = "APT::Get::Assume-Yes true;\nBinary::apt::APT::Keep-Downloaded-Packages true;\n"
-# The rules of step 1, without SSH.
-FIREWALL = """table inet provider {
-    chain input {
-        type filter hook input priority 0; policy drop;
-        iif lo accept
-        ct state established,related accept
-        tcp dport { 80, 443 } accept
-        ip saddr 10.0.0.0/24 tcp dport { 7420, 5432, 8000 } accept
-        ip saddr 10.0.0.0/24 udp dport 7420 accept
-    }
-}
+# Responds with the role of its connection to the database.
+STAND_IN = """import http.server, os, subprocess
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        psql = ["/usr/lib/postgresql/15/bin/psql", "-XAtc", "SELECT user", os.environ["DATABASE_URL"]]
+        body = b"" if self.path == "/healthcheck" else subprocess.check_output(psql)
+        self.send_response(200)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+http.server.ThreadingHTTPServer(("", 8080), Handler).serve_forever()
 """
 # It exits at the first failed request.
 REQUESTS = """while [ ! -e stop ]; do
-    curl -fsS --max-time 20 --resolve www.example.com:443:203.0.113.1 https://www.example.com/
+    curl -fsS --max-time 20 --resolve www.example.com:443:203.0.113.1 https://www.example.com/healthcheck; sleep 0.05
 done"""
 
 
-def test_the_page_has_twenty_commands_and_valid_service_files():
-    repeated = len(SERVERS) * len(INSTALL.splitlines())
-    single = [*(FORM + SETTINGS + APPLY).splitlines(), DATABASE, SITE, ROUTES, WRITE, SHOW, READ, CHECK]
-    assert repeated + len(single) == 20
-    files = [command.split("\n", 1)[1].removesuffix("EOF\n") for command in (DATABASE, SITE)]
+def for_debian_12(file):
+    return file.replace("version = 17", "version = 15")
+
+
+def save(file):
+    return f"printf %s {shlex.quote(file)} > site.toml\n"
+
+
+def is_ready(shown):
+    return set(SHOWN) - {"..."} <= set(shown.splitlines())
+
+
+def test_the_page_has_at_most_eight_commands_and_forty_lines_of_a_valid_file():
+    commands = [*(FORM + SETTINGS + APPLY).splitlines(), SHOW, *(line for line in SHOWN if line.startswith("$"))]
+    assert len(commands) <= 8
+    assert not re.search(r";|&&|\|\|", "".join(commands))
+    assert len(FILE.splitlines()) <= 40
+    assert (REPOSITORY / "deploy/examples/container-site.toml").read_text().split("\n", 1)[1] == FILE
     with Cluster(nodes=1) as cluster:
-        cluster.run("service", "validate", "-f", "-", input="\n".join(files))
+        cluster.run("service", "validate", "-f", "-", input=FILE)
 
 
-def test_the_site_gets_a_certificate_and_stores_a_row():
-    programs = ["/usr/lib/postgresql/15/bin/postgres", "/usr/bin/psql", "/usr/bin/python3"]
+def test_the_site_gets_a_certificate_and_reaches_its_database():
+    program = f"[service.task.exec]\ncommand = {json.dumps(['/usr/bin/python3', '-c', STAND_IN])}\n"
+    file = re.sub(r"\[service.task.container]\nimage.*\nports.*\n", lambda _: program, for_debian_12(FILE))
+    file = file.replace("10.74.20.0", "10.0.0.0").replace("host.muster.internal", "127.0.0.1")
+    programs = ["/usr/lib/postgresql/15/bin/postgres", "/usr/bin/python3"]
     with PackageHosts(3, programs) as cluster, Ca(cluster, cluster.nodes[0]) as ca:
-        if run("/usr/bin/python3", "-c", "import psycopg2", check=False).returncode != 0:
-            missing("python3-psycopg2 is not installed")
 
-        def request(host, method="GET"):
-            return fetch(cluster, host.ip, "www.example.com", tls=ca.tls, method=method).body.decode()
+        def role(host):
+            return fetch(cluster, host.ip, "www.example.com", tls=ca.tls).body
 
         first = cluster.nodes[0]
-        first.shell(SETTINGS + DATABASE + SITE + APPLY)
-        wait_for(lambda: all(request(host).startswith("likes: 0") for host in cluster.nodes), "all servers to serve")
-        assert request(first, "POST").startswith("likes: 1, served by n")
-        assert all(request(host).startswith("likes: 1") for host in cluster.nodes)
-        shown = set(SHOW[1].splitlines()) - {"..."}
-        wait_for(lambda: shown <= set(first.shell(SHOW[0]).splitlines()), "the database to be ready for a failover")
+        first.shell(TYPED_SETTINGS + save(file) + APPLY)
+        wait_for(lambda: all(role(host) == b"site\n" for host in cluster.nodes), "all servers to serve the site")
+        wait_for(lambda: is_ready(first.shell(SHOW)), "the database to be ready for a failover")
 
 
 def outside(host, *command):
@@ -77,104 +95,160 @@ def outside(host, *command):
     return ["ip", "netns", "exec", f"{TAG}-{host}", *command]
 
 
-def rent_servers(directory):
-    """Provides public addresses, the firewall, Muster's package and, instead of a mirror, apt's cache."""
-    root = directory / "package"
-    run("env", f"BINARIES={BIN_DIR}", f"DESTDIR={root}", REPOSITORY / "deploy/install.sh")
-    shutil.copy(REPOSITORY / "deploy/packages/host", root / "usr/lib/muster/package")
-    run("strip", *(root / "usr/bin").iterdir())
-    run("env", "DPKG_DEB_COMPRESSOR_LEVEL=0", REPOSITORY / "deploy/packages/build-deb", root, directory)
-    [package] = directory.glob("muster_*.deb")
+def build_image(directory):
+    """Packs Debian 13's Miniflux and C library as a root file system."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("HOSTS_SUITE", "trixie")
+        [package] = mirror("miniflux").glob("miniflux_*.deb")
+    root = directory / "image"
+    run("dpkg-deb", "--extract", package, root)
+    libraries = "usr/lib/*/libc.so.6 usr/lib/*/ld-linux* usr/lib*/ld-linux* lib*"
+    run("sh", "-ec", f"cd {DIRECTORY}/base-trixie; cp -a --parents {libraries} {root}")
+    run("tar", "-C", root, "-cf", directory / "image.tar", ".")
+    return directory / "image.tar"
+
+
+def rent_servers(operator, package):
+    """Leaves each host with only a public address, and gives the reader the package and root's login."""
+    home = DIRECTORY / CLIENT / "home/admin"
     for number, host in enumerate([*SERVERS, CLIENT], 1):
-        run(*outside(host, "ip", "address", "add", f"203.0.113.{number}/24", "dev", "eth0"))
+        shell(f"ip address flush dev eth0 scope global; ip address add 203.0.113.{number}/24 dev eth0", host)
     for host in SERVERS:
-        run(*outside(host, require_tool("nft"), "-f", "-"), input=FIREWALL)
-        shutil.copy(package, DIRECTORY / host / "root")
-        shutil.copy("/etc/resolv.conf", DIRECTORY / host / "etc")
-        (DIRECTORY / host / "etc/apt/apt.conf.d/test").write_text(APT_SETTINGS)
-        download = f"cd /root; apt-get update -qq; {INSTALL.splitlines()[0]} --download-only"
-        run("chroot", DIRECTORY / host, "sh", "-ec", download)
+        # This machine's kernel may have no WireGuard, and lack modules of iptables-nft.
+        shell(
+            """mkdir -p .ssh; cp ~admin/.ssh/authorized_keys .ssh
+            apt-get update -qq; apt-get install -y -qq --no-install-recommends wireguard-go iptables
+            command -v wireguard-go || ln -s wireguard /usr/bin/wireguard-go
+            for name in iptables ip6tables; do update-alternatives --set $name /usr/sbin/$name-legacy; done""",
+            host,
+        )
+    shutil.copy(package, home)
+    shutil.copy(operator.key, home / ".ssh/id_ed25519")
+    (home / ".ssh/known_hosts").write_text(operator.known_hosts.read_text().replace("10.0.0.", "203.0.113."))
+    shell("chown -R admin ~admin; echo 'APT::Get::Assume-Yes true;' > /etc/apt/apt.conf.d/test", CLIENT)
 
 
 @contextlib.contextmanager
 def certificate_authority(directory):
     """Runs Pebble and a DNS server with the page's records. The client uses the one and trusts the other."""
-    key, certificate, config = directory / "ca.key", DIRECTORY / "h1/root/ca.crt", directory / "pebble.json"
+    key, config = directory / "ca.key", directory / "pebble.json"
+    certificate = DIRECTORY / CLIENT / "srv/ca.crt"
     request = f"req -x509 -newkey rsa:2048 -nodes -subj /CN=pebble -addext subjectAltName=IP:{CLIENT_IP}".split()
     run("openssl", *request, "-addext", "basicConstraints=CA:FALSE", "-keyout", key, "-out", certificate)
     listeners = {"listenAddress": ":14000", "managementListenAddress": "127.0.0.1:15000", "httpPort": 80}
     config.write_text(json.dumps({"pebble": {**listeners, "certificate": str(certificate), "privateKey": str(key)}}))
     unused = ["-defaultIPv4=", "-defaultIPv6=", "-http01=", "-https01=", "-tlsalpn01="]
     dns = [require_tool("pebble-challtestsrv"), *unused, "-dns01=127.0.0.1:53", "-management=127.0.0.1:8055"]
-    pebble = ["env", "PEBBLE_VA_NOSLEEP=1", require_tool("pebble"), "-config", config, "-dnsserver", "127.0.0.1:53"]
+    options = ["PEBBLE_VA_NOSLEEP=1", "PEBBLE_WFE_NONCEREJECT=0"]
+    pebble = ["env", *options, require_tool("pebble"), "-config", config, "-dnsserver", "127.0.0.1:53"]
     with (
         background(outside(CLIENT, *dns), directory / "dns.log"),
         background(outside(CLIENT, *pebble), directory / "pebble.log"),
     ):
-        records = json.dumps({"host": "www.example.com.", "addresses": re.findall(r" A +([\d.]+)\n", PAGE)})
+        records = json.dumps({"host": "www.example.com.", "addresses": re.findall(r" A +([\d.]+)\n", RECORDS)})
         add = f"curl -fsS -d '{records}' http://127.0.0.1:8055/add-a; echo done"
         wait_for(lambda: shell(add, CLIENT), "the DNS server")
         trust = "curl -fsSk https://127.0.0.1:15000/roots/0 | tee /etc/ssl/certs/ca-certificates.crt"
         shell("mkdir -p /etc/ssl/certs; echo nameserver 127.0.0.1 > /etc/resolv.conf", CLIENT)
         wait_for(lambda: shell(trust, CLIENT), "Pebble")
+        follow(f"musterctl cluster set acme.directory=https://{CLIENT_IP}:14000/dir acme.ca=@/srv/ca.crt")
         yield
 
 
-def follow(command, host="h1"):
-    output = shell(command, host)
-    print(f"{host}# {command}\n{output}")
+def follow(commands):
+    """Types commands on the reader's computer."""
+    output = shell(f"cd ~admin; runuser -u admin -- bash -ec {shlex.quote(commands)} 2>&1", CLIENT)
+    print(f"$ {commands}\n{output}")
     return output
 
 
-def get(server):
-    """Requests the site from one server."""
-    return shell(f"curl -fsS --resolve www.example.com:443:203.0.113.{server[1]} https://www.example.com/", CLIENT)
+def categories(server=None, options=""):
+    """Calls the application's API, on one server or wherever DNS leads."""
+    if server:
+        options += f" --resolve www.example.com:443:203.0.113.{server[1]}"
+    curl = f"curl -fsS --connect-timeout 10 --max-time 30 -u admin:{PASSWORD} {options}"
+    return shell(f"{curl} https://www.example.com/v1/categories", CLIENT)
 
 
-def maintain():
+def primary():
+    return re.search(r"^primary +(h\d)", follow(SHOW), re.MULTILINE)[1]
+
+
+def wait_until_whole(*titles):
+    """Waits until nothing needs attention, and every server shows these categories."""
+    wait_for(lambda: is_ready(follow(SHOW)) and follow("musterctl check"), "a healthy cluster", timeout=180, interval=3)
+    for server in SERVERS:
+        listed = wait_for(lambda server=server: categories(server), f"{server} to serve the site")
+        assert set(titles) <= {category["title"] for category in json.loads(listed)}
+
+
+def assert_only_the_site_is_public():
+    for host in SERVERS:
+        listeners = [line.split()[3].rsplit(":", 1) for line in shell("ss -Hltn", host).splitlines()]
+        public = {port for address, port in listeners if not address.startswith(("127.", "[::1]", "10.74.20."))}
+        assert public == {"22", "80", "443"}, listeners
+        for rule in shell("iptables -t nat -S DOCKER", host).splitlines():
+            assert "DNAT" not in rule or re.search(r" -d (127|10\.74\.20)\.", rule), rule
+
+
+def cut_power(host):
+    # A host without power sends no TCP resets.
+    run("ip", "-n", f"{TAG}-switch", "link", "set", host, "down")
+    hosts("off", host)
+    assert "before" in wait_for(categories, "the site to respond")
+    assert primary() != host
+    categories(options="""-d '{"title": "during"}'""")
+    run("ip", "-n", f"{TAG}-switch", "link", "set", host, "up")
+    hosts("on", host)
+
+
+def maintain(package):
     """Updates the site, and upgrades the packages on the server that the client uses."""
-    follow(f"sed -i 's/served by/version 2, served by/' site.toml; {APPLY}")
-    follow("dpkg -i muster_*.deb /var/cache/apt/archives/haproxy_*.deb")
-    wait_for(lambda: follow(CHECK[0]), "a healthy cluster", interval=2)
+    follow(f"sed -i 's|{IMAGE}|{IMAGE}-next|' site.toml; {APPLY}")
+    assert sum(f"{IMAGE.rsplit('/', 1)[1]}-next" in shell("docker ps", host) for host in SERVERS) == 2
+    shutil.copy(package, DIRECTORY / "h1/root")
+    shell("dpkg -i muster_*.deb /srv/mirror/haproxy_*.deb")
+    wait_until_whole()
     # As docs/how-to/install.md says, Debian's own service does not conflict with the ingress.
-    follow("systemctl unmask haproxy; systemctl start haproxy; systemctl is-active haproxy; systemctl stop haproxy")
+    shell("systemctl unmask haproxy; systemctl start haproxy; systemctl is-active haproxy; systemctl stop haproxy")
 
 
 @pytest.mark.long
-def test_the_page_leads_to_a_site_that_survives_the_loss_of_a_server(tmp_path):
-    with booted(4), certificate_authority(tmp_path):
-        rent_servers(tmp_path)
-        with ThreadPoolExecutor() as pool:
-            list(pool.map(lambda host: shell(f"export DEBIAN_FRONTEND=noninteractive\n{INSTALL}", host), SERVERS))
-        init, *joins = FORM.splitlines()
-        token = re.search(r"^token: (\S+)", follow(init), re.MULTILINE)[1]
-        for host, join in zip(SERVERS[1:], joins, strict=True):
-            follow(f"echo {token} | {join}", host)
-        assert "cloud" in follow("musterctl cluster show")
-        follow(f'musterctl cluster set acme.directory=https://{CLIENT_IP}:14000/dir "acme.ca=$(cat ca.crt)"')
-        for command in (SETTINGS, DATABASE, SITE, APPLY):
-            follow(command)
+@pytest.mark.parametrize("suite", ["bookworm", "trixie"])
+def test_the_page_leads_to_a_site_that_survives_a_power_cut_and_a_reboot(suite, tmp_path, monkeypatch):
+    monkeypatch.setenv("HOSTS_SUITE", suite)
+    monkeypatch.setenv("HOSTS_ENGINE", "1")
+    package, image = build_package(tmp_path), build_image(tmp_path)
+    file, docker = (for_debian_12(FILE), "docker.io") if suite == "bookworm" else (FILE, "docker.io docker-cli")
+    with debian_hosts([*SERVERS, CLIENT], f"{MIRRORED} {docker} ufw") as operator, contextlib.ExitStack() as stack:
+        rent_servers(operator, package)
+        follow(FORM)
+        stack.enter_context(certificate_authority(tmp_path))
+        settings = "-c 'USER 65534' -c 'ENV LISTEN_ADDR=0.0.0.0:8080' -c 'CMD [\"/usr/bin/miniflux\"]'"
+        for host in SERVERS:
+            shutil.copy(image, DIRECTORY / host / "root")
+            shell(f"docker import {settings} image.tar {IMAGE}; docker tag {IMAGE} {IMAGE}-next", host)
+        follow(TYPED_SETTINGS + save(file) + APPLY)
+        wait_until_whole()
+        categories(options="""-d '{"title": "before"}'""")
+        assert_only_the_site_is_public()
+        for host in SERVERS:
+            shell(f"DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends ufw\n{UFW}", host)
 
-        wait_for(lambda: all(get(server).startswith("likes: 0") for server in SERVERS), "all servers to serve the site")
-        follow(ROUTES[0])
-        assert follow(WRITE[0], CLIENT).startswith("likes: 1, served by h")
-        shown = follow(SHOW[0])
-        assert set(SHOW[1].splitlines()) - {"..."} <= set(shown.splitlines())
+        cut_power(primary())
+        wait_until_whole("before", "during")
 
-        primary = re.search(r"^primary +(h\d)", shown, re.MULTILINE)[1]
-        # A host without power sends no TCP resets.
-        run("ip", "-n", f"{TAG}-switch", "link", "set", primary, "down")
-        hosts("off", primary)
-        assert follow(READ[0], CLIENT).startswith("likes: 1, served by h")
-        run("ip", "-n", f"{TAG}-switch", "link", "set", primary, "up")
-        hosts("on", primary)
-        wait_for(lambda: follow(CHECK[0]), "a healthy cluster", timeout=120, interval=5)
-        assert get(primary).startswith("likes: 1")
+        lost = "musterctl events --since 1h --kind InstanceLost | wc -l"
+        losses = follow(lost)
+        hosts("reboot", primary())
+        wait_until_whole("before", "during")
+        assert "DrainStarted" in follow("musterctl events --since 1h --kind DrainStarted")
+        assert follow(lost) == losses
 
         with ThreadPoolExecutor() as pool:
             requests = pool.submit(shell, REQUESTS, CLIENT)
             try:
-                maintain()
+                maintain(package)
             finally:
                 shell("touch stop", CLIENT)
-            assert "version 2" in requests.result()
+            assert "OK" in requests.result()

@@ -182,11 +182,15 @@ def test_an_unused_slot_on_the_primary_is_reported(db):
     def problems():
         return " ".join(each["problem"] or "" for each in db.replication()["instances"])
 
+    def is_reported():
+        assert "slot old_standby keeps WAL on the primary" in problems()
+        return True
+
     db.ready()
     wait_for(lambda: db.replication()["failover_readiness"] == "ready", "the probes to pass")
     db.sql("SELECT pg_create_physical_replication_slot('old_standby', true)")
     db.sql(*["INSERT INTO ledger VALUES (0)", "SELECT pg_switch_wal()"] * 9)
-    wait_for(lambda: "slot old_standby keeps WAL on the primary" in problems(), "the problem")
+    wait_for(is_reported, "the problem")
     db.sql("SELECT pg_drop_replication_slot('old_standby')")
     wait_for(lambda: "old_standby" not in problems(), "the problem to end")
 

@@ -1,7 +1,7 @@
 //! The WAL archive: when a standby may read it, and which files a new primary must add to it.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use muster_core::promotion::{Fork, Position};
@@ -41,6 +41,28 @@ pub(super) fn open_gate(layout: &Layout, forks: &[Fork], segment_bytes: u64) -> 
 
 pub(super) fn close_gate(layout: &Layout) -> Result<(), Error> {
     remove_file(&gate(layout))
+}
+
+/// Marks the segments before `end` as archived unless they have a status. `pg_basebackup` can leave one without it. A later
+/// checkpoint of the promoted server would queue that segment, and a command that refuses to overwrite files would fail for ever.
+/// [`complete`] queues the segments that the archive lacks.
+pub(super) fn mark_inherited(wal: &Path, end: Position, segment_bytes: u64) -> Result<(), Error> {
+    const TIMELINE_DIGITS: usize = 8;
+    let current = history::segment_name(end, segment_bytes);
+    let is_earlier = |name: &String| {
+        name.len() == current.len()
+            && name.bytes().all(|byte| byte.is_ascii_hexdigit())
+            && name[TIMELINE_DIGITS..] < current[TIMELINE_DIGITS..]
+    };
+    let entries = fs::read_dir(wal).map_err(Error::io("read", wal))?.flatten();
+    for name in entries.filter_map(|entry| entry.file_name().into_string().ok()).filter(is_earlier) {
+        let [ready, done] =
+            ["ready", "done"].map(|suffix| wal.join(format!("archive_status/{name}.{suffix}")));
+        if !done.exists() && !ready.exists() {
+            fs::write(&done, "").map_err(Error::io("create", &done))?;
+        }
+    }
+    Ok(())
 }
 
 /// Queues the files that a restore needs and that the previous primary has not archived: history files, and its last complete
@@ -108,4 +130,28 @@ async fn queue_if_missing(layout: &Layout, restore_command: &str, name: &str) ->
     remove_file(&status("done"))?;
     fs::write(status("ready"), "").map_err(Error::io("create", &status("ready")))?;
     Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn only_complete_segments_without_a_status_are_marked_as_archived() {
+        let root = tempfile::tempdir().unwrap();
+        let statuses = root.path().join("archive_status");
+        fs::create_dir(&statuses).unwrap();
+        let [unmarked, queued, current] =
+            ["000000020000000000000002", "000000020000000000000003", "000000030000000000000004"];
+        for name in [unmarked, queued, current, "000000020000000000000005", "00000003.history"] {
+            fs::write(root.path().join(name), "").unwrap();
+        }
+        fs::write(statuses.join(format!("{queued}.ready")), "").unwrap();
+        mark_inherited(root.path(), Position { timeline: 3, offset: 0x0400_00A0 }, 16 << 20).unwrap();
+        let names: BTreeSet<_> =
+            fs::read_dir(statuses).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        assert_eq!(names, [format!("{unmarked}.done"), format!("{queued}.ready")].map(Into::into).into());
+    }
 }

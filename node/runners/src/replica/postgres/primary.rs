@@ -68,6 +68,9 @@ impl Postgres {
         history::reserve(&wal, directive.timeline)?;
         history::recycle_segments(&wal, response, directive.timeline, self.running.segment_bytes)
             .unwrap_or_else(say);
+        if self.layout.spec.archive.is_some() {
+            archive::mark_inherited(&wal, response, self.running.segment_bytes).unwrap_or_else(say);
+        }
         let promotion = async {
             if accepts_connections {
                 self.session.rows("SELECT pg_promote(false) WHERE pg_is_in_recovery()").await?;

@@ -25,7 +25,7 @@ exec = { command = ["/bin/sleep", "100000"] }
 """
 # The files and processes that a repeated run must leave alone.
 FINGERPRINT = """find /etc /var/lib/dpkg /var/lib/apt -type f -printf '%p %T@\\n' | sort | md5sum
-systemctl show -p InvocationID muster muster-guard wg-quick@muster0"""
+systemctl show -p InvocationID muster muster-guard wg-quick@wg-muster"""
 
 
 def ctl(operator, *arguments):
@@ -143,7 +143,7 @@ def test_setup_connects_the_hosts_with_wireguard(tmp_path):
         firewall("h3", "flush ruleset")
         assert ctl(operator, "setup", *THREE, *options)["profile"] == "cloud"
         assert nodes(operator) == {f"h{number}": f"10.74.20.{number}:7420" for number in (1, 2, 3)}
-        assert shell("ip route | grep -v '^10.74.20.0/24 dev muster0'; ip rule") == routes
+        assert shell("ip route | grep -v '^10.74.20.0/24 dev wg-muster'; ip rule") == routes
         assert firewall("h1", "list ruleset") == ""
         assert_a_repetition_changes_nothing(operator, *THREE, *options)
 
@@ -152,13 +152,13 @@ def test_setup_connects_the_hosts_with_wireguard(tmp_path):
             operator.run("move", "app", "--to", "h2")
         assert "node h3 is missing" in operator.run("setup", *THREE[:2], FOURTH, *options, status=107).stderr
         assert ctl(operator, "setup", *ADDRESSES, *options)["nodes"] == NAMES
-        assert len(shell("wg show muster0 peers").split()) == 3
+        assert len(shell("wg show wg-muster peers").split()) == 3
         for name in NAMES:
-            key = (DIRECTORY / name / "etc/wireguard/muster0.key").read_text().strip()
+            key = (DIRECTORY / name / "etc/wireguard/wg-muster.key").read_text().strip()
             assert key not in operator.commands.read_text() + shell("journalctl", name)
         assert ctl(operator, "setup", *THREE, "--remove", FOURTH)["nodes"] == NAMES[:3]
-        assert len(shell("wg show muster0 peers").split()) == 2
-        assert shell("ls /etc/wireguard; ip -o link | grep muster0 || true", "h4") == ""
+        assert len(shell("wg show wg-muster peers").split()) == 2
+        assert shell("ls /etc/wireguard; ip -o link | grep wg-muster || true", "h4") == ""
 
         hosts("reboot", "h2")
         operator.run("wait", "node/h2", "--for", "alive", "--timeout", "2m")

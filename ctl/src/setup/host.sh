@@ -4,7 +4,7 @@
 export LC_ALL=C PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
 lock=/run/muster-setup.lock
-tunnel=muster0
+tunnel=wg-muster
 wireguard=/etc/wireguard/$tunnel
 
 ctl() { musterctl --endpoint unix:/run/muster/api.sock "$@"; }

@@ -5,8 +5,9 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use super::facts::Facts;
 
-/// The interfaces of container engines, hypervisors and an unused tunnel, by the start of their names.
-const LOCAL_INTERFACES: [&str; 8] = ["docker", "br-", "podman", "cni", "veth", "virbr", "lxdbr", "muster"];
+/// The interfaces of container engines, hypervisors, virtual IPs and an unused tunnel, by the start of their names.
+const LOCAL_INTERFACES: [&str; 9] =
+    ["docker", "br-", "podman", "cni", "veth", "virbr", "lxdbr", "muster", "wg-muster"];
 /// RFC 6598, which Tailscale uses.
 const SHARED_ADDRESSES: Network = Network { address: Ipv4Addr::new(100, 64, 0, 0), prefix: 10 };
 

@@ -81,7 +81,7 @@ pub async fn slowest_link(remote: Remote, hosts: &[Host], plan: &Plan) -> Result
     let mut remedy = format!("allow TCP and UDP port {DEFAULT_PORT} between the hosts");
     if !plan.peers.is_empty() {
         remedy = format!(
-            "allow UDP port {} between the hosts, and all traffic on the interface muster0",
+            "allow UDP port {} between the hosts, and all traffic on the interface wg-muster",
             tunnel::PORT
         );
     }

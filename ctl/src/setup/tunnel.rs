@@ -8,8 +8,8 @@ use super::network::{Network, is_private};
 /// The UDP port of WireGuard.
 pub const PORT: u16 = 51820;
 const DEFAULT_NETWORK: Network = Network { address: Ipv4Addr::new(10, 74, 20, 0), prefix: 24 };
-const UNIT: &str = "wg-quick@muster0.service";
-const FILE: &str = "/etc/wireguard/muster0.conf";
+const UNIT: &str = "wg-quick@wg-muster.service";
+const FILE: &str = "/etc/wireguard/wg-muster.conf";
 /// It fits into the 1460 bytes of some providers, even over IPv6.
 const MTU: u32 = 1380;
 /// The line in which a host keeps its own endpoint. A member's endpoint thus does not depend on the route that ssh takes.

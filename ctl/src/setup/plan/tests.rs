@@ -33,7 +33,7 @@ fn tunnelled(nodes: &[u8]) -> Vec<Host> {
     for ((host, n), text) in hosts.iter_mut().zip(nodes).zip(texts) {
         *host = member(*n, "10.74.20", nodes);
         let lines: Vec<String> = text.lines().map(|line| format!("tunnel={line}")).collect();
-        let unit = "wg-quick@muster0.service";
+        let unit = "wg-quick@wg-muster.service";
         let rest = format!("key=K{n}=\ninstalled=wireguard-tools 1.0\nactive={unit}\nenabled={unit}");
         host.facts.extend(Facts::parse(&format!("{}\n{rest}", lines.join("\n"))));
     }

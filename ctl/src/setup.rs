@@ -27,7 +27,6 @@ use muster_commands::ssh::Prompts;
 use muster_core::id::NodeName;
 
 use self::facts::Host;
-use self::network::Network;
 use self::plan::{Action, Plan, Request};
 use self::programs::Program;
 use self::remote::Remote;
@@ -66,7 +65,7 @@ fn request(args: &SetupArgs) -> Result<Request, String> {
         );
     }
     let network = args.network.as_deref().map(|text| {
-        Network::parse(text)
+        network::parse(text)
             .ok_or_else(|| format!("--network {text} is not an IPv4 network, such as 10.0.0.0/24"))
     });
     Ok(Request {

@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
 use super::facts::{Cluster, Host, Node};
-use super::network::{self, Network};
+use super::network;
 use super::obstacles;
 use super::programs::{self, Program};
 use super::tunnel::{self, Peer};
@@ -22,7 +22,7 @@ pub struct Request {
     pub packages: Vec<(String, PathBuf)>,
     pub programs: Vec<Program>,
     pub wireguard: bool,
-    pub network: Option<Network>,
+    pub network: Option<ipnet::Ipv4Net>,
 }
 
 /// A change to a host.
@@ -189,7 +189,7 @@ fn plan_tunnel(plan: &mut Plan, request: &Request, hosts: &[Host], cluster: Opti
     plan.steps.extend(keyless.map(|peer| (peer.host, Action::CreateKey)));
     let outdated = peers.iter().filter(|peer| !tunnel::is_current(peer, &peers, hosts));
     plan.steps.extend(outdated.map(|peer| (peer.host, Action::ConfigureTunnel(*peer))));
-    plan.addresses = peers.iter().map(|peer| (peer.host, peer.address.address)).collect();
+    plan.addresses = peers.iter().map(|peer| (peer.host, peer.address.addr())).collect();
     plan.peers = peers;
 }
 

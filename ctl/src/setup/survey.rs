@@ -5,9 +5,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use muster_commands::context::DEFAULT_PORT;
 use muster_commands::ssh::{Destination, Prompts};
+use muster_core::problem::public_ports::is_public;
 
 use super::facts::{Facts, Host};
-use super::network::is_private;
 use super::plan::{self, Plan, Request};
 use super::programs::{DOCKER_CE, Program};
 use super::remote::Remote;
@@ -55,7 +55,7 @@ async fn survey(
     let words: Vec<&str> = ["survey", DOCKER_CE].into_iter().chain(packages.map(String::as_str)).collect();
     let facts = remote.call(&host, &words).await?;
     host.facts.extend(facts);
-    if !host.is_member() && host.facts.reached().is_some_and(is_private) {
+    if !host.is_member() && host.facts.reached().is_some_and(|it| !is_public(it)) {
         host.resolved = remote.resolve(destination).await;
     }
     Ok(host)

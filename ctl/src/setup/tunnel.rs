@@ -2,12 +2,15 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use ipnet::Ipv4Net;
+use muster_core::problem::public_ports::is_public;
+
 use super::facts::{Cluster, Host};
-use super::network::{Network, is_private};
+use super::network;
 
 /// The UDP port of WireGuard.
 pub const PORT: u16 = 51820;
-const DEFAULT_NETWORK: Network = Network { address: Ipv4Addr::new(10, 74, 20, 0), prefix: 24 };
+const DEFAULT_NETWORK: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 74, 20, 0), 24);
 const UNIT: &str = "wg-quick@wg-muster.service";
 const FILE: &str = "/etc/wireguard/wg-muster.conf";
 /// It fits into the 1460 bytes of some providers, even over IPv6.
@@ -20,7 +23,7 @@ const OWN_ENDPOINT: &str = "# PublicAddress";
 pub struct Peer {
     /// Its index among the hosts.
     pub host: usize,
-    pub address: Network,
+    pub address: Ipv4Net,
     pub endpoint: IpAddr,
 }
 
@@ -29,14 +32,14 @@ fn setting<'a>(host: &'a Host, key: &str) -> Option<&'a str> {
 }
 
 /// The host's address in the tunnel, if it has been configured.
-pub fn address_of(host: &Host) -> Option<Network> {
-    Network::parse(setting(host, "Address")?)
+pub fn address_of(host: &Host) -> Option<Ipv4Net> {
+    network::parse(setting(host, "Address")?)
 }
 
 /// Whether the addresses of the cluster are those of the tunnel.
 pub fn is_used(hosts: &[Host], cluster: &Cluster) -> bool {
     let mut addresses = hosts.iter().filter_map(address_of);
-    addresses.any(|own| cluster.nodes.iter().any(|node| node.address() == Some(own.address)))
+    addresses.any(|own| cluster.nodes.iter().any(|node| node.address() == Some(own.addr())))
 }
 
 /// The address at which the other hosts reach this one. Behind NAT, only this machine knows it. Hosts that share one public
@@ -46,14 +49,14 @@ fn endpoint_of(host: &Host, hosts: &[Host]) -> Option<IpAddr> {
         return setting(host, OWN_ENDPOINT)?.parse().ok();
     }
     let is_own = |address: &IpAddr| hosts.iter().filter(|it| it.resolved == Some(*address)).count() == 1;
-    host.resolved.filter(|address| !is_private(*address)).filter(is_own).or_else(|| host.facts.reached())
+    host.resolved.filter(|address| is_public(*address)).filter(is_own).or_else(|| host.facts.reached())
 }
 
 /// Gives every host that stays an address and an endpoint. Addresses that are configured are kept.
 pub fn lay_out(
     hosts: &[Host],
     cluster: Option<&Cluster>,
-    wanted: Option<Network>,
+    wanted: Option<Ipv4Net>,
 ) -> Result<Vec<Peer>, Vec<String>> {
     let mut obstacles = Vec::new();
     // A node that is left out would lose its peers, or not know a new one.
@@ -65,12 +68,12 @@ pub fn lay_out(
             ));
         }
     }
-    let network = wanted.or_else(|| hosts.iter().find_map(address_of)).unwrap_or(DEFAULT_NETWORK).base();
-    let taken: Vec<Ipv4Addr> = hosts.iter().filter_map(address_of).map(|own| own.address).collect();
+    let network = wanted.or_else(|| hosts.iter().find_map(address_of)).unwrap_or(DEFAULT_NETWORK).trunc();
+    let taken: Vec<Ipv4Addr> = hosts.iter().filter_map(address_of).map(|own| own.addr()).collect();
     let mut free = network.hosts().filter(|address| !taken.contains(address));
     let mut peers: Vec<Peer> = Vec::new();
     for (index, host) in hosts.iter().enumerate().filter(|(_, host)| !host.is_leaving) {
-        let address = address_of(host).or_else(|| free.next().map(|address| Network { address, ..network }));
+        let address = address_of(host).or_else(|| Ipv4Net::new(free.next()?, network.prefix_len()).ok());
         let mut found = conflicts(host, network);
         match (address, endpoint_of(host, hosts)) {
             (None, _) => found.push(format!("{network} has no free address; choose a larger --network")),
@@ -78,7 +81,7 @@ pub fn lay_out(
                 found.push(format!("its public address is unknown; add '{OWN_ENDPOINT} = IP' to {FILE}"))
             }
             (Some(address), _)
-                if address.base() != network || peers.iter().any(|it| it.address == address) =>
+                if address.trunc() != network || peers.iter().any(|it| it.address == address) =>
             {
                 found.push(format!(
                     "its tunnel has the address {address}, which is taken or not in {network}; correct --network, or, if \
@@ -93,7 +96,7 @@ pub fn lay_out(
 }
 
 /// The conflicts of a tunnel that is not running yet. A wider route, as to a provider's 10.0.0.0/8, would lose addresses too.
-fn conflicts(host: &Host, network: Network) -> Vec<String> {
+fn conflicts(host: &Host, network: Ipv4Net) -> Vec<String> {
     let mut found = Vec::new();
     if host.facts.has("active", UNIT) {
         return found;
@@ -103,10 +106,8 @@ fn conflicts(host: &Host, network: Network) -> Vec<String> {
             "UDP port {PORT} is in use; if it has WireGuard already, name that network with --network"
         ));
     }
-    let mut routes = host.facts.all("route").filter_map(Network::parse);
-    if let Some(route) =
-        routes.find(|route| route.contains(network.address) || network.contains(route.address))
-    {
+    let mut routes = host.facts.all("route").filter_map(network::parse);
+    if let Some(route) = routes.find(|route| route.contains(&network) || network.contains(route)) {
         found.push(format!("its route to {route} overlaps {network}; choose another --network"));
     }
     found
@@ -121,13 +122,13 @@ pub fn configuration(own: &Peer, peers: &[Peer], hosts: &[Host]) -> Option<Strin
         own.endpoint, own.address
     );
     let mut others: Vec<&Peer> = peers.iter().filter(|peer| peer.host != own.host).collect();
-    others.sort_by_key(|peer| peer.address.address);
+    others.sort_by_key(|peer| peer.address.addr());
     for peer in others {
         text.push_str(&format!(
             "\n[Peer]\nPublicKey = {}\nEndpoint = {}\nAllowedIPs = {}/32\nPersistentKeepalive = 25\n",
             public_key(&hosts[peer.host])?,
             SocketAddr::new(peer.endpoint, PORT),
-            peer.address.address
+            peer.address.addr()
         ));
     }
     Some(text)

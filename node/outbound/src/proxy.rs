@@ -9,6 +9,7 @@ use http::{HeaderValue, Uri};
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::rt::TokioIo;
+use ipnet::IpNet;
 use percent_encoding::percent_decode_str;
 use tokio::net::TcpStream;
 use tower::{BoxError, Service};
@@ -97,7 +98,7 @@ fn is_exempt(host: &str, exceptions: &str) -> bool {
     let address = host.parse::<IpAddr>().ok();
     let matches = |entry: &str| match address {
         _ if entry == "*" => true,
-        Some(address) => contains(entry, address) == Some(true),
+        Some(address) => contains(entry, address),
         None => {
             let domain = entry.trim_start_matches(['*', '.']).to_ascii_lowercase();
             !domain.is_empty()
@@ -109,15 +110,10 @@ fn is_exempt(host: &str, exceptions: &str) -> bool {
     exceptions.split([',', ' ']).chain(["localhost", "127.0.0.0/8", "::1"]).any(matches)
 }
 
-/// `None` if the entry is neither an address nor a network of the same family.
-fn contains(entry: &str, address: IpAddr) -> Option<bool> {
-    let (network, length) = entry.split_once('/').unwrap_or((entry, "128"));
-    let (equal_bits, all_bits) = match (network.trim_matches(['[', ']']).parse::<IpAddr>().ok()?, address) {
-        (IpAddr::V4(one), IpAddr::V4(other)) => ((one.to_bits() ^ other.to_bits()).leading_zeros(), 32),
-        (IpAddr::V6(one), IpAddr::V6(other)) => ((one.to_bits() ^ other.to_bits()).leading_zeros(), 128),
-        _ => return None,
-    };
-    Some(equal_bits >= length.parse::<u32>().ok()?.min(all_bits))
+/// Whether an entry is this address, or a network that contains it.
+fn contains(entry: &str, address: IpAddr) -> bool {
+    let entry = entry.replace(['[', ']'], "");
+    entry.parse() == Ok(address) || entry.parse::<IpNet>().is_ok_and(|network| network.contains(&address))
 }
 
 #[cfg(test)]

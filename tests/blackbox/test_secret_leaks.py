@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 
+from acme_ca import Ca
 from api_support import operations
 from cluster import run
 from engines import IMAGE, SOCKETS, engines, private_mounts
@@ -26,6 +27,7 @@ from support import REPOSITORY, TIMEOUT, arguments_of, binary, require_tool, wai
 from webhook_receiver import Receiver
 
 POSTGRES = Path("/usr/lib/postgresql/15/bin")
+DNS_PROVIDER = "nsupdate"
 DASHBOARD = ("127.0.0.1", 7422)
 CONFIG = f'[ui]\nlisten = "{DASHBOARD[0]}:{DASHBOARD[1]}"\n[log]\nlevel = "info,muster=trace"\n'
 # Follows each mark, so that the value has to be quoted or escaped in most places.
@@ -247,7 +249,11 @@ class World:
         password_hash = self.mark("password hash", delivered=False).ljust(43, "a")
         port["basic_auth"] = self.store("users", f"ann:$5$abcdefgh${password_hash}\n")
         health = {"http": "http://127.0.0.1:8080/"}
-        self.service("route", "refused", {"exec": {"command": SLEEP}, "health": health}, port=[port])
+        wildcard = {"name": "wildcard", "port": 8080, "host": "*.dns.test"}
+        self.service("route", "refused", {"exec": {"command": SLEEP}, "health": health}, port=[port, wildcard])
+        # No server listens there.
+        self.secret("dns", "DNS_SERVER=127.0.0.1\nTSIG_KEY=hmac-sha256:key:", delivered=False)
+        self.ctl("cluster", "set", f"acme.dns_provider={DNS_PROVIDER}", "acme.dns_secret=dns")
         self.other_certificate = issue("refused certificate", "other.test")
 
     def add_hooks(self):
@@ -315,6 +321,9 @@ class World:
         self.receiver.status = 500
         for hook in ("webhook", "command"):
             self.ctl("hook", "test", hook, succeeds=False)
+
+    def await_failed_order(self):
+        wait_for(lambda: "does not respond on TCP" in self.reader.request("GET", "/v1/routes")[1], "a failed order")
 
     def create_tokens(self):
         token = self.hosts.ctl("user", "create", "reader", "--role", "admin", "--token")["token"]
@@ -388,6 +397,7 @@ def world():
             receiver = stack.enter_context(Receiver())
         (hosts.dir / "engines").mkdir()
         stack.enter_context(engines(hosts.nodes[1].namespace, hosts.dir / "engines"))
+        stack.enter_context(Ca(hosts, hosts.nodes[0]))
         world = World(hosts, receiver)
         for step in (
             world.write_programs,
@@ -401,6 +411,7 @@ def world():
             world.add_databases,
             world.add_route,
             world.start_services,
+            world.await_failed_order,
             world.change_passwords,
             world.fail_commands,
             world.read_api_and_commands,
@@ -442,6 +453,7 @@ def test_every_driver_provider_and_key_for_secrets_is_used(world):
     assert (drivers | with_secrets) - set(used_keys({"service": world.services + world.refused})) == set()
 
     providers = {task["claim"]["provider"] for each in world.services for task in each["task"] if "claim" in task}
+    providers.add(f"acme-{DNS_PROVIDER}")
     assert {path.name for path in (REPOSITORY / "deploy/providers").iterdir()} - providers == set()
 
     requests = {

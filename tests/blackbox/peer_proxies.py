@@ -150,7 +150,9 @@ def haproxy_like(ingress: Path) -> Peer:
         backend = (ingress / "paths.map").read_text().split()[1]
         text += f"\nbackend {backend}\n  http-reuse always\n  server one {BACKEND_IP}:{site.port}\n"
         (directory / "haproxy.cfg").write_text(text)
-        return [require_haproxy(), "-db", "-n", "4000", "-C", str(directory), "-f", "haproxy.cfg"]
+        # Muster starts its HAProxy with this setting of the allocator.
+        allocator = ["env", f"MALLOC_TRIM_THRESHOLD_={16 << 20}"]
+        return [*allocator, require_haproxy(), "-db", "-n", "4000", "-C", str(directory), "-f", "haproxy.cfg"]
 
     return Peer("HAProxy, same rules", 8444, configure)
 

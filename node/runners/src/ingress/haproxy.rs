@@ -19,6 +19,9 @@ use super::directory::Directory;
 use super::log;
 use super::protocol::{MAIN_FILE, STATS_SOCKET};
 
+/// The free memory that glibc keeps in each heap. HAProxy frees its large buffers after most requests, and returning them to the
+/// kernel each time would take almost half of its CPU time.
+const KEPT_HEAP_BYTES: u32 = 16 << 20;
 /// The time limit of a check or a start. Loading the largest number of certificates takes about a tenth of it.
 const LOAD_TIME: Duration = Duration::from_secs(120);
 /// The interval at which a starting process is asked whether it serves.
@@ -61,6 +64,7 @@ impl Program {
     fn command(&self, directory: &Directory, environment: &BTreeMap<String, String>) -> Command {
         let mut command = Command::new(&self.path);
         command.args(["-f", MAIN_FILE]).current_dir(directory.path()).env_clear().envs(environment);
+        command.env("MALLOC_TRIM_THRESHOLD_", KEPT_HEAP_BYTES.to_string());
         command.stdin(Stdio::null()).kill_on_drop(true);
         command
     }

@@ -118,12 +118,14 @@ def test_an_exact_host_and_then_the_longest_prefix_wins(hosts):
     ]:
         assert service_of(hosts, name, path) == expected, (name, path)
     assert get(hosts, SHOP, "/api/v1?x=1", tls=TLS).json()["path"] == "/api/v1?x=1"
+    # HAProxy 3.0 rejects this header itself.
+    malformed = 404 if "version 2." in hosts.client.run(require_haproxy(), "-v").stdout else 400
     for header, expected in [
         ("SHOP.Example.test:443", "shop"),
         (f"{SHOP}.", "shop"),
         ("apps.example.test", 404),
         ("two.labels.apps.example.test", 404),
-        (f"{SHOP}/api", 404),
+        (f"{SHOP}/api", malformed),
         ("[::1]:443", 404),
     ]:
         assert service_of(hosts, SHOP, headers={"Host": header}) == expected, header

@@ -42,6 +42,7 @@ pub use group::{known_instances as instances_with_networks, release as release_n
 pub use inside::{Inside, run as run_inside};
 use launcher::Launcher;
 use leftovers::remove;
+pub use leftovers::remove_exited;
 use namespace::Namespace;
 use order::Order;
 use output::Output;

@@ -60,7 +60,10 @@ pub(super) async fn remove_earlier(engine: &Engine, order: &Order) -> Result<(),
 }
 
 /// Removes the containers of any task that was killed before it could remove its own.
-pub(super) async fn remove_exited(engine: Engine) -> Result<(), EngineError> {
+///
+/// # Errors
+/// If the engine does not list its containers.
+pub async fn remove_exited(engine: Engine) -> Result<(), EngineError> {
     let exited = list(&engine, &json!({ "label": [TASK_LABEL], "status": ["exited"] }), true).await?;
     for id in exited.iter().filter_map(|one| one["Id"].as_str()) {
         // It blocks nothing, and the next start retries.

@@ -9,6 +9,7 @@ use muster_base::clock;
 use muster_core::id::NodeId;
 use muster_core::state::State;
 use muster_core::state::image::{Version, repository_and_tag};
+use muster_runners::container::remove_exited;
 use muster_runners::engine::{Engine, EngineError, Kind};
 use serde_json::Value;
 use tokio::sync::watch;
@@ -140,6 +141,10 @@ impl Round<'_> {
         let id = format!("sha256:{}", record.id);
         let Some(image) = describe(engine, &id).await? else { return Ok(Outcome::Gone) };
         let names = names_of(&image);
+        if engine.kind == Kind::Docker {
+            // Docker keeps the container of a task that was killed, and that container uses the image.
+            remove_exited(engine).await?;
+        }
         // Podman would remove the tags of an image that is in use.
         let containers =
             ask(engine, "listing the containers", Method::GET, "/containers/json?all=true").await?;

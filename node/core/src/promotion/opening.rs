@@ -42,7 +42,7 @@ impl ReplicaSet {
     }
 
     /// Whether the other members are about to open a primary, and need no help from this one. The start of its server would compete
-    /// with them for a shared disk or processor.
+    /// with them for a shared disk or CPU.
     #[must_use]
     pub fn opens_without(&self, context: &Context, id: MemberId) -> bool {
         let is_opening = match &self.phase {

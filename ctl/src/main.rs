@@ -19,7 +19,7 @@ use muster_commands::cli::Cli;
 use muster_commands::exit::Exit;
 use muster_commands::{complete, output};
 
-/// The release and the commit, such as `0.3.0+1a2b3c4`.
+/// The release and the commit, such as `0.4.0+1a2b3c4`.
 const VERSION: &str = git_version::git_version!(
     args = ["--always", "--abbrev=7", "--exclude=*"],
     prefix = concat!(env!("CARGO_PKG_VERSION"), "+"),

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The release and the commit, such as `0.3.0+1a2b3c4`.
+/// The release and the commit, such as `0.4.0+1a2b3c4`.
 const VERSION: &str = git_version::git_version!(
     args = ["--always", "--abbrev=7", "--exclude=*"],
     prefix = concat!(env!("CARGO_PKG_VERSION"), "+"),

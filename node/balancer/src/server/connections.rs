@@ -1,8 +1,10 @@
-//! The life of a client connection: waiting for an instance, connecting to it, and relaying. Nothing is read from the client
-//! before an instance has accepted, so a retry never repeats a byte.
+//! The life of a client connection: waiting for an instance, connecting to it, and relaying. The client's bytes stay in the
+//! kernel until an instance has accepted, so a retry never repeats a byte.
+
+mod routed;
 
 use std::collections::BTreeSet;
-use std::io::{self, Write};
+use std::io;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -14,12 +16,10 @@ use socket2::{Domain, SockRef, Socket, Type};
 
 use super::listeners::Accepted;
 use super::relay::{Progress, Relay, Side};
-use super::response::MAX_HEAD_BYTES;
 use super::{KEEPALIVE, PortId, Server, Source, count};
 use crate::policy::{self, Attempts, Member, MemberId, Step, Verdict};
 use crate::proxy_header;
 use crate::report::Counters;
-use crate::sticky::{self, Search};
 use crate::table::Backend;
 
 const INTEREST: Interest = Interest::READABLE.add(Interest::WRITABLE).add(Interest::PRIORITY);
@@ -27,21 +27,9 @@ const INTEREST: Interest = Interest::READABLE.add(Interest::WRITABLE).add(Intere
 const WAKE_INTERVAL: Duration = Duration::from_micros(200);
 /// After a write to one side has failed, the other has this long to read the remaining data.
 const FLUSH_TIME: Duration = Duration::from_secs(5);
-/// A sticky request whose head takes longer is sent to any instance. The ingress writes a head at once.
-const HEAD_TIME: Duration = Duration::from_secs(5);
 /// After the ingress has closed a connection, the instance has this long to close first. The side that closes first keeps
 /// the connection in `TIME_WAIT`, which at one connection per request would exhaust this host's local ports.
 const CLOSE_DELAY: Duration = Duration::from_millis(250);
-/// The response to a routed request that no instance has received. After a reset, the ingress would retry and wait again.
-const UNAVAILABLE: &[u8] =
-    b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: text/plain\r\ncache-control: no-store\r\n\
-    content-length: 24\r\nconnection: close\r\n\r\n503 Service Unavailable\n";
-/// The responses on [`crate::table::Table::health`].
-const HEALTHY: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-type: text/plain\r\ncache-control: no-store\r\n\
-    content-length: 3\r\nconnection: close\r\n\r\nok\n";
-const UNHEALTHY: &[u8] =
-    b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: text/plain\r\ncache-control: no-store\r\n\
-    content-length: 39\r\nconnection: close\r\n\r\nthis host reaches no route's instances\n";
 /// Enlarges the full buffer of a slow client, so that the signal of a failure fits. The kernel may grant less.
 const LAST_WRITE_BUFFER_BYTES: usize = 1 << 20;
 
@@ -151,43 +139,13 @@ impl Server {
                 stage,
             });
             if self.health.map(PortId::Route) == Some(port) {
-                self.answer_client(key, if self.is_cut_off() { UNHEALTHY } else { HEALTHY });
+                self.answer_health_check(key);
             } else if self.ports.get(&port).is_some_and(|port| port.is_sticky) {
                 self.await_request(key);
             } else {
                 self.dispatch(key);
             }
         }
-    }
-
-    /// Returns whether routes have ready instances, but none of them can be used (INGRESS.md I25). A service that is down, or a lost
-    /// quorum, must not make all hosts fail their health checks while other routes work.
-    fn is_cut_off(&self) -> bool {
-        let routes = self.ports.iter().filter(|(id, port)| id.is_route() && port.is_listed);
-        let mut counts = routes.map(|(_, port)| port.pool.count_ready(self.now));
-        counts.clone().all(|(usable, _)| usable == 0) && counts.any(|(_, aside)| aside > 0)
-    }
-
-    fn await_request(&mut self, key: usize) {
-        let Connection { client, stage, .. } = &mut self.connections[key];
-        if self.poll.registry().register(client, Source::Client(key).token(), Interest::READABLE).is_err() {
-            return self.dispatch(key);
-        }
-        *stage = Stage::Inspecting;
-        self.set_timer(key, Some(self.now + HEAD_TIME));
-    }
-
-    /// Dispatches a sticky request once its affinity is known. Its bytes stay in the kernel.
-    fn inspect_request(&mut self, key: usize, event: &Event) {
-        self.request_head.resize(MAX_HEAD_BYTES, 0);
-        let connection = &mut self.connections[key];
-        let count = connection.client.peek(&mut self.request_head).unwrap_or(0);
-        match sticky::search(&self.request_head[..count]) {
-            Search::Incomplete if count < MAX_HEAD_BYTES && !event.is_read_closed() => return,
-            Search::Incomplete | Search::Absent => {}
-            Search::Found(affinity) => connection.attempts.affinity = Some(affinity),
-        }
-        self.dispatch(key);
     }
 
     /// Abandons the connection's current stage, and looks for an instance.
@@ -228,34 +186,6 @@ impl Server {
                 }
             }
         }
-    }
-
-    /// Ends a connection that has found no instance.
-    fn refuse(&mut self, key: usize) {
-        self.answer_client(key, UNAVAILABLE);
-    }
-
-    /// Ends a connection without an instance. Only a routed one gets the response.
-    fn answer_client(&mut self, key: usize, response: &[u8]) {
-        let Connection { port, client, .. } = &mut self.connections[key];
-        let token = Source::Client(key).token();
-        if port.is_route() && self.poll.registry().register(client, token, Interest::READABLE).is_ok() {
-            self.respond(key, response);
-        } else {
-            self.reset(key);
-        }
-    }
-
-    /// Ends a routed connection with a response of the balancer's own.
-    fn respond(&mut self, key: usize, response: &[u8]) {
-        self.leave_stage(key);
-        let Connection { client, stage, .. } = &mut self.connections[key];
-        if client.write_all(response).is_err() {
-            return self.close(key);
-        }
-        // Closing now, with the request unread, would signal an error before the ingress has read the response.
-        *stage = Stage::Responded;
-        self.set_timer(key, Some(self.now + FLUSH_TIME));
     }
 
     pub(super) fn handle_connection(&mut self, key: usize, side: Side, event: &Event) {

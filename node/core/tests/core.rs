@@ -56,6 +56,8 @@ mod scaling;
 mod scopes;
 #[path = "core/secrets.rs"]
 mod secrets;
+#[path = "core/site_addresses.rs"]
+mod site_addresses;
 #[path = "core/task_files.rs"]
 mod task_files;
 #[path = "core/trust.rs"]

@@ -217,7 +217,7 @@ fn schedule_to_a_directory(cluster: &mut Cluster, files: &Files) -> Played {
             if seen.len() > count { Ok(()) } else { Err(format!("{seen:?}")) }
         })?;
     }
-    let leader = cluster.api().status()?.leader;
+    let leader = cluster.api().until(PATIENCE, "the leader", |status| Ok(status.leader.clone()))?;
     cluster.host(&leader)?.crash()?;
     wait::until(PATIENCE, "a backup by the new leader", || {
         let status = status(cluster).map_err(|error| error.to_string())?;
@@ -257,7 +257,9 @@ fn json(finished: Finished) -> Result<Value, HarnessError> {
 }
 
 fn has_problem(cluster: &Cluster) -> Result<bool, HarnessError> {
-    Ok(cluster.api().status()?.problems.iter().any(|problem| problem.kind == "backup_stale"))
+    cluster.api().until(PATIENCE, "the status", |status| {
+        Ok(status.problems.iter().any(|problem| problem.kind == "backup_stale"))
+    })
 }
 
 fn metric(cluster: &Cluster, name: &str) -> Result<f64, HarnessError> {

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use muster_harness::api::is_final;
 use muster_harness::tool::Finished;
 use muster_harness::{HarnessError, wait};
+use muster_test_support::PATIENCE;
 
 use crate::stage::Played;
 
@@ -44,6 +46,24 @@ pub fn first_output_with(
         let normal = normalized(&text);
         let is_said = words.iter().all(|word| normal.contains(&normalized(word)));
         Ok(if is_said { Ok(text) } else { Err(text) })
+    })
+}
+
+/// Repeats a command only while it fails transiently, and returns its first other result.
+pub fn first_response(ask: impl Fn() -> Result<Finished, HarnessError>) -> Result<Finished, HarnessError> {
+    wait::unless_wrong(PATIENCE, "a response to the command", || {
+        let finished = ask()?;
+        Ok(if finished.met_an_obstacle() { Err(finished.text()) } else { Ok(finished) })
+    })
+}
+
+/// Repeats an idempotent set-up call while its refusal is retryable.
+pub fn set_up(call: impl Fn() -> Played) -> Played {
+    wait::unless_wrong(PATIENCE, "a set-up call to be accepted", || match call() {
+        Err(HarnessError::Refused { status, .. }) if !is_final(&status) => {
+            Ok(Err(status.message().to_owned()))
+        }
+        outcome => outcome.map(Ok),
     })
 }
 

@@ -2,13 +2,15 @@
 
 use std::path::Path;
 use std::process::Child;
+use std::time::Duration;
 
 use libtest_mimic::Trial;
 use muster_harness::{Cluster, HarnessError, wait};
 use muster_proto::v1::act_on_service_request::Act;
 use muster_test_support::PATIENCE;
 
-use crate::expect::{comes_to_say, says};
+use crate::expect::{comes_to_say, first_response, says, set_up};
+use crate::members::catches_up;
 use crate::stage::{Played, Stage};
 
 /// A service that prints its node and keeps running.
@@ -17,6 +19,10 @@ const TALKER: &str = "[[service]]\nname = \"talker\"\n[[service.task]]\nname = \
 
 /// The first agent that `musterctl` contacts.
 const ASKED: &str = "n1";
+/// The minimum time for which an agent tries to catch up with the leader before it uses its own state.
+const CATCH_UP_TIME: Duration = Duration::from_secs(1);
+/// The agent's log message in that case.
+const USES_OWN_STATE: &str = "reading logs from the last known locations";
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
     vec![
@@ -56,23 +62,26 @@ fn followed(cluster: &mut Cluster) -> Played {
     sees(&log, &[&first, &second, &third])?;
     cluster.host(&second)?.start()?;
     cluster.whole()?;
+    catches_up(cluster, ASKED)?;
 
     // The logs of the current host, and then those of all hosts on which the service has run.
-    let now = cluster.musterctl(&["service", "logs", "talker"])?;
+    let now = first_response(|| cluster.musterctl(&["service", "logs", "talker"]))?;
     says(&now, 0, &[&begins_on(&third)])?;
     if third != first && now.text().contains(&begins_on(&first)) {
         return Err(HarnessError::broken(format!("{first} was not asked for: {}", now.text())));
     }
     let all = ["service", "logs", "talker", "--all-hosts"];
-    says(&cluster.musterctl(&all)?, 0, &[&begins_on(&first), &begins_on(&second), &begins_on(&third)])?;
+    let all = first_response(|| cluster.musterctl(&all))?;
+    says(&all, 0, &[&begins_on(&first), &begins_on(&second), &begins_on(&third)])?;
 
     // The output of a stopped service remains on its last host.
-    cluster.api().act_on_service("talker", Act::Wanted(false))?;
+    set_up(|| cluster.api().act_on_service("talker", Act::Wanted(false)))?;
     cluster.api().until(PATIENCE, "the service to be stopped", |status| {
         let found = status.services.iter().find(|service| service.name == "talker");
         found.filter(|service| service.state == "stopped").map(|_| ()).ok_or_else(|| format!("{found:?}"))
     })?;
-    says(&cluster.musterctl(&["service", "logs", "talker"])?, 0, &[&begins_on(&third)])?;
+    let stopped = first_response(|| cluster.musterctl(&["service", "logs", "talker"]))?;
+    says(&stopped, 0, &[&begins_on(&third)])?;
 
     // A follower exits once the service is removed.
     cluster.api().remove_service("talker")?;
@@ -92,7 +101,7 @@ fn told_to_the_end(cluster: &mut Cluster) -> Played {
     let mut follower = Follower(follower);
     sees(&log, &[&host])?;
     cluster.host(&host)?.stop_agent()?;
-    cluster.api().act_on_service("talker", Act::Remove(true))?;
+    set_up(|| cluster.api().act_on_service("talker", Act::Remove(true)))?;
     cluster.host(&host)?.start()?;
     follower.ends()?;
     let text = std::fs::read_to_string(&log).map_err(HarnessError::io("what the follower saw"))?;
@@ -107,7 +116,9 @@ fn known_at_once(cluster: &mut Cluster) -> Played {
     let elsewhere = format!("{TALKER}[service.placement]\nrequire = [\"zone in (n2, n3)\"]\n");
     cluster.host(ASKED)?.stop_agent()?;
     cluster.api().apply(&elsewhere)?;
-    place(cluster, None)?;
+    let host = place(cluster, None)?;
+    // The instance is running before it has printed anything.
+    comes_to_say(PATIENCE, &[&begins_on(&host)], || cluster.musterctl(&["service", "logs", "talker"]))?;
     cluster.host(ASKED)?.start()?;
     answered(cluster, 0)?;
     cluster.host(ASKED)?.stop_agent()?;
@@ -117,12 +128,15 @@ fn known_at_once(cluster: &mut Cluster) -> Played {
     cluster.whole()
 }
 
-/// Checks the contacted agent's first response after it has started listening and found a leader.
+/// Checks the contacted agent's first response after it has started listening and reached the leader in time.
 fn answered(cluster: &mut Cluster, status: i32) -> Played {
     let host = cluster.host(ASKED)?;
+    let fallbacks = || host.log_tail(usize::MAX).matches(USES_OWN_STATE).count();
     let first = wait::unless_wrong(PATIENCE, "the agent that was away to answer", || {
+        let (before, began) = (fallbacks(), wait::Moment::now());
         let said = host.musterctl(&["service", "logs", "talker"])?;
-        Ok(if said.met_an_obstacle() { Err(said.text()) } else { Ok(said) })
+        let has_timed_out = began.elapsed() >= CATCH_UP_TIME && fallbacks() > before;
+        Ok(if said.met_an_obstacle() || has_timed_out { Err(said.text()) } else { Ok(said) })
     })?;
     says(&first, status, &["talker"])
 }

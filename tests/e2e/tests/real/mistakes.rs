@@ -32,7 +32,9 @@ fn before_a_cluster(cluster: &mut Cluster) -> Played {
     let hasty = host.write("hasty.toml", "[node]\nname = \"n1\"\n[timing]\nlease_ttl_ms = 300\n")?;
     let hasty = hasty.display().to_string();
     says(&muster(&["agent", "--config", &hasty])?, 78, &["hasty.toml:3: timing"])?;
-    says(&cluster.musterctl(&["status", "--timeout", "1s"])?, 69, &["10.77.0.1:7420", "refused"])
+    let words = ["10.77.0.1:7420", "refused"];
+    let status = |timeout: &str| cluster.musterctl(&["status", "--timeout", timeout]);
+    says(&until_timeout(|said| says(said, 69, &words).is_ok(), status)?, 69, &words)
 }
 
 fn data_directories(cluster: &mut Cluster) -> Played {
@@ -146,7 +148,8 @@ fn reports_lost_quorum(cluster: &Cluster, command: &[&str], words: &[&str]) -> P
 
 fn joining(cluster: &mut Cluster) -> Played {
     let name = cluster.outsider()?;
-    let once = cluster.api().create_token(Duration::from_secs(60), 1)?;
+    // It must outlast all attempts below, some of which wait for a timeout.
+    let once = cluster.api().create_token(Duration::from_secs(600), 1)?;
     let expiring = cluster.api().create_token(Duration::from_millis(1), 1)?;
     wait::pass(Duration::from_millis(50));
     let first = cluster.hosts()[0].endpoint();

@@ -5,7 +5,7 @@ use muster_harness::tool::{self, Finished};
 use muster_harness::{Cluster, HarnessError, stamps, wait};
 use muster_test_support::PATIENCE;
 
-use crate::expect::{comes_to_say, says};
+use crate::expect::{comes_to_say, first_response, says};
 use crate::members::catches_up;
 use crate::mistakes::unknown_token;
 use crate::stage::{Played, Stage};
@@ -41,10 +41,11 @@ fn users(cluster: &mut Cluster) -> Played {
     says(&cluster.musterctl(&["--yes", "cert", "revoke", "user/eve"])?, 0, &["revoked"])?;
     // An agent admits users according to its own copy of the state.
     catches_up(cluster, "n1")?;
-    says(&as_user(cluster, &context, &["status"])?, 77, &["revoked"])?;
+    // The agent may close the connection before it has sent the refusal.
+    says(&first_response(|| as_user(cluster, &context, &["status"]))?, 77, &["revoked"])?;
     says(&cluster.musterctl(&["user", "remove", "eve"])?, 0, &["removed"])?;
     catches_up(cluster, "n1")?;
-    says(&as_user(cluster, &context, &["status"])?, 77, &["the user no longer exists"])?;
+    says(&first_response(|| as_user(cluster, &context, &["status"]))?, 77, &["the user no longer exists"])?;
     says(&cluster.musterctl(&["node", "label", "n1", "eve-"])?, 0, &[])?;
     // A client without a certificate gets no information.
     let endpoint = cluster.hosts()[0].endpoint();

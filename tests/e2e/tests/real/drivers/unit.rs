@@ -8,7 +8,7 @@ use muster_test_support::PATIENCE;
 
 use super::exec::Process;
 use super::{Actor, Sign};
-use crate::expect::{comes_to_say, says};
+use crate::expect::{comes_to_say, first_response, says};
 use crate::scene::NEVER_SUSPENDED;
 use crate::stage::Played;
 
@@ -155,7 +155,8 @@ pub fn of_debian(cluster: &mut Cluster) -> Played {
         server.answers(cluster)?;
         cluster.whole()?;
     }
-    says(&cluster.musterctl(&["service", "logs", "nginx", "--all-hosts"])?, 0, &["reloaded"])?;
+    let logs = first_response(|| cluster.musterctl(&["service", "logs", "nginx", "--all-hosts"]))?;
+    says(&logs, 0, &["reloaded"])?;
     servers.iter().try_for_each(|server| cluster.api().remove_service(server.name))
 }
 

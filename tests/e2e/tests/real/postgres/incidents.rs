@@ -7,7 +7,7 @@ use muster_harness::{Cluster, HarnessError, tool};
 
 use super::scene::Scene;
 use super::support::{Keys, Login, Session, TRUST, ensure};
-use crate::expect::says;
+use crate::expect::{first_response, says};
 use crate::stage::Played;
 
 /// Leaves a transaction open that has more subtransactions than a snapshot can list.
@@ -77,7 +77,7 @@ fn power_cut_in_a_batch(scene: &mut Scene) -> Played {
     nodes.iter().try_for_each(|node| scene.crash(node))?;
     nodes.iter().try_for_each(|node| scene.start(node))?;
     scene.settle()?;
-    let logs = scene.db.command(scene.cluster, "logs", &["--tail", "5000"])?;
+    let logs = first_response(|| scene.db.command(scene.cluster, "logs", &["--tail", "5000"]))?;
     says(&logs, 0, &["reading its position with pg_waldump"])
 }
 
@@ -126,7 +126,7 @@ fn logical_client(scene: &Scene) -> Played {
     tool::end(&mut consumer)?;
     outcome?;
     scene.settle()?;
-    let logs = scene.db.command(scene.cluster, "logs", &["--tail", "5000"])?.text();
+    let logs = first_response(|| scene.db.command(scene.cluster, "logs", &["--tail", "5000"]))?.text();
     ensure(!logs.contains("exceeded stop_timeout"), "the shutdown waited for the logical client")?;
     scene.db.until_sql(scene.cluster, &old, "SHOW max_slot_wal_keep_size", "32MB")?;
     scene.db.until_sql(scene.cluster, &target, "SHOW max_slot_wal_keep_size", "-1")

@@ -5,6 +5,7 @@ use muster_harness::{Cluster, HarnessError};
 
 use super::scene::{Scene, rounds};
 use super::support::{Keys, ensure};
+use crate::expect::set_up;
 use crate::stage::Played;
 
 pub fn maintenance(cluster: &mut Cluster) -> Played {
@@ -54,7 +55,7 @@ fn drain(scene: &mut Scene) -> Played {
     scene.cluster.musterctl(&["--yes", "drain", &old])?.success()?;
     scene.replaced(&old, "drain", start)?;
     ensure(scene.sql(&old, "SELECT 1").is_err(), format!("the server on the drained node {old} still runs"))?;
-    scene.cluster.api().undrain(&old)?;
+    set_up(|| scene.cluster.api().undrain(&old))?;
     scene.settle().map(drop)
 }
 

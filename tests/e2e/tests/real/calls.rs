@@ -4,7 +4,7 @@ use libtest_mimic::Trial;
 use muster_harness::{Cluster, HarnessError, Host, wait};
 use muster_test_support::PATIENCE;
 
-use crate::expect::{comes_to_say, says};
+use crate::expect::{comes_to_say, first_response, says};
 use crate::stage::{Played, Stage};
 
 /// Two instances on different hosts, so that at least one is remote to the contacted agent. Each logs the signals that it
@@ -142,13 +142,26 @@ fn written(cluster: &Cluster, service: &str, line: &str, times: usize) -> Played
 
 /// Checks the PIDs that `service show` reports, and returns the hosts of the instances.
 fn processes_are_told(cluster: &Cluster) -> Result<[String; 2], HarnessError> {
-    let shown = cluster.musterctl(&["service", "show", "reached", "-o", "json"])?.success()?;
-    let shown: serde_json::Value =
-        serde_json::from_str(&shown.stdout).map_err(|error| HarnessError::broken(error.to_string()))?;
+    // The agent omits the processes of a host that takes more than a second to respond.
+    wait::unless_wrong(PATIENCE, "both hosts to report their processes", || {
+        let said = first_response(|| cluster.musterctl(&["service", "show", "reached", "-o", "json"]))?;
+        let shown: serde_json::Value = serde_json::from_str(&said.success()?.stdout)
+            .map_err(|error| HarnessError::broken(error.to_string()))?;
+        Ok(verified_hosts(cluster, &shown)?.ok_or_else(|| shown.to_string()))
+    })
+}
+
+/// Checks every reported PID. Returns the hosts of the instances if both have a process.
+fn verified_hosts(cluster: &Cluster, shown: &serde_json::Value) -> Result<Option<[String; 2]>, HarnessError> {
+    let mut is_complete = true;
     let host = |index: usize| shown["instances"][index]["node"].as_str().unwrap_or_default().to_owned();
     for index in 0..2 {
         // The PID refers to the host's own PID namespace.
         let process = &shown["instances"][index]["processes"][0];
+        if process.is_null() {
+            is_complete = false;
+            continue;
+        }
         let number = process["pid"].as_i64().and_then(|pid| i32::try_from(pid).ok()).unwrap_or_default();
         let found = cluster.hosts().iter().find(|known| known.name() == host(index));
         let pid = found.and_then(|found| found.machine().process(number));
@@ -158,5 +171,5 @@ fn processes_are_told(cluster: &Cluster) -> Result<[String; 2], HarnessError> {
             return Err(HarnessError::broken(format!("{process} is '{line}': {shown}")));
         }
     }
-    Ok([host(0), host(1)])
+    Ok(is_complete.then(|| [host(0), host(1)]))
 }

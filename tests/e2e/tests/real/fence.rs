@@ -196,8 +196,11 @@ fn during_a_pause(cluster: &mut Cluster) -> Played {
     );
     require(rig.cluster.api().status()?.pause.is_some(), "the pause ended before the failover")?;
     rig.until_hanging(false)?;
-    let events = rig.ctl("events -o json")?.success()?.stdout;
-    let attempts = events.matches(&format!("a fence of node {node} began (operator)")).count();
-    require(attempts >= 2, "the new leader did not begin another attempt")?;
+    // Events come from the contacted agent, which may lag behind the leader.
+    wait::unless_wrong(PATIENCE, "the event of the new leader's attempt", || {
+        let events = rig.ctl("events -o json")?.success()?.stdout;
+        let attempts = events.matches(&format!("a fence of node {node} began (operator)")).count();
+        Ok(if attempts >= 2 { Ok(()) } else { Err(events) })
+    })?;
     rig.cluster.stamps().never_two("db")
 }

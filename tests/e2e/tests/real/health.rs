@@ -274,13 +274,16 @@ fn one_voter(cluster: &mut Cluster) -> Played {
     is_reported(cluster, "n1", "foreign_caller", "of another cluster")?;
     says(&cluster.musterctl(&["drain", "n1", "--dry-run"])?, 0, &["rebooting n1 would break the quorum"])?;
     let version = cluster.host("n1")?.muster_plain(&["--version"])?.text().trim().replace("muster ", "");
-    says(
-        &cluster.musterctl(&["node", "list", "-o", "json"])?,
-        0,
-        &[&format!("\"guard_version\": \"{version}\"")],
-    )?;
-    let metrics = cluster.host("n2")?.get("/metrics").map_err(HarnessError::broken)?;
+    comes_to_say(REPORT_LIMIT, &[&format!("\"guard_version\": \"{version}\"")], || {
+        cluster.musterctl(&["node", "list", "-o", "json"])
+    })?;
     let series = ["agent", "guard"]
         .map(|of| format!("muster_build_info{{component=\"{of}\",version=\"{version}\"}} 1"));
-    crate::expect::said("/metrics", 0, &metrics, 0, &[&series[0], &series[1]])
+    // The agent of n2 may not have reached its guard yet.
+    let host = cluster.host("n2")?;
+    wait::until(REPORT_LIMIT, "the versions in the metrics of n2", || {
+        let metrics = host.get("/metrics")?;
+        crate::expect::said("/metrics", 0, &metrics, 0, &[&series[0], &series[1]])
+            .map_err(|error| error.to_string())
+    })
 }

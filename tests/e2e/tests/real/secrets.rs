@@ -115,12 +115,23 @@ fn nowhere_else(cluster: &Cluster, worker: &str) -> Played {
     let mut looked_at = 0;
     for host in cluster.hosts() {
         let keys = host.data_dir().join("keys/secrets");
-        if keys.exists() == (host.name() == worker) {
-            return Err(HarnessError::broken(format!("{}: exists: {}", keys.display(), keys.exists())));
+        if host.name() == worker {
+            if keys.exists() {
+                return Err(HarnessError::broken(format!("the worker has {}", keys.display())));
+            }
+        } else {
+            // A key is used as soon as a majority of the voters has stored it.
+            wait::until(PATIENCE, &format!("{} to exist", keys.display()), || {
+                if keys.exists() { Ok(()) } else { Err("it is missing".to_owned()) }
+            })?;
         }
         let mut directories: Vec<PathBuf> = vec![host.dir().to_owned()];
         while let Some(directory) = directories.pop() {
-            let listed = std::fs::read_dir(&directory).map_err(HarnessError::io("listing a directory"))?;
+            let listed = match std::fs::read_dir(&directory) {
+                // The host has removed it since its parent was listed.
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
+                listed => listed.map_err(HarnessError::io("listing a directory"))?,
+            };
             for entry in listed.flatten() {
                 match entry.file_type() {
                     Ok(kind) if kind.is_dir() => directories.push(entry.path()),

@@ -11,7 +11,7 @@ use muster_test_support::PATIENCE;
 use nix::unistd::Pid;
 
 use super::{Actor, Sign};
-use crate::expect::{comes_to_say, says};
+use crate::expect::comes_to_say;
 use crate::stage::Played;
 
 const ADDRESS: &str = "10.77.0.50";
@@ -172,10 +172,10 @@ pub fn is_taken(cluster: &mut Cluster) -> Played {
         })?;
         let owner = word_behind("link/ether", &["-n", &switch, "-o", "link", "show", "sw0"]);
         let owner = owner.map_err(HarnessError::broken)?;
-        says(&cluster.musterctl(&["service", "logs", SERVICE, "--all-hosts"])?, 0, &[&owner])?;
+        let logs = || cluster.musterctl(&["service", "logs", SERVICE, "--all-hosts"]);
+        comes_to_say(PATIENCE, &[&owner], logs)?;
         cluster.api().remove_service(SERVICE)?;
         cluster.api().apply(&format!("{file}conflict_check = false\n"))?;
-        let logs = || cluster.musterctl(&["service", "logs", SERVICE, "--all-hosts"]);
         comes_to_say(PATIENCE, &["10.77.0.50 is held on eth0"], logs)
     });
     tool::ip(&format!("-n {switch} addr del {ADDRESS}/32 dev sw0"))?;

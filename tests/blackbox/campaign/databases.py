@@ -29,6 +29,8 @@ class Database(abc.ABC):
 
     def __init__(self, site: Site) -> None:
         self.site = site
+        # While this is set, clients use it instead of DNS.
+        self.cached_primary: Machine | None = None
 
     def service_file(self) -> str:
         """Returns the service, whose last table belongs to the task `server`."""
@@ -47,6 +49,8 @@ class Database(abc.ABC):
         """Connects the application to the primary, through the load balancer or the DNS server of a host."""
         if self.published_port:
             return self.connect(entry.ip, self.published_port)
+        if primary := self.cached_primary:
+            return self.connect(primary.ip, self.port)
         name = f"primary.{self.name}.service.muster"
         try:
             reply = dig(self.site.client, entry.ip, DNS_PORT, name, "A", f"+time={CONNECT_TIMEOUT}", "+tries=1")

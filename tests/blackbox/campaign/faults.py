@@ -23,6 +23,14 @@ def reconnect_all(world: World) -> None:
                 machine.heal()
 
 
+def cut_all(step: Step) -> None:
+    """Cuts every host off."""
+    step.tell("all hosts are cut off")
+    with step.world.site.power_lock:
+        for machine in step.world.site.nodes:
+            machine.cut()
+
+
 def crash(step: Step) -> float:
     """One host loses its power."""
     machine = step.target()
@@ -103,10 +111,7 @@ def pause(step: Step) -> float:
 def pause_without_network(step: Step) -> float:
     """The whole network is down during a pause."""
     pause(step)
-    step.tell("all hosts are cut off")
-    with step.world.site.power_lock:
-        for machine in step.world.site.nodes:
-            machine.cut()
+    cut_all(step)
     return step.random.choice([10, 40])
 
 

@@ -51,6 +51,11 @@ class Holder:
         self._overlapping: set[Run] = set()
 
     @property
+    def run(self) -> Run | None:
+        """The latest run."""
+        return self._runs[-1] if self._runs else None
+
+    @property
     def node(self) -> str | None:
         """The node of the latest run."""
         return self._runs[-1].node if self._runs else None

@@ -5,7 +5,21 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 
-from campaign import claims, deployments, disks, faults, logical, pinned, read_only, statements, upgrade, zones
+from campaign import (
+    agents,
+    blackout,
+    claims,
+    deployments,
+    disks,
+    faults,
+    logical,
+    pinned,
+    read_only,
+    route_keys,
+    statements,
+    upgrade,
+    zones,
+)
 from campaign.databases import ENGINES
 from campaign.step import Step
 
@@ -44,6 +58,8 @@ SQL = ("postgres", "mariadb")
 OPERATIONS = [
     Operation("crash", faults.crash),
     Operation("partition", faults.partition),
+    Operation("blackout", blackout.blackout, Use.FIRST),
+    Operation("kill-agents", agents.kill_agents, Use.FIRST),
     Operation("switchover", faults.switchover),
     Operation("move", faults.move, engines=ENGINES),
     Operation("drain", faults.drain),
@@ -55,6 +71,7 @@ OPERATIONS = [
     Operation("failback", zones.fail_back, Use.ALONE),
     Operation("claim", claims.claim_address, Use.FIRST),
     Operation("replace-certificate", deployments.replace_certificate, is_latent=True),
+    Operation("route-keys", route_keys.add_route_keys, Use.FIRST, is_latent=True),
     Operation("prune", deployments.prune, Use.ALONE),
     Operation("rotate-password", logical.rotate_password, engines=["postgres"], is_latent=True),
     Operation("fence", faults.fence),
@@ -93,6 +110,8 @@ PAIRS = [
     "move+restore",
     "pinned+crash",
     "crash+replace-certificate",
+    "route-keys+crash",
+    "kill-agents+crash",
     "crash+restore",
     "pg-promote+crash",
     "maintain-standby:mariadb+crash",
@@ -133,6 +152,9 @@ def _can_follow(first: Operation, second: Operation, engine: str) -> bool:
         return False
     # A process on a frozen disk cannot exit, so the shutdown would wait for its limit of 20 minutes.
     if first.run in (disks.frozen_primary_disk, disks.frozen_standby_disk) and second.run is faults.shutdown:
+        return False
+    # Most other operations are commands, which need an agent.
+    if first.run is agents.kill_agents and second.run is not faults.crash:
         return False
     is_allowed = first.use in (Use.ANY, Use.FIRST) and second.use in (Use.ANY, Use.SECOND)
     return is_allowed and engine in (second.engines or ENGINES)

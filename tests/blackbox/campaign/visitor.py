@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from campaign.machines import Machine, Site
 from campaign.story import Story
-from routes import Authority, Connection, routed_service, secret
+from routes import Authority, Connection, Response, fetch, routed_service, secret
 
 HOST = "web.example.test"
 # Seconds. A request to a host without power ends after this time.
@@ -25,7 +25,10 @@ class Visitor:
 
     def __init__(self, site: Site, story: Story) -> None:
         self.last_success = time.monotonic()
+        self.failure_count = 0
         self.error = ""
+        # Further keys of the route, which further ports may follow.
+        self.route_keys = ""
         self._site = site
         self._story = story
         self._authority = Authority()
@@ -56,8 +59,14 @@ class Visitor:
             return stream.getpeercert(binary_form=True) == expected
         return False
 
+    def get(self, entry: Machine, path: str, headers: dict[str, str]) -> Response:
+        """Sends a request through a host, and does not record it."""
+        return fetch(self._site, entry.ip, HOST, path, tls=self._tls, headers=headers)
+
     def service(self) -> str:
-        return routed_service(self.name, HOST, certificate=secret("tls"), count=2, journal=self._journal)
+        return routed_service(
+            self.name, HOST, certificate=secret("tls"), count=2, journal=self._journal, port_extra=self.route_keys
+        )
 
     def step(self) -> None:
         """Sends one request, and reports the requests that have arrived twice."""
@@ -70,8 +79,10 @@ class Visitor:
                 self.last_success = started
             else:
                 self.error = f"status {status}"
+                self.failure_count += 1
         except (OSError, http.client.HTTPException) as error:
             self.error = repr(error)
+            self.failure_count += 1
         finally:
             connection.close()
         self._check_journal()

@@ -23,6 +23,7 @@ class Writer:
         # Monotonic times: the start of the latest acknowledged write, and of each attempt that has failed since.
         self.last_success = time.monotonic()
         self.failures: list[float] = []
+        self.failure_count = 0
         self.error = ""
         self.acknowledged: list[int] = []
         # The number of the latest attempt, and the one at which a loss was last admitted.
@@ -48,6 +49,7 @@ class Writer:
                 self._story.tell(f"the client of {self.name} fails: {error}")
             self.error = str(error)
             self.failures.append(started)
+            self.failure_count += 1
             self.close()
             return RETRY_INTERVAL
         if was_protected and self.is_protected:

@@ -16,6 +16,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::pipe;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
 
 use super::TaskSelector;
 use crate::ops::{CallContext, OpResult, Operations, ResponseSender, ResponseStream, convert};
@@ -35,6 +36,8 @@ const CHUNK_BYTES: usize = 16 * 1024;
 const CHUNKS_AHEAD: usize = 16;
 /// How long to wait for output after the command has exited. Another process may have inherited its end of the pipe.
 const LAST_OUTPUT: Duration = Duration::from_secs(1);
+/// The most output that is read after the command has exited. It is the largest size of a pipe, by default.
+const LAST_OUTPUT_BYTES: u64 = 1 << 20;
 /// As in shells, the exit status of a killed command is this plus the signal number.
 const BY_SIGNAL: i32 = 128;
 /// The longest terminal type, in bytes.
@@ -233,21 +236,19 @@ fn inputs(order: v1::ExecOrder, mut input_stream: InputStream) -> ReceiverStream
 /// Relays the command's input and output, and finally its exit status.
 async fn relay_io(session: ExecSession, input_stream: InputStream, out: &OutputSender, what: &str) {
     let ExecSession { stdin, stdout, stderr, screen, mut watcher } = session;
-    let ended = async {
-        let mut written = std::pin::pin!(futures::future::join(
-            send_output(stdout, out, Output::Stdout),
-            send_output(stderr, out, Output::Stderr)
-        ));
-        tokio::select! {
-            _ = &mut written => watcher.outcome().await,
-            outcome = watcher.outcome() => {
-                let _held_by_another = tokio::time::timeout(LAST_OUTPUT, &mut written).await;
-                outcome
-            }
-        }
+    let exited = CancellationToken::new();
+    let outcome = async {
+        let outcome = watcher.outcome().await;
+        exited.cancel();
+        outcome
     };
+    let ended = futures::future::join3(
+        outcome,
+        send_output(stdout, out, Output::Stdout, &exited),
+        send_output(stderr, out, Output::Stderr, &exited),
+    );
     let outcome = tokio::select! {
-        outcome = ended => outcome,
+        (outcome, (), ()) = ended => outcome,
         never = write_input(stdin, screen, input_stream) => match never {},
     };
     let last = match outcome {
@@ -296,12 +297,26 @@ async fn write_input(
     std::future::pending().await
 }
 
-/// Relays the command's output until end of file.
-async fn send_output(mut from: impl AsyncRead + Unpin, out: &OutputSender, kind: fn(Bytes) -> Output) {
+/// Relays the command's output until end of file, or until the rest has been read after its exit. A slow caller loses nothing.
+async fn send_output(
+    mut from: impl AsyncRead + Unpin,
+    out: &OutputSender,
+    kind: fn(Bytes) -> Output,
+    exited: &CancellationToken,
+) {
+    let send = |bytes: &[u8]| out.send(Ok(output(kind(Bytes::copy_from_slice(bytes)))));
     let mut chunk = vec![0; CHUNK_BYTES];
-    while let Ok(count @ 1..) = from.read(&mut chunk).await {
-        let bytes = Bytes::copy_from_slice(chunk.get(..count).unwrap_or_default());
-        if out.send(Ok(output(kind(bytes)))).await.is_err() {
+    while let Some(read) = exited.run_until_cancelled(from.read(&mut chunk)).await {
+        let Ok(count @ 1..) = read else { return };
+        if send(chunk.get(..count).unwrap_or_default()).await.is_err() {
+            return;
+        }
+    }
+    let mut rest = Vec::new();
+    let _held_by_another =
+        tokio::time::timeout(LAST_OUTPUT, from.take(LAST_OUTPUT_BYTES).read_to_end(&mut rest)).await;
+    for bytes in rest.chunks(CHUNK_BYTES) {
+        if send(bytes).await.is_err() {
             return;
         }
     }
@@ -314,6 +329,35 @@ mod tests {
     #[test]
     fn a_command_ended_by_a_signal_has_its_status_as_in_a_shell() {
         assert_eq!([ExitHow::Code(3), ExitHow::Signal(9)].map(status_of), [3, 137]);
+    }
+
+    /// Returns the number of bytes that a slow caller receives. The command exits when its first output has arrived.
+    async fn received_slowly(from: impl AsyncRead + Unpin) -> usize {
+        let ((out, mut messages), exited) = (mpsc::channel(1), &CancellationToken::new());
+        let sent = async move { send_output(from, &out, Output::Stdout, exited).await };
+        let received = async {
+            let mut count = 0;
+            while let Some(Ok(v1::ExecOutput { output: Some(Output::Stdout(bytes)) })) = messages.recv().await
+            {
+                count += bytes.len();
+                exited.cancel();
+                tokio::time::sleep(2 * LAST_OUTPUT).await;
+            }
+            count
+        };
+        futures::future::join(sent, received).await.1
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_caller_gets_all_output_although_the_pipe_stays_open() {
+        let (mut inherited, pipe) = tokio::io::duplex(8 * CHUNK_BYTES);
+        inherited.write_all(&vec![0; 8 * CHUNK_BYTES]).await.unwrap();
+        assert_eq!(received_slowly(pipe).await, 8 * CHUNK_BYTES);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_output_ends_although_another_process_keeps_writing() {
+        assert!(received_slowly(tokio::io::repeat(0)).await < 2 << 20);
     }
 
     #[test]

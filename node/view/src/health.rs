@@ -47,6 +47,14 @@ pub struct Finding {
     pub remedy: Option<String>,
     /// The path of the runbook below `/usr/share/doc/muster`, such as `docs/runbooks/lost-quorum.md`; null if there is none.
     pub runbook: Option<String>,
+    /// Whether another finding describes the same fault. JSON and metrics have both, because scripts select them by kind.
+    #[serde(skip)]
+    is_repetition: bool,
+}
+
+/// The findings to display: one for each fault.
+pub fn distinct(findings: &[Finding]) -> Vec<&Finding> {
+    findings.iter().filter(|finding| !finding.is_repetition).collect()
 }
 
 impl Finding {
@@ -75,9 +83,14 @@ pub(crate) fn findings(status: &Status) -> Vec<Finding> {
         .services
         .iter()
         .filter(|service| keeps_failing(service) || !explained.contains(service.name.as_str()));
-    found.extend(services.filter_map(of_service));
-    let problems = cluster.problems.iter().filter(|problem| !repeats_crash(status, problem));
-    found.extend(problems.map(|problem| catalog::finding(status, problem)));
+    found.extend(services.flat_map(of_service));
+    for problem in &cluster.problems {
+        let is_repetition = repeats_crash(status, problem);
+        let is_same = |it: &Finding| it.kind == problem.kind && it.service == problem.service;
+        if !is_repetition || !found.iter().any(|it| is_same(it) && !it.is_repetition) {
+            found.push(Finding { is_repetition, ..catalog::finding(status, problem) });
+        }
+    }
     group_ingress(&mut found);
     let listed: BTreeSet<&String> = cluster.problems.iter().map(|problem| &problem.message).collect();
     let others = cluster.warnings.iter().filter(|warning| !listed.contains(warning));
@@ -311,9 +324,9 @@ fn longer_lease(status: &Status, least_ms: i64, ttl_ms: u32) -> String {
     }
 }
 
-fn of_service(service: &Service) -> Option<Finding> {
+fn of_service(service: &Service) -> Vec<Finding> {
     if service.is_in_desired_state() {
-        return None;
+        return Vec::new();
     }
     let Service { name, state, .. } = service;
     let counts = || format!("{} of {} instances are running", service.running, service.wanted);
@@ -325,14 +338,15 @@ fn of_service(service: &Service) -> Option<Finding> {
     let severity = if is_outage { Severity::Critical } else { Severity::Warning };
     let of = |kind, message| Finding { severity, ..Finding::new(kind, None, Some(name.as_str()), message) };
     if let Some(paused) = service.paused() {
-        return Some(of(kind::ROLLOUT_PAUSED, format!("service {name}: {paused}")));
+        return vec![of(kind::ROLLOUT_PAUSED, format!("service {name}: {paused}"))];
     }
     let run = service.job.as_ref().and_then(|job| job.current.as_ref());
     if let Some(run) = run.filter(|_| *state == ServiceState::Unplaced) {
         let message = format!("run {} of job {name} cannot be placed: {reason}", run.id);
         let remedy = format!("see 'musterctl service explain {name}', or use 'musterctl job cancel {name}'");
-        return Some(of(kind::SERVICE_UNPLACED, message).with_remedy(remedy));
+        return vec![of(kind::SERVICE_UNPLACED, message).with_remedy(remedy)];
     }
+    let of_state = |kind| of(kind, format!("service {name} is {state}: {reason}"));
     let kind = if *state == ServiceState::Unplaced {
         kind::SERVICE_UNPLACED
     } else if *state == ServiceState::Down {
@@ -344,9 +358,13 @@ fn of_service(service: &Service) -> Option<Finding> {
     } else if service.has_crash_loop() {
         let message = format!("service {name} is in a crash loop: {reason}");
         let remedy = format!("see 'musterctl service logs {name}'");
-        return Some(of(kind::RESTART_LOOP, message).with_remedy(remedy));
+        let mut found = vec![of(kind::RESTART_LOOP, message).with_remedy(remedy)];
+        if *state == ServiceState::Degraded {
+            found.push(Finding { is_repetition: true, ..of_state(kind::SERVICE_DEGRADED) });
+        }
+        return found;
     } else {
         kind::SERVICE_DEGRADED
     };
-    Some(of(kind, format!("service {name} is {state}: {reason}")))
+    vec![of_state(kind)]
 }

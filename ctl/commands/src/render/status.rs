@@ -69,7 +69,8 @@ fn remarks(status: &Status, screen: &Screen) -> String {
         let note = format!("this is the local state of {by}; it may be out of date");
         text.push_str(&format!("{}\n", Paint::Warn.on(&note, screen)));
     }
-    let (listed, more) = status.cluster.health.split_at(status.cluster.health.len().min(PROBLEMS_LISTED));
+    let findings = muster_view::health::distinct(&status.cluster.health);
+    let (listed, more) = findings.split_at(findings.len().min(PROBLEMS_LISTED));
     if !listed.is_empty() {
         text.push_str(&format!("\n{}", health::table(listed, screen)));
     }

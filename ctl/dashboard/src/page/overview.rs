@@ -43,7 +43,7 @@ pub fn render(context: &Context<'_>, history: History<'_>) -> Markup {
     };
     let all_events = html! { a.more href=(Page::Events.href()) { "All events" } };
     // Problems precede a successful failover, whose card is green. Advice alone does not push the nodes down the page.
-    let is_urgent = problems::listed(status).iter().any(needs_attention);
+    let is_urgent = problems::listed(status).into_iter().any(needs_attention);
     let content = html! {
         (problems::outage(context))
         @if !history.is_current {

@@ -41,6 +41,7 @@ impl Finding {
             message,
             remedy: remedy(kind, node, service),
             runbook: row.and_then(|row| row.runbook).map(|runbook| runbook.path().to_owned()),
+            is_repetition: false,
         }
     }
 }

@@ -47,7 +47,8 @@ impl Check {
             }
             health.push(finding);
         }
-        let summary = match items.len() {
+        let faults = super::distinct(&health).into_iter().filter(|it| it.severity != Severity::Advice);
+        let summary = match faults.count() {
             0 => "nothing needs attention".to_owned(),
             1 => "1 item needs attention".to_owned(),
             more => format!("{more} items need attention"),

@@ -3,7 +3,7 @@
 use muster_core::problem::kind;
 use muster_proto::v1 as pb;
 
-use super::{Finding, Severity};
+use super::{Finding, Severity, distinct};
 use crate::status::Status;
 
 /// The findings of a cluster of three live voters and the service `db`, after a change.
@@ -91,7 +91,26 @@ fn a_crashing_service_is_listed_once() {
         status.problems.push(problem(kind::RESTART_LOOP, "it restarts"));
         status.warnings.push("it restarts".into());
     });
-    assert_eq!(found.iter().map(|it| it.kind.as_str()).collect::<Vec<_>>(), [kind::SERVICE_CRASHING]);
+    assert_eq!(displayed(&found), [kind::SERVICE_CRASHING]);
+}
+
+fn displayed(found: &[Finding]) -> Vec<&str> {
+    distinct(found).into_iter().map(|it| it.kind.as_str()).collect()
+}
+
+#[test]
+fn scripts_find_a_crash_loop_by_the_kinds_of_both_the_state_and_the_loop() {
+    for (state, expected) in [
+        ("crashing", [kind::SERVICE_CRASHING, kind::RESTART_LOOP]),
+        ("degraded", [kind::RESTART_LOOP, kind::SERVICE_DEGRADED]),
+    ] {
+        let found = findings(|status| {
+            status.services[0].state = state.into();
+            status.services[0].instances.push(pb::InstanceStatus { crash_loop: true, ..Default::default() });
+            status.problems.push(problem(kind::RESTART_LOOP, "it restarts"));
+        });
+        assert_eq!(found.iter().map(|it| it.kind.as_str()).collect::<Vec<_>>(), expected);
+    }
 }
 
 #[test]
@@ -111,11 +130,7 @@ fn a_crash_loop_is_listed_once_in_every_phase() {
             service.rollout_status = Some(pb::RolloutStatus { state: rollout.into(), ..Default::default() });
             status.problems.extend(is_reported.then(|| problem(kind::RESTART_LOOP, "it restarts")));
         });
-        assert_eq!(
-            found.iter().map(|it| it.kind.as_str()).collect::<Vec<_>>(),
-            expected,
-            "{state} {rollout}"
-        );
+        assert_eq!(displayed(&found), expected, "{state} {rollout}");
     }
 }
 

@@ -1,13 +1,13 @@
 //! The list of problems as a table, for `status` and `check`.
 
 use muster_core::problem::runbook::MANUAL_ROOT;
-use muster_view::health::{Check, Finding, Severity};
+use muster_view::health::{Check, Finding, Severity, distinct};
 
 use crate::output::table::Cell;
 use crate::output::{Paint, Screen, Table, View};
 
 /// Each finding, followed by its remedy and its runbook.
-pub(super) fn table(findings: &[Finding], screen: &Screen) -> String {
+pub(super) fn table(findings: &[&Finding], screen: &Screen) -> String {
     if findings.is_empty() {
         return String::new();
     }
@@ -33,7 +33,8 @@ pub(super) fn table(findings: &[Finding], screen: &Screen) -> String {
 impl View for Check {
     fn table(&self, screen: &Screen) -> String {
         let gap = if self.health.is_empty() { "" } else { "\n" };
-        format!("{}{gap}{}\n", table(&self.health, screen), screen.wrap(&self.plan.summary, 0).join("\n"))
+        let findings = table(&distinct(&self.health), screen);
+        format!("{findings}{gap}{}\n", screen.wrap(&self.plan.summary, 0).join("\n"))
     }
 
     fn names(&self) -> Vec<String> {

@@ -1,7 +1,7 @@
 //! The cluster's findings: a card for an outage, and a list of the others.
 
 use maud::{Markup, html};
-use muster_view::health::{Finding, Severity};
+use muster_view::health::{Finding, Severity, distinct};
 use muster_view::status::Status;
 
 use crate::route::{Page, Tab};
@@ -33,11 +33,12 @@ pub fn outage(context: &Context<'_>) -> Markup {
 }
 
 /// The findings other than the one on the card of an outage, worst first.
-pub fn listed(status: &Status) -> &[Finding] {
-    match status.cluster.health.as_slice() {
-        [worst, others @ ..] if worst.severity == Severity::Critical => others,
-        all => all,
+pub fn listed(status: &Status) -> Vec<&Finding> {
+    let mut all = distinct(&status.cluster.health);
+    if all.first().is_some_and(|worst| worst.severity == Severity::Critical) {
+        all.remove(0);
     }
+    all
 }
 
 /// The card with the [`listed`] findings.
@@ -52,7 +53,8 @@ pub fn list(context: &Context<'_>) -> Markup {
             footer { span { (number(all.len() - MAX_PROBLEMS)) " more; " code { "musterctl check" } " lists all." } }
         }
     };
-    let noun = if all.len() < context.status.cluster.health.len() { "further finding" } else { "finding" };
+    let has_outage = all.len() < distinct(&context.status.cluster.health).len();
+    let noun = if has_outage { "further finding" } else { "finding" };
     let subtitle = format!("{}, worst first", plural(all.len(), noun));
     widget::card("problems", "Problems", &subtitle, &html! {}, &content)
 }

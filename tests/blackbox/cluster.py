@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, ClassVar, Self
 
 from support import (
+    BIN_DIR,
     REPOSITORY,
     TIMEOUT,
     arguments_of,
@@ -107,7 +108,7 @@ class Node:
     def start(self, wait: bool = True) -> None:
         """Starts the agent, and a guard if none is running. With `wait`, waits until the node is ready."""
         assert self.agent_pid() is None, f"the agent of {self.name} is already running"
-        command = [binary("muster"), "agent", "--config", str(self.config), "--start-guard", "always"]
+        command = [self.cluster.binary("muster"), "agent", "--config", str(self.config), "--start-guard", "always"]
         with self.log.open("ab") as log:
             self._agent = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment())
         if wait:
@@ -166,7 +167,7 @@ class Cluster:
     `config` is appended to each `agent.toml`; it may be a function of the node. `node_settings` returns further keys of
     the table `[node]`. With `dev`, the agents are children of `muster dev`, and the administrator is the user `dev`
     instead of `admin`. With `distinct_ips`, node nN has the address 127.0.0.N, so that the instances of a promotable
-    service can use the same port.
+    service can use the same port. `bin_dir` is the directory of `muster` and `musterctl`.
     """
 
     running: ClassVar[list["Cluster"]] = []
@@ -182,6 +183,7 @@ class Cluster:
         distinct_ips: bool = False,
         dev: bool = False,
         dev_arguments: tuple[str, ...] = (),
+        bin_dir: Path = BIN_DIR,
     ) -> None:
         # Not under pytest's tmp_path, because the path of a Unix socket is limited to 108 bytes.
         self.dir = Path(tempfile.mkdtemp(prefix="muster-test-")).resolve()
@@ -195,6 +197,7 @@ class Cluster:
         self.dev_process: subprocess.Popen[bytes] | None = None
         self._dev_arguments = dev_arguments if dev else None
         self._config = config
+        self._bin_dir = bin_dir
         self._cleanup = contextlib.ExitStack()
 
     def __enter__(self) -> Self:
@@ -236,11 +239,11 @@ class Cluster:
     def _enroll(self) -> None:
         """Creates the cluster and joins all nodes, which leaves the first node running."""
         first, *others = self.nodes
-        first.run(binary("muster"), "init", "--config", first.config, "--name", self.name)
+        first.run(self.binary("muster"), "init", "--config", first.config, "--name", self.name)
         first.start()
         token = self.run("--quiet", "token", "create", "--uses", str(len(self.nodes)), node=first).stdout
         for node in others:
-            node.run(binary("muster"), "join", "--config", node.config, first.address, input=token)
+            node.run(self.binary("muster"), "join", "--config", node.config, first.address, input=token)
 
     def _start_agents(self) -> None:
         first, *others = self.nodes
@@ -255,7 +258,7 @@ class Cluster:
         self.nodes[0].kill()
         # It recognises the directory of an earlier run by this file.
         (self.dir / "lock").touch()
-        command = [binary("muster"), "dev", "--dir", str(self.dir), "--nodes", str(len(self.nodes)), *arguments]
+        command = [self.binary("muster"), "dev", "--dir", str(self.dir), "--nodes", str(len(self.nodes)), *arguments]
         process = self._cleanup.enter_context(background(command, self.dir / "dev.log", env=environment()))
         self.dev_process = process
         wait_for(lambda: "Ctrl-C" in self.dev_output() or process.poll() is not None, "'muster dev' to start")
@@ -265,6 +268,10 @@ class Cluster:
         """Returns the output of `muster dev` so far."""
         return (self.dir / "dev.log").read_text()
 
+    def binary(self, name: str) -> str:
+        """Returns the path of this cluster's `muster` or `musterctl`."""
+        return binary(name, self._bin_dir)
+
     def node(self, name: str) -> Node:
         """Returns the node with this name."""
         return {node.name: node for node in self.nodes}[name]
@@ -272,7 +279,7 @@ class Cluster:
     def command(self, *arguments: str | Path, context: Path | None = None, node: Node | None = None) -> list[str]:
         """Returns a `musterctl` command line: as the administrator, with another context, or on a node's socket."""
         target = ["--endpoint", f"unix:{node.socket}"] if node else ["--context", str(context or self.context)]
-        return [binary("musterctl"), *target, *map(str, arguments)]
+        return [self.binary("musterctl"), *target, *map(str, arguments)]
 
     def run(
         self,

@@ -20,6 +20,8 @@ REPOSITORY = Path(__file__).resolve().parents[2]
 TARGET_DIR = Path(os.environ.get("CARGO_TARGET_DIR", REPOSITORY / "target")).resolve()
 BIN_DIR = Path(os.environ.get("MUSTER_BIN_DIR", TARGET_DIR / "debug")).resolve()
 NODE_MODULES = Path(os.environ.get("MUSTER_NODE_MODULES", TARGET_DIR / "blackbox/npm/node_modules")).resolve()
+# The commit of the newest release, 0.3.0.
+RELEASE = "4150770"
 LONG = os.environ.get("MUSTER_LONG") == "1"
 
 # Seconds. Only a failing test waits this long.
@@ -52,11 +54,19 @@ def require_node_module(name: str) -> Path:
     return NODE_MODULES / name
 
 
-def binary(name: str) -> str:
+def binary(name: str, directory: Path = BIN_DIR) -> str:
     """Returns the path of `muster` or `musterctl`."""
-    if not (BIN_DIR / name).is_file():
-        pytest.fail(f"{BIN_DIR / name} does not exist: run 'cargo build', or set MUSTER_BIN_DIR", pytrace=False)
-    return str(BIN_DIR / name)
+    if not (directory / name).is_file():
+        pytest.fail(f"{directory / name} does not exist: run 'cargo build', or set MUSTER_BIN_DIR", pytrace=False)
+    return str(directory / name)
+
+
+def released_program(name: str) -> Path:
+    """Returns a program of the newest release."""
+    path = (REPOSITORY / os.environ.get("MUSTER_RELEASED", "../shared/released") / RELEASE / name).resolve()
+    if not path.exists():
+        missing(f"{path} does not exist; set MUSTER_RELEASED")
+    return path
 
 
 def wait_for(condition: Callable[[], T | None], what: str, timeout: float = TIMEOUT, interval: float = 0.0) -> T:

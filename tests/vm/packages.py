@@ -8,20 +8,10 @@ import tempfile
 from pathlib import Path
 
 from image import CACHE
-from support import REPOSITORY, binary, missing, require_tool
+from support import RELEASE, REPOSITORY, binary, released_program, require_tool
 
-# The commit of release 0.3.0.
-RELEASE = "4150770"
 POSTGRES = Path("/usr/lib/postgresql/15")
 HAPROXY = Path("/usr/sbin/haproxy")
-
-
-def released_program(name: str) -> Path:
-    """Returns a program of the previous release."""
-    path = Path(os.environ.get("MUSTER_RELEASED", REPOSITORY / "../shared/released"), RELEASE, name).resolve()
-    if not path.exists():
-        missing(f"{path} does not exist; set MUSTER_RELEASED")
-    return path
 
 
 def old_package() -> Path:

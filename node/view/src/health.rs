@@ -86,9 +86,14 @@ pub(crate) fn findings(status: &Status) -> Vec<Finding> {
     found.extend(services.flat_map(of_service));
     for problem in &cluster.problems {
         let is_repetition = repeats_crash(status, problem);
-        let is_same = |it: &Finding| it.kind == problem.kind && it.service == problem.service;
-        if !is_repetition || !found.iter().any(|it| is_same(it) && !it.is_repetition) {
-            found.push(Finding { is_repetition, ..catalog::finding(status, problem) });
+        let finding = Finding { is_repetition, ..catalog::finding(status, problem) };
+        // The finding of a service in a crash loop has the same kind, and takes the node of the first report.
+        let of_service = found.iter_mut().find(|it| {
+            is_repetition && it.kind == problem.kind && it.service == problem.service && it.node.is_none()
+        });
+        match of_service {
+            Some(of_service) => of_service.node = finding.node,
+            None => found.push(finding),
         }
     }
     group_ingress(&mut found);

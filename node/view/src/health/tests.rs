@@ -110,6 +110,8 @@ fn scripts_find_a_crash_loop_by_the_kinds_of_both_the_state_and_the_loop() {
             status.problems.push(problem(kind::RESTART_LOOP, "it restarts"));
         });
         assert_eq!(found.iter().map(|it| it.kind.as_str()).collect::<Vec<_>>(), expected);
+        let restart_loop = found.iter().find(|it| it.kind == kind::RESTART_LOOP).unwrap();
+        assert_eq!(restart_loop.node.as_deref(), Some("n2"));
     }
 }
 

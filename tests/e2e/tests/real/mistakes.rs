@@ -6,7 +6,7 @@ use libtest_mimic::Trial;
 use muster_harness::{Cluster, HarnessError, network, wait};
 use muster_test_support::PATIENCE;
 
-use crate::expect::{comes_to_say, said, says, until_timeout};
+use crate::expect::{comes_to_say, first_response, said, says, until_timeout};
 use crate::stage::{Played, Stage};
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
@@ -173,7 +173,7 @@ fn joining(cluster: &mut Cluster) -> Played {
     let host = cluster.outside(&name)?;
     says(&host.muster("join", &["--token", &fresh, &first])?, 108, &["in the cluster already"])?;
     // The node never started, so it can be removed like any absent node.
-    says(&cluster.musterctl(&["node", "remove", &name, "--yes"])?, 0, &[])
+    says(&first_response(|| cluster.musterctl(&["node", "remove", &name, "--yes"]))?, 0, &[])
 }
 
 /// A token of the same cluster with another secret.

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 use muster_core::promotion::{Fork, Position};
@@ -28,6 +29,35 @@ fn path(wal: &Path, timeline: u64) -> PathBuf {
 /// The name of the WAL segment that contains a position.
 pub(super) fn segment_name(at: Position, segment_bytes: u64) -> String {
     format!("{:08X}{:08X}{:08X}", at.timeline, at.offset >> 32, (at.offset & 0xffff_ffff) / segment_bytes)
+}
+
+/// The names of the segment that contains `start`, and of the last segment of its timeline. `None` if the former is missing, or
+/// is only preallocated.
+pub(super) fn segment_range(
+    wal: &Path,
+    start: Position,
+    segment_bytes: u64,
+) -> Result<Option<[String; 2]>, Error> {
+    let first = segment_name(start, segment_bytes);
+    let (path, mut magic) = (wal.join(&first), [0; 2]);
+    match fs::File::open(&path).and_then(|mut file| file.read_exact(&mut magic)) {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) => {
+            return Ok(None);
+        }
+        result => result.map_err(Error::io("read", &path))?,
+    }
+    if magic == [0; 2] {
+        return Ok(None);
+    }
+    let (prefix, mut last) = (format!("{:08X}", start.timeline), first.clone());
+    for entry in fs::read_dir(wal).map_err(Error::io("read", wal))? {
+        let name = entry.map_err(Error::io("read", wal))?.file_name().to_string_lossy().into_owned();
+        let is_segment = name.len() == first.len() && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+        if is_segment && name.starts_with(&prefix) {
+            last = last.max(name);
+        }
+    }
+    Ok(Some([first, last]))
 }
 
 /// The forks that lead to the latest timeline, newest first.

@@ -40,9 +40,11 @@ pub(super) fn check_present(layout: &Layout, version: u32) -> Result<(), Error> 
 pub(super) async fn check_pending(layout: &Layout, control: &ControlData) -> Result<(), Error> {
     let redo = control.position("Latest checkpoint's TimeLineID", "Latest checkpoint's REDO location")?;
     for start in history::starts_from(&layout.wal(), redo)? {
-        // It always exits with an error at the end of the WAL.
-        let mut command = tools::waldump(layout, start);
-        let output = process::run(command.arg("--rmgr=Tablespace"), tools::WALDUMP_TIME).await?;
+        let Some(mut command) = tools::waldump(layout, control, start, &["--rmgr=Tablespace"])? else {
+            continue;
+        };
+        // It exits with an error if the WAL ends within a segment.
+        let output = process::run(&mut command, tools::WALDUMP_TIME).await?;
         let is_usable = |path: &&Path| {
             path.metadata()
                 .is_ok_and(|found| found.is_dir() && found.uid() == nix::unistd::geteuid().as_raw())

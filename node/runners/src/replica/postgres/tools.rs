@@ -8,7 +8,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::Command;
 
 use super::sql::parse_lsn;
-use super::{Layout, config};
+use super::{Layout, config, history};
 use crate::replica::backend::Error;
 use crate::replica::process::{self, Output};
 use crate::task_clock::timeout;
@@ -142,17 +142,33 @@ impl ControlData {
     }
 }
 
-/// `pg_waldump` for the records of a timeline from `start` on.
-pub(super) fn waldump(layout: &Layout, start: Position) -> Command {
+/// `pg_waldump` for the records of a timeline from `start` on; `None` if the segment of `start` has not been written.
+pub(super) fn waldump(
+    layout: &Layout,
+    control: &ControlData,
+    start: Position,
+    options: &[&str],
+) -> Result<Option<Command>, Error> {
+    let segment_bytes = control.number("Bytes per WAL segment")?.max(1);
+    let Some(segments) = history::segment_range(&layout.wal(), start, segment_bytes)? else {
+        return Ok(None);
+    };
     let mut command = tool(layout, "pg_waldump");
     command.arg("--path").arg(layout.wal()).arg(format!("--timeline={}", start.timeline));
     command.arg(format!("--start={:X}/{:X}", start.offset >> 32, start.offset & 0xffff_ffff));
-    command
+    // Without these names, it reads the segment size from any segment, and fails if that one is preallocated with zeros.
+    command.args(options).args(segments);
+    Ok(Some(command))
 }
 
 /// The line of `pg_waldump` for the last valid record of a timeline, if one begins at or after `start`.
-pub(super) async fn last_wal_record(layout: &Layout, start: Position) -> Result<Option<String>, Error> {
-    let mut job = process::spawn(&mut waldump(layout, start))?;
+pub(super) async fn last_wal_record(
+    layout: &Layout,
+    control: &ControlData,
+    start: Position,
+) -> Result<Option<String>, Error> {
+    let Some(mut command) = waldump(layout, control, start, &[])? else { return Ok(None) };
+    let mut job = process::spawn(&mut command)?;
     let read = async {
         let (mut last, mut stderr) = (None, String::new());
         // The line of one commit can be longer than the output that `process::run` keeps.
@@ -168,7 +184,7 @@ pub(super) async fn last_wal_record(layout: &Layout, start: Position) -> Result<
     let (last, output) = result.map_err(|error| Error::Failed(format!("pg_waldump failed: {error}")))?;
     let last =
         last.map(|line| String::from_utf8_lossy(line.get(..MAX_LINE_BYTES).unwrap_or(&line)).into_owned());
-    // It always exits with an error at the end of the WAL. Any other error could hide later records.
+    // It exits with an error if the WAL ends within a segment. Any other error could hide later records.
     let is_end = ["error in WAL record", "could not find"].iter().any(|text| output.stderr.contains(text));
     if is_end && output.status.code().is_some() {
         Ok(last)

@@ -39,7 +39,7 @@ pub(super) async fn find(layout: Layout) -> Result<Position, Error> {
             break;
         }
         // The server may have the history file of a timeline without any of its records.
-        let Some(line) = tools::last_wal_record(&layout, start).await? else { continue };
+        let Some(line) = tools::last_wal_record(&layout, &control, start).await? else { continue };
         let offset = end_of_record(&line, geometry)
             .ok_or_else(|| Error::Failed(format!("pg_waldump printed {line:?}")))?;
         end = Some(Position { timeline: start.timeline, offset });

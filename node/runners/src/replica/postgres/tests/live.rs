@@ -98,6 +98,19 @@ async fn a_promotion_starts_the_given_timeline_at_the_response() {
 }
 
 #[tokio::test]
+async fn preallocated_segments_do_not_hide_the_end_of_the_wal() {
+    let Some(mut fixture) = database().await else { return };
+    let end = fixture.respond().await;
+    // With so many, one of them is almost certainly the first entry of the directory.
+    for number in 0x10..0x100 {
+        let segment = fs::File::create(fixture.wal(&format!("00000001{number:016X}"))).unwrap();
+        segment.set_len(16 << 20).unwrap();
+    }
+    assert_eq!(wal_end::find(fixture.postgres.layout.clone()).await, Ok(end));
+    fixture.postgres.stop().await;
+}
+
+#[tokio::test]
 async fn a_promotion_at_another_position_than_the_response_ends_the_run() {
     let Some(mut fixture) = database().await else { return };
     let end = fixture.respond().await;

@@ -114,6 +114,9 @@ async fn the_end_of_the_wal_lies_on_a_timeline_that_the_server_has_reached() {
     ] {
         let fixture = standby(15, at(1, 0x28), at(1, minimum));
         fs::write(fixture.wal("00000003.history"), "1\t0/200\tno recovery target specified\n").unwrap();
+        for timeline in [1, 3] {
+            fs::write(fixture.wal(&format!("{timeline:08X}{:016X}", 0)), "header").unwrap();
+        }
         let print = |&(timeline, offset): &(u64, u64)| {
             format!(
                 "[ $3 != --timeline={timeline} ] || echo 'rmgr: Heap        len (rec/tot):     32/    32, tx:        725, \

@@ -1,4 +1,4 @@
-"""The previous release is upgraded with the package under load, gets new features, and then loses power."""
+"""The previous release is upgraded with the package under load, and then loses its agents, network and power."""
 
 import contextlib
 import shutil
@@ -8,7 +8,7 @@ import pytest
 
 import packages
 from installation import OLD_MUSTERCTL, PASSWORD, SQL_PORT, Installation, Requests, Session, get, install, sql
-from ledger import Ledger, service_file
+from ledger import Ledger, server_pid, service_file
 from machines import DIRECTORY, Guest, in_parallel, wait_for
 
 WEB_PORT = 8000
@@ -55,18 +55,7 @@ name = "insert"
 command = ["sh", "-c", '''psql -X -h 127.0.0.1 -p {SQL_PORT} -c "INSERT INTO runs VALUES ('$MUSTER_RUN')"''']
 env = {{ PGUSER = "shop", PGDATABASE = "postgres", PGPASSWORD = {{ secret = "password" }} }}
 """
-EXCLUSIVE = """
-[[service]]
-name = "single"
-[[service.task]]
-name = "idle"
-[service.task.exec]
-command = ["sh", "-c", "exec sleep 86400"]
-"""
-
-
-def web_file(route=""):
-    return f"""
+WEB = f"""
 [[service]]
 name = "web"
 mode = "replicated"
@@ -75,7 +64,8 @@ count = 2
 name = "http"
 port = 8080
 publish = {WEB_PORT}
-{route}
+host = "{HOST}"
+certificate = "none"
 [[service.task]]
 name = "server"
 [service.task.exec]
@@ -116,13 +106,14 @@ def inserting(cluster):
 
 
 def read_page(guest, _=None):
-    assert get(guest, WEB_PORT) == GREETING
+    assert get(guest, WEB_PORT) == get(guest, 80, HOST) == GREETING
+    return True
 
 
 def deploy(cluster):
     for name, value in SECRETS.items():
         cluster.run("secret", "create", name, input=value)
-    cluster.apply(DATABASE + web_file())
+    cluster.apply(DATABASE + WEB)
     psql = "runuser -u postgres -- psql -XAtq -v ON_ERROR_STOP=1"
     [primary] = wait_for(
         lambda: [each for each in cluster.guests if each.run(psql, "SELECT pg_is_in_recovery()").strip() == "f"],
@@ -130,10 +121,10 @@ def deploy(cluster):
     )
     primary.run(psql, SCHEMA)
     for guest in cluster.guests:
-        wait_for(lambda guest=guest: sql(guest, "SELECT 1") and get(guest, WEB_PORT), f"the ports of {guest}")
+        wait_for(lambda guest=guest: sql(guest, "SELECT 1") and read_page(guest), f"the ports of {guest}")
     cluster.apply(JOB)
     wait_for_job(cluster)
-    cluster.wait_healthy()
+    cluster.apply(service_file())
 
 
 def wait_for_job(cluster):
@@ -154,27 +145,28 @@ def assert_no_row_is_lost(cluster, writes):
 
 
 def lasting_processes(guest):
-    """Returns the IDs of the guard, of PostgreSQL's postmaster and of the web server, if the guest has one."""
+    """Returns the IDs of the guard, of PostgreSQL's postmaster, and of any web server and ledger on the guest."""
     return guest.run(
         "systemctl show -p MainPID --value muster-guard; head -n1 /var/lib/postgresql/shop/postmaster.pid;"
-        "pgrep --oldest --full '^busybox httpd' || true"
+        "pgrep --oldest --full '^busybox httpd' || true; pgrep --exact ledger-server || true"
     ).split()
 
 
 def use_old_musterctl(cluster, secret):
     cluster.musterctl = OLD_MUSTERCTL
     try:
-        assert {"db", "tick", "web"} <= {each["name"] for each in cluster.ctl("status")["services"]}
+        assert {"db", "ledger", "tick", "web"} <= {each["name"] for each in cluster.ctl("status")["services"]}
         cluster.run("secret", "create", secret, input="value")
         assert {*SECRETS, secret} <= set(cluster.run("-o", "name", "secret", "list").stdout.split())
         cluster.apply(JOB)
-        for command in ("status", "node list", "events", "job history tick", "service logs db --tail 1"):
+        lists = ("node list", "volume list", "route list")
+        for command in ("status", *lists, "events", "job history tick", "service logs db --tail 1"):
             cluster.run(*command.split())
     finally:
         cluster.musterctl = "musterctl"
 
 
-def upgrade(cluster, package, writes):
+def upgrade(cluster, package, writes, ledger):
     before = in_parallel(lasting_processes, cluster.guests)
     revision = cluster.ctl("status")["cluster"]["revision"]
     with Requests(cluster.guests, read_page) as pages:
@@ -188,19 +180,21 @@ def upgrade(cluster, package, writes):
             cluster.wait_healthy()
             writes.wait_successes(cluster.guests)
             pages.wait_successes(cluster.guests)
+            ledger.wait_writes()
             passed(f"{guest} is upgraded")
         events = ("-o", "json", "events", "--since", str(revision))
         wait_for(lambda: "FeaturesRaised" in cluster.run(*events).stdout, "the new feature level")
         wait_for_job(cluster)
     assert in_parallel(lasting_processes, cluster.guests) == before
     assert not writes.failures + pages.failures
+    assert not ledger.errors
     assert_no_row_is_lost(cluster, writes)
     runs = [entry["run"] for entry in cluster.ctl("job", "history", "tick")["history"] if entry["kind"] == "run"]
     assert all(run["state"] in ("queued", "running", "succeeded") for run in runs), runs
     passed(f"no process was replaced, and none of {len(writes.succeeded) + len(pages.succeeded)} requests failed")
 
 
-def kill_all_agents(cluster, writes):
+def kill_all_agents(cluster, writes, ledger):
     has_moved = "journalctl -b -u muster | grep 'the voter process acknowledges heartbeats'"
     for guest in cluster.guests:
         wait_for(lambda guest=guest: guest.run(has_moved), f"the voter process of {guest}")
@@ -213,29 +207,29 @@ def kill_all_agents(cluster, writes):
         while time.monotonic() < end:
             writes.wait_successes(cluster.guests)
             pages.wait_successes(cluster.guests)
+            ledger.wait_writes()
         in_parallel(lambda guest: guest.run("systemctl start muster"), cluster.guests)
         cluster.wait_healthy()
         writes.wait_successes(cluster.guests)
     assert in_parallel(lasting_processes, cluster.guests) == before
     assert not writes.failures + pages.failures
+    assert not ledger.errors
     passed(f"no request failed in {AGENT_OUTAGE_SECONDS} s without agents")
 
 
-def cut_the_network(cluster, writes):
+def cut_the_network(cluster, writes, ledger):
     def primary():
         query = "SELECT pg_postmaster_start_time() WHERE NOT pg_is_in_recovery()"
         return wait_for(lambda: sql(cluster.guests[0], query), "the primary")
 
-    def exclusive():
-        return in_parallel(lambda guest: guest.run("pgrep --full '^sleep 86400' || true").split(), cluster.guests)
-
     # Tasks that the previous release has started are not suspended until their next start.
     cluster.run("service", "restart", "db")
-    cluster.apply(EXCLUSIVE)
-    wait_for(lambda: any(exclusive()), "the exclusive service")
+    cluster.run("service", "restart", "ledger")
+    ledger.wait_writes()
+    ledger.wait_redundant()
     cluster.wait_healthy()
     writes.wait_successes(cluster.guests)
-    before = primary(), exclusive()
+    before = primary(), in_parallel(server_pid, cluster.guests)
     for guest in cluster.guests:
         guest.cut()
     time.sleep(BLACKOUT_SECONDS)
@@ -243,38 +237,30 @@ def cut_the_network(cluster, writes):
         guest.reconnect()
     cluster.wait_healthy()
     writes.wait_successes(cluster.guests)
-    assert (primary(), exclusive()) == before
-    cluster.ctl("service", "remove", "single")
-    passed(f"the primary and the exclusive service kept their processes in {BLACKOUT_SECONDS} s without a network")
+    ledger.wait_writes()
+    assert (primary(), in_parallel(server_pid, cluster.guests)) == before
+    passed(f"the primary and the ledger kept their processes in {BLACKOUT_SECONDS} s without a network")
 
 
-def lose_power(cluster, writes):
+def lose_power(cluster, writes, ledger):
     def wait_for_service(guests):
         ledger.wait_writes()
         writes.wait_successes(guests)
         for guest in guests:
-            wait_for(lambda guest=guest: get(guest, 80, HOST) == GREETING, f"the route on {guest}")
+            wait_for(lambda guest=guest: read_page(guest), f"the route on {guest}")
 
-    cluster.apply(web_file(f'host = "{HOST}"\ncertificate = "none"'))
-    cluster.apply(service_file())
-    with Ledger(cluster) as ledger:
+    for victims in (*([guest] for guest in cluster.guests), cluster.guests):
+        in_parallel(Guest.power_off, victims)
+        if survivors := [guest for guest in cluster.guests if guest not in victims]:
+            wait_for_service(survivors)
+        in_parallel(Guest.power_on, victims)
         wait_for_service(cluster.guests)
+        ledger.wait_redundant()
         cluster.wait_healthy()
-        use_old_musterctl(cluster, "with-new-features")
-        passed("the volume and the route work")
-        for victims in (*([guest] for guest in cluster.guests), cluster.guests):
-            in_parallel(Guest.power_off, victims)
-            if survivors := [guest for guest in cluster.guests if guest not in victims]:
-                wait_for_service(survivors)
-            in_parallel(Guest.power_on, victims)
-            wait_for_service(cluster.guests)
-            ledger.wait_redundant()
-            cluster.wait_healthy()
-            ledger.assert_complete(ledger.hosts()[0])
-            assert_no_row_is_lost(cluster, writes)
-            passed(f"no write was lost with the power of {victims}")
-        in_parallel(read_page, cluster.guests)
-        wait_for_job(cluster)
+        ledger.assert_complete(ledger.hosts()[0])
+        assert_no_row_is_lost(cluster, writes)
+        passed(f"no write was lost with the power of {victims}")
+    wait_for_job(cluster)
 
 
 def test_the_previous_release_is_upgraded_and_loses_power(cluster, tmp_path):
@@ -283,13 +269,14 @@ def test_the_previous_release_is_upgraded_and_loses_power(cluster, tmp_path):
     cluster.create(old)
     passed("the previous release is installed")
     deploy(cluster)
-    passed("the services run")
-    with inserting(cluster) as writes:
-        upgrade(cluster, new, writes)
-        kill_all_agents(cluster, writes)
-        cut_the_network(cluster, writes)
+    with Ledger(cluster) as ledger, inserting(cluster) as writes:
+        cluster.wait_healthy()
+        passed("the services run")
+        upgrade(cluster, new, writes, ledger)
+        kill_all_agents(cluster, writes, ledger)
         use_old_musterctl(cluster, "after-the-upgrade")
         passed("the old musterctl works")
-        lose_power(cluster, writes)
+        cut_the_network(cluster, writes, ledger)
+        lose_power(cluster, writes, ledger)
     assert_no_row_is_lost(cluster, writes)
     passed(f"the database has all {len(writes.succeeded)} acknowledged rows")

@@ -8,7 +8,7 @@ import signal
 import subprocess
 import tempfile
 import urllib.request
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, ClassVar, Self
 
@@ -197,7 +197,7 @@ class Cluster:
         self.dev_process: subprocess.Popen[bytes] | None = None
         self._dev_arguments = dev_arguments if dev else None
         self._config = config
-        self._bin_dir = bin_dir
+        self.bin_dir = bin_dir
         self._cleanup = contextlib.ExitStack()
 
     def __enter__(self) -> Self:
@@ -268,9 +268,23 @@ class Cluster:
         """Returns the output of `muster dev` so far."""
         return (self.dir / "dev.log").read_text()
 
+    @contextlib.contextmanager
+    def upgraded(self) -> Iterator[None]:
+        """Agents that start in this block run a new copy of `muster`, at another path."""
+        directory = Path(tempfile.mkdtemp(prefix="bin-", dir=self.dir))
+        # The load balancer runs as another user.
+        directory.chmod(0o755)
+        shutil.copy(self.binary("muster"), directory)
+        (directory / "musterctl").symlink_to(self.binary("musterctl"))
+        original, self.bin_dir = self.bin_dir, directory
+        try:
+            yield
+        finally:
+            self.bin_dir = original
+
     def binary(self, name: str) -> str:
         """Returns the path of this cluster's `muster` or `musterctl`."""
-        return binary(name, self._bin_dir)
+        return binary(name, self.bin_dir)
 
     def node(self, name: str) -> Node:
         """Returns the node with this name."""

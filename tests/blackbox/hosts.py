@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from cluster import Cluster, Node, environment, run
-from support import background, kill_all, missing, require_tool
+from support import BIN_DIR, background, kill_all, missing, require_tool
 
 # Node nN has the addresses 10.0.0.N and fd00:1::N. The addresses 10.0.0.50 to 10.0.0.99 are free for virtual IPs.
 MAX_NODES = 49
@@ -199,10 +199,11 @@ class Hosts(Cluster):
         config: str | Callable[[Node], str] = "",
         node_settings: Callable[[Node], str] = lambda node: "",
         zones: Sequence[str] = (),
+        bin_dir: Path = BIN_DIR,
     ) -> None:
         assert nodes <= MAX_NODES, f"at most {MAX_NODES} hosts are supported"
         require_namespaces()
-        super().__init__(0, profile=profile, name=name, config=config, node_settings=node_settings)
+        super().__init__(0, profile=profile, name=name, config=config, node_settings=node_settings, bin_dir=bin_dir)
         self.nodes = [Host(self, number) for number in range(1, nodes + 1)]
         for host, zone in zip(self.nodes, zones, strict=False):
             host.zone = zone

@@ -6,7 +6,6 @@ import json
 import os
 import pwd
 import re
-import shutil
 import signal
 import socket
 import subprocess
@@ -219,7 +218,7 @@ def test_a_balancer_that_exits_is_restarted(hosts):
     wait_for(lambda: balancers(host) not in ([], [pid]) and ask_once(hosts, host.ip, WEB), "a new balancer")
 
 
-def test_an_agent_restart_and_upgrades_fail_no_request(hosts, monkeypatch):
+def test_an_agent_restart_and_upgrades_fail_no_request(hosts):
     host = next(host for host in hosts.nodes if host is not hosts.leader())
     [first] = balancers(host)
     established = connect(hosts, host.ip, WEB)
@@ -233,12 +232,10 @@ def test_an_agent_restart_and_upgrades_fail_no_request(hosts, monkeypatch):
         load.wait_for_successes()
         assert balancers(host) == [first]
 
-        for number in range(5 if LONG else 1):
+        for _ in range(5 if LONG else 1):
             before = set(balancers(host))
-            upgraded = shutil.copy(binary("muster"), hosts.dir / f"muster-{number}")
             host.kill_agent()
-            with monkeypatch.context() as patch:
-                patch.setattr(cluster_module, "binary", lambda name, path=upgraded: str(path))
+            with hosts.upgraded():
                 host.start()
             wait_for(lambda old=before: set(balancers(host)) - old, "a new process")
             wait_for(lambda: metric(host, "retiring_processes") == 1 and len(balancers(host)) == 2, "the hand-over")

@@ -64,14 +64,13 @@ def install(directory: Path, source: str) -> None:
 @pytest.fixture(scope="module")
 def hosts() -> Iterator[Hosts]:
     """Three hosts with DNS, which run copies of the programs so that a test can replace them."""
-    with tempfile.TemporaryDirectory(prefix="muster-test-") as directory, pytest.MonkeyPatch.context() as patch:
+    with tempfile.TemporaryDirectory(prefix="muster-test-") as directory:
         programs = Path(directory)
         # The load balancer runs as another user.
         programs.chmod(0o755)
         for name in ("muster", "musterctl"):
             install(programs, binary(name))
-        patch.setattr(support, "BIN_DIR", programs)
-        with Hosts(config=lambda node: f'[dns]\nlisten = ["{node.ip}:53"]') as started:
+        with Hosts(config=lambda node: f'[dns]\nlisten = ["{node.ip}:53"]', bin_dir=programs) as started:
             yield started
 
 
@@ -249,14 +248,14 @@ def test_an_agent_upgrade_fails_no_request(hosts: Hosts, web: Web) -> None:
     web.apply()
     with web.without_failures() as loads:
         for node in hosts.nodes * ROUNDS:
-            install(support.BIN_DIR, binary("muster"))
+            install(hosts.bin_dir, binary("muster"))
             agent = node.agent_pid()
             assert agent
             old = balancers(node)
             os.kill(agent, signal.SIGTERM)
             wait_for(lambda: not is_running(agent), "the agent to exit")  # noqa: B023
             loads["haproxy"].wait_for_successes(15)
-            node.run(binary("muster"), "guard", "--upgrade", "--run-dir", node.socket.parent)
+            node.run(hosts.binary("muster"), "guard", "--upgrade", "--run-dir", node.socket.parent)
             node.start()
             hosts.wait_healthy()
             wait_for(lambda: balancers(node) - old, "the new load balancer")  # noqa: B023

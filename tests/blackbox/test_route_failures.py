@@ -2,13 +2,11 @@
 
 import contextlib
 import re
-import shutil
 from collections import Counter
 from collections.abc import Iterator
 
 import pytest
 
-import cluster as cluster_module
 from hosts import Hosts
 from load import Load
 from routes import HEALTH_PATH, Authority, Connection, fetch, haproxies, require_haproxy, routed_service, secret
@@ -143,7 +141,7 @@ def test_a_route_moves_to_another_service_without_a_failed_request(hosts):
         wait_for(lambda: all(load.results[-1].body.get("service") == "green" for load in loads), "the other service")
 
 
-def test_a_restart_and_an_upgrade_of_the_agent_fail_no_request(hosts, monkeypatch):
+def test_a_restart_and_an_upgrade_of_the_agent_fail_no_request(hosts):
     host = hosts.nodes[0]
 
     def balancers() -> list[int]:
@@ -162,10 +160,8 @@ def test_a_restart_and_an_upgrade_of_the_agent_fail_no_request(hosts, monkeypatc
         host.start()
         wait_for(is_found, "the agent to find the ingress")
         host.run(binary("muster"), "guard", "--upgrade", "--run-dir", host.socket.parent)
-        upgraded = shutil.copy(binary("muster"), hosts.dir / "muster-upgraded")
         host.kill_agent()
-        with monkeypatch.context() as patch:
-            patch.setattr(cluster_module, "binary", lambda name: str(upgraded))
+        with hosts.upgraded():
             host.start()
         wait_for(lambda: balancer not in balancers() and is_found(), "the hand-over of the load balancer")
     assert haproxies(host) == before

@@ -91,7 +91,7 @@ impl Postgres {
         let standby_names = config::standby_names(&directive.quorum, &self.role);
         self.running = Running {
             version,
-            segment_bytes: control.number("Bytes per WAL segment")?.max(1),
+            segment_bytes: control.segment_bytes()?,
             has_followed: matches!(self.role, Role::Following(_)),
             senders_are_current: true,
             commits_wait: !standby_names.is_empty(),

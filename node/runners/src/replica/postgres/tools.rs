@@ -129,6 +129,11 @@ impl ControlData {
             .map_err(|_| Error::Failed(format!("pg_controldata does not print {label:?}")))
     }
 
+    /// The size of a WAL segment. It is never zero.
+    pub fn segment_bytes(&self) -> Result<u64, Error> {
+        Ok(self.number("Bytes per WAL segment")?.max(1))
+    }
+
     /// The position that two fields give.
     pub fn position(&self, timeline: &str, location: &str) -> Result<Position, Error> {
         let offset = parse_lsn(self.text(location));
@@ -149,8 +154,7 @@ pub(super) fn waldump(
     start: Position,
     options: &[&str],
 ) -> Result<Option<Command>, Error> {
-    let segment_bytes = control.number("Bytes per WAL segment")?.max(1);
-    let Some(segments) = history::segment_range(&layout.wal(), start, segment_bytes)? else {
+    let Some(segments) = history::segment_range(&layout.wal(), start, control.segment_bytes()?)? else {
         return Ok(None);
     };
     let mut command = tool(layout, "pg_waldump");

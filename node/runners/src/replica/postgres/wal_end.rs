@@ -27,7 +27,7 @@ pub(super) async fn find(layout: Layout) -> Result<Position, Error> {
     let size = |label| control.number(label).map(|bytes| bytes.max(1));
     let geometry = Geometry {
         page: size("WAL block size")?,
-        segment: size("Bytes per WAL segment")?,
+        segment: control.segment_bytes()?,
         alignment: size("Maximum data alignment")?,
     };
     let checkpoint = control.position("Latest checkpoint's TimeLineID", "Latest checkpoint location")?;

@@ -81,7 +81,7 @@ impl Source {
             format!("--encoding={}", row.text("encoding")),
             format!("--lc-collate={}", row.text("datcollate")),
             format!("--lc-ctype={}", row.text("datctype")),
-            format!("--wal-segsize={}", control.number("Bytes per WAL segment")? >> 20),
+            format!("--wal-segsize={}", control.segment_bytes()? >> 20),
         ];
         match row.text("provider") {
             "i" => initdb_options

@@ -5,7 +5,7 @@ mod check;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use muster_core::problem::kind;
@@ -84,18 +84,7 @@ pub(crate) fn findings(status: &Status) -> Vec<Finding> {
         .iter()
         .filter(|service| keeps_failing(service) || !explained.contains(service.name.as_str()));
     found.extend(services.flat_map(of_service));
-    for problem in &cluster.problems {
-        let is_repetition = repeats_crash(status, problem);
-        let finding = Finding { is_repetition, ..catalog::finding(status, problem) };
-        // The finding of a service in a crash loop has the same kind, and takes the node of the first report.
-        let of_service = found.iter_mut().find(|it| {
-            is_repetition && it.kind == problem.kind && it.service == problem.service && it.node.is_none()
-        });
-        match of_service {
-            Some(of_service) => of_service.node = finding.node,
-            None => found.push(finding),
-        }
-    }
+    add_reports(status, &mut found);
     group_ingress(&mut found);
     let listed: BTreeSet<&String> = cluster.problems.iter().map(|problem| &problem.message).collect();
     let others = cluster.warnings.iter().filter(|warning| !listed.contains(warning));
@@ -117,11 +106,27 @@ fn keeps_failing(service: &Service) -> bool {
     service.state == ServiceState::Crashing || service.has_crash_loop()
 }
 
-/// Whether this is a restart loop that the finding of its service reports. That of a paused rollout does not.
-fn repeats_crash(status: &Status, problem: &Problem) -> bool {
-    let is_its = |service: &&Service| problem.service.as_ref() == Some(&service.name);
-    problem.kind == kind::RESTART_LOOP
-        && status.services.iter().find(is_its).is_some_and(|it| keeps_failing(it) && it.paused().is_none())
+/// Adds the problems that the hosts and the leader report to the findings of nodes and services.
+///
+/// The finding of a failing service already describes its restart loops, unless it is that of a paused rollout. If it has the
+/// kind `restart_loop` itself, it replaces the first report and takes its node.
+fn add_reports(status: &Status, found: &mut Vec<Finding>) {
+    let failing =
+        status.services.iter().filter(|service| keeps_failing(service) && service.paused().is_none());
+    let failing: BTreeSet<&String> = failing.map(|service| &service.name).collect();
+    let loops = found.iter_mut().filter(|finding| finding.kind == kind::RESTART_LOOP);
+    let mut loops: BTreeMap<_, _> = loops.map(|finding| (finding.service.clone(), finding)).collect();
+    let mut reports = Vec::new();
+    for problem in &status.cluster.problems {
+        let is_repetition = problem.kind == kind::RESTART_LOOP
+            && problem.service.as_ref().is_some_and(|service| failing.contains(service));
+        let report = Finding { is_repetition, ..catalog::finding(status, problem) };
+        match is_repetition.then(|| loops.remove(&problem.service)).flatten() {
+            Some(of_service) => of_service.node = report.node,
+            None => reports.push(report),
+        }
+    }
+    found.extend(reports);
 }
 
 /// Replaces the `ingress` findings of all but the first nodes by one that names those nodes.

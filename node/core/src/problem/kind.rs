@@ -180,7 +180,7 @@ problem_kinds! {
     CERTIFICATE_REFUSED = "certificate_refused": Host, Warning, None, InMessage;
     /// There are several hosts but only one voter.
     SINGLE_VOTER = "single_voter": Host, Warning, None, InMessage;
-    /// An instance keeps failing. It is not listed while its service is `service_crashing`.
+    /// An instance keeps failing. While its service is `service_crashing`, only JSON and metrics list both.
     RESTART_LOOP = "restart_loop": Host, Warning, None, InMessage;
     /// After the worst loss of one host, an instance could not be placed, or a pinned service would have fewer than `min_ready`
     /// ready instances. Found within 12 s after the last change.

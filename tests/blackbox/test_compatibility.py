@@ -58,3 +58,8 @@ def test_openapi_document(pair):
 def test_state(pair, state):
     pair.advance(state)
     assert_listed(state.name, pair.compare(state))
+
+
+def test_problems_of_the_machine_have_not_hidden_every_verdict(pair):
+    """The verdict of `check` is not compared during such a problem, so this version must not report one by mistake."""
+    assert set(pair.disturbances) != {(False, True)}, "only this version reports a problem of the machine, in all states"

@@ -12,7 +12,7 @@ from api_support import Api
 from cluster import run
 from compatibility import text
 from compatibility.comparison import ABSENT, ANY
-from compatibility.documents import is_disturbed, normalize
+from compatibility.documents import is_disturbed, normalize, shape
 from support import TIMEOUT
 
 
@@ -37,6 +37,15 @@ class Client:
             return text.metrics(self.api.cluster.nodes[0].get("/metrics"))
         status, document = self.get(operands[0])
         return {"status": status, "json": _verdict(document)}
+
+    def change(self, command: str) -> dict[str, Any]:
+        """Runs a command that changes the cluster. It cannot be repeated, so values that depend on timing are omitted."""
+        done = self._run("-o", "json", *shlex.split(command))
+        return {"exit": done.returncode, "json": shape(_parse(done.stdout))}
+
+    def is_disturbed(self) -> bool:
+        """Tells whether the verdict of `check` is exempt from the comparison, because of a problem of the machine."""
+        return is_disturbed(_parse(self._run("-o", "json", "check", "--stale").stdout))
 
     def get(self, path: str) -> tuple[int, Any]:
         """Returns the status and the body of a response of the HTTP API."""

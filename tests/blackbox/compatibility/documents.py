@@ -8,7 +8,7 @@ from compatibility.comparison import ANY, Members
 
 # Only the type of these fields is compared. So is that of times.
 VOLATILE = re.compile(
-    r"revision|rollout|generation|session|term|timeline|sequence|\w+_index|membership_id|pid|port|restarts|score"
+    r"revision|rollout|generation|session|term|timeline|sequence|\w+_index|membership_id|pid|restarts|score"
     r"|version|guard_version|pem|pin|to|summary|warnings|reasons|scores"
 )
 # Prose and measurements, which may also be null.
@@ -41,10 +41,10 @@ PARTS = [
 def normalize(value: Any, field: str = "") -> Any:
     """Returns the observation of a JSON value."""
     if OPTIONAL.fullmatch(field):
-        return ANY if value is None else _shape(value)
-    # Numeric IDs are revisions.
-    if VOLATILE.fullmatch(field) or (field == "id" and str(value).isdigit()):
-        return _shape(value)
+        return ANY if value is None else shape(value)
+    # Numeric IDs are revisions, and each cluster has its own port numbers.
+    if VOLATILE.fullmatch(field) or (field in ("id", "port") and str(value).isdigit()):
+        return shape(value)
     if isinstance(value, dict):
         return {key: normalize(item, key) for key, item in value.items()}
     if isinstance(value, list):
@@ -68,9 +68,10 @@ def _is_of_the_machine(item: Any) -> bool:
     return isinstance(item, dict) and item.get("kind") in OF_THE_MACHINE
 
 
-def _shape(value: Any) -> Any:
+def shape(value: Any) -> Any:
+    """Returns the fields and types of a JSON value, without the elements of its lists."""
     if isinstance(value, dict):
-        return {key: ANY if item is None else _shape(item) for key, item in value.items()}
+        return {key: ANY if item is None else shape(item) for key, item in value.items()}
     return None if value is None else f"<{type(value).__name__}>"
 
 

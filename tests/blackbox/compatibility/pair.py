@@ -27,6 +27,9 @@ class Pair:
         self.mixed = Client(self.current.api, self.released.musterctl, is_mixed=True)
         self._threads = threads
         self._entered = 0
+        self._differences_of_changes: dict[str, list[str]] = {}
+        # For each compared state, whether each cluster reported a problem of the machine.
+        self.disturbances: list[tuple[bool, bool]] = []
         self._entering: str | None = None
 
     def advance(self, target: State) -> None:
@@ -36,8 +39,13 @@ class Pair:
             self._entering = state.name
             list(self._threads.map(lead_from_n1, self.clusters))
             list(self._threads.map(state.enter, self.clusters))
+            self._differences_of_changes[state.name] = [line for it in state.changes for line in self._change(it)]
             self._wait_reached(state)
             self._entered, self._entering = self._entered + 1, None
+
+    def _change(self, command: str) -> list[str]:
+        released, current = self._threads.map(lambda client: client.change(command), (self.released, self.current))
+        return list(map(str, differences(released, current, f"'{command}'")))
 
     def _wait_reached(self, state: State) -> None:
         released = self.clusters[0]
@@ -55,13 +63,14 @@ class Pair:
             if state.has_quorum:
                 list(self._threads.map(lead_from_n1, self.clusters))
             found |= {request: self._differences(request) for request in pending}
-            lines = [line for request in requests for line in found[request]]
+            lines = self._differences_of_changes[state.name] + [line for it in requests for line in found[it]]
             # The first round does not count, because on a busy machine it may take that long itself.
             deadline = deadline or time.monotonic() + TIMEOUT
             pending = [request for request in requests if complaints(state.name, found[request])[0]]
             if not pending and complaints(state.name, lines)[1]:
                 pending = requests
             if not pending or time.monotonic() > deadline:
+                self.disturbances.append((self.released.is_disturbed(), self.current.is_disturbed()))
                 return lines
             time.sleep(0.2)
 

@@ -18,13 +18,17 @@ PORT = free_port()
 
 @dataclass
 class State:
-    """`enter` continues from the previous state. `is_reached` tests the release's status; this version must follow."""
+    """`enter` continues from the previous state, and the commands in `changes` then run once.
+
+    `is_reached` tests the release's status; this version must follow.
+    """
 
     name: str
     enter: Callable[[Cluster], None]
     requests: list[str]
     is_reached: Callable[[Any], bool] = lambda status: True
     has_quorum: bool = True
+    changes: tuple[str, ...] = ()
 
 
 def lead_from_n1(cluster: Cluster) -> None:
@@ -85,21 +89,14 @@ def _running(cluster: Cluster) -> None:
         service_file("api", mode="replicated", extra="count = 2\n" + _on("n1", "n2")),
         service_file("agent", mode="everywhere"),
         service_file("report", mode="job", script="true", extra=_on("n1")),
-        service_file("stopped", extra=_on("n1")),
     ):
         cluster.apply(text)
-    _ctl(cluster, "service stop stopped")
-    cluster.run("job", "run", "report", "--wait")
+    (cluster.dir / "stopped.toml").write_text(service_file("stopped", extra=_on("n1")))
     (cluster.dir / "changed.toml").write_text(service_file("web", script="exec sleep 1000", extra=_on("n3", "n2")))
-
-
-def _drained(cluster: Cluster) -> None:
-    _ctl(cluster, "drain n3")
 
 
 def _promotable(cluster: Cluster) -> None:
     _ctl(cluster, "undrain n3")
-    _ctl(cluster, "move web --to n3")
     cluster.apply(redis_service_file(cluster, "db"))
     _move_primary(cluster, "n3")
 
@@ -107,7 +104,6 @@ def _promotable(cluster: Cluster) -> None:
 def _faulty(cluster: Cluster) -> None:
     route = f'[[service.port]]\nname = "http"\nport = {PORT}\nhost = "site.test"\ncertificate = "none"\n'
     cluster.apply(service_file("broken", mode="job", script="exit 3", extra=_on("n1")))
-    cluster.run("job", "run", "broken", "--wait", check=False)
     cluster.apply(service_file("nowhere", extra=_only("== none") + route), "--detach")
 
 
@@ -123,7 +119,6 @@ def _crashing(cluster: Cluster) -> None:
 def _paused(cluster: Cluster) -> None:
     _ctl(cluster, "service remove crash partly")
     _move_primary(cluster, "n1")
-    _ctl(cluster, "cluster pause --for 30m --reason test")
 
 
 def _node_lost(cluster: Cluster) -> None:
@@ -174,8 +169,14 @@ STATES = [
             *("service remove web", "service scale web 2", "job run web", "move web --to none"),
             *("service start web", "service stop stopped", "uncordon n2"),
         ],
+        changes=("service apply -f stopped.toml", "service stop stopped", "job run report --wait"),
     ),
-    State("drained", _drained, ["node show n3", "service explain web", "move web --to n3", "event DrainStarted"]),
+    State(
+        "drained",
+        lambda cluster: None,
+        ["node show n3", "service explain web", "move web --to n3", "event DrainStarted"],
+        changes=("drain n3",),
+    ),
     State(
         "promotable",
         _promotable,
@@ -184,6 +185,7 @@ STATES = [
             *("drill service/web --dry-run", "service promote db --node n1 --yes", "GET /v1/simulate?lose=n3"),
         ],
         lambda status: not {"cannot_fail_over", "replica_stale"} & _problems(status),
+        changes=("move web --to n3",),
     ),
     State(
         "faulty",
@@ -193,6 +195,7 @@ STATES = [
             *("wait service/nowhere --for running --timeout 1s", "event JobFailed", "GET /v1/routes"),
         ],
         lambda status: _state(status, "nowhere") == "unplaced" and "job_failed" in _problems(status),
+        changes=("job run broken --wait",),
     ),
     State(
         "crashing",
@@ -200,7 +203,12 @@ STATES = [
         ["service show crash", "service show partly"],
         lambda status: sum(problem["kind"] == "restart_loop" for problem in status["cluster"]["problems"]) == 2,
     ),
-    State("paused", _paused, ["cluster show", "event ClusterPaused ServiceRemoved"]),
+    State(
+        "paused",
+        _paused,
+        ["cluster show", "event ClusterPaused ServiceRemoved"],
+        changes=("cluster pause --for 30m --reason test",),
+    ),
     State(
         "node_lost",
         _node_lost,

@@ -52,6 +52,8 @@ enum StepError {
     Silent(io::Error),
     #[error("cannot be started: {0}")]
     Guard(#[from] GuardError),
+    #[error("cannot be started, because the guard runs an older version")]
+    OldGuard,
     #[error("has not taken over: {0}")]
     Move(io::Error),
 }
@@ -120,7 +122,11 @@ impl Supervisor {
             let state = Arc::clone(&states.borrow_and_update());
             let is_wanted = wants_process(&state, &handles);
             let outcome = self.step(is_wanted, &handles.agent).await;
-            let pause = *outcome.as_ref().unwrap_or(&RETRY_AFTER);
+            let pause = match &outcome {
+                Ok(pause) => *pause,
+                Err(StepError::OldGuard) => CHECK_GUARD_EVERY,
+                Err(_) => RETRY_AFTER,
+            };
             self.report(outcome.err(), is_wanted, &handles);
             let exit = async {
                 match &mut self.forwarding {
@@ -155,7 +161,7 @@ impl Supervisor {
                     return Ok(CHECK_EVERY);
                 }
                 if !agent.can_run_voter() {
-                    return Ok(CHECK_GUARD_EVERY);
+                    return if agent.has_guard() { Err(StepError::OldGuard) } else { Ok(CHECK_GUARD_EVERY) };
                 }
                 let is_due = self.last_start.is_none_or(|(at, pause)| clock::monotonic() - at >= pause);
                 if is_due {
@@ -263,12 +269,18 @@ impl Supervisor {
         let is_crash_looping = self
             .last_start
             .is_some_and(|(at, pause)| pause >= PROBLEM_AFTER && now - at < pause + PROBLEM_AFTER);
+        let see_log = |text: &str| {
+            format!("{text}; see {} on that host", handles.agent.daemon_log(Daemon::Voter).display())
+        };
         let text = match error {
             // A guard that is absent or stopping is reported by itself.
             Some(StepError::Guard(GuardError::Unreachable | GuardError::Refused(Refusal::Stopping))) => None,
-            Some(StepError::Node(error)) => Some(format!("cannot be replaced: {error}")),
-            Some(error) => Some(error.to_string()),
-            None => (is_crash_looping && self.failure.is_none()).then(|| "keeps exiting".to_owned()),
+            Some(error @ StepError::OldGuard) => {
+                Some(format!("{error}; run 'systemctl reload muster-guard' on that host"))
+            }
+            Some(StepError::Node(error)) => Some(see_log(&format!("cannot be replaced: {error}"))),
+            Some(error) => Some(see_log(&error.to_string())),
+            None => (is_crash_looping && self.failure.is_none()).then(|| see_log("keeps exiting")),
         };
         if let Some(text) = text {
             self.failure = Some((self.failure.as_ref().map_or(now, |(since, _)| *since), text));
@@ -277,9 +289,7 @@ impl Supervisor {
         }
         let lasting = self.failure.as_ref().filter(|(since, _)| now - *since >= PROBLEM_AFTER);
         let problem = lasting.map(|(_, text)| {
-            let (name, log) = (&handles.name, handles.agent.daemon_log(Daemon::Voter));
-            let message = format!("the voter process on {name} {text}; see {} on that host", log.display());
-            Problem::new(kind::VOTER_PROCESS, message)
+            Problem::new(kind::VOTER_PROCESS, format!("the voter process on {} {text}", handles.name))
         });
         handles.problems.set("voter", problem.into_iter().collect());
     }

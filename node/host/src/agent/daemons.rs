@@ -94,10 +94,16 @@ impl AgentHandle {
         self.data_dir.join(format!("logs/{}.log", daemon.name()))
     }
 
+    /// Whether a guard is connected.
+    #[must_use]
+    pub fn has_guard(&self) -> bool {
+        self.view.borrow().boot.is_some()
+    }
+
     /// Whether a guard is connected that keeps the voter process until its other tasks have stopped.
     #[must_use]
     pub fn can_run_voter(&self) -> bool {
-        self.view.borrow().boot.is_some() && self.guard.version() >= STOPS_LAST_VERSION
+        self.has_guard() && self.guard.version() >= STOPS_LAST_VERSION
     }
 
     /// Lists the tasks of a daemon. The guard forgets them once all have exited.

@@ -297,7 +297,9 @@ impl State {
             self.awaited_hosts.remove(&node);
         }
         let (cause, how) = match cause {
-            LostCause::Fenced => (FailoverCause::LeaseReleased, "released its lease cleanly"),
+            LostCause::Fenced => {
+                (FailoverCause::LeaseReleased, "gave up its lease, and runs no exclusive task")
+            }
             LostCause::PoweredOff => (FailoverCause::HostFenced, "is lost: its host was confirmed to be off"),
             LostCause::Joining | LostCause::Silent => {
                 (FailoverCause::HostLost, "is lost: its lease expired on a majority of voters")

@@ -50,7 +50,12 @@ fn only_an_open_session_is_ended_by_its_guard() {
     let mut cluster = Cluster::new(1);
     let session = cluster.session(cluster.nodes[0]).expect("a session");
     let told = cluster.lose(cluster.nodes[0]);
-    assert_eq!(told, [format!("NodeLost n1 - -: node n1 released its lease cleanly (session {session})")]);
+    assert_eq!(
+        told,
+        [format!(
+            "NodeLost n1 - -: node n1 gave up its lease, and runs no exclusive task (session {session})"
+        )]
+    );
     let again = cluster.refuses(Command::Fenced { session, plan: Plan::default(), last_heartbeat: None });
     assert_eq!(again, Refusal::NoSuchSession(session));
 }

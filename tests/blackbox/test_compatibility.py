@@ -62,7 +62,7 @@ def test_state(pair, state):
 
 def test_problems_of_the_machine_have_not_hidden_every_verdict(pair):
     """The verdict of `check` is not compared during such a problem, so this version must not report one by mistake."""
-    assert set(pair.disturbances) != {(False, True)}, "only this version reports a problem of the machine, in all states"
+    assert set(pair.disturbances) != {(False, True)}, "only this version reports a problem of the machine"
 
 
 def test_an_unfinished_upgrade_is_reported():

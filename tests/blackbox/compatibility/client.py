@@ -39,7 +39,7 @@ class Client:
         return {"status": status, "json": _verdict(document)}
 
     def change(self, command: str) -> dict[str, Any]:
-        """Runs a command that changes the cluster. It cannot be repeated, so values that depend on timing are omitted."""
+        """Runs a command that changes the cluster. It cannot be repeated, so only the types of its output count."""
         done = self._run("-o", "json", *shlex.split(command))
         return {"exit": done.returncode, "json": shape(_parse(done.stdout))}
 

@@ -4,6 +4,7 @@ Placement is fixed by constraints, because the scheduler's choice among equal no
 the leader and responds to all requests.
 """
 
+import secrets
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
@@ -97,7 +98,9 @@ def _running(cluster: Cluster) -> None:
 
 def _promotable(cluster: Cluster) -> None:
     _ctl(cluster, "undrain n3")
-    cluster.apply(redis_service_file(cluster, "db"))
+    # The name of a runner's socket derives from its node, task and generation, and both clusters share one network.
+    task = f"a{secrets.token_hex(8)}"
+    cluster.apply(redis_service_file(cluster, "db").replace('name = "server"', f'name = "{task}"'))
     _move_primary(cluster, "n3")
 
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::instance::Step;
-use super::{Data, Directive, MemberId};
+use super::{Data, Directive, Fork, MemberId, Order, Position};
 use crate::time::Timestamp;
 
 /// How often a server is started on a finished copy that does not stream, before the data is copied again.
@@ -19,6 +19,8 @@ pub struct Notes {
     pub is_standby: bool,
     /// The latest timeline whose primary this copy was.
     pub led: Option<u64>,
+    /// The start of the timeline that the copy was last told to follow.
+    pub followed: Option<Fork>,
     /// Why its position does not count in elections (P12).
     pub doubt: Option<String>,
     /// The delay of a delayed standby, and the time up to which its data may have had commits when that delay began.
@@ -65,7 +67,7 @@ impl Notes {
     /// The notes of this copy after it was restored or moved. It may still have the records that made it unverified.
     #[must_use]
     pub fn for_restored_data(&self) -> Self {
-        Self { doubt: self.doubt.clone(), ..self.for_new_data() }
+        Self { doubt: self.doubt.clone(), followed: self.followed, ..self.for_new_data() }
     }
 
     /// The finished copy that a new run may use, although it has not streamed yet.
@@ -77,6 +79,18 @@ impl Notes {
     /// P12: marks the copy as unverified until the runner replaces its data, or an operator promotes it. The first reason is kept.
     pub fn distrust(&mut self, reason: &str) {
         self.doubt.get_or_insert_with(|| reason.to_owned());
+    }
+
+    /// P12: checks the position with which the copy is about to respond.
+    ///
+    /// A standby connects before its primary is promoted. If that server was written to outside Muster, the standby receives those
+    /// records under the number of an earlier timeline, where other copies have different ones.
+    pub fn check_response(&mut self, position: Position) {
+        // Offset 0 means that the start of the timeline is unknown.
+        let Some(fork) = self.followed.filter(|fork| fork.parent.offset > 0) else { return };
+        if position > fork.parent && position.timeline < fork.timeline {
+            self.distrust("it has received records that its primary did not have when it was elected");
+        }
     }
 
     /// Checks the copy before a step. Whatever the verdict, the notes must be durable before the step has any effect.
@@ -111,9 +125,13 @@ impl Notes {
         }
         if step == Step::Promote {
             (self.is_standby, self.led, self.doubt) = (false, Some(directive.timeline), None);
+            self.followed = None;
         }
         if self.doubt.is_some() && matches!(step, Step::Follow | Step::Rewind) {
             return Verdict::ChooseAgain;
+        }
+        if let (Step::Follow, Order::Follow { forks, .. }) = (step, &directive.order) {
+            self.followed = forks.iter().rfind(|fork| fork.timeline == directive.timeline).copied();
         }
         Verdict::Proceed
     }

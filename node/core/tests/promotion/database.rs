@@ -44,6 +44,8 @@ pub enum Flaw {
     TrustedBackup,
     /// P12: a copy is not marked after it was promoted by hand, so only its timeline number could show it.
     UnnoticedPromotion,
+    /// P12: a standby is trusted after it has received the records of a copy that was promoted by hand.
+    UnnoticedForeignRecords,
     /// P13: a copy that missed the election after a recovery is trusted.
     UnnoticedRecovery,
     /// P14: the primary accepts the confirmations of any standby.
@@ -161,7 +163,11 @@ impl World {
             }
         }
         let result = self.change_data(index, step, directive)?;
+        let response = result.filter(|_| step == Step::Detach && !self.has(Flaw::UnnoticedForeignRecords));
         let disk = &mut self.nodes[index].disk;
+        if let Some(position) = response {
+            disk.notes.check_response(position);
+        }
         disk.has_left_recovery &= step != Step::Start;
         disk.notes.finish(step, directive);
         Some(result)

@@ -107,6 +107,7 @@ const MUTANTS: &[(&str, Scenario, Variant)] = &[
     ("unverified-copy-counts", ADMINISTRATORS, without!(UNVERIFIED_COPY_WAITS)),
     ("unrecorded-timeline-counts", ADMINISTRATORS, without!(TIMELINE_MUST_BE_RECORDED)),
     ("unnoticed-promotion", ADMINISTRATORS, flawed(Flaw::UnnoticedPromotion)),
+    ("unnoticed-foreign-records", MIXED_READ_ONLY, flawed(Flaw::UnnoticedForeignRecords)),
     ("retired-members-elect", MOVED_RECOVERY, without!(RESTORED_MEMBERS_MUST_BE_COMPLETE)),
     ("abandoned-history-follows", MOVED_RECOVERY, flawed(Flaw::UnnoticedRecovery)),
     ("read-only-wins", READ_ONLY, without!(READ_ONLY_NEVER_WINS)),

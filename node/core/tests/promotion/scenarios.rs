@@ -159,6 +159,12 @@ const MIXED: Scenario = Scenario {
     faults: ALL_FAULTS,
     ..FAILOVERS
 };
+pub const MIXED_READ_ONLY: Scenario = Scenario {
+    name: "mixed-read-only",
+    sizes: &[(3, 1), (3, 2), (2, 1), (1, 0), (3, 0)],
+    read_only: READ_ONLY.read_only,
+    ..MIXED
+};
 
 pub const SCENARIOS: &[Scenario] = &[
     FAILOVERS,
@@ -213,12 +219,7 @@ pub const SCENARIOS: &[Scenario] = &[
         faults: &[Upgrade, Upgrade, Upgrade, RollBack, RollBack, KillPrimary, LoseHost, ChangeKind],
         ..READ_ONLY
     },
-    Scenario {
-        name: "mixed-read-only",
-        sizes: &[(3, 1), (3, 2), (2, 1), (1, 0), (3, 0)],
-        read_only: READ_ONLY.read_only,
-        ..MIXED
-    },
+    MIXED_READ_ONLY,
     Scenario {
         name: "recovered-kinds",
         faults: &[KillPrimary, IsolatePrimary, Switchover, ChangeKind, ChangeKind, Recover, ForcePromotion],

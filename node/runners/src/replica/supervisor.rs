@@ -481,6 +481,7 @@ impl<B: Backend> Supervisor<B> {
                 let response = self.backend.detach(directive).await?;
                 self.dir.verify()?;
                 self.distrust(response.doubt)?;
+                self.note(|notes| notes.check_response(response.position))?;
                 return Ok(Some(response.position));
             }
             Step::Rewind | Step::Copy => {

@@ -157,6 +157,20 @@ async fn a_standby_that_is_promoted_during_a_run_ends_the_run() {
 }
 
 #[tokio::test]
+async fn a_standby_that_has_received_records_past_the_fork_on_the_old_timeline_is_copied_again() {
+    let past = Position { offset: POSITION.offset + 1, ..POSITION };
+    for (position, is_foreign) in [(POSITION, false), (Position { timeline: 3, ..past }, false), (past, true)]
+    {
+        let (host, mut run) = standby().await;
+        assert_eq!(run.obey(follow()).await.unwrap(), ["follow"]);
+        let mut run = host.run().await;
+        run.database().position = Some(position);
+        assert_eq!(run.obey(Directive { timeline: 4, ..respond() }).await.unwrap(), ["start", "detach"]);
+        assert_eq!(run.report().is_unverified, is_foreign, "{position}");
+    }
+}
+
+#[tokio::test]
 async fn a_promotion_by_the_runner_is_no_evidence_even_if_it_is_interrupted() {
     let (host, mut run) = standby().await;
     run.database().crashes_in = Some("promote");
@@ -269,7 +283,9 @@ async fn stored_notes_of_earlier_releases_are_read() {
         "is_standby": true, "led": null, "doubt": null, "delay": null, "next_member": 3, "incarnation": 1,
     });
     // Release 0.3.0 stored the others.
-    record["notes"].as_object_mut().unwrap().remove("copied").unwrap();
+    for added in ["copied", "followed"] {
+        record["notes"].as_object_mut().unwrap().remove(added).unwrap();
+    }
     assert_eq!(record["notes"], notes);
     serde_json::from_value::<Notes>(notes).unwrap();
     // Release 0.2.0 stored no notes, so the incarnation of its copies is unknown.

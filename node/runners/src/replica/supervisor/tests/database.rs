@@ -29,6 +29,8 @@ pub struct Database {
     pub operations: Vec<&'static str>,
     /// The run ends after this operation has had its effect.
     pub crashes_in: Option<&'static str>,
+    /// The position of its responses, if that is not [`POSITION`].
+    pub position: Option<Position>,
     pub doubt: Option<&'static str>,
     pub is_streaming: bool,
 }
@@ -85,7 +87,8 @@ impl Backend for Database {
     }
 
     async fn detach(&mut self, _: &Directive) -> Result<Response, Error> {
-        self.record("detach").map(|()| Response { position: POSITION, doubt: self.doubt.map(str::to_owned) })
+        let position = self.position.unwrap_or(POSITION);
+        self.record("detach").map(|()| Response { position, doubt: self.doubt.map(str::to_owned) })
     }
 
     async fn follow(&mut self, _: &Directive) -> Result<(), Error> {

@@ -40,20 +40,21 @@ pub fn heartbeats(stop: &Interrupt, report: &mut Report) -> Result<(), HarnessEr
         let who =
             format!("1000 nodes, {}{}", host.name(), if host.name() == leader { " (leader)" } else { "" });
         let percent = (now.1 - cpu_s) / seconds * 100.0;
-        report.amount(format!("{who}: processor of the agent"), percent, "%", Some(CPU_PERCENT));
+        report.amount(format!("{who}: CPU of the agent and the voter process"), percent, "%", Some(CPU_PERCENT));
         report.amount(format!("{who}: heartbeats answered"), (now.2 - answered) / seconds, "/s", None);
     }
     all_alive(&scene, MOST)
 }
 
-/// The current time, an agent's CPU seconds, and the number of heartbeats that it has answered.
+/// The current time, the CPU seconds of a host's agent and voter process, and the number of heartbeats that they have answered.
 fn counted(host: &Host) -> Result<(Moment, f64, f64), HarnessError> {
     let metrics = host.get("/metrics").map_err(HarnessError::broken)?;
     let answered =
         metrics.lines().find_map(|line| line.strip_prefix("muster_heartbeats_answered_total ")?.parse().ok());
     let (agent, answered) =
         host.agent_pid().zip(answered).ok_or_else(|| HarnessError::broken("an agent counts nothing"))?;
-    Ok((Moment::now(), memory::cpu_s(agent), answered))
+    let cpu_s = std::iter::once(agent).chain(host.voter_pid()).map(memory::cpu_s).sum();
+    Ok((Moment::now(), cpu_s, answered))
 }
 
 /// Measures failovers among 60 hosts with 4,500 unplaceable services, one of which changes five times per second.

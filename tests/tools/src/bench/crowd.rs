@@ -40,7 +40,12 @@ pub fn heartbeats(stop: &Interrupt, report: &mut Report) -> Result<(), HarnessEr
         let who =
             format!("1000 nodes, {}{}", host.name(), if host.name() == leader { " (leader)" } else { "" });
         let percent = (now.1 - cpu_s) / seconds * 100.0;
-        report.amount(format!("{who}: CPU of the agent and the voter process"), percent, "%", Some(CPU_PERCENT));
+        report.amount(
+            format!("{who}: CPU of the agent and the voter process"),
+            percent,
+            "%",
+            Some(CPU_PERCENT),
+        );
         report.amount(format!("{who}: heartbeats answered"), (now.2 - answered) / seconds, "/s", None);
     }
     all_alive(&scene, MOST)

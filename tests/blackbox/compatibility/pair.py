@@ -39,13 +39,15 @@ class Pair:
             self._entering = state.name
             list(self._threads.map(lead_from_n1, self.clusters))
             list(self._threads.map(state.enter, self.clusters))
-            self._differences_of_changes[state.name] = [line for it in state.changes for line in self._change(it)]
+            self._differences_of_changes[state.name] = list(self._change(state))
             self._wait_reached(state)
             self._entered, self._entering = self._entered + 1, None
 
-    def _change(self, command: str) -> list[str]:
-        released, current = self._threads.map(lambda client: client.change(command), (self.released, self.current))
-        return list(map(str, differences(released, current, f"'{command}'")))
+    def _change(self, state: State) -> Iterator[str]:
+        for command, succeeds in state.changes.items():
+            released, current = self._threads.map(Client.change, (self.released, self.current), (command, command))
+            assert (released["exit"] == 0) == succeeds, f"the release's '{command}' exited with {released['exit']}"
+            yield from map(str, differences(released, current, f"'{command}'"))
 
     def _wait_reached(self, state: State) -> None:
         released = self.clusters[0]

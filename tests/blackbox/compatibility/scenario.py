@@ -6,7 +6,7 @@ the leader and responds to all requests.
 
 import secrets
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from cluster import Cluster, redis_service_file, service_file
@@ -21,7 +21,7 @@ PORT = free_port()
 class State:
     """`enter` continues from the previous state, and the commands in `changes` then run once.
 
-    `is_reached` tests the release's status; this version must follow.
+    Each command maps to whether it must succeed. `is_reached` tests the release's status; this version must follow.
     """
 
     name: str
@@ -29,7 +29,7 @@ class State:
     requests: list[str]
     is_reached: Callable[[Any], bool] = lambda status: True
     has_quorum: bool = True
-    changes: tuple[str, ...] = ()
+    changes: dict[str, bool] = field(default_factory=dict)
 
 
 def lead_from_n1(cluster: Cluster) -> None:
@@ -172,13 +172,13 @@ STATES = [
             *("service remove web", "service scale web 2", "job run web", "move web --to none"),
             *("service start web", "service stop stopped", "uncordon n2"),
         ],
-        changes=("service apply -f stopped.toml", "service stop stopped", "job run report --wait"),
+        changes={"service apply -f stopped.toml": True, "service stop stopped": True, "job run report --wait": True},
     ),
     State(
         "drained",
         lambda cluster: None,
         ["node show n3", "service explain web", "move web --to n3", "event DrainStarted"],
-        changes=("drain n3",),
+        changes={"drain n3": True},
     ),
     State(
         "promotable",
@@ -188,7 +188,7 @@ STATES = [
             *("drill service/web --dry-run", "service promote db --node n1 --yes", "GET /v1/simulate?lose=n3"),
         ],
         lambda status: not {"cannot_fail_over", "replica_stale"} & _problems(status),
-        changes=("move web --to n3",),
+        changes={"move web --to n3": True},
     ),
     State(
         "faulty",
@@ -198,7 +198,7 @@ STATES = [
             *("wait service/nowhere --for running --timeout 1s", "event JobFailed", "GET /v1/routes"),
         ],
         lambda status: _state(status, "nowhere") == "unplaced" and "job_failed" in _problems(status),
-        changes=("job run broken --wait",),
+        changes={"job run broken --wait": False},
     ),
     State(
         "crashing",
@@ -210,7 +210,7 @@ STATES = [
         "paused",
         _paused,
         ["cluster show", "event ClusterPaused ServiceRemoved"],
-        changes=("cluster pause --for 30m --reason test",),
+        changes={"cluster pause --for 30m --reason test": True},
     ),
     State(
         "node_lost",

@@ -14,12 +14,14 @@ from compatibility.comparison import differences
 from compatibility.listed import complaints
 from compatibility.pair import started
 from compatibility.scenario import STATES
+from postgres_disks import BIN as POSTGRES_BIN
 from support import BIN_DIR, binary, released_program, require_tool, wait_for
 
 
 @pytest.fixture(scope="module")
 def pair():
     require_tool("redis-server")
+    require_tool(str(POSTGRES_BIN / "postgres"))
     with started(released_program("muster").parent) as both:
         yield both
 

@@ -9,7 +9,7 @@ from compatibility.comparison import ANY, Members
 # Only the type of these fields is compared. So is that of times.
 VOLATILE = re.compile(
     r"revision|rollout|generation|session|term|timeline|sequence|\w+_index|membership_id|pid|restarts|score"
-    r"|version|guard_version|pem|pin|to|summary|warnings|reasons|scores"
+    r"|version|guard_version|pem|pin|summary|warnings|reasons|scores"
 )
 # Prose and measurements, which may also be null.
 OPTIONAL = re.compile(
@@ -28,6 +28,8 @@ IDENTITY = {
 }
 # Problems that a busy or full machine causes in any state.
 OF_THE_MACHINE = {"lease_short", "voter_slow", "disk_low", "disk_hung", "not_inspected", "clock_skew"}
+# The promotable services of the scenario.
+DATABASES = {"db", "orders"}
 TIME = re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+Z")
 # The parts of a string that depend on the cluster: its directory, IDs, ports, and which instance a node was given.
 PARTS = [
@@ -46,7 +48,7 @@ def normalize(value: Any, field: str = "") -> Any:
     if VOLATILE.fullmatch(field) or (field in ("id", "port") and str(value).isdigit()):
         return shape(value)
     if isinstance(value, dict):
-        return {key: normalize(item, key) for key, item in value.items()}
+        return {key: shape(item) if _is_elected(value, key) else normalize(item, key) for key, item in value.items()}
     if isinstance(value, list):
         return _members([item for item in value if not _is_of_the_machine(item)], field)
     if isinstance(value, str):
@@ -62,6 +64,11 @@ def is_disturbed(document: Any) -> bool:
     return isinstance(document, dict) and any(
         map(_is_of_the_machine, document.get("health") or document.get("cluster", {}).get("health", []))
     )
+
+
+def _is_elected(record: dict[str, Any], key: str) -> bool:
+    """Tells whether a field names the next primary of a database, which depends on the positions of the standbys."""
+    return key == "to" and (record.get("service") or record.get("instance") or "").split("/")[0] in DATABASES
 
 
 def _is_of_the_machine(item: Any) -> bool:

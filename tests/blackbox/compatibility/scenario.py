@@ -4,7 +4,10 @@ Placement is fixed by constraints, because the scheduler's choice among equal no
 the leader and responds to all requests.
 """
 
+import getpass
+import os
 import secrets
+import shutil
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
@@ -62,16 +65,20 @@ def _problems(status: Any) -> set[str]:
     return {problem["kind"] for problem in status["cluster"]["problems"]}
 
 
+def _can_fail_over(status: Any) -> bool:
+    return not {"cannot_fail_over", "replica_stale"} & _problems(status)
+
+
 def _ctl(cluster: Cluster, line: str, **options: Any) -> Any:
     return cluster.ctl(*line.split(), node=cluster.nodes[0], **options)
 
 
-def _move_primary(cluster: Cluster, node: str) -> None:
+def _move_primary(cluster: Cluster, service: str, node: str) -> None:
     def has_moved() -> bool:
-        _ctl(cluster, f"service switchover db --to {node}", check=False)
-        return bool(_ctl(cluster, "service show db")["replication"]["primary"] == node)
+        _ctl(cluster, f"service switchover {service} --to {node}", check=False)
+        return bool(_ctl(cluster, f"service show {service}")["replication"]["primary"] == node)
 
-    wait_for(has_moved, f"the primary to be on {node}")
+    wait_for(has_moved, f"the primary of {service} to be on {node}")
 
 
 def _empty(cluster: Cluster) -> None:
@@ -96,15 +103,44 @@ def _running(cluster: Cluster) -> None:
     (cluster.dir / "changed.toml").write_text(service_file("web", script="exec sleep 1000", extra=_on("n3", "n2")))
 
 
+def _task_name() -> str:
+    """The name of a runner's socket derives from its node, task and generation, and both clusters share one network."""
+    return f"a{secrets.token_hex(8)}"
+
+
 def _promotable(cluster: Cluster) -> None:
     _ctl(cluster, "undrain n3")
-    # The name of a runner's socket derives from its node, task and generation, and both clusters share one network.
-    task = f"a{secrets.token_hex(8)}"
-    cluster.apply(redis_service_file(cluster, "db").replace('name = "server"', f'name = "{task}"'))
-    _move_primary(cluster, "n3")
+    cluster.apply(redis_service_file(cluster, "db").replace('name = "server"', f'name = "{_task_name()}"'))
+    _move_primary(cluster, "db", "n3")
+
+
+def _postgres(cluster: Cluster) -> None:
+    user = "postgres" if os.geteuid() == 0 else getpass.getuser()
+    data = cluster.dir / "orders"
+    data.mkdir()
+    shutil.chown(data, user)
+    cluster.dir.chmod(0o711)
+    cluster.apply(f"""
+        [[service]]
+        name = "orders"
+        mode = "promotable"
+        count = 3
+        confirmed_by = 1
+        [[service.task]]
+        name = "{_task_name()}"
+        [service.task.postgres]
+        version = 15
+        data = "{data}/${{MUSTER_NODE}}"
+        port = {free_port()}
+        user = "{user}"
+        password = {{ secret = "password" }}
+        parameters = {{ listen_addresses = "${{MUSTER_ADDRESS}}", shared_buffers = "16MB" }}
+    """)
+    _move_primary(cluster, "orders", "n3")
 
 
 def _faulty(cluster: Cluster) -> None:
+    _ctl(cluster, "service remove orders")
     route = f'[[service.port]]\nname = "http"\nport = {PORT}\nhost = "site.test"\ncertificate = "none"\n'
     cluster.apply(service_file("broken", mode="job", script="exit 3", extra=_on("n1")))
     cluster.apply(service_file("nowhere", extra=_only("== none") + route), "--detach")
@@ -121,7 +157,7 @@ def _crashing(cluster: Cluster) -> None:
 
 def _paused(cluster: Cluster) -> None:
     _ctl(cluster, "service remove crash partly")
-    _move_primary(cluster, "n1")
+    _move_primary(cluster, "db", "n1")
 
 
 def _node_lost(cluster: Cluster) -> None:
@@ -187,8 +223,14 @@ STATES = [
             *("service show db", "service explain db", "drain n3 --dry-run", "simulate --lose n3"),
             *("drill service/web --dry-run", "service promote db --node n1 --yes", "GET /v1/simulate?lose=n3"),
         ],
-        lambda status: not {"cannot_fail_over", "replica_stale"} & _problems(status),
+        _can_fail_over,
         changes={"move web --to n3": True},
+    ),
+    State(
+        "postgres",
+        _postgres,
+        ["service show orders", "service explain orders", "simulate --lose n3", "GET /v1/services/orders"],
+        _can_fail_over,
     ),
     State(
         "faulty",

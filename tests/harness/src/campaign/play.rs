@@ -101,6 +101,7 @@ impl Campaign {
 
     fn inflict(&mut self, mut planned: Planned<'_>) -> Result<Vec<Violation>, HarnessError> {
         let scene = &mut self.scene;
+        scene.has_two_faults = planned.second.is_some();
         let begun = Moment::now();
         let mut injury = planned.fault.inject(scene, &mut planned.rng)?;
         let told = format!("#{} {}: {}", planned.number, planned.fault.name(), injury.told);

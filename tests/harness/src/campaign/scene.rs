@@ -28,6 +28,8 @@ pub struct Scene {
     pub leases: Leases,
     /// Records the machine's stalls.
     pub metronome: Metronome,
+    /// Whether the current round has a second fault.
+    pub has_two_faults: bool,
     pub cluster: Cluster,
 }
 
@@ -51,7 +53,8 @@ impl Scene {
         let clients = Clients::start(cluster.second_api()?, seed)?;
         let ledger = Ledger::new(stamps)?;
         let leases = cluster.watch_leases()?;
-        let scene = Self { clients, counter, ledger, leases, metronome: Metronome::start(), cluster };
+        let metronome = Metronome::start();
+        let scene = Self { clients, counter, ledger, leases, metronome, has_two_faults: false, cluster };
         scene.placed(PATIENCE)?;
         Ok(scene)
     }

@@ -1,6 +1,7 @@
 //! Checks of the repository itself: documentation, packaging and the layering of crates.
 
 mod docs;
+mod features;
 mod layers;
 mod limits;
 mod package_size;

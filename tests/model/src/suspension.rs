@@ -85,6 +85,8 @@ struct Order {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct State {
     task: Task,
+    /// Its packets are dropped. Otherwise the kernel may send for it, even while it is frozen.
+    is_filtered: bool,
     guard: Guard,
     lease: u8,
     epoch: Epoch,
@@ -126,6 +128,7 @@ impl Model for Suspension {
         let (limit, epoch) = if self.epochs { (LONG_TTL, Epoch::Unknown) } else { (TTL, Epoch::Confirmed) };
         vec![State {
             task: Task::Runs,
+            is_filtered: false,
             guard: Guard::Active,
             lease: limit,
             epoch,
@@ -154,7 +157,7 @@ impl Model for Suspension {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always(Violation::TwoHolders.name(), |_: &Self, state: &State| {
-                !state.closed || state.task == Task::Frozen
+                !state.closed || (state.task == Task::Frozen && state.is_filtered)
             }),
             Property::sometimes("a suspension beyond the lease", |_: &Self, state: &State| {
                 state.lease == 0 && state.timer == POSTPONED

@@ -137,6 +137,8 @@ weakened! {
     SuccessorHasAppliedLess = "R28", "a voter moves to an agent that has applied less than the process";
     PostponesBeforeFreeze = "R29", "the timer is postponed before the task has stopped";
     TrustsTheCgroup = "R29", "the timer is postponed although a process is outside the frozen cgroups";
+    PostponesBeforeFilter = "R29", "the timer is postponed although the kernel can still send for the frozen task";
+    DetachesBeforeArming = "R29", "the packet filter is detached before the new timer is confirmed";
     FencedWhileSuspended = "R29", "a suspended guard sends Fenced";
     ProbeRenews = "R29", "replies to a probe renew the lease";
     ProbeAdvancesTheSequence = "R29", "a heartbeat that a probe has overtaken is acked without extending the wait";

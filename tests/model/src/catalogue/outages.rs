@@ -45,6 +45,8 @@ pub(super) fn suspension() -> Vec<Case> {
         mutant(W::RelativeTimer),
         mutant(W::PostponesBeforeFreeze),
         mutant(W::TrustsTheCgroup),
+        mutant(W::PostponesBeforeFilter),
+        mutant(W::DetachesBeforeArming),
         mutant(W::FencedWhileSuspended),
         mutant(W::ProbeRenews),
         mutant(W::ProbeAdvancesTheSequence),

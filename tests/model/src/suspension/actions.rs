@@ -41,11 +41,13 @@ pub enum Action {
     BeginSuspension,
     /// The kernel has frozen the cgroup.
     Freeze,
+    AttachFilter,
     Postpone,
     /// The guard orders a timer for the new lease, to be confirmed.
     ArmForResume,
     /// The guard decides to thaw.
     Resume,
+    DetachFilter,
     Thaw,
 }
 
@@ -61,6 +63,9 @@ impl Suspension {
         let is_proven = (is_suspending && state.task == Task::Frozen)
             || (is_suspending && state.task == Task::Escaped && self.lacks(W::TrustsTheCgroup))
             || (is_suspending && state.task == Task::Runs && self.lacks(W::PostponesBeforeFreeze));
+        let is_proven = is_proven && (state.is_filtered || self.lacks(W::PostponesBeforeFilter));
+        let detaches_early = is_suspended && is_valid && self.lacks(W::DetachesBeforeArming);
+        let may_thaw = state.guard == Guard::Thawing && !state.is_filtered;
         let is_armed = (!state.is_postponed || self.lacks(W::ThawsBeforeArming))
             && (!state.requested_resume || self.lacks(W::ThawsUnconfirmed));
         let skips_shim =
@@ -87,11 +92,13 @@ impl Suspension {
             (Action::Escape, state.task == Task::Runs && !is_suspended),
             (Action::BeginSuspension, is_active && is_valid),
             (Action::Freeze, is_suspending && state.task == Task::Runs),
+            (Action::AttachFilter, is_suspending),
             (Action::Postpone, has_room && is_proven && !state.is_postponed && (is_valid || is_suspended)),
             // The limit on unread confirmations matters only if a request does not wait for the previous one.
             (Action::ArmForResume, is_suspended && state.is_postponed && may_ask && state.replies < 2),
             (Action::Resume, is_suspending && is_valid && is_armed),
-            (Action::Thaw, state.guard == Guard::Thawing || (is_suspended && is_thawed_early)),
+            (Action::DetachFilter, state.guard == Guard::Thawing || detaches_early),
+            (Action::Thaw, may_thaw || (is_suspended && is_thawed_early)),
         ];
         actions.extend(possible.into_iter().filter_map(|(action, enabled)| enabled.then_some(action)));
     }
@@ -140,6 +147,8 @@ impl Suspension {
             Action::Escape => next.task = Task::Escaped,
             Action::BeginSuspension => next.guard = Guard::Freezing,
             Action::Freeze => next.task = Task::Frozen,
+            Action::AttachFilter => next.is_filtered = true,
+            Action::DetachFilter => next.is_filtered = false,
             Action::Postpone => {
                 (next.guard, next.is_postponed) = (Guard::Suspended, true);
                 send(&mut next, POSTPONED, false)?;

@@ -12,6 +12,7 @@
 //! immediately. The caller passes in the applied changes, calls [`Detector::poll`] after each input and no later than
 //! [`Detector::next_wakeup`], and executes the [`Request`]s.
 
+mod deferral;
 mod outage;
 #[cfg(test)]
 mod tests;
@@ -20,6 +21,7 @@ mod watched;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+pub use self::deferral::Deferral;
 use self::outage::Arrival;
 use self::watched::{Reported, Watched, plus, reached};
 use crate::id::{BootId, NodeId, Reopens, SessionId};
@@ -160,6 +162,13 @@ impl Detector {
         self.sessions.remove(&session);
     }
 
+    /// Sets the reasons to keep a session open after its lease has expired (R29).
+    pub fn set_deferral(&mut self, session: SessionId, deferral: Deferral) {
+        if let Some(watched) = self.sessions.get_mut(&session) {
+            watched.deferral = deferral;
+        }
+    }
+
     /// Returns the watched sessions.
     pub fn sessions(&self) -> impl Iterator<Item = SessionId> + '_ {
         self.sessions.keys().copied()
@@ -181,6 +190,7 @@ impl Detector {
                     closing_age: report.wait.map_or_else(|| watched.closing_age(), |wait| report.age + wait),
                     promised: report.promised,
                     agent: (report.seq, report.agent),
+                    has_heard: report.agent != AgentHeard::Nothing,
                     at: now,
                 };
                 let had_quorum = watched.has_quorum(&self.membership, now, arrival.heard_within);
@@ -209,7 +219,8 @@ impl Detector {
             let age =
                 watched.closing_age().checked_sub(wait).or(watched.age_at(voter, now)).unwrap_or_default();
             let agent = (0, AgentHeard::Nothing);
-            let report = Reported { age, closing_age: age + wait, promised: None, agent, at: now };
+            let has_heard = watched.report_of(voter).is_some_and(|report| report.has_heard);
+            let report = Reported { age, closing_age: age + wait, promised: None, agent, has_heard, at: now };
             watched.report(voter, report);
             // The wait shrinks if the session settles or a pause ends, which the next age report shows.
             watched.ask_again_at.insert(voter, plus(now, wait.min(watched.closing_age())));
@@ -281,10 +292,26 @@ impl Detector {
         self.sessions.get(&session)?.is_heard(&self.membership)
     }
 
-    /// Whether some session has been silent since an apparent network outage (R29).
+    /// Whether the session has expired, and the last poll has left it open only because of its [`Deferral`].
+    #[must_use]
+    pub fn is_deferred(&self, session: SessionId) -> bool {
+        self.sessions.get(&session).is_some_and(|watched| watched.is_deferred)
+    }
+
+    /// The time since the session's last heartbeat. Unlike the lease age, it does not count from the restart of a voter (R6).
+    /// `None` if no voter has received a heartbeat since it started.
+    #[must_use]
+    pub fn silence(&self, now: HostInstant, session: SessionId) -> Option<Duration> {
+        self.sessions.get(&session)?.silence(&self.membership, now)
+    }
+
+    /// Whether some session has been silent since an apparent network outage (R29). A deferred one does not count, because
+    /// other hosts can fail long after that outage.
     #[must_use]
     pub fn follows_outage(&self) -> bool {
-        self.sessions.values().any(|watched| watched.outage.explains_silence())
+        self.sessions
+            .values()
+            .any(|watched| watched.outage.explains_silence() && !watched.outage.is_outlasted)
     }
 
     /// Whether the leader may propose a membership change (R7): every session must be known not to be overdue. A change resets
@@ -370,6 +397,7 @@ fn decide(
     now: HostInstant,
     pace: Pace,
 ) -> Option<Request> {
+    watched.is_deferred = false;
     if watched.is_quiet(now) {
         return None;
     }
@@ -389,6 +417,10 @@ fn decide(
         return may_propose.then(|| Request::Reopen { session, to: Reopens(reopens.0 + 1) });
     }
     if !watched.majority_expired(membership, now, pace.heard_within) || watched.outage.wait(now).is_some() {
+        return None;
+    }
+    if watched.defers_close(membership, now, pace.heard_within) {
+        (watched.is_deferred, watched.outage.is_outlasted) = (true, true);
         return None;
     }
     let voters = watched.voters_to_ask(membership, now);

@@ -9,6 +9,9 @@ use super::replica::Replica;
 use super::suspension::ADDRESS;
 use super::world::{World, tell};
 
+/// A late host returns within the longest wait after an outage, with a margin for clock drift and its probes.
+const LATEST_RETURN: Time = 11_000 * MS;
+
 /// A directed episode. It is the first of its run, so that every session has the initial TTL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Script {
@@ -22,6 +25,10 @@ pub enum Script {
     WithdrawalHangs,
     /// All agents crash while their voters continue. No task may be killed.
     AgentsCrash,
+    /// Like `Blackout`, but the last host is late by more than W.
+    LateHost,
+    /// A host whose tasks cannot run elsewhere is cut off. No task may be killed.
+    OnlyHostCutOff,
 }
 
 impl Script {
@@ -33,8 +40,10 @@ impl Script {
             Self::OnlyProbesArrive,
             Self::WithdrawalHangs,
             Self::AgentsCrash,
+            Self::LateHost,
+            Self::OnlyHostCutOff,
         ];
-        all.get(usize::try_from(seed % 11).ok()?).copied()
+        all.get(usize::try_from(seed % 17).ok()?).copied()
     }
 }
 
@@ -50,7 +59,13 @@ impl World {
         };
         tell!(self, "{script:?} at host {host}");
         match script {
-            Script::Blackout => self.blackout(host),
+            Script::Blackout => self.blackout(host, 2 * ttl, ttl / 2),
+            Script::LateHost => self.blackout(host, 7 * ttl / 2, LATEST_RETURN.min(2 * ttl)),
+            Script::OnlyHostCutOff => {
+                self.tally.fault("host cut off");
+                (self.only_host, self.protected_until) = (Some(host), Time::MAX);
+                self.disconnect(host, 4 * ttl);
+            }
             Script::AcksLost => {
                 self.tally.fault("host cut off one way");
                 self.replicas.ids().for_each(|voter| self.network.cut(voter, host, at + 6 * ttl));
@@ -74,16 +89,16 @@ impl World {
     }
 
     /// Fails the whole network. One voter may stay off, and the leader may be replaced.
-    fn blackout(&mut self, last: NodeId) {
+    fn blackout(&mut self, last: NodeId, shortest: Time, late_by: Time) {
         // A single voter never loses its quorum, and so cannot tell a blackout from the loss of the hosts.
         if self.wanted_voters.len() < 3 {
             return;
         }
-        let (ttl, length) = (self.ttl(), self.rng.between(2 * self.ttl(), 4 * self.ttl()));
+        let (ttl, length) = (self.ttl(), self.rng.between(shortest, 4 * self.ttl()));
         self.tally.fault("blackout");
         self.protected_until = Time::MAX;
         self.replicas.ids().chain(self.hosts.ids()).for_each(|id| self.disconnect(id, length));
-        self.disconnect(last, length + ttl / 2);
+        self.disconnect(last, length + late_by);
         if self.rng.percent(30) {
             let off = self.a_replica();
             self.disconnect(off, length + 3 * ttl);

@@ -252,6 +252,9 @@ impl World {
 
     /// Executes the detector's requests.
     fn ask(&mut self, id: NodeId) {
+        if self.suspends {
+            self.set_deferrals(id);
+        }
         let at = self.now;
         let Some(replica) = self.replicas.get_mut(&id) else { return };
         let now = replica.now(at);

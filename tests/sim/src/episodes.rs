@@ -134,6 +134,7 @@ impl World {
             self.check_settled();
         }
         (self.is_resizing, self.protected_until) = (false, 0);
+        self.only_host = None;
         self.episodes.left -= 1;
         if self.episodes.left > 0 {
             self.episode_begins();

@@ -85,6 +85,8 @@ fn of_habits() -> Vec<Protocol> {
         with("R15", "ConfirmsBeforeArming", |habits| habits.arms_before_confirming = false),
         with("R16", "PauseExtendsNoGrant", |habits| habits.pause_extends_grants = false),
         with("R29", "NoWaitAfterOutage", |habits| habits.waits_after_outage = false),
+        with("R29", "ShortWaitAfterOutage", |habits| habits.wait_matches_outage = false),
+        with("R29", "OnlyHostIsNotAwaited", |habits| habits.awaits_only_host = false),
         with("R29", "WithdrawalIsNotAwaited", |habits| habits.withdrawal_is_confirmed = false),
     ]
 }

@@ -56,6 +56,10 @@ pub struct Habits {
     pub pause_extends_grants: bool,
     /// R29: after a network outage, the leader waits before it asks for promises.
     pub waits_after_outage: bool,
+    /// R29: for a host with suspended tasks, that wait is as long as the outage.
+    pub wait_matches_outage: bool,
+    /// R29: the session of a host whose tasks cannot run elsewhere stays open.
+    pub awaits_only_host: bool,
     /// R29: the timer is postponed only after the withdrawal of an address is confirmed.
     pub withdrawal_is_confirmed: bool,
 }
@@ -81,6 +85,8 @@ impl Habits {
         arms_before_confirming: true,
         pause_extends_grants: true,
         waits_after_outage: true,
+        wait_matches_outage: true,
+        awaits_only_host: true,
         withdrawal_is_confirmed: true,
     };
 }

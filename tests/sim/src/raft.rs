@@ -6,7 +6,9 @@ use std::sync::Arc;
 use muster_core::detector::Detector;
 use muster_core::id::NodeId;
 
+use super::blips::Script;
 use super::clocks::MS;
+use super::episodes::Theme;
 use super::events::Event;
 use super::ledger::{Entry, Ledger};
 use super::network::Message;
@@ -115,8 +117,10 @@ impl World {
             // A snapshot may come at any time: the follower may hold the entries and not have applied them.
             let unasked = !self.healed && self.rng.percent(10);
             let snapshot = unasked || (wants_snapshot && replica.ledger.revision >= next);
+            // A snapshot resets the ages (R6), from which the leader learns the length of an outage (R29).
+            let keeps_ages = self.theme == Theme::Directed(Script::LateHost) && next > replica.base.0;
             match replica.term_at(prev) {
-                Some(prev_term) if !snapshot => {
+                Some(prev_term) if !snapshot || keeps_ages => {
                     let entries = replica.entries_from(next, ENTRIES_AT_ONCE);
                     let (term, commit) = (replica.term, replica.commit);
                     out.push((follower, Message::Append { term, prev: (prev, prev_term), entries, commit }));

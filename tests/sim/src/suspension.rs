@@ -6,6 +6,9 @@
 //!
 //! A renewal before the proof leads from `Halting` to `Thawing`. If the new lease is about to expire, `Armed` leads to `Postponing`.
 
+use std::time::Duration;
+
+use muster_core::detector::Deferral;
 use muster_core::id::NodeId;
 use muster_core::lease::Phase;
 use muster_core::time::HostInstant;
@@ -164,6 +167,23 @@ impl World {
         self.tally.resumed_suspensions += 1;
         for slot in self.slots() {
             self.check_slot(slot);
+        }
+    }
+
+    /// Tells a leader's detector which sessions may have suspended tasks. A restarted host has reported that it has none (R26).
+    pub(super) fn set_deferrals(&mut self, id: NodeId) {
+        let (habits, suspend_for) =
+            (self.protocol.habits, Duration::from_millis(LIMIT_TTLS * u64::from(self.ttl_ms)));
+        let Some(replica) = self.replicas.get_mut(&id) else { return };
+        let Some(leading) = &mut replica.leading else { return };
+        for open in replica.ledger.sessions.values().map(|session| session.open) {
+            let is_irreplaceable = habits.awaits_only_host && self.only_host == Some(open.node);
+            let waits = (is_irreplaceable || habits.wait_matches_outage)
+                && replica.ledger.slots.values().flatten().any(|held| held.session == open.session)
+                && self.hosts.get(&open.node).is_some_and(|host| host.session() == Some(open.session));
+            let deferral =
+                if waits { Deferral { suspend_for, is_irreplaceable } } else { Deferral::default() };
+            leading.detector.set_deferral(open.session, deferral);
         }
     }
 

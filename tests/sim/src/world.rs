@@ -57,6 +57,8 @@ pub struct World {
     pub script: Option<Script>,
     /// No address is withdrawn before its lease expires.
     pub withdrawals_hang: bool,
+    /// The host whose tasks cannot run elsewhere.
+    pub only_host: Option<NodeId>,
     /// This episode has requested an orderly voter change.
     pub is_resizing: bool,
     /// No lease may lapse before this time.
@@ -143,6 +145,7 @@ impl World {
             suspends,
             script,
             withdrawals_hang: false,
+            only_host: None,
             is_resizing: false,
             protected_until: 0,
             episodes: Episodes::of(u64::from(ttl_ms) * MS, has_terms, suspends),

@@ -7,6 +7,8 @@
 //! - It had lost the quorum, and a voter meanwhile heard no majority of the voters' guards.
 //! - It is a new leader, and the session has been expired for W / 2. An election after the crash of a leader ends earlier than
 //!   that, even on a slow link. The other guards are no evidence here, because they reach the voters again before an election ends.
+//!
+//! [`super::Deferral`] extends the wait for a host that may have suspended tasks.
 
 use std::time::Duration;
 
@@ -23,6 +25,10 @@ pub(super) struct Outage {
     is_suspected: bool,
     /// The end of the wait. It stays set until a majority hears the session again.
     wait_until: Option<HostInstant>,
+    /// The start of that wait, and the part of the session's silence until then that an election explains.
+    pub(super) ended: Option<(HostInstant, Duration)>,
+    /// The session was left open beyond the latest wait.
+    pub(super) is_outlasted: bool,
 }
 
 impl Outage {
@@ -60,23 +66,24 @@ impl Watched {
         let first = *self.outage.first_quorum.get_or_insert(now);
         let elapsed = now.longest_since(first);
         if !is_new && !had_quorum && (was_suspected || is_cut_off) {
-            self.wait_from(membership, now);
+            self.wait_from(membership, now, Duration::ZERO);
         } else if self.outage.wait_until.is_some() {
             if self.majority_within(membership, now, self.overdue_age()) {
-                self.outage.wait_until = None;
+                (self.outage.wait_until, self.outage.ended) = (None, None);
             }
         } else if elapsed < self.closing_age()
             && self.majority_expired_for(membership, now, elapsed + self.closing_age() / 2)
         {
             // Later reports count too, because the first quorum may include a voter that has reset its ages (R6).
-            self.wait_from(membership, first);
+            self.wait_from(membership, first, self.closing_age());
         }
     }
 
-    fn wait_from(&mut self, membership: &Membership, start: HostInstant) {
+    fn wait_from(&mut self, membership: &Membership, start: HostInstant, election: Duration) {
         // A session that a majority has promised to close cannot resume.
         if !membership.is_majority(|voter| self.has_promised(voter)) {
             self.outage.wait_until = Some(plus(start, self.closing_age()));
+            (self.outage.ended, self.outage.is_outlasted) = (Some((start, election)), false);
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::deferral::Deferral;
 use super::outage::Outage;
 use super::{OLDEST_KEPT, OVERDUE_DIVISOR};
 use crate::id::{BootId, NodeId, Reopens};
@@ -19,12 +20,14 @@ pub(super) struct Reported {
     pub(super) promised: Option<Reopens>,
     /// The agent's presence, with the sequence number of the heartbeat that reported it.
     pub(super) agent: (u64, AgentHeard),
+    /// The voter has received a heartbeat since it started.
+    pub(super) has_heard: bool,
     /// When the leader received it.
     pub(super) at: HostInstant,
 }
 
 impl Reported {
-    fn age_at(&self, now: HostInstant) -> Duration {
+    pub(super) fn age_at(&self, now: HostInstant) -> Duration {
         self.age + now.longest_since(self.at)
     }
 
@@ -48,6 +51,9 @@ pub(super) struct Watched {
     /// The guard's state according to the newest heartbeat that any voter reported, with its sequence number.
     pub(super) guard: Option<(u64, GuardReport)>,
     pub(super) outage: Outage,
+    pub(super) deferral: Deferral,
+    /// See [`super::Detector::is_deferred`].
+    pub(super) is_deferred: bool,
     /// The highest recent lease age, and when it was observed.
     oldest: Option<(Duration, HostInstant)>,
 }
@@ -62,6 +68,8 @@ impl Watched {
             proposed_at: None,
             guard: None,
             outage: Outage::default(),
+            deferral: Deferral::default(),
+            is_deferred: false,
             oldest: None,
         }
     }
@@ -127,7 +135,7 @@ impl Watched {
         self.oldest.filter(|(_, at)| now.longest_since(*at) < OLDEST_KEPT).map(|(age, _)| age)
     }
 
-    fn report_of(&self, voter: NodeId) -> Option<&Reported> {
+    pub(super) fn report_of(&self, voter: NodeId) -> Option<&Reported> {
         self.reports.iter().find(|(known, _)| *known == voter).map(|(_, report)| report)
     }
 
@@ -211,6 +219,13 @@ impl Watched {
             oldest = oldest.max(Some(half));
         }
         oldest
+    }
+
+    /// See [`super::Detector::silence`].
+    pub(super) fn silence(&self, membership: &Membership, now: HostInstant) -> Option<Duration> {
+        let informed = self.reports.iter().filter(|(_, report)| report.has_heard);
+        let newest = informed.map(|(_, report)| report.age_at(now)).min()?;
+        Some(newest.max(self.lease_age(membership, now).unwrap_or_default()))
     }
 
     /// Returns the time until a majority (of both voter sets, if joint) reaches W, assuming no further acks.

@@ -57,6 +57,10 @@ fn first_request(
     })
 }
 
+fn suspended(seconds: u64, is_irreplaceable: bool) -> Deferral {
+    Deferral { suspend_for: Duration::from_secs(seconds), is_irreplaceable }
+}
+
 /// A leader that has heard only its own voter from time 0 to `until`.
 fn after_blackout(nodes: &[u64], until: u64) -> Detector {
     let mut detector = cluster(3, nodes);
@@ -76,6 +80,7 @@ fn an_ordinary_failover_does_not_wait() {
     ];
     for (case, voters, nodes, elected_at, alive) in cases {
         let (mut detector, crashed) = (cluster(voters, nodes), &nodes[nodes.len() - 1..]);
+        detector.set_deferral(SessionId(crashed[0]), suspended(60, false));
         assert_eq!(first_request(&mut detector, elected_at..3000, alive, crashed), Some(W), "{case}");
         assert!(!detector.follows_outage(), "{case}");
     }
@@ -153,4 +158,79 @@ fn a_session_that_resumes_after_a_minority_has_promised_is_reopened() {
     assert_eq!(detector.poll(at(0)).len(), 1, "only the request for ages");
     (2..=3).for_each(|voter| report(&mut detector, 100, voter, 10, None));
     assert_eq!(detector.poll(at(100)), [Request::Reopen { session: SESSION, to: Reopens(1) }]);
+}
+
+#[test]
+fn suspended_tasks_are_awaited_for_as_long_as_the_outage_lasted() {
+    for (until, suspend_for, expected) in
+        [(700, 60, 700 + W), (8000, 60, 16_000), (20_000, 60, 35_000), (8000, 10, 11_000)]
+    {
+        let mut detector = after_blackout(&[1, 2, 3], until);
+        detector.set_deferral(SessionId(3), suspended(suspend_for, false));
+        assert_eq!(first_request(&mut detector, until..40_000, &[1, 2], &[3]), Some(expected));
+    }
+    for (elected_at, expected) in [(1600, 1600 + W), (8000, 16_000 - W)] {
+        let mut detector = cluster(3, &[1, 2, 3]);
+        detector.set_deferral(SessionId(3), suspended(60, false));
+        assert_eq!(first_request(&mut detector, elected_at..40_000, &[1, 2], &[3]), Some(expected));
+    }
+}
+
+#[test]
+fn a_crash_shortly_after_an_outage_does_not_wait() {
+    let mut detector = after_blackout(&[1, 2, 3], 8000);
+    detector.set_deferral(SessionId(3), suspended(60, false));
+    assert_eq!(first_request(&mut detector, 8000..10_000, &[1, 2], &[3]), None);
+    assert!(!detector.follows_outage(), "the loss of another host would be an ordinary one");
+    assert_eq!(first_request(&mut detector, 10_000..10_001, &[1, 2], &[]), None);
+    for voter in [1, 2] {
+        let ages = reports(&detector, W, voter, &[3]);
+        detector.on_ages(at(10_000 + W), &ages);
+    }
+    assert_eq!(first_request(&mut detector, 10_000 + W..12_000, &[], &[]), Some(10_000 + W));
+}
+
+#[test]
+fn an_irreplaceable_host_is_awaited_until_its_limit_or_a_replacement() {
+    for (stays_irreplaceable, expected) in [(true, 6000), (false, 3000)] {
+        let mut detector = cluster(3, &[1, 2, 3]);
+        detector.set_deferral(SessionId(3), suspended(5, true));
+        assert_eq!(first_request(&mut detector, 0..W, &[1, 2], &[3]), None);
+        assert!(!detector.is_deferred(SessionId(3)));
+        assert_eq!(first_request(&mut detector, W..3000, &[1, 2], &[3]), None);
+        assert!(detector.is_deferred(SessionId(3)));
+        detector.set_deferral(SessionId(3), suspended(5, stays_irreplaceable));
+        assert_eq!(first_request(&mut detector, 3000..9000, &[1, 2], &[3]), Some(expected));
+    }
+}
+
+/// Voters 1 and 2 report that they have heard nothing of node 3 since they started, `age` ago.
+fn report_after_restart(detector: &mut Detector, now: u64, age: u64) {
+    for voter in [1, 2] {
+        let mut ages = reports(detector, age, voter, &[3]);
+        ages.sessions[2].agent = AgentHeard::Nothing;
+        detector.on_ages(at(now), &ages);
+    }
+}
+
+#[test]
+fn nothing_is_deferred_after_a_cold_start() {
+    for is_irreplaceable in [false, true] {
+        let mut detector = cluster(3, &[1, 2, 3]);
+        detector.set_deferral(SessionId(3), suspended(60, is_irreplaceable));
+        for now in (8000..=8000 + W).step_by(100) {
+            report_after_restart(&mut detector, now, now);
+        }
+        assert_eq!(first_request(&mut detector, 8000 + W..9100, &[], &[]), Some(8000 + W));
+    }
+}
+
+#[test]
+fn the_silence_does_not_count_from_the_restart_of_a_voter() {
+    let mut detector = cluster(3, &[1, 2, 3]);
+    report_after_restart(&mut detector, 9000, 500);
+    assert_eq!(detector.silence(at(9000), SessionId(3)), None);
+    let ages = reports(&detector, 9000, 3, &[3]);
+    detector.on_ages(at(9000), &ages);
+    assert_eq!(detector.silence(at(9000), SessionId(3)), Some(Duration::from_secs(9)));
 }

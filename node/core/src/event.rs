@@ -65,9 +65,9 @@ event_kinds! {
     NodeJoined,
     /// A node left the cluster permanently.
     NodeLeft,
-    /// A node opened a session.
+    /// A node opened a session, or a lost node resumed its session.
     NodeAlive,
-    /// A node's session was closed.
+    /// A node's session expired or was closed.
     NodeLost,
     /// A node whose lease had expired on only a minority of voters was reinstated.
     NodeTakenBack,

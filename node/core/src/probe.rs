@@ -31,6 +31,8 @@ pub mod kind {
     pub const SPACE: &str = "space";
     /// A volume has a reserve of inodes. Only failures are reported.
     pub const INODES: &str = "inodes";
+    /// The guard can drop the packets of suspended tasks. Only failures are reported, and no decision depends on them.
+    pub const PACKET_FILTER: &str = "packet-filter";
 }
 
 /// Identifies a probe of one host.

@@ -5,6 +5,7 @@ pub mod local_data;
 pub mod public_ports;
 pub mod replication;
 pub mod runbook;
+pub mod suspension;
 pub mod volume;
 pub mod zones;
 
@@ -59,7 +60,7 @@ impl Problem {
     /// Returns whether nothing is broken yet, and only a further failure or an attack would cause harm.
     #[must_use]
     pub fn is_advisory(&self) -> bool {
-        [kind::NO_FAILOVER_TARGET, kind::PUBLIC_PORT].contains(&self.kind.as_str())
+        [kind::NO_FAILOVER_TARGET, kind::PUBLIC_PORT, kind::NOT_SUSPENDABLE].contains(&self.kind.as_str())
     }
 }
 

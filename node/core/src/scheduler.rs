@@ -11,6 +11,7 @@
 mod backoff;
 mod blocked;
 mod budget;
+mod deferral;
 mod drain;
 mod explain;
 mod filter;
@@ -55,6 +56,7 @@ pub use plan_context::is_brake_on;
 
 pub use blocked::{BlockedStop, blocked_stops};
 pub use budget::{Budget, MAX_DETAILS_BYTES};
+pub use deferral::{irreplaceable, suspension_limits};
 pub use explain::{
     Explanation, WAITING_FOR_HOSTS, best_elsewhere, check_move, drain_blocked, explain, explain_service,
     why_not_replaced,

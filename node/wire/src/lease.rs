@@ -43,6 +43,11 @@ pub(crate) fn command_to_proto(command: &LeaseCommand) -> v1::LeaseCommand {
                 duration_ms: *duration_ms,
             })
         }
+        LeaseCommand::DeferClose { session, last_heartbeat } => Change::DeferClose(v1::DeferClose {
+            session: session.0,
+            last_heartbeat_ms: last_heartbeat.map(|at| at.0),
+        }),
+        LeaseCommand::CancelDeferral(session) => Change::CancelDeferral(session.0),
         LeaseCommand::AwaitHosts(is_waiting) => Change::AwaitHosts(*is_waiting),
     };
     v1::LeaseCommand { change: Some(change) }
@@ -55,6 +60,11 @@ pub(crate) fn command_from_proto(command: v1::LeaseCommand) -> Result<LeaseComma
         Change::Retime(all) => {
             LeaseCommand::Retime(all.sessions.iter().map(|entry| SessionId(entry.session)).collect())
         }
+        Change::DeferClose(defer) => LeaseCommand::DeferClose {
+            session: SessionId(defer.session),
+            last_heartbeat: defer.last_heartbeat_ms.map(Timestamp),
+        },
+        Change::CancelDeferral(session) => LeaseCommand::CancelDeferral(SessionId(session)),
         Change::AwaitHosts(is_waiting) => LeaseCommand::AwaitHosts(is_waiting),
         Change::Settle(all) => LeaseCommand::Settle(
             all.sessions.iter().map(|entry| (SessionId(entry.session), Epoch(entry.epoch))).collect(),

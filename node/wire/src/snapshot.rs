@@ -11,9 +11,9 @@ use crate::error::DecodeError;
 /// The highest version of the records; this Muster reads it and older ones. Versions 2 to 6 have the records of version 1, for a
 /// state at a feature level that older agents do not know: they refuse it rather than continue at the old level. Version 7 adds
 /// the records of feature level 9. Version 8 adds the replica sets of promotable services, version 9 bearer tokens and hooks,
-/// version 10 named ports, autoscaling and files, version 11 jobs and sandboxes, version 12 the fields of feature level 14, and
-/// version 13 those of level 15.
-pub const STATE_VERSION: u32 = 13;
+/// version 10 named ports, autoscaling and files, version 11 jobs and sandboxes, version 12 the fields of feature level 14,
+/// version 13 those of level 15, and version 14 those of level 16.
+pub const STATE_VERSION: u32 = 14;
 
 /// Whether a reader may see the keys of sessions and CAs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -189,7 +189,8 @@ fn image_report(text: &str) -> HostPath {
 fn note_paths(cluster: &mut Cluster, name: &str, missing: BTreeSet<HostPath>) -> Vec<String> {
     let node = cluster.node(name);
     let session = cluster.state.nodes[&node].session.expect("a session");
-    let looked = cluster.state.revision;
+    // An agent names the newest spec that it has checked.
+    let looked = cluster.state.services.values().map(|service| service.declared).max().unwrap_or_default();
     answer(cluster, Command::NotePaths { node, session, missing, looked })
 }
 

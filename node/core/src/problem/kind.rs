@@ -200,6 +200,9 @@ problem_kinds! {
     /// acknowledges heartbeats only while its agent runs.
     VOTER_PROCESS = "voter_process": Host, Warning, None,
         Step("correct the cause before you stop agents, because leases may depend on the agent of this host");
+    /// An instance was started before an [upgrade](../how-to/upgrade.md#from-030-or-older) enabled suspension, so it is killed
+    /// when its lease expires. Reported once all agents are upgraded. A host names at most eight instances at a time.
+    NOT_SUSPENDABLE = "not_suspendable": Host, Advice, None, InMessage;
     /// The round trip between two voters stays above the [limit of the timing](configuration.md#timing), or 20 % of the
     /// heartbeats between them are lost.
     VOTER_SLOW = "voter_slow": Host, Warning, None, InMessage;

@@ -43,6 +43,8 @@ pub struct Directive {
     pub awaits_first_primary: bool,
     /// Whether a primary whose disk hangs must exit, so that another member can take over.
     pub may_step_down: bool,
+    /// Whether the service should run, so that another promotion follows the stop of a primary.
+    pub is_wanted: bool,
     /// The host name or IP address of each member that has a node.
     pub peers: BTreeMap<MemberId, String>,
     /// The members to which it tests a replication connection, each with its run.

@@ -357,5 +357,7 @@ pub fn is_brake_on(state: &State, now: Timestamp) -> bool {
 pub(super) fn brake_losses(state: &State, now: Timestamp) -> impl Iterator<Item = Timestamp> {
     let losses = state.nodes.values().filter_map(|n| n.lost);
     let counts = move |lost: &Lost| lost.cause != LostCause::Joining && now.since(lost.since) < BRAKE_HOLDS;
-    losses.filter(counts).map(|lost| lost.since)
+    let deferred = state.sessions.values().filter_map(|session| session.deferred_close);
+    let deferred = deferred.map(|deferred| Lost { since: deferred.since, cause: LostCause::Silent });
+    losses.chain(deferred).filter(counts).map(|lost| lost.since)
 }

@@ -17,12 +17,15 @@ use crate::state::slot::{Phase, Placement};
 /// The kinds of probes that test whether a host can take over an instance.
 const KINDS: [&str; 3] = [kind::START, kind::WRITE, kind::DRBD];
 
-/// The nodes that report any failed probe, or have a closed ingress port. Usually there are none.
+/// The nodes that report a failed probe that can affect placement, or have a closed ingress port. Usually there are none.
 pub(super) fn failing_nodes(state: &State) -> Vec<NodeId> {
     let nodes = state.nodes.values();
     nodes
         .filter(|node| {
-            node.report.probes.values().any(|it| it.failure().is_some())
+            node.report
+                .probes
+                .iter()
+                .any(|(probe, it)| it.failure().is_some() && probe.kind != kind::PACKET_FILTER)
                 || state.closed_ingress_port(node.id).is_some()
         })
         .map(|node| node.id)

@@ -11,6 +11,7 @@ mod claims;
 mod clock;
 mod conditional;
 mod conflicts;
+mod deferred_close;
 mod failovers;
 mod fallback;
 mod fence;

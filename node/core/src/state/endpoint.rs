@@ -41,7 +41,7 @@ pub enum Readiness {
     Unhealthy,
     /// Its connections are being drained, or it is being stopped.
     Leaving,
-    /// Its node's session was closed.
+    /// Its node is lost.
     Lost,
     /// Promotable: it is neither a primary that accepts writes nor a standby that replicates without a delay.
     NotServing,
@@ -105,6 +105,9 @@ impl State {
             self.slots_of(name).flat_map(|(id, slot)| slot.placements.iter().map(move |p| (id, p)));
         placements.filter_map(move |(slot, placement)| {
             let node = self.nodes.get(&placement.node)?;
+            if self.is_exclusive(name) && !self.is_live(node.id) {
+                return None;
+            }
             let addresses = node.service_addresses();
             let readiness = self.readiness(slot, placement, &addresses);
             let role =
@@ -115,7 +118,8 @@ impl State {
     }
 
     fn readiness(&self, slot: &SlotId, placement: &Placement, addresses: &[IpAddr]) -> Readiness {
-        if !placement.session.is_some_and(|session| self.sessions.contains_key(&session)) {
+        let session = placement.session.and_then(|session| self.sessions.get(&session));
+        if session.is_none_or(|session| session.deferred_close.is_some()) {
             let is_ready = self.is_presumed_running(slot, placement) && !addresses.is_empty();
             return if is_ready { Readiness::Ready } else { Readiness::Lost };
         }

@@ -21,6 +21,7 @@
 //! | 13 | [`LEVEL_13_SANDBOX`], [`LEVEL_13_MONITOR_TIMEOUT`], [`LEVEL_13_CONTAINER_GROUPS`], [`LEVEL_13_JOBS`] |
 //! | 14 | [`LEVEL_14_VERIFIED_POSITIONS`], [`LEVEL_14_SAFE_PLACEMENT`], [`LEVEL_14_SAFE_OPERATIONS`], [`LEVEL_14_AWAITED_HOSTS`], [`LEVEL_14_PORTABLE_DATA`], [`LEVEL_14_STABLE_RECOVERIES`], [`LEVEL_14_PUT_USER`], [`LEVEL_14_VOLUMES`], [`LEVEL_14_INGRESS`], [`LEVEL_14_CLAIMS`], [`LEVEL_14_READ_ONLY_STANDBYS`], [`LEVEL_14_POSTGRES_STORAGE`], [`LEVEL_14_MAJOR_UPGRADES`], [`LEVEL_14_POSTGRES_SLOTS`], [`LEVEL_14_POSTGRES_ROTATION`], [`LEVEL_14_SERVICE_LABELS`], [`LEVEL_14_SCOPED_TOKENS`], [`LEVEL_14_NEAR`], [`LEVEL_14_PINNED`], [`LEVEL_14_MIN_READY`], [`LEVEL_14_PRIMARY_FAILBACK`] |
 //! | 15 | [`LEVEL_15_PINNED_MIN_READY`], [`LEVEL_15_ALLOWED_SETTINGS`], [`LEVEL_15_DISK_MARKS`], [`LEVEL_15_CONFIRMED_FORKS`], [`LEVEL_15_CONTAINER_KEYS`], [`LEVEL_15_DATABASES`], [`LEVEL_15_PUBLIC_PORTS`], [`LEVEL_15_LOST_COPIES`], [`LEVEL_15_VOLUME_CHECKS`], [`LEVEL_15_VOTER_PROCESS`], [`LEVEL_15_SUSPENSION`], [`LEVEL_15_ROUTE_RULES`], [`LEVEL_15_PROBES`], [`LEVEL_15_ROLE_PROBE`], [`LEVEL_15_REGIONS`], [`LEVEL_15_CERTIFICATES`] |
+//! | 16 | [`LEVEL_16_IMAGE_FALLBACK`], [`LEVEL_16_DEFERRED_CLOSE`], [`LEVEL_16_SOCKET_NAMES`], [`LEVEL_16_LEASE_REPORTS`] |
 
 use super::State;
 use super::bearer::BearerCommand;
@@ -33,7 +34,7 @@ use crate::volume::{OperatorCommand, VolumeCommand};
 /// The lowest level that this version supports.
 pub const LOWEST: u32 = 1;
 /// The highest level that this version supports.
-pub const HIGHEST: u32 = 15;
+pub const HIGHEST: u32 = 16;
 /// Agents support [`Command::NoteAgent`]; an older agent would stop at it.
 pub const LEVEL_2_AGENT_NOTES: u32 = 2;
 /// `Stopped` is accepted only from the guard that holds the session. An assignment must respect `apart`, `with` and the node's
@@ -171,6 +172,14 @@ pub const LEVEL_15_ROLE_PROBE: u32 = 15;
 pub const LEVEL_15_REGIONS: u32 = 15;
 /// Certificates are kept across changes of their source, can be revoked, and can be ordered with DNS-01 or a bound account.
 pub const LEVEL_15_CERTIFICATES: u32 = 15;
+/// While no host has the images of an update, a failover or a drain places the previous version.
+pub const LEVEL_16_IMAGE_FALLBACK: u32 = 16;
+/// A node can be reported as lost while its session stays open (LEASES.md R29).
+pub const LEVEL_16_DEFERRED_CLOSE: u32 = 16;
+/// The names of the runners' sockets include the cluster.
+pub const LEVEL_16_SOCKET_NAMES: u32 = 16;
+/// Agents know the hook filter `NodeLost:unplanned`, and the advice `not_suspendable`.
+pub const LEVEL_16_LEASE_REPORTS: u32 = 16;
 
 impl Command {
     /// The level that must be active before this command is proposed, because older agents stop at a command that they do not
@@ -185,6 +194,9 @@ impl Command {
             }
             Self::Lease(LeaseCommand::AwaitHosts(_)) => Some(LEVEL_14_AWAITED_HOSTS),
             Self::Lease(LeaseCommand::NoteSuspension { .. }) => Some(LEVEL_15_SUSPENSION),
+            Self::Lease(LeaseCommand::DeferClose { .. } | LeaseCommand::CancelDeferral(_)) => {
+                Some(LEVEL_16_DEFERRED_CLOSE)
+            }
             Self::Lease(_) => Some(LEVEL_9_LEASE_EPOCHS),
             Self::Backup(_) | Self::Restore(_) => Some(LEVEL_9_BACKUPS),
             Self::Drill(_) => Some(LEVEL_9_FAILOVER_RECORDS),

@@ -65,4 +65,13 @@ pub enum LeaseCommand {
         /// How long the tasks were frozen.
         duration_ms: u64,
     },
+    /// The leader reports a node as lost, but keeps its expired session open (R29).
+    DeferClose {
+        /// The session.
+        session: SessionId,
+        /// When a majority last acked it.
+        last_heartbeat: Option<Timestamp>,
+    },
+    /// An operation needs such a session to be closed.
+    CancelDeferral(SessionId),
 }

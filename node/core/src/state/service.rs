@@ -26,6 +26,8 @@ pub struct Service {
     pub spec: Arc<ServiceSpec>,
     /// The digests that its image tags resolved to.
     pub pins: Pins,
+    /// The revision at which an image tag was last pinned, if that happened at feature level 16 or later.
+    pub resolved: Option<Revision>,
     /// The revision at which the spec last changed, including by a scale or a rollback.
     pub declared: Revision,
     /// Instances placed before this revision are restarted. It is that of the last change to the tasks, or of `restart`.
@@ -63,6 +65,8 @@ pub struct Progress {
     pub approved: bool,
     /// The [`Service::made`] of the version that new placements run while the rollout is paused or waits on its canaries.
     pub fallback: Option<Revision>,
+    /// The new version has other images, and has not been placed yet. While no host has them, `fallback` applies too.
+    pub awaits_images: bool,
 }
 
 /// The consequence of a new instance's failure, with its message.
@@ -103,9 +107,16 @@ impl Service {
     /// The previous version, for as long as new placements may have to run it.
     #[must_use]
     pub fn fallback(&self) -> Option<Version<'_>> {
-        let made = self.progress.fallback.filter(|_| self.is_paused() || self.waits_after(usize::MAX))?;
+        let waits = self.is_paused() || self.waits_after(usize::MAX) || self.progress.awaits_images;
+        let made = self.progress.fallback.filter(|_| waits)?;
         let is_same_mode = |version: &Version<'_>| version.spec.mode.as_str() == self.spec.mode.as_str();
         self.former_version(made).filter(is_same_mode)
+    }
+
+    /// The version that new placements run if its images are available.
+    #[must_use]
+    pub fn next_version(&self) -> Version<'_> {
+        self.fallback().filter(|_| self.is_paused() || self.waits_after(usize::MAX)).unwrap_or(self.current())
     }
 
     /// The spec that an instance runs. It keeps its own until the rollout reaches it.
@@ -124,7 +135,7 @@ impl Service {
         Some(Version { spec: followed.map_or(started.spec, |former| &former.spec), ..started })
     }
 
-    fn former_version(&self, made: Revision) -> Option<Version<'_>> {
+    pub(super) fn former_version(&self, made: Revision) -> Option<Version<'_>> {
         if made.0 == 0 || made == self.made() {
             return None;
         }

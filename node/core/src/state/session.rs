@@ -37,6 +37,15 @@ pub struct Suspension {
     pub duration_ms: u64,
 }
 
+/// The record of an expired session that stays open because no other host could take its instances (LEASES.md R29).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DeferredClose {
+    /// When its node was reported as lost.
+    pub since: Timestamp,
+    /// An operation needs the session to be closed.
+    pub is_cancelled: bool,
+}
+
 /// One period in which a node holds a lease, interrupted only by suspensions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Session {
@@ -71,6 +80,8 @@ pub struct Session {
     pub looked: Revision,
     /// The latest suspension from which its tasks have resumed.
     pub last_suspension: Option<Suspension>,
+    /// Set while its node is reported as lost.
+    pub deferred_close: Option<DeferredClose>,
 }
 
 impl Session {
@@ -111,15 +122,17 @@ impl Session {
         service: &Service,
         version: Version<'a>,
     ) -> impl Iterator<Item = &'a HostPath> {
-        // A host reports the current version's image under its tag until it has seen the pin.
-        let is_current = Arc::ptr_eq(version.spec, &service.spec);
+        // A host reports the current version's image under its tag until it has seen the pin. After that, a report about the
+        // tag concerns another service.
+        let has_seen_pins = service.resolved.is_some_and(|resolved| self.looked > resolved);
+        let reports_tag = Arc::ptr_eq(version.spec, &service.spec) && !has_seen_pins;
         let paths = self.lacks(version.spec).filter(|path| !matches!(path, HostPath::Image(_)));
         let containers = version.spec.containers().filter(|_| !self.missing.is_empty());
         paths.chain(containers.filter_map(move |container| {
             let (reference, engine) = (version.reference(container), container.engine);
             self.missing.iter().find(|report| {
                 is_about(report, &reference, engine)
-                    || (is_current && is_about(report, &container.image, engine))
+                    || (reports_tag && is_about(report, &container.image, engine))
             })
         }))
     }
@@ -134,6 +147,17 @@ impl Session {
 }
 
 impl State {
+    /// The open sessions whose nodes are not reported as lost.
+    pub fn live_sessions(&self) -> impl Iterator<Item = &Session> {
+        self.sessions.values().filter(|session| session.deferred_close.is_none())
+    }
+
+    /// Whether a node has a session and is not reported as lost.
+    #[must_use]
+    pub fn is_live(&self, node: NodeId) -> bool {
+        self.session_of(node).is_some_and(|session| session.deferred_close.is_none())
+    }
+
     /// Whether agents report if their host can run this service. For virtual IPs they do from [`features::LEVEL_8_VIP_CHECKS`] on.
     #[must_use]
     pub fn checks_hosts_for(&self, spec: &ServiceSpec) -> bool {

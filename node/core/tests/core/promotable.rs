@@ -1,6 +1,8 @@
 //! Promotable services in the whole state: placement, sessions, drains, rollouts and records. The election rules themselves
 //! are simulated in the `promotion` test.
 
+#[path = "promotable/deferred_close.rs"]
+mod deferred_close;
 #[path = "promotable/failback.rs"]
 mod failback;
 #[path = "promotable/probes.rs"]

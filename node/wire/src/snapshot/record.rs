@@ -10,7 +10,7 @@ use muster_core::state::crash_loop::Crashes;
 use muster_core::state::node::{Drain, Lost, LostCause, Node};
 use muster_core::state::pinning::Pinning;
 use muster_core::state::service::{Former, Halt, Progress, Service};
-use muster_core::state::session::{Contact, Session, Suspension};
+use muster_core::state::session::{Contact, DeferredClose, Session, Suspension};
 use muster_core::state::slot::{Failure, Observed, Phase, Placement, Slot};
 use muster_core::time::Timestamp;
 use muster_proto::v1;
@@ -125,6 +125,9 @@ pub(super) fn session_to_proto(session: &Session, keys: SessionKeys) -> v1::Stor
         missing_images: missing.images,
         unusable_vips: missing.vips,
         timed_out_paths: missing.timed_out,
+        deferred_close: session
+            .deferred_close
+            .map(|it| v1::StoredDeferredClose { since_ms: it.since.0, cancelled: it.is_cancelled }),
         last_suspension: session
             .last_suspension
             .map(|last| v1::StoredSuspension { ended_ms: last.ended.0, duration_ms: last.duration_ms }),
@@ -161,6 +164,9 @@ pub(super) fn session_from_proto(session: v1::StoredSession) -> Result<Session, 
         .into(),
         looked: Revision(session.looked),
         agent_not_replicating: session.agent_deaf,
+        deferred_close: session
+            .deferred_close
+            .map(|it| DeferredClose { since: Timestamp(it.since_ms), is_cancelled: it.cancelled }),
         last_suspension: session
             .last_suspension
             .map(|last| Suspension { ended: Timestamp(last.ended_ms), duration_ms: last.duration_ms }),
@@ -171,6 +177,7 @@ pub(super) fn service_to_proto(service: &Service, modified: Option<&Revision>) -
     v1::StoredService {
         spec: Some(spec_to_proto(&service.spec)),
         pins: service.pins.clone().into_iter().collect(),
+        resolved: service.resolved.map(|revision| revision.0),
         declared: service.declared.0,
         rollout: service.rollout.0,
         wanted: service.wanted,
@@ -203,6 +210,7 @@ fn progress_to_proto(progress: &Progress) -> Option<v1::StoredRollout> {
             Halt::Reverted(why) => Wire::Reverted(why.as_ref().to_owned()),
         }),
         approved: progress.approved,
+        awaits_images: progress.awaits_images,
         fallback: progress.fallback.map(|revision| revision.0),
     })
 }
@@ -216,6 +224,7 @@ fn progress_from_proto(rollout: v1::StoredRollout) -> Progress {
             Wire::Reverted(why) => Halt::Reverted(why.into()),
         }),
         approved: rollout.approved,
+        awaits_images: rollout.awaits_images,
         fallback: rollout.fallback.map(Revision),
     }
 }
@@ -241,6 +250,7 @@ pub(super) fn service_from_proto(service: v1::StoredService) -> Result<Service, 
     Ok(Service {
         spec: Arc::new(spec_from_proto(required(service.spec, "service.spec")?)?),
         pins: service.pins.into_iter().collect(),
+        resolved: service.resolved.map(Revision),
         declared: Revision(service.declared),
         rollout: Revision(service.rollout),
         progress: service.rollout_state.map(progress_from_proto).unwrap_or_default(),

@@ -68,6 +68,9 @@ fn lease_command() -> impl Strategy<Value = LeaseCommand> {
         option::of(stamp()).prop_map(|expired| LeaseCommand::Resume { expired }),
         vec(session_id(), 0..3).prop_map(LeaseCommand::Retime),
         any::<bool>().prop_map(LeaseCommand::AwaitHosts),
+        session_id().prop_map(LeaseCommand::CancelDeferral),
+        (session_id(), option::of(stamp()))
+            .prop_map(|(session, last_heartbeat)| LeaseCommand::DeferClose { session, last_heartbeat }),
         vec((session_id(), number().prop_map(Epoch)), 0..3).prop_map(LeaseCommand::Settle),
         (vec(session_id(), 0..3), vec(session_id(), 0..3))
             .prop_map(|(overdue, heard)| LeaseCommand::NoteContact { overdue, heard }),

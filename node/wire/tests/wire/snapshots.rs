@@ -121,7 +121,7 @@ fn a_snapshot_begins_with_its_header() {
 fn a_newer_version_is_refused() {
     let header = v1::StateHeader { version: STATE_VERSION + 1, ..Default::default() };
     let read = read([StateRecord { record: Some(Record::Header(header)) }]);
-    assert!(matches!(read, Err(SnapshotError::NewerVersion { found: 14, known: 13 })));
+    assert!(matches!(read, Err(SnapshotError::NewerVersion { found: 15, known: 14 })));
 }
 
 #[test]
@@ -145,10 +145,11 @@ fn an_older_agent_refuses_a_state_whose_rules_it_does_not_know() {
         features::LEVEL_12_ENDPOINTS,
         features::LEVEL_13_JOBS,
         features::LEVEL_14_VOLUMES,
+        features::LEVEL_15_SUSPENSION,
         features::HIGHEST,
     ]
     .map(version);
-    assert_eq!(versions, [1, 2, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13]);
+    assert_eq!(versions, [1, 2, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14]);
 }
 
 #[test]

@@ -17,7 +17,7 @@ use muster_core::state::modified_revision::ModifiedRevisions;
 use muster_core::state::node::{Drain, Lost, LostCause, Node};
 use muster_core::state::secret::{Secret, SecretKey};
 use muster_core::state::service::{Former, Halt, Progress, Service};
-use muster_core::state::session::{Contact, Session, Suspension};
+use muster_core::state::session::{Contact, DeferredClose, Session, Suspension};
 use muster_core::state::slot::{Failure, Observed, Phase, Placement, Slot};
 use muster_core::state::trust::{Authority, Certificates, User};
 use muster_core::state::{Cluster, State};
@@ -117,7 +117,9 @@ fn session() -> impl Strategy<Value = Session> {
     let contact = prop::sample::select(vec![Contact::Heard, Contact::Overdue, Contact::Restarted]);
     let agent = (contact, prop::option::of(stamp()), any::<bool>()).boxed();
     let suspension = (stamp(), number()).prop_map(|(ended, duration_ms)| Suspension { ended, duration_ms });
-    let paths = (host_paths(), number(), option::of(suspension).boxed());
+    let deferred =
+        (stamp(), any::<bool>()).prop_map(|(since, is_cancelled)| DeferredClose { since, is_cancelled });
+    let paths = (host_paths(), number(), option::of(suspension).boxed(), option::of(deferred).boxed());
     let lease = (timing(), option::of(terms()), option::of(watchdog())).boxed();
     (number(), any::<[u8; 32]>(), lease, enforcement(), number(), stamp(), agent, paths).prop_map(
         |(
@@ -128,7 +130,7 @@ fn session() -> impl Strategy<Value = Session> {
             reopens,
             opened,
             (contact, agent_gone, agent_not_replicating),
-            (missing, looked, last_suspension),
+            (missing, looked, last_suspension, deferred_close),
         )| {
             Session {
                 id: SessionId(0),
@@ -147,6 +149,7 @@ fn session() -> impl Strategy<Value = Session> {
                 missing,
                 looked: Revision(looked),
                 last_suspension,
+                deferred_close,
             }
         },
     )
@@ -161,8 +164,15 @@ fn service() -> impl Strategy<Value = Service> {
     let halt = option::of((any::<bool>(), text()).prop_map(|(paused, why)| {
         if paused { Halt::Paused(why.into()) } else { Halt::Reverted(why.into()) }
     }));
-    let progress = (option::of(revision()), halt, any::<bool>(), option::of(revision()))
-        .prop_map(|(leaves, halt, approved, fallback)| Progress { leaves, halt, approved, fallback });
+    let progress = (option::of(revision()), halt, any::<(bool, bool)>(), option::of(revision())).prop_map(
+        |(leaves, halt, (approved, awaits_images), fallback)| Progress {
+            leaves,
+            halt,
+            approved,
+            fallback,
+            awaits_images,
+        },
+    );
     let marks = (any::<(bool, bool, bool)>(), progress, crate::job_strategy::job());
     (spec(), revision(), revision(), marks, made, text_map(), stamp()).prop_map(
         |(
@@ -176,6 +186,7 @@ fn service() -> impl Strategy<Value = Service> {
         )| {
             Service {
                 spec: Arc::new(spec),
+                resolved: (!pins.is_empty()).then_some(made),
                 pins: pins.into_iter().collect(),
                 declared,
                 rollout,

@@ -14,7 +14,8 @@ use crate::state::{State, features};
 impl State {
     pub(super) fn await_hosts(&mut self) -> Applied {
         self.require_features(features::LEVEL_14_AWAITED_HOSTS)?;
-        self.awaited_hosts.extend(self.sessions.values().map(|session| session.node));
+        let hosts: Vec<_> = self.live_sessions().map(|session| session.node).collect();
+        self.awaited_hosts.extend(hosts);
         Ok(Effect::CHANGED)
     }
 

@@ -53,6 +53,7 @@ impl State {
         });
         update_all(&mut self.sessions, |session| {
             clamp(&mut session.opened);
+            session.deferred_close.iter_mut().for_each(|deferred| clamp(&mut deferred.since));
             session.agent_gone.iter_mut().for_each(clamp);
         });
         update_all(&mut self.slots, |slot| {

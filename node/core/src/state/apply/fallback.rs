@@ -1,13 +1,14 @@
-//! Keeps a rollout that is paused, or waits on its canaries, from spreading: new placements run the previous version.
+//! Keeps a rollout that is paused, or waits on its canaries, from spreading: new placements run the previous version. They
+//! also do so while no host has the new images, so that a failover does not wait for a registry.
 
 use std::sync::Arc;
 
 use crate::id::{Revision, ServiceName, SlotId};
-use crate::spec::{Mode, ServiceSpec};
+use crate::spec::{HostPath, Mode, ServiceSpec};
 use crate::state::image::Version;
 use crate::state::service::Service;
-use crate::state::slot::Placement;
-use crate::state::{State, features};
+use crate::state::slot::{Placement, Slot};
+use crate::state::{State, features, labels};
 
 impl State {
     /// The previous version, if an instance that is placed in this slot now has to run it.
@@ -16,7 +17,38 @@ impl State {
         let others = self.slots_of(&slot.service).filter(|(id, _)| *id != slot && self.wants(id));
         let updated = others.filter_map(|(_, slot)| slot.current()).filter(|p| !service.runs_former(p));
         let canary = usize::try_from(service.spec.update.canary).unwrap_or(usize::MAX);
-        (service.is_paused() || service.waits_after(updated.take(canary).count())).then_some(fallback)
+        let waits = service.is_paused()
+            || service.waits_after(updated.take(canary).count())
+            || (service.progress.awaits_images && self.needs_host(slot) && self.all_lack_images(service));
+        waits.then_some(fallback)
+    }
+
+    /// Whether a slot is vacant, or its host is lost or being drained. Any other instance runs until the images arrive.
+    fn needs_host(&self, slot: &SlotId) -> bool {
+        let current = self.slots.get(slot).and_then(Slot::current).filter(|p| p.session.is_some());
+        current.and_then(|p| self.nodes.get(&p.node)).is_none_or(|node| node.drain.is_some())
+    }
+
+    /// Whether suitable hosts have reported on the current version, and each of them lacks one of its images.
+    fn all_lack_images(&self, service: &Service) -> bool {
+        let is_guarded = self.guards_secrets(&service.spec);
+        let nodes = self.nodes.values().filter(|node| {
+            node.drain.is_none() && labels::suits(node, &node.all_labels(), is_guarded, &service.spec)
+        });
+        let sessions = nodes.filter_map(|node| self.session_of(node.id));
+        let mut reported = sessions.filter(|session| session.has_looked_for(service)).peekable();
+        reported.peek().is_some()
+            && reported.all(|session| {
+                session.lacks_for(service, service.current()).any(|path| matches!(path, HostPath::Image(_)))
+            })
+    }
+
+    /// Whether all instances run the tasks of `old`, and the current version needs an image that they do not use.
+    fn needs_new_images(&self, service: &Service, old: Version<'_>) -> bool {
+        let mut placed = self.slots_of(&service.spec.name).filter_map(|(_, slot)| slot.current());
+        let mut images = service.spec.containers().map(|container| service.current().reference(container));
+        images.any(|image| old.spec.containers().all(|container| old.reference(container) != image))
+            && placed.all(|p| !service.declaration_of(p).needs_rollout(old.spec))
     }
 
     /// The revision that the rollout of `spec` falls back to. Call it before `spec` replaces the service's spec.
@@ -44,20 +76,29 @@ impl State {
             Mode::Promotable(_) => u32::try_from(service.spec.member_count()).unwrap_or(u32::MAX),
             Mode::Everywhere => u32::try_from(self.slots_of(name).count()).unwrap_or(u32::MAX),
         };
+        let old = fallback.and_then(|made| service.former_version(made));
+        let awaits_images = self.has_features(features::LEVEL_16_IMAGE_FALLBACK)
+            && service.job.is_none()
+            && old.is_some_and(|old| self.needs_new_images(service, old));
         let Some(service) = self.services.get_mut(name).map(Arc::make_mut) else { return };
         service.progress.fallback = fallback;
+        service.progress.awaits_images = awaits_images;
         // If every instance is a canary, the rollout finishes without an approval.
         service.progress.approved |= service.spec.update.canary >= instances.max(1);
     }
 
     /// Called when an instance is placed with the current version. An exclusive service may have migrated its data by the time
-    /// it fails, so from here on only `rollout revert` or `on_failure = "revert"` downgrades it.
-    pub(super) fn drop_exclusive_fallback(&mut self, name: &ServiceName) {
-        let has_one = |s: &Arc<Service>| s.spec.mode.is_exclusive() && s.progress.fallback.is_some();
-        if self.services.get(name).is_some_and(has_one)
+    /// it fails, so from here on only `rollout revert` or `on_failure = "revert"` downgrades it. A missing image no longer
+    /// downgrades any service.
+    pub(super) fn limit_fallback(&mut self, name: &ServiceName) {
+        let has_one = |s: &Service| s.spec.mode.is_exclusive() && s.progress.fallback.is_some();
+        if self.services.get(name).is_some_and(|s| has_one(s) || s.progress.awaits_images)
             && let Some(service) = self.services.get_mut(name).map(Arc::make_mut)
         {
-            service.progress.fallback = None;
+            service.progress.awaits_images = false;
+            if has_one(service) {
+                service.progress.fallback = None;
+            }
         }
     }
 

@@ -47,9 +47,11 @@ impl State {
             service.declared <= looked
                 && containers.any(|container| self.accepts_pin(host, service, container))
         });
+        let resolved = self.has_features(features::LEVEL_16_IMAGE_FALLBACK).then_some(self.revision);
         for name in unpinned.map(|(name, _)| name.clone()).collect::<Vec<ServiceName>>() {
             if let Some(service) = self.services.get_mut(&name).map(Arc::make_mut) {
                 service.pins.insert(image.to_owned(), digest.to_owned());
+                service.resolved = resolved;
             }
             let host = self.name_of(node);
             let message = format!("{host} resolved the image {image} of service {name} to {digest}");

@@ -22,7 +22,11 @@ impl State {
             LeaseCommand::Settle(confirmed) => Ok(self.settle(confirmed)),
             LeaseCommand::AwaitHosts(true) => self.await_hosts(),
             LeaseCommand::AwaitHosts(false) => Ok(self.stop_awaiting_hosts()),
-            LeaseCommand::NoteContact { overdue, heard } => Ok(self.note_contact(overdue, heard)),
+            LeaseCommand::NoteContact { overdue, heard } => Ok(self.note_contact(overdue, heard, events)),
+            LeaseCommand::DeferClose { session, last_heartbeat } => {
+                self.defer_close(*session, *last_heartbeat, events)
+            }
+            LeaseCommand::CancelDeferral(session) => Ok(self.cancel_deferral(*session)),
             LeaseCommand::NoteRestart { node, session, guard_exited } => {
                 self.note_restart(*node, *session, *guard_exited, events)
             }
@@ -33,7 +37,12 @@ impl State {
     }
 
     /// R25. There is no event, because a host that stays silent is reported as lost a moment later.
-    fn note_contact(&mut self, overdue: &[SessionId], heard: &[SessionId]) -> Effect {
+    fn note_contact(
+        &mut self,
+        overdue: &[SessionId],
+        heard: &[SessionId],
+        events: &mut Vec<Event>,
+    ) -> Effect {
         let overdue = overdue.iter().map(|id| (id, Contact::Overdue));
         let mut effect = Effect::NONE;
         for (id, contact) in overdue.chain(heard.iter().map(|id| (id, Contact::Heard))) {
@@ -41,6 +50,7 @@ impl State {
                 && (session.contact == Contact::Heard) != (contact == Contact::Heard)
             {
                 session.contact = contact;
+                self.report_return(*id, events);
                 effect = Effect::TOPOLOGY;
             }
         }

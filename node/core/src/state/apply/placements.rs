@@ -199,7 +199,7 @@ impl State {
         let service = self.services.get(&slot.service);
         let fallback = service.and_then(|s| self.fallback_for(s, slot).and(s.progress.fallback));
         if fallback.is_none() {
-            self.drop_exclusive_fallback(&slot.service);
+            self.limit_fallback(&slot.service);
         }
         let placement = Placement {
             node: target.node,

@@ -335,6 +335,9 @@ impl State {
         let node_of = |id: MemberId| set.members.get(&id).and_then(|member| member.node);
         let slot = |index| SlotId { service: name.clone(), index };
         match change {
+            Change::PrimaryEnded(member, _)
+                if set.members.len() == 1
+                    && node_of(member).is_some_and(|node| self.is_loss_reported(&slot(member), node)) => {}
             Change::PrimaryEnded(member, cause) => {
                 let text = "is no longer the primary";
                 events.push(event(self, EventKind::PrimaryLost, member, text).with("cause", cause.as_str()));

@@ -130,6 +130,7 @@ impl State {
             let service = Service {
                 spec: Arc::new(spec),
                 pins,
+                resolved: None,
                 declared: at,
                 rollout: at,
                 progress: Progress::default(),

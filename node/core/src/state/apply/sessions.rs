@@ -64,6 +64,7 @@ impl State {
             missing: BTreeSet::new(),
             looked: Revision(0),
             last_suspension: None,
+            deferred_close: None,
         };
         self.sessions.insert(id, session);
         if self.pause.is_some() {
@@ -76,9 +77,13 @@ impl State {
         self.rebind_orphaned(open.node, id, &open.inventory, events);
         self.awaited_hosts.remove(&open.node);
         self.finish_removals(events);
-        let message = format!("node {} is alive (session {id})", self.name_of(open.node));
-        events.push(self.node_event(EventKind::NodeAlive, open.node, message).with("session", id));
+        events.push(self.alive_event(open.node, id));
         Ok(Effect::TOPOLOGY.with(ReplyValue::Session(id)))
+    }
+
+    pub(super) fn alive_event(&self, node: NodeId, id: SessionId) -> Event {
+        let message = format!("node {} is alive (session {id})", self.name_of(node));
+        self.node_event(EventKind::NodeAlive, node, message).with("session", id)
     }
 
     /// R13: binds the instances that the guard still runs at the recorded generation to the new session, without a restart.
@@ -172,7 +177,9 @@ impl State {
         // Older agents do not know `not_replicating`, and all replicas must reach the same state.
         let not_replicating = gone && not_replicating && self.has_features(features::LEVEL_5_HOST_PROBES);
         let session = self.sessions.get_mut(&id).ok_or(Refusal::NoSuchSession(id))?;
-        if (session.agent_gone.is_some(), session.agent_not_replicating) == (gone, not_replicating) {
+        if session.deferred_close.is_some()
+            || (session.agent_gone.is_some(), session.agent_not_replicating) == (gone, not_replicating)
+        {
             return Ok(Effect::NONE);
         }
         session.agent_gone = gone.then_some(self.now);
@@ -288,14 +295,21 @@ impl State {
         events: &mut Vec<Event>,
     ) {
         let Some(session) = self.sessions.remove(&id) else { return };
-        let (node, now) = (session.node, self.now);
+        let (node, is_reported) = (session.node, session.deferred_close.is_some());
+        let since = session.deferred_close.map_or(self.now, |deferred| deferred.since);
         self.edit_node(node, |n| {
             n.session = None;
-            n.lost = Some(Lost { since: now, cause });
+            n.lost = Some(Lost { since, cause });
         });
         if cause == LostCause::PoweredOff {
             self.awaited_hosts.remove(&node);
         }
+        // A guard also ends its session after a crash, or if its lease has expired without a quorum. A shutdown drains first.
+        let is_planned = cause == LostCause::Fenced
+            && self.nodes.get(&node).is_some_and(|n| n.drain.is_some())
+            && !self.placements_on(node).any(|(slot, _)| {
+                self.services.get(&slot.service).is_some_and(|service| service.spec.mode.is_exclusive())
+            });
         let (cause, how) = match cause {
             LostCause::Fenced => {
                 (FailoverCause::LeaseReleased, "gave up its lease, and runs no exclusive task")
@@ -306,11 +320,10 @@ impl State {
             }
         };
         let message = format!("node {} {how} (session {id})", self.name_of(node));
-        events.push(
-            self.node_event(EventKind::NodeLost, node, message)
-                .with("session", id)
-                .with("cause", cause.as_str()),
-        );
+        if !is_reported {
+            let event = self.node_event(EventKind::NodeLost, node, message);
+            events.push(event.with("session", id).with("cause", cause.as_str()).with("planned", is_planned));
+        }
         let drill =
             self.failovers.drilled.take_if(|(drilled, _)| *drilled == id).map(|(_, revision)| revision);
         let outage = Outage { cause: drill.map_or(cause, |_| FailoverCause::Drill), drill, last_heartbeat };
@@ -329,10 +342,10 @@ impl State {
                 self.orphan(&slot, generation);
             }
             let message = format!("instance {slot} was lost with node {}", self.name_of(node));
-            events.push(
-                self.instance_event(EventKind::InstanceLost, &slot, node, message)
-                    .with("generation", generation),
-            );
+            if !is_reported {
+                let event = self.instance_event(EventKind::InstanceLost, &slot, node, message);
+                events.push(event.with("generation", generation));
+            }
             if self.job(&slot.service).is_some() {
                 let result = RunResult::new(
                     RunOutcome::Lost,

@@ -4,6 +4,7 @@ mod access;
 mod awaited_hosts;
 mod crash_loops;
 mod declarations;
+mod deferred_close;
 mod host_reports;
 mod local_data;
 mod nodes;

@@ -36,8 +36,7 @@ impl State {
         let wanted = self.services.values().filter(|it| it.wanted).map(|it| &*it.spec);
         let sites: Vec<&ServiceSpec> =
             wanted.filter(|spec| self.may_be_site_address(spec) && may_hold(own, spec)).collect();
-        let is_member =
-            |node: &&Node| node.session.is_some() && sites.iter().any(|spec| may_hold(node, spec));
+        let is_member = |node: &&Node| self.is_live(node.id) && sites.iter().any(|spec| may_hold(node, spec));
         let ring: Vec<&Node> = self.nodes.values().filter(is_member).collect();
         let Some(at) = ring.iter().position(|node| node.id == me) else { return Vec::new() };
         let is_near = |index: usize| {

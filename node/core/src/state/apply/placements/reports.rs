@@ -196,7 +196,11 @@ impl State {
         seen.restarted_for.as_ref().filter(|_| self.has_features(features::LEVEL_5_HOST_PROBES))
     }
 
-    fn observation_event(&self, seen: &Observation, restarts_before: u32) -> Event {
+    pub(in crate::state::apply) fn observation_event(
+        &self,
+        seen: &Observation,
+        restarts_before: u32,
+    ) -> Event {
         let kind = if seen.state == InstanceState::Running {
             EventKind::InstanceRunning
         } else {

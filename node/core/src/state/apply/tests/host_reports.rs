@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use super::*;
 use crate::probe::{self, MAX_PROBES, Probe};
-use crate::problem::{HostReport, MAX_MESSAGE_BYTES, MAX_PROBLEMS, Problem, kind};
+use crate::problem::{HostReport, MAX_MESSAGE_BYTES, MAX_PROBLEMS, Problem, kind, suspension};
 use crate::state::session::Session;
 
 fn report(node: NodeId, messages: impl IntoIterator<Item = String>) -> Command {
@@ -128,4 +128,25 @@ fn a_renewal_while_the_clocks_are_behind_does_not_shorten_a_certificate() {
         Proposal { stamp: behind, request: RequestId::default(), actor: "n1".into(), command: renew };
     assert!(cluster.state.apply(at, &proposal).reply.is_ok());
     assert_eq!((cluster.state.now, cluster.state.nodes[&node].certificates.ends), (behind, ends));
+}
+
+#[test]
+fn a_restart_is_advised_only_if_it_makes_the_instance_suspendable() {
+    for (level, count) in [(features::HIGHEST, 1), (features::LEVEL_15_SUSPENSION, 0)] {
+        let mut cluster = Cluster::speaking(2, level);
+        let (node, other) = (cluster.nodes[0], cluster.nodes[1]);
+        for (name, suspend_for, on) in [
+            ("old", None, node),
+            ("new", None, node),
+            ("never", Some(Duration::ZERO), node),
+            ("moved", None, other),
+        ] {
+            cluster.put(ServiceSpec { suspend_for, ..spec(name, Mode::Exclusive) });
+            cluster.place(&slot(name, 0), on);
+        }
+        let reported = ["never", "moved", "removed", "old"].map(|name| slot(name, 0));
+        let advice = suspension::problems(&cluster.state, node, &reported);
+        assert_eq!(advice.len(), count, "{advice:?}");
+        assert!(advice.iter().all(|it| it.is_advisory() && it.message.contains("service restart old'")));
+    }
 }

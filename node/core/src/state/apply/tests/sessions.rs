@@ -1,8 +1,9 @@
 //! Tests R7 to R9, R11 and R13 of LEASES.md as validated at apply. Forged commands are tested in `tests/core/forged.rs`.
 
 use super::*;
-use crate::command::CloseSession;
+use crate::command::{CloseSession, DrainOptions, NodeChange};
 use crate::id::Reopens;
+use crate::state::node::LostCause;
 use crate::state::slot::InstanceState;
 
 #[test]
@@ -58,6 +59,23 @@ fn only_an_open_session_is_ended_by_its_guard() {
     );
     let again = cluster.refuses(Command::Fenced { session, plan: Plan::default(), last_heartbeat: None });
     assert_eq!(again, Refusal::NoSuchSession(session));
+}
+
+#[test]
+fn a_loss_is_planned_only_if_a_drained_node_ends_its_own_session() {
+    for (cause, is_drained, is_planned) in
+        [(LostCause::Fenced, true, true), (LostCause::Fenced, false, false), (LostCause::Silent, true, false)]
+    {
+        let mut cluster = Cluster::new(3);
+        let node = cluster.nodes[2];
+        if is_drained {
+            let change = NodeChange::Drain(DrainOptions { deadline: None, max_parallel: 0, force: false });
+            cluster.must(Command::ChangeNode { node, change });
+        }
+        let (session, mut events) = (cluster.session(node).expect("a session"), Vec::new());
+        cluster.state.close_session(session, cause, None, &mut events);
+        assert!(events[0].fields.contains(&("planned", is_planned.to_string())), "{events:?}");
+    }
 }
 
 /// R13: instances that the guard still runs are bound to the new session; all others are dropped.

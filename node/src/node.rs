@@ -2,6 +2,7 @@
 
 mod boots;
 mod error;
+mod last_contact;
 pub mod node_io;
 mod parts;
 mod registration;
@@ -134,6 +135,7 @@ async fn run_from(
     let history = node_io.history.clone();
     let store = Store::new(directory.path());
     let parts = Parts {
+        last_contact: watch::Sender::new(last_contact::read(&directory.raft())),
         options,
         origin,
         directory,

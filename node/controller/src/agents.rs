@@ -15,6 +15,7 @@ use muster_core::lease::voter::AgentHeard;
 use muster_core::state::node::{LostCause, Node};
 use muster_core::state::session::Session;
 use muster_core::state::{State, features};
+use muster_core::time::Timing;
 use tokio::time::Instant;
 
 use super::{Controller, Leading, PROPOSAL_REPEAT, Proposed};
@@ -23,10 +24,13 @@ use muster_cluster::session_health::Healths;
 
 /// The services of a host whose agent has been absent for this long may be moved away.
 const AGENT_GRACE: Duration = Duration::from_secs(60);
-/// An agent that has been absent for this long counts as gone. A mere restart takes less time.
+/// An agent that has been absent for this long counts as gone. A mere restart takes less time. The guard observes the
+/// absence locally, so the limit does not depend on the timing profile.
 const AGENT_MISSED: Duration = Duration::from_secs(1);
 
-/// A Raft member that has not responded to the leader for this long is assumed not to follow the log.
+/// With the default timing, a Raft member that has not responded to the leader for this long is silent.
+const SILENT_AFTER: Duration = Duration::from_millis(500);
+/// With the default timing, a member that has been silent for this long is assumed not to follow the log.
 const OUT_OF_REACH: Duration = Duration::from_secs(2);
 /// How often the leader checks which members respond.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -55,7 +59,8 @@ impl Controller {
             let health = state.session_of(node).and_then(|session| healths.get(&session.id));
             health.is_some_and(|health| matches!(health.agent, AgentHeard::Present))
         };
-        leading.out_of_reach.look(at, || {
+        let timing = state.cluster.as_ref().map_or(Timing::LAN, |cluster| cluster.timing);
+        leading.out_of_reach.look(at, timing, || {
             let raft = self.raft.status();
             leading.progress.observe(at, raft.last_log_index, &raft.matched);
             let mut others = raft.since_ack;
@@ -63,8 +68,8 @@ impl Controller {
             others
         });
         let (mut not_replicating, mut silent) =
-            (leading.out_of_reach.by_now(at), leading.out_of_reach.silent());
-        let stalled = leading.progress.stalled(at);
+            (leading.out_of_reach.by_now(at, timing), leading.out_of_reach.silent());
+        let stalled = leading.progress.stalled(at, scaled(OUT_OF_REACH, timing));
         not_replicating.extend(&stalled);
         self.stalled.send_replace(stalled);
         not_replicating
@@ -81,6 +86,12 @@ impl Controller {
     }
 }
 
+/// Extends a limit of the default timing in proportion to the election timeout, which reflects the expected delays. A faster
+/// profile does not shorten it, because agents have no real-time priority.
+fn scaled(limit: Duration, timing: Timing) -> Duration {
+    limit.max(limit * timing.raft_election_max_ms / Timing::LAN.raft_election_max_ms)
+}
+
 /// The Raft members that do not respond to the leader, and since when.
 #[derive(Debug, Default)]
 pub(super) struct OutOfReach {
@@ -90,12 +101,18 @@ pub(super) struct OutOfReach {
 
 impl OutOfReach {
     /// Updates the list periodically. `since_ack` returns how long ago each member responded, if it ever did.
-    fn look(&mut self, at: Instant, since_ack: impl FnOnce() -> BTreeMap<u64, Option<Duration>>) {
+    fn look(
+        &mut self,
+        at: Instant,
+        timing: Timing,
+        since_ack: impl FnOnce() -> BTreeMap<u64, Option<Duration>>,
+    ) {
         if self.looked.is_some_and(|last| at - last < LOOK_EVERY) {
             return;
         }
         self.looked = Some(at);
-        let silent = since_ack().into_iter().filter(|(_, age)| age.is_none_or(|age| age >= LOOK_EVERY * 2));
+        let limit = scaled(SILENT_AFTER, timing);
+        let silent = since_ack().into_iter().filter(|(_, age)| age.is_none_or(|age| age >= limit));
         // A member that has never responded to this leader counts as silent since the first check.
         let since = |id: &NodeId| self.since.get(id).copied().unwrap_or(at);
         self.since = silent.map(|(id, _)| NodeId(id)).map(|id| (id, since(&id))).collect();
@@ -106,8 +123,8 @@ impl OutOfReach {
         self.since.keys().copied().collect()
     }
 
-    fn by_now(&self, at: Instant) -> BTreeSet<NodeId> {
-        let is_long = |since: Instant| at.saturating_duration_since(since) >= OUT_OF_REACH;
+    fn by_now(&self, at: Instant, timing: Timing) -> BTreeSet<NodeId> {
+        let is_long = |since: Instant| at.saturating_duration_since(since) >= scaled(OUT_OF_REACH, timing);
         self.since.iter().filter(|(_, since)| is_long(**since)).map(|(id, _)| *id).collect()
     }
 }
@@ -147,7 +164,7 @@ fn to_note(
     // Below that feature level, the state does not distinguish the two.
     let deaf_is =
         if state.has_features(features::LEVEL_5_HOST_PROBES) { Agent::NotReplicating } else { Agent::Gone };
-    let news = state.sessions.values().filter_map(|session| {
+    let news = state.live_sessions().filter_map(|session| {
         let health = healths.get(&session.id).filter(|health| is_heard(health))?;
         let agent = match health.agent {
             AgentHeard::Present if not_replicating.contains(&session.node) => deaf_is,
@@ -217,7 +234,7 @@ pub(super) mod tests {
     use muster_core::spec::Enforcement;
     use muster_core::state::node::Lost;
     use muster_core::state::session::Contact;
-    use muster_core::time::{Timestamp, Timing};
+    use muster_core::time::Timestamp;
 
     use super::*;
 
@@ -277,6 +294,7 @@ pub(super) mod tests {
                     missing: BTreeSet::new(),
                     looked: Revision(0),
                     last_suspension: None,
+                    deferred_close: None,
                     terms: None,
                     watchdog: None,
                 };
@@ -356,8 +374,9 @@ pub(super) mod tests {
         let after = |ms| start + Duration::from_millis(ms);
         let mut not_replicating = |ms, age: Option<u64>| {
             let age = age.map(Duration::from_millis);
-            out_of_reach.look(after(ms), || BTreeMap::from([(1, Some(Duration::ZERO)), (2, age)]));
-            out_of_reach.by_now(after(ms))
+            out_of_reach
+                .look(after(ms), Timing::LAN, || BTreeMap::from([(1, Some(Duration::ZERO)), (2, age)]));
+            out_of_reach.by_now(after(ms), Timing::LAN)
         };
         assert_eq!(not_replicating(0, None), [].into(), "this leader has just been elected");
         assert_eq!(not_replicating(1900, Some(1900)), [].into());
@@ -372,6 +391,20 @@ pub(super) mod tests {
             to_note(&state, &healths, &not_replicating(2500, Some(100)), &BTreeSet::new()),
             [(SessionId(102), Agent::There)]
         );
+    }
+
+    #[test]
+    fn a_slower_profile_gives_a_member_more_time_to_respond() {
+        for (timing, expected_ms) in
+            [(Timing::FASTEST, 2500), (Timing::LAN, 2500), (Timing::CLOUD, 6250), (Timing::WAN, 18_750)]
+        {
+            let (start, mut out_of_reach) = (clock::monotonic(), OutOfReach::default());
+            let found = (0..100).map(|look| LOOK_EVERY * look).find(|age| {
+                out_of_reach.look(start + *age, timing, || BTreeMap::from([(2, Some(*age))]));
+                !out_of_reach.by_now(start + *age, timing).is_empty()
+            });
+            assert_eq!(found, Some(Duration::from_millis(expected_ms)), "{timing}");
+        }
     }
 
     #[test]

@@ -23,7 +23,7 @@ impl Controller {
         let Some(cluster) = &state.cluster else { return };
         let limit = Duration::from_millis(cluster.timing.heartbeat_ms.into()) * SILENT_INTERVALS;
         let is_silent = self.lease_voter.since_last_ack().is_none_or(|age| age >= limit);
-        let is_awaited = state.sessions.values().all(|session| state.awaited_hosts.contains(&session.node));
+        let is_awaited = state.live_sessions().all(|session| state.awaited_hosts.contains(&session.node));
         if (is_silent || follows_outage)
             && !is_awaited
             && state.has_features(features::LEVEL_14_AWAITED_HOSTS)

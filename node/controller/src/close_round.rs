@@ -33,13 +33,15 @@ impl Controller {
     pub(super) fn run_detector(&self, leading: &mut Leading, state: &Arc<State>) {
         // The local voter responds immediately, so a few turns settle everything that needs no other voter.
         for _turn in 0..4 {
-            let requests = leading.detector.poll(clock::host_now());
+            let now = clock::host_now();
+            leading.update_deferrals(state, now);
+            let requests = leading.detector.poll(now);
             if requests.is_empty() {
                 break;
             }
             let closes = requests.into_iter().filter_map(|request| self.carry_out(leading, state, request));
             let closes = closes.collect();
-            Self::fail_over(leading, closes);
+            Self::fail_over(leading, state, closes);
         }
         self.publish_healths(leading, state);
     }
@@ -139,7 +141,7 @@ impl Controller {
             return;
         }
         if is_open {
-            Self::fail_over(leading, vec![Loss::Fenced(session)]);
+            Self::fail_over(leading, state, vec![Loss::Fenced(session)]);
         } else {
             self.propose(what, Command::Fenced { session, plan: Plan::default(), last_heartbeat: None });
         }

@@ -10,6 +10,7 @@ use muster_core::id::SessionId;
 use muster_core::lease::close;
 use muster_core::plan::Plan;
 use muster_core::scheduler::Losses;
+use muster_core::state::State;
 use muster_core::time::Timestamp;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
@@ -50,16 +51,15 @@ pub(super) struct Failovers {
 impl Controller {
     /// Plans the failover of these sessions' instances outside the control loop. Each session is closed as soon as its plan is
     /// ready.
-    pub(super) fn fail_over(leading: &Leading, losses: Vec<Loss>) {
+    pub(super) fn fail_over(leading: &Leading, state: &State, losses: Vec<Loss>) {
         if losses.is_empty() {
             return;
         }
         let now = clock::host_now();
         let silent = leading.detector.sessions().filter(|session| leading.detector.overdue(now, *session));
-        let wall = clock::wall_now();
         let dated = |loss: Loss| {
-            let age = leading.detector.health(now, loss.session()).and_then(|health| health.lease_age);
-            (loss, age.map(|age| wall.minus(age)))
+            let last_heartbeat = leading.last_heartbeat(state, loss.session());
+            (loss, last_heartbeat)
         };
         let round = Round {
             losses: losses.into_iter().map(dated).collect(),
@@ -123,6 +123,20 @@ impl Controller {
         }
         // Do not wait longer for entries that may never be applied.
         let _outcomes = tokio::time::timeout(PROPOSAL_REPEAT, join_all(proposals)).await;
+    }
+}
+
+impl Leading {
+    /// When a majority last acked the session. If all voters have restarted since, this node's last contact with a quorum is
+    /// the best estimate.
+    pub(super) fn last_heartbeat(&self, state: &State, session: SessionId) -> Option<Timestamp> {
+        let (now, wall) = (clock::host_now(), clock::wall_now());
+        if let Some(silence) = self.detector.silence(now, session) {
+            return Some(wall.minus(silence));
+        }
+        let (health, opened) = (self.detector.health(now, session)?, state.sessions.get(&session)?.opened);
+        let before_restart = self.last_contact.filter(|_| health.guard.is_none()).map(|at| at.max(opened));
+        health.lease_age.map(|age| wall.minus(age)).into_iter().chain(before_restart).min()
     }
 }
 

@@ -16,6 +16,7 @@ mod agents;
 mod awaited_hosts;
 mod close_round;
 mod contact;
+mod deferrals;
 mod failover;
 mod features;
 mod followed;
@@ -64,6 +65,8 @@ const NEWS_QUEUE: usize = 4096;
 const LONGEST_WAIT: Duration = Duration::from_millis(500);
 /// The minimum time before a command that is not applied yet is proposed again.
 const PROPOSAL_REPEAT: Duration = Duration::from_millis(300);
+/// A node whose session is newer than its recorded contact by more than this may have been off while the cluster ran.
+const CONTACT_SLACK: Duration = Duration::from_secs(10);
 
 /// The controller's dependencies.
 pub struct Options {
@@ -88,6 +91,8 @@ pub struct Options {
     pub healths: watch::Sender<Healths>,
     /// Publishes the members whose log does not advance.
     pub stalled: watch::Sender<BTreeSet<NodeId>>,
+    /// This node's last contact with a quorum before the agent started; `None` once the cluster has recovered.
+    pub last_contact: watch::Receiver<Option<Timestamp>>,
     pub planner: Arc<dyn Planner>,
 }
 
@@ -98,6 +103,7 @@ enum News {
     NotProposed { what: Proposed, why: String },
     Members(Result<(), String>),
     Replaceable(Option<(tokio::time::Instant, SessionId)>),
+    Irreplaceable(Vec<(SessionId, bool)>),
     Thought(Thought),
 }
 
@@ -107,6 +113,7 @@ enum Proposed {
     Close(SessionId),
     Fenced(SessionId),
     Reopen(SessionId),
+    Defer(SessionId),
     Agent(SessionId),
     Contact,
     Features,
@@ -130,6 +137,7 @@ struct Controller {
     healths: watch::Sender<Healths>,
     stalled: watch::Sender<BTreeSet<NodeId>>,
     planner: Arc<dyn Planner>,
+    last_contact: watch::Receiver<Option<Timestamp>>,
     news: mpsc::Sender<News>,
     /// The proposals whose outcome is not known yet.
     pending: Arc<Mutex<BTreeSet<(Proposed, Bytes)>>>,
@@ -140,6 +148,9 @@ struct Leading {
     since: tokio::time::Instant,
     detector: Detector,
     failovers: failover::Failovers,
+    deferrals: deferrals::Deferrals,
+    /// [`Options::last_contact`] at the start of the leadership, unless the cluster has run without this node.
+    last_contact: Option<Timestamp>,
     synced: Option<Revision>,
     /// The plan that is being computed. Dropping it abandons the plan.
     thinking: Option<AbortOnDropHandle<()>>,
@@ -187,6 +198,7 @@ async fn follow_leadership(options: Options, stop: CancellationToken) {
         healths,
         stalled,
         planner,
+        last_contact,
     } = options;
     let (news, mut heard) = mpsc::channel(NEWS_QUEUE);
     let mut leadership = raft.leadership();
@@ -201,6 +213,7 @@ async fn follow_leadership(options: Options, stop: CancellationToken) {
         healths,
         stalled,
         planner,
+        last_contact,
         news,
         pending: Arc::default(),
     };
@@ -235,6 +248,11 @@ impl Controller {
     ) {
         let contacts = self.start_contacts();
         let mut leading = Leading::new(&self.state.borrow(), self.start_failovers(), contacts);
+        let own_session = self.state.borrow().session_of(self.me).map(|session| session.opened);
+        leading.last_contact = self
+            .last_contact
+            .borrow()
+            .filter(|at| own_session.is_some_and(|opened| opened <= at.plus(CONTACT_SLACK)));
         loop {
             let view = Arc::clone(&self.state.borrow());
             self.act(&mut leading, &view);
@@ -263,6 +281,7 @@ impl Controller {
     fn act(&self, leading: &mut Leading, state: &Arc<State>) {
         leading.sync(state);
         self.run_detector(leading, state);
+        self.look_after_deferrals(leading, state);
         self.raise_features(leading, state);
         self.note_contacts(leading, state);
         self.look_after_leases(leading, state);
@@ -291,6 +310,7 @@ impl Controller {
         match news {
             News::Voter(answer) => leading.hear_voter(answer),
             News::Replaceable(result) => leading.replaceable.result = result,
+            News::Irreplaceable(results) => leading.deferrals.finish_simulation(&results),
             News::Thought(thought) => self.act_on(leading, state, thought),
             News::Proposed { what, outcome } => {
                 leading.finished(&what);
@@ -359,6 +379,8 @@ impl Leading {
             since: muster_base::clock::monotonic(),
             detector: Detector::new(timing, state.membership.clone()),
             failovers,
+            deferrals: deferrals::Deferrals::default(),
+            last_contact: None,
             synced: None,
             thinking: None,
             plan_in_flight: false,
@@ -415,6 +437,7 @@ impl Leading {
             // These are retried on their own schedules.
             Proposed::Close(_)
             | Proposed::Reopen(_)
+            | Proposed::Defer(_)
             | Proposed::Agent(_)
             | Proposed::Contact
             | Proposed::Features

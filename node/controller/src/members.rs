@@ -54,7 +54,7 @@ impl Controller {
         });
     }
 
-    fn facts(&self, leading: &Leading, state: &State) -> Facts {
+    pub(super) fn facts(&self, leading: &Leading, state: &State) -> Facts {
         let status = self.raft.status();
         let as_declared = |id: &u64, peer: &Peer| {
             state

@@ -22,8 +22,10 @@ impl LogProgress {
         self.0 = behind.map(|(id, index)| (id, unchanged(id, index).unwrap_or((index, now)))).collect();
     }
 
-    pub(super) fn stalled(&self, now: Instant) -> BTreeSet<NodeId> {
-        self.0.iter().filter(|(_, (_, since))| now - *since >= STALLED_AFTER).map(|(id, _)| *id).collect()
+    /// `tolerated` is the delay that the timing profile allows for a response.
+    pub(super) fn stalled(&self, now: Instant, tolerated: Duration) -> BTreeSet<NodeId> {
+        let limit = STALLED_AFTER.max(tolerated);
+        self.0.iter().filter(|(_, (_, since))| now - *since >= limit).map(|(id, _)| *id).collect()
     }
 }
 
@@ -38,7 +40,7 @@ mod tests {
             let now = start + Duration::from_secs(second);
             // Member 1 is up to date and member 2 is slow.
             progress.observe(now, Some(100), &[(1, Some(100)), (2, Some(second)), (3, Some(hung))].into());
-            Vec::from_iter(progress.stalled(now))
+            Vec::from_iter(progress.stalled(now, Duration::ZERO))
         };
         assert_eq!(
             [stalled(0, 7), stalled(4, 7), stalled(5, 7), stalled(6, 8)],

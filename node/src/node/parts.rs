@@ -29,6 +29,7 @@ use muster_controller::planner::Planner;
 use muster_core::id::SessionId;
 use muster_core::problem::{HostReport, Problem};
 use muster_core::state::features;
+use muster_core::time::Timestamp;
 use muster_host::agent;
 use muster_host::guard_link::door::GuardDoor;
 use muster_storage::directory::DataDirectory;
@@ -41,7 +42,7 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use super::boots::Boots;
 use super::node_io::{NodeIo, ServeHeartbeats};
 use super::voter::Supervisor;
-use super::{NodeError, Origin, RunOptions, registration};
+use super::{NodeError, Origin, RunOptions, last_contact, registration};
 use crate::local::{self, Monitor};
 use crate::{leader, notices, web};
 
@@ -64,6 +65,7 @@ pub(super) struct Parts {
     pub(super) address_book: AddressBook,
     pub(super) store: Store,
     pub(super) keyring: Keyring,
+    pub(super) last_contact: watch::Sender<Option<Timestamp>>,
     pub(super) superseded: watch::Sender<Option<VerifiedNotice>>,
 }
 
@@ -198,6 +200,9 @@ impl Parts {
             self.published.structural_changes.clone(),
         );
         tasks.spawn(running.clone().run_until_cancelled_owned(notifying));
+        let recording =
+            last_contact::keep(self.directory.raft(), self.raft.clone(), self.last_contact.clone());
+        tasks.spawn(running.clone().run_until_cancelled_owned(recording));
         web.router
     }
 
@@ -342,6 +347,7 @@ impl Parts {
             fenced,
             healths,
             stalled: watch::Sender::default(),
+            last_contact: self.last_contact.subscribe(),
             planner,
         }
     }

@@ -8,11 +8,13 @@
 //! An in-place upgrade serializes the whole [`Guard`] (`handover`), so the names of its fields are a compatibility interface.
 
 mod attempts;
+mod blocked_thread;
 mod calls;
 mod cgroup;
 mod children;
 mod clean_up;
 mod client;
+mod connections;
 mod crash_recovery;
 mod ending;
 mod epochs;
@@ -22,7 +24,9 @@ mod leftovers;
 mod links;
 mod network;
 mod orders;
+mod packet_filter;
 mod probe_paths;
+mod resets;
 mod session;
 mod shims;
 mod spec;
@@ -62,6 +66,8 @@ pub use crash_recovery::has_unclean_resources;
 use ending::Stopping;
 use handover::Reload;
 use network::Network;
+use packet_filter::PacketFilter;
+use resets::Resets;
 use session::Session;
 use shims::Shims;
 use suspension::Suspension;
@@ -102,6 +108,11 @@ pub(crate) struct Guard {
     suspension: Option<Suspension>,
     #[serde(default)]
     suspensions: Suspensions,
+    /// `None` only until the event loop starts, and during an upgrade.
+    #[serde(skip)]
+    packet_filter: Option<std::io::Result<PacketFilter>>,
+    #[serde(skip)]
+    resets: Resets,
     cgroups: Cgroups,
     #[serde(rename = "succession")]
     crash_recovery: CrashRecovery,
@@ -171,6 +182,8 @@ impl Guard {
             awaits_clean_up: false,
             suspension: None,
             suspensions: Suspensions::default(),
+            packet_filter: None,
+            resets: Resets::default(),
             crash_recovery,
             watchdog: Watchdog::inherited(watchdog),
             stopping: None,
@@ -184,11 +197,13 @@ impl Guard {
     /// Runs the event loop until a requested shutdown has completed.
     pub(crate) fn run(&mut self) -> std::io::Result<()> {
         self.listen_to_signals()?;
+        self.packet_filter = Some(PacketFilter::load());
         loop {
             let now = clock::now();
             self.keep_lease(now);
             self.tend_tasks(now);
             self.tend_watchdog();
+            self.resets.repeat(now.boottime_ns, self.suspension.is_some());
             if self.inherited_end_due_ns().is_some() {
                 self.crash_recovery.send_due(now, &self.network);
             }
@@ -396,6 +411,7 @@ impl Guard {
         sooner(self.inherited_end_due_ns().map(|at_ns| clock::until(now, at_ns)));
         sooner(self.reload.as_ref().map(|reload| clock::until(now, reload.give_up_at_ns)));
         sooner(self.stopping.as_ref().map(|_| KILLING_LOOK));
+        sooner(self.resets.due_at_ns().map(|at_ns| clock::until(now, at_ns)));
         sooner(self.watchdog.due_at_ns().map(|at_ns| clock::until(now, at_ns)));
         sooner(self.watchdog_ping.due_at_ns().map(|at_ns| clock::until(now, at_ns)));
         sooner(self.tasks.with_cleaners().any(tasks::Task::is_lost).then_some(KILLING_LOOK));
@@ -446,6 +462,10 @@ impl Guard {
         let mut status = LeaseStatus {
             phase: self.phase(now),
             suspensions: self.suspension_status(now),
+            without_suspension: self.slots_without_suspension(),
+            packet_filter: self.packet_filter.as_ref().map(|loaded| {
+                loaded.as_ref().map(drop).map_err(|error| format!("cannot load a BPF program: {error}"))
+            }),
             realtime: self.realtime,
             overflowed: self.network.overflowed,
             watchdog: self.watchdog.config().map(|config| config.device.display().to_string()),

@@ -257,7 +257,8 @@ impl Init {
                     | ToInit::Stop { .. }
                     | ToInit::SignalAll { .. }
                     | ToInit::Run { .. }
-                    | ToInit::Check { .. } => {}
+                    | ToInit::Check { .. }
+                    | ToInit::Flush => {}
                 },
                 Ok(None) => return None,
                 Err(Errno::EINTR) => {}
@@ -426,7 +427,7 @@ impl Init {
                     self.tell(&FromInit::Checked { id, how: None });
                 }
             }
-            Some(ToInit::Deadline | ToInit::Go | ToInit::Input) | None => {}
+            Some(ToInit::Deadline | ToInit::Go | ToInit::Input | ToInit::Flush) | None => {}
         }
         Ok(None)
     }

@@ -98,6 +98,13 @@ pub(crate) fn pidfd_open(pid: Pid) -> nix::Result<OwnedFd> {
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
+/// Copies a descriptor of another process. Needs Linux 5.6, and the permission to trace the process.
+pub(crate) fn pidfd_getfd(pidfd: BorrowedFd<'_>, fd: RawFd) -> nix::Result<OwnedFd> {
+    // SAFETY: integers only.
+    let copy = Errno::result(unsafe { libc::syscall(libc::SYS_pidfd_getfd, pidfd.as_raw_fd(), fd, 0) })?;
+    Ok(inherited(RawFd::try_from(copy).expect("a descriptor")))
+}
+
 /// Opens the PID namespace of the process's future children, even one that has no process yet. Needs Linux 6.11.
 pub(crate) fn pidfd_children_namespace(pidfd: BorrowedFd<'_>) -> nix::Result<OwnedFd> {
     /// `PIDFD_GET_PID_FOR_CHILDREN_NAMESPACE` of linux/pidfd.h.

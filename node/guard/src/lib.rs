@@ -47,7 +47,7 @@
 //! # Suspension
 //!
 //! Shortly before killing would start, the guard freezes the tasks that permit it, and postpones their shims' timers once it has
-//! proof that nothing of them runs (R29, `guard/suspension.rs`). They continue if the session regains its lease, and are otherwise
+//! proof that they neither run nor send (R29, `guard/suspension.rs`). They continue if the session regains its lease, and are otherwise
 //! killed without running again. If the guard stalls or the proof is missing, the layers above act as usual.
 //!
 //! # Clocks and VM pauses

@@ -88,6 +88,8 @@ pub(crate) enum ToInit {
     Input,
     /// Run a health check.
     Check { id: u64, argv: Vec<String>, timeout_ms: u64 },
+    /// Only from an init to its health check process: forward a pending readiness notification, then send [`FromInit::Flushed`].
+    Flush,
 }
 
 /// From an init to the guard. The kernel attaches the sender's PID, translated to the guard's namespace.
@@ -128,6 +130,8 @@ pub(crate) enum FromInit {
     },
     /// A health check has finished. `how` is `None` if it timed out.
     Checked { id: u64, how: Option<ExitHow> },
+    /// The reply to [`ToInit::Flush`]. The guard never receives it.
+    Flushed,
 }
 
 /// A received message with its ancillary data.

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::ffi::OsStringExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The file that [`read`] reads.
 pub const PATH: &str = "/proc/self/mountinfo";
@@ -43,6 +43,11 @@ pub fn read() -> io::Result<Vec<Mount>> {
     std::fs::read(PATH).map(|table| parse(&table))
 }
 
+/// Reads the table of the process or thread with this directory in `/proc`.
+pub(crate) fn read_of(process: &Path) -> io::Result<Vec<Mount>> {
+    std::fs::read(process.join("mountinfo")).map(|table| parse(&table))
+}
+
 /// Parses a table, and skips malformed lines. Paths need not be UTF-8.
 #[must_use]
 pub fn parse(table: &[u8]) -> Vec<Mount> {
@@ -80,8 +85,6 @@ fn unescape(mut field: &[u8]) -> PathBuf {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use proptest::prelude::*;
     use proptest::test_runner::RngSeed;
 

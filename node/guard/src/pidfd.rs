@@ -41,6 +41,14 @@ impl Process {
         Ok(kernel::pidfd_children_namespace(self.0.as_fd())?)
     }
 
+    /// Duplicates one of its file descriptors.
+    ///
+    /// # Errors
+    /// On kernels before Linux 5.6, if the descriptor is closed, or if the caller may not trace the process.
+    pub fn descriptor(&self, number: RawFd) -> io::Result<OwnedFd> {
+        Ok(kernel::pidfd_getfd(self.0.as_fd(), number)?)
+    }
+
     /// Sends a signal to the process.
     ///
     /// # Errors

@@ -60,6 +60,7 @@ pub struct RequestFrame {
 /// A message from the guard to a client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[expect(clippy::large_enum_variant, reason = "most frames are replies, and none is stored")]
 pub enum GuardFrame {
     /// The response to one request.
     Reply {
@@ -412,6 +413,12 @@ pub struct LeaseStatus {
     /// The suspensions since the guard started.
     #[serde(default)]
     pub suspensions: Suspensions,
+    /// The slots with a live exclusive or promotable task that was started without [`TaskSpec::suspend_ms`]. Older guards report none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub without_suspension: Vec<SlotId>,
+    /// Whether the guard can drop the packets of frozen tasks, or why not. Older guards report nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub packet_filter: Option<Result<(), String>>,
 }
 
 /// The suspensions of a guard (R29). Those that ended with a kill are not counted.

@@ -63,15 +63,17 @@ mod tests {
 
     #[test]
     fn only_the_confirmation_of_the_latest_order_counts() {
-        let (guard, command) = link::pair().unwrap();
-        let orders = [Order::Withdraw(1), Order::Restore, Order::Withdraw(2)];
-        orders.into_iter().for_each(|order| send(guard.as_fd(), order).unwrap());
-        assert_eq!(orders.map(|_| receive(command.as_fd()).unwrap().unwrap()), orders);
-        confirm(command.as_fd(), 1).unwrap();
-        assert!(!is_confirmed(guard.as_fd(), 2));
-        confirm(command.as_fd(), 2).unwrap();
-        assert!(is_confirmed(guard.as_fd(), 2));
-        drop(guard);
-        assert_eq!(receive(command.as_fd()), Ok(None));
+        crate::fixture::apart(|| {
+            let (guard, command) = link::pair().unwrap();
+            let orders = [Order::Withdraw(1), Order::Restore, Order::Withdraw(2)];
+            orders.into_iter().for_each(|order| send(guard.as_fd(), order).unwrap());
+            assert_eq!(orders.map(|_| receive(command.as_fd()).unwrap().unwrap()), orders);
+            confirm(command.as_fd(), 1).unwrap();
+            assert!(!is_confirmed(guard.as_fd(), 2));
+            confirm(command.as_fd(), 2).unwrap();
+            assert!(is_confirmed(guard.as_fd(), 2));
+            drop(guard);
+            assert_eq!(receive(command.as_fd()), Ok(None));
+        });
     }
 }

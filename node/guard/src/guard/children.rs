@@ -67,6 +67,7 @@ impl Guard {
                 }
             }
             FromInit::Checked { id, how } => self.check_is_answered(number, id, how),
+            FromInit::Flushed => {}
             FromInit::Exec => {
                 if let Some(task) = self.tasks.numbered(number) {
                     task.pid = pid.map_or(0, nix::unistd::Pid::as_raw);
@@ -171,7 +172,7 @@ impl Guard {
         (task.kill_at_ns, task.kill_init_at_ns) = (None, None);
         // An init reports no exit status if it was killed with its shim.
         task.lapsed |= is_suspending && task.is_bound() && task.how.is_none() && !task.doomed;
-        task.forget_suspension();
+        self.resets.adopt(task.forget_suspension());
         if let Some(cgroup) = task.cgroup.take() {
             if let killed @ 1.. = cgroup.killed_for_memory() {
                 let (name, slot) = (&task.order.task, &task.order.slot);

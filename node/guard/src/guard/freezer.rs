@@ -1,10 +1,7 @@
-//! Freezes a task with the cgroup v2 freezer, and proves that none of its processes can run (LEASES.md R29).
+//! Freezes a task with the cgroup v2 freezer, and proves that none of its processes can run or send (LEASES.md R29).
 //!
 //! The task's PID namespace defines its processes, not its cgroup: a container engine moves containers into cgroups of its own.
 //! Those are frozen too, provided that they contain nothing else.
-//!
-//! A thread that waits for a replicated volume cannot freeze until the network returns. It cannot return to user space either:
-//! the write to `cgroup.freeze` has left a trap pending on it, and on every child that it may be forking.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
@@ -15,7 +12,9 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::Pid;
 
+use super::blocked_thread;
 use super::cgroup::directory_of;
+use super::packet_filter::PacketFilter;
 use crate::process::is_gone;
 
 /// The processes that the init keeps beside the task. They run only Muster's code, and fork into the task's cgroup.
@@ -27,9 +26,12 @@ const CGROUPS_MAX: usize = 16;
 #[derive(Debug)]
 pub(crate) struct Freezer {
     init: Pid,
+    /// The first is the task's own.
     cgroups: Vec<Frozen>,
-    /// Whether a thread that sleeps in the kernel counts as stopped.
-    may_block: bool,
+    /// Whether the task uses a replicated volume.
+    has_volume: bool,
+    /// `None` if this host has none.
+    filter: Option<PacketFilter>,
 }
 
 #[derive(Debug)]
@@ -37,6 +39,8 @@ struct Frozen {
     path: PathBuf,
     /// `cgroup.events`, which reports `POLLPRI` when it has changed since it was last read.
     events: File,
+    /// The filter that a thaw must detach.
+    attached: Option<PacketFilter>,
 }
 
 /// Processes, as directories of the task's `/proc`, by the cgroup that they are in.
@@ -44,19 +48,25 @@ type Processes = BTreeMap<PathBuf, Vec<PathBuf>>;
 
 impl Freezer {
     /// Starts to freeze the cgroup of the task that has this init.
-    pub(crate) fn freeze(init: Pid, cgroup: &Path, may_block: bool) -> io::Result<Self> {
-        Ok(Self { init, cgroups: vec![Frozen::freeze(cgroup)?], may_block })
+    pub(crate) fn freeze(
+        init: Pid,
+        cgroup: &Path,
+        has_volume: bool,
+        filter: Option<PacketFilter>,
+    ) -> io::Result<Self> {
+        Ok(Self { init, cgroups: vec![Frozen::freeze(cgroup)?], has_volume, filter })
     }
 
-    /// Returns whether every process of the task has stopped, and starts to freeze the other cgroups that it finds.
+    /// Returns whether every process of the task has stopped and its packets are dropped. Starts to freeze the other cgroups
+    /// that it finds.
     ///
     /// # Errors
-    /// If the task's processes cannot be listed, or one is in a cgroup that cannot be frozen.
+    /// If the task's processes cannot be listed, or one is in a cgroup that cannot be frozen or filtered.
     pub(crate) fn prove(&mut self) -> io::Result<bool> {
         // This comes first: a process that still runs could fork after the list below has passed it.
         let mut have_stopped = true;
         for cgroup in &self.cgroups {
-            have_stopped &= cgroup.has_stopped()? || (self.may_block && is_asleep(&cgroup.path)?);
+            have_stopped &= cgroup.has_stopped()? || is_asleep(&cgroup.path, self.has_volume)?;
         }
         for (path, processes) in self.outside()? {
             have_stopped = false;
@@ -65,7 +75,32 @@ impl Freezer {
             }
             self.cgroups.push(Frozen::freeze(&path)?);
         }
+        // This comes last, because a running process would get errors from its sockets.
+        if have_stopped && let Some(filter) = &self.filter {
+            for cgroup in self.cgroups.iter_mut().filter(|cgroup| cgroup.attached.is_none()) {
+                filter.attach(&cgroup.path)?;
+                cgroup.attached = Some(filter.clone());
+            }
+        }
         Ok(have_stopped)
+    }
+
+    /// The processes in the frozen cgroups; `None` if they cannot be listed.
+    pub(crate) fn processes(&self) -> Option<Vec<Pid>> {
+        let mut all = Vec::new();
+        let mut add = |pid: &str| {
+            all.extend(pid.parse().map(Pid::from_raw));
+            Ok(true)
+        };
+        for cgroup in &self.cgroups {
+            all_members(&cgroup.path, "cgroup.procs", &mut add).ok()?;
+        }
+        Some(all)
+    }
+
+    /// Leaves the filter on the task's own cgroup, which is never reused. Sockets that the task has closed may still have data.
+    pub(crate) fn keep_own_filter(&mut self) {
+        self.cgroups[0].attached = None;
     }
 
     /// Checks that no other program has thawed the task or moved one of its processes.
@@ -91,9 +126,11 @@ impl Freezer {
         }
     }
 
-    /// Thaws all cgroups, and returns the first error.
+    /// Detaches all filters, then thaws all cgroups, and returns the first error.
     pub(crate) fn thaw(self) -> io::Result<()> {
-        let results: Vec<_> = self.cgroups.iter().map(|cgroup| set_freeze(&cgroup.path, b"0")).collect();
+        let detached = self.cgroups.iter().filter_map(|it| Some(it.attached.as_ref()?.detach(&it.path)));
+        let thawed = self.cgroups.iter().map(|cgroup| set_freeze(&cgroup.path, b"0"));
+        let results: Vec<_> = detached.chain(thawed).collect();
         results.into_iter().collect()
     }
 
@@ -138,7 +175,7 @@ impl Frozen {
     fn freeze(path: &Path) -> io::Result<Self> {
         let events = File::open(path.join("cgroup.events"))?;
         set_freeze(path, b"1")?;
-        Ok(Self { path: path.to_owned(), events })
+        Ok(Self { path: path.to_owned(), events, attached: None })
     }
 
     /// A process stops only when it leaves the kernel, so a write in progress completes first.
@@ -165,22 +202,24 @@ fn namespaces(processes: &[PathBuf]) -> BTreeSet<PathBuf> {
 
 /// Whether every process in the cgroup and its descendants is in one of these PID namespaces.
 fn contains_only(cgroup: &Path, namespaces: &BTreeSet<PathBuf>) -> io::Result<bool> {
-    all_members(cgroup, "cgroup.procs", &|pid| {
+    all_members(cgroup, "cgroup.procs", &mut |pid| {
         Ok(namespaces.contains(&fs::read_link(format!("/proc/{pid}/ns/pid"))?))
     })
 }
 
-/// Whether no thread in the cgroup and its descendants is running. After a freeze, each is then frozen or blocked in the kernel.
-fn is_asleep(cgroup: &Path) -> io::Result<bool> {
-    all_members(cgroup, "cgroup.threads", &|thread| {
-        let status = fs::read(format!("/proc/{thread}/status"))?;
-        let state = status.split(|byte| *byte == b'\n').find_map(|line| line.strip_prefix(b"State:\t"));
-        Ok(state.is_some_and(|state| !state.starts_with(b"R")))
+/// Whether each thread in the cgroup and its descendants is frozen, or blocked in a system call that may complete later.
+fn is_asleep(cgroup: &Path, has_volume: bool) -> io::Result<bool> {
+    all_members(cgroup, "cgroup.threads", &mut |thread| {
+        blocked_thread::has_stopped(&Path::new("/proc").join(thread), has_volume)
     })
 }
 
 /// Whether `holds` is true for each ID in the file `list` of the cgroup and its descendants, except for those that have exited.
-fn all_members(cgroup: &Path, list: &str, holds: &dyn Fn(&str) -> io::Result<bool>) -> io::Result<bool> {
+fn all_members(
+    cgroup: &Path,
+    list: &str,
+    holds: &mut dyn FnMut(&str) -> io::Result<bool>,
+) -> io::Result<bool> {
     for pid in fs::read_to_string(cgroup.join(list))?.lines() {
         match holds(pid) {
             Ok(true) => {}

@@ -15,6 +15,8 @@ use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
 use super::Guard;
+use super::packet_filter::PacketFilter;
+use super::resets::Resets;
 use super::tasks::{Asked, Task};
 use super::watch::Watch;
 use crate::clock;
@@ -184,6 +186,8 @@ impl Guard {
         self.signals = None;
         // The epoll set refers to the old signalfd, and must not be inherited by the new binary.
         self.watch = Watch::default();
+        // The new binary would not know these descriptors.
+        (self.packet_filter, self.resets) = (None, Resets::default());
         let executed = (|| {
             let state = self.save()?;
             let arguments = arguments(exe, "--resume", state.as_raw_fd())?;
@@ -192,6 +196,7 @@ impl Guard {
             Ok(())
         })();
         kernel::close_from(3, true);
+        self.packet_filter = Some(PacketFilter::load());
         let listens = self.listen_to_signals().map_err(std::io::Error::from);
         match executed.and(listens) {
             Ok(()) => std::io::ErrorKind::Other.into(),

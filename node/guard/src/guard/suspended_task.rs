@@ -3,7 +3,12 @@
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, RawFd};
 
+use nix::unistd::Pid;
+
+use super::connections::Connections;
 use super::freezer::Freezer;
+use super::packet_filter::PacketFilter;
+use super::resets::Resets;
 use super::tasks::Task;
 use crate::protocol::TaskState;
 use crate::report::report;
@@ -20,6 +25,10 @@ pub(crate) struct Suspended {
     is_proven: bool,
     /// Whether an obstacle to the proof has been logged.
     is_reported: bool,
+    /// The resets that were sent before it was killed.
+    resets: Resets,
+    /// Whether the guard has aborted its connections.
+    is_disconnected: bool,
 }
 
 impl Task {
@@ -53,7 +62,12 @@ impl Task {
     }
 
     /// Starts to freeze the task, or orders it to withdraw. A holder keeps running. `number` identifies the suspension.
-    pub(crate) fn suspend(&mut self, number: u64, began_ns: u64) -> io::Result<()> {
+    pub(crate) fn suspend(
+        &mut self,
+        number: u64,
+        began_ns: u64,
+        filter: Option<&PacketFilter>,
+    ) -> io::Result<()> {
         let spec = &self.order.spec;
         let is_holder = !spec.withdraws && self.holds_data();
         let freezer = if is_holder {
@@ -63,9 +77,16 @@ impl Task {
             None
         } else {
             let (init, cgroup) = self.init.zip(self.cgroup.as_ref()).ok_or(io::ErrorKind::NotFound)?;
-            Some(Freezer::freeze(init.pid(), &cgroup.path, spec.among_held)?)
+            Some(Freezer::freeze(init.pid(), &cgroup.path, spec.among_held, filter.cloned())?)
         };
-        self.suspended = Some(Suspended { began_ns, freezer, is_proven: is_holder, is_reported: false });
+        self.suspended = Some(Suspended {
+            began_ns,
+            freezer,
+            is_proven: is_holder,
+            is_reported: false,
+            resets: Resets::default(),
+            is_disconnected: false,
+        });
         Ok(())
     }
 
@@ -108,13 +129,38 @@ impl Task {
         }
     }
 
-    /// Thaws the cgroups of a task whose processes have all exited, so that a container engine can reuse or remove its own.
-    pub(crate) fn forget_suspension(&mut self) {
-        self.withdrawal = None;
-        if let Some(freezer) = self.suspended.take().and_then(|suspended| suspended.freezer) {
-            // The engine may have removed them already.
-            let _removed = freezer.thaw();
+    /// Its processes, if they are proven to be frozen and are not being killed.
+    pub(crate) fn frozen_processes(&self) -> Option<Vec<Pid>> {
+        let suspended = self.suspended.as_ref().filter(|suspended| suspended.is_proven && !self.doomed)?;
+        suspended.freezer.as_ref()?.processes()
+    }
+
+    /// Precedes the kill of a frozen task. Closing its sockets would deliver their queued data.
+    pub(crate) fn reset_connections(&mut self) {
+        if let (Some(processes), Some(suspended)) = (self.frozen_processes(), &mut self.suspended) {
+            let owner = format!("task {} of {}", self.order.task, self.order.slot);
+            suspended.resets.abort(Connections::of(processes), &owner);
+            suspended.is_disconnected = true;
         }
+    }
+
+    /// Thaws the cgroups of a task whose processes have all exited, so that a container engine can reuse or remove its own.
+    /// Returns the resets that are to be repeated.
+    pub(crate) fn forget_suspension(&mut self) -> Resets {
+        self.withdrawal = None;
+        let Some(Suspended { freezer: Some(mut freezer), resets, is_disconnected, began_ns, .. }) =
+            self.suspended.take()
+        else {
+            return Resets::default();
+        };
+        let suspended_ms = crate::clock::now().boottime_ns.saturating_sub(began_ns) / 1_000_000;
+        // Otherwise a timer that was not postponed has killed it, as in R4, and its peers need the FINs of its sockets.
+        if is_disconnected || suspended_ms >= self.order.spec.suspend_ms {
+            freezer.keep_own_filter();
+        }
+        // The engine may have removed them already.
+        let _removed = freezer.thaw();
+        resets
     }
 
     /// The time from which a grace period counts. It stands still during a suspension, whose duration [`Self::resume`] adds.
@@ -151,7 +197,7 @@ mod tests {
         task.state = TaskState::Running { pid: 7 };
         task.order.spec.withdraws = true;
         task.withdrawal = Some(orders.into());
-        task.suspend(1, 10 * SECOND_NS).unwrap();
+        task.suspend(1, 10 * SECOND_NS, None).unwrap();
         task.stop(30 * SECOND_NS, 2000);
         assert_eq!(task.grace_ends_ns(), None);
         task.resume(40 * SECOND_NS).unwrap();

@@ -1,8 +1,8 @@
 //! Suspends the bound tasks instead of killing them, and resumes them if the session regains its lease (LEASES.md R29).
 //!
 //! ```text
-//!   lease about to expire ──▶ freeze ──▶ proof ──▶ postpone the shim's timer
-//!   lease valid again ──▶ arm the timer for it ──▶ the shim confirms ──▶ thaw
+//!   lease about to expire ──▶ freeze ──▶ attach the packet filter ──▶ proof ──▶ postpone the shim's timer
+//!   lease valid again ──▶ arm the timer for it ──▶ the shim confirms ──▶ detach the filter ──▶ thaw
 //! ```
 //! The order of these steps is the safety argument: whenever the guard stalls, a task is either frozen or has a timer that kills
 //! it before its lease expires. A slot is suspended or killed as a whole.
@@ -15,10 +15,11 @@ use muster_core::lease::Phase;
 use muster_core::time::HostInstant;
 
 use super::Guard;
+use super::connections::Connections;
 use super::tasks::Task;
 use crate::clock;
 use crate::launch::Isolation;
-use crate::protocol::Suspensions;
+use crate::protocol::{Binding, Suspensions};
 use crate::report::report;
 
 const NS_PER_MS: u64 = 1_000_000;
@@ -32,6 +33,9 @@ const VERIFY_SHARE: u64 = 20;
 const RESUME_WITHIN_NS: u64 = 1_000_000_000;
 /// A postponed timer fires this long after the guard would have killed the tasks, in nanoseconds.
 const TIMER_DELAY_NS: u64 = 1_000_000_000;
+/// The clients of frozen tasks are disconnected after this time, in nanoseconds. If only this host is isolated, a failover has
+/// completed by then. If all are, TCP's back-off would delay the clients for longer than a new connection does.
+const CLIENTS_WAIT_NS: u64 = 5_000_000_000;
 
 /// A suspension in progress.
 #[derive(Debug)]
@@ -44,6 +48,7 @@ pub(super) struct Suspension {
     verify_at_ns: u64,
     /// Since when the lease has allowed a resume.
     resuming_since_ns: Option<u64>,
+    reset_clients_at_ns: Option<u64>,
 }
 
 impl Suspension {
@@ -92,6 +97,13 @@ impl Guard {
     pub(super) fn suspension_status(&self, now: HostInstant) -> Suspensions {
         let current_ms = self.suspension.as_ref().map(|suspension| suspension.duration_ns(now) / NS_PER_MS);
         Suspensions { current_ms, ..self.suspensions }
+    }
+
+    /// See [`crate::protocol::LeaseStatus::without_suspension`].
+    pub(super) fn slots_without_suspension(&self) -> Vec<SlotId> {
+        Vec::from_iter(
+            self.slots(|task| task.order.binding != Binding::Free && task.order.spec.suspend_ms == 0),
+        )
     }
 
     /// Whether the slot has a shim whose timer may be postponed, so that nothing may start under it and its role may not change.
@@ -143,8 +155,14 @@ impl Guard {
         let half_lead_ns = u64::try_from(session.lease.suspension_lead().as_nanos() / 2).unwrap_or(0);
         let give_up_at_ns = now.boottime_ns.saturating_add(half_lead_ns);
         let number = now.boottime_ns;
-        self.suspension =
-            Some(Suspension { number, began: now, give_up_at_ns, verify_at_ns: 0, resuming_since_ns: None });
+        self.suspension = Some(Suspension {
+            number,
+            began: now,
+            give_up_at_ns,
+            verify_at_ns: 0,
+            resuming_since_ns: None,
+            reset_clients_at_ns: Some(now.boottime_ns + CLIENTS_WAIT_NS),
+        });
         // The timers fire early by a share of the time that remained when they were armed.
         self.arm_bound_shims(now);
         self.tasks.pause_attempts(now.boottime_ns);
@@ -153,8 +171,9 @@ impl Guard {
         let is_included = |task: &&mut Task| {
             task.has_processes() && bound.contains(&task.shim) && !excluded.contains(&task.order.slot)
         };
+        let filter = self.packet_filter.as_ref().and_then(|loaded| loaded.as_ref().ok());
         for task in self.tasks.all.iter_mut().filter(is_included) {
-            if let Err(error) = task.suspend(number, now.boottime_ns) {
+            if let Err(error) = task.suspend(number, now.boottime_ns, filter) {
                 report!("cannot suspend task {} of {}: {error}", task.order.task, task.order.slot);
             }
         }
@@ -164,7 +183,12 @@ impl Guard {
     fn inspect(&mut self, which: impl Fn(&Task) -> bool) {
         let Some(number) = self.suspension.as_ref().map(|suspension| suspension.number) else { return };
         let tasks = self.tasks.all.iter_mut().filter(|task| task.is_suspended() && which(task));
-        let failed = tasks.filter_map(|task| Some((task.inspect(number).err()?, task.order.slot.clone())));
+        let failed = tasks.filter_map(|task| {
+            let error = task.inspect(number).err()?;
+            // It may be running, so it must not wait until the connections of frozen tasks have been reset.
+            task.kill(clock::now().boottime_ns);
+            Some((error, task.order.slot.clone()))
+        });
         for (error, slot) in failed.collect::<Vec<_>>() {
             self.kill_slots([slot].into(), &format!("it is not frozen: {error}"));
         }
@@ -197,6 +221,18 @@ impl Guard {
         let expired = self.slots(|task| task.is_suspended() && suspension.ends_ns(task) <= then.boottime_ns);
         self.kill_slots(expired, "its suspension has reached the limit");
         self.enforce_lapse(then);
+        self.reset_clients(then);
+    }
+
+    /// A client whose request was acknowledged before the freeze sends nothing more, so the packet filter cannot end its wait.
+    fn reset_clients(&mut self, now: HostInstant) {
+        let Some(suspension) = &mut self.suspension else { return };
+        if suspension.reset_clients_at_ns.is_some_and(|at_ns| at_ns <= now.boottime_ns) {
+            let processes = self.tasks.all.iter().filter_map(Task::frozen_processes).flatten();
+            let is_done =
+                self.resets.abort(Connections::of(processes).of_clients(), "the clients of suspended tasks");
+            suspension.reset_clients_at_ns = (!is_done).then_some(now.boottime_ns + CLIENTS_WAIT_NS);
+        }
     }
 
     /// Postpones the timer of each shim under which no process can run.
@@ -280,6 +316,7 @@ impl Guard {
             self.kill_slots([slot].into(), &format!("it cannot be resumed: {error}"));
         }
         self.suspension = None;
+        self.resets.repeat_now();
         self.tasks.continue_attempts(now.boottime_ns);
         let Suspensions { resumed, last_ms, total_ms, .. } = &mut self.suspensions;
         *last_ms = duration_ns / NS_PER_MS;

@@ -213,6 +213,7 @@ impl Task {
     /// Kills the task immediately. The init is asked to kill its namespace, and is killed itself after [`INIT_KILLS_WITHIN_NS`], or
     /// at once if it cannot be asked.
     pub(crate) fn kill(&mut self, now_ns: u64) {
+        self.reset_connections();
         self.doomed = true;
         // Cancel any graceful stop, whose expiry would give the init more time.
         self.kill_at_ns = None;

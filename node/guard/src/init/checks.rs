@@ -51,6 +51,8 @@ pub(super) struct Checks {
     under_way: Vec<(u64, u64)>,
     /// Whether the task has reported readiness.
     is_ready: bool,
+    /// Whether the init awaits the reply to [`ToInit::Flush`].
+    is_flushing: bool,
     /// When to restart the process, if it exited while the task needs it.
     again_at_ns: Option<u64>,
     /// The timer page with the task's kill time. Each new process receives it.
@@ -105,6 +107,21 @@ impl Checks {
             self.under_way.push((id, clock::now().boottime_ns.saturating_add(time_ns)));
         }
         told
+    }
+
+    /// Asks the process for a readiness notification that it has not forwarded yet. This neither blocks nor forks.
+    pub(super) fn flush(&mut self, launch: &Launch) {
+        let process = self.process.as_ref().filter(|_| launch.spec.notify && !self.is_ready);
+        self.is_flushing =
+            process.is_some_and(|process| link::send_json(process.wire.as_fd(), &ToInit::Flush).is_ok());
+    }
+
+    pub(super) const fn is_flushing(&self) -> bool {
+        self.is_flushing
+    }
+
+    pub(super) const fn end_flush(&mut self) {
+        self.is_flushing = false;
     }
 
     /// Returns the PID of the process, if there is one.
@@ -167,6 +184,7 @@ impl Checks {
                         self.under_way.retain(|(known, _)| *known != id);
                         news.push(FromInit::Checked { id, how });
                     }
+                    Some(FromInit::Flushed) => self.end_flush(),
                     Some(FromInit::Ready) => {
                         self.is_ready = true;
                         news.push(FromInit::Ready);
@@ -185,6 +203,7 @@ impl Checks {
 
     /// Kills the process, and returns a timeout result for each check in progress.
     pub(super) fn give_up(&mut self) -> Vec<FromInit> {
+        self.end_flush();
         if let Some(process) = self.process.take() {
             // Not yet reaped, so the PID cannot have been reused.
             let _ended = kill(process.pid, Signal::SIGKILL);
@@ -280,6 +299,7 @@ impl Runner<'_> {
             return Ok(false);
         }
         let [signals, wire, ready, _] = entries.map(|entry| entry.revents != 0);
+        let mut must_flush = false;
         if wire {
             match link::receive(&self.wire, false) {
                 Ok(Some(message)) => match message.parse() {
@@ -288,6 +308,7 @@ impl Runner<'_> {
                         let page = message.fds.first();
                         self.backstop = page.and_then(|page| Backstop::new(self.launch.isolation, page));
                     }
+                    Some(ToInit::Flush) => must_flush = true,
                     Some(ToInit::Run { socket }) => {
                         // If the fork fails, the agent notices that nothing connects to its socket.
                         self.exec_sessions.extend(exec_session::start(
@@ -309,9 +330,12 @@ impl Runner<'_> {
         }
         self.end_late();
         // Handled last because it may block: see `readiness`.
-        if ready && self.readiness.as_mut().is_some_and(Readiness::hear) {
+        if (ready || must_flush) && self.readiness.as_mut().is_some_and(Readiness::hear) {
             // Errors are ignored as in `tell`.
             let _init_gone = link::send_json(self.wire.as_fd(), &FromInit::Ready);
+        }
+        if must_flush {
+            let _init_gone = link::send_json(self.wire.as_fd(), &FromInit::Flushed);
         }
         Ok(true)
     }

@@ -14,7 +14,7 @@ use super::{End, Init, others};
 use crate::clock;
 use crate::protocol::{ExitHow, KillMode};
 
-/// How long to wait for an exited task's final output to be written, in nanoseconds.
+/// How long to wait for an exited task's final output and readiness notification, in nanoseconds.
 const LAST_OUTPUT_NS: u64 = 1_000_000_000;
 /// How long a command has to release its resource after the release signal, in nanoseconds, followed by the polling interval.
 const LET_GO_NS: u64 = 1_000_000_000;
@@ -66,6 +66,7 @@ impl Init {
         self.stopping = false;
         let _ended = self.main.map(|main| kill(main, self.release_signal().unwrap_or(Signal::SIGKILL)));
         self.conclude();
+        self.checks.end_flush();
     }
 
     fn release_signal(&self) -> Option<Signal> {
@@ -108,6 +109,10 @@ impl Init {
             return;
         }
         ended.wait_until_ns = Some(clock::now().boottime_ns.saturating_add(LAST_OUTPUT_NS));
+        if matches!(ended.how, ExitHow::Code(1..)) {
+            // Readiness distinguishes the exit status of a job's program from that of a failed start.
+            self.checks.flush(&self.launch);
+        }
         if let Some(output) = &mut self.output {
             output.end();
         }
@@ -118,7 +123,79 @@ impl Init {
     pub(super) fn exited(&self) -> Option<End> {
         let ended = self.ended.as_ref()?;
         let wait_until_ns = ended.wait_until_ns?;
-        let waits = self.output.as_ref().is_some_and(|output| output.last_words_fd() >= 0);
+        // A readiness notification is no reason to postpone the kill of remaining processes.
+        let waits = self.output.as_ref().is_some_and(|output| output.last_words_fd() >= 0)
+            || (self.checks.is_flushing() && !others::are_left());
         (!waits || wait_until_ns <= clock::now().boottime_ns).then_some(End::Exited(ended.how))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::fd::OwnedFd;
+    use std::os::linux::net::SocketAddrExt;
+    use std::os::unix::net::{SocketAddr, UnixDatagram};
+
+    use super::*;
+    use crate::fixture::{apart, idle};
+    use crate::init::readiness;
+    use crate::init::tests::told;
+    use crate::link::{self, FromInit};
+
+    const FAILURE: ExitHow = ExitHow::Code(241);
+
+    /// Returns an init whose command has sent `message` and exited, and the guard's end of its socket. Its wait has no limit.
+    fn after_exit(message: &str, how: ExitHow) -> (Init, OwnedFd) {
+        let ((mut init, guard), name) = (told(&[]), readiness::new_name().unwrap());
+        let address = SocketAddr::from_abstract_name(&name[1..]).unwrap();
+        // Like the socket of a live shim, this one never becomes readable.
+        init.life = init.wire.try_clone().unwrap();
+        init.launch.spec.notify = true;
+        init.launch.spec.env.insert(readiness::VARIABLE.to_owned(), name.into());
+        // The health check process exits when the init is dropped.
+        nix::sys::signal::SigSet::all().thread_set_mask().unwrap();
+        init.checks.prepare(&init.launch);
+        UnixDatagram::unbound().unwrap().send_to_addr(message.as_bytes(), &address).unwrap();
+        init.ended = Some(Ended::now(how));
+        init.conclude();
+        init.ended = Some(Ended { how, wait_until_ns: Some(u64::MAX / 4) });
+        (init, guard)
+    }
+
+    #[test]
+    fn readiness_is_reported_before_the_exit_that_follows_it() {
+        for (message, expected) in [("READY=1", Some(FromInit::Ready)), ("STATUS=starting", None)] {
+            apart(|| {
+                let (mut init, guard) = after_exit(message, FAILURE);
+                assert!(init.exited().is_none());
+                while init.turn().unwrap().is_none() {}
+                assert!(matches!(init.exited(), Some(End::Exited(FAILURE))));
+                let report = link::receive(&guard, false).ok().flatten();
+                assert_eq!(report.and_then(|report| report.parse::<FromInit>()), expected);
+            });
+        }
+    }
+
+    #[test]
+    fn the_wait_for_readiness_has_a_limit_and_delays_no_kill() {
+        apart(|| {
+            let (init, _guard) = after_exit("READY=1", ExitHow::Signal(libc::SIGKILL));
+            assert!(init.exited().is_some(), "the command was killed");
+        });
+        apart(|| {
+            let (mut init, _guard) = after_exit("READY=1", FAILURE);
+            init.kill_main();
+            assert!(init.exited().is_some(), "the guard has ordered a kill");
+        });
+        apart(|| {
+            let (init, _guard) = after_exit("READY=1", FAILURE);
+            let _remaining = idle(0);
+            assert!(init.exited().is_some(), "a process remains");
+        });
+        apart(|| {
+            let (mut init, _guard) = after_exit("READY=1", FAILURE);
+            init.ended = Some(Ended { how: FAILURE, wait_until_ns: Some(0) });
+            assert!(init.exited().is_some(), "the limit has passed");
+        });
     }
 }

@@ -8,7 +8,7 @@ use crate::protocol::TaskSpec;
 use crate::timer_page::TimerPage;
 
 /// Returns an init with these messages queued, and the guard's end of its socket.
-fn told(messages: &[ToInit]) -> (Init, OwnedFd) {
+pub(super) fn told(messages: &[ToInit]) -> (Init, OwnedFd) {
     let launch = launch(TaskSpec::default());
     let (guard, wire) = link::pair().unwrap();
     for message in messages {

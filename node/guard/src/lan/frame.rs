@@ -186,7 +186,7 @@ fn ndp(from: (Mac, Ipv6Addr), to: (Mac, Ipv6Addr), icmp: &[u8]) -> Vec<u8> {
 }
 
 /// Computes the Internet checksum of an even number of bytes.
-fn checksum(bytes: &[u8]) -> u16 {
+pub(crate) fn checksum(bytes: &[u8]) -> u16 {
     let words = bytes.chunks_exact(2).filter_map(|pair| pair.try_into().ok());
     let mut sum: u32 = words.map(|pair| u32::from(u16::from_be_bytes(pair))).sum();
     while sum > 0xffff {

@@ -19,6 +19,7 @@ mod logs;
 mod probe_paths;
 mod readiness;
 mod runaway;
+mod silence;
 mod standstill;
 mod starting;
 mod stopping;
@@ -66,6 +67,7 @@ fn main() -> ExitCode {
         probe_paths::trials(),
         readiness::trials(),
         runaway::trials(),
+        silence::trials(),
         standstill::trials(),
         crash_recovery::trials(),
         suspended_holder::trials(),

@@ -28,7 +28,7 @@ use crate::harness::{
 const DB: &str = "db";
 const GENERATION: u64 = 5;
 /// A limit that no test reaches.
-const LONG_MS: u64 = 3_600_000;
+pub const LONG_MS: u64 = 3_600_000;
 /// A limit that ends well after the deadline.
 const SHORT_MS: u64 = 1000;
 
@@ -122,7 +122,7 @@ pub fn withdraw(role: &str, path: &Path) -> ExitCode {
 }
 
 /// Runs the test with a guard that has a lease, or skips it if no task can be frozen here.
-fn with_host(test: impl FnOnce(&mut Host) -> TestResult) -> TestResult {
+pub fn with_host(test: impl FnOnce(&mut Host) -> TestResult) -> TestResult {
     with_wrapped_host(&[], test)
 }
 
@@ -131,7 +131,7 @@ fn without_clone3(errno: Errno, test: impl FnOnce(&mut Host) -> TestResult) -> T
     with_wrapped_host(&["python3", "-c", WITHOUT_CLONE3, &(errno as i32).to_string()], test)
 }
 
-fn with_wrapped_host(wrapper: &[&str], test: impl FnOnce(&mut Host) -> TestResult) -> TestResult {
+pub fn with_wrapped_host(wrapper: &[&str], test: impl FnOnce(&mut Host) -> TestResult) -> TestResult {
     if Cgroup::create().is_err() {
         return skipped("no writable cgroup v2 with a freezer here");
     }
@@ -181,7 +181,7 @@ fn cut(host: &Host) -> u64 {
 }
 
 /// Silences the voter, and returns the deadline once it has passed and the session is suspended.
-fn suspend(host: &mut Host) -> Result<u64, Failed> {
+pub fn suspend(host: &mut Host) -> Result<u64, Failed> {
     let deadline_ns = cut(host);
     wait_until(deadline_ns)?;
     assert_eq!(host.phase()?, LeasePhase::Suspended);
@@ -198,7 +198,7 @@ fn resume(host: &mut Host) -> TestResult {
 }
 
 /// Waits until the voter has counted three more datagrams.
-fn wait_for_more(counter: &AtomicU64) -> TestResult {
+pub fn wait_for_more(counter: &AtomicU64) -> TestResult {
     let wanted = counter.load(SeqCst) + 3;
     eventually("the guard sends more datagrams", || (counter.load(SeqCst) >= wanted).then_some(()))
 }
@@ -216,7 +216,7 @@ fn dies_without_running(host: &Host, pid: i32, deadline_ns: u64) -> TestResult {
     Ok(())
 }
 
-fn status(host: &mut Host) -> Result<LeaseStatus, Failed> {
+pub fn status(host: &mut Host) -> Result<LeaseStatus, Failed> {
     match host.call(Request::LeaseStatus)? {
         Reply::Lease(status) => Ok(status),
         other => Err(format!("{other:?}").into()),

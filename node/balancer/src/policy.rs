@@ -16,6 +16,8 @@ pub const SET_ASIDE: (Duration, Duration) = (Duration::from_secs(1), Duration::f
 pub const MAX_ATTEMPTS: usize = 3;
 /// The pause between two rounds of attempts doubles from the first of these times to the second.
 pub const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
+/// An instance is silent only after this many connects in a row without a response, so that one lost packet resets nothing.
+const MIN_UNANSWERED: u32 = 3;
 /// The most connections that wait for an instance of one port.
 pub const MAX_WAITING: u64 = 4096;
 
@@ -57,6 +59,10 @@ pub struct Member {
     failures: Option<Failures>,
     /// From this time on its port may belong to another service. `None`: no limit has been set since it became eligible.
     valid_until: Option<Instant>,
+    /// When its host last responded to a connect, or the table was last confirmed.
+    heard_at: Option<Instant>,
+    /// The connects without a response since then.
+    unanswered: u32,
 }
 
 /// Consecutive failed connects.
@@ -96,8 +102,17 @@ impl Member {
     #[must_use]
     pub fn needs_probe(&self, now: Instant, validity: Option<Duration>) -> bool {
         let expires_soon = validity.is_some_and(|validity| self.is_expired(now + validity * 3 / 5));
-        (self.connections > 0 && self.verdict() == Verdict::Probe)
+        (self.connections > 0 && (self.verdict() == Verdict::Probe || (expires_soon && self.unanswered > 0)))
             || (self.is_eligible() && expires_soon && !self.is_expired(now))
+    }
+
+    /// Returns whether its host has been unreachable for `limit` while the table was not confirmed. This host is then probably
+    /// isolated, and will not learn of a failover.
+    #[must_use]
+    pub fn is_silent(&self, now: Instant, limit: Duration) -> bool {
+        self.is_expired(now)
+            && self.unanswered >= MIN_UNANSWERED
+            && self.heard_at.is_some_and(|at| at + limit <= now)
     }
 
     fn is_ready(&self) -> bool {
@@ -152,6 +167,8 @@ impl Pool {
                 connections: 0,
                 failures: None,
                 valid_until: None,
+                heard_at: None,
+                unanswered: 0,
             };
             has_gained |= member.is_eligible();
             self.members.insert(member);
@@ -176,7 +193,7 @@ impl Pool {
         let mut has_gained = false;
         for (_, member) in &mut self.members {
             has_gained |= member.is_eligible() && member.is_expired(now);
-            member.valid_until = Some(until);
+            (member.valid_until, member.heard_at, member.unanswered) = (Some(until), Some(now), 0);
         }
         has_gained
     }
@@ -263,6 +280,22 @@ impl Pool {
         if !member.is_listed && member.connections == 0 {
             self.members.remove(id);
         }
+    }
+
+    /// Records whether the member's host has responded to a connect, even with a refusal.
+    pub fn record_response(&mut self, id: MemberId, now: Instant, has_responded: bool) {
+        let Some(member) = self.members.get_mut(id) else { return };
+        if has_responded {
+            (member.heard_at, member.unanswered) = (Some(now), 0);
+        } else {
+            member.unanswered = member.unanswered.saturating_add(1);
+        }
+    }
+
+    /// Returns whether a member with connections [is silent](Member::is_silent).
+    #[must_use]
+    pub fn has_silent_member(&self, now: Instant, limit: Duration) -> bool {
+        self.members.iter().any(|(_, member)| member.connections > 0 && member.is_silent(now, limit))
     }
 
     /// Records a successful connect. Returns whether the previous one had failed.

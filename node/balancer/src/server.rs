@@ -38,10 +38,15 @@ const TICK: Duration = Duration::from_secs(1);
 const RESERVED_FILES: usize = 24;
 /// Control requests that wait for the event loop. Each control thread has at most one.
 const MAX_CALLS: usize = 4;
-/// A peer that has disappeared is detected after a minute without traffic.
+/// An instance that has disappeared is detected after a minute without traffic.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(30))
     .with_interval(Duration::from_secs(10))
+    .with_retries(3);
+/// A client that has disappeared is detected after 25 s, so that a database releases its locks within 30 s.
+const CLIENT_KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(Duration::from_secs(10))
+    .with_interval(Duration::from_secs(5))
     .with_retries(3);
 
 /// The settings of a balancer.
@@ -279,6 +284,7 @@ impl Server {
         self.listeners.retry(self.poll.registry(), &mut self.log, self.now);
         let probed: BTreeSet<PortId> = self.probes.iter().map(|(_, probe)| probe.port).collect();
         self.ports.retain(|id, port| port.is_listed || port.counters.open > 0 || probed.contains(id));
+        self.reset_silent();
         self.find_suspects();
     }
 

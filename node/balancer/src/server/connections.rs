@@ -2,6 +2,7 @@
 //! kernel until an instance has accepted, so a retry never repeats a byte.
 
 mod routed;
+mod silent;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -357,6 +358,10 @@ impl Server {
             return;
         };
         let service = &port.service;
+        if !result.is_err_and(is_local_shortage) {
+            let has_responded = !result.is_err_and(|error| error.kind() != io::ErrorKind::ConnectionRefused);
+            port.pool.record_response(member, self.now, has_responded);
+        }
         match result {
             Ok(()) => {
                 if let Some(validity) = self.validity {

@@ -15,7 +15,7 @@ use nix::sys::socket::SockFlag;
 use slab::Slab;
 use socket2::{Domain, SockAddr, Socket, Type};
 
-use super::{KEEPALIVE, PortId, Source};
+use super::{CLIENT_KEEPALIVE, PortId, Source};
 use crate::control::{Address, MAX_SOCKETS};
 use crate::log::Log;
 use crate::table::RouteId;
@@ -207,7 +207,7 @@ fn bind_tcp(address: SocketAddr) -> io::Result<Socket> {
     }
     // Accepted sockets inherit these two.
     socket.set_tcp_nodelay(true)?;
-    socket.set_tcp_keepalive(&KEEPALIVE)?;
+    socket.set_tcp_keepalive(&CLIENT_KEEPALIVE)?;
     socket.bind(&address.into())?;
     Ok(socket)
 }

@@ -3,6 +3,7 @@
 //! - The host of a lost instance may only have lost its contact with the voters, so its connections are reset only if a connect
 //!   fails too.
 //! - While the agent does not confirm the table, an instance stays valid only if its port keeps accepting connections.
+//!   If its host stops responding, the probes continue for as long as it has connections.
 
 use std::io;
 use std::net::SocketAddr;

@@ -205,6 +205,26 @@ fn an_unconfirmed_instance_is_used_only_while_its_port_stays_open() {
 }
 
 #[test]
+fn an_instance_is_silent_only_without_responses_and_confirmations() {
+    let (start, limit) = (origin(), 8 * SECOND);
+    let after = |responses: &[bool]| {
+        let mut pool = pool_of(&[backend(1)]);
+        pool.confirm(start, start + 5 * SECOND);
+        pool.acquire(0, start, CONNECT_TIMEOUT);
+        responses.iter().for_each(|has_responded| pool.record_response(0, start + SECOND, *has_responded));
+        pool
+    };
+    let mut pool = after(&[false; 3]);
+    assert!(pool.has_silent_member(start + limit, limit));
+    assert!(!pool.has_silent_member(start + limit - SECOND, limit));
+    assert_eq!(pool.suspects(start + limit, Some(5 * SECOND)).count(), 1, "it may respond again");
+    pool.confirm(start + SECOND, start + 6 * SECOND);
+    for pool in [pool, after(&[]), after(&[false; 2]), after(&[false, false, false, true, false])] {
+        assert!(!pool.has_silent_member(start + 100 * limit, limit));
+    }
+}
+
+#[test]
 fn a_queue_takes_at_most_a_quarter_of_the_connections() {
     assert_eq!([may_wait(24, 100), may_wait(25, 100)], [true, false]);
     assert_eq!([may_wait(MAX_WAITING - 1, u64::MAX), may_wait(MAX_WAITING, u64::MAX)], [true, false]);

@@ -135,7 +135,7 @@ impl Tables {
 
     fn build(&self, state: &State) -> (Table, DirectPorts) {
         let (mut ports, mut routes, mut direct) = (Vec::new(), BTreeMap::new(), DirectPorts::new());
-        let sessions: BTreeSet<u64> = state.sessions.keys().map(|session| session.0).collect();
+        let sessions: BTreeSet<u64> = state.live_sessions().map(|session| session.id.0).collect();
         let wait_ms = lease_ms(state).saturating_mul(2).max(MIN_WAIT_MS);
         let me = state.nodes.get(&self.me);
         let is_ingress = me.is_some_and(|node| state.is_ingress_node(node));

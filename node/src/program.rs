@@ -23,6 +23,9 @@ use muster_runners::vip;
 
 /// The threads of the agent's runtime. Its work is light, and the services need the cores.
 const WORKER_THREADS: usize = 2;
+/// How long an agent that has stopped waits for its blocking threads. File operations end sooner, and are safe to interrupt. The
+/// lookup of a name or a user can last for minutes.
+const BLOCKING_EXIT_TIME: Duration = Duration::from_secs(1);
 
 /// The whole program, from its arguments to its exit status.
 #[must_use]
@@ -158,12 +161,15 @@ fn agent(args: &Agent) -> Result<(), CommandError> {
     let guard_exe: PathBuf = std::env::current_exe()
         .map_err(|source| CommandError::Io { what: "finding the path of this program".to_owned(), source })?;
     let options = RunOptions { config, guard_exe, autostart_guard };
-    runtime()?.block_on(async {
+    let runtime = runtime()?;
+    let result = runtime.block_on(async {
         let stop = CancellationToken::new();
         stop_on_signal(&stop)?;
         keep_watchdog_quiet();
         node::run(options, stop).await.map_err(CommandError::from)
-    })
+    });
+    runtime.shutdown_timeout(BLOCKING_EXIT_TIME);
+    result
 }
 
 fn stop_on_signal(stop: &CancellationToken) -> Result<(), CommandError> {

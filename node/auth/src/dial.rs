@@ -7,6 +7,18 @@ use tonic::transport::{Channel, Endpoint};
 pub trait Dial: Send + Sync + 'static {
     /// A channel with these settings to HOST:PORT, where `expected` should be listening.
     fn dial(&self, settings: &Endpoint, address: &str, expected: Expected) -> Channel;
+
+    /// Whether a connection to HOST:PORT is possible without a name server. If not, the name is resolved in the background.
+    fn is_resolved(&self, _address: &str) -> bool {
+        true
+    }
+
+    /// The index of the address to try after the one at `failed`. It skips unresolved names, so that an outage of the name server
+    /// does not keep calls from a peer's IP addresses. `None` if there is no other address to try.
+    fn next_address(&self, addresses: &[String], failed: usize) -> Option<usize> {
+        let mut others = (1..addresses.len()).map(|step| (failed + step) % addresses.len());
+        others.find(|at| self.is_resolved(&addresses[*at]))
+    }
 }
 
 /// Connects with TLS, using the credentials that are current at the time of each connection.
@@ -16,5 +28,9 @@ pub struct SecureDial(pub ReloadableCredentials);
 impl Dial for SecureDial {
     fn dial(&self, settings: &Endpoint, address: &str, expected: Expected) -> Channel {
         channel(settings, SecureConnector::new(self.0.clone(), address, expected))
+    }
+
+    fn is_resolved(&self, address: &str) -> bool {
+        muster_tls::is_resolved(address)
     }
 }

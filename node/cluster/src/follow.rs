@@ -105,7 +105,7 @@ impl Follower {
                 tracing::info!(membership = %later, "this node was removed from Raft; it now follows the log without being a member");
                 taken_out_at = later;
             }
-            if let Some(address) = address {
+            if let Some(address) = address.filter(|address| self.peers.is_resolved(address)) {
                 tokio::select! {
                     () = stop.cancelled() => return,
                     ended = self.follow_one(address, taken_out_at) => {

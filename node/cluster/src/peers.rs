@@ -66,6 +66,11 @@ impl Peers {
         Ok(self.dialer.dial(&self.settings(address)?, address, Expected::AnyNode))
     }
 
+    /// See [`Dial::is_resolved`].
+    pub(crate) fn is_resolved(&self, address: &str) -> bool {
+        self.dialer.is_resolved(address)
+    }
+
     /// A client of another agent's link.
     ///
     /// # Errors
@@ -114,8 +119,9 @@ impl Peers {
     /// Records that a call failed, so that the next one tries the node's next address.
     pub fn failed(&self, node: NodeId) {
         let mut channels = lock(&self.channels);
-        if let Some(old) = channels.get(&node).filter(|c| c.addresses.len() > 1) {
-            let turn = (old.turn + 1) % old.addresses.len();
+        if let Some(old) = channels.get(&node)
+            && let Some(turn) = self.dialer.next_address(&old.addresses, old.turn)
+        {
             let (addresses, connect_timeout) = (old.addresses.clone(), old.connect_timeout);
             if let Ok(channel) = self.dial_node(node, &addresses[turn]) {
                 channels.insert(node, Connected { addresses, turn, connect_timeout, channel });
@@ -131,6 +137,10 @@ impl Peers {
         let mut channels = lock(&self.channels);
         if let Some(known) = channels.get(&node).filter(is_current) {
             return Ok(known.channel.clone());
+        }
+        // Start the lookups now, so that the names can be tried after the first failure.
+        for address in &addresses {
+            self.is_resolved(address);
         }
         let channel = self.dial_node(node, first)?;
         channels.insert(node, Connected { addresses, turn: 0, connect_timeout, channel: channel.clone() });
@@ -200,6 +210,27 @@ mod tests {
             self.0.fetch_add(1, Ordering::Relaxed);
             lock(&self.1).push(settings.get_connect_timeout());
             settings.connect_lazy()
+        }
+
+        fn is_resolved(&self, address: &str) -> bool {
+            address != "unresolved:1"
+        }
+    }
+
+    #[tokio::test]
+    async fn a_failure_leads_to_a_name_only_if_it_is_resolved() {
+        for (names, turns) in [(&["unresolved:1"][..], [0, 0]), (&["unresolved:1", "resolved:1"][..], [2, 0])]
+        {
+            let addresses = ["10.0.0.1:1"].iter().chain(names).map(|text| (*text).to_owned()).collect();
+            let description = NodeDescription { addresses, ..NodeDescription::default() };
+            let (_tell, states) =
+                watch::channel(Arc::new(muster_fixtures::founded(Timestamp(0), description)));
+            let peers = Peers::new(states, Arc::new(Counted::default()));
+            peers.link(NodeId(1)).unwrap();
+            for turn in turns {
+                peers.failed(NodeId(1));
+                assert_eq!(lock(&peers.channels)[&NodeId(1)].turn, turn);
+            }
         }
     }
 

@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 
 mod proxy;
+mod resolve;
 mod trust;
 mod url;
 
@@ -23,6 +24,7 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 
 use self::proxy::Connector;
 pub use self::proxy::PROXY_VARIABLES;
+use self::resolve::Resolver;
 pub use self::trust::check_ca;
 pub use self::url::{origin, parse_url};
 
@@ -101,8 +103,11 @@ impl Client {
         Self::build(extra_ca_pem, Connector::from_environment)
     }
 
-    fn build(extra_ca_pem: Option<&str>, connector: fn(HttpConnector) -> Connector) -> Result<Self, Error> {
-        let mut tcp = HttpConnector::new();
+    fn build(
+        extra_ca_pem: Option<&str>,
+        connector: fn(HttpConnector<Resolver>) -> Connector,
+    ) -> Result<Self, Error> {
+        let mut tcp = HttpConnector::new_with_resolver(Resolver);
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         let tls = HttpsConnectorBuilder::new().with_tls_config(trust::config(extra_ca_pem)?);

@@ -14,6 +14,7 @@ use percent_encoding::percent_decode_str;
 use tokio::net::TcpStream;
 use tower::{BoxError, Service};
 
+use crate::resolve::Resolver;
 use crate::{innermost, origin, parse_url};
 
 /// The spellings of the variable with the proxy's URL, and of that with its exceptions.
@@ -24,18 +25,18 @@ const INVALID: &str = "HTTPS_PROXY is invalid; use the form http://[USER:PASSWOR
 
 #[derive(Clone)]
 pub(crate) struct Connector {
-    tcp: HttpConnector,
+    tcp: HttpConnector<Resolver>,
     /// Empty without a proxy. It may contain a password.
     url: String,
     exceptions: String,
 }
 
 impl Connector {
-    pub(crate) fn direct(tcp: HttpConnector) -> Self {
+    pub(crate) fn direct(tcp: HttpConnector<Resolver>) -> Self {
         Self { tcp, url: String::new(), exceptions: String::new() }
     }
 
-    pub(crate) fn from_environment(tcp: HttpConnector) -> Self {
+    pub(crate) fn from_environment(tcp: HttpConnector<Resolver>) -> Self {
         let [url, exceptions] = PROXY_VARIABLES.map(|names| {
             let mut values = names.into_iter().filter_map(|name| std::env::var(name).ok());
             values.find(|value| !value.is_empty()).unwrap_or_default()

@@ -1,7 +1,6 @@
 //! Encrypted connections to agents, for tonic's channels.
 
 use std::future::Future;
-use std::net::SocketAddr;
 use std::pin::Pin as Pinning;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -13,7 +12,6 @@ use nix::sys::socket::{setsockopt, sockopt};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
-use tokio::sync::Semaphore;
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint, Uri};
 
@@ -23,6 +21,7 @@ use crate::error::ConnectError;
 use crate::identity::Subject;
 use crate::read_ahead::read_ahead;
 use crate::reloadable::{Pinned, ReloadableCredentials};
+use crate::resolve::resolve;
 
 /// The limit for connecting and the handshake together, regardless of the channel's settings.
 const LONGEST: Duration = Duration::from_secs(5);
@@ -31,10 +30,6 @@ const LONGEST: Duration = Duration::from_secs(5);
 /// few seconds, TCP alone would wait as long again before it retransmits, whereas a new connection is established almost
 /// immediately.
 const UNACKNOWLEDGED_MAX_MS: u32 = 2000;
-
-/// Limits concurrent name lookups. Each occupies a thread until the name server responds, and the agent's file I/O needs threads
-/// too.
-static LOOKUPS: Semaphore = Semaphore::const_new(16);
 
 /// The peer that is expected at an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,20 +112,6 @@ impl SecureConnector {
         }
         Ok(stream)
     }
-}
-
-/// Resolves HOST:PORT. A lookup continues, and keeps its permit, even if its caller has gone.
-async fn resolve(address: &str) -> std::io::Result<Vec<SocketAddr>> {
-    if let Ok(known) = address.parse() {
-        return Ok(vec![known]);
-    }
-    let place = LOOKUPS.acquire().await.map_err(std::io::Error::other)?;
-    let address = address.to_owned();
-    let lookup = tokio::spawn(async move {
-        let _place = place;
-        tokio::net::lookup_host(address).await.map(Iterator::collect)
-    });
-    lookup.await?
 }
 
 /// Addresses in certificates are not verified; the name only keeps the TLS sessions of different agents apart.

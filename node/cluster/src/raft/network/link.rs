@@ -144,8 +144,12 @@ impl Link {
     pub(super) fn failed(&self, number: usize) {
         let mut lines = self.lock();
         // Several calls that fail together must not skip an address.
-        if lines.number == number && lines.channels.len() > 1 {
-            lines.current = (lines.current + 1) % lines.channels.len();
+        if lines.number != number {
+            return;
+        }
+        let addresses: Vec<String> = lines.channels.iter().map(|(address, _)| address.clone()).collect();
+        if let Some(next) = self.maker.dialer.next_address(&addresses, lines.current) {
+            lines.current = next;
             lines.number += 1;
             tracing::debug!(peer = self.id, to = lines.current, "trying another address of a peer");
         }

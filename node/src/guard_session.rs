@@ -9,8 +9,8 @@ use muster_config::Config;
 use muster_core::id::SlotId;
 use muster_guard::protocol::codec::{FrameDecoder, encode_frame};
 use muster_guard::protocol::{
-    Binding, ClientRole, GuardFrame, Hello, LeasePhase, Outcome, PROTOCOL_HIGHEST, PROTOCOL_LOWEST, Reply,
-    Request, RequestFrame, TaskReport, TaskState,
+    Binding, ClientRole, GuardFrame, Hello, LeasePhase, LinkStatus, Outcome, PROTOCOL_HIGHEST,
+    PROTOCOL_LOWEST, Reply, Request, RequestFrame, TaskReport, TaskState,
 };
 use muster_host::agent::daemons::Daemon;
 use muster_host::guard_link::door::{GuardDoor, GuardStream, LocalGuard};
@@ -32,6 +32,17 @@ pub(crate) fn local_guard(config: &Config) -> LocalGuard {
 pub(crate) async fn has_session(guard: &dyn GuardDoor) -> io::Result<bool> {
     let Some(mut connection) = Connection::open(guard, ClientRole::Observer).await? else { return Ok(false) };
     Ok(matches!(connection.call(Request::LeaseStatus).await?, Reply::Lease(lease) if lease.session.is_some()))
+}
+
+/// Returns the guard's links to the voters; none if no guard is running.
+pub(crate) async fn links(guard: &dyn GuardDoor) -> io::Result<Vec<LinkStatus>> {
+    let Some(mut connection) = Connection::open(guard, ClientRole::Observer).await? else {
+        return Ok(Vec::new());
+    };
+    let Reply::Lease(lease) = connection.call(Request::LeaseStatus).await? else {
+        return Err(io::Error::other("the guard's response does not match the request"));
+    };
+    Ok(lease.links)
 }
 
 /// Has the guard kill its exclusive tasks, and waits up to `limit` until they are cleaned up. Other tasks keep running.

@@ -7,6 +7,7 @@
 mod acks;
 mod control;
 mod moves;
+pub mod presence;
 pub mod program;
 mod socket;
 #[cfg(test)]

@@ -6,6 +6,7 @@ mod follow;
 mod plan;
 mod probe;
 mod source;
+mod voters;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -7,6 +7,7 @@ use muster_auth::api_error::ApiError;
 use muster_auth::note::CallSummary;
 use muster_auth::notice;
 use muster_base::clock;
+use muster_cluster::lease_voter::presence;
 use muster_core::command::Command;
 use muster_core::id::NodeName;
 use muster_core::problem::kind;
@@ -72,7 +73,11 @@ impl Operations {
         let names: Vec<NodeName> =
             request.confirm_off.iter().map(|name| convert::node_name(name)).collect::<Result<_, _>>()?;
         let mut state = self.state();
-        if !names.is_empty() && super::retry::recorded(&state, request.request)?.is_none() {
+        let is_new = super::retry::recorded(&state, request.request)?.is_none();
+        if is_new {
+            check_hosts_are_off(&state, &names).await?;
+        }
+        if is_new && !names.is_empty() {
             // The command is idempotent, and the caller's request ID is needed for the next one.
             let confirm = Command::Restore(RestoreCommand::ConfirmOff(names));
             let reply = self.submit(context, convert::own_request()?, confirm).await?;
@@ -113,6 +118,32 @@ impl Operations {
             incarnation: own.incarnation.0,
         }
     }
+}
+
+/// Refuses if a voter of the old cluster responds on a host in `names` or, during the hold, on one that was confirmed earlier.
+async fn check_hosts_are_off(state: &State, names: &[NodeName]) -> Result<(), Refusal> {
+    let (Some(restore), Some(cluster)) = (&state.restore, &state.cluster) else { return Ok(()) };
+    let hosts = restore
+        .hosts
+        .iter()
+        .filter(|(name, host)| match host.status {
+            OldHostStatus::Unknown => names.contains(name),
+            OldHostStatus::ConfirmedOff => state.is_held(),
+            OldHostStatus::Followed => false,
+        })
+        .map(|(name, host)| (name, &host.addresses))
+        .collect();
+    // A member of this cluster may have taken over an old host's address.
+    let running = presence::running(cluster.id, Some(cluster.incarnation), hosts, &restore.old_voters).await;
+    if running.is_empty() {
+        return Ok(());
+    }
+    let named: Vec<&str> = running.iter().take(HOSTS_NAMED).map(NodeName::as_str).collect();
+    Err(Refusal::Restore(format!(
+        "these hosts are not off: {}. Their voter processes respond, so they may still run services of the old cluster; on \
+         each, run 'muster recover --follow' or 'systemctl stop muster muster-guard', or power it off",
+        named.join(", ")
+    )))
 }
 
 fn old_majority(restore: &Restore) -> v1::OldMajority {

@@ -15,6 +15,7 @@ use muster_guard::datagram::{self, Buffer, DATAGRAM_BYTES_MAX, FromGuard, Reject
 use muster_guard::key::SessionKey;
 use serde::{Deserialize, Serialize};
 
+use super::presence;
 use super::view::{Change, View};
 use muster_base::clock;
 
@@ -81,6 +82,7 @@ struct Inner {
     lease: VoterLease,
     view: View,
     last_ack: Option<HostInstant>,
+    last_presence_response: Option<HostInstant>,
     counters: Counters,
 }
 
@@ -92,7 +94,8 @@ impl Voter {
         lease.set_pending(&pending);
         lease.set_wall_clock(clock::wall_now());
         lease.keep_promises(&legacy.promises);
-        let inner = Inner { lease, view, last_ack: None, counters: legacy.counters };
+        let inner =
+            Inner { lease, view, last_ack: None, last_presence_response: None, counters: legacy.counters };
         Self { identity, inner: Arc::new(Mutex::new(inner)) }
     }
 
@@ -169,6 +172,9 @@ impl Voter {
     /// Returns the response to a datagram, if any. An invalid datagram is counted by reason and gets no response. Sessions
     /// whose guard has sent `Fenced` are passed to `fenced`, which must not block.
     pub(super) fn answer(&self, datagram: &[u8], fenced: &dyn Fn(SessionId)) -> Option<(Buffer, usize)> {
+        if let Some(response) = presence::respond(&self.identity, datagram) {
+            return self.lock().admit_presence_query().then_some(response);
+        }
         let (answer, key) = match self.judge(datagram, fenced) {
             Ok(answered) => answered?,
             Err(rejection) => {
@@ -237,6 +243,19 @@ impl Voter {
 }
 
 impl Inner {
+    fn admit_presence_query(&mut self) -> bool {
+        let now = clock::host_now();
+        if self
+            .last_presence_response
+            .is_some_and(|last| now.shortest_since(last) < presence::RESPONSE_INTERVAL)
+        {
+            self.counters.rejected.count(Rejection::Replayed);
+            return false;
+        }
+        self.last_presence_response = Some(now);
+        true
+    }
+
     fn apply(&mut self, now: HostInstant, change: &Change) {
         self.view.apply(change);
         let lease = &mut self.lease;

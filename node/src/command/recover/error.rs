@@ -81,6 +81,13 @@ pub enum RecoverError {
         /// The leader that it knows.
         leader: String,
     },
+    /// A majority of the old voters runs without its agents.
+    #[error(
+        "the voter processes on {0} are running and form a majority, so the old cluster can still run its services. Start the \
+         agents there, and it needs no recovery. If they cannot start, run 'systemctl stop muster muster-guard' there, which \
+         stops all tasks, or power the hosts off"
+    )]
+    VotersAlive(String),
     /// Another host is a better source.
     #[error(
         "{host} has a newer log (it ends at index {theirs}, the source at {own}; a later term counts first): run 'muster recover' on {host}. To discard its \
@@ -169,6 +176,7 @@ impl RecoverError {
             | Self::GuardInUse(_)
             | Self::AlreadyRecovered(_)
             | Self::LeaderAlive { .. }
+            | Self::VotersAlive(_)
             | Self::NewerLog { .. }
             | Self::SuccessorAlive { .. }
             | Self::Uninspected(_)

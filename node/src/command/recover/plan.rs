@@ -1,6 +1,6 @@
 //! Checks the preconditions of a recovery, chooses the new log base, and describes the consequences.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use muster_base::clock;
 use muster_config::Config;
@@ -16,7 +16,7 @@ use muster_tls::{Authority, CertificateError};
 use super::build::Tokens;
 use super::probe::{self, Response};
 use super::source::{self, Source};
-use super::{Recover, RecoverError};
+use super::{Recover, RecoverError, voters};
 use crate::command::{CommandError, join, note};
 use crate::guard_session;
 use crate::node::NodeError;
@@ -44,6 +44,8 @@ pub(super) struct Plan {
     /// The revision of this host's own log, if a backup is restored over it.
     own_revision: Option<Revision>,
     responses: BTreeMap<NodeName, Response>,
+    /// The other hosts on which a voter process responds, but no agent.
+    without_agent: BTreeSet<NodeName>,
 }
 
 impl Plan {
@@ -84,13 +86,8 @@ impl Plan {
         let old_authorities = authorities(states()).map_err(NodeError::from)?;
         let earlier_notices =
             states().filter_map(|state| state.restore.as_ref()).next_back().map(|it| it.notice.to_vec());
-        let mut responses = BTreeMap::new();
-        if !args.as_copy {
-            note("contacting the hosts of the old cluster");
-            responses =
-                probe::probe(&source, &old_authorities, clock::wall_now()).await.map_err(NodeError::from)?;
-            probe::check(&source, &responses)?;
-        }
+        let (responses, without_agent) =
+            contact_hosts(args, config, &source, &old_authorities, member.map(|_| &name)).await?;
         let views = responses.values().filter_map(|response| response.raft.as_ref());
         let known = views
             .map(|view| view.last_log_index.max(view.applied_index))
@@ -110,6 +107,7 @@ impl Plan {
             earlier_notices: earlier_notices.unwrap_or_default(),
             own_revision: own.map(|state| state.revision),
             responses,
+            without_agent,
             source,
         })
     }
@@ -145,6 +143,13 @@ impl Plan {
             lines.extend(self.describe_hosts());
             lines.extend(describe_volumes(state));
         }
+        if !self.without_agent.is_empty() {
+            lines.push(format!(
+                "\nwarning: these hosts have no agent, but are not off: {}. Their voter processes run, and so may their \
+                 services. Each must follow, stop muster-guard or be powered off",
+                list(self.without_agent.iter())
+            ));
+        }
         if let Some(own) = self.own_revision.filter(|own| *own > state.revision) {
             lines.push(format!(
                 "\nwarning: this host's log is newer (revision {own}); omit --from to keep its changes"
@@ -162,8 +167,8 @@ impl Plan {
     fn describe_hosts(&self) -> Vec<String> {
         let others =
             || self.source.known.hosts.keys().filter(|host| !(self.is_same_host && **host == self.name));
-        let (running, silent): (Vec<_>, Vec<_>) =
-            others().partition(|host| self.responses.contains_key(*host));
+        let (running, silent): (Vec<_>, Vec<_>) = others()
+            .partition(|host| self.responses.contains_key(*host) || self.without_agent.contains(*host));
         vec![
             format!("answered     {}", list(running.into_iter())),
             format!("no answer    {}", list(silent.into_iter())),
@@ -194,6 +199,31 @@ impl Plan {
             self.description.addresses.join(" ")
         )
     }
+}
+
+/// Returns the responses of the agents, and the hosts other than `own` on which only a voter process responds.
+async fn contact_hosts(
+    args: &Recover,
+    config: &Config,
+    source: &Source,
+    authorities: &[Authority],
+    own: Option<&NodeName>,
+) -> Result<(BTreeMap<NodeName, Response>, BTreeSet<NodeName>), CommandError> {
+    if args.as_copy {
+        return Ok(Default::default());
+    }
+    note("contacting the hosts of the old cluster");
+    let (responses, mut without_agent) =
+        tokio::join!(probe::probe(source, authorities, clock::wall_now()), voters::running(config, source));
+    let responses = responses.map_err(NodeError::from)?;
+    probe::check(source, &responses)?;
+    // The recovery stops this host's voter, and its notice stops those that have an agent.
+    without_agent.retain(|host| Some(host) != own && !responses.contains_key(host));
+    // A backup may be restored over working hosts, which keep their tasks until they follow. R19 refuses to confirm them off.
+    if args.from.is_none() && voters::are_majority(source, &without_agent) {
+        return Err(RecoverError::VotersAlive(list(without_agent.iter())).into());
+    }
+    Ok((responses, without_agent))
 }
 
 /// V10: the source may be older than a failover, so neither copy of a volume is trusted alone.

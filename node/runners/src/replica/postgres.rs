@@ -5,6 +5,7 @@
 
 mod adopt;
 mod archive;
+mod archiver;
 mod collations;
 mod config;
 mod copy;
@@ -18,6 +19,7 @@ mod passwords;
 mod pgbackrest;
 mod primary;
 mod probes;
+mod restore_gate;
 mod retention;
 mod server;
 mod settings;
@@ -116,6 +118,7 @@ pub struct Postgres {
     settings: settings::State,
     standby: standby::State,
     primary: primary::State,
+    archiver: archiver::State,
     health: health::State,
     retention: retention::State,
     outcomes: Outcomes,
@@ -169,6 +172,7 @@ impl Postgres {
             settings: settings::State::default(),
             standby: standby::State::default(),
             primary: primary::State::default(),
+            archiver: archiver::State::default(),
             health: health::State::default(),
             retention: retention::State::default(),
             outcomes: Outcomes::default(),
@@ -195,6 +199,7 @@ impl Backend for Postgres {
 
     fn start_probes(&mut self, directives: &watch::Receiver<Option<Directive>>, outcomes: &Outcomes) {
         self.outcomes = outcomes.clone();
+        self.archiver.directives = Some(directives.clone());
         let layout = self.layout.clone();
         let connect = move |host: String| probes::connect(layout.clone(), host);
         tokio::spawn(outcomes.clone().test_connections(directives.clone(), connect));
@@ -240,7 +245,7 @@ impl Backend for Postgres {
         self.take_passwords(directive)?;
         adopt::check_autostart(&self.layout.data)?;
         lock_file::release(&self.layout.data).await?;
-        let source = tools::inspect_primary(&self.layout, upstream(directive)?, "").await?;
+        let source = tools::inspect_primary(&self.layout, upstream(directive)?, &[]).await?;
         if source.timeline != Some(directive.timeline) {
             return Err(Error::Failed(format!(
                 "the primary is not on timeline {} yet; the data is left unchanged until it is",
@@ -283,6 +288,9 @@ impl Backend for Postgres {
             Role::Detached | Role::Following(_) => self.observe_standby(directive).await?,
         };
         observation.problem = passwords.err().map(|error| error.to_string()).or(observation.problem);
+        if !self.running.is_ready {
+            return Ok(observation);
+        }
         self.add_slots(directive, &mut observation).await?;
         self.add_health(directive, &mut observation).await?;
         Ok(observation)
@@ -314,6 +322,7 @@ impl Backend for Postgres {
             self.checkpoint_before_shutdown().await;
         }
         self.shut_down().await;
+        self.hand_over_backlog();
     }
 }
 

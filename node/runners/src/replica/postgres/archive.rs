@@ -1,53 +1,33 @@
-//! The WAL archive: when a standby may read it, and which files a new primary must add to it.
+//! The files that a new primary must add to the WAL archive.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
-use muster_core::promotion::{Fork, Position};
+use muster_core::promotion::Position;
 
-use super::{Layout, history, remove_file, replace_file};
+use super::{Layout, history, remove_file};
 use crate::replica::backend::Error;
 use crate::replica::data_dir::write_durably;
 use crate::replica::{process, say};
 
 /// The time limit of one `restore_command`.
 const RESTORE_TIME: Duration = Duration::from_secs(300);
+/// The pause between two tests whether the archiver has stored its first file.
+const ARCHIVER_INTERVAL: Duration = Duration::from_millis(100);
+/// The length of the timeline in the name of a segment.
+pub(super) const TIMELINE_DIGITS: usize = 8;
 
-/// `restore_command` runs only while this file exists, and only for segments that it does not list.
-fn gate(layout: &Layout) -> PathBuf {
-    layout.state.join("restore-gate")
-}
-
-pub(super) fn is_gate_open(layout: &Layout) -> bool {
-    layout.spec.archive.is_some() && gate(layout).exists()
-}
-
-/// Wraps `restore_command`. The archive also holds abandoned timelines, and records of a failed primary that its successor
-/// never received. A standby must replay neither, so it takes history files only from the primary (P8).
-pub(super) fn gated(layout: &Layout, command: &str) -> String {
-    let gate = gate(layout).to_string_lossy().replace('\'', r"'\''").replace('%', "%%");
-    format!("case %f in *.history) exit 1;; esac; grep -qsx %f '{gate}'; [ $? = 1 ] || exit 1; {command}")
-}
-
-/// Lets a standby read the archive, except the segments in which a timeline was left. The next timeline has a copy of their
-/// valid part.
-pub(super) fn open_gate(layout: &Layout, forks: &[Fork], segment_bytes: u64) -> Result<(), Error> {
-    let excluded: String = history::ancestry(forks)
-        .map(|fork| history::segment_name(fork.parent, segment_bytes) + "\n")
-        .collect();
-    replace_file(&gate(layout), &excluded)
-}
-
-pub(super) fn close_gate(layout: &Layout) -> Result<(), Error> {
-    remove_file(&gate(layout))
+/// Takes a file out of the archiver's queue.
+pub(super) fn dequeue(wal: &Path, name: &str) -> Result<(), Error> {
+    let ready = wal.join(format!("archive_status/{name}.ready"));
+    fs::rename(&ready, ready.with_extension("done")).map_err(Error::io("rename", &ready))
 }
 
 /// Marks the segments before `end` as archived unless they have a status. `pg_basebackup` can leave one without it. A later
 /// checkpoint of the promoted server would queue that segment, and a command that refuses to overwrite files would fail for ever.
 /// [`complete`] queues the segments that the archive lacks.
 pub(super) fn mark_inherited(wal: &Path, end: Position, segment_bytes: u64) -> Result<(), Error> {
-    const TIMELINE_DIGITS: usize = 8;
     let current = history::segment_name(end, segment_bytes);
     let is_earlier = |name: &String| {
         name.len() == current.len()
@@ -65,34 +45,74 @@ pub(super) fn mark_inherited(wal: &Path, end: Position, segment_bytes: u64) -> R
     Ok(())
 }
 
+/// A position in each complete segment of a timeline's ancestors, newest first.
+pub(super) fn inherited(ancestors: &[Position], segment_bytes: u64) -> impl Iterator<Item = Position> {
+    let count = ancestors.last().map_or(0, |fork| fork.offset / segment_bytes);
+    (0..count).rev().filter_map(move |number| {
+        // A segment belongs to the timeline of its last byte.
+        let owner = ancestors.iter().find(|end| end.offset / segment_bytes > number)?;
+        Some(Position { timeline: owner.timeline, offset: number * segment_bytes })
+    })
+}
+
 /// Queues the files that a restore needs and that the previous primary has not archived: history files, and its last complete
-/// segments. PostgreSQL assumes that everything a standby has received is archived.
-pub(super) async fn complete(layout: Layout, timeline: u64, segment_bytes: u64) -> Result<(), Error> {
+/// segments. PostgreSQL assumes that everything a standby has received is archived. The server keeps all WAL until this returns.
+///
+/// `backlog` is the start of the previous primary's backlog, as a segment name without the timeline. A segment from there on that
+/// exists nowhere is an error. An earlier one may have expired, or precede the archive.
+pub(super) async fn complete(
+    layout: Layout,
+    timeline: u64,
+    segment_bytes: u64,
+    backlog: Option<String>,
+) -> Result<(), Error> {
     let Some((_, command)) = &layout.spec.archive else { return Ok(()) };
     let ancestors = history::ancestors(&layout.wal(), timeline)?;
     if let Some(fork) = ancestors.last() {
         keep_partial_segment(&layout, &history::segment_name(*fork, segment_bytes)).await.unwrap_or_else(say);
     }
-    let mut offset = ancestors.last().map_or(0, |fork| fork.offset);
+    // While the store is unavailable, every file would appear to be missing. This wait ends with the run, and the probe
+    // `archive` reports it.
+    while is_queued(&layout.wal(), &history::file_name(timeline)) {
+        tokio::time::sleep(ARCHIVER_INTERVAL).await;
+    }
     let mut oldest = ancestors.last().map_or(timeline, |fork| fork.timeline);
-    while let Some(previous) = offset.checked_sub(segment_bytes) {
-        offset = previous;
-        // A segment belongs to the timeline of its last byte.
-        let Some(owner) = ancestors.iter().find(|end| end.offset / segment_bytes > offset / segment_bytes)
-        else {
-            break;
-        };
-        let name = history::segment_name(Position { timeline: owner.timeline, offset }, segment_bytes);
-        if !layout.wal().join(&name).exists() || !queue_if_missing(&layout, command, &name).await? {
+    let (mut missing, mut gap) = (Vec::new(), Ok(None));
+    for position in inherited(&ancestors, segment_bytes) {
+        let name = history::segment_name(position, segment_bytes);
+        let (number, is_local) = (&name[TIMELINE_DIGITS..], layout.wal().join(&name).exists());
+        if !is_local && backlog.as_deref().is_none_or(|start| number < start) {
             break;
         }
-        oldest = owner.timeline;
+        if is_local && is_queued(&layout.wal(), &name) {
+            oldest = position.timeline;
+            continue;
+        }
+        let follows_start = backlog.as_deref().is_some_and(|start| number > start);
+        match is_missing(&layout, command, &name).await {
+            Ok(true) if is_local => {
+                oldest = position.timeline;
+                missing.push(name);
+            }
+            Ok(false) if follows_start => {}
+            result => {
+                gap = result.map(|is_lost| is_lost.then_some(name));
+                break;
+            }
+        }
     }
+    // They are queued together and in order, so that an interruption leaves no archived segment after a missing one.
+    missing.iter().rev().try_for_each(|name| enqueue(&layout.wal(), name))?;
+    let gap = gap?;
     let first = ancestors.iter().rev().find(|end| end.timeline < oldest).map_or(1, |end| end.timeline) + 1;
     for earlier in first..timeline {
-        queue_if_missing(&layout, command, &history::file_name(earlier)).await?;
+        let name = history::file_name(earlier);
+        if !is_queued(&layout.wal(), &name) && is_missing(&layout, command, &name).await? {
+            enqueue(&layout.wal(), &name)?;
+        }
     }
-    Ok(())
+    let Some(name) = gap else { return Ok(()) };
+    Err(Error::Failed(format!("this instance lacks segment {name}, and restore_command cannot fetch it")))
 }
 
 /// With an archive, a promotion renames the last segment of the previous timeline. If that timeline began in the same segment, a
@@ -111,25 +131,37 @@ async fn keep_partial_segment(layout: &Layout, name: &str) -> Result<(), Error> 
     fs::rename(&copy, wal.join(name)).map_err(Error::io("rename", &copy))
 }
 
-/// Returns whether the archive lacks the file.
-async fn queue_if_missing(layout: &Layout, restore_command: &str, name: &str) -> Result<bool, Error> {
+/// Returns whether the archive lacks the file. The command's status does not distinguish that from a transient error, so it must
+/// fail twice.
+async fn is_missing(layout: &Layout, restore_command: &str, name: &str) -> Result<bool, Error> {
+    Ok(fetch_fails(layout, restore_command, name).await?
+        && fetch_fails(layout, restore_command, name).await?)
+}
+
+async fn fetch_fails(layout: &Layout, restore_command: &str, name: &str) -> Result<bool, Error> {
     const TARGET: &str = "pg_wal/MUSTER_ARCHIVE_CHECK";
-    let status = |suffix| layout.wal().join(format!("archive_status/{name}.{suffix}"));
-    if status("ready").exists() {
-        return Ok(true);
-    }
     let expand = |part: &str| part.replace("%f", name).replace("%p", TARGET).replace("%r", &"0".repeat(24));
     let script = restore_command.split("%%").map(expand).collect::<Vec<_>>().join("%");
     let mut shell = process::command("/bin/sh");
     let output = process::run(shell.args(["-c", &script]).current_dir(&layout.data), RESTORE_TIME).await;
+    // A command that is not atomic leaves a short segment if it is killed.
+    let [fetched, own] =
+        [layout.data.join(TARGET), layout.wal().join(name)].map(|path| fs::metadata(path).ok());
+    let is_short =
+        !name.contains('.') && fetched.zip(own).is_some_and(|(fetched, own)| fetched.len() < own.len());
     remove_file(&layout.data.join(TARGET))?;
-    if output?.status.success() {
-        return Ok(false);
-    }
+    Ok(!output?.status.success() || is_short)
+}
+
+fn is_queued(wal: &Path, name: &str) -> bool {
+    wal.join(format!("archive_status/{name}.ready")).exists()
+}
+
+fn enqueue(wal: &Path, name: &str) -> Result<(), Error> {
     say(format_args!("the archive lacks {name}; archiving it"));
-    remove_file(&status("done"))?;
-    fs::write(status("ready"), "").map_err(Error::io("create", &status("ready")))?;
-    Ok(true)
+    let ready = wal.join(format!("archive_status/{name}.ready"));
+    remove_file(&ready.with_extension("done"))?;
+    fs::write(&ready, "").map_err(Error::io("create", &ready))
 }
 
 #[cfg(test)]

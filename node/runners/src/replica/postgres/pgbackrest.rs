@@ -28,6 +28,8 @@ use catalog::{Backup, Choice, Primary};
 const NAME: &str = "pgbackrest";
 /// The time limit of a request to the repository, other than the restore.
 const REQUEST_TIME: Duration = Duration::from_secs(300);
+/// The same for the list of backups. If the repository does not respond, the primary is copied after this time.
+const CATALOG_TIME: Duration = Duration::from_secs(30);
 /// The longest list of backups: some thousands.
 const MAX_CATALOG_BYTES: u64 = 16 << 20;
 /// These options override those of the configuration file, which could write to the present data or omit a database.
@@ -77,7 +79,7 @@ pub(super) async fn restore(
     remove(&this.scratch).await?;
     external::create(&this.scratch)?;
     let primary = this.inspect_primary(directive.timeline).await?;
-    let choice = catalog::choose(&this.info(&[]).await?, &primary).map_err(Error::Failed)?;
+    let choice = catalog::choose(&this.info(&[], CATALOG_TIME).await?, &primary).map_err(Error::Failed)?;
     let label = &choice.backup.label;
     if fs::read_to_string(marker(layout)).is_ok_and(|previous| previous == *label) {
         return Err(Error::Failed(format!(
@@ -130,7 +132,7 @@ impl Restore<'_> {
         command
     }
 
-    async fn info(&self, options: &[String]) -> Result<String, Error> {
+    async fn info(&self, options: &[String], limit: Duration) -> Result<String, Error> {
         let mut job = process::spawn(self.command("info", "off").arg("--output=json").args(options))?;
         let (stdout, stderr) = (job.0.stdout.take(), job.0.stderr.take());
         let read = async {
@@ -141,7 +143,7 @@ impl Restore<'_> {
             tokio::try_join!(stdout.read_to_string(&mut json), stderr.read_to_string(&mut errors))?;
             std::io::Result::Ok((json, errors))
         };
-        let result = task_clock::timeout(REQUEST_TIME, read).await.unwrap_or_else(|late| Err(late.into()));
+        let result = task_clock::timeout(limit, read).await.unwrap_or_else(|late| Err(late.into()));
         let (json, errors) = result.map_err(|error| Error::Failed(format!("{NAME} info failed: {error}")))?;
         copy::finish(job, NAME, errors).await.map(|()| json)
     }
@@ -187,7 +189,9 @@ impl Restore<'_> {
         let selection = [format!("--set={}", backup.label), format!("--repo={}", backup.database.repository)];
         let mut command = self.command("restore", "detail");
         command.args(&selection).args(RESTORE_OPTIONS).arg(format!("--pg1-path={}", self.target.display()));
-        for tablespace in catalog::tablespaces(&self.info(&selection).await?).map_err(Error::Failed)? {
+        for tablespace in
+            catalog::tablespaces(&self.info(&selection, REQUEST_TIME).await?).map_err(Error::Failed)?
+        {
             if !self.layout.external.tablespaces.contains(&tablespace.destination) {
                 return Err(Error::Failed(format!(
                     "backup {} has a tablespace in {}, which the service file does not list",

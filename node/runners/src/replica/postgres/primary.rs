@@ -57,7 +57,9 @@ impl Postgres {
             Some(response) => response,
             None => self.stop_receiving(directive).await?,
         };
+        self.read_kept_segments().await;
         self.role = Role::Primary;
+        self.archiver.keeps_all_wal = self.layout.spec.archive.is_some();
         let accepts_connections = self.running.is_ready;
         if accepts_connections {
             self.apply_quorum(directive).await?;
@@ -92,7 +94,8 @@ impl Postgres {
         let row = timeout(PROMOTION_TIME, promotion).await.map_err(late)?;
         let row = row.map_err(|error| Error::Fatal(format!("the promotion failed: {error}")))?;
         let timeline = u64::from_str_radix(row.text("timeline"), 16).unwrap_or(0);
-        let fork = history::ancestors(&wal, timeline)?.pop().unwrap_or_default();
+        let ancestors = history::ancestors(&wal, timeline)?;
+        let fork = ancestors.last().copied().unwrap_or_default();
         if (timeline, fork) != (directive.timeline, response) {
             return Err(Error::Fatal(format!(
                 "PostgreSQL has started timeline {timeline} at {fork}, instead of timeline {} at {response}",
@@ -101,7 +104,9 @@ impl Postgres {
         }
         self.health.postpone();
         self.prepare_as_source(directive);
-        let completion = archive::complete(self.layout.clone(), timeline, self.running.segment_bytes);
+        let backlog = self.inherit_backlog(directive, &ancestors).await;
+        let completion =
+            archive::complete(self.layout.clone(), timeline, self.running.segment_bytes, backlog);
         self.primary.archiving = Some(Background::spawn(completion));
         Ok(())
     }
@@ -211,15 +216,17 @@ impl Postgres {
         Ok(position)
     }
 
-    /// Writes dirty pages while clients are still served, so that the shutdown is short. In a switchover, it also stops the server.
+    /// Writes dirty pages while clients are still served, so that the shutdown is short.
     pub(super) async fn checkpoint_before_shutdown(&mut self) {
+        self.read_kept_segments().await;
         if std::mem::take(&mut self.primary).is_flushed {
-            self.stop_for_switchover().await;
+            self.suspend_archiving().await.unwrap_or_else(say);
         } else if self.server.is_started()
             && let Err(error) = self.session.rows_within("CHECKPOINT", self.stop_timeout / 2).await
         {
             say(format_args!("the checkpoint before the shutdown failed: {error}"));
         }
+        self.record_backlog().await;
     }
 
     pub(super) async fn observe_primary(&mut self, directive: &Directive) -> Result<Observation, Error> {
@@ -234,10 +241,14 @@ impl Postgres {
                 self.prepare_as_source(directive);
             }
         }
-        if let Some(Err(error)) = Background::take(&mut self.primary.archiving).await {
-            self.primary.archiving_problem = Some(format!(
-                "the archive may lack WAL of the previous primary: {error}; take a new base backup"
-            ));
+        if let Some(result) = Background::take(&mut self.primary.archiving).await {
+            self.archiver.keeps_all_wal = false;
+            self.primary.archiving_problem = result.err().map(|error| {
+                format!("the archive may lack WAL of the previous primary: {error}; take a new base backup, and then switch over to clear this problem")
+            });
+            if let Some(problem) = &self.primary.archiving_problem {
+                say(problem);
+            }
         }
         let passwords = self.apply_passwords(directive, self.primary.is_source).await;
         // This waits for the first checkpoint, which the standbys need.

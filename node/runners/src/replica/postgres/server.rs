@@ -11,8 +11,8 @@ use nix::unistd::Pid;
 use super::config::{self, Role};
 use super::tools::{self, ControlData};
 use super::{
-    Layout, Postgres, REPLICATION_ROLE, adopt, archive, history, lock_file, passwords, tablespaces, unlogged,
-    wal_directory,
+    Layout, Postgres, REPLICATION_ROLE, adopt, archiver, history, lock_file, passwords, tablespaces,
+    unlogged, wal_directory,
 };
 use crate::replica::backend::Error;
 use crate::replica::data_dir::write_durably;
@@ -24,6 +24,8 @@ const ABORT_TIME: Duration = Duration::from_secs(10);
 /// How long a shutdown waits for replication clients other than the standbys. PostgreSQL would wait until a logical one has
 /// confirmed the end of the WAL.
 const CLIENT_TIME: Duration = Duration::from_millis(500);
+/// The pause between two examinations of the archiver during a shutdown.
+const SHUTDOWN_INTERVAL: Duration = Duration::from_millis(100);
 /// The parameters that must not be lower on a standby than on its primary, with their labels in `pg_controldata`.
 const CAPACITIES: [(&str, &str); 5] = [
     ("max_connections", "max_connections setting"),
@@ -57,6 +59,7 @@ pub(super) struct Running {
     pub dispensable_senders: Vec<i32>,
     /// The members that are read-only standbys.
     pub read_only: Vec<u64>,
+    pub shutdown: archiver::Shutdown,
 }
 
 impl Running {
@@ -100,7 +103,7 @@ impl Postgres {
         };
         create_socket_dir(&layout)?;
         passwords::write_file(&layout, &layout.password)?;
-        archive::close_gate(&layout)?;
+        self.close_gate()?;
         history::repair(&layout.wal())?;
         // Unlogged tables must be emptied once the adopted data may change, or may have changed.
         if self.running.has_followed
@@ -181,6 +184,7 @@ impl Postgres {
         if self.role == Role::Primary && self.running.is_ready && self.server.is_started() {
             self.refresh_dispensable_senders().await;
         }
+        self.close_gate().unwrap_or_else(say);
         self.session.close();
         self.running.is_ready = false;
         for (sender, _) in self.processes("walsender") {
@@ -198,8 +202,12 @@ impl Postgres {
         {
             let _already_gone = kill(sender, Signal::SIGTERM);
         }
-        if self.server.stop(Signal::SIGINT, self.stop_timeout - patience).await {
-            return;
+        let deadline = task_clock::now() + (self.stop_timeout - patience);
+        while task_clock::now() < deadline {
+            self.limit_archiver().await;
+            if self.server.stop(Signal::SIGINT, SHUTDOWN_INTERVAL).await {
+                return;
+            }
         }
         say("the fast shutdown has exceeded stop_timeout; shutting down immediately");
         if !self.server.stop(Signal::SIGQUIT, ABORT_TIME).await {

@@ -10,7 +10,7 @@ use muster_core::promotion::{Directive, Settings};
 use nix::sys::signal::Signal;
 
 use super::config::{self, Inputs};
-use super::{POLL_INTERVAL, Postgres, archive, replace_file, tools};
+use super::{POLL_INTERVAL, Postgres, replace_file, restore_gate, tools};
 use crate::replica::backend::Error;
 use crate::replica::data_dir::write_durably;
 use crate::replica::{process_tree, say};
@@ -123,7 +123,8 @@ impl Postgres {
             delay: directive.delay(),
             slots: self.slots.parameters(directive, &self.role),
             urgent_retry: (task_clock::now() < self.urgent_until).then_some(self.urgent_retry),
-            reads_archive: archive::is_gate_open(&self.layout),
+            reads_archive: restore_gate::is_open(&self.layout),
+            keeps_all_wal: self.archiver.keeps_all_wal,
             version: self.running.version,
         };
         config::server_file(&self.layout, &inputs)

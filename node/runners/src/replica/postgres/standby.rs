@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use muster_core::backoff::Backoff;
 use muster_core::promotion::instance::Sample;
-use muster_core::promotion::{Directive, Order, Position};
+use muster_core::promotion::{Directive, Fork, Order, Position};
 use muster_core::time::Timestamp;
 
 use super::config::{Role, URGENT_RETRY};
 use super::sql::Row;
 use super::tools::{self, Source};
-use super::{Background, POLL_INTERVAL, Postgres, archive, history, pgbackrest, unlogged, upstream, wal_end};
+use super::{
+    Background, POLL_INTERVAL, Postgres, history, pgbackrest, restore_gate, unlogged, upstream, wal_end,
+};
 use crate::replica::backend::{Backend, Error, Observation};
 use crate::replica::say;
 use crate::task_clock::{self, Instant, sleep};
@@ -23,7 +25,7 @@ const DETACH_TIME: Duration = Duration::from_millis(500);
 const LONGEST_URGENT_RETRY: Duration = Duration::from_millis(640);
 /// A server that accepts no connections has replayed its WAL if its startup process has slept for this long.
 const ASLEEP_TIME: Duration = Duration::from_secs(1);
-/// A standby that is not streaming reads the archive after this time, and examines the primary at this interval.
+/// A standby that is not streaming examines the primary at this interval.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// The wait event of a startup process that has found no more WAL in any source.
 const OUT_OF_WAL: &str = "RecoveryRetrieveRetryInterval";
@@ -56,6 +58,8 @@ pub(super) struct State {
     stalled_at: Option<u64>,
     /// The end of its WAL when it began to follow.
     followed_from: Option<u64>,
+    /// Whether `restore_command` was enabled while the server accepted no connections.
+    has_restore_command: bool,
     needs_copy: bool,
     problem: Option<String>,
     /// The activity of the startup process of a server that accepts no connections, and since when it is unchanged.
@@ -110,6 +114,7 @@ impl Postgres {
     async fn restart_if_too_small(&mut self, directive: &Directive) -> Result<(), Error> {
         let Some(name) = self.insufficient_capacity().await? else { return Ok(()) };
         say(format_args!("restarting PostgreSQL, because the primary has a higher {name}"));
+        self.standby.has_restore_command = false;
         self.shut_down().await;
         self.require_ready(directive).await
     }
@@ -119,7 +124,7 @@ impl Postgres {
             (self.role, self.standby, self.urgent_retry) = (Role::Detached, State::default(), URGENT_RETRY);
         }
         (self.standby.response, self.hold) = (None, None);
-        archive::close_gate(&self.layout)?;
+        self.close_gate()?;
         self.standby.is_response_delayed = directive.delay().is_some();
         if self.standby.is_response_delayed {
             let position = self.replay_position(directive).await?;
@@ -248,21 +253,17 @@ impl Postgres {
             }
             _ => None,
         };
-        let is_due = self.standby.next_probe.is_some_and(|due| task_clock::now() >= due);
-        // The archive is often slow, and the server would try it before the primary.
-        if let Some(forks) = forks.filter(|_| is_due && self.layout.spec.archive.is_some())
-            && !archive::is_gate_open(&self.layout)
-        {
-            archive::open_gate(&self.layout, forks, self.running.segment_bytes)?;
-            // It may need the archive before it accepts connections.
-            if self.server.is_started() && !self.running.is_ready {
-                self.configure_by_signal(directive).await?;
-            }
-        }
         match (self.require_ready(directive).await, self.standby.followed_from) {
-            (Err(Error::Pending(message)), Some(offset)) => {
+            // It may need the archive before it accepts connections.
+            (Err(Error::Pending(message)), offset)
+                if offset.is_some() || (forks.is_some() && self.layout.spec.archive.is_some()) =>
+            {
                 let is_waiting = self.processes("walreceiver").is_empty();
                 self.examine_primary(directive, offset, is_waiting).await?;
+                if restore_gate::is_open(&self.layout) && !self.standby.has_restore_command {
+                    // This fails until the postmaster has its socket.
+                    self.standby.has_restore_command = self.configure_by_signal(directive).await.is_ok();
+                }
                 let sample = Sample { needs_copy: self.standby.needs_copy, ..Sample::default() };
                 return Ok(Observation {
                     sample,
@@ -290,7 +291,7 @@ impl Postgres {
             self.standby.stalled_at.is_none_or(|stalled| row.lsn("flushed_lsn") > Some(stalled));
         if row.text("status") == "streaming" && has_advanced {
             if std::mem::take(&mut self.standby).next_probe.is_some() {
-                archive::close_gate(&self.layout)?;
+                self.close_gate()?;
                 pgbackrest::note_streaming(&self.layout)?;
             }
             self.hold.iter().for_each(|hold| hold.note_received(row.lsn("flushed_lsn")));
@@ -300,30 +301,41 @@ impl Postgres {
             let next_probe = Some(task_clock::now() + PROBE_INTERVAL);
             self.standby = State { next_probe, replayed: self.standby.replayed, ..State::default() };
             // It may read the archive indefinitely.
-            if self.hold.take_if(|_| archive::is_gate_open(&self.layout)).is_some() {
+            if self.hold.take_if(|_| restore_gate::is_open(&self.layout)).is_some() {
                 pgbackrest::note_streaming(&self.layout)?;
             }
             observation.sample.is_streaming = true;
         } else {
             let offset = row.lsn("received").max(row.lsn("replayed")).unwrap_or(0);
-            self.examine_primary(directive, offset, row.text("wait_event") == OUT_OF_WAL).await?;
+            self.examine_primary(directive, Some(offset), row.text("wait_event") == OUT_OF_WAL).await?;
             observation.sample.needs_copy = self.standby.needs_copy;
             observation.problem = observation.problem.or_else(|| self.standby.problem.clone());
         }
         Ok(observation)
     }
 
-    /// Finds out why the standby is not streaming. An unreachable primary is never a reason for a copy.
+    /// Finds out why the standby is not streaming. An unreachable primary is never a reason for a copy, or for reading the
+    /// archive. `offset` is unknown until a server that was started as a follower accepts connections.
     async fn examine_primary(
         &mut self,
         directive: &Directive,
-        offset: u64,
+        offset: Option<u64>,
         is_waiting: bool,
     ) -> Result<(), Error> {
-        let now = task_clock::now();
+        let Order::Follow { forks, .. } = &directive.order else { return Ok(()) };
+        let (now, bytes) = (task_clock::now(), self.running.segment_bytes);
         match Background::take(&mut self.standby.probe).await {
             Some(Ok(source)) if source.timeline == Some(directive.timeline) => {
-                self.compare(&source, directive, offset, is_waiting).await
+                self.standby.problem = None;
+                if let Some(offset) = offset {
+                    self.compare(&source, directive, offset, is_waiting).await;
+                }
+                if self.layout.spec.archive.is_some()
+                    && restore_gate::open(&self.layout, &source, forks, bytes)?
+                {
+                    // The server gets a whole interval to try the archive before it counts as stalled.
+                    self.standby.next_probe = Some(now + PROBE_INTERVAL);
+                }
             }
             Some(Ok(_)) => self.standby.problem = None,
             Some(Err(error)) => self.standby.problem = Some(error.to_string()),
@@ -332,11 +344,13 @@ impl Postgres {
         if now >= *self.standby.next_probe.get_or_insert(now + PROBE_INTERVAL) && self.standby.probe.is_none()
         {
             let (layout, host) = (self.layout.clone(), upstream(directive)?.to_owned());
-            let segment = self.next_fork_segment(directive, offset).unwrap_or_default();
+            let start = |fork: &Fork| Position { timeline: fork.timeline, ..fork.parent };
+            let segments: Vec<_> =
+                history::ancestry(forks).map(|fork| history::segment_name(start(fork), bytes)).collect();
             self.standby.next_probe = Some(now + PROBE_INTERVAL);
             self.standby.probe =
                 Some(Background::spawn(
-                    async move { tools::inspect_primary(&layout, &host, &segment).await },
+                    async move { tools::inspect_primary(&layout, &host, &segments).await },
                 ));
         }
         Ok(())
@@ -354,7 +368,7 @@ impl Postgres {
     async fn compare(&mut self, source: &Source, directive: &Directive, offset: u64, is_waiting: bool) {
         let segment = history::segment_name(Position { timeline: 0, offset }, self.running.segment_bytes);
         let is_removed = segment.get(8..).is_some_and(|needed| needed < source.oldest_segment.as_str())
-            || self.next_fork_segment(directive, offset).is_some_and(|name| source.missing == Some(name));
+            || self.next_fork_segment(directive, offset).is_some_and(|name| source.missing.contains(&name));
         // The archive may still supply the segment, so the standby must also have stopped advancing.
         let is_stalled = self.standby.stalled_at == Some(offset) && is_waiting;
         let cause = if self.identity().await.is_some_and(|own| own != source.identity) {

@@ -7,7 +7,7 @@ use super::tools::{self, ControlData};
 use super::{Layout, history};
 use crate::replica::backend::Error;
 use crate::replica::external::{entries, tablespace_links};
-use crate::replica::process;
+use crate::replica::{process, say};
 
 /// The remedy for a tablespace in a directory that the service file does not list.
 pub(super) fn undeclared(location: &Path) -> String {
@@ -36,31 +36,42 @@ pub(super) fn check_present(layout: &Layout, version: u32) -> Result<(), Error> 
     Ok(())
 }
 
-/// Checks that a standby can replay every `CREATE TABLESPACE` in its WAL.
+/// Checks that a standby can replay every `CREATE TABLESPACE` in its WAL. A failure of `pg_waldump` is logged, and does not
+/// prevent the start: the check only explains why the server would exit.
 pub(super) async fn check_pending(layout: &Layout, control: &ControlData) -> Result<(), Error> {
+    let unusable = find_unusable(layout, control).await.unwrap_or_else(|error| {
+        say(format_args!("cannot search the WAL for new tablespaces: {error}; if the server exits, check that their directories exist"));
+        None
+    });
+    let Some(location) = unusable else { return Ok(()) };
+    Err(Error::Failed(format!(
+        "cannot replay CREATE TABLESPACE, because {} is not a directory of {} on this host; create it, and add it to \
+         tablespaces in the service file",
+        location.display(),
+        layout.user
+    )))
+}
+
+/// The first location in the unreplayed WAL in which the server cannot create a tablespace.
+pub(super) async fn find_unusable(layout: &Layout, control: &ControlData) -> Result<Option<PathBuf>, Error> {
     let redo = control.position("Latest checkpoint's TimeLineID", "Latest checkpoint's REDO location")?;
+    let is_usable = |path: &&Path| {
+        path.metadata().is_ok_and(|found| found.is_dir() && found.uid() == nix::unistd::geteuid().as_raw())
+    };
+    let mut result = Ok(None);
     for start in history::starts_from(&layout.wal(), redo)? {
         let Some(mut command) = tools::waldump(layout, control, start, &["--rmgr=Tablespace"])? else {
             continue;
         };
-        // It exits with an error if the WAL ends within a segment.
         let output = process::run(&mut command, tools::WALDUMP_TIME).await?;
-        let is_usable = |path: &&Path| {
-            path.metadata()
-                .is_ok_and(|found| found.is_dir() && found.uid() == nix::unistd::geteuid().as_raw())
-        };
         if let Some(location) =
             output.stdout.lines().filter_map(created_location).find(|path| !is_usable(path))
         {
-            return Err(Error::Failed(format!(
-                "cannot replay CREATE TABLESPACE, because {} is not a directory of {} on this host; create it, and add it to \
-                 tablespaces in the service file",
-                location.display(),
-                layout.user
-            )));
+            return Ok(Some(location.to_owned()));
         }
+        result = tools::waldump_records(output).and(result);
     }
-    Ok(())
+    result
 }
 
 /// The location in a line of `pg_waldump` that creates a tablespace outside the data directory.

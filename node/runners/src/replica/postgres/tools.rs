@@ -188,13 +188,13 @@ pub(super) async fn last_wal_record(
     let (last, output) = result.map_err(|error| Error::Failed(format!("pg_waldump failed: {error}")))?;
     let last =
         last.map(|line| String::from_utf8_lossy(line.get(..MAX_LINE_BYTES).unwrap_or(&line)).into_owned());
-    // It exits with an error if the WAL ends within a segment. Any other error could hide later records.
+    waldump_records(output).map(|_| last)
+}
+
+/// The output of `pg_waldump`. It exits with an error if the WAL ends within a segment; any other error could hide records.
+pub(super) fn waldump_records(output: Output) -> Result<String, Error> {
     let is_end = ["error in WAL record", "could not find"].iter().any(|text| output.stderr.contains(text));
-    if is_end && output.status.code().is_some() {
-        Ok(last)
-    } else {
-        output.success("pg_waldump").map(|_| last)
-    }
+    if is_end && output.status.code().is_some() { Ok(output.stdout) } else { output.success("pg_waldump") }
 }
 
 /// Tells a standby to end its recovery, without a connection.
@@ -225,17 +225,23 @@ pub(super) struct Source {
     pub timeline: Option<u64>,
     /// The name of its oldest WAL segment, without the timeline.
     pub oldest_segment: String,
-    /// The segment that was asked about, if the primary lacks it.
-    pub missing: Option<String>,
+    /// The segments that were asked about, and that the primary lacks.
+    pub missing: Vec<String>,
 }
 
-/// `segment` is the name of a WAL file to look for, or empty.
-pub(super) async fn inspect_primary(layout: &Layout, host: &str, segment: &str) -> Result<Source, Error> {
+/// `segments` are the names of WAL files to look for.
+pub(super) async fn inspect_primary(
+    layout: &Layout,
+    host: &str,
+    segments: &[String],
+) -> Result<Source, Error> {
+    let names = segments.join(",");
     let query = format!(
         "SELECT system_identifier, \
         CASE WHEN NOT pg_is_in_recovery() THEN left(pg_walfile_name(pg_current_wal_lsn()), 8) END, \
         (SELECT min(substr(name, 9) COLLATE \"C\") FROM pg_ls_dir('pg_wal', true, false) name WHERE name ~ '^[0-9A-F]{{24}}$'), \
-        pg_stat_file('pg_wal/{segment}', true) IS NULL FROM pg_control_system()"
+        ARRAY(SELECT name FROM unnest('{{{names}}}'::text[]) name WHERE pg_stat_file('pg_wal/' || name, true) IS NULL) \
+        FROM pg_control_system()"
     );
     let mut command = client(layout, "psql", "--dbname", host);
     let output = process::run(command.args(["-XAtqw", "-c", &query]), QUICK_TIME).await?;
@@ -252,6 +258,10 @@ pub(super) async fn inspect_primary(layout: &Layout, host: &str, segment: &str) 
         identity: u64::from_ne_bytes(identity.to_ne_bytes()).to_string(),
         timeline: u64::from_str_radix(next(), 16).ok(),
         oldest_segment: next().to_owned(),
-        missing: (next() == "t").then(|| segment.to_owned()),
+        missing: next()
+            .split(['{', ',', '}'])
+            .map(str::to_owned)
+            .filter(|name| segments.contains(name))
+            .collect(),
     })
 }

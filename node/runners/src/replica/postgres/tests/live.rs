@@ -169,7 +169,7 @@ async fn a_standby_of_another_database_needs_a_copy() {
     let directive = fixture.follow(&[(2, response)]);
     let control = tools::ControlData::read(&fixture.postgres.layout).await.unwrap();
     assert_eq!(fixture.postgres.identity().await.unwrap(), control.text("Database system identifier"));
-    fixture.set_primary("42|00000002|0000000000000001|f");
+    fixture.set_primary("42|00000002|0000000000000001|{}");
     finish(async || retryable(fixture.postgres.follow(&directive).await)).await.unwrap();
     let noticed = finish(async || {
         let sample = retryable(fixture.postgres.observe(&directive, Activity::Connecting).await)?.sample;
@@ -177,4 +177,126 @@ async fn a_standby_of_another_database_needs_a_copy() {
     });
     noticed.await.unwrap();
     fixture.postgres.stop().await;
+}
+
+/// Waits until a condition holds.
+async fn until(mut condition: impl AsyncFnMut() -> bool) {
+    let unmet = || Error::Pending("the condition does not hold".to_owned());
+    finish(async || condition().await.then_some(()).ok_or_else(unmet)).await.unwrap();
+}
+
+#[tokio::test]
+async fn an_election_ends_a_restore_command_that_only_a_missing_segment_has_started() {
+    let Some(mut fixture) = database().await else { return };
+    let restore = "touch ../asked; sleep 600 || sleep 600";
+    fixture.postgres.layout.spec.archive = Some(("true".to_owned(), restore.to_owned()));
+    let (response, asked) = (fixture.respond().await, fixture.root.path().join("asked"));
+    let (directive, server) = (fixture.follow(&[(2, at(1, 0x0900_0000))]), fixture.postgres.server.pid());
+    fixture.script("psql", "exit 2");
+    finish(async || retryable(fixture.postgres.follow(&directive).await)).await.unwrap();
+    until(async || {
+        let seen = fixture.postgres.observe(&directive, Activity::Connecting).await;
+        seen.is_ok_and(|seen| seen.problem.is_some_and(|text| text.contains("cannot query the primary")))
+    })
+    .await;
+    assert!(!restore_gate::is_open(&fixture.postgres.layout));
+
+    let identity = fixture.postgres.identity().await.unwrap();
+    fixture.set_primary(&format!("{identity}|00000002|0000000000000009|{{}}"));
+    until(async || {
+        fixture.postgres.observe(&directive, Activity::Connecting).await.is_ok() && asked.exists()
+    })
+    .await;
+    assert_eq!(fixture.respond().await, response);
+    fixture.promote(3).await.unwrap();
+    assert_eq!(fixture.postgres.server.pid(), server);
+    fixture.postgres.stop().await;
+}
+
+#[tokio::test]
+async fn the_next_primary_archives_the_backlog_of_a_silent_store_and_the_last_one_waits() {
+    let Some(mut fixture) = database().await else { return };
+    // A command that has already passed the marker must still find the store.
+    let [store, silent] = ["store", "silent"].map(|name| fixture.root.path().join(name));
+    fs::create_dir(&store).unwrap();
+    fs::write(&silent, "").unwrap();
+    let commands = ["test ! -e ../store/%f && cp %p ../store", "cp ../store/%f %p"]
+        .map(|command| format!("while test -e ../silent; do sleep 0.1; done; {command}"));
+    fixture.postgres.layout.spec.archive = Some(commands.into());
+    let lead = |timeline| {
+        fixture.directive(timeline, Order::Lead { barrier: 1, is_switching: false, is_first: false })
+    };
+    let (first, mut second) = (Directive { is_wanted: true, ..lead(2) }, lead(3));
+    fixture.postgres.archiver.directives = Some(watch::channel(Some(first.clone())).1);
+    // On a slow machine, the first response may be read from the WAL, without a connection.
+    until(async || {
+        fixture.respond().await;
+        fixture.postgres.read_kept_segments().await;
+        fixture.postgres.archiver.max_segments > 0
+    })
+    .await;
+    fixture.promote(2).await.unwrap();
+    until(async || !fixture.postgres.processes("archiver").is_empty()).await;
+    // The record of the backlog needs the replication role.
+    until(async || {
+        fixture.postgres.observe(&first, Activity::Primary).await.is_ok_and(|seen| seen.sample.is_source)
+    })
+    .await;
+    fixture.postgres.stop_timeout = 2 * PATIENCE;
+    tokio::time::timeout(PATIENCE, fixture.postgres.stop()).await.unwrap();
+    assert!(fixture.wal("archive_status/000000020000000000000001.done").exists());
+    fixture.restart().await;
+
+    // The inherited segment outlasts checkpoints that would remove it.
+    second.settings.parameters.insert("wal_keep_size".to_owned(), "0".to_owned());
+    fixture.postgres.archiver.directives = Some(watch::channel(Some(second.clone())).1);
+    fixture.respond().await;
+    finish(async || fixture.postgres.promote(&second).await).await.unwrap();
+    fixture.postgres.session.rows_within("SELECT pg_switch_wal(); CHECKPOINT", PATIENCE).await.unwrap();
+    until(async || fixture.postgres.recorded_backlog(2).await.as_deref() == Some("0000000000000001")).await;
+    assert_eq!(fixture.postgres.recorded_backlog(3).await, None);
+    fs::remove_file(&silent).unwrap();
+    let inherited = ["00000002.history", "000000020000000000000001"];
+    until(async || {
+        // The archiver looks for files when a segment ends, or at a reload.
+        fixture.postgres.observe(&second, Activity::Primary).await.is_ok()
+            && !fixture.postgres.archiver.keeps_all_wal
+            && inherited.iter().all(|name| store.join(name).exists())
+    })
+    .await;
+
+    // The service is not wanted, so the archiver outlasts both of its limits.
+    fs::write(&silent, "").unwrap();
+    let layout = fixture.postgres.layout.clone();
+    let outage = async {
+        // Both count from the shutdown checkpoint.
+        until(async || {
+            tools::ControlData::read(&layout).await.is_ok_and(|control| control.state() == "shut down")
+        })
+        .await;
+        tokio::time::sleep(Duration::from_secs(7)).await;
+        fs::remove_file(&silent).unwrap();
+    };
+    tokio::join!(fixture.postgres.stop(), outage);
+    assert!(store.join("000000030000000000000003").exists());
+}
+
+#[tokio::test]
+async fn keepalive_settings_of_the_user_take_precedence() {
+    let Some(mut fixture) = database().await else { return };
+    let layout = fixture.postgres.layout.clone();
+    fs::write(layout.data.join("postgresql.conf"), "tcp_keepalives_idle = 60\n").unwrap();
+    let mut directive = fixture.directive(0, Order::Respond);
+    directive.settings.parameters.insert("tcp_keepalives_count".to_owned(), "9".to_owned());
+    fixture.postgres.running.version = 15;
+    fixture.postgres.configure_offline(&directive).await.unwrap();
+    for (name, expected) in [("idle", "60"), ("interval", "3"), ("count", "9")] {
+        let value = tools::read_parameter(
+            &layout,
+            &fixture.postgres.config_path(),
+            &format!("tcp_keepalives_{name}"),
+        )
+        .await;
+        assert_eq!(value, Ok(Ok(expected.to_owned())));
+    }
 }

@@ -73,11 +73,11 @@ async fn data_is_replaced_only_from_a_primary_on_the_expected_timeline() {
     let directive = fixture.follow(&[(10, at(1, 0x28))]);
     // A server in recovery has no timeline.
     for timeline in ["", "00000009", "00000010"] {
-        fixture.set_primary(&format!("42|{timeline}|0000000000000001|f"));
+        fixture.set_primary(&format!("42|{timeline}|0000000000000001|{{}}"));
         let error = fixture.postgres.prepare_resync(&directive).await.unwrap_err();
         assert!(error.to_string().contains("not on timeline 10"), "{timeline}: {error}");
     }
-    fixture.set_primary("42|0000000A|0000000000000001|f");
+    fixture.set_primary("42|0000000A|0000000000000001|{}");
     fixture.postgres.prepare_resync(&directive).await.unwrap();
 }
 
@@ -131,29 +131,100 @@ async fn the_end_of_the_wal_lies_on_a_timeline_that_the_server_has_reached() {
 }
 
 #[tokio::test]
-async fn the_archive_supplies_no_history_file_and_no_segment_in_which_a_timeline_ended() {
+async fn the_archive_supplies_only_missing_segments_in_which_no_timeline_ended() {
     let fixture = Fixture::new("postgres");
     let layout = &fixture.postgres.layout;
     let is_restored = async |name: &str| {
-        let script = archive::gated(layout, "true").replace("%f", name);
-        process::run(process::command("/bin/sh").args(["-c", &script]), tools::QUICK_TIME)
-            .await
-            .unwrap()
-            .status
-            .success()
+        let script = restore_gate::wrap(layout, "test 'a b' = \"a b\" # comment").replace("%f", name);
+        process::run(
+            process::command("/bin/sh").args(["-c", &script]).current_dir(&layout.data),
+            tools::QUICK_TIME,
+        )
+        .await
+        .unwrap()
+        .status
+        .success()
     };
     assert!(!is_restored("000000010000000000000001").await);
     // Timeline 2 was abandoned, so its start is no end of timeline 1.
     let forks = [(2, at(1, 0x140)), (3, at(1, 0x280)), (4, at(3, 0x380))];
-    archive::open_gate(layout, &forks.map(|(timeline, parent)| Fork { timeline, parent }), SEGMENT_BYTES)
-        .unwrap();
+    let forks = forks.map(|(timeline, parent)| Fork { timeline, parent });
+    let missing = ["000000040000000000000008".to_owned()];
+    fixture.set_primary("42|00000004|0000000000000006|{000000040000000000000008}");
+    let primary = tools::inspect_primary(layout, "primary", &missing).await.unwrap();
+    restore_gate::open(layout, &primary, &forks, SEGMENT_BYTES).unwrap();
+    fs::create_dir_all(fixture.wal("archive_status")).unwrap();
+    for name in [
+        "000000040000000000000004",
+        "archive_status/000000040000000000000004.done",
+        "000000040000000000000005",
+    ] {
+        fs::write(fixture.wal(name), "").unwrap();
+    }
     for (name, expected) in [
         ("000000010000000000000001", true),
         ("000000010000000000000002", false),
         ("000000030000000000000002", true),
         ("000000030000000000000003", false),
         ("00000002.history", false),
+        ("000000040000000000000004", false),
+        ("000000040000000000000005", true),
+        ("000000040000000000000006", false),
+        ("000000040000000000000008", true),
     ] {
         assert_eq!(is_restored(name).await, expected, "{name}");
     }
+}
+
+#[tokio::test]
+async fn a_failed_search_for_tablespaces_is_noticed_and_prevents_no_start() {
+    let fixture = standby(15, at(1, 0x28), at(1, 0x28));
+    let layout = &fixture.postgres.layout;
+    fs::write(fixture.wal("000000010000000000000000"), "header").unwrap();
+    let control = tools::ControlData::read(layout).await.unwrap();
+    for (message, is_end) in [("error in WAL record", true), ("could not open file", false)] {
+        fixture.script("pg_waldump", &format!("echo 'pg_waldump: error: {message}' >&2; exit 1"));
+        assert_eq!(tablespaces::find_unusable(layout, &control).await.is_ok(), is_end);
+        tablespaces::check_pending(layout, &control).await.unwrap();
+    }
+}
+
+/// Completes the archive for timeline 3, which began in segment 6. Returns the result and the queued segments.
+async fn complete_archive(
+    local: &[u64],
+    archived: &[u64],
+    backlog: Option<u64>,
+) -> (Result<(), Error>, Vec<u64>) {
+    let mut fixture = Fixture::new("postgres");
+    let fails_once = "! mkdir ../%f.tried && cp ../%f %p";
+    fixture.postgres.layout.spec.archive = Some(("true".to_owned(), fails_once.to_owned()));
+    fs::create_dir_all(fixture.wal("archive_status")).unwrap();
+    fs::write(fixture.wal("00000003.history"), "1\t0/1000028\treason\n2\t0/6000028\treason\n").unwrap();
+    let name = |number: u64| format!("00000002{number:016X}");
+    for number in local {
+        fs::write(fixture.wal(&name(*number)), "").unwrap();
+    }
+    for file in archived.iter().copied().map(name).chain([2, 3].map(history::file_name)) {
+        fs::write(fixture.root.path().join(file), "").unwrap();
+    }
+    let start = backlog.map(|number| format!("{number:016X}"));
+    let result = archive::complete(fixture.postgres.layout.clone(), 3, 16 << 20, start).await;
+    let is_queued = |number: &u64| fixture.wal(&format!("archive_status/{}.ready", name(*number))).exists();
+    let queued = (0..7).filter(is_queued).collect();
+    (result, queued)
+}
+
+#[tokio::test]
+async fn a_recorded_backlog_is_archived_or_reported_as_a_gap() {
+    assert_eq!(complete_archive(&[2, 3, 4, 5], &[2, 5], Some(4)).await, (Ok(()), vec![3, 4]));
+    let (result, queued) = complete_archive(&[4, 5], &[2], Some(3)).await;
+    assert!(result.unwrap_err().to_string().contains("000000020000000000000003"));
+    assert_eq!(queued, [4, 5]);
+}
+
+#[tokio::test]
+async fn a_new_or_pruned_archive_has_no_gap() {
+    assert_eq!(complete_archive(&[4, 5], &[], None).await, (Ok(()), vec![4, 5]));
+    assert_eq!(complete_archive(&[4, 5], &[], Some(4)).await, (Ok(()), vec![4, 5]));
+    assert_eq!(complete_archive(&[5], &[3, 4], Some(3)).await, (Ok(()), vec![5]));
 }

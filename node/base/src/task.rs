@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use muster_core::id::{Generation, NodeName, Revision, SecretName, SessionId, SlotId, TaskName};
+use muster_core::id::{ClusterId, Generation, NodeName, Revision, SecretName, SessionId, SlotId, TaskName};
 use muster_core::spec::{ServiceSpec, TaskSpec};
 use muster_core::time::Timestamp;
 use muster_guard::protocol::{Binding, EnvText};
@@ -37,6 +37,8 @@ pub struct StartOrder {
     pub session: SessionId,
     /// The task sees it as `MUSTER_NODE`.
     pub node: NodeName,
+    /// The cluster in the name of its runner's socket; `None` while an agent of an older version could adopt the task.
+    pub socket_cluster: Option<ClusterId>,
     /// How the task is bound to the lease.
     pub binding: Binding,
     /// Whether a task that is not exclusive is killed too when the lease expires.

@@ -121,7 +121,6 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
     let (reporter, watchdog) = (Reporter::default(), watch::Sender::new(WatchdogState::Off));
     let arming = WatchdogKeeper::new(&keeper, watchdog.clone()).run();
     let (unclean_sender, unclean) = mpsc::channel(1);
-    let cleaning = unclean::watch(state.clone(), guard.clone(), unclean_sender);
     let paths = HostPaths::new(guard.clone(), &options);
     let looking = paths::watch(options.node, paths.clone(), state.clone(), Arc::clone(&submit));
     let (links, replica_reports) = replica::Links::new(&keeper, &options, &health_sender);
@@ -153,7 +152,7 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
     let (stop, parts) = (CancellationToken::new(), TaskTracker::new());
     let run = |part: BoxFuture<'static, ()>| drop(parts.spawn(stop.clone().run_until_cancelled_owned(part)));
     run(Box::pin(reconciler.run()));
-    run(Box::pin(cleaning));
+    run(Box::pin(unclean::watch(keeper.state.clone(), guard.clone(), unclean_sender)));
     run(Box::pin(task_logs::removed::tidy(options.data_dir.clone(), keeper.state.clone())));
     run(Box::pin(looking));
     run(claiming);
@@ -163,6 +162,7 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
     run(Box::pin(reporter.run(submit)));
     run(Box::pin(link.run()));
     let handle = AgentHandle {
+        cluster: options.cluster,
         guard,
         paths,
         view,
@@ -211,6 +211,7 @@ fn driver(options: &Options, guard: GuardLink, state: &watch::Receiver<Arc<State
 /// A handle to the per-node part of the agent; cheap to clone.
 #[derive(Clone)]
 pub struct AgentHandle {
+    cluster: ClusterId,
     guard: GuardLink,
     paths: HostPaths,
     view: watch::Receiver<GuardView>,

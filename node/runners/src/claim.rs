@@ -11,9 +11,7 @@ use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 
-use muster_base::task::TaskId;
 use muster_base::{clock, notify};
-use muster_core::id::Generation;
 use serde::{Deserialize, Serialize};
 use tokio::net::UnixListener;
 use tokio::sync::watch;
@@ -61,13 +59,6 @@ pub struct Report {
     pub repairs: u64,
     /// How many of them an agent has recorded.
     pub recorded: u64,
-}
-
-/// The socket's name. It can be derived again after an agent restart, and fits the 107 bytes of a socket address.
-#[must_use]
-pub fn socket_name(node: &str, id: &TaskId, generation: Generation) -> String {
-    let task = crc32c::crc32c(format!("{node} {} {}", id.slot, id.task).as_bytes());
-    format!("muster-claim-{generation}-{task:08x}")
 }
 
 /// Runs until a signal ends this process. It leaves the address where it is (C2).

@@ -28,6 +28,7 @@ pub mod reload_socket;
 pub mod replica;
 pub mod sandbox;
 pub mod signal;
+pub mod socket_name;
 mod task_clock;
 pub mod unit;
 pub mod vip;

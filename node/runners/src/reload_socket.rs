@@ -14,13 +14,14 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::time::Duration;
 
-use muster_core::id::Generation;
 use muster_guard::protocol::EnvText;
 use nix::sys::socket::{getsockopt, sockopt};
 use nix::unistd::geteuid;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use muster_base::task::{StartOrder, TaskId};
+use muster_base::task::StartOrder;
+
+use crate::socket_name::{self, Socket};
 
 /// The environment variable that tells the runner the socket's name.
 pub const VARIABLE: &str = "MUSTER_RELOAD_SOCKET";
@@ -30,16 +31,9 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A reply holds a program's path and a few lines of its output.
 const MAX_REPLY_BYTES: u64 = 64 * 1024;
 
-/// The socket's name. It can be derived again after an agent restart, and fits the 107 bytes of a socket address.
-#[must_use]
-pub fn name(node: &str, id: &TaskId, generation: Generation) -> String {
-    let task = crc32c::crc32c(format!("{node} {} {}", id.slot, id.task).as_bytes());
-    format!("muster-reload-{generation}-{task:08x}")
-}
-
 /// The entry for the environment of a task's runner.
 pub fn variable(order: &StartOrder) -> (String, EnvText) {
-    (VARIABLE.to_owned(), name(order.node.as_str(), &order.id, order.generation).into())
+    (VARIABLE.to_owned(), Socket::Reload.for_start(order).into())
 }
 
 /// Whether a runner accepts requests from this user: the same users that may send it `SIGHUP`.
@@ -57,8 +51,8 @@ impl Client {
     ///
     /// # Errors
     /// If the connection fails for another reason.
-    pub async fn connect(name: &str, runner: i32) -> io::Result<Option<Self>> {
-        match tokio::net::UnixStream::connect(format!("\0{name}")).await {
+    pub async fn connect(names: &[String], runner: i32) -> io::Result<Option<Self>> {
+        match socket_name::connect(names).await {
             Ok(stream) => {
                 let peer = stream.peer_cred()?;
                 let is_usable = peer.pid() == Some(runner) && may_reload(geteuid().as_raw(), peer.uid());

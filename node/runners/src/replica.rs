@@ -6,6 +6,7 @@ pub mod channel;
 pub mod data_dir;
 mod disk;
 pub mod external;
+mod lost_peers;
 pub mod postgres;
 pub mod probes;
 pub mod process;
@@ -82,6 +83,7 @@ pub fn run() -> Result<(), Error> {
     // This thread runs the supervisor, whose file operations block if the disk hangs. The worker then still serves the agent.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let runtime = runtime.map_err(|error| Error::Fatal(format!("cannot start: {error}")))?;
+    runtime.spawn(lost_peers::watch());
     let result = runtime.block_on(async {
         match &config.database {
             Database::Postgres(spec) => {

@@ -16,6 +16,7 @@ use crate::driver::files::expand_command;
 use crate::guard_link::GuardError;
 use muster_runners::reload_socket;
 use muster_runners::signal::signal_number;
+use muster_runners::socket_name::Socket;
 
 /// How long a command that reloads a task may take.
 const RELOAD_TIME: Duration = Duration::from_secs(30);
@@ -76,10 +77,10 @@ impl AgentHandle {
         let instances = self.local_instances();
         let runner = instances.iter().filter(|instance| instance.slot == id.slot).find_map(|instance| {
             let (_, pid) = instance.pids.iter().find(|(task, _)| *task == id.task)?;
-            Some((reload_socket::name(node, &id, instance.generation), *pid))
+            Some((Socket::Reload.candidates(self.cluster, node, &id, instance.generation), *pid))
         });
-        let (socket, pid) = runner.ok_or(CallError::NotRunning)?;
-        let Some(client) = reload_socket::Client::connect(&socket, pid).await? else {
+        let (names, pid) = runner.ok_or(CallError::NotRunning)?;
+        let Some(client) = reload_socket::Client::connect(&names, pid).await? else {
             return self.signal(id, Signal::SIGHUP as i32, false).await.map(|()| Delivered::Unconfirmed);
         };
         let late = |_| CallError::ReloadPending(limit);

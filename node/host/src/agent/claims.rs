@@ -8,14 +8,15 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use muster_base::submit::{Submit, SubmitError};
 use muster_core::command::{ClaimRepair, Command, Role};
-use muster_core::id::{Generation, NodeId, NodeName};
+use muster_core::id::{ClusterId, Generation, NodeId, NodeName};
 use muster_core::problem::{Problem, kind};
 use muster_core::spec::ServiceSpec;
 use muster_core::spec::driver::claim::HOST_ID;
 use muster_core::state::State;
 use muster_core::state::node::Node;
-use muster_runners::claim::{Report, socket_name};
+use muster_runners::claim::Report;
 use muster_runners::replica::channel::Connection;
+use muster_runners::socket_name::Socket;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -36,6 +37,7 @@ struct Runner {
 /// The handles that every link uses.
 #[derive(Clone)]
 struct Shared {
+    cluster: ClusterId,
     node: NodeId,
     name: NodeName,
     submit: Arc<dyn Submit>,
@@ -50,7 +52,13 @@ pub(super) fn watch(
     submit: Arc<dyn Submit>,
 ) -> BoxFuture<'static, ()> {
     let (reports, mut changes) = watch::channel(BTreeMap::new());
-    let shared = Shared { node: options.node, name: options.node_name.clone(), submit, reports };
+    let shared = Shared {
+        cluster: options.cluster,
+        node: options.node,
+        name: options.node_name.clone(),
+        submit,
+        reports,
+    };
     let problems = options.problems.clone();
     Box::pin(async move {
         let mut links: BTreeMap<Runner, AbortOnDropHandle<()>> = BTreeMap::new();
@@ -181,8 +189,8 @@ impl Shared {
 
     async fn exchange(&self, runner: &Runner, recorded: &mut u64) -> io::Result<std::convert::Infallible> {
         let Runner { id, generation, pid } = runner;
-        let mut connection =
-            Connection::open(&socket_name(self.name.as_str(), id, *generation), *pid).await?;
+        let names = Socket::Claim.candidates(self.cluster, self.name.as_str(), id, *generation);
+        let mut connection = Connection::open(&names, *pid).await?;
         loop {
             let report: Report = connection.receive().await?;
             let (repairs, acknowledged) = (report.repairs, report.recorded);

@@ -18,12 +18,13 @@ use muster_base::submit::Submit;
 use muster_base::task::SecretSource;
 use muster_core::backoff::Backoff;
 use muster_core::command::Command;
-use muster_core::id::{Generation, NodeId, NodeName, SlotId};
+use muster_core::id::{ClusterId, Generation, NodeId, NodeName, SlotId};
 use muster_core::promotion::{Activity, Data, Directive, DiskMark, Order, Report};
 use muster_core::state::replica_sets::PromotionCommand;
 use muster_core::state::{State, features};
 use muster_guard::protocol::Request;
-use muster_runners::replica::channel::{self, Connection};
+use muster_runners::replica::channel::Connection;
+use muster_runners::socket_name::Socket;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
@@ -62,6 +63,7 @@ pub(super) struct Runner {
 /// The handles that every link uses.
 #[derive(Clone)]
 struct Shared {
+    cluster: ClusterId,
     node: NodeId,
     node_name: NodeName,
     state: watch::Receiver<Arc<State>>,
@@ -88,6 +90,7 @@ impl Links {
     ) -> (Self, mpsc::Receiver<(Runner, Report)>) {
         let (reports, receiver) = mpsc::channel(HEALTH_REPORTS_MAX);
         let shared = Shared {
+            cluster: options.cluster,
             node: keeper.node,
             node_name: options.node_name.clone(),
             secrets: Arc::clone(&options.secrets),
@@ -128,10 +131,11 @@ struct Link {
 
 impl Link {
     async fn run(mut self) {
-        let name = channel::name(self.shared.node_name.as_str(), &self.runner.id, self.runner.generation);
+        let (cluster, node) = (self.shared.cluster, self.shared.node_name.as_str());
+        let names = Socket::Replica.candidates(cluster, node, &self.runner.id, self.runner.generation);
         let mut pause = CONNECT_PAUSES.first;
         loop {
-            let error = match Connection::open(&name, self.runner.pid).await {
+            let error = match Connection::open(&names, self.runner.pid).await {
                 Ok(connection) => self.exchange(connection).await.unwrap_or_else(|error| error),
                 Err(error) => error,
             };

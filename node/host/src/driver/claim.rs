@@ -5,7 +5,7 @@ use std::path::Path;
 use muster_core::spec::ClaimSpec;
 use muster_core::spec::driver::claim::HOST_ID;
 use muster_guard::protocol as guard;
-use muster_runners::claim::socket_name;
+use muster_runners::socket_name::Socket;
 
 use super::under_guard::environment;
 use super::{SecretValues, StartOrder};
@@ -23,7 +23,7 @@ pub(super) fn work(
         claim.provider().to_owned(),
         format!("--call-timeout-ms={}", claim.call_timeout.as_millis()),
         format!("--start-wait-ms={}", claim.start_wait.as_millis()),
-        format!("--socket={}", socket_name(order.node.as_str(), &order.id, order.generation)),
+        format!("--socket={}", Socket::Claim.for_start(order)),
         format!("--agent-user={}", nix::unistd::geteuid()),
     ];
     let redacted = claim.secrets.keys().map(|variable| format!("--secret={variable}"));

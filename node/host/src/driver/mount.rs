@@ -135,6 +135,7 @@ mod tests {
                 spec: task.clone(),
                 service: Arc::clone(service),
                 run: None,
+                socket_cluster: None,
             };
             work(held, &order, Path::new("muster"))
         })

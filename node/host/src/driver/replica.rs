@@ -7,8 +7,9 @@ use muster_core::spec::replication::NODE_PLACEHOLDER;
 use muster_core::spec::{PostgresSpec, RoleSpec};
 use muster_guard::protocol as guard;
 use muster_runners::replica::{
-    CONFIG_VARIABLE, Config, Database, PASSWORD_VARIABLE, SUPERUSER_PASSWORD_VARIABLE, channel,
+    CONFIG_VARIABLE, Config, Database, PASSWORD_VARIABLE, SUPERUSER_PASSWORD_VARIABLE,
 };
+use muster_runners::socket_name::Socket;
 use nix::sys::signal::Signal;
 
 use super::under_guard::environment;
@@ -64,7 +65,7 @@ fn under_runner(
     muster: &Path,
 ) -> Result<guard::TaskSpec, Cause> {
     let config = Config {
-        socket: channel::name(order.node.as_str(), &order.id, order.generation),
+        socket: Socket::Replica.for_start(order),
         agent_user: nix::unistd::geteuid().as_raw(),
         data: data.replace(NODE_PLACEHOLDER, order.node.as_str()).into(),
         stop_timeout: order.stop_timeout,

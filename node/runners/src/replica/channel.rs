@@ -8,8 +8,6 @@ use std::io;
 use std::time::Duration;
 
 use futures::{SinkExt, StreamExt};
-use muster_base::task::TaskId;
-use muster_core::id::Generation;
 use muster_core::promotion::{Directive, Report};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -26,13 +24,6 @@ const HEARTBEAT: Duration = Duration::from_secs(1);
 const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// Holds 256 parameters and 256 `hba` lines of the greatest length, with escapes.
 const MAX_LINE_BYTES: usize = 8 << 20;
-
-/// The socket's name. It can be derived again after an agent restart, and fits the 107 bytes of a socket address.
-#[must_use]
-pub fn name(node: &str, id: &TaskId, generation: Generation) -> String {
-    let task = crc32c::crc32c(format!("{node} {} {}", id.slot, id.task).as_bytes());
-    format!("muster-replica-{generation}-{task:08x}")
-}
 
 /// A line from a runner. Agents that know no probes read it as a report.
 #[derive(Serialize)]
@@ -61,8 +52,8 @@ impl Connection {
     ///
     /// # Errors
     /// If nothing listens, or another process does.
-    pub async fn open(name: &str, runner: i32) -> io::Result<Self> {
-        let stream = UnixStream::connect(format!("\0{name}")).await?;
+    pub async fn open(names: &[String], runner: i32) -> io::Result<Self> {
+        let stream = crate::socket_name::connect(names).await?;
         if stream.peer_cred()?.pid() != Some(runner) {
             return Err(io::Error::other("another process listens on the task's socket"));
         }

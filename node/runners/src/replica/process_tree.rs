@@ -18,6 +18,16 @@ pub(super) fn children(parent: Pid) -> Vec<Pid> {
         .collect()
 }
 
+/// All descendants of the runner.
+pub(super) fn descendants() -> Vec<Pid> {
+    let (mut pending, mut found) = (children(getpid()), Vec::new());
+    while let Some(pid) = pending.pop() {
+        pending.extend(children(pid));
+        found.push(pid);
+    }
+    found
+}
+
 /// The command line of a process. PostgreSQL names the role of each of its processes there.
 pub(super) fn title(pid: Pid) -> String {
     String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default()).into_owned()
@@ -34,7 +44,12 @@ pub(super) fn lacks_handler(pid: Pid, signal: Signal) -> bool {
 /// Sends SIGKILL to all descendants except `spared`. One that waits for a disk exits only when that wait ends, but runs no
 /// further instruction.
 pub(super) fn kill_descendants(spared: Option<Pid>) {
-    let (mut pending, mut stopped) = (children(getpid()), Vec::new());
+    kill_below(getpid(), spared);
+}
+
+/// The same for the descendants of any process.
+pub(super) fn kill_below(parent: Pid, spared: Option<Pid>) {
+    let (mut pending, mut stopped) = (children(parent), Vec::new());
     while let Some(pid) = pending.pop() {
         // A stopped process starts no further child, and its children are not given to another parent.
         if Some(pid) != spared && kill(pid, Signal::SIGSTOP).is_ok() {

@@ -232,6 +232,7 @@ impl Instance {
             spec,
             service: life.spec.clone(),
             run: placed.run,
+            socket_cluster: self.wanted.socket_cluster,
         };
         self.begin(Step::Start(Box::new(order)))
     }

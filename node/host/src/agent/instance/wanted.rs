@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_base::task::RunContext;
-use muster_core::id::{Generation, Revision, SessionId, SlotId};
+use muster_core::id::{ClusterId, Generation, Revision, SessionId, SlotId};
 use muster_core::spec::{OnQuorumLoss, ServiceSpec, TaskSpec, mount};
 use muster_core::state::slot::{InstanceState, Observed, Phase, Placement};
 use muster_core::state::{State, features};
@@ -34,6 +34,8 @@ pub(in crate::agent) struct Wanted {
     pub loopback_address: Option<IpAddr>,
     /// Units get their sandbox only from the feature level at which an operator can turn it off.
     pub sandboxes_units: bool,
+    /// See [`muster_base::task::StartOrder::socket_cluster`].
+    pub socket_cluster: Option<ClusterId>,
 }
 
 /// A placement on this node.
@@ -113,6 +115,11 @@ impl Wanted {
                 .and_then(|node| node.service_addresses().into_iter().find(IpAddr::is_loopback)),
             is_paused: state.pause.is_some(),
             sandboxes_units: state.has_features(features::LEVEL_13_SANDBOX),
+            socket_cluster: state
+                .cluster
+                .as_ref()
+                .filter(|_| state.has_features(features::LEVEL_16_SOCKET_NAMES))
+                .map(|cluster| cluster.id),
             is_held: state.is_held(),
             is_drilled: placed
                 .as_ref()

@@ -66,7 +66,7 @@ pub(super) fn declared(state: &State) -> Vec<VipSpec> {
     let services =
         || state.services.values().filter(|service| service.wanted && service.spec.mode.needs_lease());
     // Reports name only the address. While a rollout is paused, failovers run the previous version, so its keys decide.
-    let next = services().map(|service| service.fallback().unwrap_or(service.current()).spec);
+    let next = services().map(|service| service.next_version().spec);
     let running = services().flat_map(|service| {
         let placements = state.slots_of(&service.spec.name).filter_map(|(_, slot)| slot.current());
         placements.map(move |placement| service.declaration_of(placement))

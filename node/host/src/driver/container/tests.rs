@@ -34,6 +34,7 @@ fn order(containers: &[ContainerSpec], which: usize, once: &[usize]) -> StartOrd
         spec,
         service: Arc::new(ServiceSpec::with_defaults(service, Mode::Exclusive, tasks)),
         run: None,
+        socket_cluster: None,
     }
 }
 

@@ -55,6 +55,7 @@ fn order_of(exec: ExecSpec) -> StartOrder {
         spec: task.clone(),
         service: Arc::new(ServiceSpec::with_defaults(service, Mode::Exclusive, vec![task])),
         run: None,
+        socket_cluster: None,
     }
 }
 

@@ -95,6 +95,7 @@ enum Inspection {
     Dashboard,
     Components,
     PublicPorts,
+    Suspension,
 }
 
 type Findings = watch::Sender<BTreeMap<Inspection, Vec<Problem>>>;

@@ -7,9 +7,9 @@ use muster_auth::principal::FORWARDED_KEY;
 use muster_cluster::raft::Peer;
 use muster_core::command::{Command, Role};
 use muster_core::detector::SessionHealth;
-use muster_core::id::{MembershipId, NodeId, SessionId};
+use muster_core::id::{MembershipId, NodeId};
 use muster_core::lease::membership::Membership;
-use muster_core::lease::voter::AgentHeard;
+use muster_core::lease::voter::{AgentHeard, GuardReport};
 use muster_proto::v1;
 use muster_tls::Subject;
 
@@ -35,6 +35,7 @@ async fn a_standby_that_is_gone_leaves_raft_and_the_cluster_unless_somebody_is_s
         let remove = v1::ActOnNodeRequest { node: "n2".into(), act, ..Default::default() };
         api.act_on_node(remove).await.map(|reply| reply.into_inner().message)
     };
+    let session = solo.open_session().await;
     let (lease_age, headroom) = (Some(Duration::from_secs(1)), Duration::ZERO);
     let suspect = SessionHealth {
         node: NodeId(1),
@@ -43,15 +44,15 @@ async fn a_standby_that_is_gone_leaves_raft_and_the_cluster_unless_somebody_is_s
         least: headroom,
         overdue: true,
         agent: AgentHeard::Present,
-        guard: None,
+        guard: Some(GuardReport { membership: solo.state().membership.id, lease: None }),
     };
-    solo.healths.send_replace(Arc::new([(SessionId(7), suspect)].into()));
+    solo.healths.send_replace(Arc::new([(session, suspect)].into()));
     for really in [false, true] {
         let refused = remove(really).await.unwrap_err();
         assert!(refused.message().contains("n1 is suspect"), "{refused}");
     }
     let alive = SessionHealth { overdue: false, ..suspect };
-    solo.healths.send_replace(Arc::new([(SessionId(7), alive)].into()));
+    solo.healths.send_replace(Arc::new([(session, alive)].into()));
     assert_eq!(remove(false).await.unwrap(), "node n2 can be removed");
     assert_eq!(remove(true).await.unwrap(), "node n2 was removed");
     let state = solo.handles.published.state.borrow().clone();

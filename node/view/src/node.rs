@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use crate::service::Instance;
 use crate::state::{AgentState, LeaseState, LinkState, NodeRole, NodeState};
+use crate::status::Problem;
 use crate::usage::Usage;
 use crate::{Resources, iso, some, time};
 
@@ -253,12 +254,14 @@ pub struct NodeDetail {
     pub usage: Option<Usage>,
     /// The node's recent probes, failures first; null if the node did not respond. The result of any other probe is unknown.
     pub probes: Option<Vec<NodeProbe>>,
+    /// The problems that were found on the node, including advice.
+    pub problems: Vec<Problem>,
 }
 
 /// The recent outcome of one of a node's probes.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct NodeProbe {
-    /// replication, archive, write, drbd, ingress, http-port, https-port or start. Later versions may add values.
+    /// replication, archive, write, drbd, ingress, http-port, https-port, start or packet-filter. Later versions may add values.
     pub kind: String,
     /// The tested service; null if the probe concerns the whole host.
     pub service: Option<String>,

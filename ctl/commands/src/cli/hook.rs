@@ -18,7 +18,7 @@ signed POST request. A command receives it on standard input, and must be instal
 Examples:
   echo \"whsec_$(openssl rand -base64 32)\" | tee ops.key | musterctl secret create ops-key
   musterctl hook add ops --url https://ops.example.com/muster --secret ops-key
-  musterctl hook add pager --event NodeLost:host-lost --event PrimaryLost:failover -- /usr/local/bin/page-on-call
+  musterctl hook add pager --event NodeLost:unplanned --event PrimaryLost:failover -- /usr/local/bin/page-on-call
   musterctl hook add db-log --service db -- logger --tag muster-db"
     )]
     Add(AddHookArgs),

@@ -75,7 +75,9 @@ async fn show(run: &mut Run, names: &[String]) -> Result<(), Failure> {
         let instances = status.services.iter().flat_map(|service| &service.instances);
         let here = instances.filter(|instance| instance.node == *name).cloned();
         let placements = here.map(Instance::from).collect();
-        Ok(NodeDetail { node: node.into(), placements, usage: None, probes: None })
+        let found = status.problems.iter().filter(|problem| problem.node == *name);
+        let problems = found.cloned().map(Into::into).collect();
+        Ok(NodeDetail { node: node.into(), placements, usage: None, probes: None, problems })
     };
     let mut details = each_once(names).iter().map(detail).collect::<Result<Vec<_>, Failure>>()?;
     for detail in details.iter_mut().filter(|detail| detail.node.state == NodeState::Alive) {

@@ -2,6 +2,7 @@
 
 use muster_view::node::{Node, NodeDetail, NodeDetails, NodeList, NodeProbe, Suspension};
 use muster_view::state::{AgentState, LinkState, NodeRole, NodeState};
+use muster_view::status::Problem;
 
 use crate::output::table::Cell;
 use crate::output::{Paint, Screen, Table, View};
@@ -53,6 +54,14 @@ fn add_suspensions(table: &mut Table, node: &Node, screen: &Screen) {
     }
     if let Some(last) = &node.last_suspension {
         table.row(["last suspension".into(), past_suspension(last, screen).into()]);
+    }
+}
+
+fn add_problems(table: &mut Table, problems: &[Problem]) {
+    for problem in problems {
+        let (label, paint) =
+            if problem.advisory { ("advice", Paint::Plain) } else { ("problem", Paint::Warn) };
+        table.row([label.into(), Cell::painted(problem.message.as_str(), paint)]);
     }
 }
 
@@ -230,6 +239,7 @@ impl View for NodeDetail {
         for blocked in node.drain.iter().flat_map(|drain| &drain.blocked) {
             table.row(["blocked".into(), format!("{}: {}", blocked.instance, blocked.reason).into()]);
         }
+        add_problems(&mut table, &self.problems);
         let mut text = table.draw(screen);
         text.push('\n');
         if self.placements.is_empty() {

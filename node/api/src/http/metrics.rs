@@ -34,7 +34,7 @@ pub(super) async fn render(State(handles): State<Handles>) -> impl IntoResponse 
     let status = crate::local_status(&handles).await;
     let route_list = crate::local_routes(&handles).await;
     let lease = handles.agent.status().await.lease;
-    let state = handles.published.state.borrow().clone();
+    let state = handles.published.state.borrow().clone().reported();
     let page = Page::default();
     agent::record(&page, &handles, &state);
     leases::record(&page, &handles, &state, lease.as_ref());

@@ -48,7 +48,9 @@ impl Operations {
         dry_run: impl FnOnce(&State, Timestamp, &Budget<'_>) -> Result<T, ApiError> + Send + 'static,
     ) -> Result<T, ApiError> {
         let now = self.handles.proposer.now(&state);
-        self.dry_runs.run(&context.actor.name, timeout, move |budget| dry_run(&state, now, budget)).await
+        self.dry_runs
+            .run(&context.actor.name, timeout, move |budget| dry_run(&state.reported(), now, budget))
+            .await
     }
 }
 

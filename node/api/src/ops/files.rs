@@ -92,7 +92,7 @@ fn hosts_with_files(state: &State, name: &ServiceName) -> BTreeSet<NodeId> {
     let Some(service) = state.services.get(name) else { return BTreeSet::new() };
     let placements = state.slots_of(name).flat_map(|(_, slot)| &slot.placements);
     let with_files = placements
-        .filter(|placement| placement.session.is_some())
+        .filter(|placement| state.is_live(placement.node))
         .filter(|placement| service.declaration_of(placement).files().next().is_some());
     with_files.map(|placement| placement.node).collect()
 }

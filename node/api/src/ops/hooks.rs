@@ -76,6 +76,9 @@ impl Operations {
             if settings::filters_by_cause(&config) {
                 state.require_features(features::LEVEL_14_SAFE_OPERATIONS)?;
             }
+            if settings::filters_unplanned(&config) {
+                state.require_features(features::LEVEL_16_LEASE_REPORTS)?;
+            }
             if let Some(secret) = config.secret() {
                 SigningKeys::open(&state, &self.handles.keyring, secret).map_err(invalid)?;
             }

@@ -47,6 +47,7 @@ impl Operations {
         let kind = CallKind::Read { stale: request.stale };
         self.on_leader(context, kind, request, |state, request| async move {
             let name = convert::service_name(&request.job)?;
+            let state = state.reported();
             let live_status = self.live_status(&state, request.stale).await;
             let read = move || View::new(&state, &live_status).job(&name, request.run.map(Revision));
             Ok(blocking::run(read).await.map_err(|error| ApiError::Internal(error.to_string()))??)

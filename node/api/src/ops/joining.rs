@@ -133,7 +133,7 @@ impl Operations {
         let Ok(name) = NodeName::new(name) else { return error };
         let is_taken = error.code() == Refusal::NodeNameTaken(name.clone()).code();
         let is_lost = |node: &Node| matches!(node.lost, Some(lost) if lost.cause != LostCause::Joining);
-        if is_taken && self.state().node_named(name.as_str()).is_some_and(is_lost) {
+        if is_taken && self.state().reported().node_named(name.as_str()).is_some_and(is_lost) {
             return ApiError::NameOfLostNode(name.to_string());
         }
         error

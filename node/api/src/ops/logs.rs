@@ -169,7 +169,7 @@ impl Hosts {
             placed.extend(slot.failures.iter().map(|f| f.node).filter(|_| slot.placements.is_empty()));
         }
         placed.extend(last_run_node(state, service).filter(|_| placed.is_empty()));
-        let askable = state.sessions.values().map(|session| session.node).chain([me]).collect();
+        let askable = state.live_sessions().map(|session| session.node).chain([me]).collect();
         Self { placed, askable }
     }
 }

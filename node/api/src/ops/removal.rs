@@ -16,6 +16,8 @@ use muster_core::id::NodeId;
 use muster_core::refusal::Refusal;
 use muster_core::state::State;
 use muster_core::state::node::Node;
+use muster_core::state::pause::LeaseCommand;
+use muster_core::state::session::Session;
 use muster_proto::v1;
 
 use super::{CallContext, Operations, convert};
@@ -37,6 +39,7 @@ impl Operations {
     ) -> Result<v1::ActReply, ApiError> {
         let until = clock::monotonic() + context.timeout;
         let name = self.state().name_of(id);
+        Box::pin(self.close_deferred_sessions(context, id, host_is_off)).await?;
         loop {
             let state = self.state();
             let Some(node) = state.nodes.get(&id) else { break };
@@ -92,10 +95,38 @@ impl Operations {
         Ok(super::submit::act_reply(&reply, format!("node {name} was removed")))
     }
 
+    /// Has the leader close the expired sessions that would block the removal of a node (LEASES.md R29).
+    async fn close_deferred_sessions(
+        &self,
+        context: &CallContext,
+        id: NodeId,
+        host_is_off: bool,
+    ) -> Result<(), ApiError> {
+        let (state, reported) = (self.state(), self.state().reported());
+        let Some(node) = reported.nodes.get(&id) else { return Ok(()) };
+        check_gone(&reported, node, host_is_off)?;
+        let is_member = state.is_in_raft(id);
+        let blocks =
+            |session: &Session| session.deferred_close.is_some() && (is_member || session.node == id);
+        if state.sessions.values().any(|it| blocks(it) && it.node != id) {
+            // A removal that will be refused must not end the suspended tasks of other hosts.
+            self.may_be_removed(id)?;
+        }
+        let blocking: Vec<_> = state.sessions.values().filter(|it| blocks(it)).map(|it| it.id).collect();
+        for session in blocking {
+            let cancel = Command::Lease(LeaseCommand::CancelDeferral(session));
+            self.submit(context, convert::request_id(None), cancel).await?;
+        }
+        let mut states = self.handles.published.state.clone();
+        let closed = states.wait_for(|state| !state.sessions.values().any(blocks));
+        let outcome = tokio::time::timeout(context.timeout, closed).await.map(drop);
+        outcome.map_err(|_| ApiError::TimedOut("the sessions of lost nodes to be closed".to_owned()))
+    }
+
     /// Checks whether a node could be removed once it runs nothing. It changes nothing: a leaving node calls it before it stops
     /// anything.
     pub(super) fn may_be_removed(&self, id: NodeId) -> Result<v1::ActReply, ApiError> {
-        let state = self.state();
+        let state = self.state().reported();
         let node = state.nodes.get(&id).ok_or_else(|| Refusal::NoSuchNode(format!("#{id}")))?;
         check_not_last(&state, node)?;
         state.check_no_holds(node)?;
@@ -135,7 +166,9 @@ impl Operations {
     /// The nodes whose sessions are overdue.
     fn suspects(&self, state: &State) -> Vec<String> {
         let healths = self.handles.healths.borrow();
-        healths.values().filter(|h| h.overdue).map(|h| state.name_of(h.node)).collect()
+        let overdue =
+            healths.iter().filter(|(id, health)| health.overdue && state.sessions.contains_key(*id));
+        overdue.map(|(_, health)| state.name_of(health.node)).collect()
     }
 
     async fn not_changed(&self, node: String, error: ChangeError) -> ApiError {

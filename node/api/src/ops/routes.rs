@@ -43,6 +43,7 @@ impl Operations {
         state: Arc<State>,
         request: v1::ListRoutesRequest,
     ) -> Result<v1::ListRoutesReply, ApiError> {
+        let state = state.reported();
         let mut live_status = self.live_status(&state, request.stale).await;
         let (supplied, keyring) = (self.handles.supplied.clone(), self.handles.keyring.clone());
         let list = move || {

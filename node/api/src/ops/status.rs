@@ -74,6 +74,7 @@ impl Operations {
         state: Arc<State>,
         request: &v1::GetStatusRequest,
     ) -> v1::ClusterStatus {
+        let state = state.reported();
         let mut live_status = self.live_status(&state, request.stale).await;
         let page = Page::of(request.paged, &request.after);
         let contact = self.handles.raft.since_leader_contact();
@@ -94,6 +95,7 @@ impl Operations {
         state: Arc<State>,
         request: v1::ListServicesRequest,
     ) -> Result<v1::ListServicesReply, ApiError> {
+        let state = state.reported();
         let mut names = Vec::with_capacity(request.names.len());
         for name in &request.names {
             let name = convert::service_name(name)?;

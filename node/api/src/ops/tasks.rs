@@ -96,7 +96,7 @@ impl Operations {
     /// Catches up with the leader, and checks that the selected objects exist.
     async fn find(&self, context: &CallContext, selector: &TaskSelector) -> OpResult<Arc<State>> {
         self.catch_up_for(context, &selector.service).await?;
-        let state = self.state();
+        let state = self.state().reported();
         selector.check(&state)?;
         Ok(state)
     }

@@ -150,7 +150,7 @@ fn failed_target(state: &State, service: &ServiceName, lost: &str) -> Option<Str
 }
 
 fn without_failover_target(state: &State, now: Timestamp) -> Vec<Problem> {
-    if state.sessions.len() < 2 {
+    if state.live_sessions().count() < 2 {
         return Vec::new();
     }
     let deadline = clock::monotonic() + SIMULATION_BUDGET;
@@ -159,7 +159,7 @@ fn without_failover_target(state: &State, now: Timestamp) -> Vec<Problem> {
     let unplaced =
         worst.items.iter().filter(|item| worst.keeps_quorum && item.action == ItemAction::Unplaced);
     // A node without a session has already failed.
-    let is_up = |name: &str| state.node_named(name).is_some_and(|node| node.session.is_some());
+    let is_up = |name: &str| state.node_named(name).is_some_and(|node| state.is_live(node.id));
     // A run is on its node only briefly, and each change of a problem is a log entry.
     let services: BTreeMap<_, _> = unplaced
         .filter(|item| state.job(&item.service).is_none())

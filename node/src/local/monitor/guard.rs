@@ -1,7 +1,9 @@
-//! Probes that ask the guard: its links to the voters, its watchdog, and instances that a recovered state does not have.
+//! Probes that ask the guard: its links to the voters, its watchdog, suspension, and instances that a recovered state does not have.
 
+use muster_base::probes::Recorder;
 use muster_core::id::NodeName;
-use muster_core::problem::{Problem, kind};
+use muster_core::probe::{self, Outcome, Probe};
+use muster_core::problem::{Problem, kind, suspension};
 use muster_core::state::features;
 use muster_guard::protocol::{LeasePhase, LeaseStatus};
 use muster_host::agent::WatchdogState;
@@ -18,6 +20,7 @@ impl Monitor {
     pub(super) async fn watch_guard(&self, findings: &Findings, report: &watch::Sender<LinkReport>) {
         let (mut link_probe, mut voter_probe) =
             (LinkProbe::default(), VoterLinkProbe::new(self.raft.heartbeat_ms()));
+        let mut recorder = Recorder::new(&self.components.probes);
         loop {
             let (lease, state) = (self.agent.status().await.lease, self.state());
             // Without heartbeats nothing is measured. That is reported as the loss of the node.
@@ -35,6 +38,9 @@ impl Monitor {
             if let Some(lease) = &lease {
                 let problem = watchdog_problem(&self.name, self.agent.watchdog(), lease.watchdog.as_deref());
                 record(findings, Inspection::Watchdog, problem.into_iter().collect());
+                let advice = suspension::problems(&state, self.me, &lease.without_suspension);
+                record(findings, Inspection::Suspension, advice);
+                recorder.replace(packet_filter_failure(lease));
             }
             record(findings, Inspection::UnknownInstances, self.unknown_instances());
             tokio::time::sleep(TICK).await;
@@ -61,6 +67,14 @@ impl Monitor {
     }
 }
 
+fn packet_filter_failure(lease: &LeaseStatus) -> Option<(Probe, Outcome)> {
+    let cause = lease.packet_filter.as_ref()?.as_ref().err()?;
+    let message = format!(
+        "the packets of suspended tasks are not dropped, so their clients may notice a failover late: {cause}"
+    );
+    Some((Probe::of_host(probe::kind::PACKET_FILTER), Outcome::failed(message)))
+}
+
 /// `fed` is the device that the guard feeds.
 fn watchdog_problem(name: &NodeName, state: WatchdogState, fed: Option<&str>) -> Option<Problem> {
     let outdated = |settings: String| {
@@ -81,4 +95,18 @@ fn watchdog_problem(name: &NodeName, state: WatchdogState, fed: Option<&str>) ->
         ),
     };
     Some(Problem::new(kind::WATCHDOG, message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_known_failure_of_the_packet_filter_is_reported() {
+        let reported =
+            |packet_filter| packet_filter_failure(&LeaseStatus { packet_filter, ..LeaseStatus::default() });
+        assert_eq!((reported(None), reported(Some(Ok(())))), (None, None));
+        let (_, outcome) = reported(Some(Err("not permitted".to_owned()))).unwrap();
+        assert!(outcome.failure().unwrap().ends_with(": not permitted"));
+    }
 }

@@ -154,7 +154,7 @@ fn needs_of(state: &State, me: NodeId) -> AllNeeds {
     let mut all = AllNeeds::new();
     for service in eligible(state, me).into_iter().filter_map(|spec| state.services.get(&spec.name)) {
         // A failover runs the previous version while a rollout waits.
-        let spec = service.fallback().unwrap_or(service.current()).spec;
+        let spec = service.next_version().spec;
         let is_free = |port: &u16| !here.contains(&spec.name) && !in_use.contains(port);
         let ports = spec.ports.iter().copied().filter(is_free).collect();
         let enclosed = spec.containers().filter(|it| it.options.pid_namespace != PidNamespace::Engine);

@@ -19,7 +19,7 @@ pub(super) fn record(page: &Page, handles: &Handles, state: &State, guard: Optio
     let healths = handles.healths.borrow().clone();
     let known = healths.iter().filter(|(id, health)| {
         health.lease_age.is_some()
-            && !state.sessions.get(*id).is_some_and(|session| session.is_silent_with_long_lease(health))
+            && state.sessions.get(*id).is_some_and(|session| !session.is_silent_with_long_lease(health))
     });
     if let Some(least) = known.map(|(_, health)| health.headroom).min() {
         page.gauge(

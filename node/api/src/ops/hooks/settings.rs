@@ -78,6 +78,9 @@ fn check_command(words: &[String]) -> Result<(), String> {
     Ok(())
 }
 
+/// In place of a cause, this selects the `NodeLost` events whose field `planned` is not true.
+const UNPLANNED: &str = "unplanned";
+
 /// Splits `KIND` or `KIND:CAUSE`.
 fn kind_and_cause(filter: &str) -> (&str, Option<&str>) {
     filter.split_once(':').map_or((filter, None), |(kind, cause)| (kind, Some(cause)))
@@ -88,12 +91,19 @@ pub(super) fn filters_by_cause(config: &HookConfig) -> bool {
     config.events.iter().any(|filter| kind_and_cause(filter).1.is_some())
 }
 
-/// Returns the values of the field `cause` in events of this kind.
+/// Returns whether a filter uses [`UNPLANNED`]. A leader below feature level 16 would match no event with it.
+pub(super) fn filters_unplanned(config: &HookConfig) -> bool {
+    config.events.iter().any(|filter| kind_and_cause(filter).1 == Some(UNPLANNED))
+}
+
+/// Returns the causes that a filter can name for events of this kind.
 fn causes_of(kind: &str) -> Vec<&'static str> {
     use ElectionCause::{Bootstrap, Failover, Restart, Switchover};
     use FailoverCause::{Drill, HostFenced, HostLost, InstanceFailed, LeaseReleased};
     match EventKind::ALL.iter().find(|known| known.as_str() == kind) {
-        Some(EventKind::NodeLost) => [HostLost, HostFenced, LeaseReleased].map(FailoverCause::as_str).into(),
+        Some(EventKind::NodeLost) => {
+            vec![HostLost.as_str(), HostFenced.as_str(), LeaseReleased.as_str(), UNPLANNED]
+        }
         Some(EventKind::InstanceRecovered) => {
             [HostLost, HostFenced, LeaseReleased, InstanceFailed, Drill].map(FailoverCause::as_str).into()
         }
@@ -162,10 +172,13 @@ fn is_loopback(url: &Uri) -> bool {
 
 /// Returns whether a hook receives an event. A notice of missing events passes every filter, because any event may be missing.
 pub(super) fn wants(config: &HookConfig, event: &v1::Event) -> bool {
+    let has = |field: &str, value: &str| event.fields.get(field).is_some_and(|own| own == value);
     let matches = |filter: &String| {
         let (kind, cause) = kind_and_cause(filter);
         kind == event.kind
-            && cause.is_none_or(|cause| event.fields.get("cause").is_some_and(|own| own == cause))
+            && cause.is_none_or(|cause| {
+                if cause == UNPLANNED { !has("planned", "true") } else { has("cause", cause) }
+            })
     };
     event.kind == EVENTS_MISSING
         || (event.kind != EventKind::HookAbandoned.as_str()
@@ -205,6 +218,20 @@ mod tests {
         assert!(!is_wanted("PrimaryPromoted", "failover"));
         assert!(normalize(hook(&["NodeLost:failover"], &[])).unwrap_err().contains("one of host-lost"));
         assert!(normalize(hook(&["JobFailed:x"], &[])).unwrap_err().ends_with("use --event JobFailed"));
+    }
+
+    #[test]
+    fn a_released_lease_pages_unless_it_was_planned() {
+        let pager = normalize(hook(&["NodeLost:unplanned"], &[])).unwrap();
+        let is_wanted = |planned: &str| {
+            let fields = [("cause", "lease-released"), ("planned", planned)];
+            let fields = fields.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+            wants(&pager, &v1::Event { fields, ..event("NodeLost", "") })
+        };
+        assert!(is_wanted("false") && !is_wanted("true"));
+        assert!(wants(&pager, &event("NodeLost", "")), "an older version has recorded the event");
+        assert!(!wants(&pager, &event("NodeAlive", "")));
+        assert!(normalize(hook(&["PrimaryLost:unplanned"], &[])).is_err());
     }
 
     #[test]

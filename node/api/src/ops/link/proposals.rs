@@ -94,7 +94,9 @@ fn origin(command: &Command) -> Origin {
         | Command::PutSecret(_)
         | Command::RemoveSecret { .. }
         | Command::Voting(_)
-        | Command::Lease(LeaseCommand::Pause { .. } | LeaseCommand::Resume { .. })
+        | Command::Lease(
+            LeaseCommand::Pause { .. } | LeaseCommand::Resume { .. } | LeaseCommand::CancelDeferral(_),
+        )
         | Command::Backup(_)
         | Command::Restore(_)
         | Command::Drill(_)
@@ -112,6 +114,7 @@ fn origin(command: &Command) -> Origin {
             LeaseCommand::Retime(_)
             | LeaseCommand::Settle(_)
             | LeaseCommand::AwaitHosts(_)
+            | LeaseCommand::DeferClose { .. }
             | LeaseCommand::NoteContact { .. },
         )
         | Command::Fence(FenceCommand::Finish { .. } | FenceCommand::WatchdogExpired(_))

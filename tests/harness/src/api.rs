@@ -25,6 +25,8 @@ pub struct Api {
     runtime: Runtime,
     operator: Operator,
     agents: Vec<(String, Client)>,
+    /// Set by [`Api::attempt_operations_once`].
+    is_once: bool,
 }
 
 impl Api {
@@ -35,7 +37,7 @@ impl Api {
     pub fn new(namespace: &str, operator: Operator) -> Result<Self, HarnessError> {
         // All sockets are opened by this runtime's only worker, so they belong to the namespace.
         let runtime = network::runtime(namespace, 1)?;
-        Ok(Self { runtime, operator, agents: Vec::new() })
+        Ok(Self { runtime, operator, agents: Vec::new(), is_once: false })
     }
 
     /// Adds an agent.
@@ -98,6 +100,21 @@ impl Api {
         })
     }
 
+    /// Makes operations on nodes and services fail instead of waiting for a leader.
+    pub fn attempt_operations_once(&mut self) {
+        self.is_once = true;
+    }
+
+    /// Sends an operation on a node or a service. It must have a request ID, so that a retry is not applied twice.
+    pub(crate) fn operate<T, F, Fut>(&self, call: &'static str, request: F) -> Result<T, HarnessError>
+    where
+        T: Send + 'static,
+        F: Fn(Client) -> Fut,
+        Fut: Future<Output = Result<Response<T>, Status>> + Send + 'static,
+    {
+        if self.is_once { self.ask(call, request) } else { self.ask_until_answered(call, request) }
+    }
+
     /// The number of agents.
     #[must_use]
     pub fn agents(&self) -> usize {
@@ -146,6 +163,14 @@ impl Api {
     /// If no agent can respond.
     pub fn status(&self) -> Result<v1::ClusterStatus, HarnessError> {
         self.ask("status", |mut c| async move { c.get_status(v1::GetStatusRequest::default()).await })
+    }
+
+    /// Like [`Api::status`], but waits while no agent can respond.
+    ///
+    /// # Errors
+    /// As [`Api::ask_until_answered`].
+    pub fn wait_for_status(&self) -> Result<v1::ClusterStatus, HarnessError> {
+        self.until(PATIENCE, "the status", |status| Ok(status.clone()))
     }
 
     /// The status according to one agent's local state.

@@ -13,6 +13,7 @@ pub mod counter;
 pub mod fault;
 pub mod invariants;
 pub mod ledger;
+mod limits;
 pub mod options;
 pub mod play;
 pub mod round;

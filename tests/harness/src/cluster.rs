@@ -3,12 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::process::Child;
 
+use muster_dev::demo_service::Run;
 use muster_test_support::PATIENCE;
 use tempfile::TempDir;
 
 use super::binaries::Binaries;
 use super::tool::Finished;
-use super::{Api, HarnessError, Host, Leases, Network, Operator, Stamps, sweep, tool, wait};
+use super::wait::Moment;
+use super::{Api, Ctl, HarnessError, Host, Leases, Network, Operator, Stamps, sweep, tool, wait};
 
 /// The number of voters in a cluster of three or more hosts.
 const VOTERS: usize = 3;
@@ -23,6 +25,8 @@ pub struct Cluster {
     token: String,
     operator: Operator,
     binaries: Binaries,
+    /// Cleared by [`Cluster::without_cgroups`].
+    has_cgroups: bool,
     // Removed last: the namespaces, then the files.
     network: Network,
     dir: TempDir,
@@ -53,6 +57,7 @@ impl Cluster {
             token: String::new(),
             operator,
             binaries,
+            has_cgroups: true,
             network,
             dir,
         };
@@ -72,6 +77,15 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// Selects the timing profile with which the prepared hosts will form the cluster.
+    ///
+    /// # Errors
+    /// If the first host's configuration cannot be changed.
+    pub fn with_profile(self, profile: &str) -> Result<Self, HarnessError> {
+        self.hosts[0].reconfigure("[http]", &format!("[timing]\nprofile = {profile:?}\n\n[http]"))?;
+        Ok(self)
+    }
+
     /// Forms the cluster on prepared hosts: init, join, start.
     ///
     /// # Errors
@@ -89,12 +103,37 @@ impl Cluster {
         self.whole()
     }
 
-    /// Lets the guards of all prepared hosts suspend tasks; see [`Host::allow_suspension`]. Otherwise they kill them.
+    /// Removes the cgroups of all present and future hosts, so that their guards kill tasks instead of suspending them. Must precede
+    /// [`Cluster::form`].
     ///
     /// # Errors
-    /// If this machine has no writable cgroup v2 hierarchy.
-    pub fn allow_suspension(&mut self) -> Result<(), HarnessError> {
-        self.hosts.iter_mut().try_for_each(Host::allow_suspension)
+    /// If a system operation fails.
+    pub fn without_cgroups(&mut self) -> Result<&mut Self, HarnessError> {
+        self.hosts.iter_mut().try_for_each(Host::remove_cgroups)?;
+        self.has_cgroups = false;
+        Ok(self)
+    }
+
+    /// Checks that a run of an exclusive service continues, and was never suspended. The stamps alone cannot distinguish a short
+    /// suspension from a busy machine.
+    ///
+    /// # Errors
+    /// If the run has ended or was suspended, or another one was started.
+    pub fn uninterrupted(&self, service: &str, run: &Run) -> Result<(), HarnessError> {
+        self.stamps.untouched(service, run)?;
+        self.not_suspended_since(&run.node, Moment(run.first_ns))
+    }
+
+    /// Checks that the running tasks of a host have not been suspended since `start`.
+    ///
+    /// # Errors
+    /// If they have, or there is no such host.
+    pub fn not_suspended_since(&self, node: &str, start: Moment) -> Result<(), HarnessError> {
+        let host = self.hosts.iter().find(|host| host.name() == node);
+        match host.ok_or_else(|| HarnessError::NoHost(node.to_owned()))?.resumes_since(start) {
+            0 => Ok(()),
+            count => Err(HarnessError::broken(format!("the tasks on {node} were suspended {count} times"))),
+        }
     }
 
     /// The path of the operator's context file, which holds the key and the certificate.
@@ -129,7 +168,7 @@ impl Cluster {
             "--out",
             &context,
         ];
-        wait::unless_wrong(PATIENCE, "the operator's certificate", || {
+        wait::unless_wrong_with_backoff(PATIENCE, "the operator's certificate", || {
             let made = tool::run_inside(self.hosts[0].namespace(), &self.binaries.musterctl, &line)?;
             if made.met_an_obstacle() { Ok(Err(made.text())) } else { made.success().map(|_| Ok(())) }
         })?;
@@ -177,7 +216,12 @@ impl Cluster {
     fn make_host(&mut self, name: &str) -> Result<Host, HarnessError> {
         let address = self.network.add_host(name)?;
         let namespace = self.network.namespace(name);
-        Host::new(name, namespace, address, self.dir.path().join(name), self.binaries.clone())
+        let mut host =
+            Host::new(name, namespace, address, self.dir.path().join(name), self.binaries.clone())?;
+        if !self.has_cgroups {
+            host.remove_cgroups()?;
+        }
+        Ok(host)
     }
 
     /// Adds a host without joining or starting it, and returns its name.
@@ -270,6 +314,10 @@ impl Cluster {
         &self.api
     }
 
+    pub(crate) fn api_mut(&mut self) -> &mut Api {
+        &mut self.api
+    }
+
     /// Another API client, for a separate thread of a case.
     ///
     /// # Errors
@@ -282,7 +330,12 @@ impl Cluster {
         Ok(api)
     }
 
-    /// Runs `musterctl` on the switch, as the operator and with the endpoints of all agents.
+    /// A `musterctl` command on the switch, as the operator and with the endpoints of all agents.
+    pub fn ctl(&self, args: &[&str]) -> Ctl<'_> {
+        Ctl::new(args, move |args| self.musterctl(args))
+    }
+
+    /// Makes one attempt of [`Cluster::ctl`], for a caller that polls or expects a timeout.
     ///
     /// # Errors
     /// If it cannot be started. Its exit status is not checked.

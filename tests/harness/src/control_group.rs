@@ -15,7 +15,7 @@ const PERIOD_US: u64 = 100_000;
 const REAL_TIME_PERIOD_US: u64 = 1_000_000;
 
 /// A control group that a test has created.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct ControlGroup {
     controller: String,
     path: PathBuf,

@@ -178,7 +178,7 @@ impl Installed {
 }
 
 fn until_it_answers(host: &Host, brand: Brand) -> Result<(), HarnessError> {
-    wait::until(PATIENCE, &format!("{} on {}", brand.name(), host.name()), || {
+    wait::until_with_backoff(PATIENCE, &format!("{} on {}", brand.name(), host.name()), || {
         ask(host, brand, &["http://engine/_ping"]).map(drop).map_err(|error| error.to_string())
     })
 }

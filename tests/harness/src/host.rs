@@ -1,5 +1,6 @@
 //! One test host: its files, its agent and guard, and the faults that can be injected into them.
 
+mod cgroups;
 mod lookup;
 
 use std::path::{Path, PathBuf};
@@ -13,7 +14,7 @@ use super::binaries::Binaries;
 use super::freezer::Freezer;
 use super::machine::{Machine, Started};
 use super::tool::{self, Finished};
-use super::{HarnessError, client, network, processes, wait};
+use super::{Ctl, HarnessError, client, network, processes, wait};
 
 /// How long an agent or a guard may take to exit after SIGTERM. It is below `TimeoutStopSec` of their units.
 const STOP_LIMIT: Duration = Duration::from_secs(10);
@@ -34,12 +35,12 @@ pub struct Host {
     agent: Option<Started>,
     /// The mount points of [`Host::mount_volatile`].
     volatile: Vec<String>,
-    /// Set by [`Host::allow_suspension`].
+    /// `None` if the host has no cgroups.
     freezer: Option<Freezer>,
 }
 
 impl Host {
-    /// Boots a host without an agent, and writes its configuration.
+    /// Boots a host without an agent, and writes its configuration. It has cgroups unless there is a [`Freezer::obstacle`].
     ///
     /// # Errors
     /// If its files cannot be written.
@@ -53,8 +54,9 @@ impl Host {
         std::fs::create_dir_all(&dir).map_err(HarnessError::io(format!("{}", dir.display())))?;
         let machine = Machine::boot(&namespace, 0, &dir.join(MACHINE_LOG))?;
         let (name, volatile) = (name.to_owned(), Vec::new());
-        let host =
-            Self { name, namespace, address, dir, binaries, machine, agent: None, volatile, freezer: None };
+        let freezer = Freezer::obstacle().is_none().then(|| Freezer::new(&namespace)).transpose()?;
+        let host = Self { name, namespace, address, dir, binaries, machine, agent: None, volatile, freezer };
+        host.attach_freezer()?;
         host.configure("auto")?;
         Ok(host)
     }
@@ -68,20 +70,6 @@ impl Host {
     #[must_use]
     pub fn has_installed(&self, binaries: &Binaries) -> bool {
         self.binaries.muster == binaries.muster
-    }
-
-    /// Gives the host cgroups, so that its guard can suspend tasks. Must precede the start of the guard.
-    ///
-    /// # Errors
-    /// If there is a [`Freezer::obstacle`].
-    pub fn allow_suspension(&mut self) -> Result<(), HarnessError> {
-        self.freezer = Some(Freezer::new(&self.namespace)?);
-        self.attach_freezer()
-    }
-
-    /// Restores the cgroups of [`Host::allow_suspension`] after the host's mounts were replaced.
-    pub(crate) fn attach_freezer(&self) -> Result<(), HarnessError> {
-        self.freezer.as_ref().map_or(Ok(()), |freezer| freezer.attach(&self.machine))
     }
 
     /// The namespaces in which the host runs.
@@ -225,7 +213,12 @@ impl Host {
         self.machine.run(&self.binaries.muster, args)
     }
 
-    /// Runs `musterctl ARGS` on the host, against the host's own agent.
+    /// A `musterctl` command on the host, against the host's own agent.
+    pub fn ctl(&self, args: &[&str]) -> Ctl<'_> {
+        Ctl::new(args, move |args| self.musterctl(args))
+    }
+
+    /// Makes one attempt of [`Host::ctl`], for a caller that polls or expects a timeout.
     ///
     /// # Errors
     /// If it cannot be started. Its exit status is not checked.

@@ -17,6 +17,7 @@ pub mod client;
 pub mod cluster;
 pub mod control_group;
 pub mod crowd;
+pub mod ctl;
 pub mod disk;
 pub mod engines;
 pub mod error;
@@ -38,6 +39,7 @@ pub mod wait;
 
 pub use api::Api;
 pub use cluster::Cluster;
+pub use ctl::Ctl;
 pub use error::HarnessError;
 pub use host::Host;
 pub use leases::Leases;

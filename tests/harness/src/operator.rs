@@ -55,7 +55,7 @@ impl Api {
         what: &str,
         look: impl Fn(&v1::ClusterStatus) -> Result<T, String>,
     ) -> Result<T, HarnessError> {
-        wait::unless_wrong(limit, what, || match self.status() {
+        wait::unless_wrong_with_backoff(limit, what, || match self.status() {
             Ok(status) => Ok(look(&status)),
             Err(HarnessError::Refused { status, .. }) if !is_final(&status) => {
                 Ok(Err(status.message().to_owned()))
@@ -80,7 +80,7 @@ impl Api {
     /// If the transfer is rejected or does not succeed.
     pub fn make_leader(&self, node: &str) -> Result<(), HarnessError> {
         let request = v1::HandOverRequest { to: node.to_owned() };
-        wait::unless_wrong(PATIENCE, &format!("{node} to lead"), || {
+        wait::unless_wrong_with_backoff(PATIENCE, &format!("{node} to lead"), || {
             if self.leader()? == node {
                 return Ok(Ok(()));
             }
@@ -98,8 +98,12 @@ impl Api {
     /// # Errors
     /// If the request is rejected.
     pub fn drain(&self, node: &str) -> Result<v1::PlanReply, HarnessError> {
-        let request = v1::DrainRequest { node: node.to_owned(), ..v1::DrainRequest::default() };
-        self.ask("drain", move |mut c| {
+        let request = v1::DrainRequest {
+            request: Some(new_request_id()),
+            node: node.to_owned(),
+            ..v1::DrainRequest::default()
+        };
+        self.operate("drain", move |mut c| {
             let request = request.clone();
             async move { c.drain(request).await }
         })
@@ -118,12 +122,17 @@ impl Api {
     /// # Errors
     /// If the request is rejected.
     pub fn act_on_node(&self, node: &str, act: v1::act_on_node_request::Act) -> Result<(), HarnessError> {
-        let request = v1::ActOnNodeRequest { node: node.to_owned(), act: Some(act), ..Default::default() };
+        let request = v1::ActOnNodeRequest {
+            request: Some(new_request_id()),
+            node: node.to_owned(),
+            act: Some(act),
+            ..Default::default()
+        };
         let ask = move |mut c: Client| {
             let request = request.clone();
             async move { c.act_on_node(request).await }
         };
-        self.ask("act on node", ask).map(|_| ())
+        self.operate("act on node", ask).map(|_| ())
     }
 
     /// Performs an operation on a service.
@@ -136,7 +145,7 @@ impl Api {
         act: v1::act_on_service_request::Act,
     ) -> Result<(), HarnessError> {
         let request = v1::ActOnServiceRequest {
-            request: None,
+            request: Some(new_request_id()),
             service: service.to_owned(),
             act: Some(act),
             conditions: None,
@@ -145,7 +154,7 @@ impl Api {
             let request = request.clone();
             async move { c.act_on_service(request).await }
         };
-        self.ask("act on service", ask).map(|_| ())
+        self.operate("act on service", ask).map(|_| ())
     }
 
     /// Removes a service and waits until it is gone.
@@ -175,6 +184,7 @@ impl Api {
     /// If the request is rejected.
     pub fn move_service(&self, service: &str, to: &str, failover: bool) -> Result<(), HarnessError> {
         let request = v1::MoveRequest {
+            request: Some(new_request_id()),
             service: service.to_owned(),
             to: to.to_owned(),
             failover,
@@ -184,7 +194,7 @@ impl Api {
             let request = request.clone();
             async move { c.r#move(request).await }
         };
-        self.ask("move", ask).map(|_| ())
+        self.operate("move", ask).map(|_| ())
     }
 
     /// Annotates a service, which is the smallest possible write.
@@ -216,7 +226,7 @@ impl Api {
             let request = request.clone();
             async move { c.list_services(request).await }
         };
-        let reply = self.ask("service show", ask)?;
+        let reply = self.ask_until_answered("service show", ask)?;
         Ok(reply.services.into_iter().next().map(|s| s.annotations).unwrap_or_default())
     }
 

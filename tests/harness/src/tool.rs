@@ -64,6 +64,37 @@ impl Finished {
     pub fn text(&self) -> String {
         format!("{}{}", self.stdout, self.stderr)
     }
+
+    /// Whether the output contains `phrase`, ignoring case and line breaks.
+    #[must_use]
+    pub fn contains(&self, phrase: &str) -> bool {
+        normalized(&self.text()).contains(&normalized(phrase))
+    }
+
+    /// Checks that the process exited with `status`, and that its output [contains](Self::contains) all of `words`.
+    ///
+    /// # Errors
+    /// The differences, and the output.
+    pub fn check(&self, status: i32, words: &[&str]) -> Result<(), HarnessError> {
+        let missing: Vec<_> = words.iter().filter(|word| !self.contains(word)).collect();
+        if self.status == status && missing.is_empty() {
+            return Ok(());
+        }
+        Err(HarnessError::broken(format!(
+            "{}\n  exited with {} (expected {status}), and did not print {missing:?}:\n{}",
+            self.command,
+            self.status,
+            self.text().trim()
+        )))
+    }
+}
+
+/// Lower case, with each line break and the indentation after it replaced by a space: tables wrap their cells at positions that
+/// depend on names such as that of a loop device.
+fn normalized(text: &str) -> String {
+    let mut lines = text.split('\n');
+    let first = lines.next().unwrap_or_default().to_owned();
+    lines.fold(first, |all, line| all + " " + line.trim_start()).to_lowercase()
 }
 
 #[allow(

@@ -10,6 +10,10 @@ use super::HarnessError;
 
 /// The polling interval.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// With a backoff, the interval is the time waited so far divided by this. A condition is therefore seen at most a fifth late.
+const BACKOFF_DIVISOR: u32 = 5;
+/// The longest interval with a backoff. A state that lasts for one lease is still seen.
+const BACKOFF_MAX: Duration = Duration::from_millis(300);
 
 /// Polls `look` until it succeeds. Its `Err` describes the current state.
 ///
@@ -30,6 +34,39 @@ pub fn until<T>(
 pub fn unless_wrong<T>(
     limit: Duration,
     what: &str,
+    look: impl FnMut() -> Result<Result<T, String>, HarnessError>,
+) -> Result<T, HarnessError> {
+    poll(limit, what, LOOK_EVERY, look)
+}
+
+/// Like [`until`], with a growing interval. Use it if `look` starts a program or calls an agent, unless the wait is measured.
+///
+/// # Errors
+/// As [`until`].
+pub fn until_with_backoff<T>(
+    limit: Duration,
+    what: &str,
+    mut look: impl FnMut() -> Result<T, String>,
+) -> Result<T, HarnessError> {
+    unless_wrong_with_backoff(limit, what, || Ok(look()))
+}
+
+/// Like [`unless_wrong`], with the interval of [`until_with_backoff`].
+///
+/// # Errors
+/// As [`unless_wrong`].
+pub fn unless_wrong_with_backoff<T>(
+    limit: Duration,
+    what: &str,
+    look: impl FnMut() -> Result<Result<T, String>, HarnessError>,
+) -> Result<T, HarnessError> {
+    poll(limit, what, BACKOFF_MAX, look)
+}
+
+fn poll<T>(
+    limit: Duration,
+    what: &str,
+    max_interval: Duration,
     mut look: impl FnMut() -> Result<Result<T, String>, HarnessError>,
 ) -> Result<T, HarnessError> {
     let start = Moment::now();
@@ -40,7 +77,12 @@ pub fn unless_wrong<T>(
                 let waited_ms = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
                 return Err(HarnessError::TimedOut { what: what.to_owned(), waited_ms, last });
             }
-            Err(_) => std::thread::sleep(LOOK_EVERY),
+            Err(_) => {
+                // A long interval must not extend the limit.
+                let waited = start.elapsed();
+                let interval = (waited / BACKOFF_DIVISOR).min(limit.saturating_sub(waited));
+                std::thread::sleep(interval.clamp(LOOK_EVERY, max_interval));
+            }
         }
     }
 }

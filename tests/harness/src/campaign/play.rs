@@ -101,7 +101,6 @@ impl Campaign {
 
     fn inflict(&mut self, mut planned: Planned<'_>) -> Result<Vec<Violation>, HarnessError> {
         let scene = &mut self.scene;
-        scene.has_two_faults = planned.second.is_some();
         let begun = Moment::now();
         let mut injury = planned.fault.inject(scene, &mut planned.rng)?;
         let told = format!("#{} {}: {}", planned.number, planned.fault.name(), injury.told);
@@ -110,8 +109,10 @@ impl Campaign {
             injury = on_top(second, injury, scene, &mut planned.rng, &mut self.story);
         }
         wait::pass(injury.lasts);
+        let reached = std::mem::take(&mut scene.limits).check();
         let healing = Moment::now();
         (injury.heal)(&mut scene.cluster)?;
+        reached?;
         let healed = Moment::now();
         let placed = scene.placed_at_all()?;
         scene.cluster.whole()?;

@@ -8,9 +8,9 @@ use muster_test_support::PATIENCE;
 
 use super::counter::Counter;
 use super::ledger::Ledger;
+use super::limits::Limits;
 use super::options::HOSTS;
 use super::services::SERVICES;
-use crate::freezer::Freezer;
 use crate::history::Clients;
 use crate::wait::{self, Moment};
 use crate::{Cluster, HarnessError, Leases, Metronome};
@@ -28,8 +28,8 @@ pub struct Scene {
     pub leases: Leases,
     /// Records the machine's stalls.
     pub metronome: Metronome,
-    /// Whether the current round has a second fault.
-    pub has_two_faults: bool,
+    /// The resource limits of the current round.
+    pub limits: Limits,
     pub cluster: Cluster,
 }
 
@@ -39,11 +39,9 @@ impl Scene {
     /// # Errors
     /// If it does not start.
     pub fn open(seed: u64) -> Result<Self, HarnessError> {
-        let mut cluster = Cluster::prepare(HOSTS)?;
-        if Freezer::obstacle().is_none() {
-            cluster.allow_suspension()?;
-        }
-        cluster.form()?;
+        let mut cluster = Cluster::start(HOSTS)?;
+        // A fault that needs the quorum is skipped if another fault has taken it.
+        cluster.api_mut().attempt_operations_once();
         let (muster, stamps) = (cluster.binaries().muster.clone(), cluster.stamps().clone());
         let files: String =
             SERVICES.iter().map(|service| service.file(&muster, stamps.directory())).collect();
@@ -54,7 +52,7 @@ impl Scene {
         let ledger = Ledger::new(stamps)?;
         let leases = cluster.watch_leases()?;
         let metronome = Metronome::start();
-        let scene = Self { clients, counter, ledger, leases, metronome, has_two_faults: false, cluster };
+        let scene = Self { clients, counter, ledger, leases, metronome, limits: Limits::default(), cluster };
         scene.placed(PATIENCE)?;
         Ok(scene)
     }

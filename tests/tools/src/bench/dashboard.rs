@@ -50,7 +50,7 @@ pub fn measure(runs: usize, stop: &Interrupt, report: &mut Report) -> Result<(),
     let mut bench = Bench { scene, browser, workers: 0, runs: runs.min(MAX_RUNS), stop };
     bench.measure("3 nodes", DASHBOARDS, report)?;
     // The simulated workers share the CPU with the browser, and would lose a lease of one second.
-    bench.scene.cluster.musterctl(&["cluster", "set", "timing.profile=cloud"])?.success()?;
+    bench.scene.cluster.ctl(&["cluster", "set", "timing.profile=cloud"]).succeeds()?;
     say(&format!("  {MOST} workers join"));
     let _crowd = Crowd::join(&bench.scene.cluster, MOST)?;
     bench.workers = MOST;

@@ -13,7 +13,7 @@ use muster_harness::{HarnessError, stamps};
 /// An operation on the hosts.
 type Act = fn(&mut Scene, &str) -> Result<(), HarnessError>;
 
-/// If the operation has prevented the renewal of a lease, the service is killed within this time.
+/// If the operation has prevented the renewal of a lease, the service is suspended within this time.
 const AFTERWARDS: Duration = Duration::from_millis(1300);
 
 /// Measures all cases.
@@ -46,7 +46,7 @@ pub fn measure(runs: usize, stop: &Interrupt, report: &mut Report) -> Result<(),
     Ok(())
 }
 
-/// Returns the largest gap around one operation, in milliseconds, and whether the original instance is still running.
+/// Returns the largest gap around one operation, in milliseconds, and whether the original instance has run throughout.
 fn once(scene: &mut Scene, act: Act) -> Result<(f64, bool), HarnessError> {
     scene.rest()?;
     let before = scene.running()?;
@@ -55,7 +55,7 @@ fn once(scene: &mut Scene, act: Act) -> Result<(f64, bool), HarnessError> {
     wait::pass(AFTERWARDS);
     scene.cluster.whole()?;
     let after = scene.running()?;
-    let untouched = after.path == before.path;
+    let untouched = after.path == before.path && scene.cluster.host(&before.node)?.resumes_since(begin) == 0;
     Ok((largest_hole_ms(&before.path, begin)?, untouched))
 }
 

@@ -37,8 +37,7 @@ impl Scene {
     /// # Errors
     /// If the cluster does not start.
     pub fn with_profile(head: &str, profile: &str) -> Result<Self, HarnessError> {
-        let mut cluster = Cluster::prepare(HOSTS)?;
-        cluster.hosts()[0].reconfigure("[http]", &format!("[timing]\nprofile = {profile:?}\n\n[http]"))?;
+        let mut cluster = Cluster::prepare(HOSTS)?.with_profile(profile)?;
         cluster.form()?;
         let (muster, stamps) = (cluster.binaries().muster.clone(), cluster.stamps().directory().to_owned());
         cluster.api().apply(&stamps::service(&muster, &stamps, SERVICE, head))?;

@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use muster_harness::freezer::Freezer;
 use muster_harness::{HarnessError, binaries};
 use muster_tools::bench::{Figure, Interrupt, Report, say};
 
@@ -33,7 +34,7 @@ fn main() -> ExitCode {
         }
     };
     let needs_hosts = options.figures.iter().any(|figure| *figure != Figure::Scale);
-    if let Some(obstacle) = binaries::obstacle().filter(|_| needs_hosts) {
+    if let Some(obstacle) = binaries::obstacle().or_else(Freezer::obstacle).filter(|_| needs_hosts) {
         say(&format!("cannot measure here: {obstacle}\n{USAGE}"));
         return ExitCode::from(if muster_test_support::all_required() { 1 } else { 77 });
     }

@@ -7,6 +7,7 @@ use muster_harness::binaries;
 use muster_harness::campaign::invariants::Severity;
 use muster_harness::campaign::options::ROUNDS_OF_A_CLUSTER;
 use muster_harness::campaign::{self, Tally};
+use muster_harness::freezer::Freezer;
 
 #[derive(Debug)]
 pub struct CampaignStage {
@@ -35,7 +36,7 @@ impl Stage for CampaignStage {
     }
 
     fn obstacle(&self) -> Option<String> {
-        binaries::obstacle()
+        binaries::obstacle().or_else(Freezer::obstacle)
     }
 
     fn run(&mut self, limit: &Limit<'_>) -> Section {

@@ -1,4 +1,4 @@
-//! Counts false kills: the only fault in this cluster is packet loss, so every stop of a service counts.
+//! Counts false kills: the only fault in this cluster is packet loss, so every stop or suspension of a service counts.
 
 use std::time::Duration;
 
@@ -6,6 +6,7 @@ use super::report::Section;
 use super::stage::{Limit, Place, Stage};
 use muster_harness::campaign::ledger::Ledger;
 use muster_harness::campaign::services::SERVICES;
+use muster_harness::freezer::Freezer;
 use muster_harness::wait::{self, Moment};
 use muster_harness::{Cluster, HarnessError, binaries};
 
@@ -29,6 +30,7 @@ pub struct Quiet {
 struct Seen {
     watched: Duration,
     kills: usize,
+    suspensions: usize,
 }
 
 impl Stage for Quiet {
@@ -44,7 +46,7 @@ impl Stage for Quiet {
     }
 
     fn obstacle(&self) -> Option<String> {
-        binaries::obstacle()
+        binaries::obstacle().or_else(Freezer::obstacle)
     }
 
     fn run(&mut self, limit: &Limit<'_>) -> Section {
@@ -56,8 +58,11 @@ impl Stage for Quiet {
         let node_minutes = seen.watched.as_secs_f64() / 60.0 * f64::from(HOSTS);
         section.measure("minutes of nodes watched", (node_minutes * 10.0).round() / 10.0);
         section.count("services ended for nothing", seen.kills as u64);
-        if seen.kills > self.allowed(seen.watched) {
-            let text = format!("{} services ended in {node_minutes:.0} minutes of nodes", seen.kills);
+        section.count("suspensions of a host's services", seen.suspensions as u64);
+        let Seen { watched, kills, suspensions } = seen;
+        if kills + suspensions * exclusive_services() > self.allowed(watched) {
+            let text =
+                format!("{kills} kills and {suspensions} suspensions in {node_minutes:.0} minutes of nodes");
             let again = format!(
                 "cargo run --release -p muster-tools --features tools --bin soak -- --only '{}'",
                 self.name()
@@ -68,14 +73,18 @@ impl Stage for Quiet {
     }
 }
 
+fn exclusive_services() -> usize {
+    SERVICES.iter().filter(|service| service.is_exclusive()).count()
+}
+
 impl Quiet {
     fn allowed(&self, watched: Duration) -> usize {
         if self.loss_percent < 20 {
             return 0;
         }
         let days = (watched.as_secs() * u64::from(HOSTS)).div_ceil(DAY.as_secs());
-        // A lapse kills every exclusive service of its host.
-        usize::try_from(days).unwrap_or(1) * SERVICES.iter().filter(|service| service.is_exclusive()).count()
+        // A lapse suspends or kills every exclusive service of its host.
+        usize::try_from(days).unwrap_or(1) * exclusive_services()
     }
 
     fn watch(&self, limit: &Limit<'_>) -> Result<Seen, HarnessError> {
@@ -109,7 +118,8 @@ impl Quiet {
             .try_fold(0, |sum, service| Ok::<_, HarnessError>(sum + ledger.runs(service)?.len()))?;
         // An instance that stopped and was not restarted counts as well.
         let kills = (runs - wanted).max(wanted.saturating_sub(living()?));
-        Ok(Seen { watched, kills })
+        let suspensions = cluster.hosts().iter().map(|host| host.resumes_since(begun)).sum();
+        Ok(Seen { watched, kills, suspensions })
     }
 }
 

@@ -36,7 +36,6 @@ const RULES: [Rule; 5] = [
             // These rename files that already exist.
             "node/runners/src/replica/postgres/archive.rs",
             "node/runners/src/replica/postgres/history.rs",
-            "node/runners/src/replica/postgres/primary/switchover.rs",
             "node/runners/src/replica/postgres/unlogged.rs",
             "node/runners/src/volume/pool/directory.rs",
             "node/storage/src/directory.rs",

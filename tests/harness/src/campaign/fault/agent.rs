@@ -39,6 +39,7 @@ fn kill(scene: &mut Scene, rng: &mut Rng, host: String) -> Result<Injury, Harnes
     let told = format!("kill -9 of the agent of {}", scene.describe(&host));
     let lasts = span_ms(rng, 0, 4_000);
     scene.cluster.host(&host)?.kill_agent()?;
+    scene.limits.note_stopped_agent(&host);
     let heal = Box::new(move |cluster: &mut crate::Cluster| cluster.host(&host)?.ensure_started());
     Ok(Injury { told, lasts, cost: Cost::nothing(), heal })
 }
@@ -77,6 +78,7 @@ fn freeze(scene: &mut Scene, rng: &mut Rng, host: &str) -> Result<Injury, Harnes
     let agent = scene.cluster.host(host)?.agent_pid();
     let agent = agent.ok_or_else(|| HarnessError::broken(format!("{host} has no agent")))?;
     processes::signal(agent, Signal::SIGSTOP);
+    scene.limits.note_stopped_agent(host);
     let frozen = host.to_owned();
     let heal = Box::new(move |cluster: &mut crate::Cluster| cluster.host(&frozen)?.resume(agent));
     Ok(Injury { told, lasts, cost: Cost::nothing(), heal })

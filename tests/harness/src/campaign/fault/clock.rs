@@ -117,6 +117,7 @@ impl Fault for OtherUptime {
         let told = format!("power off at {}, back with another uptime", scene.describe(&host));
         let cost = Cost::host_lost(&host).with_recovery(Duration::from_secs(2));
         scene.cluster.host(&host)?.crash_to(STRANGE_UPTIME_S)?;
+        scene.limits.note_stopped_agent(&host);
         let heal = Box::new(move |cluster: &mut Cluster| cluster.host(&host)?.ensure_started());
         Ok(Injury { told, lasts: long(rng), cost, heal })
     }

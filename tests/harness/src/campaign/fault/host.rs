@@ -41,6 +41,7 @@ fn crash(scene: &mut Scene, rng: &mut Rng, host: String) -> Result<Injury, Harne
     let (lasts, fails_over) = if rng.percent(25) { (span_ms(rng, 0, 900), false) } else { (long(rng), true) };
     let cost = Cost { fails_over, ..Cost::host_lost(&host) }.with_recovery(Duration::from_secs(2));
     scene.cluster.host(&host)?.crash()?;
+    scene.limits.note_stopped_agent(&host);
     let heal = Box::new(move |cluster: &mut Cluster| cluster.host(&host)?.ensure_started());
     Ok(Injury { told, lasts, cost, heal })
 }
@@ -57,6 +58,7 @@ impl Fault for Frozen {
         let host = scene.victim(rng)?;
         let told = format!("every process frozen at {}", scene.describe(&host));
         scene.cluster.host(&host)?.freeze()?;
+        scene.limits.note_stopped_agent(&host);
         Ok(Injury { told, lasts: long(rng), cost: Cost::host_lost(&host), heal: thaw(host) })
     }
 }
@@ -74,6 +76,7 @@ impl Fault for FrozenBriefly {
         let told = format!("every process frozen at {}", scene.describe(&host));
         let lasts = span_ms(rng, 700, 1_200);
         scene.cluster.host(&host)?.freeze()?;
+        scene.limits.note_stopped_agent(&host);
         let cost = Cost { fails_over: false, ..Cost::host_lost(&host) };
         Ok(Injury { told, lasts, cost: cost.with_recovery(Duration::from_secs(2)), heal: thaw(host) })
     }

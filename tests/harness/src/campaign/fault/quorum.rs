@@ -19,6 +19,9 @@ impl Fault for AgentsKilled {
 
     fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
         scene.cluster.hosts_mut().iter_mut().try_for_each(Host::kill_agent)?;
+        for host in scene.cluster.others(&[]) {
+            scene.limits.note_stopped_agent(&host);
+        }
         let cost = Cost::nothing().with_recovery(Duration::from_secs(3));
         let heal = Box::new(|cluster: &mut Cluster| {
             cluster.hosts_mut().iter_mut().try_for_each(Host::ensure_started)
@@ -71,6 +74,7 @@ impl Fault for MajorityCrashed {
         let told = format!("power off at {}, most of the voters", hosts.join(" and "));
         for host in &hosts {
             scene.cluster.host(host)?.crash()?;
+            scene.limits.note_stopped_agent(host);
         }
         let cost = Cost { hosts: hosts.iter().cloned().collect(), quorum_lost: true, ..Cost::nothing() };
         let heal = Box::new(move |cluster: &mut Cluster| {

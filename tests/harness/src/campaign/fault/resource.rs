@@ -39,17 +39,10 @@ impl Fault for ProcessorStarved {
         group.take_all(scene.cluster.host(&host)?.namespace())?;
         let kills_late = BTreeSet::from([host.clone()]);
         let cost = Cost { kills_late, ..Cost::services_of(&host) }.with_recovery(Duration::from_secs(5));
-        let has_two_faults = scene.has_two_faults;
-        let heal = Box::new(move |_: &mut Cluster| end(&group, has_two_faults));
+        scene.limits.note_limit(&host, &group);
+        let heal = Box::new(move |_: &mut Cluster| group.remove());
         Ok(Injury { told, lasts: long(rng), cost, heal })
     }
-}
-
-/// Removes a limit, and checks that it had an effect. Another fault may prevent that by killing or freezing the processes.
-fn end(group: &ControlGroup, has_two_faults: bool) -> Result<(), HarnessError> {
-    let was_felt = group.was_felt();
-    group.remove()?;
-    if was_felt || has_two_faults { Ok(()) } else { Err(HarnessError::broken("a limit was never met")) }
 }
 
 /// All CPUs are saturated. Guards and lease voters have a higher priority, so no service stops.
@@ -102,12 +95,12 @@ impl Fault for MemoryExhausted {
         })?;
         group.take(pid)?;
         std::fs::write(&limited, "").map_err(HarnessError::io("telling the agent to go on"))?;
-        let has_two_faults = scene.has_two_faults;
+        scene.limits.note_limit(&host, &group);
         let heal = Box::new(move |cluster: &mut Cluster| {
             let host = cluster.host(&host)?;
             host.kill_agent()?;
             std::fs::remove_file(&limited).map_err(HarnessError::io("removing a file"))?;
-            end(&group, has_two_faults)?;
+            group.remove()?;
             host.start()
         });
         Ok(Injury { told, lasts: long(rng), cost: Cost::nothing(), heal })
@@ -128,6 +121,7 @@ impl Fault for DescriptorsExhausted {
         let agent = scene.cluster.host(&host)?;
         agent.kill_agent()?;
         agent.start_under(&["/usr/bin/prlimit", DESCRIPTORS])?;
+        scene.limits.note_stopped_agent(&host);
         let heal = Box::new(move |cluster: &mut Cluster| {
             let host = cluster.host(&host)?;
             host.kill_agent()?;

@@ -23,7 +23,6 @@ use muster_test_support::PATIENCE;
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
-use crate::expect::comes_to_say;
 use crate::scene::NEVER_SUSPENDED;
 use crate::stage::{Played, Stage};
 
@@ -43,8 +42,8 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
         untimed.needing(&[unit::RABBITMQ]).shared("drivers::unit_of_rabbitmq", unit::of_rabbitmq),
         stage.shared("drivers::container_podman", |cluster| container::lives(cluster, Brand::Podman)),
         stage.shared("drivers::container_podman_in_time", |c| container::ends_in_time(c, Brand::Podman)),
-        stage.shared("drivers::container_podman_company", |c| container::keeps_company(c, Brand::Podman)),
-        stage.shared("drivers::container_podman_hangs", |c| container::engine_hangs(c, Brand::Podman)),
+        untimed.shared("drivers::container_podman_company", |c| container::keeps_company(c, Brand::Podman)),
+        untimed.shared("drivers::container_podman_hangs", |c| container::engine_hangs(c, Brand::Podman)),
         untimed.shared("drivers::container_podman_options", |c| {
             container::with(Brand::Podman, c, container::options::apply)
         }),
@@ -53,11 +52,11 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
         }),
         stage.shared("drivers::container_docker", |cluster| container::lives(cluster, Brand::Docker)),
         stage.shared("drivers::container_docker_in_time", |c| container::ends_in_time(c, Brand::Docker)),
-        stage.shared("drivers::container_docker_company", |c| container::keeps_company(c, Brand::Docker)),
+        untimed.shared("drivers::container_docker_company", |c| container::keeps_company(c, Brand::Docker)),
         stage.own("drivers::a_unit_and_a_podman_container_are_suspended", 3, |c| {
             suspension::kept(c, Brand::Podman)
         }),
-        stage.shared("drivers::groups", groups::hold_together),
+        untimed.shared("drivers::groups", groups::hold_together),
         stage.own("drivers::mounts_are_refused", 1, mounts::are_refused),
         stage.own("drivers::mounts_linger_ext4", 1, |c| mounts::lingering_mount_writes_nothing(c, "ext4")),
         stage
@@ -85,7 +84,7 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
         stage.own("drivers::vip_follows_the_gateway", 3, vip_faults::follows_the_gateway),
         stage.own("drivers::vip_repairs_itself", 1, vip_faults::repairs_itself),
         stage.shared("drivers::vip_moves_with_its_clients", vip::moves),
-        stage.shared("drivers::vip_of_somebody_else", vip::is_taken),
+        untimed.shared("drivers::vip_of_somebody_else", vip::is_taken),
     ];
     cases.into_iter().chain(container::restarts::trials(&untimed)).collect()
 }
@@ -99,7 +98,7 @@ struct Sign {
 }
 
 /// A driver, with a task that runs until it is stopped.
-trait Actor {
+trait Actor: Sync {
     /// The driver's name in service files.
     fn driver(&self) -> &'static str;
 
@@ -167,8 +166,20 @@ struct Scene<'a> {
     illness: PathBuf,
 }
 
+/// Equips all hosts concurrently, because an engine mostly waits while it starts.
+fn equip_all(cluster: &Cluster, actor: &dyn Actor) -> Played {
+    std::thread::scope(|scope| {
+        let threads = Vec::from_iter(
+            cluster.hosts().iter().map(|host| scope.spawn(move || actor.equip(cluster, host))),
+        );
+        threads.into_iter().try_for_each(|thread| {
+            thread.join().map_err(|_| HarnessError::broken("equipping a host panicked"))?
+        })
+    })
+}
+
 fn play(cluster: &mut Cluster, actor: &dyn Actor) -> Played {
-    cluster.hosts().iter().try_for_each(|host| actor.equip(cluster, host))?;
+    equip_all(cluster, actor)?;
     let service = format!("driver-{}", actor.called());
     let illness = cluster.dir().join(format!("{service}.ill"));
     let script = format!("! test -e {}", illness.display());
@@ -254,7 +265,7 @@ impl Scene<'_> {
 
 fn is_read(scene: &mut Scene) -> Played {
     let greeting = scene.actor.greeting();
-    comes_to_say(PATIENCE, &[greeting], || scene.cluster.musterctl(&["service", "logs", &scene.service]))
+    scene.cluster.ctl(&["service", "logs", &scene.service]).eventually_prints(&[greeting])
 }
 
 fn agent_goes(scene: &mut Scene) -> Played {

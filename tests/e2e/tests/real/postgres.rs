@@ -23,7 +23,8 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
     let with_haproxy = stage.needing(&[routing::HAPROXY]);
     let mut trials = vec![
         stage.own("postgres::the_primary_fails_and_its_address_follows", 3, failover::primary_fails),
-        stage.own(
+        // The primary is killed unless it freezes within 200 ms, which the CPU and disk load of other cases can prevent.
+        stage.own_serial(
             "postgres::a_blackout_keeps_the_primary_and_its_connections",
             3,
             blackout::keeps_the_primary,

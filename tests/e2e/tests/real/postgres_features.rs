@@ -6,7 +6,7 @@ mod plain;
 mod settings;
 
 use libtest_mimic::Trial;
-use muster_harness::{Cluster, HarnessError};
+use muster_harness::Cluster;
 
 use crate::postgres::support::{self, Database, Replication};
 use crate::stage::{Played, Stage};
@@ -20,20 +20,13 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
     ]
 }
 
-/// Forms a cluster with a long lease, so that a busy machine causes no failover.
-fn prepare(cluster: &mut Cluster) -> Result<Database, HarnessError> {
-    let db = Database::prepare(cluster)?;
-    cluster.musterctl(&["--yes", "cluster", "set", "timing.profile=cloud"])?.success()?;
-    Ok(db)
-}
-
 fn nodes(cluster: &Cluster) -> Vec<String> {
     cluster.others(&[])
 }
 
 /// Runs `musterctl service VERB db ARGS`, which must succeed.
 fn command(cluster: &Cluster, db: &Database, verb: &str, args: &[&str]) -> Played {
-    db.command(cluster, verb, args)?.success().map(drop).map_err(|error| db.with_logs(cluster, &error))
+    db.command(cluster, verb, args).succeeds().map_err(|error| db.with_logs(cluster, &error))
 }
 
 /// Waits until a query returns `expected` on every node.

@@ -14,8 +14,7 @@ use muster_harness::{Cluster, HarnessError, Host, processes, stamping, wait};
 use muster_test_support::PATIENCE;
 use nix::sys::signal::Signal;
 
-use super::{Actor, Sign, exec, play};
-use crate::expect::comes_to_say;
+use super::{Actor, Sign, equip_all, exec, play};
 use crate::stage::Played;
 
 /// Container limits: the required controller, the line in the service file, and the engine's field name and value.
@@ -92,7 +91,7 @@ pub fn with(brand: Brand, cluster: &mut Cluster, case: fn(&mut Cluster, Brand) -
         return muster_test_support::skip(&obstacle).map_err(HarnessError::broken);
     }
     let engines = Container::new(brand);
-    cluster.hosts().iter().try_for_each(|host| engines.equip(cluster, host))?;
+    equip_all(cluster, &engines)?;
     case(cluster, brand)?;
     engines.remove_engines()
 }
@@ -151,7 +150,7 @@ fn company(cluster: &mut Cluster, brand: Brand) -> Played {
     let word = cluster.dir().join("company-word");
     fs::write(&word, "s3cret").map_err(HarnessError::io("writing a secret"))?;
     let word = word.display().to_string();
-    cluster.musterctl(&["secret", "create", "company-word", "--from-file", &word])?.success()?;
+    cluster.ctl(&["secret", "create", "company-word", "--from-file", &word]).succeeds()?;
     let task = |name: &str, script: &str, more: &str| {
         format!(
             "[[service.task]]\nname = {name:?}\n[service.task.container]\nimage = {IMAGE:?}\nengine = {:?}\npull = \"never\"\n\
@@ -174,7 +173,7 @@ fn company(cluster: &mut Cluster, brand: Brand) -> Played {
         task("web", client, &format!("user = \"app\"\nports = [\"{PORT}:8081\"]\n")),
     );
     cluster.api().apply(&file)?;
-    comes_to_say(PATIENCE, &["heard s3cret as 1000"], || cluster.musterctl(&["service", "logs", service]))?;
+    cluster.ctl(&["service", "logs", service]).eventually_prints(&["heard s3cret as 1000"])?;
     let (host, known) = cluster
         .hosts()
         .iter()
@@ -205,12 +204,12 @@ fn company(cluster: &mut Cluster, brand: Brand) -> Played {
         return Err(HarnessError::broken(format!("secrets lie around: {}", left.stdout)));
     }
     cluster.api().remove_service(service)?;
-    wait::until(PATIENCE, "its port to be free again", || {
+    wait::until_with_backoff(PATIENCE, "its port to be free again", || {
         let rules = host.machine().run(std::path::Path::new("iptables"), &["-w", "-t", "nat", "-S"]);
         let rules = rules.map_err(|error| error.to_string())?.text();
         if rules.contains(&PORT.to_string()) { Err(rules) } else { Ok(()) }
     })?;
-    cluster.musterctl(&["secret", "remove", "company-word"])?.success().map(drop)
+    cluster.ctl(&["secret", "remove", "company-word"]).succeeds()
 }
 
 /// A hung engine does not stop running tasks, starts no new ones, and is reported.
@@ -247,11 +246,9 @@ fn hang(cluster: &mut Cluster, brand: Brand) -> Played {
 }
 
 fn is_named(cluster: &Cluster, service: &str, run: &Run) -> Played {
-    cluster.stamps().untouched(service, run)?;
+    cluster.uninterrupted(service, run)?;
     // Stopping the task does not need the engine, but starting it does.
-    cluster.musterctl(&["service", "restart", service, "--detach"])?.success()?;
-    comes_to_say(PATIENCE, &["does not respond"], || {
-        // JSON output is not wrapped.
-        cluster.musterctl(&["--output", "json", "service", "explain", service])
-    })
+    cluster.ctl(&["service", "restart", service, "--detach"]).succeeds()?;
+    // JSON output is not wrapped.
+    cluster.ctl(&["--output", "json", "service", "explain", service]).eventually_prints(&["does not respond"])
 }

@@ -13,7 +13,6 @@ use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
 use super::groups::end;
-use crate::expect::comes_to_say;
 use crate::stage::Played;
 
 const MIB: u64 = 1 << 20;
@@ -96,7 +95,7 @@ pub fn go_along(cluster: &mut Cluster, engine: Option<Brand>) -> Played {
     cluster.api().apply(&users_of(cluster, service, (&device, &path), engine))?;
     let starts = |cluster: &Cluster, count: u32| {
         let said = format!("start {count}");
-        comes_to_say(PATIENCE, &[&said], || cluster.musterctl(&["service", "logs", service, "--all-hosts"]))
+        cluster.ctl(&["service", "logs", service, "--all-hosts"]).eventually_prints(&[&said])
     };
     let first = cluster.stamps().running(service, PATIENCE)?;
     starts(cluster, 1)?;
@@ -175,7 +174,7 @@ fn users_of(cluster: &Cluster, service: &str, (device, path): (&str, &str), engi
 
 /// Waits until exactly `hosts` hosts have a temporary bind mount for a container in their own mount table.
 fn lent_on(cluster: &Cluster, hosts: usize) -> Played {
-    wait::until(PATIENCE, &format!("{hosts} hosts to see what is lent"), || {
+    wait::until_with_backoff(PATIENCE, &format!("{hosts} hosts to see what is lent"), || {
         let sees = |host: &&Host| {
             let found = host.machine().run(Path::new("grep"), &["-F", ".mounts+", "/proc/self/mounts"]);
             found.is_ok_and(|found| found.status == 0)
@@ -198,8 +197,8 @@ pub fn are_taken_back(cluster: &mut Cluster, brand: Brand) -> Played {
     let to = cluster.others(&[&old.node]).swap_remove(0);
     let engine = engines::processes(cluster.host(&to)?)?;
     // Wait until every host has found the image.
-    let could_move = || cluster.musterctl(&["--output", "json", "service", "explain", SERVICE]);
-    wait::unless_wrong(PATIENCE, "all hosts to have the image", || {
+    let could_move = || cluster.ctl(&["--output", "json", "service", "explain", SERVICE]).response();
+    wait::unless_wrong_with_backoff(PATIENCE, "all hosts to have the image", || {
         Ok(Some(could_move()?.text()).filter(|text| text.contains(engines::IMAGE)).map_or(Ok(()), Err))
     })?;
     engine.iter().for_each(|pid| processes::signal(*pid, Signal::SIGSTOP));
@@ -228,7 +227,7 @@ pub fn are_refused(cluster: &mut Cluster) -> Played {
             "[[service]]\nname = {SERVICE:?}\nenforcement = \"user\"\n[[service.task]]\nname = \"main\"\n\
              mounts = [{{ {mount} }}]\n[service.task.exec]\ncommand = [\"/bin/sleep\", \"1000\"]\n"
         ))?;
-        comes_to_say(limit, words, || cluster.musterctl(&["service", "explain", SERVICE]))?;
+        cluster.ctl(&["service", "explain", SERVICE]).within(limit).eventually_prints(words)?;
         cluster.api().remove_service(SERVICE)
     };
     let (device, other) = (&plain.device, &guarded.device);

@@ -6,7 +6,6 @@ use muster_harness::{Cluster, processes};
 use super::exec::Process;
 use super::unit::{REDIS, write};
 use super::{Actor, Sign};
-use crate::expect::says;
 use crate::stage::Played;
 
 /// The prerequisites of Debian's agent.
@@ -49,8 +48,9 @@ pub fn redis(cluster: &mut Cluster) -> Played {
     };
     let path = cluster.dir().join("agent.toml");
     write(&path, &file("confg = \"/etc/redis/redis.conf\""))?;
-    let refused = cluster.musterctl(&["service", "validate", "-f", &path.display().to_string()])?;
-    says(&refused, 78, &["it has no parameter 'confg'; its parameters are: bin, client_bin, config"])?;
+    cluster
+        .ctl(&["service", "validate", "-f", &path.display().to_string()])
+        .exits(78, &["it has no parameter 'confg'; its parameters are: bin, client_bin, config"])?;
     cluster.api().apply(&file("config = \"/etc/redis/redis.conf\""))?;
     let here = REDIS.answers(cluster)?;
     let is_redis = |pid: &nix::unistd::Pid| {

@@ -7,7 +7,6 @@ use muster_harness::machine::Started;
 use muster_harness::{Cluster, HarnessError, Host, stamping, wait};
 use muster_test_support::PATIENCE;
 
-use crate::expect::comes_to_say;
 use crate::stage::Played;
 
 pub const PROGRAM: &str = "/usr/bin/docker-registry";
@@ -31,16 +30,16 @@ fn start(host: &Host, store: &Path, asks_who: bool) -> Result<Started, HarnessEr
     let log = host.dir().join("registry.log");
     let registry = host.machine().spawn(Path::new(PROGRAM), &["serve", &config], &log)?;
     let (who, url) = (format!("{USER}:{PASSWORD}"), format!("http://{REGISTRY}/v2/"));
-    comes_to_say(PATIENCE, &["{}"], || {
-        host.machine()
-            .run(Path::new("curl"), &["-s", "--retry", "5", "--retry-connrefused", "-u", &who, &url])
+    wait::unless_wrong_with_backoff(PATIENCE, "the registry to respond", || {
+        let response = host.machine().run(Path::new("curl"), &["-s", "-u", &who, &url])?;
+        Ok(response.check(0, &["{}"]).map_err(|error| error.to_string()))
     })?;
     Ok(registry)
 }
 
 /// The digest that the service's history names.
 fn pinned_digest(cluster: &Cluster, service: &str) -> Result<String, HarnessError> {
-    wait::until(PATIENCE, "the image to be pinned", || {
+    wait::until_with_backoff(PATIENCE, "the image to be pinned", || {
         let history = cluster.musterctl(&["--output", "json", "service", "history", service]);
         let history = history.map_err(|error| error.to_string())?.stdout;
         let digest = history.rfind("sha256:").and_then(|at| history.get(at..at + DIGEST_CHARS));
@@ -73,9 +72,7 @@ pub fn is_asked_beforehand(cluster: &mut Cluster, brand: Brand) -> Played {
     };
     let is_refused = |tag: &str, why: &str| {
         cluster.api().apply(&file(tag))?;
-        comes_to_say(PATIENCE, &[why], || {
-            cluster.musterctl(&["--output", "json", "service", "explain", service])
-        })
+        cluster.ctl(&["--output", "json", "service", "explain", service]).eventually_prints(&[why])
     };
     if asks_who {
         is_refused("private", "authentication required")?;
@@ -85,14 +82,13 @@ pub fn is_asked_beforehand(cluster: &mut Cluster, brand: Brand) -> Played {
     cluster.api().apply(&file("1"))?;
     let old = cluster.stamps().running(service, PATIENCE)?;
     let pinned = format!("{name}@{}", pinned_digest(cluster, service)?);
-    let exported = cluster.musterctl(&["service", "export", service])?.success()?.stdout;
+    let exported = cluster.ctl(&["service", "export", service]).output()?.stdout;
     assert!(exported.contains(&format!("\"{name}:1\"")) && !exported.contains("sha256"), "{exported}");
     let path = cluster.hosts()[0].write("exported.toml", &exported)?.display().to_string();
-    let applied =
-        cluster.hosts()[0].musterctl(&["service", "apply", "--detach", "-f", &path])?.success()?.stdout;
+    let applied = cluster.hosts()[0].ctl(&["service", "apply", "--detach", "-f", &path]).output()?.stdout;
     assert!(applied.contains("unchanged"), "{applied}");
     for host in cluster.hosts() {
-        wait::until(PATIENCE, &format!("{} to have the image", host.name()), || {
+        wait::until_with_backoff(PATIENCE, &format!("{} to have the image", host.name()), || {
             engines::ask(host, brand, &[&format!("http://engine/images/{pinned}/json")])
                 .map_err(|error| error.to_string())
         })?;
@@ -102,5 +98,7 @@ pub fn is_asked_beforehand(cluster: &mut Cluster, brand: Brand) -> Played {
     cluster.stamps().next_run(service, &old, PATIENCE)?;
     cluster.network().heal(&old.node)?;
     cluster.whole()?;
-    cluster.api().remove_service(service)
+    cluster.api().remove_service(service)?;
+    // The container that was suspended has never run again.
+    cluster.stamps().never_two(service)
 }

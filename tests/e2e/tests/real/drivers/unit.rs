@@ -8,7 +8,6 @@ use muster_test_support::PATIENCE;
 
 use super::exec::Process;
 use super::{Actor, Sign};
-use crate::expect::{comes_to_say, first_response, says};
 use crate::scene::NEVER_SUSPENDED;
 use crate::stage::Played;
 
@@ -55,16 +54,15 @@ pub fn is_missing(cluster: &mut Cluster) -> Played {
     let path = cluster.dir().join("late.service");
     cluster.api().apply(&service(SERVICE, &path.display().to_string()))?;
     let missing = format!("has no unit {}", path.display());
-    comes_to_say(PATIENCE, &[&missing], || cluster.musterctl(&["service", "explain", SERVICE]))?;
+    cluster.ctl(&["service", "explain", SERVICE]).eventually_prints(&[&missing])?;
     write(&path, "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=/bin/echo here it is\n")?;
-    comes_to_say(PATIENCE, &["here it is"], || {
-        cluster.musterctl(&["service", "logs", SERVICE, "--all-hosts"])
-    })?;
+    cluster.ctl(&["service", "logs", SERVICE, "--all-hosts"]).eventually_prints(&["here it is"])?;
     write(&path, "[Service]\nType=dbus\nBusName=a.b\nExecStart=/bin/a\nPrivateTmp=yes\n")?;
     let file = cluster.dir().join("late.toml");
     write(&file, &service(SERVICE, &path.display().to_string()))?;
-    let refused = cluster.musterctl(&["service", "validate", "-f", &file.display().to_string()])?;
-    says(&refused, 78, &["late.toml:", "Type=dbus: the unit is ready once"])?;
+    cluster
+        .ctl(&["service", "validate", "-f", &file.display().to_string()])
+        .exits(78, &["late.toml:", "Type=dbus: the unit is ready once"])?;
     cluster.api().remove_service(SERVICE)
 }
 
@@ -95,10 +93,10 @@ pub fn is_slow(cluster: &mut Cluster) -> Played {
     let directory = Path::new("/run").join(DIRECTORY);
     std::fs::create_dir_all(directory.join("old/older")).map_err(HarnessError::io("leaving something"))?;
     cluster.api().apply(&service(SERVICE, &unit.display().to_string()))?;
-    comes_to_say(PATIENCE, &["finds []", "is up at last"], || {
-        cluster.musterctl(&["service", "logs", SERVICE, "--all-hosts"])
-    })?;
-    comes_to_say(PATIENCE, &["1 healthy"], || cluster.musterctl(&["service", "show", SERVICE]))?;
+    cluster
+        .ctl(&["service", "logs", SERVICE, "--all-hosts"])
+        .eventually_prints(&["finds []", "is up at last"])?;
+    cluster.ctl(&["service", "show", SERVICE]).eventually_prints(&["1 healthy"])?;
     cluster.api().remove_service(SERVICE)?;
     std::fs::remove_dir_all(directory).map_err(HarnessError::io("removing what was left"))
 }
@@ -132,22 +130,23 @@ pub fn of_debian(cluster: &mut Cluster) -> Played {
         servers.iter().map(|server| service(server.name, server.name) + opt_out(server.name)).collect();
     let path = cluster.dir().join("debian.toml");
     write(&path, &files)?;
-    let judged = cluster.musterctl(&["service", "validate", "-f", &path.display().to_string()])?;
-    says(&judged, 0, &["redis-server.service runs without these settings", "RemoveIPC"])?;
+    cluster
+        .ctl(&["service", "validate", "-f", &path.display().to_string()])
+        .prints(&["redis-server.service runs without these settings", "RemoveIPC"])?;
     cluster.api().apply(&files)?;
     for server in &servers {
         let here = server.answers(cluster)?;
         // A server answers before its unit has finished starting.
-        comes_to_say(PATIENCE, &["1 healthy"], || cluster.musterctl(&["service", "show", server.name]))?;
+        cluster.ctl(&["service", "show", server.name]).eventually_prints(&["1 healthy"])?;
         let (status, told) = server.reload;
-        says(&cluster.musterctl(&["service", "reload", server.name])?, status, &[told])?;
+        cluster.ctl(&["service", "reload", server.name]).exits(status, &[told])?;
         if status == 0 {
             // Wait for the reload to finish, because a stop would not.
-            comes_to_say(PATIENCE, &["  reloaded"], || cluster.musterctl(&["service", "logs", server.name]))?;
+            cluster.ctl(&["service", "logs", server.name]).eventually_prints(&["  reloaded"])?;
         }
         let to = cluster.others(&[&here]).swap_remove(0);
         cluster.api().move_service(server.name, &to, false)?;
-        wait::until(MOVE_LIMIT, &format!("{} to answer on {to}", server.name), || {
+        wait::until_with_backoff(MOVE_LIMIT, &format!("{} to answer on {to}", server.name), || {
             let there = server.answering_host(cluster)?;
             if there == to { Ok(()) } else { Err(format!("{there} answers")) }
         })?;
@@ -155,8 +154,7 @@ pub fn of_debian(cluster: &mut Cluster) -> Played {
         server.answers(cluster)?;
         cluster.whole()?;
     }
-    let logs = first_response(|| cluster.musterctl(&["service", "logs", "nginx", "--all-hosts"]))?;
-    says(&logs, 0, &["reloaded"])?;
+    cluster.ctl(&["service", "logs", "nginx", "--all-hosts"]).eventually_prints(&["reloaded"])?;
     servers.iter().try_for_each(|server| cluster.api().remove_service(server.name))
 }
 
@@ -185,13 +183,13 @@ pub fn of_rabbitmq(cluster: &mut Cluster) -> Played {
             node.filter(|node| is_it(node)).ok_or_else(|| format!("{:?}", status.services))
         })
     };
-    let ask = |cluster: &Cluster, words: &[&str]| {
-        cluster.musterctl(&[&["service", "exec", SERVICE, "--", "/usr/sbin/rabbitmqctl"], words].concat())
+    let rabbitmqctl = |words: &[&'static str]| {
+        [&["service", "exec", SERVICE, "--", "/usr/sbin/rabbitmqctl"], words].concat()
     };
     let tasks = format!("{NEVER_SUSPENDED}\n[[service.task]]");
     cluster.api().apply(&service(SERVICE, SERVICE).replace("[[service.task]]", &tasks))?;
     let first = is_up_on(cluster, &|_| true)?;
-    ask(cluster, &["add_vhost", "orders"])?.success()?;
+    cluster.ctl(&rabbitmqctl(&["add_vhost", "orders"])).succeeds()?;
     cluster.api().move_service(SERVICE, &cluster.others(&[&first])[0], false)?;
     let second = is_up_on(cluster, &|node| node != first)?;
     cluster.network().cut(&second)?;
@@ -203,7 +201,7 @@ pub fn of_rabbitmq(cluster: &mut Cluster) -> Played {
     }
     cluster.network().heal(&second)?;
     cluster.whole()?;
-    says(&ask(cluster, &["list_vhosts"])?, 0, &["orders"])?;
+    cluster.ctl(&rabbitmqctl(&["list_vhosts"])).prints(&["orders"])?;
     cluster.api().remove_service(SERVICE)
 }
 
@@ -234,7 +232,9 @@ pub const REDIS: Server = Server {
 impl Server {
     /// Waits until the server responds on exactly one host, and returns that host.
     pub fn answers(&self, cluster: &Cluster) -> Result<String, HarnessError> {
-        wait::until(PATIENCE, &format!("{} to answer", self.name), || self.answering_host(cluster))
+        wait::until_with_backoff(PATIENCE, &format!("{} to answer", self.name), || {
+            self.answering_host(cluster)
+        })
     }
 
     fn answering_host(&self, cluster: &Cluster) -> Result<String, String> {

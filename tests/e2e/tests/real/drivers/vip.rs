@@ -11,7 +11,6 @@ use muster_test_support::PATIENCE;
 use nix::unistd::Pid;
 
 use super::{Actor, Sign};
-use crate::expect::comes_to_say;
 use crate::stage::Played;
 
 const ADDRESS: &str = "10.77.0.50";
@@ -167,16 +166,16 @@ pub fn is_taken(cluster: &mut Cluster) -> Played {
         "[[service]]\nname = {SERVICE:?}\n[[service.task]]\nname = \"address\"\n[service.task.vip]\naddress = {ADDRESS:?}\n"
     );
     let played = cluster.api().apply(&file).and_then(|()| {
-        comes_to_say(PATIENCE, &["another machine has 10.77.0.50"], || {
-            cluster.musterctl(&["service", "explain", SERVICE])
-        })?;
+        cluster
+            .ctl(&["service", "explain", SERVICE])
+            .eventually_prints(&["another machine has 10.77.0.50"])?;
         let owner = word_behind("link/ether", &["-n", &switch, "-o", "link", "show", "sw0"]);
         let owner = owner.map_err(HarnessError::broken)?;
-        let logs = || cluster.musterctl(&["service", "logs", SERVICE, "--all-hosts"]);
-        comes_to_say(PATIENCE, &[&owner], logs)?;
+        let logs = || cluster.ctl(&["service", "logs", SERVICE, "--all-hosts"]);
+        logs().eventually_prints(&[&owner])?;
         cluster.api().remove_service(SERVICE)?;
         cluster.api().apply(&format!("{file}conflict_check = false\n"))?;
-        comes_to_say(PATIENCE, &["10.77.0.50 is held on eth0"], logs)
+        logs().eventually_prints(&["10.77.0.50 is held on eth0"])
     });
     tool::ip(&format!("-n {switch} addr del {ADDRESS}/32 dev sw0"))?;
     cluster.api().remove_service(SERVICE)?;

@@ -7,7 +7,6 @@ use muster_harness::{Cluster, HarnessError, Metronome, tool, wait};
 use muster_test_support::PATIENCE;
 
 use super::vip::{answers, holder};
-use crate::expect::{comes_to_say, says};
 use crate::stage::Played;
 
 const SERVICE: &str = "front";
@@ -86,12 +85,12 @@ fn recovers(
 }
 
 fn explains(cluster: &Cluster, words: &str) -> Played {
-    comes_to_say(PATIENCE, &[words], || cluster.musterctl(&["-o", "json", "service", "explain", SERVICE]))
+    cluster.ctl(&["-o", "json", "service", "explain", SERVICE]).eventually_prints(&[words])
 }
 
 /// Tables wrap their cells, so texts are compared in JSON.
 fn status_shows(cluster: &Cluster, words: &str) -> Played {
-    comes_to_say(PATIENCE, &[words], || cluster.musterctl(&["-o", "json", "status"]))
+    cluster.ctl(&["-o", "json", "status"]).eventually_prints(&[words])
 }
 
 /// The service leaves a host without carrier, cannot be moved there, and returns when any host has one again.
@@ -102,14 +101,14 @@ pub fn follows_the_carrier(cluster: &mut Cluster) -> Played {
     let first = reached(cluster, &[ADDRESS])?;
     let second = recovers(cluster, &[ADDRESS], "no carrier", || port(cluster, &first, "down"))?;
     explains(cluster, CAUSE)?;
-    let refused = cluster.musterctl(&["move", SERVICE, "--to", &first])?;
+    let refused = cluster.ctl(&["move", SERVICE, "--to", &first]).response()?;
     if refused.status == 0 || !refused.text().contains(CAUSE) {
         return Err(HarnessError::broken(format!("the move was not refused: {}", refused.text())));
     }
 
     cluster.hosts().iter().try_for_each(|host| port(cluster, host.name(), "down"))?;
     status_shows(cluster, &format!("is waiting for its host: it {CAUSE}"))?;
-    says(&cluster.musterctl(&["check"])?, 2, &[SERVICE])?;
+    cluster.ctl(&["check"]).exits(2, &[SERVICE])?;
     port(cluster, &first, "up")?;
     match reached(cluster, &[ADDRESS])? {
         third if third == first => Ok(()),
@@ -124,7 +123,7 @@ pub fn waits_in_a_pause(cluster: &mut Cluster) -> Played {
     let name = reached(cluster, &[ADDRESS])?;
     let process = || holder(&cluster.hosts()[0], SERVICE);
     let before = process()?;
-    says(&cluster.musterctl(&["cluster", "pause", "--for", "5m"])?, 0, &["paused"])?;
+    cluster.ctl(&["cluster", "pause", "--for", "5m"]).prints(&["paused"])?;
     port(cluster, &name, "down")?;
     explains(cluster, "eth1 has no carrier")?;
     let since = Moment::now();
@@ -137,7 +136,7 @@ pub fn waits_in_a_pause(cluster: &mut Cluster) -> Played {
         return Err(HarnessError::broken("the holder was restarted during the pause"));
     }
 
-    says(&cluster.musterctl(&["cluster", "resume"])?, 0, &["ended"])?;
+    cluster.ctl(&["cluster", "resume"]).prints(&["ended"])?;
     port(cluster, &name, "down")?;
     wait::until(PATIENCE, "the holder to exit", || {
         matches!(process(), Ok(None)).then_some(()).ok_or_else(|| "it runs".to_owned())
@@ -203,9 +202,9 @@ pub fn repairs_itself(cluster: &mut Cluster) -> Played {
 
     // The instance is not stopped for an update that no host can serve.
     apply(cluster, &[(OUTSIDE[0], "interface = \"eth9\"")])?;
-    comes_to_say(PATIENCE, &["was not touched", "no interface eth9"], || {
-        cluster.musterctl(&["-o", "json", "service", "history", SERVICE])
-    })?;
+    cluster
+        .ctl(&["-o", "json", "service", "history", SERVICE])
+        .eventually_prints(&["was not touched", "no interface eth9"])?;
     if holder(host, SERVICE)? != before {
         return Err(HarnessError::broken("the holder was stopped for an update that cannot work"));
     }

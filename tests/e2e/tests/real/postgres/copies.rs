@@ -17,7 +17,7 @@ const MARKER: &str = "written-after-the-standbys-were-lost";
 const DISK_OPTIONS: &str = "size=512m,uid=postgres,gid=postgres";
 
 pub fn lagging_and_diverged(cluster: &mut Cluster) -> Played {
-    let mut scene = Scene::open_steady(cluster, &Keys::default())?;
+    let mut scene = Scene::open(cluster, &Keys::default())?;
     for round in 0..rounds() {
         lagging_standby(&mut scene)?;
         diverged_primary(&mut scene, &format!("diverged_{round}"))?;
@@ -96,9 +96,9 @@ fn wiped_standby(scene: &mut Scene) -> Played {
     let missing = [format!("on {wiped} has no data"), format!("on {old} is lost")];
     let missing = missing.each_ref().map(String::as_str);
     scene.nobody_is_promoted(&missing)?;
-    says(&scene.db.command(scene.cluster, "explain", &[])?, 0, &missing)?;
-    says(&scene.cluster.musterctl(&["check"])?, 2, &[SERVICE, "primary"])?;
-    says(&scene.db.command(scene.cluster, "promote", &["--node", intact])?, 107, &["--accept-loss"])?;
+    scene.db.command(scene.cluster, "explain", &[]).prints(&missing)?;
+    scene.cluster.ctl(&["check"]).exits(2, &[SERVICE, "primary"])?;
+    scene.db.command(scene.cluster, "promote", &["--node", intact]).exits(107, &["--accept-loss"])?;
     scene.nothing_acknowledged(lost)?;
 
     scene.command("promote", &["--node", intact, "--accept-loss"])?;

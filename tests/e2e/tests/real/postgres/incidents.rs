@@ -7,7 +7,6 @@ use muster_harness::{Cluster, HarnessError, tool};
 
 use super::scene::Scene;
 use super::support::{Keys, Login, Session, TRUST, ensure};
-use crate::expect::{first_response, says};
 use crate::stage::Played;
 
 /// Leaves a transaction open that has more subtransactions than a snapshot can list.
@@ -30,7 +29,7 @@ fn until_problem(scene: &Scene, node: &str, text: &str) -> Played {
 }
 
 pub fn promoted_by_hand_and_power_cut(cluster: &mut Cluster) -> Played {
-    let mut scene = Scene::open_steady(cluster, &Keys::default())?;
+    let mut scene = Scene::open(cluster, &Keys::default())?;
     promoted_by_hand(&mut scene)?;
     power_cut_in_a_batch(&mut scene)
 }
@@ -47,7 +46,7 @@ fn promoted_by_hand(scene: &mut Scene) -> Played {
     })?;
     // The standby was writable until Muster noticed the promotion, and must not be any longer.
     scene.writer.excuse(&standby);
-    says(&scene.cluster.musterctl(&["check"])?, 2, &["could not fail over"])?;
+    scene.cluster.ctl(&["check"]).exits(2, &["could not fail over"])?;
     scene.verify()?;
     scene.crash(&old)?;
     scene
@@ -77,8 +76,10 @@ fn power_cut_in_a_batch(scene: &mut Scene) -> Played {
     nodes.iter().try_for_each(|node| scene.crash(node))?;
     nodes.iter().try_for_each(|node| scene.start(node))?;
     scene.settle()?;
-    let logs = first_response(|| scene.db.command(scene.cluster, "logs", &["--tail", "5000"]))?;
-    says(&logs, 0, &["reading its position with pg_waldump"])
+    scene
+        .db
+        .command(scene.cluster, "logs", &["--tail", "5000"])
+        .eventually_prints(&["reading its position with pg_waldump"])
 }
 
 pub fn replication_clients_and_full_connections(cluster: &mut Cluster) -> Played {
@@ -87,7 +88,7 @@ pub fn replication_clients_and_full_connections(cluster: &mut Cluster) -> Played
         parameters: "wal_level = 'logical'\nwal_keep_size = '32MB'\n".to_owned(),
         ..Keys::default()
     };
-    let mut scene = Scene::open_steady(cluster, &keys)?;
+    let mut scene = Scene::open(cluster, &keys)?;
     subscription(&scene)?;
     logical_client(&scene)?;
     full_connections(&scene)?;
@@ -126,7 +127,7 @@ fn logical_client(scene: &Scene) -> Played {
     tool::end(&mut consumer)?;
     outcome?;
     scene.settle()?;
-    let logs = first_response(|| scene.db.command(scene.cluster, "logs", &["--tail", "5000"]))?.text();
+    let logs = scene.db.command(scene.cluster, "logs", &["--tail", "5000"]).output()?.text();
     ensure(!logs.contains("exceeded stop_timeout"), "the shutdown waited for the logical client")?;
     scene.db.until_sql(scene.cluster, &old, "SHOW max_slot_wal_keep_size", "32MB")?;
     scene.db.until_sql(scene.cluster, &target, "SHOW max_slot_wal_keep_size", "-1")
@@ -193,7 +194,7 @@ impl Drop for Frozen {
 }
 
 pub fn hung_disk(cluster: &mut Cluster) -> Played {
-    let mut scene = Scene::open_steady(cluster, &Keys::default())?;
+    let mut scene = Scene::open(cluster, &Keys::default())?;
     let node = scene.settle()?.standbys().swap_remove(0);
     let (home, image) =
         (scene.db.home(&node).display().to_string(), scene.db.root().join("disk").display().to_string());
@@ -213,7 +214,7 @@ pub fn hung_disk(cluster: &mut Cluster) -> Played {
     let start = Moment::now();
     frozen.set("--freeze")?;
     until_problem(&scene, &node, "completes no writes")?;
-    says(&scene.cluster.musterctl(&["check"])?, 2, &["completes no writes"])?;
+    scene.cluster.ctl(&["check"]).exits(2, &["completes no writes"])?;
     scene.replaced(&node, "hung disk", start)?;
     drop(frozen);
     scene.settle().map(drop)

@@ -16,7 +16,7 @@ const BATCH_ROWS: u64 = 100_000;
 const COPY_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub fn two_gigabytes(cluster: &mut Cluster) -> Played {
-    let mut scene = Scene::open_steady(cluster, &Keys::default())?;
+    let mut scene = Scene::open(cluster, &Keys::default())?;
     let old = scene.primary()?;
     scene.sql(&old, "CREATE TABLE bulk (id int, filler text)")?;
     for _ in 0..BATCHES {

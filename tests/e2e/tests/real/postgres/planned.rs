@@ -5,11 +5,10 @@ use muster_harness::{Cluster, HarnessError};
 
 use super::scene::{Scene, rounds};
 use super::support::{Keys, ensure};
-use crate::expect::set_up;
 use crate::stage::Played;
 
 pub fn maintenance(cluster: &mut Cluster) -> Played {
-    let mut scene = Scene::open_steady(cluster, &Keys::default())?;
+    let mut scene = Scene::open(cluster, &Keys::default())?;
     for _ in 0..rounds() {
         agent_restarts(&mut scene)?;
         switchover(&mut scene)?;
@@ -23,6 +22,7 @@ pub fn maintenance(cluster: &mut Cluster) -> Played {
 fn agent_restarts(scene: &mut Scene) -> Played {
     let (timeline, primary) = (scene.settle()?.timeline, scene.primary()?);
     let started = scene.sql(&primary, "SELECT pg_postmaster_start_time()")?;
+    let start = Moment::now();
     for is_killed in [false, true] {
         let host = scene.cluster.host(&primary)?;
         if is_killed { host.kill_agent() } else { host.stop_agent().map(drop) }?;
@@ -31,6 +31,7 @@ fn agent_restarts(scene: &mut Scene) -> Played {
         scene.cluster.whole()?;
     }
     let status = scene.settle()?;
+    scene.cluster.not_suspended_since(&primary, start)?;
     ensure(status.timeline == timeline, format!("an agent restart caused an election: {}", status.json))?;
     ensure(
         scene.sql(&primary, "SELECT pg_postmaster_start_time()")? == started,
@@ -52,10 +53,10 @@ fn switchover(scene: &mut Scene) -> Played {
 
 fn drain(scene: &mut Scene) -> Played {
     let (old, start) = (scene.primary()?, Moment::now());
-    scene.cluster.musterctl(&["--yes", "drain", &old])?.success()?;
+    scene.cluster.ctl(&["--yes", "drain", &old]).succeeds()?;
     scene.replaced(&old, "drain", start)?;
     ensure(scene.sql(&old, "SELECT 1").is_err(), format!("the server on the drained node {old} still runs"))?;
-    set_up(|| scene.cluster.api().undrain(&old))?;
+    scene.cluster.api().undrain(&old)?;
     scene.settle().map(drop)
 }
 
@@ -84,7 +85,7 @@ fn move_standby(scene: &Scene) -> Played {
     let source = status.standbys().swap_remove(0);
     let instance =
         status.on(&source).and_then(|instance| instance.json["instance"].as_str()).unwrap_or_default();
-    scene.cluster.musterctl(&["--yes", "move", instance, "--to", &target])?.success()?;
+    scene.cluster.ctl(&["--yes", "move", instance, "--to", &target]).succeeds()?;
     scene.db.until(scene.cluster, &format!("{target} to replace {source}"), |status| {
         (status.is_healthy() && status.on(&source).is_none() && status.on(&target).is_some()).then_some(())
     })?;

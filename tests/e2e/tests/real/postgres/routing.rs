@@ -21,7 +21,7 @@ const READ_PORT: u16 = 5001;
 const CONNECTIONS: usize = 6;
 
 pub fn haproxy(cluster: &mut Cluster) -> Played {
-    let mut scene = Scene::open_steady(cluster, &Keys::default())?;
+    let mut scene = Scene::open(cluster, &Keys::default())?;
     let _proxy = start(scene.cluster)?;
     let (standbys, old) = (scene.settle()?.standbys(), scene.primary()?);
     routes(&scene, WRITE_PORT, &[&old])?;
@@ -66,7 +66,7 @@ fn routes(scene: &Scene, port: u16, nodes: &[&str]) -> Played {
             Session::open_from(&network.switch(), "127.0.0.1", &Login { port, ..Login::default() })?;
         session.value("SELECT host(inet_server_addr())")
     };
-    wait::until(PATIENCE, &format!("port {port} of HAProxy to lead to {nodes:?}"), || {
+    wait::until_with_backoff(PATIENCE, &format!("port {port} of HAProxy to lead to {nodes:?}"), || {
         let seen = (0..CONNECTIONS).map(|_| reached()).collect::<Result<BTreeSet<_>, _>>();
         let seen = seen.map_err(|error| error.to_string())?;
         if seen == expected { Ok(()) } else { Err(format!("it leads to {seen:?}")) }

@@ -23,20 +23,9 @@ pub struct Scene<'a> {
 }
 
 impl<'a> Scene<'a> {
-    /// Starts with the default lease of one second.
+    /// Forms the cluster, and starts the database and the load.
     pub fn open(cluster: &'a mut Cluster, keys: &Keys) -> Result<Self, HarnessError> {
         let db = Database::prepare(cluster)?;
-        Self::over(cluster, db, keys)
-    }
-
-    /// Starts with a longer lease, for cases that a failover caused by a busy machine would disturb.
-    pub fn open_steady(cluster: &'a mut Cluster, keys: &Keys) -> Result<Self, HarnessError> {
-        let db = Database::prepare(cluster)?;
-        cluster.musterctl(&["--yes", "cluster", "set", "timing.profile=cloud"])?.success()?;
-        Self::over(cluster, db, keys)
-    }
-
-    fn over(cluster: &'a mut Cluster, db: Database, keys: &Keys) -> Result<Self, HarnessError> {
         db.apply(cluster, keys)?;
         db.healthy(cluster)?;
         let writer = Writer::start(cluster, &db)?;
@@ -73,8 +62,10 @@ impl<'a> Scene<'a> {
 
     /// Runs `musterctl service VERB db ARGS`, which must succeed.
     pub fn command(&self, verb: &str, args: &[&str]) -> Played {
-        let finished = self.db.command(self.cluster, verb, args)?;
-        finished.success().map(drop).map_err(|error| self.db.with_logs(self.cluster, &error))
+        self.db
+            .command(self.cluster, verb, args)
+            .succeeds()
+            .map_err(|error| self.db.with_logs(self.cluster, &error))
     }
 
     /// Runs statements on a node.

@@ -20,8 +20,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use muster_harness::tool::Finished;
-use muster_harness::{Cluster, HarnessError, Host, wait};
+use muster_harness::{Cluster, Ctl, HarnessError, Host, wait};
 use muster_test_support::PATIENCE;
 use nix::unistd::User;
 
@@ -94,7 +93,7 @@ impl Database {
         cluster.hosts_mut().iter_mut().try_for_each(|host| db.prepare_host(host))?;
         cluster.form()?;
         let file = cluster.hosts()[0].write("password", PASSWORD)?.display().to_string();
-        cluster.musterctl(&["secret", "create", SECRET, "--from-file", &file])?.success()?;
+        cluster.ctl(&["secret", "create", SECRET, "--from-file", &file]).succeeds()?;
         Ok(db)
     }
 
@@ -151,9 +150,9 @@ impl Database {
         cluster.api().apply(&self.file(keys))
     }
 
-    /// Runs `musterctl --yes service VERB db ARGS`. The exit status is not checked.
-    pub fn command(&self, cluster: &Cluster, verb: &str, args: &[&str]) -> Result<Finished, HarnessError> {
-        cluster.musterctl(&[&["--yes", "service", verb, SERVICE], args].concat())
+    /// The command `musterctl --yes service VERB db ARGS`.
+    pub fn command<'a>(&self, cluster: &'a Cluster, verb: &str, args: &[&str]) -> Ctl<'a> {
+        cluster.ctl(&[&["--yes", "service", verb, SERVICE], args].concat())
     }
 
     /// Waits until `look` accepts the replication status. After a timeout the error includes the status and the task logs.
@@ -163,7 +162,7 @@ impl Database {
         what: &str,
         mut look: impl FnMut(&Replication) -> Option<T>,
     ) -> Result<T, HarnessError> {
-        let result = wait::until(PATIENCE, what, || {
+        let result = wait::until_with_backoff(PATIENCE, what, || {
             let seen = Replication::read(cluster)
                 .and_then(|status| look(&status).ok_or_else(|| status.json.to_string()));
             // Each poll starts a process, which competes with the servers.
@@ -199,11 +198,15 @@ impl Database {
 
     /// Waits until `query` returns `expected` on one node.
     pub fn until_sql(&self, cluster: &Cluster, node: &str, query: &str, expected: &str) -> Played {
-        let result = wait::until(PATIENCE, &format!("{query:?} to return {expected:?} on {node}"), || {
-            let value = self.sql(cluster, node, query).map_err(|error| error.to_string());
-            let seen = value.and_then(|value| if value == expected { Ok(()) } else { Err(value) });
-            seen.inspect_err(|_| wait::pass(Duration::from_millis(50)))
-        });
+        let result = wait::until_with_backoff(
+            PATIENCE,
+            &format!("{query:?} to return {expected:?} on {node}"),
+            || {
+                let value = self.sql(cluster, node, query).map_err(|error| error.to_string());
+                let seen = value.and_then(|value| if value == expected { Ok(()) } else { Err(value) });
+                seen.inspect_err(|_| wait::pass(Duration::from_millis(50)))
+            },
+        );
         result.map_err(|error| self.with_logs(cluster, &error))
     }
 

@@ -3,12 +3,12 @@
 use muster_harness::{Cluster, HarnessError};
 
 use super::plain::Plain;
-use super::{command, everywhere, nodes, prepare, until_problem};
+use super::{command, everywhere, nodes, until_problem};
 use crate::postgres::support::{Database, Keys, Writer, create_owned, ensure};
 use crate::stage::Played;
 
 pub fn in_place(cluster: &mut Cluster) -> Played {
-    let db = prepare(cluster)?;
+    let db = Database::prepare(cluster)?;
     let nodes = nodes(cluster);
     let (existing, foreign) = (Plain::of(&db, &nodes[1]), Plain::of(&db, &nodes[2]));
     create_owned(&foreign.data)?;

@@ -7,7 +7,7 @@ use muster_harness::{Cluster, HarnessError, tool, wait};
 use muster_test_support::PATIENCE;
 
 use super::plain::{Plain, RUNUSER};
-use super::{command, everywhere, prepare, until_problem};
+use super::{command, everywhere, until_problem};
 use crate::expect::ensure_safe;
 use crate::postgres::support::{Database, Keys, create_owned};
 use crate::stage::Played;
@@ -16,7 +16,7 @@ pub const OPENSSL: &str = "/usr/bin/openssl";
 const ROWS: &str = "SELECT string_agg(name, ' ' ORDER BY name) FROM steps";
 
 pub fn restore(cluster: &mut Cluster) -> Played {
-    let db = prepare(cluster)?;
+    let db = Database::prepare(cluster)?;
     let archive = db.root().join("archive");
     create_owned(&archive)?;
     create_certificate(&db)?;

@@ -4,7 +4,7 @@ use muster_harness::{Cluster, HarnessError, tool};
 use muster_test_support::length;
 use serde_json::json;
 
-use super::{command, everywhere, has_problem, nodes, prepare, until_problem};
+use super::{command, everywhere, has_problem, nodes, until_problem};
 use crate::postgres::support::{
     Database, Keys, Login, PASSWORD, SECRET, Session, TRUST, Writer, bin, ensure,
 };
@@ -14,7 +14,7 @@ use crate::stage::Played;
 const WITH_PASSWORD: &str = "host template1 all 10.77.0.0/24 scram-sha-256";
 
 pub fn change(cluster: &mut Cluster) -> Played {
-    let db = prepare(cluster)?;
+    let db = Database::prepare(cluster)?;
     db.apply(cluster, &Keys::default())?;
     db.healthy(cluster)?;
     let writer = Writer::start(cluster, &db)?;

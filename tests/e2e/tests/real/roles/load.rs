@@ -69,7 +69,7 @@ impl Load {
     /// Waits until a node has acknowledged a protected write that began after this call.
     pub fn progress(&self, node: &str) -> Played {
         let issued = EXISTING_ROW + BATCH * self.shared.batches.load(Ordering::Relaxed);
-        wait::until(PATIENCE, &format!("{node} to acknowledge a protected write"), || {
+        wait::until_with_backoff(PATIENCE, &format!("{node} to acknowledge a protected write"), || {
             let last = self.shared.rows().get(node).and_then(|rows| rows.last().copied());
             last.filter(|last| *last > issued).map(drop).ok_or_else(|| format!("its last row is {last:?}"))
         })

@@ -48,7 +48,7 @@ impl Service {
         install().map_err(HarnessError::io("installing the role commands"))?;
         cluster.form()?;
         let file = cluster.hosts()[0].write("password", PASSWORD)?.display().to_string();
-        cluster.musterctl(&["secret", "create", example.secret, "--from-file", &file])?.success()?;
+        cluster.ctl(&["secret", "create", example.secret, "--from-file", &file]).succeeds()?;
         Ok(Self { engine, root })
     }
 
@@ -78,8 +78,10 @@ impl Service {
 
     /// Runs `musterctl service VERB`, which must succeed.
     pub fn command(&self, cluster: &Cluster, verb: &str, args: &[&str]) -> Played {
-        let done = cluster.musterctl(&[&["--yes", "service", verb, SERVICE], args].concat())?;
-        done.success().map(drop).map_err(|error| self.with_logs(cluster, &error))
+        cluster
+            .ctl(&[&["--yes", "service", verb, SERVICE], args].concat())
+            .succeeds()
+            .map_err(|error| self.with_logs(cluster, &error))
     }
 
     /// Drops the traffic between a node and the servers of other nodes, until the node is healed.
@@ -95,7 +97,7 @@ impl Service {
         what: &str,
         accepts: impl Fn(&Replication) -> bool,
     ) -> Result<String, HarnessError> {
-        let result = wait::until(PATIENCE, what, || {
+        let result = wait::until_with_backoff(PATIENCE, what, || {
             let primary = Replication::read(cluster).and_then(|status| {
                 status.primary.clone().filter(|_| accepts(&status)).ok_or_else(|| status.json.to_string())
             });
@@ -128,7 +130,7 @@ impl Service {
         let primary = self.healthy(cluster)?;
         load.check(cluster, &primary)?;
         cluster.others(&[&primary]).iter().try_for_each(|node| {
-            wait::until(PATIENCE, &format!("{node} to have the rows of {primary}"), || {
+            wait::until_with_backoff(PATIENCE, &format!("{node} to have the rows of {primary}"), || {
                 // The last insert of a killed client may still commit.
                 let expected = self.engine.rows(cluster, &primary).map_err(|error| error.to_string())?;
                 let rows = self.engine.rows(cluster, node).map_err(|error| error.to_string())?;

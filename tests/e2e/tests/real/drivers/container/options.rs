@@ -2,9 +2,7 @@
 
 use muster_harness::engines::{self, Brand, IMAGE};
 use muster_harness::{Cluster, HarnessError};
-use muster_test_support::PATIENCE;
 
-use crate::expect::comes_to_say;
 use crate::stage::Played;
 
 /// The settings of the second container, which joins the network of the first.
@@ -55,7 +53,7 @@ pub fn apply(cluster: &mut Cluster, brand: Brand) -> Played {
         "has the device",
         "reached the alias",
     ];
-    comes_to_say(PATIENCE, &expected, || cluster.musterctl(&["service", "logs", service]))?;
+    cluster.ctl(&["service", "logs", service]).eventually_prints(&expected)?;
     let url = format!("http://engine/containers/muster-{service}-0-web/json");
     let mut known = cluster.hosts().iter().filter_map(|host| engines::ask(host, brand, &[&url]).ok());
     if !known.any(|description| description.contains(r#""team":"orders""#)) {

@@ -8,7 +8,6 @@ use muster_harness::engines::{self, Brand, IMAGE, Installed};
 use muster_harness::{Cluster, HarnessError, Host, wait};
 use muster_test_support::PATIENCE;
 
-use crate::expect::{first_output_with, says};
 use crate::stage::{Played, Stage};
 
 const PERL: &str = "/usr/bin/perl";
@@ -75,7 +74,7 @@ fn restarts(cluster: &Cluster, brand: Brand, engine: &mut Installed) -> Played {
     };
     let address = format!("{}:5353", host.address());
     let answers = |expected: &str| {
-        wait::until(PATIENCE, &format!("the answer '{expected}'"), || {
+        wait::until_with_backoff(PATIENCE, &format!("the answer '{expected}'"), || {
             let heard =
                 client.machine().run(Path::new(PERL), &["-MIO::Socket::INET", "-e", CLIENT, &address]);
             let heard = heard.map_err(|error| error.to_string())?;
@@ -91,15 +90,15 @@ fn restarts(cluster: &Cluster, brand: Brand, engine: &mut Installed) -> Played {
         engine.restart_with_live_restore(host)?;
         answers("run 1")?;
     }
-    cluster.musterctl(&["service", "restart", SERVICE, "--detach"])?.success()?;
+    cluster.ctl(&["service", "restart", SERVICE, "--detach"]).succeeds()?;
     answers("run 2")?;
     cluster.api().apply(&file(2))?;
     answers("run 3")?;
     // Data on existing hosts is found by this name.
     let volume = "muster-keeper-0-main-data-f71d4d78";
-    says(&cluster.musterctl(&["service", "logs", SERVICE])?, 0, &[volume])?;
+    cluster.ctl(&["service", "logs", SERVICE]).eventually_prints(&[volume])?;
     cluster.api().remove_service(SERVICE)?;
-    wait::until(PATIENCE, "the container to be removed", || {
+    wait::until_with_backoff(PATIENCE, "the container to be removed", || {
         let all = engines::ask(host, brand, &["http://engine/containers/json?all=1"]);
         let all = all.map_err(|error| error.to_string())?;
         if all.contains(SERVICE) { Err(all) } else { Ok(()) }
@@ -115,22 +114,22 @@ fn reason(cluster: &Cluster, brand: Brand, _: &mut Installed) -> Played {
         fs::write(&path, text).map_err(HarnessError::io(name)).map(|()| path.display().to_string())
     };
     let word = write("keeper-word", "s3cret")?;
-    cluster.musterctl(&["secret", "create", "keeper-word", "--from-file", &word])?.success()?;
+    cluster.ctl(&["secret", "create", "keeper-word", "--from-file", &word]).succeeds()?;
     let keys = "entrypoint = [\"/missing/s3cret\\u001b[2J\"]\nsecrets = { word = \"keeper-word\" }\n";
     let file = write("keeper.toml", &service(&cluster.hosts()[0], brand, IMAGE, keys))?;
     let expected = ["/missing/***", "no such file"];
     // JSON output is not wrapped.
     let apply = ["-o", "json", "--timeout", "60s", "service", "apply", "-f", &file];
-    says(&cluster.musterctl(&apply)?, 1, &expected)?;
+    cluster.ctl(&apply).exits(1, &expected)?;
     // The instance is retried after a backoff. During a retry, the general remedy of `status` mentions the logs.
     let status = (&["-o", "json", "status"][..], [&expected[..], &["service_unplaced"]].concat());
     let explain = (&["-o", "json", "service", "explain", SERVICE][..], expected.to_vec());
     for (command, words) in [status, explain] {
-        let text = first_output_with(PATIENCE, &words, || cluster.musterctl(command))?;
+        let text = cluster.ctl(command).eventually_exits(0, &words)?.text();
         if ["s3cret", "\\u001b", "service logs"].iter().any(|unwanted| text.contains(unwanted)) {
             return Err(HarnessError::broken(text));
         }
     }
     cluster.api().remove_service(SERVICE)?;
-    cluster.musterctl(&["secret", "remove", "keeper-word"])?.success().map(drop)
+    cluster.ctl(&["secret", "remove", "keeper-word"]).succeeds()
 }

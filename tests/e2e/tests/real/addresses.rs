@@ -8,7 +8,7 @@ use muster_harness::{Cluster, HarnessError, stamps, tool, wait};
 use muster_proto::v1;
 use muster_test_support::PATIENCE;
 
-use crate::expect::{comes_to_say, says};
+use crate::expect::says;
 use crate::stage::{Played, Stage};
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
@@ -28,11 +28,7 @@ fn moving(cluster: &mut Cluster) -> Played {
     cluster.stamps().running("moved", PATIENCE)?;
     let leader = cluster.api().leader()?;
     // Hosts report their addresses for replication only while a volume or an import exists.
-    says(
-        &cluster.musterctl(&["volume", "import", "git/data", "--node", &leader, "--from", "/srv"])?,
-        0,
-        &[],
-    )?;
+    cluster.ctl(&["volume", "import", "git/data", "--node", &leader, "--from", "/srv"]).succeeds()?;
     for (name, address) in cluster.others(&[&leader]).iter().zip(["10.77.0.101", "10.77.0.102"]) {
         // A new leader would open new connections anyway, so the term must not change.
         let term = raft(cluster)?.term;
@@ -41,8 +37,8 @@ fn moving(cluster: &mut Cluster) -> Played {
         cluster.host(name)?.start()?;
         follows(cluster, name)?;
         cluster.whole()?;
-        comes_to_say(PATIENCE, &[address], || cluster.musterctl(&["volume", "list"]))?;
-        says(&cluster.musterctl(&["move", "moved", "--to", name])?, 0, &[])?;
+        cluster.ctl(&["volume", "list"]).eventually_prints(&[address])?;
+        cluster.ctl(&["move", "moved", "--to", name]).succeeds()?;
         if raft(cluster)?.term != term {
             return Err(HarnessError::broken(format!("{name} was found by an election only")));
         }
@@ -70,7 +66,9 @@ fn all_at_once(cluster: &mut Cluster) -> Played {
 
 fn raft(cluster: &Cluster) -> Result<v1::RaftView, HarnessError> {
     let request = v1::GetRaftRequest { stale: false };
-    cluster.api().ask("raft status", move |mut agent| async move { agent.get_raft(request).await })
+    cluster
+        .api()
+        .ask_until_answered("raft status", move |mut agent| async move { agent.get_raft(request).await })
 }
 
 fn follows(cluster: &Cluster, name: &str) -> Played {
@@ -118,7 +116,7 @@ fn loopback(cluster: &mut Cluster) -> Played {
 /// Waits until the agent is running, but the others consider it down.
 fn unreachable(cluster: &mut Cluster, name: &str) -> Played {
     let host = cluster.host(name)?;
-    wait::until(PATIENCE, &format!("the agent of {name} to answer on its host"), || {
+    wait::until_with_backoff(PATIENCE, &format!("the agent of {name} to answer on its host"), || {
         host.get("/livez").map(|_| ())
     })?;
     cluster.api().until(PATIENCE, &format!("{name} to be missed"), |status| {
@@ -153,15 +151,11 @@ fn redundant_links(cluster: &mut Cluster) -> Played {
         tool::run_inside(&namespace, Path::new("iptables"), &rule)?.success()?;
         let endpoint = format!("{address}:{port}");
         links_are_down(cluster, &run.node, &[&endpoint])?;
-        says(
-            &cluster.musterctl(&["status"])?,
-            0,
-            &[&format!("voter {voter} at {endpoint}"), "check the cable"],
-        )?;
+        cluster.ctl(&["status"]).prints(&[&format!("voter {voter} at {endpoint}"), "check the cable"])?;
         cluster.network().heal(&run.node)?;
         links_are_down(cluster, &run.node, &[])?;
     }
-    cluster.stamps().untouched("linked", &run)
+    cluster.uninterrupted("linked", &run)
 }
 
 /// Waits until exactly these of the node's four links are down, each with a problem, and the others are up.
@@ -186,9 +180,9 @@ fn slow_witness(cluster: &mut Cluster) -> Played {
     cluster.form()?;
     let relay = Relay::insert(cluster.network(), "n3", weather)?;
     let words = ["from n1 to witness n3", "from n2 to witness n3", "above 75 ms", "timing.profile=sites"];
-    comes_to_say(PATIENCE, &words, || cluster.musterctl(&["status"]))?;
-    cluster.musterctl(&["cluster", "set", "timing.profile=sites"])?.success()?;
-    comes_to_say(PATIENCE, &["so that they use the new timing"], || cluster.musterctl(&["status"]))?;
+    cluster.ctl(&["status"]).eventually_prints(&words)?;
+    cluster.ctl(&["cluster", "set", "timing.profile=sites"]).succeeds()?;
+    cluster.ctl(&["status"]).eventually_prints(&["so that they use the new timing"])?;
     for name in ["n1", "n2", "n3"] {
         cluster.host(name)?.stop_agent()?;
         cluster.host(name)?.start()?;

@@ -92,13 +92,13 @@ fn open(cluster: &Cluster, service: &str, head: &str, host: &str) -> Result<Run,
 }
 
 fn session_of(cluster: &Cluster, host: &str) -> Result<Option<u64>, HarnessError> {
-    let status = cluster.api().status()?;
+    let status = cluster.api().wait_for_status()?;
     Ok(status.nodes.iter().find(|node| node.name == host).and_then(|node| node.session))
 }
 
 /// Checks that the service had exactly these runs, and that the last one is still running.
 fn only_runs(cluster: &Cluster, service: &str, expected: &[&Run]) -> Played {
     let last = expected.last().ok_or_else(|| HarnessError::broken("no run is expected"))?;
-    cluster.stamps().untouched(service, last)?;
+    cluster.uninterrupted(service, last)?;
     cluster.stamps().only(service, expected)
 }

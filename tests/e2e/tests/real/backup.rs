@@ -11,7 +11,7 @@ use muster_harness::{Cluster, HarnessError, wait};
 use muster_test_support::{PATIENCE, length};
 use serde_json::Value;
 
-use crate::expect::{comes_to_say, says, until_timeout};
+use crate::expect::{says, until_timeout};
 use crate::stage::{Played, Stage};
 
 const VOTERS: usize = 3;
@@ -43,14 +43,16 @@ impl Files {
 
 fn backups(cluster: &mut Cluster) -> Played {
     cluster.form()?;
-    let root = cluster.dir().join("backups");
+    // Muster refuses to schedule backups to a tmpfs, and the cluster's directory may be on one.
+    let disk = tempfile::tempdir_in("/var/tmp").map_err(HarnessError::io("a temporary directory"))?;
+    let root = disk.path().join("backups");
     fs::create_dir(&root).map_err(HarnessError::io("creating a directory"))?;
     let key = root.join("key").display().to_string();
-    let generated = cluster.musterctl(&["snapshot", "keygen", &key])?.success()?;
-    says(&cluster.musterctl(&["snapshot", "keygen", &key, "--yes"])?, 108, &["was not replaced"])?;
+    let generated = cluster.ctl(&["snapshot", "keygen", &key]).output()?;
+    cluster.ctl(&["snapshot", "keygen", &key, "--yes"]).exits(108, &["was not replaced"])?;
     let files = Files { root, key, recipient: generated.stdout.trim().to_owned() };
 
-    says(&cluster.musterctl(&["snapshot", "status"])?, 0, &["no backup of this cluster", "never"])?;
+    cluster.ctl(&["snapshot", "status"]).prints(&["no backup of this cluster", "never"])?;
     ensure(metric(cluster, LAST_SUCCESS)? == 0.0, "the metric shows a backup before the first one")?;
     ensure(!has_problem(cluster)?, "a cluster without backups has a problem")?;
     workers_get_no_backup(cluster, &files)?;
@@ -64,7 +66,7 @@ fn backups(cluster: &mut Cluster) -> Played {
 /// Creates a secret and services that no node can run, and returns their number.
 fn fill(cluster: &Cluster, files: &Files) -> Result<u64, HarnessError> {
     let value = files.write("password", PASSWORD)?;
-    says(&cluster.musterctl(&["secret", "create", "password", "--from-file", &value])?, 0, &["created"])?;
+    cluster.ctl(&["secret", "create", "password", "--from-file", &value]).prints(&["created"])?;
     let services = length::number("MUSTER_BACKUP_SERVICES", 20, 2000);
     let service = |number: &u64| {
         format!(
@@ -74,7 +76,7 @@ fn fill(cluster: &Cluster, files: &Files) -> Result<u64, HarnessError> {
     };
     for batch in (0..services).collect::<Vec<_>>().chunks(100) {
         let file = files.write("services.toml", batch.iter().map(service).collect::<String>())?;
-        cluster.musterctl(&["service", "apply", "-f", &file, "--detach"])?.success()?;
+        cluster.ctl(&["service", "apply", "-f", &file, "--detach"]).succeeds()?;
     }
     Ok(services)
 }
@@ -82,25 +84,26 @@ fn fill(cluster: &Cluster, files: &Files) -> Result<u64, HarnessError> {
 /// Returns the path of the last backup.
 fn save_through_every_voter(cluster: &Cluster, files: &Files, services: u64) -> Result<String, HarnessError> {
     let file = files.path("manual.age");
-    says(&cluster.musterctl(&["snapshot", "save", &file])?, 64, &["no recipient", "--recipient"])?;
+    cluster.ctl(&["snapshot", "save", &file]).exits(64, &["no recipient", "--recipient"])?;
     let save = ["snapshot", "save", &file, "--recipient", &files.recipient, "-o", "json"];
     for host in &cluster.hosts()[..VOTERS] {
         // An unchanged value would keep its revision.
         let value = files.write("password", format!("{PASSWORD}-{}", host.name()))?;
         let written =
-            cluster.musterctl(&["secret", "set", "password", "--from-file", &value, "-o", "json"])?;
+            cluster.ctl(&["secret", "set", "password", "--from-file", &value, "-o", "json"]).response()?;
         let written =
             json(written)?["revision"].as_u64().ok_or_else(|| HarnessError::broken("no revision"))?;
         let began = wait::Moment::now();
-        let saved = json(host.musterctl(&[&save[..], &["--yes"]].concat())?)?;
+        let saved = json(host.ctl(&[&save[..], &["--yes"]].concat()).response()?)?;
         println!(
             "    saved {} bytes through {} in {:?}",
             saved["backup"]["bytes"],
             host.name(),
             began.elapsed()
         );
-        let found =
-            json(cluster.musterctl(&["snapshot", "inspect", &file, "--key", &files.key, "-o", "json"])?)?;
+        let found = json(
+            cluster.ctl(&["snapshot", "inspect", &file, "--key", &files.key, "-o", "json"]).response()?,
+        )?;
         let content = &found["content"];
         let is_complete =
             content["services"] == services && content["secrets"] == 1 && content["nodes"] == VOTERS + 1;
@@ -112,11 +115,11 @@ fn save_through_every_voter(cluster: &Cluster, files: &Files, services: u64) -> 
             &format!("the checksums differ: {saved} {recorded} {found}"),
         )?;
     }
-    says(&cluster.musterctl(&save)?, 107, &["exists and will be replaced"])?;
+    cluster.ctl(&save).exits(107, &["exists and will be replaced"])?;
     let mode = fs::metadata(&file).map_err(HarnessError::io("the backup"))?.permissions().mode();
     ensure(mode & 0o777 == 0o600, "the backup is not private")?;
     wait_for_metric(cluster, LAST_SUCCESS)?;
-    comes_to_say(PATIENCE, &["snapshot save"], || cluster.musterctl(&["audit"]))?;
+    cluster.ctl(&["audit"]).eventually_prints(&["snapshot save"])?;
 
     let piped = format!(
         "'{0}' --endpoint 'unix:{1}/api.sock' snapshot save - --recipient {2} | '{0}' snapshot inspect - --key '{3}'",
@@ -130,17 +133,17 @@ fn save_through_every_voter(cluster: &Cluster, files: &Files, services: u64) -> 
 }
 
 fn damaged_files_are_refused(cluster: &Cluster, files: &Files, saved: &str) -> Played {
-    let inspect = |file: &str, key: &str| cluster.musterctl(&["snapshot", "inspect", file, "--key", key]);
+    let inspect = |file: &str, key: &str| cluster.ctl(&["snapshot", "inspect", file, "--key", key]);
     let mut bytes = fs::read(saved).map_err(HarnessError::io("reading the backup"))?;
-    says(&cluster.musterctl(&["snapshot", "inspect", saved])?, 0, &["not verified", "--key"])?;
+    cluster.ctl(&["snapshot", "inspect", saved]).prints(&["not verified", "--key"])?;
     let truncated = files.write("truncated.age", &bytes[..bytes.len() - 100])?;
-    says(&inspect(&truncated, &files.key)?, 78, &["truncated.age", "it is truncated"])?;
-    says(&cluster.musterctl(&["snapshot", "inspect", &truncated])?, 78, &["it is truncated"])?;
+    inspect(&truncated, &files.key).exits(78, &["truncated.age", "it is truncated"])?;
+    cluster.ctl(&["snapshot", "inspect", &truncated]).exits(78, &["it is truncated"])?;
     bytes[2000] ^= 1;
-    says(&inspect(&files.write("changed.age", bytes)?, &files.key)?, 78, &["it is corrupt"])?;
+    inspect(&files.write("changed.age", bytes)?, &files.key).exits(78, &["it is corrupt"])?;
     let other = files.path("other-key");
-    cluster.musterctl(&["snapshot", "keygen", &other])?.success()?;
-    says(&inspect(saved, &other)?, 78, &["not encrypted to the given key"])
+    cluster.ctl(&["snapshot", "keygen", &other]).succeeds()?;
+    inspect(saved, &other).exits(78, &["not encrypted to the given key"])
 }
 
 /// Root on a worker has no access to the keys of the CA and the secrets, and a backup must not provide it.
@@ -160,11 +163,11 @@ fn workers_get_no_backup(cluster: &mut Cluster, files: &Files) -> Played {
 fn schedule_to_a_command(cluster: &Cluster, files: &Files) -> Played {
     let schedule = |script: &str| {
         let line = ["snapshot", "schedule", "--every", "1h", "--keep", "7", "--recipient", &files.recipient];
-        cluster.musterctl(&[&line[..], &["--command", "/bin/sh", "-c", script]].concat())
+        cluster.ctl(&[&line[..], &["--command", "/bin/sh", "-c", script]].concat())
     };
-    says(&schedule("true")?, 1, &["without reading the whole backup"])?;
-    says(&schedule("echo bucket is full >&2; exit 3")?, 1, &["exit status: 3", "bucket is full"])?;
-    says(&cluster.musterctl(&["check"])?, 2, &["scheduled backup failed", "bucket is full"])?;
+    schedule("true").exits(1, &["without reading the whole backup"])?;
+    schedule("echo bucket is full >&2; exit 3").exits(1, &["exit status: 3", "bucket is full"])?;
+    cluster.ctl(&["check"]).exits(2, &["scheduled backup failed", "bucket is full"])?;
     wait_for_metric(cluster, LAST_FAILURE)?;
 
     // A new schedule kills a hanging command, including its children.
@@ -183,14 +186,14 @@ fn schedule_to_a_command(cluster: &Cluster, files: &Files) -> Played {
         "-c",
         &hanging,
     ];
-    cluster.musterctl(&line)?.success()?;
+    cluster.ctl(&line).succeeds()?;
     wait::until(PATIENCE, "the command to start", || {
         fs::metadata(&started).map_err(|error| error.to_string())
     })?;
     let root = files.root.display();
     let working = format!("flock {lock} cat > {root}/keep-$MUSTER_BACKUP_KEEP-$MUSTER_BACKUP_NAME");
-    says(&schedule(&working)?, 0, &["scheduled every", "the latest backup is muster-"])?;
-    says(&schedule(&working)?, 0, &["unchanged"])?;
+    schedule(&working).prints(&["scheduled every", "the latest backup is muster-"])?;
+    schedule(&working).prints(&["unchanged"])?;
     ensure(!has_problem(cluster)?, "the problem outlasts a good backup")?;
     let written = names_in(&files.root, "keep-7-muster-")?;
     ensure(written.len() == 1, &format!("the command wrote {written:?}"))?;
@@ -200,14 +203,12 @@ fn schedule_to_a_command(cluster: &Cluster, files: &Files) -> Played {
 fn schedule_to_a_directory(cluster: &mut Cluster, files: &Files) -> Played {
     let (directory, path) = (files.root.join("scheduled"), files.path("scheduled"));
     let line = ["snapshot", "schedule", "--every", "1s", "--keep", "2", "--directory", &path];
-    says(&cluster.musterctl(&line)?, 1, &["cannot write to", "create or mount the directory"])?;
+    cluster.ctl(&line).exits(1, &["cannot write to", "create or mount the directory"])?;
     ensure(has_problem(cluster)?, "a failed backup is no problem")?;
     fs::create_dir(&directory).map_err(HarnessError::io("creating a directory"))?;
     let foreign = format!("scheduled/muster-other-{:032x}-20200101T000000Z-1.age", 1);
     let foreign = files.write(&foreign, "the backup of another cluster")?;
-    comes_to_say(PATIENCE, &["\"state\": \"ok\""], || {
-        cluster.musterctl(&["snapshot", "status", "-o", "json"])
-    })?;
+    cluster.ctl(&["snapshot", "status", "-o", "json"]).eventually_prints(&["\"state\": \"ok\""])?;
 
     let mut seen = BTreeSet::new();
     let rounds = usize::try_from(length::number("MUSTER_BACKUP_ROUNDS", 4, 30)).unwrap_or(usize::MAX);
@@ -219,17 +220,17 @@ fn schedule_to_a_directory(cluster: &mut Cluster, files: &Files) -> Played {
     }
     let leader = cluster.api().until(PATIENCE, "the leader", |status| Ok(status.leader.clone()))?;
     cluster.host(&leader)?.crash()?;
-    wait::until(PATIENCE, "a backup by the new leader", || {
+    wait::until_with_backoff(PATIENCE, "a backup by the new leader", || {
         let status = status(cluster).map_err(|error| error.to_string())?;
         if status["last_good"]["node"] == leader.as_str() { Err(status.to_string()) } else { Ok(()) }
     })?;
-    says(&cluster.musterctl(&["snapshot", "save", &files.path("default.age")])?, 0, &["saved revision"])?;
+    cluster.ctl(&["snapshot", "save", &files.path("default.age")]).prints(&["saved revision"])?;
     verify(cluster, files, &files.path("default.age"))?;
 
-    says(&cluster.musterctl(&["snapshot", "schedule", "--off"])?, 0, &["removed"])?;
+    cluster.ctl(&["snapshot", "schedule", "--off"]).prints(&["removed"])?;
     ensure(status(cluster)?["state"] == "manual", "the schedule remains")?;
     // A backup that was in progress may still finish.
-    wait::until(PATIENCE, "two good backups to remain", || {
+    wait::until_with_backoff(PATIENCE, "two good backups to remain", || {
         let all = names_in(&directory, "").map_err(|error| error.to_string())?;
         let own: Vec<&String> = all.iter().filter(|name| !name.starts_with("muster-other-")).collect();
         let is_good = |name: &&String| verify(cluster, files, &format!("{path}/{name}")).is_ok();
@@ -239,7 +240,7 @@ fn schedule_to_a_directory(cluster: &mut Cluster, files: &Files) -> Played {
 }
 
 fn verify(cluster: &Cluster, files: &Files, file: &str) -> Played {
-    says(&cluster.musterctl(&["snapshot", "inspect", file, "--key", &files.key])?, 0, &["secrets: 1"])
+    cluster.ctl(&["snapshot", "inspect", file, "--key", &files.key]).prints(&["secrets: 1"])
 }
 
 fn names_in(directory: &Path, prefix: &str) -> Result<Vec<String>, HarnessError> {
@@ -249,7 +250,7 @@ fn names_in(directory: &Path, prefix: &str) -> Result<Vec<String>, HarnessError>
 }
 
 fn status(cluster: &Cluster) -> Result<Value, HarnessError> {
-    json(cluster.musterctl(&["snapshot", "status", "-o", "json"])?)
+    json(cluster.ctl(&["snapshot", "status", "-o", "json"]).response()?)
 }
 
 fn json(finished: Finished) -> Result<Value, HarnessError> {
@@ -263,13 +264,13 @@ fn has_problem(cluster: &Cluster) -> Result<bool, HarnessError> {
 }
 
 fn metric(cluster: &Cluster, name: &str) -> Result<f64, HarnessError> {
-    let page = wait::until(PATIENCE, "the metrics", || cluster.hosts()[1].get("/metrics"))?;
+    let page = wait::until_with_backoff(PATIENCE, "the metrics", || cluster.hosts()[1].get("/metrics"))?;
     let value = page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
     value.ok_or_else(|| HarnessError::broken(format!("there is no metric {name}")))
 }
 
 fn wait_for_metric(cluster: &Cluster, name: &str) -> Played {
-    wait::unless_wrong(PATIENCE, &format!("{name} to be set"), || {
+    wait::unless_wrong_with_backoff(PATIENCE, &format!("{name} to be set"), || {
         Ok(if metric(cluster, name)? > 0.0 { Ok(()) } else { Err("it is 0".to_owned()) })
     })
 }

@@ -4,7 +4,7 @@ use libtest_mimic::Trial;
 use muster_harness::{Cluster, HarnessError, Host, wait};
 use muster_test_support::PATIENCE;
 
-use crate::expect::{comes_to_say, first_response, says};
+use crate::expect::says;
 use crate::stage::{Played, Stage};
 
 /// Two instances on different hosts, so that at least one is remote to the contacted agent. Each logs the signals that it
@@ -25,24 +25,21 @@ fn reached(cluster: &mut Cluster) -> Played {
     both_run(cluster, "reached")?;
     let hosts = processes_are_told(cluster)?;
 
-    says(&cluster.musterctl(&["service", "signal", "reached", "HUP"])?, 0, &["reached/0", "reached/1"])?;
+    cluster.ctl(&["service", "signal", "reached", "HUP"]).prints(&["reached/0", "reached/1"])?;
     written(cluster, "reached", "heard it", 2)?;
-    says(&cluster.musterctl(&["service", "reload", "reached/1"])?, 0, &["reached/1"])?;
+    cluster.ctl(&["service", "reload", "reached/1"]).prints(&["reached/1"])?;
     written(cluster, "reached", "heard it", 3)?;
 
-    let beside = |whom: &str, script: &str| {
-        cluster.musterctl(&["service", "exec", whom, "--", "/bin/sh", "-c", script])
-    };
-    says(&beside("reached", "true")?, 64, &["specify one of them"])?;
+    let beside =
+        |whom: &str, script: &str| cluster.ctl(&["service", "exec", whom, "--", "/bin/sh", "-c", script]);
+    beside("reached", "true").exits(64, &["specify one of them"])?;
     for index in ["0", "1"] {
-        let said = beside(&format!("reached/{index}"), "echo beside $MUSTER_INSTANCE; cat; exit 3")?;
-        says(&said, 3, &[&format!("beside {index}")])?;
+        beside(&format!("reached/{index}"), "echo beside $MUSTER_INSTANCE; cat; exit 3")
+            .exits(3, &[&format!("beside {index}")])?;
     }
-    says(
-        &cluster.musterctl(&["service", "exec", "reached/0", "--", "no-such-command"])?,
-        127,
-        &["no-such-command"],
-    )?;
+    cluster
+        .ctl(&["service", "exec", "reached/0", "--", "no-such-command"])
+        .exits(127, &["no-such-command"])?;
 
     // The agent that has recorded these calls must write them to the audit trail before it stops.
     cluster.host("n1")?.stop_agent()?;
@@ -51,17 +48,17 @@ fn reached(cluster: &mut Cluster) -> Played {
 
     // The task keeps running, but cannot be reached without its agent.
     cluster.host(&hosts[1])?.stop_agent()?;
-    let said = cluster.musterctl(&["service", "signal", "reached", "HUP"])?;
+    let said = cluster.ctl(&["service", "signal", "reached", "HUP"]).once().response()?;
     cluster.host(&hosts[1])?.start()?;
     cluster.whole()?;
     says(&said, 1, &["reached/0", "signal sent", "reached/1", "could not be reached"])?;
 
     failing_reload(cluster)?;
     cluster.api().remove_service("reached")?;
-    says(&cluster.musterctl(&["service", "signal", "reached", "HUP"])?, 105, &["reached"])?;
+    cluster.ctl(&["service", "signal", "reached", "HUP"]).exits(105, &["reached"])?;
     // Audit entries are written with a delay.
     for verb in ["service signal", "service reload", "service exec"] {
-        wait::unless_wrong(PATIENCE, &format!("'{verb}' in the audit trail"), || {
+        wait::unless_wrong_with_backoff(PATIENCE, &format!("'{verb}' in the audit trail"), || {
             let trail = cluster.musterctl(&["audit"])?;
             // A narrow table wraps its lines.
             let told = trail.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -88,9 +85,9 @@ fn with_virtual_ip(cluster: &mut Cluster) -> Played {
          [[service.task]]\nname = 'address'\nvip = {{ address = '10.77.0.61' }}\n"
     ))?;
     written(cluster, "front", "is up", 1)?;
-    comes_to_say(PATIENCE, &["1 healthy"], || cluster.musterctl(&["service", "show", "front"]))?;
+    cluster.ctl(&["service", "show", "front"]).eventually_prints(&["1 healthy"])?;
     let call = |host: &Host, words: &[&str], status| {
-        let said = host.musterctl(&[&["-o", "json", "service"], words].concat())?;
+        let said = host.ctl(&[&["-o", "json", "service"], words].concat()).response()?;
         says(&said, status, &[])?;
         let reply: serde_json::Value =
             serde_json::from_str(&said.stdout).map_err(|error| HarnessError::broken(error.to_string()))?;
@@ -105,7 +102,7 @@ fn with_virtual_ip(cluster: &mut Cluster) -> Played {
         expect(call(host, &["signal", "front", "USR1"], 0)?, r#""server" null"#)?;
         written(cluster, "front", "rotated", earlier + 1)?;
         expect(call(host, &["reload", "front"], 0)?, r#""server" null"#)?;
-        says(&host.musterctl(&["service", "exec", "front", "--", "/bin/echo", "inside"])?, 0, &["inside"])?;
+        host.ctl(&["service", "exec", "front", "--", "/bin/echo", "inside"]).prints(&["inside"])?;
     }
     write(&broken, "line 3 is wrong\n")?;
     for host in cluster.hosts() {
@@ -121,20 +118,21 @@ fn failing_reload(cluster: &Cluster) -> Played {
     let command = "reload = [\"/bin/sh\", \"-c\", \"echo line 3 is wrong >&2; exit 1\"]\n";
     cluster.api().apply(&format!("{}{command}", REACHED.replace("reached", "faulty")))?;
     both_run(cluster, "faulty")?;
-    let failed = cluster.musterctl(&["service", "reload", "faulty", "-o", "json"])?;
-    says(&failed, 1, &["reload failed: the command exited with status 1: line 3 is wrong"])?;
+    cluster
+        .ctl(&["service", "reload", "faulty", "-o", "json"])
+        .exits(1, &["reload failed: the command exited with status 1: line 3 is wrong"])?;
     cluster.api().remove_service("faulty")
 }
 
 /// Waits until both instances have set their signal handlers, and the cluster knows that they run.
 fn both_run(cluster: &Cluster, service: &str) -> Played {
     written(cluster, service, "is up", 2)?;
-    comes_to_say(PATIENCE, &["2 healthy"], || cluster.musterctl(&["service", "show", service]))
+    cluster.ctl(&["service", "show", service]).eventually_prints(&["2 healthy"])
 }
 
 /// Waits until the instances have logged this line `times` times.
 fn written(cluster: &Cluster, service: &str, line: &str, times: usize) -> Played {
-    wait::unless_wrong(PATIENCE, &format!("'{line}' {times} times"), || {
+    wait::unless_wrong_with_backoff(PATIENCE, &format!("'{line}' {times} times"), || {
         let logs = cluster.musterctl(&["service", "logs", service])?;
         Ok(if logs.stdout.matches(line).count() >= times { Ok(()) } else { Err(logs.text()) })
     })
@@ -143,10 +141,10 @@ fn written(cluster: &Cluster, service: &str, line: &str, times: usize) -> Played
 /// Checks the PIDs that `service show` reports, and returns the hosts of the instances.
 fn processes_are_told(cluster: &Cluster) -> Result<[String; 2], HarnessError> {
     // The agent omits the processes of a host that takes more than a second to respond.
-    wait::unless_wrong(PATIENCE, "both hosts to report their processes", || {
-        let said = first_response(|| cluster.musterctl(&["service", "show", "reached", "-o", "json"]))?;
-        let shown: serde_json::Value = serde_json::from_str(&said.success()?.stdout)
-            .map_err(|error| HarnessError::broken(error.to_string()))?;
+    wait::unless_wrong_with_backoff(PATIENCE, "both hosts to report their processes", || {
+        let said = cluster.ctl(&["service", "show", "reached", "-o", "json"]).output()?;
+        let shown: serde_json::Value =
+            serde_json::from_str(&said.stdout).map_err(|error| HarnessError::broken(error.to_string()))?;
         Ok(verified_hosts(cluster, &shown)?.ok_or_else(|| shown.to_string()))
     })
 }

@@ -18,7 +18,7 @@ fn crash(cluster: &mut Cluster, service: &'static str, leads: bool) -> Played {
     let scene = Scene::open(cluster, service)?;
     let old = scene.run()?;
     scene.lead(&old.node, leads)?;
-    scene.cluster.stamps().untouched(service, &old)?;
+    scene.cluster.uninterrupted(service, &old)?;
     let fault = Moment::now();
     scene.cluster.host(&old.node)?.crash()?;
     let new = scene.failed_over(&old, "host crashed", fault)?;
@@ -28,6 +28,6 @@ fn crash(cluster: &mut Cluster, service: &'static str, leads: bool) -> Played {
     scene.cluster.host(&old.node)?.start()?;
     scene.cluster.whole()?;
     // The service does not fail back automatically.
-    scene.cluster.stamps().untouched(service, &new)?;
+    scene.cluster.uninterrupted(service, &new)?;
     scene.close()
 }

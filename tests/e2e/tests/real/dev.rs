@@ -10,12 +10,12 @@ use libtest_mimic::Trial;
 use muster_harness::binaries::Binaries;
 use muster_harness::stamps::Stamps;
 use muster_harness::tool::{self, Finished};
-use muster_harness::{HarnessError, Metronome, processes, wait};
+use muster_harness::{Ctl, HarnessError, Metronome, processes, wait};
 use muster_test_support::PATIENCE;
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
-use crate::expect::{comes_to_say, said, says};
+use crate::expect::{said, says};
 use crate::postgres;
 use crate::scene::failed_over_in_time;
 use crate::stage::{Played, Stage};
@@ -62,12 +62,12 @@ fn cut_and_heal() -> Played {
         }
     }
     let example = dev.dir().join("hello.toml").display().to_string();
-    says(&dev.ctl(&["service", "apply", "-f", &example])?, 0, &[])?;
+    dev.ctl(&["service", "apply", "-f", &example]).succeeds()?;
     let stamps = Stamps::new(dev.dir().join("stamps"));
     let old = stamps.running(SERVICE, PATIENCE)?;
     // Make the node the leader, which could otherwise wait indefinitely to commit a write once it is cut off.
-    wait::unless_wrong(PATIENCE, "the leadership transfer to be accepted", || {
-        let finished = dev.ctl(&["raft", "transfer-leader", "--to", &old.node])?;
+    wait::unless_wrong_with_backoff(PATIENCE, "the leadership transfer to be accepted", || {
+        let finished = dev.ctl(&["raft", "transfer-leader", "--to", &old.node]).response()?;
         Ok(if finished.status == 0 { Ok(()) } else { Err(finished.text()) })
     })?;
 
@@ -81,7 +81,7 @@ fn cut_and_heal() -> Played {
     // The request may use any agent, because the first one in the context may be cut off.
     dev.until_node(&old.node, "lost")?;
     let asked = wait::Moment::now();
-    says(&dev.ctl_at(&old.node, &["node", "cordon", "n2"])?, 106, &["no quorum"])?;
+    dev.ctl_at(&old.node, &["node", "cordon", "n2"]).once().exits(106, &["no quorum"])?;
     if asked.elapsed() > WRITE_LIMIT {
         return Err(HarnessError::broken("a leader that was cut off let its caller wait"));
     }
@@ -100,7 +100,7 @@ fn killed() -> Played {
     let _alone = KILLED.write().unwrap_or_else(PoisonError::into_inner);
     let mut first = Dev::start(&["--netns", "--nodes", "1"])?;
     let example = first.dir().join("hello.toml").display().to_string();
-    says(&first.ctl(&["service", "apply", "-f", &example])?, 0, &[])?;
+    first.ctl(&["service", "apply", "-f", &example]).succeeds()?;
     Stamps::new(first.dir().join("stamps")).running(SERVICE, PATIENCE)?;
     processes::signal(first.pid, Signal::SIGKILL);
     first.ended()?;
@@ -129,11 +129,11 @@ fn earlier() -> Played {
     let _alone = KILLED.write().unwrap_or_else(PoisonError::into_inner);
     let mut dev = Dev::start(&["--nodes", "1"])?;
     let example = dev.dir().join("hello.toml").display().to_string();
-    says(&dev.ctl(&["service", "apply", "-f", &example])?, 0, &[])?;
+    dev.ctl(&["service", "apply", "-f", &example]).succeeds()?;
     processes::signal(dev.pid, Signal::SIGKILL);
     dev.ended()?;
     dev.launch(&["--nodes", "2"])?;
-    says(&dev.ctl(&["service", "show", SERVICE])?, 0, &[SERVICE])?;
+    dev.ctl(&["service", "show", SERVICE]).prints(&[SERVICE])?;
     dev.until_node("n2", "alive")?;
     let muster = dev.binaries.muster.display().to_string();
     let dir = dev.dir().display().to_string();
@@ -151,7 +151,7 @@ fn postgres_example() -> Played {
         std::fs::read_to_string(dev.parent.path().join("log")).map_err(HarnessError::io("the output"))?;
     said("muster dev --example postgres", 0, &log, 0, &EXAMPLE_OUTPUT)?;
     let connection = log.lines().map(str::trim).find(|line| line.starts_with("host=")).unwrap_or_default();
-    says(&dev.ctl(&["--yes", "service", "switchover", "db"])?, 0, &[])?;
+    dev.ctl(&["--yes", "service", "switchover", "db"]).succeeds()?;
     let (clients, psql) = (format!("muster-dev-{}-net", dev.pid), postgres::support::bin().join("psql"));
     let inserted =
         tool::run_inside(&clients, &psql, &["-Xw", connection, "-c", "INSERT INTO demo VALUES (0)"])?;
@@ -227,20 +227,19 @@ impl Dev {
         self.parent.path().join("dev")
     }
 
-    /// Runs `musterctl` on the host itself, with the generated context.
-    fn ctl(&self, args: &[&str]) -> Result<Finished, HarnessError> {
-        let context = self.dir().join("context.toml").display().to_string();
-        let mut line = vec!["--context", &context];
-        line.extend_from_slice(args);
-        tool::run(&self.binaries.musterctl.display().to_string(), &line)
+    /// A `musterctl` command on the host itself, with the generated context.
+    fn ctl(&self, args: &[&str]) -> Ctl<'_> {
+        self.ctl_with("--context", &self.dir().join("context.toml"), args)
     }
 
-    /// Runs `musterctl` through the socket of one agent.
-    fn ctl_at(&self, node: &str, args: &[&str]) -> Result<Finished, HarnessError> {
-        let socket = self.dir().join(node).join("run/api.sock").display().to_string();
-        let mut line = vec!["--endpoint", &socket];
-        line.extend_from_slice(args);
-        tool::run(&self.binaries.musterctl.display().to_string(), &line)
+    /// A `musterctl` command through the socket of one agent.
+    fn ctl_at(&self, node: &str, args: &[&str]) -> Ctl<'_> {
+        self.ctl_with("--endpoint", &self.dir().join(node).join("run/api.sock"), args)
+    }
+
+    fn ctl_with(&self, option: &str, path: &Path, args: &[&str]) -> Ctl<'_> {
+        let (program, path) = (self.binaries.musterctl.display().to_string(), path.display().to_string());
+        Ctl::new(&[&[option, path.as_str()], args].concat(), move |line| tool::run(&program, line))
     }
 
     fn cable(&self, act: &str, node: &str) -> Result<Finished, HarnessError> {
@@ -250,7 +249,7 @@ impl Dev {
 
     fn until_node(&self, node: &str, state: &str) -> Result<(), HarnessError> {
         let state = format!("\"state\": \"{state}\"");
-        comes_to_say(PATIENCE, &[&state], || self.ctl(&["node", "show", node, "-o", "json"]))
+        self.ctl(&["node", "show", node, "-o", "json"]).eventually_prints(&[&state])
     }
 
     fn end(&mut self, how: Signal) -> Result<(), HarnessError> {

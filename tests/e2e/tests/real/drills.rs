@@ -10,7 +10,7 @@ use muster_proto::v1;
 use muster_test_support::{PATIENCE, length};
 use serde_json::Value;
 
-use crate::expect::{comes_to_say, ensure_safe, says};
+use crate::expect::{ensure_safe, says};
 use crate::members::make_leader;
 use crate::stage::{Played, Stage};
 
@@ -38,13 +38,13 @@ fn parse(text: &str) -> Result<Value, HarnessError> {
 
 /// Runs `musterctl … -o json`, which must exit with `status`.
 fn json(cluster: &Cluster, args: &[&str], status: i32) -> Result<Value, HarnessError> {
-    let finished = cluster.musterctl(&[args, &["-o", "json"]].concat())?;
+    let finished = cluster.ctl(&[args, &["-o", "json"]].concat()).response()?;
     says(&finished, status, &[])?;
     parse(&finished.stdout)
 }
 
 fn events(cluster: &Cluster, args: &[&str]) -> Result<Vec<Value>, HarnessError> {
-    let finished = cluster.musterctl(&[&["events", "-o", "json"], args].concat())?.success()?;
+    let finished = cluster.ctl(&[&["events", "-o", "json"], args].concat()).output()?;
     finished.stdout.lines().map(parse).collect()
 }
 
@@ -52,12 +52,12 @@ fn records(cluster: &Cluster) -> Result<Vec<v1::Recovery>, HarnessError> {
     let list = |mut client: muster_harness::api::Client| async move {
         client.list_recoveries(v1::ListRecoveriesRequest::default()).await
     };
-    Ok(cluster.api().ask("ListRecoveries", list)?.recoveries)
+    Ok(cluster.api().ask_until_answered("ListRecoveries", list)?.recoveries)
 }
 
 /// Waits until there are `count` records, of which the last one has recovered, and returns that one.
 fn recovered(cluster: &Cluster, count: usize) -> Result<v1::Recovery, HarnessError> {
-    wait::until(PATIENCE, "the failover to finish", || {
+    wait::until_with_backoff(PATIENCE, "the failover to finish", || {
         let all = records(cluster).map_err(|error| error.to_string())?;
         let last = all.last().filter(|last| all.len() == count && last.state == "recovered");
         last.cloned().ok_or_else(|| format!("{all:?}"))
@@ -76,7 +76,7 @@ fn declare(cluster: &Cluster, rto: &str) -> Result<Run, HarnessError> {
 }
 
 fn wait_for_margin(cluster: &Cluster, target: &str) -> Played {
-    wait::unless_wrong(PATIENCE, "the margin for a drill", || {
+    wait::unless_wrong_with_backoff(PATIENCE, "the margin for a drill", || {
         let finished = cluster.musterctl(&["drill", target, "--dry-run"])?;
         Ok(if finished.status == 0 { Ok(()) } else { Err(finished.text()) })
     })
@@ -121,7 +121,7 @@ fn check_phases(record: &v1::Recovery, fault: Moment, new: &Run) -> Played {
 fn crash_is_recorded(cluster: &mut Cluster) -> Played {
     cluster.form()?;
     let mut old = declare(cluster, "500ms")?;
-    says(&cluster.musterctl(&["recoveries"])?, 0, &["no matching failovers"])?;
+    cluster.ctl(&["recoveries"]).prints(&["no matching failovers"])?;
     let rounds = if length::is_long() { 10 } else { 1 };
     for round in 1..=rounds {
         let fault = Moment::now();
@@ -131,7 +131,7 @@ fn crash_is_recorded(cluster: &mut Cluster) -> Played {
         let summary = (record.cause.as_str(), &record.from, &record.to, record.rto_missed);
         require(summary == ("host-lost", &old.node, &new.node, true), format!("{record:?}"))?;
         check_phases(&record, fault, &new)?;
-        says(&cluster.musterctl(&["drill", SERVICE, "--yes"])?, 107, &[&old.node, "is lost", "MU1076"])?;
+        cluster.ctl(&["drill", SERVICE, "--yes"]).exits(107, &[&old.node, "is lost", "MU1076"])?;
         cluster.host(&old.node)?.start()?;
         cluster.whole()?;
         old = new;
@@ -144,20 +144,13 @@ fn crash_is_recorded(cluster: &mut Cluster) -> Played {
 }
 
 fn check_listing(cluster: &Cluster, host: &str) -> Played {
-    let table = cluster.musterctl(&[
-        "recoveries",
-        "--missed",
-        "--service",
-        SERVICE,
-        "--node",
-        host,
-        "--since",
-        "1h",
-    ])?;
+    let table = cluster
+        .ctl(&["recoveries", "--missed", "--service", SERVICE, "--node", host, "--since", "1h"])
+        .response()?;
     println!("{}", table.stdout);
     says(&table, 0, &["db/0", "host-lost", "500 ms", "missed"])?;
-    says(&cluster.musterctl(&["recoveries", "--since", "2999-01-01"])?, 0, &["no matching failovers"])?;
-    says(&cluster.musterctl(&["recoveries", "--service", "bd"])?, 105, &["there is no service bd"])?;
+    cluster.ctl(&["recoveries", "--since", "2999-01-01"]).prints(&["no matching failovers"])?;
+    cluster.ctl(&["recoveries", "--service", "bd"]).exits(105, &["there is no service bd"])?;
     let listed = json(cluster, &["recoveries", "--limit", "1"], 0)?;
     let record = &listed["recoveries"][0];
     let phases = record["phases"].as_object().into_iter().flatten().map(|(_, ms)| ms.as_u64());
@@ -165,7 +158,7 @@ fn check_listing(cluster: &Cluster, host: &str) -> Played {
         record["total_ms"].is_u64() && phases.sum::<Option<u64>>() == record["total_ms"].as_u64(),
         &listed,
     )?;
-    let problems = cluster.api().status()?.problems;
+    let problems = cluster.api().wait_for_status()?.problems;
     let advisory = problems.iter().any(|p| p.kind == "rto_missed" && p.advisory && p.service == SERVICE);
     require(advisory, format!("{problems:?}"))
 }
@@ -181,7 +174,7 @@ fn check_metrics(cluster: &Cluster, count: usize) -> Played {
         "muster_recoveries_in_progress 0".to_owned(),
     ];
     cluster.hosts().iter().try_for_each(|host| {
-        wait::until(PATIENCE, "the metrics of failovers", || {
+        wait::until_with_backoff(PATIENCE, "the metrics of failovers", || {
             let page = host.get("/metrics")?;
             let missing = expected.iter().find(|sample| !page.lines().any(|line| line == *sample));
             missing.map_or(Ok(()), |sample| Err(format!("{} does not report {sample}", host.name())))
@@ -214,15 +207,11 @@ fn check_overdue_failover(cluster: &mut Cluster, host: &str) -> Played {
         cluster.api().act_on_node(node, v1::act_on_node_request::Act::Cordon(true))?;
     }
     for target in [SERVICE, host] {
-        says(
-            &cluster.musterctl(&["drill", target, "--yes"])?,
-            107,
-            &["no other node can run instance db/0"],
-        )?;
+        cluster.ctl(&["drill", target, "--yes"]).exits(107, &["no other node can run instance db/0"])?;
     }
     cluster.host(host)?.crash()?;
-    comes_to_say(PATIENCE, &["overdue"], || cluster.musterctl(&["recoveries", "--missed"]))?;
-    says(&cluster.musterctl(&["check"])?, 2, &["db/0 has not recovered within its rto"])?;
+    cluster.ctl(&["recoveries", "--missed"]).eventually_prints(&["overdue"])?;
+    cluster.ctl(&["check"]).exits(2, &["db/0 has not recovered within its rto"])?;
     cluster.api().act_on_node(&others[0], v1::act_on_node_request::Act::Cordon(false))?;
     let record = recovered(cluster, count + 1)?;
     require(record.placed_ms > Some(record.detected_ms) && record.to == others[0], format!("{record:?}"))
@@ -231,18 +220,14 @@ fn check_overdue_failover(cluster: &mut Cluster, host: &str) -> Played {
 fn drills(cluster: &mut Cluster) -> Played {
     cluster.form()?;
     let mut run = declare(cluster, "30s")?;
-    says(
-        &cluster.musterctl(&["drill", SERVICE, "--dry-run"])?,
-        0,
-        &["db/0", "killed", "nothing was changed"],
-    )?;
-    says(&cluster.musterctl(&["drill", &run.node])?, 107, &["kills db/0", "--yes"])?;
-    says(&cluster.musterctl(&["drill", "absent", "--yes"])?, 105, &["no service or node absent"])?;
-    cluster.stamps().untouched(SERVICE, &run)?;
+    cluster.ctl(&["drill", SERVICE, "--dry-run"]).prints(&["db/0", "killed", "nothing was changed"])?;
+    cluster.ctl(&["drill", &run.node]).exits(107, &["kills db/0", "--yes"])?;
+    cluster.ctl(&["drill", "absent", "--yes"]).exits(105, &["no service or node absent"])?;
+    cluster.uninterrupted(SERVICE, &run)?;
 
     for round in 0..if length::is_long() { 10 } else { 1 } {
         wait_for_margin(cluster, SERVICE)?;
-        let report = cluster.musterctl(&["drill", "db/0", "--yes"])?;
+        let report = cluster.ctl(&["drill", "db/0", "--yes"]).response()?;
         println!("{}", report.stdout);
         says(&report, 0, &["db/0", "met", "leaves out the time to detect"])?;
         let (moved, _gap) = cluster.stamps().next_run(SERVICE, &run, PATIENCE)?;
@@ -259,7 +244,7 @@ fn drills(cluster: &mut Cluster) -> Played {
 fn drill_node(cluster: &Cluster, old: &Run) -> Result<Run, HarnessError> {
     wait_for_margin(cluster, &old.node)?;
     let report = json(cluster, &["drill", &old.node, "--yes"], 0)?;
-    let status = cluster.api().status()?;
+    let status = cluster.api().wait_for_status()?;
     let session = status.nodes.iter().find(|node| node.name == old.node).and_then(|node| node.session);
     require(session > report["revision"].as_u64(), format!("{} has no new session", old.node))?;
     let (new, gap) = cluster.stamps().next_run(SERVICE, old, PATIENCE)?;
@@ -302,7 +287,7 @@ fn check_missed_objective_and_names(cluster: &Cluster) -> Played {
     ))?;
     let service = format!("service/{name}");
     wait_for_margin(cluster, &service)?;
-    says(&cluster.musterctl(&["drill", name, "--yes"])?, 64, &["both a service and a node"])?;
+    cluster.ctl(&["drill", name, "--yes"]).exits(64, &["both a service and a node"])?;
     let report = json(cluster, &["drill", &service, "--yes"], 2)?;
     require(report["rto_missed"] == true && report["includes_detection"] == false, &report)?;
     let was_killed = report["recoveries"][0]["phases"]["place_ms"].as_u64().is_some_and(|ms| ms < 30_000);
@@ -310,7 +295,7 @@ fn check_missed_objective_and_names(cluster: &Cluster) -> Played {
 
     let node = format!("node/{}", report["recoveries"][0]["to"].as_str().unwrap_or_default());
     wait_for_margin(cluster, &node)?;
-    let report = cluster.musterctl(&["drill", &node, "--yes"])?;
+    let report = cluster.ctl(&["drill", &node, "--yes"]).response()?;
     println!("{}", report.stdout);
     says(&report, 2, &["was not replaced", "has a session again", "objectives missed: 1"])
 }

@@ -9,7 +9,7 @@ use muster_harness::{Cluster, HarnessError};
 use muster_test_support::{PATIENCE, length};
 
 use self::rig::{PASSWORD, Rig};
-use crate::expect::{comes_to_say, ensure_safe, says};
+use crate::expect::{ensure_safe, says};
 use crate::members::make_leader;
 use crate::stage::{Played, Stage};
 
@@ -34,61 +34,60 @@ fn faulty_devices(cluster: &mut Cluster) -> Played {
     broken_agents(rig, &node)?;
     orderly_shutdown(rig, &node)?;
 
-    let fenced = rig.ctl(&format!("node fence {node} --device pdu --yes"))?;
-    says(&fenced, 0, &["switched the power", "no session was closed", "has not passed a test"])?;
+    rig.ctl(&format!("node fence {node} --device pdu --yes")).prints(&[
+        "switched the power",
+        "no session was closed",
+        "has not passed a test",
+    ])?;
     rig.expect_file(&format!("{node}.actual"), "off")?;
-    says(&rig.ctl(&format!("node fence {other} --device pdu --yes"))?, 107, &["lose its quorum"])?;
-    says(&rig.ctl(&format!("node unfence {node}"))?, 0, &["device pdu switched the power"])?;
+    rig.ctl(&format!("node fence {other} --device pdu --yes")).exits(107, &["lose its quorum"])?;
+    rig.ctl(&format!("node unfence {node}")).prints(&["device pdu switched the power"])?;
     rig.cluster.whole()
 }
 
 fn mistakes(rig: &mut Rig<'_>, node: &str) -> Played {
-    let plain = rig.ctl("fence add x --agent fence_dummy --node n1 --param password=plain-horse")?;
-    says(&plain, 78, &["plain text", "--secret password="])?;
-    says(&rig.ctl("fence add x --agent fence_dummy --node n1 --node n2")?, 78, &["same plug"])?;
-    says(&rig.ctl("fence add x --agent fence_absent --node n9")?, 0, &["not installed", "no node named n9"])?;
-    says(&rig.ctl("fence remove x")?, 0, &["is removed"])?;
-    says(&rig.add_strip("pdu", "60s")?, 0, &["unchanged"])?;
-    says(&rig.ctl(&format!("node fence {node}"))?, 107, &["will cut the power", "--yes"])?;
-    says(&rig.ctl(&format!("node fence {node} --confirm --yes"))?, 1, &["refuted", "still sends heartbeats"])
+    rig.ctl("fence add x --agent fence_dummy --node n1 --param password=plain-horse")
+        .exits(78, &["plain text", "--secret password="])?;
+    rig.ctl("fence add x --agent fence_dummy --node n1 --node n2").exits(78, &["same plug"])?;
+    rig.ctl("fence add x --agent fence_absent --node n9").prints(&["not installed", "no node named n9"])?;
+    rig.ctl("fence remove x").prints(&["is removed"])?;
+    rig.add_strip("pdu", "60s").prints(&["unchanged"])?;
+    rig.ctl(&format!("node fence {node}")).exits(107, &["will cut the power", "--yes"])?;
+    rig.ctl(&format!("node fence {node} --confirm --yes")).exits(1, &["refuted", "still sends heartbeats"])
 }
 
 /// `fence_dummy` only writes a file. For a storage device, Muster cannot check more. For a power device, its success is false.
 fn debian_agent(rig: &mut Rig<'_>, node: &str) -> Played {
     let file = rig.write("dummy.status", "on")?;
     let add = format!("fence add dummy --agent fence_dummy --node {node} --param status_file={file}");
-    says(&rig.ctl(&format!("{add} --storage"))?, 0, &["is added"])?;
-    says(&rig.ctl(&format!("node fence {node} --yes"))?, 64, &["dummy and pdu", "--device"])?;
-    says(
-        &rig.ctl(&format!("node fence {node} --device dummy --yes"))?,
-        0,
-        &["storage access", "no session"],
-    )?;
+    rig.ctl(&format!("{add} --storage")).prints(&["is added"])?;
+    rig.ctl(&format!("node fence {node} --yes")).exits(64, &["dummy and pdu", "--device"])?;
+    rig.ctl(&format!("node fence {node} --device dummy --yes")).prints(&["storage access", "no session"])?;
     rig.expect_file("dummy.status", "off")?;
 
-    says(&rig.ctl(&add)?, 0, &["is changed"])?;
-    let test = rig.ctl(&format!("node fence {node} --test --device dummy --yes"))?;
-    says(&test, 1, &["was refuted", "still sends heartbeats", "switched on again"])?;
+    rig.ctl(&add).prints(&["is changed"])?;
+    rig.ctl(&format!("node fence {node} --test --device dummy --yes"))
+        .exits(1, &["was refuted", "still sends heartbeats", "switched on again"])?;
     rig.expect_file("dummy.status", "on")?;
-    says(&rig.ctl("check")?, 2, &["fence device dummy reported", "kept running"])?;
-    says(&rig.ctl("fence list")?, 0, &["refuted", "untested"])
+    rig.ctl("check").exits(2, &["fence device dummy reported", "kept running"])?;
+    rig.ctl("fence list").prints(&["refuted", "untested"])
 }
 
 fn broken_agents(rig: &mut Rig<'_>, node: &str) -> Played {
     let fence = |device: &str| format!("node fence {node} --device {device} --yes");
     rig.set_mode("fail")?;
-    says(&rig.ctl(&fence("pdu"))?, 1, &["action off failed", "login denied for [secret]"])?;
+    rig.ctl(&fence("pdu")).exits(1, &["action off failed", "login denied for [secret]"])?;
     rig.set_mode("stuck")?;
-    says(&rig.ctl(&fence("pdu"))?, 1, &["status does not report off"])?;
+    rig.ctl(&fence("pdu")).exits(1, &["status does not report off"])?;
     rig.set_mode("hang")?;
-    says(&rig.add_strip("slow", "2s")?, 0, &["is added"])?;
-    says(&rig.ctl(&fence("slow"))?, 1, &["action off timed out after 2s"])?;
+    rig.add_strip("slow", "2s").prints(&["is added"])?;
+    rig.ctl(&fence("slow")).exits(1, &["action off timed out after 2s"])?;
     rig.until_hanging(false)?;
     rig.set_mode("work")?;
 
     let mut stored = rig.cluster.logs(usize::MAX);
     for line in ["fence history -o json", "fence list -o json", "events -o json", "audit -o json"] {
-        stored += &rig.ctl(line)?.success()?.stdout;
+        stored += &rig.ctl(line).output()?.stdout;
     }
     let leaked = [PASSWORD, "plain-horse", "\\u001b"].into_iter().find(|text| stored.contains(text));
     require(leaked.is_none(), &format!("{leaked:?} was stored or logged"))
@@ -97,7 +96,7 @@ fn broken_agents(rig: &mut Rig<'_>, node: &str) -> Played {
 /// The heartbeats stop, but only because the host shut down gracefully.
 fn orderly_shutdown(rig: &mut Rig<'_>, node: &str) -> Played {
     rig.is_gentle = true;
-    let test = rig.ctl(&format!("node fence {node} --test --device pdu --yes"))?;
+    let test = rig.ctl(&format!("node fence {node} --test --device pdu --yes")).response()?;
     rig.is_gentle = false;
     says(&test, 1, &["ended its session itself", "switched on again"])?;
     rig.cluster.whole()
@@ -111,7 +110,7 @@ fn held_service(cluster: &mut Cluster) -> Played {
     rig.pass_test(&follower)?;
     rig.declare("db", "fence = \"power\"")?;
     let mut run = rig.cluster.stamps().running("db", PATIENCE)?;
-    says(&rig.ctl(&format!("node fence {} --test --yes", run.node))?, 107, &["interrupt db/0", "--force"])?;
+    rig.ctl(&format!("node fence {} --test --yes", run.node)).exits(107, &["interrupt db/0", "--force"])?;
     for _ in 0..length::number("MUSTER_FENCE_ROUNDS", 1, 5) {
         run = automatic_fence(rig, &run)?;
     }
@@ -127,7 +126,7 @@ fn next_run(rig: &mut Rig<'_>, service: &str, old: &Run) -> Result<Run, HarnessE
 
 fn stays_held(rig: &Rig<'_>, old: &Run, words: &[&str]) -> Played {
     let survivor = rig.survivor_of(&old.node)?;
-    comes_to_say(PATIENCE, words, || survivor.musterctl(&["service", "explain", "db"]))?;
+    survivor.ctl(&["service", "explain", "db"]).eventually_prints(words)?;
     let is_placed = rig.cluster.stamps().runs("db")?.iter().any(|run| run.generation > old.generation);
     ensure_safe(!is_placed, "the service was started before its previous host was fenced")
 }
@@ -139,8 +138,8 @@ fn automatic_fence(rig: &mut Rig<'_>, old: &Run) -> Result<Run, HarnessError> {
     rig.cluster.network().cut(node)?;
     stays_held(rig, old, &[&format!("waits for the fence of {node}: pdu: action off failed")])?;
     let survivor = rig.survivor_of(node)?;
-    says(&survivor.musterctl(&["check"])?, 2, &[&format!("musterctl node fence {node} --confirm")])?;
-    wait::until(PATIENCE, "a metric to count the held instance", || {
+    survivor.ctl(&["check"]).exits(2, &[&format!("musterctl node fence {node} --confirm")])?;
+    wait::until_with_backoff(PATIENCE, "a metric to count the held instance", || {
         let metrics = survivor.get("/metrics")?;
         metrics.contains("\nmuster_fence_held_instances 1").then_some(()).ok_or(metrics)
     })?;
@@ -148,8 +147,8 @@ fn automatic_fence(rig: &mut Rig<'_>, old: &Run) -> Result<Run, HarnessError> {
     let new = next_run(rig, "db", old)?;
     rig.expect_file(&format!("{node}.actual"), "off")?;
     rig.cluster.network().heal(node)?;
-    says(&rig.ctl(&format!("fence history {node}"))?, 0, &["automatic", "succeeded", "released 1"])?;
-    says(&rig.ctl(&format!("node unfence {node}"))?, 0, &["switched the power"])?;
+    rig.ctl(&format!("fence history {node}")).prints(&["automatic", "succeeded", "released 1"])?;
+    rig.ctl(&format!("node unfence {node}")).prints(&["switched the power"])?;
     rig.cluster.whole()?;
     Ok(new)
 }
@@ -160,13 +159,9 @@ fn confirmation(rig: &mut Rig<'_>, old: &Run) -> Played {
     rig.cluster.host(&old.node)?.crash()?;
     rig.until_hanging(true)?;
     stays_held(rig, old, &["waits for the fence of"])?;
-    says(
-        &rig.ctl(&format!("node fence {} --confirm --yes", old.node))?,
-        0,
-        &["1 held instance was released"],
-    )?;
+    rig.ctl(&format!("node fence {} --confirm --yes", old.node)).prints(&["1 held instance was released"])?;
     next_run(rig, "db", old)?;
-    says(&rig.ctl("audit -o json")?, 0, &[&format!("{} confirm", old.node)])?;
+    rig.ctl("audit -o json").eventually_prints(&[&format!("{} confirm", old.node)])?;
     rig.until_hanging(false)
 }
 
@@ -180,7 +175,7 @@ fn during_a_pause(cluster: &mut Cluster) -> Played {
     )?;
     let old = rig.cluster.stamps().running("db", PATIENCE)?;
     require(old.node == node, "the service does not run on the preferred host")?;
-    says(&rig.ctl("cluster pause --for 10m --reason test --yes")?, 0, &["3 of 3"])?;
+    rig.ctl("cluster pause --for 10m --reason test --yes").prints(&["3 of 3"])?;
 
     rig.set_mode("hang")?;
     let fence = rig.start(&format!("node fence {node} --yes"))?;
@@ -194,11 +189,11 @@ fn during_a_pause(cluster: &mut Cluster) -> Played {
         "    fence in a pause, from the leader change: {:.0} ms",
         millis(Moment(new.first_ns).since(start))
     );
-    require(rig.cluster.api().status()?.pause.is_some(), "the pause ended before the failover")?;
+    require(rig.cluster.api().wait_for_status()?.pause.is_some(), "the pause ended before the failover")?;
     rig.until_hanging(false)?;
     // Events come from the contacted agent, which may lag behind the leader.
-    wait::unless_wrong(PATIENCE, "the event of the new leader's attempt", || {
-        let events = rig.ctl("events -o json")?.success()?.stdout;
+    wait::unless_wrong_with_backoff(PATIENCE, "the event of the new leader's attempt", || {
+        let events = rig.ctl("events -o json").output()?.stdout;
         let attempts = events.matches(&format!("a fence of node {node} began (operator)")).count();
         Ok(if attempts >= 2 { Ok(()) } else { Err(events) })
     })?;

@@ -9,7 +9,6 @@ use muster_harness::campaign::fault::clock;
 use muster_harness::disk::Disk;
 use muster_harness::{Cluster, HarnessError, wait};
 
-use crate::expect::{comes_to_say, says};
 use crate::stage::{Played, Stage};
 
 /// The slowest probe runs every 10 s, and a report takes another second.
@@ -34,14 +33,16 @@ fn problems(cluster: &Cluster) -> Result<Vec<(String, String)>, String> {
 /// Waits for a problem, and verifies every way in which it is shown.
 fn is_reported(cluster: &Cluster, node: &str, kind: &str, text: &str) -> Played {
     let event = format!("{kind}: ");
-    comes_to_say(REPORT_LIMIT, &["ProblemFound", &event, text], || {
-        cluster.musterctl(&["events", "-o", "json"])
-    })?;
-    says(&cluster.musterctl(&["check", "-o", "json"])?, 2, &[text])?;
-    says(&cluster.musterctl(&["status", "--check", "-o", "json"])?, 2, &[kind, text])?;
+    cluster.ctl(&["events", "-o", "json"]).within(REPORT_LIMIT).eventually_prints(&[
+        "ProblemFound",
+        &event,
+        text,
+    ])?;
+    cluster.ctl(&["check", "-o", "json"]).exits(2, &[text])?;
+    cluster.ctl(&["status", "--check", "-o", "json"]).exits(2, &[kind, text])?;
     let series = format!("muster_problem{{node=\"{node}\",kind=\"{kind}\"");
     let host = cluster.hosts().iter().find(|host| host.name() == node).expect("a host of the cluster");
-    wait::until(REPORT_LIMIT, &series, || {
+    wait::until_with_backoff(REPORT_LIMIT, &series, || {
         let metrics = host.get("/metrics")?;
         metrics
             .lines()
@@ -52,7 +53,7 @@ fn is_reported(cluster: &Cluster, node: &str, kind: &str, text: &str) -> Played 
 }
 
 fn is_resolved(cluster: &Cluster) -> Played {
-    wait::until(REPORT_LIMIT, "all problems to be resolved", || {
+    wait::until_with_backoff(REPORT_LIMIT, "all problems to be resolved", || {
         let left = problems(cluster)?;
         if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
     })
@@ -79,11 +80,11 @@ fn hung_disk(cluster: &mut Cluster) -> Played {
     disk.stall(cluster.host("n3")?)?;
     let while_hung = || {
         is_reported(cluster, "n3", "disk_hung", "the disk of n3 is hung")?;
-        says(&cluster.musterctl(&["status"])?, 0, &["tolerates no failure"])?;
-        comes_to_say(REPORT_LIMIT, &["AgentGone"], || cluster.musterctl(&["events", "-o", "json"]))?;
+        cluster.ctl(&["status"]).prints(&["tolerates no failure"])?;
+        cluster.ctl(&["events", "-o", "json"]).within(REPORT_LIMIT).eventually_prints(&["AgentGone"])?;
         cluster.api().apply(&service("db", "", SLEEP))?;
-        comes_to_say(REPORT_LIMIT, &["running"], || cluster.musterctl(&["service", "list"]))?;
-        says(&cluster.musterctl(&["move", "db", "--to", "n3"])?, 107, &["n3"])
+        cluster.ctl(&["service", "list"]).within(REPORT_LIMIT).eventually_prints(&["running"])?;
+        cluster.ctl(&["move", "db", "--to", "n3"]).exits(107, &["n3"])
     };
     let outcome = while_hung();
     // A frozen file system would keep the host from being removed.
@@ -91,7 +92,7 @@ fn hung_disk(cluster: &mut Cluster) -> Played {
     shell(cluster, "n3", &format!("fsfreeze --unfreeze {}", data.display()))?;
     outcome?;
     is_resolved(cluster)?;
-    comes_to_say(REPORT_LIMIT, &["quorum 3/3, 1 may fail"], || cluster.musterctl(&["status"]))
+    cluster.ctl(&["status"]).within(REPORT_LIMIT).eventually_prints(&["quorum 3/3, 1 may fail"])
 }
 
 /// The disks of a majority are full, and the program that has filled them takes all space that becomes free.
@@ -107,12 +108,12 @@ fn full_disks(cluster: &mut Cluster) -> Played {
         cluster.whole()?;
         let reserve = cluster.host(node)?.data_dir().join("raft/reserve");
         let is_allocated = format!("test $(stat -c %b {}) -ge 16384", reserve.display());
-        wait::until(REPORT_LIMIT, "the reserve", || {
+        wait::until_with_backoff(REPORT_LIMIT, "the reserve", || {
             shell(cluster, node, &is_allocated).map_err(|error| error.to_string())
         })?;
     }
     cluster.api().apply(&service("db", "", SLEEP))?;
-    comes_to_say(REPORT_LIMIT, &["running"], || cluster.musterctl(&["service", "list"]))?;
+    cluster.ctl(&["service", "list"]).within(REPORT_LIMIT).eventually_prints(&["running"])?;
     for target in ["n2", "n1", "n3"] {
         for (node, disk) in &disks {
             disk.fill(cluster.host(node)?)?;
@@ -121,7 +122,7 @@ fn full_disks(cluster: &mut Cluster) -> Played {
         for round in 0..32 {
             cluster.api().annotate("db", "padding", &format!("{round:0200}"))?;
         }
-        says(&cluster.musterctl(&["move", "db", "--to", target])?, 0, &[])?;
+        cluster.ctl(&["move", "db", "--to", target]).once().succeeds()?;
     }
     is_reported(cluster, "n3", "disk_low", "the disk of n3 is full")?;
     for (node, _) in &disks {
@@ -169,7 +170,7 @@ fn wrong_clocks(cluster: &mut Cluster) -> Played {
     is_reported(cluster, &leader, "clock_skew", "ahead of the voters' clocks")?;
     nodes.iter().try_for_each(|node| set(node, "+20d"))?;
     let now_ms = muster_base::clock::wall_now().0;
-    wait::until(REPORT_LIMIT, "certificates from the future", || {
+    wait::until_with_backoff(REPORT_LIMIT, "certificates from the future", || {
         cluster
             .api()
             .annotate("db", "at", &muster_base::clock::wall_now().0.to_string())
@@ -190,12 +191,18 @@ fn wrong_clocks(cluster: &mut Cluster) -> Played {
     nodes.iter().try_for_each(|node| cluster.host(node)?.kill_agent())?;
     nodes.iter().try_for_each(|node| cluster.host(node)?.start())?;
     cluster.whole()?;
-    wait::until(REPORT_LIMIT, "the time to be set back, and then three new certificates", || {
-        let events = cluster.musterctl(&["events", "-o", "json"]).map_err(|error| error.to_string())?.text();
-        let renewals =
-            events.rsplit_once("ClockCorrected").map(|(_, later)| later.matches("CertificateIssued").count());
-        (renewals == Some(3)).then_some(()).ok_or(events)
-    })?;
+    wait::until_with_backoff(
+        REPORT_LIMIT,
+        "the time to be set back, and then three new certificates",
+        || {
+            let events =
+                cluster.musterctl(&["events", "-o", "json"]).map_err(|error| error.to_string())?.text();
+            let renewals = events
+                .rsplit_once("ClockCorrected")
+                .map(|(_, later)| later.matches("CertificateIssued").count());
+            (renewals == Some(3)).then_some(()).ok_or(events)
+        },
+    )?;
     is_resolved(cluster)
 }
 
@@ -231,9 +238,10 @@ fn conflicts_with_the_host(cluster: &mut Cluster) -> Played {
     cluster.api().apply(&service("db", &on("n3"), &format!("{mounts}\n{SLEEP}")))?;
     is_reported(cluster, "n2", "second_copy", "a second copy of service cache")?;
     is_reported(cluster, "n3", "hidden_data", "/data on n3 is not empty")?;
-    comes_to_say(REPORT_LIMIT, &["no_failover_target: an instance of"], || {
-        cluster.musterctl(&["events", "-o", "json"])
-    })?;
+    cluster
+        .ctl(&["events", "-o", "json"])
+        .within(REPORT_LIMIT)
+        .eventually_prints(&["no_failover_target: an instance of"])?;
 
     // The packaged agent has no capabilities, so it cannot read /proc/PID/exe.
     cluster.host("n1")?.kill_agent()?;
@@ -245,7 +253,7 @@ fn conflicts_with_the_host(cluster: &mut Cluster) -> Played {
     )?;
     is_reported(cluster, "n1", "program_replaced", "/server, which has been replaced")?;
     shell(cluster, "n2", "rm /run/systemd/units/*")?;
-    cluster.musterctl(&["service", "remove", "server", "db", "--yes"])?.success()?;
+    cluster.ctl(&["service", "remove", "server", "db", "--yes"]).succeeds()?;
     is_resolved(cluster)
 }
 
@@ -253,7 +261,7 @@ fn one_voter(cluster: &mut Cluster) -> Played {
     let token = cluster.host("n1")?.init()?;
     cluster.host("n1")?.start()?;
     let first = cluster.host("n1")?.endpoint();
-    comes_to_say(REPORT_LIMIT, &["leader n1"], || cluster.hosts()[0].musterctl(&["status"]))?;
+    cluster.hosts()[0].ctl(&["status"]).within(REPORT_LIMIT).eventually_prints(&["leader n1"])?;
     cluster.make_operator()?;
     cluster.host("n2")?.join(&token, &first)?;
     cluster.host("n2")?.start()?;
@@ -262,8 +270,8 @@ fn one_voter(cluster: &mut Cluster) -> Played {
     stray.init()?;
     stray.start()?;
     let context = stray.dir().join("other.toml").display().to_string();
-    comes_to_say(REPORT_LIMIT, &["leader n3"], || stray.musterctl(&["status"]))?;
-    stray.musterctl(&["user", "create", "other", "--role", "viewer", "--out", &context])?.success()?;
+    stray.ctl(&["status"]).within(REPORT_LIMIT).eventually_prints(&["leader n3"])?;
+    stray.ctl(&["user", "create", "other", "--role", "viewer", "--out", &context]).succeeds()?;
     let (musterctl, log) =
         (cluster.binaries().musterctl.display().to_string(), cluster.dir().join("stray.log"));
     let calls = format!(
@@ -272,16 +280,17 @@ fn one_voter(cluster: &mut Cluster) -> Played {
     let _calling = cluster.host("n3")?.machine().spawn(Path::new("sh"), &["-c", &calls], &log)?;
     is_reported(cluster, "n1", "single_voter", "n1 is the only voter")?;
     is_reported(cluster, "n1", "foreign_caller", "of another cluster")?;
-    says(&cluster.musterctl(&["drain", "n1", "--dry-run"])?, 0, &["rebooting n1 would break the quorum"])?;
+    cluster.ctl(&["drain", "n1", "--dry-run"]).eventually_prints(&["rebooting n1 would break the quorum"])?;
     let version = cluster.host("n1")?.muster_plain(&["--version"])?.text().trim().replace("muster ", "");
-    comes_to_say(REPORT_LIMIT, &[&format!("\"guard_version\": \"{version}\"")], || {
-        cluster.musterctl(&["node", "list", "-o", "json"])
-    })?;
+    cluster
+        .ctl(&["node", "list", "-o", "json"])
+        .within(REPORT_LIMIT)
+        .eventually_prints(&[&format!("\"guard_version\": \"{version}\"")])?;
     let series = ["agent", "guard"]
         .map(|of| format!("muster_build_info{{component=\"{of}\",version=\"{version}\"}} 1"));
     // The agent of n2 may not have reached its guard yet.
     let host = cluster.host("n2")?;
-    wait::until(REPORT_LIMIT, "the versions in the metrics of n2", || {
+    wait::until_with_backoff(REPORT_LIMIT, "the versions in the metrics of n2", || {
         let metrics = host.get("/metrics")?;
         crate::expect::said("/metrics", 0, &metrics, 0, &[&series[0], &series[1]])
             .map_err(|error| error.to_string())

@@ -9,7 +9,7 @@ use muster_harness::{Cluster, HarnessError, wait};
 use muster_proto::v1::act_on_service_request::Act;
 use muster_test_support::PATIENCE;
 
-use crate::expect::{comes_to_say, first_response, says, set_up};
+use crate::expect::says;
 use crate::members::catches_up;
 use crate::stage::{Played, Stage};
 
@@ -65,23 +65,21 @@ fn followed(cluster: &mut Cluster) -> Played {
     catches_up(cluster, ASKED)?;
 
     // The logs of the current host, and then those of all hosts on which the service has run.
-    let now = first_response(|| cluster.musterctl(&["service", "logs", "talker"]))?;
+    let now = cluster.ctl(&["service", "logs", "talker"]).response()?;
     says(&now, 0, &[&begins_on(&third)])?;
     if third != first && now.text().contains(&begins_on(&first)) {
         return Err(HarnessError::broken(format!("{first} was not asked for: {}", now.text())));
     }
     let all = ["service", "logs", "talker", "--all-hosts"];
-    let all = first_response(|| cluster.musterctl(&all))?;
-    says(&all, 0, &[&begins_on(&first), &begins_on(&second), &begins_on(&third)])?;
+    cluster.ctl(&all).prints(&[&begins_on(&first), &begins_on(&second), &begins_on(&third)])?;
 
     // The output of a stopped service remains on its last host.
-    set_up(|| cluster.api().act_on_service("talker", Act::Wanted(false)))?;
+    cluster.api().act_on_service("talker", Act::Wanted(false))?;
     cluster.api().until(PATIENCE, "the service to be stopped", |status| {
         let found = status.services.iter().find(|service| service.name == "talker");
         found.filter(|service| service.state == "stopped").map(|_| ()).ok_or_else(|| format!("{found:?}"))
     })?;
-    let stopped = first_response(|| cluster.musterctl(&["service", "logs", "talker"]))?;
-    says(&stopped, 0, &[&begins_on(&third)])?;
+    cluster.ctl(&["service", "logs", "talker"]).prints(&[&begins_on(&third)])?;
 
     // A follower exits once the service is removed.
     cluster.api().remove_service("talker")?;
@@ -101,7 +99,7 @@ fn told_to_the_end(cluster: &mut Cluster) -> Played {
     let mut follower = Follower(follower);
     sees(&log, &[&host])?;
     cluster.host(&host)?.stop_agent()?;
-    set_up(|| cluster.api().act_on_service("talker", Act::Remove(true)))?;
+    cluster.api().act_on_service("talker", Act::Remove(true))?;
     cluster.host(&host)?.start()?;
     follower.ends()?;
     let text = std::fs::read_to_string(&log).map_err(HarnessError::io("what the follower saw"))?;
@@ -118,7 +116,7 @@ fn known_at_once(cluster: &mut Cluster) -> Played {
     cluster.api().apply(&elsewhere)?;
     let host = place(cluster, None)?;
     // The instance is running before it has printed anything.
-    comes_to_say(PATIENCE, &[&begins_on(&host)], || cluster.musterctl(&["service", "logs", "talker"]))?;
+    cluster.ctl(&["service", "logs", "talker"]).eventually_prints(&[&begins_on(&host)])?;
     cluster.host(ASKED)?.start()?;
     answered(cluster, 0)?;
     cluster.host(ASKED)?.stop_agent()?;
@@ -147,11 +145,11 @@ fn without_a_quorum(cluster: &mut Cluster) -> Played {
     cluster.api().apply(TALKER)?;
     let left = place(cluster, None)?;
     // The instance is running before it has printed anything.
-    comes_to_say(PATIENCE, &[&begins_on(&left)], || cluster.musterctl(&["service", "logs", "talker"]))?;
+    cluster.ctl(&["service", "logs", "talker"]).eventually_prints(&[&begins_on(&left)])?;
     for host in cluster.others(&[&left]) {
         cluster.host(&host)?.crash()?;
     }
-    says(&cluster.musterctl(&["service", "logs", "talker"])?, 0, &[&begins_on(&left)])
+    cluster.ctl(&["service", "logs", "talker"]).once().prints(&[&begins_on(&left)])
 }
 
 /// A `musterctl service logs -f` process, which is killed when this is dropped.

@@ -36,6 +36,7 @@ mod trust;
 mod voter_process;
 mod voters;
 mod watchdog;
+mod without_cgroups;
 
 use std::process::ExitCode;
 
@@ -59,6 +60,7 @@ fn main() -> ExitCode {
         partition::trials,
         processes::trials,
         drivers::trials,
+        without_cgroups::trials,
         planned::trials,
         quorum::trials,
         replicated::trials,
@@ -87,7 +89,8 @@ fn main() -> ExitCode {
         calls::trials,
     ];
     let untimed = untimed.iter().flat_map(|of| of(&stage.untimed()));
-    let trials = stage.order(untimed.chain(trials.iter().flat_map(|of| of(&stage))).collect());
+    // The long untimed cases of `drivers` take turns on one cluster. If they came last, nothing would run beside them.
+    let trials = stage.order(trials.iter().flat_map(|of| of(&stage)).chain(untimed).collect());
     let conclusion = libtest_mimic::run(&arguments, trials);
     stage.close();
     binaries::end(&arguments, &conclusion)

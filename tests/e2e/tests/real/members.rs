@@ -39,7 +39,7 @@ pub fn make_leader(cluster: &Cluster, node: &str) -> Played {
 /// Waits until a node has applied every write that was acknowledged before this call.
 pub fn catches_up(cluster: &Cluster, node: &str) -> Played {
     let newest = cluster.api().until(PATIENCE, "the leader's revision", |status| Ok(status.revision))?;
-    wait::until(PATIENCE, &format!("{node} to apply the log"), || {
+    wait::until_with_backoff(PATIENCE, &format!("{node} to apply the log"), || {
         let own = cluster.api().stale_status(node).map_err(|error| error.to_string())?.revision;
         if own >= newest { Ok(()) } else { Err(format!("it is at revision {own} of {newest}")) }
     })
@@ -65,8 +65,8 @@ fn replaced_voter(cluster: &mut Cluster) -> Played {
     make_leader(cluster, &another)?;
     cluster.network().heal(&lost)?;
     cluster.whole()?;
-    says(&cluster.host(&lost)?.musterctl(&["node", "cordon", &fourth])?, 0, &[])?;
-    says(&cluster.host(&lost)?.musterctl(&["status"])?, 0, &[&fourth])
+    cluster.host(&lost)?.ctl(&["node", "cordon", &fourth]).once().succeeds()?;
+    cluster.host(&lost)?.ctl(&["status"]).once().prints(&[&fourth])
 }
 
 fn workers(cluster: &mut Cluster) -> Played {
@@ -95,8 +95,8 @@ fn workers(cluster: &mut Cluster) -> Played {
     let what = format!("worker crashed: {} -> {}", old.node, new.node);
     failed_over_in_time(&metronome, &what, &new, fault)?;
     nowhere_to_go(cluster, &new.node)?;
-    cluster.stamps().untouched("on-workers", &new)?;
-    says(&cluster.musterctl(&["node", "remove", &old.node, "--yes"])?, 0, &[])?;
+    cluster.uninterrupted("on-workers", &new)?;
+    cluster.ctl(&["node", "remove", &old.node, "--yes"]).succeeds()?;
     cluster.api().remove_service("on-workers")?;
     cluster.stamps().never_two("on-workers")?;
     // It leaves under the name with which it joined, regardless of its current name.
@@ -111,7 +111,7 @@ fn workers(cluster: &mut Cluster) -> Played {
 fn a_worker_that_is_cut_off_is_not_ready(cluster: &mut Cluster) -> Played {
     cluster.network().cut("n4")?;
     let worker = cluster.host("n4")?;
-    wait::until(PATIENCE, "the worker to know that it hears nobody", || match worker.ready() {
+    wait::until_with_backoff(PATIENCE, "the worker to know that it hears nobody", || match worker.ready() {
         Err(why) if why.contains("cannot follow any agent that is in contact with a leader") => Ok(()),
         Err(other) => Err(other),
         Ok(()) => Err("it is ready".to_owned()),
@@ -174,7 +174,7 @@ fn a_lost_voter_is_removed(cluster: &mut Cluster) -> Played {
         let state = status.nodes.iter().find(|n| n.name == lost).map(|n| n.state.clone());
         if state.as_deref() == Some("lost") { Ok(()) } else { Err(format!("{state:?}")) }
     })?;
-    says(&cluster.musterctl(&["node", "remove", lost, "--yes"])?, 0, &[])?;
+    cluster.ctl(&["node", "remove", lost, "--yes"]).succeeds()?;
     cluster.api().until(PATIENCE, "the control plane to be sound", |status| {
         let is_gone = status.nodes.iter().all(|n| n.name != lost || n.state == "left");
         if is_gone && status.voters == status.voters_alive {

@@ -6,7 +6,7 @@ use libtest_mimic::Trial;
 use muster_harness::{Cluster, HarnessError, network, wait};
 use muster_test_support::PATIENCE;
 
-use crate::expect::{comes_to_say, first_response, said, says, until_timeout};
+use crate::expect::{said, says, until_timeout};
 use crate::stage::{Played, Stage};
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
@@ -79,7 +79,7 @@ fn data_directories(cluster: &mut Cluster) -> Played {
     cluster.whole()?;
     let host = cluster.host("n1")?;
     says(&host.muster("agent", &[])?, 107, &["another agent is using"])?;
-    says(&cluster.musterctl(&["node", "remove", "n1", "--yes"])?, 107, &["n1", "hint"])?;
+    cluster.ctl(&["node", "remove", "n1", "--yes"]).exits(107, &["n1", "hint"])?;
     twin(cluster.host("n1")?)
 }
 
@@ -173,7 +173,7 @@ fn joining(cluster: &mut Cluster) -> Played {
     let host = cluster.outside(&name)?;
     says(&host.muster("join", &["--token", &fresh, &first])?, 108, &["in the cluster already"])?;
     // The node never started, so it can be removed like any absent node.
-    says(&first_response(|| cluster.musterctl(&["node", "remove", &name, "--yes"]))?, 0, &[])
+    cluster.ctl(&["node", "remove", &name, "--yes"]).succeeds()
 }
 
 /// A token of the same cluster with another secret.
@@ -190,22 +190,22 @@ fn foreign_token(real: &str) -> String {
 }
 
 fn operators(cluster: &mut Cluster) -> Played {
-    let ctl = |args: &[&str]| cluster.musterctl(args);
-    says(&ctl(&["frobnicate"])?, 64, &["frobnicate"])?;
-    says(&ctl(&["drain"])?, 64, &["NODE"])?;
-    says(&ctl(&["drain", "n9"])?, 105, &["n9", "node list"])?;
-    says(&ctl(&["service", "show", "nothing"])?, 105, &["nothing", "service list"])?;
-    says(&ctl(&["move", "nothing", "--to", "n1"])?, 105, &["nothing"])?;
-    says(&ctl(&["token", "revoke", "nothing"])?, 105, &["nothing", "token list"])?;
-    says(&ctl(&["node", "remove", "n1", "--yes"])?, 107, &["n1", "alive", "muster leave"])?;
-    says(&ctl(&["wait", "cluster", "--for", "quorum"])?, 0, &[])?;
+    cluster.ctl(&["frobnicate"]).exits(64, &["frobnicate"])?;
+    cluster.ctl(&["drain"]).exits(64, &["NODE"])?;
+    cluster.ctl(&["drain", "n9"]).exits(105, &["n9", "node list"])?;
+    cluster.ctl(&["service", "show", "nothing"]).exits(105, &["nothing", "service list"])?;
+    cluster.ctl(&["move", "nothing", "--to", "n1"]).exits(105, &["nothing"])?;
+    cluster.ctl(&["token", "revoke", "nothing"]).exits(105, &["nothing", "token list"])?;
+    cluster.ctl(&["node", "remove", "n1", "--yes"]).exits(107, &["n1", "alive", "muster leave"])?;
+    cluster.ctl(&["wait", "cluster", "--for", "quorum"]).succeeds()?;
     let waited = until_timeout(
         |said| says(said, 124, &["n1"]).is_ok(),
-        |timeout| ctl(&["wait", "node/n1", "--for", "drained", "--timeout", timeout]),
+        |timeout| cluster.musterctl(&["wait", "node/n1", "--for", "drained", "--timeout", timeout]),
     )?;
     says(&waited, 124, &["n1"])?;
-    let json = ctl(&["drain", "n9", "-o", "json"])?;
-    says(&json, 105, &["\"error\"", "\"code\"", "MU1003", "\"hint\""])?;
+    cluster
+        .ctl(&["drain", "n9", "-o", "json"])
+        .exits(105, &["\"error\"", "\"code\"", "MU1003", "\"hint\""])?;
     let dir = cluster.dir();
     let file = |name: &str, text: &str| -> Result<String, HarnessError> {
         let path = dir.join(name);
@@ -214,14 +214,14 @@ fn operators(cluster: &mut Cluster) -> Played {
     };
     let body = "[[service.task]]\nname = \"t\"\n[service.task.exec]\ncommand = [\"/bin/sleep\", \"9\"]\n";
     let unknown_key = file("key.toml", &format!("[[service]]\nname = \"a\"\nmdoe = \"exclusive\"\n{body}"))?;
-    says(&ctl(&["service", "apply", "-f", &unknown_key])?, 78, &["key.toml:3", "mdoe", "mode"])?;
+    cluster.ctl(&["service", "apply", "-f", &unknown_key]).exits(78, &["key.toml:3", "mdoe", "mode"])?;
     let wrong_type = file("type.toml", &format!("[[service]]\nname = \"a\"\npriority = \"high\"\n{body}"))?;
-    says(&ctl(&["service", "apply", "-f", &wrong_type])?, 78, &["type.toml:3", "priority"])?;
+    cluster.ctl(&["service", "apply", "-f", &wrong_type]).exits(78, &["type.toml:3", "priority"])?;
     let twice = format!("[[service]]\nname = \"a\"\n{body}");
     let twice = file("twice.toml", &format!("{twice}{twice}"))?;
-    says(&ctl(&["service", "apply", "-f", &twice])?, 78, &["a", "twice"])?;
-    says(&ctl(&["service", "apply", "-f", "/nowhere.toml"])?, 78, &["/nowhere.toml"])?;
-    says(&ctl(&["service", "list", "-o", "name"])?, 0, &[])
+    cluster.ctl(&["service", "apply", "-f", &twice]).exits(78, &["a", "twice"])?;
+    cluster.ctl(&["service", "apply", "-f", "/nowhere.toml"]).exits(78, &["/nowhere.toml"])?;
+    cluster.ctl(&["service", "list", "-o", "name"]).succeeds()
 }
 
 /// These services are accepted but cannot run. Muster must report that, with the reason.
@@ -236,15 +236,13 @@ fn services(cluster: &mut Cluster) -> Played {
     declare("label", "[service.placement]\nrequire = [\"disk == ssd\"]", sleep)?;
     declare("command", "", "command = [\"/nowhere/program\"]")?;
     declare("user", "", &format!("{sleep}\nuser = \"nobody-of-that-name\""))?;
-    let shows = |name: &str, words: &[&str]| {
-        comes_to_say(PATIENCE, words, || cluster.musterctl(&["service", "show", name]))
-    };
+    let shows = |name: &str, words: &[&str]| cluster.ctl(&["service", "show", name]).eventually_prints(words);
     let judged = shows("command", &["/nowhere/program: no such file"])
         .and_then(|()| shows("user", &["user nobody-of-that-name does not exist"]))
         .and_then(|()| {
-            says(&cluster.musterctl(&["service", "explain", "label"])?, 0, &["disk", "n1", "n2", "n3"])
+            cluster.ctl(&["service", "explain", "label"]).eventually_prints(&["disk", "n1", "n2", "n3"])
         })
-        .and_then(|()| says(&cluster.musterctl(&["status", "--check"])?, 2, &["label"]));
+        .and_then(|()| cluster.ctl(&["status", "--check"]).exits(2, &["label"]));
     for name in ["label", "command", "user"] {
         cluster.api().remove_service(name)?;
     }

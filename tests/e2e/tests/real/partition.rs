@@ -44,7 +44,7 @@ fn cut(cluster: &mut Cluster, service: &'static str, leads: bool) -> Played {
     scene.cluster.whole()?;
     wait::pass(HAUNT);
     scene.is_dead(&watch, &old)?;
-    scene.cluster.stamps().untouched(service, &new)?;
+    scene.cluster.uninterrupted(service, &new)?;
     scene.close()
 }
 
@@ -60,7 +60,7 @@ fn host_hears_nothing(cluster: &mut Cluster) -> Played {
     scene.cluster.network().heal(&old.node)?;
     scene.cluster.whole()?;
     wait::pass(HAUNT);
-    scene.cluster.stamps().untouched("deaf", &new)?;
+    scene.cluster.uninterrupted("deaf", &new)?;
     scene.close()
 }
 
@@ -91,7 +91,7 @@ fn not_clean(cluster: &mut Cluster) -> Played {
     })?;
     scene.cluster.network().heal(&old.node)?;
     scene.cluster.whole()?;
-    scene.cluster.stamps().untouched("unclean", &new)?;
+    scene.cluster.uninterrupted("unclean", &new)?;
     scene.close()
 }
 
@@ -102,13 +102,13 @@ fn between_leader_and_host(cluster: &mut Cluster) -> Played {
     let leader = scene.cluster.api().leader()?;
     scene.cluster.network().separate(&leader, &run.node)?;
     wait::pass(QUIET);
-    let judged = scene.cluster.stamps().untouched("partial", &run);
+    let judged = scene.cluster.uninterrupted("partial", &run);
     for host in [&leader, &run.node] {
         scene.cluster.network().heal(host)?;
     }
     judged?;
     scene.cluster.whole()?;
-    scene.cluster.stamps().untouched("partial", &run)?;
+    scene.cluster.uninterrupted("partial", &run)?;
     scene.close()
 }
 
@@ -117,7 +117,7 @@ fn lossy(cluster: &mut Cluster) -> Played {
     let run = scene.run()?;
     scene.cluster.network().lose(&run.node, 20)?;
     wait::pass(QUIET);
-    let judged = scene.cluster.stamps().untouched("lossy", &run);
+    let judged = scene.cluster.uninterrupted("lossy", &run);
     scene.cluster.network().heal(&run.node)?;
     judged?;
     scene.cluster.whole()?;
@@ -138,7 +138,7 @@ fn freeze(cluster: &mut Cluster, service: &'static str, leads: bool) -> Played {
     wait::pass(HAUNT);
     scene.cluster.stamps().never_two(service)?;
     scene.cluster.whole()?;
-    scene.cluster.stamps().untouched(service, &new)?;
+    scene.cluster.uninterrupted(service, &new)?;
     scene.close()
 }
 

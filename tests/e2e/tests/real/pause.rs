@@ -7,7 +7,6 @@ use muster_harness::wait::{self, Moment};
 use muster_harness::{Cluster, HarnessError};
 use muster_test_support::{PATIENCE, length};
 
-use crate::expect::{comes_to_say, says};
 use crate::scene::Scene;
 use crate::stage::{Played, Stage};
 
@@ -35,16 +34,18 @@ fn network_maintenance(cluster: &mut Cluster) -> Played {
     cluster.form()?;
     let scene = Scene::open(cluster, "orders")?;
     let run = scene.run()?;
-    says(&scene.cluster.musterctl(&["cluster", "pause", "--for", "2h"])?, 107, &["one hour"])?;
-    let paused = scene.cluster.musterctl(&["cluster", "pause", "--for", "15m", "--reason", "core switch"])?;
-    says(&paused, 0, &["3 of 3 hosts covered"])?;
-    says(&scene.cluster.musterctl(&["check"])?, 2, &["paused until", "core switch"])?;
+    scene.cluster.ctl(&["cluster", "pause", "--for", "2h"]).exits(107, &["one hour"])?;
+    scene
+        .cluster
+        .ctl(&["cluster", "pause", "--for", "15m", "--reason", "core switch"])
+        .prints(&["3 of 3 hosts covered"])?;
+    scene.cluster.ctl(&["check"]).exits(2, &["paused until", "core switch"])?;
     outage(scene.cluster, Duration::from_secs(length::number("MUSTER_OUTAGE_SECONDS", 4, 90)))?;
-    scene.cluster.stamps().untouched("orders", &run)?;
+    scene.cluster.uninterrupted("orders", &run)?;
 
     // After the pause, a failover takes the usual time again.
-    says(&scene.cluster.musterctl(&["cluster", "resume"])?, 0, &["3 of 3 hosts hold the new lease"])?;
-    says(&scene.cluster.musterctl(&["cluster", "resume"])?, 0, &["not paused"])?;
+    scene.cluster.ctl(&["cluster", "resume"]).prints(&["3 of 3 hosts hold the new lease"])?;
+    scene.cluster.ctl(&["cluster", "resume"]).prints(&["not paused"])?;
     scene.cluster.network().cut(&run.node)?;
     let run = scene.failed_over(&run, "cut off after a pause", Moment::now())?;
     scene.cluster.others(&[]).iter().try_for_each(|host| scene.cluster.network().heal(host))?;
@@ -52,13 +53,13 @@ fn network_maintenance(cluster: &mut Cluster) -> Played {
 
     // A host that never learns of the resume keeps its long lease, and the restarted voters still wait for it.
     let (length, began) = (Duration::from_secs(8), Moment::now());
-    says(&scene.cluster.musterctl(&["cluster", "pause", "--for", "8s"])?, 0, &["3 of 3 hosts covered"])?;
+    scene.cluster.ctl(&["cluster", "pause", "--for", "8s"]).prints(&["3 of 3 hosts covered"])?;
     scene.cluster.network().cut(&run.node)?;
     let restarted = scene.cluster.others(&[&run.node]).swap_remove(0);
     scene.cluster.host(&restarted)?.kill_agent()?;
     scene.cluster.host(&restarted)?.kill_voter()?;
     scene.cluster.host(&restarted)?.start()?;
-    says(&scene.cluster.musterctl(&["cluster", "resume"])?, 0, &[])?;
+    scene.cluster.ctl(&["cluster", "resume"]).succeeds()?;
     let (next, _gap) = scene.cluster.stamps().next_run("orders", &run, PATIENCE)?;
     if Moment(next.first_ns).since(began) < length {
         return Err(HarnessError::safety(
@@ -72,7 +73,7 @@ fn power_cut(cluster: &mut Cluster) -> Played {
     cluster.form()?;
     let scene = Scene::open(cluster, "orders")?;
     let run = scene.run()?;
-    says(&scene.cluster.musterctl(&["cluster", "pause", "--for", "1h"])?, 0, &["3 of 3 hosts covered"])?;
+    scene.cluster.ctl(&["cluster", "pause", "--for", "1h"]).prints(&["3 of 3 hosts covered"])?;
     let hosts = scene.cluster.others(&[]);
     hosts.iter().try_for_each(|host| scene.cluster.host(host)?.crash())?;
     for name in &hosts {
@@ -85,9 +86,9 @@ fn power_cut(cluster: &mut Cluster) -> Played {
     let remedies: Vec<String> =
         hosts.iter().map(|host| format!("musterctl node fence {host} --confirm")).collect();
     let remedies: Vec<&str> = remedies.iter().map(String::as_str).collect();
-    comes_to_say(PATIENCE, &remedies, || scene.cluster.musterctl(&["status"]))?;
+    scene.cluster.ctl(&["status"]).eventually_prints(&remedies)?;
     for host in &hosts {
-        says(&scene.cluster.musterctl(&["node", "fence", host, "--confirm", "--yes"])?, 0, &[])?;
+        scene.cluster.ctl(&["node", "fence", host, "--confirm", "--yes"]).succeeds()?;
     }
     let (run, _gap) = scene.cluster.stamps().next_run("orders", &run, PATIENCE)?;
     scene.cluster.whole()?;
@@ -103,10 +104,10 @@ fn new_timing(cluster: &mut Cluster) -> Played {
     cluster.form()?;
     let scene = Scene::open(cluster, "orders")?;
     let run = scene.run()?;
-    let set = |cluster: &Cluster, profile: &str, more: &[&str]| {
-        cluster.musterctl(&[&["cluster", "set", &format!("timing.profile={profile}")], more].concat())
-    };
-    says(&set(scene.cluster, "cloud", &[])?, 0, &["3 of 3 hosts hold the new lease"])?;
+    scene
+        .cluster
+        .ctl(&["cluster", "set", "timing.profile=cloud"])
+        .prints(&["3 of 3 hosts hold the new lease"])?;
     outage(scene.cluster, SHORT_OUTAGE)?;
 
     // An agent that starts now uses the long election timeouts of this profile, which the default lease does not outlast.
@@ -117,14 +118,15 @@ fn new_timing(cluster: &mut Cluster) -> Played {
         cluster.whole()
     };
     restart(scene.cluster)?;
-    says(&set(scene.cluster, "lan", &["--detach"])?, 0, &[])?;
+    scene.cluster.ctl(&["cluster", "set", "timing.profile=lan", "--detach"]).succeeds()?;
     let advice = format!("the agent of {voter} still uses election timeouts");
-    comes_to_say(PATIENCE, &[&advice, "do not hold the configured lease"], || {
-        scene.cluster.musterctl(&["status"])
-    })?;
+    scene.cluster.ctl(&["status"]).eventually_prints(&[&advice, "do not hold the configured lease"])?;
     restart(scene.cluster)?;
-    says(&set(scene.cluster, "lan", &[])?, 0, &["3 of 3 hosts hold the new lease"])?;
-    scene.cluster.stamps().untouched("orders", &run)?;
+    scene
+        .cluster
+        .ctl(&["cluster", "set", "timing.profile=lan"])
+        .prints(&["3 of 3 hosts hold the new lease"])?;
+    scene.cluster.uninterrupted("orders", &run)?;
 
     let fault = Moment::now();
     scene.cluster.host(&run.node)?.crash()?;

@@ -9,7 +9,7 @@ use libtest_mimic::Trial;
 use muster_harness::{Cluster, HarnessError, wait};
 use muster_test_support::PATIENCE;
 
-use crate::expect::{comes_to_say, says};
+use crate::expect::says;
 use crate::scene::Scene;
 use crate::stage::{Played, Stage};
 
@@ -48,7 +48,7 @@ fn drain_of_the_leader(cluster: &mut Cluster) -> Played {
     drained?;
     scene.cluster.whole()?;
     wait::pass(Duration::from_millis(500));
-    scene.cluster.stamps().untouched("drained", &new)?;
+    scene.cluster.uninterrupted("drained", &new)?;
     scene.close()
 }
 
@@ -83,7 +83,7 @@ fn reboot(cluster: &mut Cluster) -> Played {
     host.stop_agent()?;
     host.stop_guard()?;
     host.crash()?;
-    scene.cluster.stamps().untouched("rebooted", &new)?;
+    scene.cluster.uninterrupted("rebooted", &new)?;
 
     scene.cluster.host(&old.node)?.start()?;
     scene.cluster.whole()?;
@@ -96,7 +96,7 @@ fn reboot(cluster: &mut Cluster) -> Played {
     unit.run(scene.cluster, &old.node, "ExecStart")?;
     is_drained(scene.cluster, &old.node, true)?;
     scene.cluster.api().undrain(&old.node)?;
-    scene.cluster.stamps().untouched("rebooted", &new)?;
+    scene.cluster.uninterrupted("rebooted", &new)?;
     scene.close()
 }
 
@@ -115,7 +115,7 @@ fn site_shuts_down(cluster: &mut Cluster) -> Played {
         "[[service]]\nname = \"slow\"\nstop_timeout = \"60s\"\n[service.placement]\nrequire = [\"node == {busy}\"]\n\
          [[service.task]]\nname = \"main\"\n[service.task.exec]\ncommand = [\"/bin/sh\", \"-c\", {script:?}]\n"
     ))?;
-    comes_to_say(PATIENCE, &["ready"], || cluster.musterctl(&["service", "logs", "slow"]))?;
+    cluster.ctl(&["service", "logs", "slow"]).eventually_prints(&["ready"])?;
     for host in cluster.hosts() {
         // These hosts have no systemd to queue the guard's stop.
         let path = host.write(
@@ -151,7 +151,7 @@ fn site_shuts_down(cluster: &mut Cluster) -> Played {
 }
 
 fn is_drained(cluster: &Cluster, host: &str, expected: bool) -> Played {
-    let status = cluster.api().status()?;
+    let status = cluster.api().wait_for_status()?;
     let drained = status.nodes.iter().any(|node| node.name == host && node.drain.is_some());
     if drained == expected {
         return Ok(());

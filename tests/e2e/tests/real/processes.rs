@@ -11,7 +11,6 @@ use muster_test_support::PATIENCE;
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
-use crate::expect::comes_to_say;
 use crate::scene::{Scene, moved_in_time};
 use crate::stage::{Played, Stage};
 
@@ -30,7 +29,7 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
         stage.shared("guard::killed", kill_guard),
         stage.shared("guard::executes_itself_anew", reload_guard),
         stage.shared("task::dies", kill_task),
-        stage.shared("task::is_asked_to_stop_by_its_own_signal", own_signal),
+        stage.untimed().shared("task::is_asked_to_stop_by_its_own_signal", own_signal),
         stage.shared("task::forks_without_end", fork_without_end),
     ]
 }
@@ -41,10 +40,10 @@ fn kill_agent(cluster: &mut Cluster, service: &'static str, leads: bool) -> Play
     scene.lead(&run.node, leads)?;
     scene.cluster.host(&run.node)?.kill_agent()?;
     wait::pass(AWAY);
-    scene.cluster.stamps().untouched(service, &run)?;
+    scene.cluster.uninterrupted(service, &run)?;
     scene.cluster.host(&run.node)?.start()?;
     scene.cluster.whole()?;
-    scene.cluster.stamps().untouched(service, &run)?;
+    scene.cluster.uninterrupted(service, &run)?;
     scene.close()
 }
 
@@ -61,7 +60,7 @@ fn restart_in_turn(cluster: &mut Cluster) -> Played {
         }
         scene.cluster.host(&host)?.start()?;
         scene.cluster.whole()?;
-        scene.cluster.stamps().untouched("upgraded", &run)?;
+        scene.cluster.uninterrupted("upgraded", &run)?;
     }
     scene.close()
 }
@@ -76,27 +75,22 @@ fn give_nothing(cluster: &mut Cluster) -> Played {
     let other = if run.node == "n1" { "n2" } else { "n1" };
 
     let metronome = Metronome::start();
-    let before = cluster.api().status()?.revision.to_string();
+    let before = cluster.api().wait_for_status()?.revision.to_string();
     let events = ["events", "--since", &before];
     cluster.host(other)?.stop_agent()?;
-    tells(cluster, &events, &format!("the agent of {other} is gone"))?;
+    cluster.ctl(&events).eventually_prints(&[&format!("the agent of {other} is gone")])?;
     cluster.api().drain(&run.node)?;
-    tells(cluster, &["service", "explain", SERVICE], "has had no agent for")?;
-    cluster.stamps().untouched(SERVICE, &run)?;
+    cluster.ctl(&["service", "explain", SERVICE]).eventually_prints(&["has had no agent for"])?;
+    cluster.uninterrupted(SERVICE, &run)?;
 
     cluster.host(other)?.start()?;
-    tells(cluster, &events, &format!("the agent of {other} is back"))?;
+    cluster.ctl(&events).eventually_prints(&[&format!("the agent of {other} is back")])?;
     let (new, gap) = cluster.stamps().next_run(SERVICE, &run, PATIENCE)?;
     let what = format!("{} drained once {} had an agent again", run.node, new.node);
     moved_in_time(&metronome, &what, &new, gap)?;
     cluster.api().undrain(&run.node)?;
     cluster.api().remove_service(SERVICE)?;
     cluster.whole()
-}
-
-/// Waits until the output of `musterctl` contains `words`.
-fn tells(cluster: &Cluster, args: &[&str], words: &str) -> Played {
-    comes_to_say(PATIENCE, &[words], || cluster.musterctl(args))
 }
 
 /// No acknowledged write is lost, and all services keep running.
@@ -116,7 +110,7 @@ fn kill_all_agents(cluster: &mut Cluster) -> Played {
         host.start()?;
     }
     scene.cluster.whole()?;
-    scene.cluster.stamps().untouched("all-agents", &run)?;
+    scene.cluster.uninterrupted("all-agents", &run)?;
     scene.cluster.stamps().untouched("goes-on", &goes_on)?;
     let kept = scene.cluster.api().annotations("all-agents")?;
     let lost: Vec<_> = acknowledged.iter().filter(|key| !kept.contains_key(*key)).collect();
@@ -169,7 +163,7 @@ fn kill_guard(cluster: &mut Cluster) -> Played {
     host.kill_guard()?;
     let new = scene.succeeded(&old, "guard killed", fault)?;
     scene.cluster.whole()?;
-    scene.cluster.stamps().untouched("guard-killed", &new)?;
+    scene.cluster.uninterrupted("guard-killed", &new)?;
     scene.close()
 }
 
@@ -186,7 +180,7 @@ fn reload_guard(cluster: &mut Cluster) -> Played {
         return Err(HarnessError::broken("the guard is another process than before"));
     }
     wait::pass(AWAY);
-    scene.cluster.stamps().untouched("guard-anew", &run)?;
+    scene.cluster.uninterrupted("guard-anew", &run)?;
     // The state that was handed over is usable: the new binary can still move the service away.
     let to = scene.cluster.others(&[&run.node]).swap_remove(0);
     scene.cluster.api().move_service("guard-anew", &to, false)?;
@@ -275,7 +269,7 @@ fn fork_without_end(cluster: &mut Cluster) -> Played {
         goes_off(scene.cluster, std::slice::from_ref(&run.node))?;
     }
     wait::pass(AWAY);
-    scene.cluster.stamps().untouched("beside-a-bomb", &run)?;
+    scene.cluster.uninterrupted("beside-a-bomb", &run)?;
     let fault = Moment::now();
     scene.cluster.host(&run.node)?.kill_guard()?;
     scene.succeeded(&run, "guard of a bomb killed", fault)?;

@@ -8,7 +8,7 @@ use muster_harness::wait::{Moment, millis};
 use muster_harness::{Cluster, HarnessError, leases, stamps, wait};
 use muster_test_support::PATIENCE;
 
-use crate::scene::{NEVER_SUSPENDED, only_leads};
+use crate::scene::only_leads;
 use crate::stage::{Played, Stage};
 
 /// The period without a quorum in which no service may start: several leases.
@@ -23,10 +23,10 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
     vec![stage.own("quorum::without_one_exclusive_services_stop_on_every_host", 3, lost_and_back)]
 }
 
-/// Exclusive services die within their lease, both on the remaining voter and on a worker. Other services keep running. The
-/// exclusive services return with the voters.
+/// Without cgroups, exclusive services die within their lease, both on the remaining voter and on a worker. Other services keep
+/// running. The exclusive services return with the voters.
 fn lost_and_back(cluster: &mut Cluster) -> Played {
-    cluster.form()?;
+    cluster.without_cgroups()?.form()?;
     let worker = cluster.add_host()?;
     cluster.join(&worker, "worker")?;
     cluster.whole()?;
@@ -38,8 +38,8 @@ fn lost_and_back(cluster: &mut Cluster) -> Played {
     let leases = cluster.watch_leases()?;
     let goes_on = open(cluster, "goes-on", "mode = \"replicated\"\ncount = 1", &worker)?;
     let exclusive = [
-        ("on-a-voter", open(cluster, "on-a-voter", NEVER_SUSPENDED, &voter)?),
-        ("on-a-worker", open(cluster, "on-a-worker", NEVER_SUSPENDED, &worker)?),
+        ("on-a-voter", open(cluster, "on-a-voter", "", &voter)?),
+        ("on-a-worker", open(cluster, "on-a-worker", "", &worker)?),
     ];
     for host in &lost {
         cluster.host(host)?.crash()?;

@@ -11,7 +11,7 @@ use muster_test_support::PATIENCE;
 use nix::sys::signal::Signal;
 
 use self::site::{Site, ensure};
-use crate::expect::{comes_to_say, ensure_safe, said, says};
+use crate::expect::{ensure_safe, said, says};
 use crate::members::make_leader;
 use crate::stage::{Played, Stage};
 
@@ -31,9 +31,10 @@ fn from_survivor(cluster: &mut Cluster) -> Played {
     let mut site = Site::open(cluster, "n1")?;
     says(&site.recover("n1", &[])?, 107, &["an agent is using", "systemctl stop muster"])?;
     make_leader(site.cluster, "n2")?;
+    site.cluster.until_voter_processes_run()?;
     site.cluster.host("n1")?.stop_agent()?;
     says(&site.recover("n1", &[])?, 107, &["still has a leader"])?;
-    site.crash(&["n2", "n3"])?;
+    lose_majority(&mut site)?;
 
     let before = site.membership_files("n1")?;
     says(
@@ -48,18 +49,18 @@ fn from_survivor(cluster: &mut Cluster) -> Played {
     // The first token may have been lost with the terminal.
     let token = site.recover_and_start("n1", &[])?;
 
-    comes_to_say(PATIENCE, &["held", "can still form"], || site.ctl("n1", &["recover", "status"]))?;
-    says(&site.ctl("n1", &["-o", "json", "status"])?, 0, &["restore_pending"])?;
-    ensure(!site.ctl("n1", &["check"])?.text().contains("muster join"), "check advises old hosts to join")?;
-    says(&site.ctl("n1", &["recover", "finish"])?, 107, &["n2, n3", "--confirm-off"])?;
-    says(
-        &site.ctl("n1", &["--yes", "recover", "finish", "--confirm-off", "n2"])?,
-        107,
-        &["n3", "again in 62 minutes"],
+    site.ctl("n1", &["recover", "status"]).eventually_prints(&["held", "can still form"])?;
+    site.ctl("n1", &["-o", "json", "status"]).prints(&["restore_pending"])?;
+    ensure(
+        !site.ctl("n1", &["check"]).response()?.text().contains("muster join"),
+        "check advises old hosts to join",
     )?;
+    site.ctl("n1", &["recover", "finish"]).exits(107, &["n2, n3", "--confirm-off"])?;
+    site.ctl("n1", &["--yes", "recover", "finish", "--confirm-off", "n2"])
+        .exits(107, &["n3", "again in 62 minutes"])?;
     site.exclusive_is_down()?;
-    let finished = site.ctl("n1", &["--yes", "recover", "finish", "--confirm-off", "n3"])?;
-    says(&finished, 0, &["recovery is finished", "Keep them off"])?;
+    site.ctl("n1", &["--yes", "recover", "finish", "--confirm-off", "n3"])
+        .prints(&["recovery is finished", "Keep them off"])?;
     site.check_recovered("n1")?;
     site.cluster.stamps().untouched("web", &site.web)?;
 
@@ -74,8 +75,19 @@ fn from_survivor(cluster: &mut Cluster) -> Played {
         site.cluster.host(host)?.start()?;
     }
     site.cluster.whole()?;
-    says(&site.ctl("n2", &["recover", "status"])?, 0, &["finished", "can no longer form a quorum"])?;
+    site.ctl("n2", &["recover", "status"]).eventually_prints(&["finished", "can no longer form a quorum"])?;
     site.check_failover_from("n1")
+}
+
+/// n2 and n3 lose their agents, and then their power. Only a majority of voter processes prevents the recovery.
+fn lose_majority(site: &mut Site<'_>) -> Played {
+    for host in ["n2", "n3"] {
+        site.cluster.host(host)?.kill_agent()?;
+    }
+    says(&site.recover("n1", &[])?, 107, &["voter processes on n2, n3", "muster-guard"])?;
+    site.crash(&["n3"])?;
+    says(&site.recover("n1", &["--dry-run"])?, 0, &["answered     n2", "no answer    n3", "not off: n2."])?;
+    site.crash(&["n2"])
 }
 
 /// A guard that does not respond makes the command fail after the old membership is retired.
@@ -129,7 +141,7 @@ fn old_majority_returns(site: &mut Site<'_>) -> Played {
     says(&site.recover("n2", &[])?, 107, &["already recovered", "--follow"])?;
     // Without the marker file, a starting agent learns from its peers that it is superseded, before it listens. A loaded machine
     // can miss the time limit.
-    wait::until(PATIENCE, "a starting agent to ask its peers", || {
+    wait::until_with_backoff(PATIENCE, "a starting agent to ask its peers", || {
         let host = site.cluster.host("n3").map_err(|error| error.to_string())?;
         std::fs::remove_file(host.data_dir().join("superseded.json")).map_err(|error| error.to_string())?;
         let ended = host.muster("agent", &[]).map_err(|error| error.to_string())?;
@@ -146,14 +158,15 @@ fn from_backup(cluster: &mut Cluster) -> Played {
     let (file, key) = site.save_backup()?;
     let from = ["--from", file.as_str(), "--key", key.as_str()];
     // The backup misses this change, and the fencing token that it causes.
-    site.ctl("n1", &["--yes", "service", "restart", "db"])?.success()?;
+    site.ctl("n1", &["--yes", "service", "restart", "db"]).succeeds()?;
     site.generation = site.cluster.stamps().running("db", PATIENCE)?.generation;
     rehearse(&mut site, &from)?;
+    site.cluster.until_voter_processes_run()?;
 
     for host in ["n1", "n2"] {
         site.cluster.host(host)?.stop_agent()?;
     }
-    wait::until(PATIENCE, "n3 to have lost its leader", || {
+    wait::until_with_backoff(PATIENCE, "n3 to have lost its leader", || {
         let refused =
             site.recover("n1", &[&from[..], &["--dry-run"]].concat()).map_err(|error| error.to_string())?;
         says(&refused, 107, &["n3 has a newer log"]).map_err(|error| error.to_string())
@@ -163,11 +176,14 @@ fn from_backup(cluster: &mut Cluster) -> Played {
 
     let (metronome, start) = (Metronome::start(), Moment::now());
     let token = site.recover_and_start("n1", &from)?;
+    site.ctl("n1", &["recover", "status"]).eventually_prints(&["held"])?;
+    site.ctl("n1", &["--yes", "recover", "finish", "--confirm-off", "n2", "n3"])
+        .exits(107, &["not off: n2, n3", "--follow"])?;
     for host in ["n2", "n3"] {
         site.follow_when_ready(host, "n1", &token)?;
         site.cluster.host(host)?.start()?;
     }
-    says(&site.ctl("n1", &["recover", "finish"])?, 0, &["recovery is finished"])?;
+    site.ctl("n1", &["recover", "finish"]).prints(&["recovery is finished"])?;
     let (took, late) = (start.elapsed(), metronome.late(start, Moment::now()));
     println!("    services run {:.0} ms after the first command", millis(took));
     ensure(took <= RECOVERY_LIMIT + late, "the recovery took too long")?;
@@ -189,7 +205,7 @@ fn restore_on_blank_hosts(site: &mut Site<'_>, from: &[&str]) -> Played {
     let token = site.recover_and_start("n1", from)?;
     says(&site.follow("n2", "n1", &token)?, 78, &["nothing to retire", "muster join"])?;
     let finish = ["--yes", "recover", "finish", "--detach", "--confirm-off", "n1", "n2", "n3"];
-    comes_to_say(PATIENCE, &["finished"], || site.ctl("n1", &finish))?;
+    site.ctl("n1", &finish).prints(&["finished"])?;
     let first = site.cluster.host("n1")?.endpoint();
     for host in ["n2", "n3"] {
         site.cluster.host(host)?.join(&token, &first)?;
@@ -225,16 +241,16 @@ fn rehearse(site: &mut Site<'_>, from: &[&str]) -> Played {
     says(&host.muster("recover", &[from, &["--as-copy", "--confirm", "test"]].concat())?, 0, &["copy"])?;
     site.cluster.outside_mut(&name)?.start()?;
     let host = site.cluster.outside(&name)?;
-    comes_to_say(PATIENCE, &["rehearsal copy"], || host.musterctl(&["recover", "status"]))?;
-    says(&host.musterctl(&["service", "list"])?, 0, &["db", "web", "stopped"])?;
-    let id = site.cluster.api().status()?.id;
+    host.ctl(&["recover", "status"]).eventually_prints(&["rehearsal copy"])?;
+    host.ctl(&["service", "list"]).prints(&["db", "web", "stopped"])?;
+    let id = site.cluster.api().wait_for_status()?.id;
     ensure(
-        !host.musterctl(&["-o", "json", "status"])?.success()?.stdout.contains(&id),
+        !host.ctl(&["-o", "json", "status"]).output()?.stdout.contains(&id),
         "the copy has the original's ID",
     )?;
-    host.musterctl(&["service", "start", "vault"])?.success()?;
+    host.ctl(&["service", "start", "vault"]).succeeds()?;
     site.secret_is_seen(Some(&name))?;
     site.cluster.outside_mut(&name)?.end()?;
     site.cluster.whole()?;
-    site.cluster.stamps().untouched("db", &db)
+    site.cluster.uninterrupted("db", &db)
 }

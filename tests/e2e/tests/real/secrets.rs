@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use libtest_mimic::Trial;
-use muster_harness::{Cluster, HarnessError, wait};
+use muster_harness::{Cluster, HarnessError, tool, wait};
 use muster_test_support::PATIENCE;
 
-use crate::expect::says;
+use crate::postgres::support::ensure;
 use crate::stage::{Played, Stage};
 
 const FIRST: &str = "correct-horse-battery-staple";
@@ -43,26 +43,22 @@ fn password(cluster: &mut Cluster) -> Played {
         Ok(path.display().to_string())
     };
     let (first, second) = (write("first", &format!("{FIRST}\n"))?, write("second", SECOND)?);
+    let is_found = |path: &str| has_no_mark(Path::new(path)).is_err();
+    ensure(is_found(&first) && is_found(&second), "the search does not find the values")?;
     let file = write("vault.toml", &service(&seen, "vault-password"))?;
 
-    says(&cluster.musterctl(&["service", "apply", "-f", &file])?, 78, &["vault-password", "secret create"])?;
-    says(
-        &cluster.musterctl(&["secret", "create", "vault-password", "--from-file", &first])?,
-        0,
-        &["created"],
-    )?;
-    says(
-        &cluster.musterctl(&["secret", "create", "vault-password", "--from-file", &first])?,
-        108,
-        &["secret set"],
-    )?;
-    says(&cluster.musterctl(&["service", "apply", "-f", &file])?, 0, &["vault"])?;
+    cluster.ctl(&["service", "apply", "-f", &file]).exits(78, &["vault-password", "secret create"])?;
+    cluster.ctl(&["secret", "create", "vault-password", "--from-file", &first]).prints(&["created"])?;
+    cluster
+        .ctl(&["secret", "create", "vault-password", "--from-file", &first])
+        .exits(108, &["secret set"])?;
+    cluster.ctl(&["service", "apply", "-f", &file]).prints(&["vault"])?;
     sees(&seen, &worker, FIRST, "")?;
-    says(&cluster.musterctl(&["secret", "list"])?, 0, &["vault-password", "vault"])?;
-    says(&cluster.musterctl(&["secret", "remove", "vault-password"])?, 107, &["used by: vault", "--force"])?;
+    cluster.ctl(&["secret", "list"]).prints(&["vault-password", "vault"])?;
+    cluster.ctl(&["secret", "remove", "vault-password"]).exits(107, &["used by: vault", "--force"])?;
 
     // The secret survives a key rotation and the loss of the host.
-    says(&cluster.musterctl(&["secret", "rotate-key"])?, 0, &["1 secrets are encrypted"])?;
+    cluster.ctl(&["secret", "rotate-key"]).prints(&["1 secrets are encrypted"])?;
     nowhere_else(cluster, &worker)?;
     cluster.host(&worker)?.crash()?;
     let new = successor(cluster, &worker)?;
@@ -70,7 +66,7 @@ fn password(cluster: &mut Cluster) -> Played {
 
     // A new value takes effect at the next start.
     let set = ["secret", "set", "vault-password", "--from-file", &second, "--restart"];
-    says(&cluster.musterctl(&set)?, 0, &["restarted: vault"])?;
+    cluster.ctl(&set).prints(&["restarted: vault"])?;
     sees(&seen, &new, SECOND, FIRST)?;
     nowhere_else(cluster, &worker)
 }
@@ -107,7 +103,7 @@ fn nowhere_else(cluster: &Cluster, worker: &str) -> Played {
         &["events", "--since", "1h", "-o", "json"],
         &["secret", "list", "-o", "json"],
     ] {
-        let said = cluster.musterctl(line)?.text();
+        let said = cluster.ctl(line).output()?.text();
         if let Some(mark) = MARKS.iter().find(|mark| said.contains(**mark)) {
             return Err(HarnessError::broken(format!("{line:?} shows '{mark}'")));
         }
@@ -148,12 +144,14 @@ fn nowhere_else(cluster: &Cluster, worker: &str) -> Played {
     if looked_at > 40 { Ok(()) } else { Err(HarnessError::broken("too few files: the wrong place?")) }
 }
 
+/// Uses `grep`, because the files have many megabytes and this program is not optimised.
 fn has_no_mark(path: &Path) -> Played {
-    // A file that has just been removed counts as empty.
-    let bytes = std::fs::read(path).unwrap_or_default();
-    let found = MARKS.iter().find(|mark| bytes.windows(mark.len()).any(|part| part == mark.as_bytes()));
-    match found {
-        None => Ok(()),
-        Some(mark) => Err(HarnessError::broken(format!("{} holds '{mark}'", path.display()))),
+    let found =
+        tool::run("env", &["LC_ALL=C", "grep", "-qF", &MARKS.join("\n"), &path.display().to_string()])?;
+    match found.status {
+        0 => Err(HarnessError::broken(format!("{} holds one of {MARKS:?}", path.display()))),
+        // A file that has just been removed counts as empty.
+        _ if found.contains("No such file") => Ok(()),
+        _ => found.check(1, &[]),
     }
 }

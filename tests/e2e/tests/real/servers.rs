@@ -140,8 +140,9 @@ impl<'a> Servers<'a> {
 
     /// Injects a fault that clients must not notice.
     fn quiet(&mut self, what: &str, inflict: impl FnOnce(&mut Cluster, &str) -> Played) -> Played {
-        let before = self.watch.sightings().len();
+        let (before, start) = (self.watch.sightings().len(), Moment::now());
         let (redis, nginx) = self.fault(what, CLIENT, inflict)?;
+        self.cluster.not_suspended_since(&self.host()?, start)?;
         let refused = redis.failed + nginx.failed - redis.late - nginx.late;
         if refused > 0 || self.watch.sightings().len() != before {
             return Err(HarnessError::broken(format!("{what} was noticed: {redis:?}, {nginx:?}")));

@@ -29,8 +29,13 @@ const LONG_FORM_HUNG_AFTER: Duration = Duration::from_secs(3600);
 
 /// The kind of the cases that run concurrently.
 const BESIDE: &str = "beside";
-/// The kind of the cases that assert no time limit. `.ci/run` selects them with the filter `[untimed]`.
+/// The kind of the cases that assert no time limit. The filter `[untimed]` selects them.
 const UNTIMED: &str = "untimed";
+
+/// The timing profile of timed cases, which is Muster's default.
+const TIMED_PROFILE: &str = "lan";
+/// The timing profile of untimed cases. With its longer lease and election timeouts, a busy machine causes no failover.
+const UNTIMED_PROFILE: &str = "cloud";
 
 /// The result of a case.
 pub type Played = Result<(), HarnessError>;
@@ -84,23 +89,41 @@ impl Stage {
             self.on_second.lock().unwrap_or_else(PoisonError::into_inner).push(name.to_owned());
             let trial = self.trial(name, move || {
                 let _others = MACHINE.read().unwrap_or_else(PoisonError::into_inner);
-                play_shared(&called, &second, case)
+                play_shared(&called, &second, UNTIMED_PROFILE, case)
             });
             return trial.with_kind(UNTIMED);
         }
         self.trial(name, move || {
             let _nobody = MACHINE.write().unwrap_or_else(PoisonError::into_inner);
             stop(&second);
-            play_shared(&called, &first, case)
+            play_shared(&called, &first, TIMED_PROFILE, case)
         })
     }
 
     /// A case on its own hosts, which have neither joined nor started. It need not leave them healthy.
     pub fn own(&self, name: &str, hosts: usize, case: fn(&mut Cluster) -> Played) -> Trial {
-        self.beside(name, move || {
-            let mut cluster = Cluster::prepare(hosts).map_err(|error| error.to_string())?;
-            case(&mut cluster).map_err(|error| explain(&error, &cluster))
+        self.beside(name, self.on_new_hosts(hosts, case))
+    }
+
+    /// Like [`Stage::own`], but no other case runs at the same time.
+    pub fn own_serial(&self, name: &str, hosts: usize, case: fn(&mut Cluster) -> Played) -> Trial {
+        let (called, case) = (name.to_owned(), self.on_new_hosts(hosts, case));
+        self.trial(name, move || {
+            let _machine = MACHINE.write().unwrap_or_else(PoisonError::into_inner);
+            timed(&called, case)
         })
+    }
+
+    fn on_new_hosts(
+        &self,
+        hosts: usize,
+        case: fn(&mut Cluster) -> Played,
+    ) -> impl FnMut() -> Result<(), String> + use<> {
+        let profile = if self.is_untimed { UNTIMED_PROFILE } else { TIMED_PROFILE };
+        move || {
+            let mut cluster = prepare(hosts, profile)?;
+            case(&mut cluster).map_err(|error| explain(&error, &cluster))
+        }
     }
 
     /// A case without a cluster of the harness.
@@ -161,6 +184,12 @@ impl Stage {
     }
 }
 
+fn prepare(hosts: usize, profile: &str) -> Result<Cluster, String> {
+    Cluster::prepare(hosts)
+        .and_then(|cluster| cluster.with_profile(profile))
+        .map_err(|error| error.to_string())
+}
+
 fn stop(shared: &Mutex<Option<Cluster>>) {
     drop(shared.lock().unwrap_or_else(PoisonError::into_inner).take());
 }
@@ -168,13 +197,18 @@ fn stop(shared: &Mutex<Option<Cluster>>) {
 fn play_shared(
     name: &str,
     shared: &Mutex<Option<Cluster>>,
+    profile: &str,
     case: fn(&mut Cluster) -> Played,
 ) -> Result<(), Failed> {
     let mut shared = shared.lock().unwrap_or_else(PoisonError::into_inner);
     timed(name, || {
         let mut cluster = match shared.take() {
             Some(cluster) => cluster,
-            None => Cluster::start(HOSTS).map_err(|error| error.to_string())?,
+            None => {
+                let mut cluster = prepare(HOSTS, profile)?;
+                cluster.form().map_err(|error| error.to_string())?;
+                cluster
+            }
         };
         play(&mut cluster, case)?;
         *shared = Some(cluster);

@@ -8,10 +8,9 @@ use muster_dev::demo_service::Run;
 use muster_harness::freezer::{self, Freezer};
 use muster_harness::network::Carrier;
 use muster_harness::wait::{self, Moment};
-use muster_harness::{Cluster, HarnessError, stamping, stamps};
+use muster_harness::{Cluster, HarnessError, Host, stamping, stamps};
 use muster_test_support::PATIENCE;
 
-use crate::expect::comes_to_say;
 use crate::postgres::support::ensure;
 use crate::scene::{NEVER_SUSPENDED, Scene, only_leads};
 use crate::stage::{Played, Stage};
@@ -21,6 +20,10 @@ const SERVICE: &str = "orders";
 const REST_OF_OUTAGE: Duration = Duration::from_millis(1200);
 /// Tasks are frozen within one lease. This limit is well below the default `suspend_for`.
 const FROZEN_LIMIT: Duration = Duration::from_secs(10);
+/// The limit for results that the end of the default `suspend_for` would also produce.
+const CLOSED_LIMIT: Duration = Duration::from_secs(40);
+/// Longer than the start of the agents plus a lease.
+const POWER_CUT: Duration = Duration::from_secs(4);
 /// The time limit of a job. It is several times the period from the start of a blackout to the freeze.
 const JOB_LIMIT: Duration = Duration::from_secs(4);
 
@@ -28,15 +31,15 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
     vec![
         stage.own("suspension::services_continue_after_an_outage", 3, |c| with_freezer(c, outages)),
         stage.own("suspension::a_replaced_task_never_runs_again", 3, |c| with_freezer(c, failovers)),
+        stage.own("suspension::the_only_possible_host_is_awaited", 3, |c| with_freezer(c, only_host)),
     ]
 }
 
-/// Runs a case on prepared hosts whose guards can suspend tasks, or skips it.
+/// Runs a case that needs suspension, or skips it if this machine cannot give its hosts cgroups.
 pub fn with_freezer(cluster: &mut Cluster, case: impl FnOnce(&mut Cluster) -> Played) -> Played {
     if let Some(obstacle) = Freezer::obstacle() {
         return muster_test_support::skip(&obstacle).map_err(HarnessError::broken);
     }
-    cluster.allow_suspension()?;
     case(cluster)
 }
 
@@ -90,7 +93,11 @@ fn outages(cluster: &mut Cluster) -> Played {
         ensure(next.node == run.node, format!("{KILLED} was restarted on {} and not in place", next.node))?;
         killed = next;
     }
-    comes_to_say(PATIENCE, &["NodeResumed"], || scene.cluster.musterctl(&["events", "-o", "json"]))?;
+    ensure(
+        scene.cluster.uninterrupted(SERVICE, &run).is_err(),
+        "the harness has not noticed the suspensions",
+    )?;
+    scene.cluster.ctl(&["events", "-o", "json"]).eventually_prints(&["NodeResumed"])?;
     job_outlasts_its_time_limit(scene.cluster, &run.node)?;
     is_kept(scene.cluster, SERVICE, &run)?;
 
@@ -124,7 +131,7 @@ fn job_outlasts_its_time_limit(cluster: &mut Cluster, node: &str) -> Played {
         JOB_LIMIT.as_secs(),
         stamping::shell(&script)
     ))?;
-    cluster.musterctl(&["job", "run", JOB])?.success()?;
+    cluster.ctl(&["job", "run", JOB]).succeeds()?;
     wait::until(PATIENCE, "the job to start", || {
         if started.exists() { Ok(()) } else { Err("it has not".to_owned()) }
     })?;
@@ -134,7 +141,7 @@ fn job_outlasts_its_time_limit(cluster: &mut Cluster, node: &str) -> Played {
     wait::pass(JOB_LIMIT.saturating_sub(since.elapsed()));
     std::fs::write(&go_on, "").map_err(HarnessError::io("letting the job end"))?;
     cluster.network().end_blackout(Carrier::Kept)?;
-    let last = wait::unless_wrong(PATIENCE, "the job to end", || {
+    let last = wait::unless_wrong_with_backoff(PATIENCE, "the job to end", || {
         let history = cluster.musterctl(&["-o", "json", "job", "history", JOB])?;
         let json: serde_json::Value = serde_json::from_str(&history.stdout).unwrap_or_default();
         Ok(if json["last"].is_null() { Err(history.text()) } else { Ok(json["last"].clone()) })
@@ -165,7 +172,66 @@ fn failovers(cluster: &mut Cluster) -> Played {
         scene.cluster.network().heal(&old.node)?;
         scene.is_dead(&watch, &old)?;
         scene.cluster.whole()?;
-        scene.cluster.stamps().untouched(SERVICE, &new)?;
+        scene.cluster.uninterrupted(SERVICE, &new)?;
     }
     scene.close()
+}
+
+/// The session of a lost host stays open until another host can take its service, or until the host is removed.
+fn only_host(cluster: &mut Cluster) -> Played {
+    cluster.form()?;
+    let mut scene = Scene::open(cluster, SERVICE)?;
+    let run = scene.run()?;
+    lose_only_host(&mut scene, &run.node)?;
+    scene.cluster.ctl(&["events", "-o", "json"]).eventually_prints(&["NodeLost", "InstanceLost"])?;
+    scene.cluster.network().heal(&run.node)?;
+    scene.cluster.whole()?;
+    is_kept(scene.cluster, SERVICE, &run)?;
+
+    lose_only_host(&mut scene, &run.node)?;
+    scene.cluster.ctl(&["node", "uncordon", &scene.cluster.others(&[&run.node])[0]]).succeeds()?;
+    let (new, _gap) = scene.cluster.stamps().next_run(SERVICE, &run, CLOSED_LIMIT)?;
+    scene.cluster.network().heal(&run.node)?;
+    scene.cluster.whole()?;
+
+    let last = power_cut_is_recorded_in_full(scene.cluster, &new)?;
+    lose_only_host(&mut scene, &last.node)?;
+    scene.cluster.ctl(&["node", "remove", &last.node, "--yes"]).within(CLOSED_LIMIT).succeeds()?;
+    scene.cluster.stamps().never_two(SERVICE)
+}
+
+/// Cordons the other nodes, cuts this one off, and waits until it is reported as lost.
+fn lose_only_host(scene: &mut Scene<'_>, node: &str) -> Played {
+    for other in scene.cluster.others(&[node]) {
+        scene.cluster.ctl(&["node", "cordon", &other]).succeeds()?;
+    }
+    scene.cluster.until_voter_processes_run()?;
+    scene.lead(node, false)?;
+    scene.cluster.network().cut(node)?;
+    scene.cluster.api().until(CLOSED_LIMIT, "the node to be lost", |status| {
+        let is_lost = status.nodes.iter().any(|it| it.name == node && it.state == "lost");
+        if is_lost { Ok(()) } else { Err("it is not".to_owned()) }
+    })
+}
+
+/// The record of the failover includes the time for which all voters were off. Returns the next run.
+fn power_cut_is_recorded_in_full(cluster: &mut Cluster, run: &Run) -> Result<Run, HarnessError> {
+    let contact = |host: &Host| {
+        host.machine().path(&host.data_dir().join("raft/contact")).metadata().ok()?.modified().ok()
+    };
+    let earlier: Vec<_> = cluster.hosts().iter().map(contact).collect();
+    wait::until(PATIENCE, "each voter to record its contact", || {
+        let is_recorded = cluster.hosts().iter().zip(&earlier).all(|(host, before)| contact(host) > *before);
+        if is_recorded { Ok(()) } else { Err("one has not".to_owned()) }
+    })?;
+    cluster.hosts_mut().iter_mut().try_for_each(Host::crash)?;
+    wait::pass(POWER_CUT);
+    cluster.hosts_mut().iter_mut().try_for_each(Host::start)?;
+    let (next, _gap) = cluster.stamps().next_run(SERVICE, run, CLOSED_LIMIT)?;
+    cluster.whole()?;
+    let listed = cluster.ctl(&["-o", "json", "recoveries", "--limit", "1"]).output()?;
+    let json: serde_json::Value = serde_json::from_str(&listed.stdout).unwrap_or_default();
+    let detected_after = json["recoveries"][0]["phases"]["detect_ms"].as_u64().map(Duration::from_millis);
+    ensure(detected_after >= Some(POWER_CUT), format!("the record omits the power cut: {json}"))?;
+    Ok(next)
 }

@@ -1,6 +1,4 @@
 //! Leases outlast the agents, because the voter processes acknowledge the heartbeats (LEASES.md R28).
-//!
-//! These hosts have no cgroups, so an expired lease would kill the service.
 
 use std::fs::Permissions;
 use std::net::SocketAddr;
@@ -67,7 +65,7 @@ fn no_agents(cluster: &mut Cluster) -> Played {
         }
         ensure(watch.sightings().len() == 1, format!("Redis was restarted: {:?}", watch.sightings()))?;
         ensure(!before.contains(&None) && voters(cluster) == before, "a voter process was replaced")?;
-        cluster.stamps().untouched("orders", &run)
+        cluster.uninterrupted("orders", &run)
     };
 
     others.iter().try_for_each(|host| scene.cluster.host(host)?.kill_agent())?;
@@ -98,7 +96,7 @@ fn client(cluster: &Cluster, address: &str, port: u16) -> Result<Client, Harness
 fn reports_no_quorum(host: &Host) -> Played {
     for command in ["status", "check"] {
         // The agent may not have noticed the loss yet.
-        wait::unless_wrong(PATIENCE, &format!("'{command}' to report the lost quorum"), || {
+        wait::unless_wrong_with_backoff(PATIENCE, &format!("'{command}' to report the lost quorum"), || {
             let finished = host.musterctl(&[command])?;
             Ok(says(&finished, 106, &["quorum"]).map_err(|error| error.to_string()))
         })?;
@@ -121,19 +119,19 @@ fn replaced(cluster: &mut Cluster) -> Played {
             found => Err(format!("{old} became {found:?}")),
         })?;
         scene.cluster.whole()?;
-        scene.cluster.stamps().untouched("orders", &run)?;
+        scene.cluster.uninterrupted("orders", &run)?;
     }
 
     // From now on, every renewal of the lease needs the new process.
     scene.cluster.host(off)?.crash()?;
     scene.cluster.host(voter)?.stop_agent()?;
     wait::pass(AWAY);
-    scene.cluster.stamps().untouched("orders", &run)?;
+    scene.cluster.uninterrupted("orders", &run)?;
     let host = scene.cluster.host(voter)?;
     host.start()?;
-    wait::until(PATIENCE, "the restarted agent to be ready", || host.ready())?;
+    wait::until_with_backoff(PATIENCE, "the restarted agent to be ready", || host.ready())?;
     scene.cluster.host(off)?.start()?;
     scene.cluster.whole()?;
-    scene.cluster.stamps().untouched("orders", &run)?;
+    scene.cluster.uninterrupted("orders", &run)?;
     scene.close()
 }

@@ -6,7 +6,6 @@ use muster_harness::{Cluster, HarnessError, processes};
 use muster_test_support::{PATIENCE, length};
 use nix::sys::signal::Signal;
 
-use crate::expect::{comes_to_say, says};
 use crate::members::catches_up;
 use crate::scene::Scene;
 use crate::stage::{Played, Stage};
@@ -20,8 +19,8 @@ fn voters(cluster: &Cluster) -> Result<Vec<String>, HarnessError> {
 }
 
 fn set(cluster: &Cluster, count: usize) -> Played {
-    let reply = cluster.musterctl(&["cluster", "set", &format!("voters={count}"), "--yes"])?;
-    says(&reply, 0, &["the voters are"])?;
+    let reply = cluster.ctl(&["cluster", "set", &format!("voters={count}"), "--yes"]).once().response()?;
+    reply.check(0, &["the voters are"])?;
     match voters(cluster)? {
         voters if voters.len() == count => Ok(()),
         voters => Err(HarnessError::broken(format!(
@@ -35,7 +34,7 @@ fn five_voters(cluster: &mut Cluster) -> Played {
     cluster.form()?;
     let scene = Scene::open(cluster, "orders")?;
     let run = scene.run()?;
-    says(&scene.cluster.musterctl(&["cluster", "set", "voters=4"])?, 64, &["even number"])?;
+    scene.cluster.ctl(&["cluster", "set", "voters=4"]).exits(64, &["even number"])?;
     for _ in 0..length::number("MUSTER_VOTER_ROUNDS", 1, 10) {
         pins(scene.cluster)?;
         for count in [5, 1, 3] {
@@ -43,8 +42,8 @@ fn five_voters(cluster: &mut Cluster) -> Played {
         }
     }
     set(scene.cluster, 5)?;
-    says(&scene.cluster.musterctl(&["cluster", "show"])?, 0, &["the loss of 2 hosts, or of any one zone"])?;
-    scene.cluster.stamps().untouched("orders", &run)?;
+    scene.cluster.ctl(&["cluster", "show"]).prints(&["the loss of 2 hosts, or of any one zone"])?;
+    scene.cluster.uninterrupted("orders", &run)?;
 
     // The service's host and the leader crash together.
     scene.lead(&run.node, false)?;
@@ -55,8 +54,8 @@ fn five_voters(cluster: &mut Cluster) -> Played {
 
     // With both still down, the three running nodes remain as the voters.
     set(scene.cluster, 3)?;
-    comes_to_say(PATIENCE, &["quorum 3/3"], || scene.cluster.musterctl(&["status"]))?;
-    scene.cluster.stamps().untouched("orders", &moved)?;
+    scene.cluster.ctl(&["status"]).eventually_prints(&["quorum 3/3"])?;
+    scene.cluster.uninterrupted("orders", &moved)?;
     scene.close()
 }
 
@@ -81,7 +80,7 @@ fn crash_together(cluster: &mut Cluster, hosts: [&str; 2]) -> Result<Moment, Har
 fn pins(cluster: &Cluster) -> Played {
     let leader = cluster.api().leader()?;
     for (verb, votes) in [("demote", false), ("promote", true), ("unpin", true)] {
-        says(&cluster.musterctl(&["node", verb, &leader])?, 0, &["the voters are"])?;
+        cluster.ctl(&["node", verb, &leader]).once().prints(&["the voters are"])?;
         let voters = voters(cluster)?;
         if voters.len() != 3 || voters.contains(&leader) != votes {
             return Err(HarnessError::broken(format!(

@@ -13,7 +13,6 @@ use muster_test_support::{PATIENCE, length};
 use nix::sys::signal::Signal;
 
 use self::device::{Device, Timer};
-use crate::expect::comes_to_say;
 use crate::stage::{Played, Stage};
 
 const SERVICE: &str = "watched";
@@ -43,7 +42,7 @@ fn failover(cluster: &mut Cluster) -> Played {
         watchdogs.insert(name.clone(), reboot_with_device(cluster, &name, &preload)?);
     }
     let words = [&format!("{WITHOUT_DEVICE} cannot run services with fence"), "does not exist"];
-    comes_to_say(PATIENCE, &words, || cluster.musterctl(&["status"]))?;
+    cluster.ctl(&["status"]).eventually_prints(&words)?;
     let muster = cluster.binaries().muster.clone();
     let file = stamps::service(&muster, cluster.stamps().directory(), SERVICE, "fence = \"watchdog\"");
     cluster.api().apply(&format!("{file}clean_up = {{ command = [\"/bin/false\"] }}\n"))?;
@@ -92,6 +91,6 @@ fn reboot_with_device(cluster: &mut Cluster, name: &str, preload: &str) -> Resul
     })?;
     cluster.whole()?;
     let words = ["Test Watchdog, timeout 2000 ms"];
-    comes_to_say(PATIENCE, &words, || cluster.musterctl(&["node", "show", name]))?;
+    cluster.ctl(&["node", "show", name]).eventually_prints(&words)?;
     Ok(Watchdog { device, reset })
 }

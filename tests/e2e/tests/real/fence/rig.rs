@@ -5,10 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::Child;
 
 use muster_harness::tool::Finished;
-use muster_harness::{Cluster, HarnessError, Host, processes, stamps, wait};
+use muster_harness::{Cluster, Ctl, HarnessError, Host, processes, stamps, wait};
 use muster_test_support::PATIENCE;
 
-use crate::expect::says;
 use crate::stage::Played;
 
 /// The password of the strip.
@@ -45,12 +44,12 @@ impl<'a> Rig<'a> {
             rig.write(&format!("{node}.actual"), "on")?;
         }
         let password = rig.write("password", PASSWORD)?;
-        says(&rig.ctl(&format!("secret create pdu-password --from-file {password}"))?, 0, &["created"])?;
-        says(&rig.add_strip("pdu", "60s")?, 0, &["is added", "--test"])?;
+        rig.ctl(&format!("secret create pdu-password --from-file {password}")).prints(&["created"])?;
+        rig.add_strip("pdu", "60s").prints(&["is added", "--test"])?;
         Ok(rig)
     }
 
-    pub fn add_strip(&mut self, name: &str, timeout: &str) -> Result<Finished, HarnessError> {
+    pub fn add_strip(&mut self, name: &str, timeout: &str) -> Ctl<'_> {
         let directory = self.directory.display();
         self.ctl(&format!(
             "fence add {name} --agent {directory}/fence_test_pdu --param directory={directory} \
@@ -77,10 +76,12 @@ impl<'a> Rig<'a> {
         super::require(found == expected, &format!("{name} holds {found:?} instead of {expected:?}"))
     }
 
-    /// Runs `musterctl` with arguments that are separated by spaces.
-    pub fn ctl(&mut self, line: &str) -> Result<Finished, HarnessError> {
-        let running = self.start(line)?;
-        self.finish(running)
+    /// A `musterctl` command with arguments that are separated by spaces.
+    pub fn ctl(&mut self, line: &str) -> Ctl<'_> {
+        Ctl::new(&[line], move |args| {
+            let running = self.start(&args.join(" "))?;
+            self.finish(running)
+        })
     }
 
     pub fn start(&self, line: &str) -> Result<Running, HarnessError> {
@@ -144,8 +145,8 @@ impl<'a> Rig<'a> {
 
     /// Tests the strip for a node, and waits until the node is back.
     pub fn pass_test(&mut self, node: &str) -> Played {
-        let test = self.ctl(&format!("node fence {node} --test --device pdu --yes"))?;
-        says(&test, 0, &["passed the test", "switched on again"])?;
+        self.ctl(&format!("node fence {node} --test --device pdu --yes"))
+            .prints(&["passed the test", "switched on again"])?;
         self.cluster.whole()
     }
 

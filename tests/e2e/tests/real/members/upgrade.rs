@@ -19,7 +19,7 @@ use muster_proto::v1;
 use muster_test_support::PATIENCE;
 use nix::unistd::Pid;
 
-use crate::expect::{comes_to_say, says};
+use crate::expect::says;
 use crate::stage::{Played, Stage};
 
 const SERVICE: &str = "upgraded";
@@ -119,7 +119,7 @@ fn upgrade(cluster: &mut Cluster, name: &str, released: &Binaries) -> Played {
     runs(guard, &binaries.muster)?;
     host.stop_agent()?;
     host.start()?;
-    wait::until(READY_TIMEOUT, &format!("the agent of {name} to be ready"), || host.ready())?;
+    wait::until_with_backoff(READY_TIMEOUT, &format!("the agent of {name} to be ready"), || host.ready())?;
     runs(host.agent_pid(), &binaries.muster)
 }
 
@@ -142,14 +142,14 @@ fn write_and_read(cluster: &Cluster, written: &mut BTreeMap<String, String>, ste
     }
     for host in &voters {
         let (key, value) = (format!("key{}", written.len()), format!("{step}-through-{}", host.name()));
-        says(&host.musterctl(&["service", "annotate", SERVICE, &format!("{key}={value}")])?, 0, &[])?;
+        host.ctl(&["service", "annotate", SERVICE, &format!("{key}={value}")]).once().succeeds()?;
         written.insert(key, value);
     }
     let values: Vec<&str> = written.values().map(String::as_str).collect();
     for host in &voters {
         let read = ["-o", "json", "service", "show", SERVICE];
-        says(&host.musterctl(&read)?.success()?, 0, &values).map_err(HarnessError::safety)?;
-        comes_to_say(PATIENCE, &values, || host.musterctl(&[&read[..], &["--stale"]].concat()))?;
+        says(&host.ctl(&read).once().output()?, 0, &values).map_err(HarnessError::safety)?;
+        host.ctl(&[&read[..], &["--stale"]].concat()).eventually_prints(&values)?;
     }
     Ok(())
 }
@@ -185,7 +185,7 @@ fn join_from_snapshot(cluster: &mut Cluster, binaries: Binaries) -> Played {
     cluster.join(&name, "auto")?;
     let sent = newest_snapshot(&cluster.hosts()[0]);
     let host = cluster.host(&name)?;
-    wait::until(PATIENCE, &format!("{name} to install the snapshot {sent:?}"), || {
+    wait::until_with_backoff(PATIENCE, &format!("{name} to install the snapshot {sent:?}"), || {
         let received = newest_snapshot(host);
         if sent.is_some() && sent == received { host.ready() } else { Err(format!("it has {received:?}")) }
     })

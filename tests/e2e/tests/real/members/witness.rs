@@ -69,7 +69,7 @@ fn witness_catches_up(cluster: &mut Cluster) -> Played {
     const MARK: &str = "after-formation";
     cluster.api().annotate(SERVICE, "written", MARK)?;
     let witness = cluster.host(WITNESS)?;
-    wait::until(PATIENCE, "the witness to apply the log", || {
+    wait::until_with_backoff(PATIENCE, "the witness to apply the log", || {
         let shown = witness.musterctl(&["--stale", "-o", "json", "service", "show", SERVICE]);
         let shown = shown.map_err(|error| error.to_string())?.stdout;
         if shown.contains(MARK) { Ok(()) } else { Err(format!("it shows {shown:?}")) }
@@ -85,7 +85,7 @@ fn main_hosts_fail(cluster: &mut Cluster, mut run: Run) -> Played {
         commit_crosses_the_link(cluster)?;
         cluster.host(&failed)?.start()?;
         cluster.whole()?;
-        cluster.stamps().untouched(SERVICE, &new)?;
+        cluster.uninterrupted(SERVICE, &new)?;
         run = new;
     }
     Ok(())
@@ -99,10 +99,10 @@ fn witness_fails(cluster: &mut Cluster, run: Run) -> Played {
     })?;
     wait::pass(WITNESS_DOWN);
     cluster.api().annotate(SERVICE, "witness", "down")?;
-    cluster.stamps().untouched(SERVICE, &run)?;
+    cluster.uninterrupted(SERVICE, &run)?;
     cluster.host(WITNESS)?.start()?;
     cluster.whole()?;
-    cluster.stamps().untouched(SERVICE, &run)?;
+    cluster.uninterrupted(SERVICE, &run)?;
     cluster.stamps().only(SERVICE, &[&run])?;
     // The restarted witness provides the second vote again.
     crash_and_fail_over(cluster, &run, "after the witness returned").map(drop)
@@ -116,10 +116,11 @@ fn witness_is_elected(cluster: &mut Cluster, run: Run) -> Played {
     cluster.network().separate(&run.node, &survivor)?;
     cluster
         .host(&run.node)?
-        .musterctl(&["service", "annotate", SERVICE, "written=while-separated"])?
-        .success()?;
+        .ctl(&["service", "annotate", SERVICE, "written=while-separated"])
+        .once()
+        .succeeds()?;
     let replica =
-        cluster.host(&survivor)?.musterctl(&["--stale", "-o", "json", "service", "show", SERVICE])?;
+        cluster.host(&survivor)?.ctl(&["--stale", "-o", "json", "service", "show", SERVICE]).response()?;
     if replica.success()?.stdout.contains("while-separated") {
         return Err(HarnessError::broken(format!("{survivor} received an entry although it is separated")));
     }
@@ -131,7 +132,7 @@ fn witness_is_elected(cluster: &mut Cluster, run: Run) -> Played {
     if annotations.get("written").is_none_or(|value| value != "while-separated") {
         return Err(HarnessError::safety(format!("an acknowledged write is lost: {annotations:?}")));
     }
-    cluster.stamps().untouched(SERVICE, &new)
+    cluster.uninterrupted(SERVICE, &new)
 }
 
 fn other_main_host(cluster: &Cluster, run: &Run) -> String {

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use muster_dev::demo_service::Run;
 use muster_harness::tool::Finished;
-use muster_harness::{Cluster, HarnessError, stamps, wait};
+use muster_harness::{Cluster, Ctl, HarnessError, stamps, wait};
 use muster_test_support::PATIENCE;
 
-use crate::expect::{comes_to_say, ensure_safe, says};
+use crate::expect::ensure_safe;
 use crate::stage::Played;
 
 const PASSWORD: &str = "correct-horse-battery-staple";
@@ -36,8 +36,8 @@ impl<'a> Site<'a> {
         let seen = cluster.dir().join("seen");
         std::fs::create_dir(&seen).map_err(HarnessError::io("a directory"))?;
         let password = cluster.hosts()[0].write("password", PASSWORD)?.display().to_string();
-        cluster.musterctl(&["secret", "create", "password", "--from-file", &password])?.success()?;
-        cluster.musterctl(&["node", "label", "n3", "rack=r7"])?.success()?;
+        cluster.ctl(&["secret", "create", "password", "--from-file", &password]).succeeds()?;
+        cluster.ctl(&["node", "label", "n3", "rack=r7"]).succeeds()?;
         let stamping = |name, head: &str| {
             stamps::service(&cluster.binaries().muster, cluster.stamps().directory(), name, head)
         };
@@ -63,9 +63,9 @@ impl<'a> Site<'a> {
         found.ok_or_else(|| HarnessError::broken(format!("there is no host {name}")))
     }
 
-    /// Runs `musterctl` as root on a host.
-    pub fn ctl(&self, host: &str, args: &[&str]) -> Result<Finished, HarnessError> {
-        self.host(host)?.musterctl(args)
+    /// A `musterctl` command as root on a host.
+    pub fn ctl<'b>(&'b self, host: &'b str, args: &[&str]) -> Ctl<'b> {
+        Ctl::new(args, move |args| self.host(host)?.musterctl(args))
     }
 
     pub fn crash(&mut self, hosts: &[&str]) -> Played {
@@ -93,17 +93,17 @@ impl<'a> Site<'a> {
 
     /// Follows as soon as the recovered agent listens.
     pub fn follow_when_ready(&self, host: &str, leader: &str, token: &str) -> Played {
-        comes_to_say(PATIENCE, &["follows the recovered cluster"], || self.follow(host, leader, token))
+        Ctl::new(&[], |_| self.follow(host, leader, token)).prints(&["follows the recovered cluster"])
     }
 
     /// Returns the backup and its key.
     pub fn save_backup(&self) -> Result<(String, String), HarnessError> {
         let [file, key] =
             ["backup.age", "backup.key"].map(|name| self.cluster.dir().join(name).display().to_string());
-        let made = self.cluster.musterctl(&["snapshot", "keygen", &key])?.success()?.text();
+        let made = self.cluster.ctl(&["snapshot", "keygen", &key]).output()?.text();
         let recipient = made.split_whitespace().find(|word| word.starts_with("age1"));
         let recipient = recipient.ok_or_else(|| HarnessError::broken(format!("no public key in: {made}")))?;
-        self.cluster.musterctl(&["snapshot", "save", &file, "--recipient", recipient])?.success()?;
+        self.cluster.ctl(&["snapshot", "save", &file, "--recipient", recipient]).succeeds()?;
         Ok((file, key))
     }
 
@@ -151,8 +151,8 @@ impl<'a> Site<'a> {
         self.generation = db.generation;
         self.cluster.stamps().never_two("db")?;
         self.secret_is_seen(None)?;
-        says(&self.ctl(host, &["node", "show", "n3"])?, 0, &["rack=r7"])?;
-        says(&self.ctl(host, &["user", "list"])?, 0, &["operator", "admin"])?;
+        self.ctl(host, &["node", "show", "n3"]).prints(&["rack=r7"])?;
+        self.ctl(host, &["user", "list"]).prints(&["operator", "admin"])?;
         ensure(
             self.cluster.musterctl(&["--timeout", "1s", "status"])?.status != 0,
             "an old user certificate is accepted",

@@ -2,11 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use muster_harness::tool::{self, Finished};
-use muster_harness::{Cluster, HarnessError, Host, wait};
+use muster_harness::{Cluster, Ctl, HarnessError, Host, tool, wait};
 use muster_test_support::PATIENCE;
 
-use crate::expect::says;
 use crate::stage::Played;
 
 const SECRET: &str = "from-the-release";
@@ -27,11 +25,11 @@ impl Credentials {
         let host = &cluster.hosts()[0];
         for (user, role) in USERS {
             let create = ["--yes", "user", "create", user, "--role", role, "--out", &context(cluster, user)];
-            says(&host.musterctl(&create)?, 0, &[])?;
+            host.ctl(&create).succeeds()?;
         }
-        says(&host.musterctl(&["--yes", "cert", "revoke", "user/mallory"])?, 0, &[])?;
+        host.ctl(&["--yes", "cert", "revoke", "user/mallory"]).succeeds()?;
         let file = write(cluster, "secret", VALUE)?;
-        says(&host.musterctl(&["secret", "create", SECRET, "--from-file", &file])?, 0, &[])?;
+        host.ctl(&["secret", "create", SECRET, "--from-file", &file]).succeeds()?;
         Ok(Self { musterctl: musterctl.to_owned() })
     }
 
@@ -40,17 +38,11 @@ impl Credentials {
         for program in [&self.musterctl, &cluster.binaries().musterctl] {
             let run = |user: &str, args: &[&str]| as_user(cluster, program, voter, user, args);
             let annotate = ["service", "annotate", service, "user=checked"];
-            says(&run("alice", &annotate)?, 0, &[])?;
-            says(&run("victor", &["status"])?, 0, &["quorum"])?;
-            says(&run("victor", &annotate)?, DENIED, &["operator"])?;
+            run("alice", &annotate).succeeds()?;
+            run("victor", &["status"]).prints(&["quorum"])?;
+            run("victor", &annotate).exits(DENIED, &["operator"])?;
             // The agent closes the connection of a revoked user, sometimes before it has sent the refusal.
-            wait::unless_wrong(PATIENCE, "the revoked user to be refused", || {
-                let refused = run("mallory", &["status"])?;
-                if refused.met_an_obstacle() {
-                    return Ok(Err(refused.text()));
-                }
-                says(&refused, DENIED, &["revoked"]).map(Ok)
-            })?;
+            run("mallory", &["status"]).exits(DENIED, &["revoked"])?;
         }
         Ok(())
     }
@@ -68,7 +60,7 @@ impl Credentials {
             (&["user", "list"], "alice"),
         ];
         for (args, word) in reads {
-            says(&as_user(cluster, &self.musterctl, voter, "operator", args)?, 0, &[word])?;
+            as_user(cluster, &self.musterctl, voter, "operator", args).prints(&[word])?;
         }
         Ok(())
     }
@@ -85,7 +77,7 @@ impl Credentials {
              env = {{ PASSWORD = {{ secret = {SECRET:?} }} }}\n"
         );
         let apply = ["service", "apply", "-f", &write(cluster, "reader.toml", &declaration)?];
-        says(&as_user(cluster, &self.musterctl, voter, "operator", &apply)?, 0, &[&service])?;
+        as_user(cluster, &self.musterctl, voter, "operator", &apply).prints(&[&service])?;
         for host in cluster.hosts() {
             wait::until(PATIENCE, &format!("the task on {} to receive the secret", host.name()), || {
                 let value = std::fs::read_to_string(seen(host.name())).map_err(|error| error.to_string())?;
@@ -106,15 +98,9 @@ fn write(cluster: &Cluster, name: &str, text: &str) -> Result<String, HarnessErr
     Ok(path.display().to_string())
 }
 
-/// Runs a `musterctl` on the switch, with a user's context, against one host.
-fn as_user(
-    cluster: &Cluster,
-    musterctl: &Path,
-    host: &Host,
-    user: &str,
-    args: &[&str],
-) -> Result<Finished, HarnessError> {
+/// A `musterctl` command on the switch, with a user's context, against one host.
+fn as_user<'a>(cluster: &'a Cluster, musterctl: &'a Path, host: &Host, user: &str, args: &[&str]) -> Ctl<'a> {
     let (context, endpoint) = (context(cluster, user), host.endpoint());
     let line = [&["--context", &context, "--endpoint", &endpoint], args].concat();
-    tool::run_inside(&cluster.network().switch(), musterctl, &line)
+    Ctl::new(&line, move |line| tool::run_inside(&cluster.network().switch(), musterctl, line))
 }

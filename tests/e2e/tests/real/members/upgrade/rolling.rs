@@ -14,11 +14,12 @@ use super::credentials::Credentials;
 use super::ledger::Ledger;
 use super::workload::Workload;
 use super::{SERVICE, form_with_release, upgrade, write_and_read};
-use crate::expect::says;
 use crate::members::make_leader;
 use crate::stage::Played;
 use crate::suspension::blackout;
 
+/// Tasks that were started below this feature level cannot be suspended.
+const SUSPENSION_LEVEL: u32 = 15;
 /// The first hosts are the voters.
 const VOTERS: usize = 3;
 /// The hosts that are upgraded first and last. In between, they are voters of different versions.
@@ -36,10 +37,6 @@ struct Checks {
 }
 
 pub fn rolling(cluster: &mut Cluster, released: &Binaries) -> Played {
-    let can_suspend = Freezer::obstacle().is_none();
-    if can_suspend {
-        cluster.allow_suspension()?;
-    }
     let mut checks = Checks::prepare(cluster, released)?;
     checks.verify(cluster, "released")?;
     let released_level = supported_level(cluster)?;
@@ -62,14 +59,21 @@ pub fn rolling(cluster: &mut Cluster, released: &Binaries) -> Played {
     level_is_raised(cluster, released_level)?;
     cluster.until_voter_processes_run()?;
     // The new version decrypts the released secret and encrypts it with a new key.
-    says(&cluster.musterctl(&["secret", "rotate-key"])?, 0, &[])?;
+    cluster.ctl(&["secret", "rotate-key"]).succeeds()?;
     checks.verify(cluster, "finished")?;
     println!("    {}; {}", checks.ledger.summary(), checks.workload.summary());
+    if released_level < SUSPENSION_LEVEL {
+        let advice = format!("musterctl service restart {SERVICE}");
+        cluster.ctl(&["-o", "json", "node", "show", &checks.run.node]).eventually_prints(&[&advice])?;
+    } else {
+        no_restart_is_advised(cluster)?;
+    }
     // The upgraded guard can stop a task that the released one started.
     let target = cluster.others(&[&checks.run.node]).swap_remove(0);
     cluster.api().move_service(SERVICE, &target, false)?;
     let (moved, _gap) = cluster.stamps().next_run(SERVICE, &checks.run, PATIENCE)?;
-    if can_suspend {
+    no_restart_is_advised(cluster)?;
+    if Freezer::obstacle().is_none() {
         // It can also suspend a task that it has started itself.
         cluster.whole()?;
         blackout(cluster, Carrier::Kept, &[(SERVICE, moved.node.as_str())])?;
@@ -117,9 +121,16 @@ impl Checks {
         self.ledger.advance(self.writes_per_stage)?;
         self.ledger.verify(cluster.api(), VOTERS)?;
         self.workload.verify(cluster)?;
-        cluster.stamps().untouched(SERVICE, &self.run)?;
+        cluster.uninterrupted(SERVICE, &self.run)?;
         cluster.stamps().only(SERVICE, &[&self.run])
     }
+}
+
+fn no_restart_is_advised(cluster: &Cluster) -> Played {
+    cluster.api().until(PATIENCE, "the service to be suspendable", |status| {
+        let advice = status.problems.iter().find(|it| it.kind == "not_suspendable" && it.service == SERVICE);
+        advice.map_or(Ok(()), |advice| Err(advice.message.clone()))
+    })
 }
 
 /// Kills the leader's agent, waits for another leader, and starts the agent again.
@@ -162,13 +173,13 @@ fn level_is_raised(cluster: &Cluster, released_level: u32) -> Played {
     if level == released_level {
         return Ok(());
     }
-    wait::unless_wrong(PATIENCE, &format!("feature level {level} to become active"), || {
+    wait::unless_wrong_with_backoff(PATIENCE, &format!("feature level {level} to become active"), || {
         Ok(if was_activated(cluster, level)? { Ok(()) } else { Err("there is no such event".to_owned()) })
     })
 }
 
 fn was_activated(cluster: &Cluster, level: u32) -> Result<bool, HarnessError> {
-    let events = cluster.hosts()[0].musterctl(&["-o", "json", "events", "--since", "1h"])?.success()?.stdout;
+    let events = cluster.hosts()[0].ctl(&["-o", "json", "events", "--since", "1h"]).output()?.stdout;
     let named = format!("level {level}");
     Ok(events.lines().any(|event| event.contains("FeaturesRaised") && event.contains(&named)))
 }

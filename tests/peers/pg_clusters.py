@@ -50,8 +50,8 @@ class Cluster(Protocol):
 class Muster:
     """`confirmed_by = 1`, a published port and a virtual IP. The application's host is a worker."""
 
-    def __init__(self, lab: Hosts, binaries: Path, profile: str = "lan", suspends: bool = False) -> None:
-        self.lab, self.binaries, self.profile, self.suspends = lab, binaries, profile, suspends
+    def __init__(self, lab: Hosts, binaries: Path, profile: str = "lan") -> None:
+        self.lab, self.binaries, self.profile = lab, binaries, profile
         # If set, each agent's data directory is a tmpfs of this size, which does not survive a crash.
         self.data_size: str | None = None
 
@@ -119,9 +119,7 @@ class Muster:
         if first and self.data_size:
             data = self.data_directory(host)
             prepare = f"mkdir {data}; mount -t tmpfs -o size={self.data_size},mode=700 tmpfs {data}; {prepare}"
-        # A guard without cgroups kills its tasks instead of suspending them.
-        cgroups = self.lab.enter_cgroup(host) if self.suspends else "mount -t tmpfs tmpfs /sys/fs/cgroup"
-        script = f"cd /; {cgroups}\n{prepare}{muster} agent {config} &"
+        script = f"cd /; {self.lab.enter_cgroup(host)}\n{prepare}{muster} agent {config} &"
         (self.lab.shell if host in self.lab.power else self.lab.on)(host, script)
 
     def data_directory(self, host: int) -> str:

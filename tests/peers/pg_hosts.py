@@ -102,6 +102,12 @@ def own_cgroup() -> Path | None:
     return Path(points[0], paths[0]) if points and paths else None
 
 
+def can_create_cgroups() -> bool:
+    """Whether hosts can have cgroups. A guard without them kills its tasks instead of suspending them."""
+    group = own_cgroup()
+    return group is not None and os.access(group, os.W_OK)
+
+
 def descendants(root: int) -> Iterator[int]:
     """Yields each process before it reads its children, so that a process that the caller stops cannot add any."""
     children: list[str] = []

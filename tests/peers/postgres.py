@@ -29,7 +29,7 @@ import pg_database
 from lab import WORK, Failed, run, say
 from pg_clusters import LOWEST_TTL, Cluster, Muster, Patroni
 from pg_database import AS_POSTGRES, PG_BIN
-from pg_hosts import Hosts
+from pg_hosts import Hosts, can_create_cgroups
 from pg_report import FAULTS, OTHER_PARTS, PARTS, Round, failures, save
 
 DEFAULT_PARTS = ["muster", "fastest", "patroni", "saturation", "migration"]
@@ -79,6 +79,8 @@ def missing_prerequisites(options: argparse.Namespace) -> list[str]:
         missing.append(f"{sys.executable} lacks psycopg2: pip install psycopg2-binary")
     if os.geteuid() != 0:
         missing.append("network namespaces require root")
+    if options.uses_muster and not can_create_cgroups():
+        missing.append("suspension requires a writable cgroup v2 hierarchy")
     return missing
 
 

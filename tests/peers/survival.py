@@ -27,7 +27,7 @@ from pathlib import Path
 
 import pg_database
 from lab import WORK, Failed, say
-from pg_hosts import Hosts, own_cgroup
+from pg_hosts import Hosts, can_create_cgroups
 from postgres import exit_on_signal
 from survival_report import Result, summary
 
@@ -84,7 +84,7 @@ def missing_prerequisites(options: argparse.Namespace) -> list[str]:
         missing.append(f"{sys.executable} lacks psycopg2")
     if os.geteuid() != 0:
         missing.append("network namespaces require root")
-    if options.uses_muster and not ((group := own_cgroup()) and os.access(group, os.W_OK)):
+    if options.uses_muster and not can_create_cgroups():
         missing.append("suspension requires a writable cgroup v2 hierarchy")
     return missing
 
@@ -100,7 +100,7 @@ def run_system(options: argparse.Namespace, work: Path, name: str) -> Generator[
     lab = Hosts(f"survival{os.getpid()}", str(work / "hosts"))
 
     def create() -> System:
-        muster = Muster(lab, work, options.profile, suspends=True)
+        muster = Muster(lab, work, options.profile)
         muster.data_size = SMALL_DISK if options.fills_disks else None
         if name == "muster-postgres":
             return MusterDatabase(muster, pg_database.template(work, 1))

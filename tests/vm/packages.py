@@ -8,8 +8,10 @@ import tempfile
 from pathlib import Path
 
 from image import CACHE
-from support import RELEASE, REPOSITORY, binary, released_program, require_tool
+from support import RELEASES, REPOSITORY, binary, released_program, require_tool
 
+# The newest release with a lower feature level.
+RELEASE = RELEASES["0.4.0"]
 POSTGRES = Path("/usr/lib/postgresql/15")
 HAPROXY = Path("/usr/sbin/haproxy")
 
@@ -18,7 +20,7 @@ def old_package() -> Path:
     """Returns the previous release's package, built by that commit's scripts."""
     package = CACHE / f"muster-{RELEASE}.deb"
     if not package.exists():
-        variables = {**os.environ, "BINARIES": str(released_program("muster").parent)}
+        variables = {**os.environ, "BINARIES": str(released_program("muster", RELEASE).parent)}
         CACHE.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(dir=CACHE) as source:
             archive = subprocess.check_output(["git", "-C", REPOSITORY, "archive", RELEASE])

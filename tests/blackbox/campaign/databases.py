@@ -8,6 +8,7 @@ import shutil
 from campaign.machines import DNS_PORT, Machine, Site
 from campaign.sessions import CONNECT_TIMEOUT, RedisSession, Session, SessionError, SqlSession
 from dig import dig
+from hosts import Namespace
 
 ENGINES = ("postgres", "mariadb", "redis")
 COPIES = 3
@@ -65,8 +66,8 @@ class Database(abc.ABC):
         """Returns the tables of the task `server`."""
 
     @abc.abstractmethod
-    def connect(self, address: str, port: int, admin: bool = False) -> Session:
-        """Connects from the clients' namespace, as the application or as an administrator."""
+    def connect(self, address: str, port: int, admin: bool = False, source: Namespace | None = None) -> Session:
+        """Connects from `source` or the clients' namespace, as the application or as an administrator."""
 
     @abc.abstractmethod
     def create_schema(self, primary: Machine) -> None:
@@ -111,6 +112,10 @@ class Postgres(Database):
         for directory in (self.archive, self.repository):
             directory.mkdir()
             shutil.chown(directory, "postgres")
+        # While the first file exists, the archive's commands hang, and add their segments to the second.
+        self.hang_marker, self.hung_segments = site.dir / "archive-hangs", site.dir / "hung-segments"
+        self.hung_segments.touch()
+        shutil.chown(self.hung_segments, "postgres")
         self.backup_config = site.dir / "pgbackrest.conf"
         self.backup_config.write_text(
             f"[global]\nrepo1-path={self.repository}\nlock-path={self.repository}/lock\n"
@@ -122,22 +127,23 @@ class Postgres(Database):
 
     def _driver(self) -> str:
         archive, level = self.archive, self.wal_level
+        hang = f"while [ -e {self.hang_marker} ]; do echo %f >>{self.hung_segments}; sleep 1; done"
         programs = f'bin = "{directory}"' if (directory := self.bin or self.old_bin) else "version = 15"
         return (
             f'[service.task.postgres]\n{programs}\ndata = "{self.data()}"\npassword = {{ secret = "replication" }}\n'
             f'hba = ["host all app,postgres 10.0.0.0/24 trust"]\nkeep_old_data = 1\n'
             f'wal = "{self.site.dir}/wal"\ntablespaces = ["{self.site.dir}/tablespace"]\ncopy_rate = "20M"\n'
             f'pgbackrest = {{ stanza = "db", config = "{self.backup_config}" }}\n'
-            f'archive_command = "cp --sparse=always %p {archive}/%f.$$ && mv {archive}/%f.$$ {archive}/%f"\n'
-            f'restore_command = "cp {archive}/%f %p"\n'
+            f'archive_command = "{hang}; cp --sparse=always %p {archive}/%f.$$ && mv {archive}/%f.$$ {archive}/%f"\n'
+            f'restore_command = "{hang}; cp {archive}/%f %p"\n'
             f'parameters = {{ shared_buffers = "16MB", max_connections = {CONNECTION_LIMIT}, wal_keep_size = "64MB", '
             f'min_wal_size = "32MB", max_wal_size = "64MB", wal_level = "{level}" }}\n'
         )
 
-    def connect(self, address: str, port: int, admin: bool = False) -> Session:
+    def connect(self, address: str, port: int, admin: bool = False, source: Namespace | None = None) -> Session:
         user = "postgres" if admin else "app"
         target = f"host={address} port={port} user={user} dbname=postgres connect_timeout={CONNECT_TIMEOUT}"
-        return SqlSession(self.site.client, [PSQL, "-XAtqw", "-v", "ON_ERROR_STOP=1", target])
+        return SqlSession(source or self.site.client, [PSQL, "-XAtqw", "-v", "ON_ERROR_STOP=1", target])
 
     def create_schema(self, primary: Machine) -> None:
         with contextlib.closing(self.connect(primary.ip, self.port, admin=True)) as session:
@@ -167,10 +173,10 @@ class MariaDb(Database):
             "--aria-pagecache-buffer-size=4M --tmpdir=/dev/shm",
         )
 
-    def connect(self, address: str, port: int, admin: bool = False) -> Session:
+    def connect(self, address: str, port: int, admin: bool = False, source: Namespace | None = None) -> Session:
         target = [f"--host={address}", f"--port={port}", f"--connect-timeout={CONNECT_TIMEOUT}"]
         account = [f"--user={'dba' if admin else 'app'}", f"--password={PASSWORD}"]
-        return SqlSession(self.site.client, [*self._CLIENT, *target, *account, "shop"])
+        return SqlSession(source or self.site.client, [*self._CLIENT, *target, *account, "shop"])
 
     def create_schema(self, primary: Machine) -> None:
         command = [*self._CLIENT, "--user=root", f"--socket={self.data(primary.name)}/muster.sock"]
@@ -193,8 +199,8 @@ class Redis(Database):
     def _driver(self) -> str:
         return self._role_driver("redis", "REDIS_PASSWORD", f"--port {self.port} --maxclients {CONNECTION_LIMIT}")
 
-    def connect(self, address: str, port: int, admin: bool = False) -> Session:
-        return RedisSession(self.site.client, address, port, PASSWORD)
+    def connect(self, address: str, port: int, admin: bool = False, source: Namespace | None = None) -> Session:
+        return RedisSession(source or self.site.client, address, port, PASSWORD)
 
     def create_schema(self, primary: Machine) -> None:
         """Does nothing: the first write creates the set."""

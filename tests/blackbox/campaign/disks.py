@@ -26,26 +26,27 @@ FALLBACK = "pgBackRest was not used"
 def frozen_primary_disk(step: Step) -> float:
     """The file system of the primary completes no writes."""
     machine = step.primary()
-    _freeze(step, machine, machine.disk)
+    freeze(step, machine, machine.disk)
     return step.random.choice([5, 20]) if step.round.is_pair else _require_new_primary(step)
 
 
 def frozen_standby_disk(step: Step) -> float:
     """The file system of a standby completes no writes, for long enough that `check` must know."""
     machine = step.standby()
-    _freeze(step, machine, machine.disk)
+    freeze(step, machine, machine.disk)
     return 8 if step.round.is_pair else 50
 
 
 def frozen_wal_disk(step: Step) -> float:
     """Only the WAL disk of the primary completes no writes."""
     machine = step.primary()
-    _freeze(step, machine, machine.wal_disk)
+    freeze(step, machine, machine.wal_disk)
     step.world.sleep(2)
     return _require_new_primary(step)
 
 
-def _freeze(step: Step, machine: Machine, disk: Path) -> None:
+def freeze(step: Step, machine: Machine, disk: Path) -> None:
+    """Blocks all writes to a file system until the healing."""
     step.tell(f"the {disk.name} of {machine.name} is frozen")
     step.round.healing.callback(machine.thaw_disk)
     run("fsfreeze", "--freeze", disk)

@@ -14,7 +14,7 @@ from pathlib import Path
 from cluster import environment, run
 from hosts import Host, Hosts
 from sites import delayed_bridge
-from support import binary, is_running, send_signal, wait_for
+from support import is_running, send_signal, wait_for
 
 # Three voters and a spare, so that an instance of a database with three copies can move.
 HOSTS = 4
@@ -84,11 +84,10 @@ class Machine(Host):
         for disk in (self.disk, self.wal_disk):
             run("fsfreeze", "--unfreeze", disk, check=False)
 
-    def _boot_script(self) -> str:
+    def _boot_commands(self) -> list[str]:
         """Mounts PostgreSQL's tablespace and WAL disk at the same paths on every host."""
         sources = {"tablespace": self.disk / "tablespace"} | ({"wal": self.wal_disk} if self.has_wal_disk else {})
-        mounts = (f"mount --bind {source} {self.cluster.dir / name}" for name, source in sources.items())
-        return _BOOT.format(mounts=" && ".join(mounts))
+        return [f"mount --bind {source} {self.cluster.dir / name}" for name, source in sources.items()]
 
     def start(self, wait: bool = True) -> None:
         """Switches the host on if it is off, and starts the agent if it is not running."""
@@ -101,10 +100,10 @@ class Machine(Host):
                 self.cluster.switch.ip(f"link set {self.name} master {self.bridge}")
                 self.heal()
             if not self.agent_pid():
-                agent = [binary("muster"), "agent", "--config", str(self.config), "--start-guard", "always"]
-                command = self.namespace.command(
-                    "unshare", "--mount", "--ipc", "sh", "-c", self._boot_script(), self._boot_id, *agent
-                )
+                muster = self.cluster.binary("muster")
+                agent = [muster, "agent", "--config", str(self.config), "--start-guard", "always"]
+                boot = _BOOT.format(mounts=" && ".join(self._boot_commands()))
+                command = self.namespace.command("unshare", "--mount", "--ipc", "sh", "-c", boot, self._boot_id, *agent)
                 with self.log.open("ab") as log:
                     self._agent = subprocess.Popen(
                         command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment(), cwd="/"
@@ -150,9 +149,8 @@ class Machine(Host):
         """Runs the script of `muster-handoff.service`, and returns its output."""
         tools = self.dir / "bin"
         write_script(tools / "systemctl", _SYSTEMCTL.format(pid_file=self.socket.parent / "guard.pid"))
-        write_script(
-            tools / "musterctl", f'#!/bin/sh\nexec "{binary("musterctl")}" --endpoint unix:{self.socket} "$@"\n'
-        )
+        musterctl = self.cluster.binary("musterctl")
+        write_script(tools / "musterctl", f'#!/bin/sh\nexec "{musterctl}" --endpoint unix:{self.socket} "$@"\n')
         variables = [f"PATH={tools}:{os.environ['PATH']}", f"MUSTER_NODE__DATA_DIR={self.data_dir}"]
         done = run("env", *variables, "sh", self.cluster.dir / "deploy/handoff", action, check=False)
         return done.stdout + done.stderr
@@ -221,6 +219,26 @@ class Site(Hosts):
 
     def node(self, name: str) -> Machine:
         return {machine.name: machine for machine in self.nodes}[name]
+
+    @contextlib.contextmanager
+    def isolated(self, machine: Machine) -> Iterator[None]:
+        """Drops the packets between a host and the other hosts. Clients still reach all of them."""
+        table = "inet isolation"
+        chain = f"add table {table}; add chain {table} in {{ type filter hook input priority 0; }}"
+        peers = [each for each in self.nodes if each is not machine]
+        with self.power_lock:
+            machine.is_cut = True
+            for receiver, senders in [(machine, peers), *((peer, [machine]) for peer in peers)]:
+                addresses = ", ".join(sender.ip for sender in senders)
+                receiver.run("nft", f"{chain}; add rule {table} in ip saddr {{ {addresses} }} drop")
+        try:
+            yield
+        finally:
+            with self.power_lock:
+                for each in self.nodes:
+                    # A host that has lost its power has no table.
+                    each.run("nft", f"delete table {table}", check=False)
+                machine.is_cut = not machine.is_on
 
     def cut_power(self, machines: Sequence[Machine]) -> None:
         """Cuts the power of several hosts at the same moment."""

@@ -95,6 +95,11 @@ bench-planned *ARGS: _dist
 bench-survival *ARGS: _dist
     /var/tmp/patroni/bin/python tests/peers/survival.py "{{programs}}" {{ARGS}}
 
+# Faults and operations as the visitors of a Wagtail site see them (docs/internals/bench-site.md); needs root.
+bench-site *ARGS:
+    {{ if ARGS =~ "--only-released|--help" { "" } else { "just _dist" } }}
+    MUSTER_BIN_DIR="{{programs}}" tests/blackbox/run website {{ARGS}}
+
 # The load balancer beside HAProxy; needs root, haproxy, nginx and wrk.
 bench-balancer *ARGS: _dist
     MUSTER_BIN_DIR="{{programs}}" tests/blackbox/run exec python tests/blackbox/bench_balancer.py {{ARGS}}

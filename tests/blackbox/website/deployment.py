@@ -1,0 +1,162 @@
+"""Deploys the site and its releases, and returns it to the same starting position before each event."""
+
+import json
+import secrets
+import shutil
+import subprocess
+import tomllib
+from typing import Any
+
+from postgres_disks import BIN
+from routes import Authority
+from support import REPOSITORY, wait_for
+from website.servers import Server, Servers
+from website.software import SOURCE, VENV
+
+HOST = "site.test"
+APPLICATION = ("web", "worker")
+DATABASES = ("db", "redis")
+# Seconds for a deployment or a recovery. Wagtail's first migration is the longest step.
+LIMIT = 170
+# The names in deploy/examples/pgbouncer.toml, and their replacements.
+_POOL_NAMES = {"orders-app": "db-password", "orders-gate": "gate-password", "orders-pool": "pool", "orders": "site"}
+
+
+class Deployment:
+    """The services of `site.toml` on a running cluster. With `pooled`, they reach PostgreSQL through PgBouncer."""
+
+    def __init__(self, servers: Servers, pooled: bool) -> None:
+        self.servers = servers
+        self.authority = Authority()
+        self._services = {each["name"]: each for each in tomllib.loads((SOURCE / "site.toml").read_text())["service"]}
+        self._variables = ["DJANGO_SETTINGS_MODULE=blog.settings", f"SECRET_KEY={secrets.token_hex()}"]
+        self._variables.append(f"PGPORT={6432 if pooled else 15432}")
+        self._password = secrets.token_hex()
+        # The source of the newest release.
+        self.release = servers.dir / "releases/1/blog"
+        if pooled:
+            example = (REPOSITORY / "deploy/examples/pgbouncer.toml").read_text()
+            for old, new in _POOL_NAMES.items():
+                example = example.replace(old, new)
+            database, self._services["pool"] = tomllib.loads(example)["service"]
+            self._services["db"]["task"].append(database["task"][-1])
+
+    def install(self, declares_databases: bool) -> None:
+        """Starts all services. Without `declares_databases`, it avoids the keys that 0.3.0 lacks."""
+        values = {name: secrets.token_hex() for name in ("db-replication", "redis-password", "gate-password")}
+        values |= {"db-password": self._password, "certificate": self.authority.issue(HOST)}
+        for name, value in values.items():
+            self.servers.ctl("secret", "create", name, input=value)
+        (self.servers.dir / "site.env").write_text("".join(f"{line}\n" for line in self._variables))
+        shutil.copytree(SOURCE / "blog", self.release)
+        if not declares_databases:
+            del self._services["db"]["task"][0]["postgres"]["databases"]
+            del self._services["redis"]["task"][0]["role"]["probe"]
+        self.apply(*(name for name in self._services if name not in APPLICATION), wait=False)
+        self.make_migrations()
+        pgbackrest = ["pgbackrest", "--config=/srv/pgbackrest.conf", "--stanza=db"]
+        wait_for(lambda: [self.primary("db").as_postgres(*pgbackrest, "stanza-create")], "the archive", LIMIT)
+        if not declares_databases:
+            self.sql(f"CREATE ROLE site LOGIN PASSWORD '{self._password}'", "postgres")
+            self.sql("CREATE DATABASE site OWNER site", "postgres")
+        wait_for(lambda: self.sql("SELECT 1"), "the site's database", LIMIT)
+        self.migrate()
+        self._python("blog.content")
+        self.primary("db").as_postgres(*pgbackrest, "--start-fast", "--compress-type=lz4", "backup")
+        self.apply(*APPLICATION)
+
+    def operate(self, *arguments: str, input: str = "", check: bool = True) -> subprocess.CompletedProcess[str]:
+        """Runs a command of the operator."""
+        return self.servers.run("--yes", "--timeout", f"{LIMIT}s", *arguments, input=input, check=check)
+
+    def apply(self, *names: str, wait: bool = True, check: bool = True) -> subprocess.CompletedProcess[str]:
+        """Applies these services, with the newest release."""
+        file = json.dumps({"service": [self._services[name] for name in names]})
+        file = file.replace("/srv/releases/1", f"/srv/releases/{self.release.parent.name}")
+        return self.operate("service", "apply", "-f", "-", *([] if wait else ["--detach"]), input=file, check=check)
+
+    def copy_release(self) -> None:
+        """Makes a copy of the newest release the newest one."""
+        releases = self.release.parents[1]
+        self.release = shutil.copytree(self.release, releases / f"{len(list(releases.iterdir())) + 1}/blog")
+
+    def make_migrations(self) -> None:
+        """Has Django write the migrations of the newest release."""
+        self._python("django", "makemigrations", "blog", variables=("PGPORT=1",))
+
+    def migrate(self) -> None:
+        """Runs the migrations of the newest release as a job."""
+        self.apply("migrate")
+        self.operate("job", "run", "migrate", "--wait")
+
+    def _python(self, *arguments: str, variables: tuple[str, ...] = ()) -> None:
+        environment = [*self._variables, f"PGPASSWORD={self._password}", *variables]
+        server = self.servers.nodes[0]
+        command = ["env", "-C", str(self.release.parent), *environment, str(VENV / "bin/python"), "-m", *arguments]
+        server.run("nsenter", f"--target={server.guard_pid()}", "--mount", *command)
+
+    def sql(self, statement: str, database: str = "site") -> list[str]:
+        """Returns the rows of a statement on the primary."""
+        options = ["-XAtq", "--host=/var/lib/postgresql/site.muster", "--command", statement, database]
+        return self.primary("db").as_postgres(BIN / "psql", *options).splitlines()
+
+    def service(self, name: str) -> Any:
+        """Returns the status of a service."""
+        return {each["name"]: each for each in self.servers.ctl("status")["services"]}[name]
+
+    def primary(self, name: str) -> Server:
+        """Returns the host of a database's primary."""
+        return self.servers.node(self.service(name)["replication"]["primary"])
+
+    def wait_recovered(self, limit: float = LIMIT) -> None:
+        """Waits until all hosts are up, all instances run, and both databases can fail over."""
+
+        def is_recovered() -> bool:
+            status = self.servers.ctl("status")
+            for node in status["nodes"]:
+                assert (node["state"], node["agent"]) == ("alive", "up"), node
+            for service in status["services"]:
+                if service["name"] in DATABASES:
+                    copies = service["replication"]["instances"]
+                    ready = [each for each in copies if each["state"] in ("primary", "streaming") and each["in_sync"]]
+                    assert len(ready) == 3 and service["replication"]["can_fail_over"], service["replication"]
+                elif service["mode"] != "job":
+                    assert service["state"] == "running", service
+                    assert all(each["state"] == "running" for each in service["instances"]), service
+            return True
+
+        wait_for(is_recovered, "the cluster to recover", limit, interval=0.5)
+
+    def arrange(self) -> tuple[Server, Server, Server]:
+        """Puts both primaries, a web instance and the address on one host.
+
+        Returns that host, the host of the other web instance, and the third host.
+        """
+        # Earlier failures would lengthen the back-off of the next restarts, and exclude hosts.
+        used = [name for name in APPLICATION if self._has_failed(name)]
+        if used:
+            self.operate("service", "remove", *used)
+            self.apply(*used)
+        self.wait_recovered()
+        web, primary = self.servers.running_on("web"), self.primary("db")
+        target, sibling, spare = sorted(self.servers.nodes, key=lambda each: (each not in web, each is not primary))
+        for name in DATABASES:
+            if self.primary(name) is not target:
+                self.operate("switchover", name, "--to", target.name)
+        self.move_address(target)
+        self.wait_recovered()
+        return target, sibling, spare
+
+    def _has_failed(self, name: str) -> bool:
+        """Tells whether an instance has failed since the service was created."""
+        for event in reversed(self.servers.ctl_lines("events", "--service", name, "--limit", "1000")):
+            if event["kind"] == "ServiceRemoved":
+                break
+            if event["kind"] == "InstanceFailed" or (event.get("fields") or {}).get("restarts", "0") != "0":
+                return True
+        return False
+
+    def move_address(self, server: Server) -> None:
+        """Has the visitors arrive at this host."""
+        if self.servers.running_on("address") != [server]:
+            self.operate("move", "address", "--to", server.name)

@@ -1,5 +1,6 @@
 """libpq clients of real PostgreSQL, with the connection strings that Muster prints. The tests share one cluster."""
 
+import contextlib
 import shutil
 import subprocess
 import time
@@ -176,6 +177,42 @@ def test_a_switchover_does_not_wait_for_the_archive(db):
     expected, pattern = set(range(int(last_segment[8:], 16), int(segment[8:], 16))), "0" * 7 + "?" * 17
     wait_for(lambda: {int(path.name[8:], 16) for path in db.archive.glob(pattern)} >= expected, "a complete archive")
     assert db.sql("SELECT sum(id) FROM ledger") == "3"
+
+
+def test_a_drain_does_not_wait_for_a_running_archive_command(db):
+    first = db.ready()
+    db.wait_archived()
+    (db.archive / f"hangs-on-{first}").touch()
+    segment = db.sql("INSERT INTO ledger VALUES (0)", "SELECT pg_walfile_name(pg_switch_wal())")
+    db.hosts.ctl("drain", first)
+    wait_for((db.archive / segment).exists, "the new primary to archive the backlog")
+    (db.archive / f"hangs-on-{first}").unlink()
+    db.hosts.ctl("undrain", first)
+    db.ready()
+
+
+def test_only_the_sessions_of_lost_clients_end(db):
+    primary, client = db.hosts.node(db.ready()), db.hosts.client
+    idle, query = ["\\! sleep 600"], ["SELECT pg_sleep(600)"]
+    endless = "DO $$ BEGIN LOOP RAISE NOTICE 'more'; PERFORM pg_sleep(0.2); END LOOP; END $$"
+    unread = ["\\copy (SELECT repeat('x', 9999) FROM generate_series(1, 99999)) TO PROGRAM 'sleep 600'"]
+    live, lost = [unread, idle, query], [idle, query, [endless]]
+    locks = "FROM pg_locks JOIN pg_stat_activity USING (pid) WHERE locktype = 'advisory'"
+
+    def holders():
+        return db.sql(f"SELECT objid {locks} ORDER BY 1", target=f"host={primary.ip}").split()
+
+    with contextlib.ExitStack() as stack:
+        for number, statements in enumerate(live + lost):
+            command = db.psql(f"SELECT pg_advisory_lock({number})", *statements, target=f"host={primary.ip}")
+            stack.enter_context(client.background(command, db.hosts.dir / "clients.log"))
+        wait_for(lambda: len(holders()) == 6, "all locks")
+        ports = db.sql(f"SELECT string_agg(client_port::text, ',') {locks} AND objid >= {len(live)}")
+        client.run("nft", "add table inet lost; add chain inet lost i { type filter hook input priority 0; }")
+        stack.callback(client.run, "nft", "delete table inet lost")
+        client.run("nft", f"add rule inet lost i tcp dport {{ {ports} }} drop")
+        wait_for(lambda: holders() == ["0", "1", "2"], "the locks of the lost clients to be released")
+    wait_for(lambda: not holders(), "the other sessions to end")
 
 
 def test_an_unused_slot_on_the_primary_is_reported(db):

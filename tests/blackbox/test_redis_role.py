@@ -4,6 +4,9 @@ import os
 import socket
 import subprocess
 
+import pytest
+
+from cluster import run
 from support import REPOSITORY, TIMEOUT, background, require_tool, wait_for
 
 FULL = 69
@@ -26,3 +29,17 @@ def test_every_query_of_a_full_server_reports_the_connection_limit(tmp_path_fact
         for _ in range(100):
             result = subprocess.run(command, env=variables, capture_output=True, timeout=TIMEOUT, check=False)
             assert result.returncode == FULL, result.stderr
+
+
+@pytest.mark.parametrize(("setting", "timeout"), [("Repl-Timeout 99", "99"), ("", "60")])
+def test_the_timeouts_of_the_user_override_the_defaults(tmp_path_factory, setting, timeout):
+    data = tmp_path_factory.mktemp("r")
+    (data / "main.conf").write_text(f'# tcp-keepalive 1\ninclude "{data}/more*.conf"\n')
+    (data / "more.conf").write_text(setting)
+    variables = {**os.environ, "MUSTER_DATA": str(data), "MUSTER_EMPTY": "1", "REDIS_PASSWORD": "secret"}
+    options = [data / "main.conf", "--port", "0", "--repl-ping-replica-period", "7"]
+    query = [require_tool("redis-cli"), "-s", data / "muster.sock", "-a", "secret", "CONFIG", "GET"]
+    with background([REPOSITORY / "deploy/roles/redis", "server", *options], data / "log", env=variables):
+        wait_for(lambda: run(*query, "port", check=False).returncode == 0, "the server to listen")
+        for name, value in {"tcp-keepalive": "8", "repl-timeout": timeout, "repl-ping-replica-period": "7"}.items():
+            assert run(*query, name).stdout.split() == [name, value]

@@ -1,0 +1,100 @@
+"""The role commands for MariaDB, run directly against a primary and a standby."""
+
+import contextlib
+
+import pytest
+
+from hosts import Namespace, require_namespaces
+from support import REPOSITORY, TIMEOUT, require_tool, wait_for
+
+PRIMARY, STANDBY = 1, 2
+OPTIONS = """[mysqld]
+user = root
+skip_name_resolve
+innodb_buffer_pool_size = 16M
+innodb_log_file_size = 4M
+aria_pagecache_buffer_size = 4M
+debug_no_sync
+slave_net_timeout = 4
+"""
+
+
+class Pair:
+    def __init__(self, network, directory):
+        self.network, self.dir = network, directory
+
+    def role(self, number, *arguments, empty=""):
+        variables = {"DATA": self.dir / str(number), "INSTANCE": number, "EMPTY": empty, "PRIMARY": PRIMARY}
+        variables |= {"PRIMARY_ADDRESS": "127.0.0.1", "TIMELINE": 1, "CONFIRMED_BY": 1}
+        settings = [f"MUSTER_{name}={value}" for name, value in variables.items()]
+        return ["env", "MARIADB_REPLICATION_PASSWORD=a", *settings, REPOSITORY / "deploy/roles/mariadb", *arguments]
+
+    def position(self, number):
+        return self.network.run(*self.role(number, "position")).stdout
+
+    def client(self, number, statement):
+        return ["mariadb", "--no-defaults", "-NB", "-S", self.dir / f"{number}/muster.sock", "-e", statement]
+
+    def sql(self, number, statement):
+        return self.network.run(*self.client(number, statement)).stdout.split()
+
+
+@pytest.fixture(scope="module")
+def pair(tmp_path_factory):
+    require_namespaces()
+    require_tool("/usr/sbin/mariadbd")
+    with contextlib.closing(Namespace()) as network, contextlib.ExitStack() as stack:
+        network.ip("link set lo up")
+        network.run("nft", "add table inet t; add chain inet t i { type filter hook input priority 0; }")
+        pair = Pair(network, tmp_path_factory.mktemp("m"))
+        (pair.dir / "my.cnf").write_text(OPTIONS)
+        for number in (PRIMARY, STANDBY):
+            for name in (f"{number}", f"tmp{number}"):
+                (pair.dir / name).mkdir()
+            options = [f"--defaults-file={pair.dir}/my.cnf", f"--bind-address=127.0.0.{number}"]
+            options += [f"--tmpdir={pair.dir}/tmp{number}", "--tcp_keepalive_probes=9"]
+            stack.enter_context(network.background(pair.role(number, "server", *options, empty="1"), pair.dir / "log"))
+        wait_for(lambda: pair.sql(PRIMARY, "SELECT 1") and pair.sql(STANDBY, "SELECT 1"), "the servers", 180)
+        network.run(*pair.role(PRIMARY, "promote"))
+        wait_for(lambda: network.run(*pair.role(STANDBY, "follow", empty="1")), "the copy")
+        pair.sql(PRIMARY, "CREATE DATABASE shop; CREATE TABLE shop.item (id INT)")
+        yield pair
+
+
+def test_the_timeouts_of_the_user_override_the_defaults(pair):
+    query = "SELECT @@tcp_keepalive_time, @@tcp_keepalive_probes, @@slave_net_timeout"
+    assert pair.sql(STANDBY, query) == ["5", "9", "4"]
+    assert pair.sql(STANDBY, "SHOW STATUS LIKE 'Slave_heartbeat_period'")[1] == "2.000"
+
+
+def test_a_commit_whose_confirmation_was_lost_ends_after_a_reconnection(pair):
+    network = pair.network
+    network.run("nft", "add rule inet t i tcp dport 3306 drop")
+    with network.background(pair.client(PRIMARY, "INSERT INTO shop.item VALUES (1)"), pair.dir / "log") as commit:
+        waiting = "SHOW STATUS LIKE 'Rpl_semi_sync_master_wait_sessions'"
+        wait_for(lambda: pair.sql(PRIMARY, waiting)[1] == "1", "the commit to wait")
+        # Without a reconnection, the script commits nothing itself.
+        assert pair.position(PRIMARY) == pair.position(PRIMARY)
+        assert commit.poll() is None
+        senders = "SELECT SUBSTRING_INDEX(host, ':', -1) FROM information_schema.processlist WHERE user = 'muster'"
+        ports = ",".join(pair.sql(PRIMARY, senders))
+        # Only the primary learns that the connection has ended.
+        rules = [f"dport {{ {ports} }} reject with tcp reset", f"sport {{ {ports} }} tcp flags & rst == 0 drop"]
+        network.run("nft", "flush chain inet t i" + "".join(f"; add rule inet t i tcp {rule}" for rule in rules))
+        wait_for(lambda: pair.position(PRIMARY) and commit.poll() == 0, "the confirmation")
+    wait_for(lambda: pair.position(STANDBY) == pair.position(PRIMARY) + "streaming\n", "the standby to catch up")
+
+
+def test_a_copy_that_waits_ends_only_when_its_connection_is_lost(pair):
+    network, log = pair.network, pair.dir / "copy.log"
+    sessions = "SELECT id, SUBSTRING_INDEX(host, ':', -1) FROM information_schema.processlist WHERE state LIKE"
+    with network.background(pair.client(PRIMARY, "LOCK TABLES shop.item WRITE; DO SLEEP(600)"), log):
+        wait_for(lambda: pair.sql(PRIMARY, f"{sessions} 'User sleep'"), "the lock")
+        with network.background(pair.role(STANDBY, "follow", empty="1"), log) as copy:
+            # The script tests the connection twice in that time.
+            session, port = wait_for(lambda: pair.sql(PRIMARY, f"{sessions} '%lock' AND time > 6"), "the copy to wait")
+            assert copy.poll() is None
+            network.run("nft", f"add rule inet t i tcp dport {port} drop")
+            pair.sql(PRIMARY, f"KILL {session}")
+            assert copy.wait(TIMEOUT) == 1
+    assert "lost its connection" in log.read_text()

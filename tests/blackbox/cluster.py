@@ -7,6 +7,7 @@ import shutil
 import signal
 import subprocess
 import tempfile
+import time
 import urllib.request
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -28,18 +29,24 @@ from support import (
 )
 
 LOG_TAIL_LINES = 40
+# The leader refuses a drill and a transfer of its leadership while a voter's last response is late.
+TRANSIENT_REFUSALS = ("MU1076", "MU2008")
 
 
 def environment() -> dict[str, str]:
-    """Returns this process's environment without the variables that configure Muster."""
-    return {name: value for name, value in os.environ.items() if not name.startswith("MUSTER_")}
+    """Returns this process's environment without the variables that configure Muster or wrap its output."""
+    return {name: value for name, value in os.environ.items() if not name.startswith("MUSTER_") and name != "COLUMNS"}
 
 
 def run(*command: str | Path, input: str = "", check: bool = True) -> subprocess.CompletedProcess[str]:
     """Runs a program to its end. With `check`, a failure raises an AssertionError that contains its output."""
     done = subprocess.run(command, input=input, capture_output=True, text=True, env=environment(), timeout=3 * TIMEOUT)
-    if check and done.returncode != 0:
-        line = " ".join(map(str, command))
+    return _succeeded(done) if check else done
+
+
+def _succeeded(done: subprocess.CompletedProcess[str]) -> subprocess.CompletedProcess[str]:
+    if done.returncode != 0:
+        line = " ".join(map(str, done.args))
         raise AssertionError(f"'{line}' exited with {done.returncode}:\n{done.stdout}{done.stderr}")
     return done
 
@@ -302,10 +309,21 @@ class Cluster:
         check: bool = True,
         context: Path | None = None,
         node: Node | None = None,
+        once: bool = False,
     ) -> subprocess.CompletedProcess[str]:
-        """Runs `musterctl`, and returns its exit status and output."""
+        """Runs `musterctl`, and returns its exit status and output.
+
+        `musterctl` itself waits for an election. Unless `once` is set, this also waits for the end of a transient
+        refusal, which has changed nothing. Any other result is final.
+        """
         limit = [] if "--timeout" in arguments else ["--timeout", f"{TIMEOUT:g}s"]
-        return run(*self.command(*limit, *arguments, context=context, node=node), input=input, check=check)
+        deadline = time.monotonic() + (0 if once else TIMEOUT)
+        while True:
+            done = run(*self.command(*limit, *arguments, context=context, node=node), input=input, check=False)
+            is_refused = done.returncode == 107 and any(code in done.stderr for code in TRANSIENT_REFUSALS)
+            if not is_refused or time.monotonic() > deadline:
+                return _succeeded(done) if check else done
+            time.sleep(0.5)
 
     def ctl(self, *arguments: str | Path, **options: Any) -> Any:
         """Runs `musterctl -o json --yes` with the options of `run`, and returns the document that it prints."""

@@ -8,6 +8,8 @@ import pytest
 from cluster import Cluster
 from support import LONG
 
+pytest_plugins = ["deadline"]
+
 
 def pytest_configure() -> None:
     """Treats SIGTERM like Ctrl-C, so that fixtures stop their clusters when the run is cancelled."""

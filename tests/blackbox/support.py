@@ -20,8 +20,9 @@ REPOSITORY = Path(__file__).resolve().parents[2]
 TARGET_DIR = Path(os.environ.get("CARGO_TARGET_DIR", REPOSITORY / "target")).resolve()
 BIN_DIR = Path(os.environ.get("MUSTER_BIN_DIR", TARGET_DIR / "debug")).resolve()
 NODE_MODULES = Path(os.environ.get("MUSTER_NODE_MODULES", TARGET_DIR / "blackbox/npm/node_modules")).resolve()
-# The commit of the newest release, 0.3.0.
-RELEASE = "4150770"
+# The commits of the releases that these tests run, oldest first.
+RELEASES = {"0.3.0": "4150770", "0.4.0": "d3f6937"}
+RELEASE = list(RELEASES.values())[-1]
 LONG = os.environ.get("MUSTER_LONG") == "1"
 
 # Seconds. Only a failing test waits this long.
@@ -61,9 +62,9 @@ def binary(name: str, directory: Path = BIN_DIR) -> str:
     return str(directory / name)
 
 
-def released_program(name: str) -> Path:
-    """Returns a program of the newest release."""
-    path = (REPOSITORY / os.environ.get("MUSTER_RELEASED", "../shared/released") / RELEASE / name).resolve()
+def released_program(name: str, commit: str = RELEASE) -> Path:
+    """Returns a program of a release, by default of the newest."""
+    path = (REPOSITORY / os.environ.get("MUSTER_RELEASED", "../shared/released") / commit / name).resolve()
     if not path.exists():
         missing(f"{path} does not exist; set MUSTER_RELEASED")
     return path
@@ -133,6 +134,11 @@ def _stat(directory: Path) -> list[str]:
 def is_running(pid: int) -> bool:
     """Tells whether any thread of a process has not exited yet, and may therefore hold its sockets and locks."""
     return any(_stat(thread)[:1] not in ([], ["Z"], ["X"]) for thread in _threads(pid))
+
+
+def parent_of(pid: int) -> int | None:
+    """Returns the parent of a process that still exists."""
+    return int(fields[1]) if (fields := _stat(Path(f"/proc/{pid}"))) else None
 
 
 def process_tree(pid: int) -> list[int]:

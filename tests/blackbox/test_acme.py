@@ -161,8 +161,7 @@ def test_the_old_certificate_is_served_while_the_ca_is_down(site):
         assert site.run("route", "renew", SHOP, check=False).returncode != 0
         message, _ = site.failure(SHOP)
         check = site.run("check", check=False)
-        unwrapped = " ".join(check.stdout.split())
-        assert check.returncode != 0 and CLIENT_IP in message and message in unwrapped, check
+        assert check.returncode != 0 and CLIENT_IP in message and message in check.stdout, check
         site.served(SHOP)
     finally:
         site.ca.is_down = False
@@ -294,7 +293,7 @@ def test_a_revoked_certificate_is_replaced_with_a_rotated_account_key(site):
 
 def test_an_account_is_replaced_after_a_lost_key_or_a_deactivation(site):
     site.ca.hold("key-change").drop()
-    assert "registers a new one" in " ".join(site.run("route", "rotate-account-key", check=False).stderr.split())
+    assert "registers a new one" in site.run("route", "rotate-account-key", check=False).stderr
     site.renew(SHOP)
     name = "late.example.com"
     site.ca.respond("new-order", name, problem(403, "unauthorized", "Account has been deactivated"))

@@ -46,14 +46,7 @@ def cluster():
         cluster.ctl("service", "apply", "-f", "-", "--detach", input=broken + unplaced)
         cluster.ctl("node", "label", "n1", f"note={MARKUP}{RIGHT_TO_LEFT}", f"zone={MARKUP}")
         cluster.ctl("service", "annotate", "orders", f"owner={MARKUP}{RIGHT_TO_LEFT}")
-
-        def accepted_drill():
-            done = cluster.run("--yes", "drill", "orders", check=False)
-            assert "MU1076" not in done.stderr, done.stderr
-            return done
-
-        drill = wait_for(accepted_drill, "a drill to be accepted")
-        assert drill.returncode == 0, drill.stdout + drill.stderr
+        cluster.ctl("drill", "orders")
         yield cluster
 
 

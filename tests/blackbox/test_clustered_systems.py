@@ -1,7 +1,6 @@
 """The examples for etcd, MongoDB and RabbitMQ lose no acknowledged write in maintenance and failures."""
 
 import contextlib
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -12,16 +11,14 @@ pytestmark = pytest.mark.filterwarnings("ignore:BlockingConnection is deprecated
 
 
 @contextlib.contextmanager
-def running(*kinds):
+def running(kind):
     with four_hosts() as hosts, hosts.client.entered():
-        systems = [kind(hosts) for kind in kinds]
+        system = kind(hosts)
         try:
             # This is faster, and leaves the members less time to catch up.
-            for system in systems:
-                system.edit('min_healthy = "15s"', 'min_healthy = "1s"')
-            with ThreadPoolExecutor() as threads:
-                list(threads.map(lambda system: system.deploy(), systems))
-            yield systems
+            system.edit('min_healthy = "15s"', 'min_healthy = "1s"')
+            system.deploy()
+            yield system
         except BaseException:
             print(hosts.run("--timeout", "5s", "status", check=False).stdout)
             for path in sorted(hosts.dir.glob("n?/data/logs/**/*.log")):
@@ -114,19 +111,23 @@ def check_steps(system, steps):
 
 
 def test_etcd_loses_no_write():
-    with running(Etcd) as [etcd]:
+    with running(Etcd) as etcd:
         check_steps(etcd, STEPS)
 
 
-def test_mongodb_and_rabbitmq_form_their_clusters():
-    with running(MongoDb, RabbitMq) as [mongodb, rabbitmq]:
+def test_mongodb_forms_its_replica_set():
+    with running(MongoDb) as mongodb:
         assert "the replica set exists\nusers exist" in mongodb.ctl("job", "run", "mongodb-init", "--wait")
         check_steps(mongodb, [])
+
+
+def test_rabbitmq_forms_its_cluster():
+    with running(RabbitMq) as rabbitmq:
         check_steps(rabbitmq, [])
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("kind", [Etcd, MongoDb, RabbitMq], ids=lambda kind: kind.name)
 def test_an_example_loses_no_write(kind):
-    with running(kind) as [system]:
+    with running(kind) as system:
         check_steps(system, [*STEPS, stop_and_start, replacement, crash_of_the_leader])

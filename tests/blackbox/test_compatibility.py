@@ -15,7 +15,7 @@ from compatibility.listed import complaints
 from compatibility.pair import started
 from compatibility.scenario import STATES
 from postgres_disks import BIN as POSTGRES_BIN
-from support import BIN_DIR, binary, released_program, require_tool, wait_for
+from support import BIN_DIR, RELEASES, binary, released_program, require_tool, wait_for
 
 
 @pytest.fixture(scope="module")
@@ -68,7 +68,8 @@ def test_problems_of_the_machine_have_not_hidden_every_verdict(pair):
 
 
 def test_an_unfinished_upgrade_is_reported():
-    with Cluster(nodes=2, bin_dir=released_program("muster").parent) as cluster:
+    """0.3.0 is the last release without access logs and voter processes."""
+    with Cluster(nodes=2, bin_dir=released_program("muster", RELEASES["0.3.0"]).parent) as cluster:
         voter, other = cluster.nodes
         cluster.apply(service_file("web"))
         cluster.bin_dir = BIN_DIR

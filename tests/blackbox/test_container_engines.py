@@ -89,7 +89,7 @@ class Site:
         self.hosts.apply(service(name, engine, image, "missing"), "--detach")
 
         def explanation() -> str:
-            shown = " ".join(self.hosts.run("service", "explain", name, check=False).stdout.split())
+            shown = self.hosts.run("service", "explain", name, check=False).stdout
             assert text in shown, shown
             return shown
 
@@ -347,7 +347,7 @@ def test_an_application_gets_its_login_variables_and_addresses_and_its_image_is_
 
     def is_refused(engine: str) -> bool:
         shown = hosts.run("service", "explain", f"app-{engine}", check=False).stdout
-        return "refused the credentials in secret login" in " ".join(shown.split())
+        return "refused the credentials in secret login" in shown
 
     wait_for(lambda: all(map(is_refused, ports)), "the refusals")
     hosts.run("secret", "set", "login", input=f"ann:{PASSWORD}")

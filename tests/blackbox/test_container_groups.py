@@ -253,7 +253,7 @@ def test_a_job_keeps_its_exit_status_and_leaves_no_network(site, engine):
         service("batch", task(engine, "main", "exit 243", 'networks = ["default"]'), keys='mode = "job"')
     ):
         done = site.hosts.run("job", "run", "batch", "--wait", check=False)
-        assert "exited with status 243" in " ".join(done.stderr.split())
+        assert "exited with status 243" in done.stderr
         wait_for(lambda: not site.leftovers(engine), "the network to be removed")
 
 
@@ -361,7 +361,7 @@ def test_the_engines_namespace_needs_consent_and_the_guard_kills_it(site, engine
     name, main = f"outside-{engine}", s6_task(site, engine, 'pid_namespace = "engine"')
     refused = site.hosts.run("service", "apply", "-f", "-", input=service(name, main), check=False)
     assert refused.returncode != 0
-    assert 'enforcement = "user"' in " ".join(refused.stderr.split())
+    assert 'enforcement = "user"' in refused.stderr
     with site.applied(service(name, main, keys='enforcement = "user"')):
         pids = processes_beside(site.pid(engine, f"{name}-0-main"))
         [runner] = [pid for pid in site.host.pids() if arguments_of(pid)[1:] == ["hold-container"]]
@@ -392,4 +392,4 @@ def test_conflicting_network_settings_are_refused(first, second, expected):
     text = service("web", task("auto", "one", [], first), task("auto", "two", [], second))
     done = run(binary("musterctl"), "service", "validate", "-f", "-", input=text, check=False)
     assert done.returncode != 0
-    assert expected in " ".join((done.stdout + done.stderr).split())
+    assert expected in (done.stdout + done.stderr)

@@ -275,7 +275,7 @@ def test_absolute_paths_are_backed_up_exclusive_and_cleared_of_secrets(cluster: 
 
 def wait_message(cluster: Cluster, service: str, text: str) -> None:
     def is_shown() -> bool:
-        assert text in " ".join(cluster.run("service", "show", service, check=False).stdout.split())
+        assert text in cluster.run("service", "show", service, check=False).stdout
         return True
 
     wait_for(is_shown, f"the message {text!r}")

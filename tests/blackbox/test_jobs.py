@@ -126,7 +126,7 @@ def test_an_idle_job_is_healthy_everywhere(cluster):
     cluster.run("secret", "set", "token", "--restart", input="two")
     assert cluster.run("job", "run", "batch", "--wait").stdout == "two\n"
     for command in (["failover"], ["drill"], ["service", "restart"]):
-        done = cluster.run("--yes", *command, "batch", check=False)
+        done = cluster.run("--yes", *command, "batch", check=False, once=True)
         assert done.returncode == 107 and "a job cannot be" in done.stderr, done.stderr
 
     cluster.run("service", "stop", "yearly")
@@ -215,7 +215,8 @@ def test_a_drain_waits_for_a_run(cluster):
     current = start(cluster, "report")
     node = current["attempts"][0]["node"]
     assert "is not repeated" in cluster.run("-o", "wide", "simulate", "--lose", node).stdout
-    assert f"run {current['id']} of job report" in cluster.run("drill", f"node/{node}", "--dry-run", check=False).stderr
+    refused = cluster.run("drill", f"node/{node}", "--dry-run", check=False, once=True)
+    assert f"run {current['id']} of job report" in refused.stderr
     try:
         [item] = [it for it in cluster.ctl("drain", node, "--detach")["items"] if it["service"] == "report"]
         assert "may finish" in item["reason"] and cluster.ctl("node", "show", node)["drain"]["remaining"] == 1

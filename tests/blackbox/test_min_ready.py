@@ -26,11 +26,6 @@ def running(cluster: Cluster) -> set[str]:
     return {node.name for node in cluster.running_on("db")}
 
 
-def unwrapped(text: str) -> str:
-    """Joins the lines, which are wrapped if COLUMNS is set."""
-    return " ".join(text.split())
-
-
 def findings(cluster: Cluster, kind: str) -> list[Any]:
     return [finding for finding in cluster.ctl("check", check=False)["health"] if finding["kind"] == kind]
 
@@ -46,9 +41,9 @@ def test_one_of_two_concurrent_drains_is_blocked_until_the_other_is_undone(clust
 
     waited = cluster.run("--timeout", "10s", "drain", blocked, check=False)
     assert waited.returncode == 124
-    assert REASON in unwrapped(waited.stdout)
-    assert REASON in unwrapped(waited.stderr)
-    assert REASON in unwrapped(cluster.run("status").stdout)
+    assert REASON in waited.stdout
+    assert REASON in waited.stderr
+    assert REASON in cluster.run("status").stdout
     [finding] = findings(cluster, "drain_blocked")
     assert REASON in finding["message"]
     assert f"musterctl drain {blocked} --force" in finding["remedy"]
@@ -67,8 +62,8 @@ def test_a_restart_waits_for_a_drained_instance_and_a_stop_does_not(cluster: Clu
     cluster.run("drain", "n1")
     waited = cluster.run("--timeout", "10s", "service", "restart", "db", check=False)
     assert waited.returncode == 124
-    assert REASON in unwrapped(waited.stderr)
-    assert REASON in unwrapped(cluster.run("status").stdout)
+    assert REASON in waited.stderr
+    assert REASON in cluster.run("status").stdout
     [finding] = findings(cluster, "stop_blocked")
     assert (finding["severity"], finding["service"]) == ("warning", "db")
     assert running(cluster) == {"n2", "n3"}

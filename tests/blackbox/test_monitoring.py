@@ -130,7 +130,7 @@ def monitored():
     ):
         use_every_feature(big)
         wait_for(lambda: len(prometheus.query("muster_recoveries_in_progress")) == 4, "a scrape of every agent")
-        wait_for(lambda: big.ctl("drill", "web"), "a drill to be accepted")
+        big.ctl("drill", "web")
         host, port = big.nodes[0].address.split(":")
         with socket.create_connection((host, int(port))) as connection:
             connection.sendall(b"this is not TLS\n")

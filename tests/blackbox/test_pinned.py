@@ -79,7 +79,7 @@ def test_members_stay_on_their_nodes_until_they_are_moved(hosts):
     lost.kill()
     wait_for(lambda: f"db/2 is pinned to {lost.name}, which is lost" in (status(hosts)["reason"] or ""), "the loss")
     check = hosts.run("check", check=False)
-    assert check.returncode != 0 and "musterctl move db/2" in " ".join(check.stdout.split())
+    assert check.returncode != 0 and "musterctl move db/2" in check.stdout
 
     unconfirmed = hosts.run("move", "db/2", "--to", "n1", check=False)
     assert unconfirmed.returncode != 0 and "without its data" in unconfirmed.stderr

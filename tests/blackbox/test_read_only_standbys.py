@@ -253,7 +253,7 @@ def test_the_last_survivor_is_promoted_only_if_a_loss_is_accepted(db):
     ):
         refused = hosts.run("--yes", "service", *command, check=False)
         assert refused.returncode != 0
-        assert "is a read-only standby" in " ".join(refused.stderr.split())
+        assert "is a read-only standby" in refused.stderr
     assert (db.rows(REPORTS), db.rows(DELAYED)) == ([1, 2, 3, 4, 5, 6], [1, 2, 3])
 
     db.apply("--detach", delay="0s")

@@ -125,7 +125,7 @@ def test_users_are_checked_and_a_missing_secret_closes_the_route(hosts):
     ]:
         refused = hosts.run(*arguments, input=text, check=False)
         assert refused.returncode != 0
-        assert expected in " ".join(refused.stderr.split()) and "hunter2" not in refused.stderr
+        assert expected in refused.stderr and "hunter2" not in refused.stderr
     hosts.ctl("secret", "set", "users", input=BOB)
     wait_for(lambda: [admin(hosts, "ann:pw"), admin(hosts, "bob:pw")] == [401, 200], "the new user")
 

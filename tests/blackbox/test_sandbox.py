@@ -99,8 +99,7 @@ def test_the_status_gives_the_reason_for_a_failure(
     cluster: Cluster, name: str, script: str, sandbox: str, keys: str, expected: str
 ) -> None:
     cluster.apply(exec_task(name, script, sandbox, keys), "--detach")
-    # The lines are wrapped if COLUMNS is set.
-    wait_for(lambda: expected in " ".join(cluster.run("service", "show", name, check=False).stdout.split()), expected)
+    wait_for(lambda: expected in cluster.run("service", "show", name, check=False).stdout, expected)
     cluster.ctl("service", "remove", name)
 
 

@@ -59,8 +59,8 @@ class Traced:
         return wait_for(lambda: self.copies(record, status), f"the trace of {record}")[0]
 
     def drill(self, service: str = "web") -> dict:
-        # The exit status is 2 if the rto was missed. A drill is refused until a restarted node has caught up.
-        return wait_for(lambda: self.cluster.ctl("drill", service, check=False), "a drill")["recoveries"][0]
+        # The exit status is 2 if the rto was missed.
+        return self.cluster.ctl("drill", service, check=False)["recoveries"][0]
 
     def total(self, metric: str) -> int:
         pages = [node.get("/metrics") for node in self.cluster.nodes]
@@ -200,7 +200,7 @@ def test_the_next_leader_exports_the_failover_of_the_previous_one(traced):
     traced.trace(earlier)
     [node] = traced.cluster.running_on("web")
     if traced.cluster.leader() is not node:
-        wait_for(lambda: traced.cluster.ctl("raft", "transfer-leader", node.name), "the transfer to be accepted")
+        traced.cluster.ctl("raft", "transfer-leader", node.name)
         wait_for(lambda: len(traced.copies(earlier)) > 1, "the new leader to repeat the trace")
     for record in traced.crash(node):
         assert set(traced.trace(record)) == {"failover", *PHASES}

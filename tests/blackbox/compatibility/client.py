@@ -61,8 +61,8 @@ class Client:
     def _run(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         cluster = self.api.cluster
         target = [] if "--context" in arguments else ["--endpoint", f"unix:{cluster.nodes[0].socket}"]
-        # Files are named relative to the cluster's directory. COLUMNS would make a table drop columns.
-        return run("env", "-u", "COLUMNS", "-C", cluster.dir, self.musterctl, *target, *arguments, check=False)
+        # Files are named relative to the cluster's directory.
+        return run("env", "-C", cluster.dir, self.musterctl, *target, *arguments, check=False)
 
     def _command(self, arguments: list[str]) -> dict[str, Any]:
         done = self._run("-o", "json", *arguments)

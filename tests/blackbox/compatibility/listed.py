@@ -1,4 +1,4 @@
-"""The accepted differences from the newest release. Empty the list when `support.RELEASE` changes."""
+"""The accepted differences from the newest release. Empty the list when `support.RELEASES` grows."""
 
 import re
 from dataclasses import dataclass

@@ -104,7 +104,7 @@ def _running(cluster: Cluster) -> None:
 
 
 def _task_name() -> str:
-    """The name of a runner's socket derives from its node, task and generation, and both clusters share one network."""
+    """Up to 0.4.0, the name of a runner's socket lacks the cluster, and concurrent tests share one network."""
     return f"a{secrets.token_hex(8)}"
 
 

@@ -41,7 +41,7 @@ static KILLED: RwLock<()> = RwLock::new(());
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
     vec![
-        stage.alone("dev::a_node_is_cut_off_and_comes_back", cut_and_heal),
+        stage.alone_serial("dev::a_node_is_cut_off_and_comes_back", cut_and_heal),
         stage.alone("dev::on_loopback_no_cable_can_be_pulled", loopback),
         stage.alone("dev::what_a_killed_one_left_is_removed_by_the_next", killed),
         stage.alone("dev::an_earlier_cluster_is_gone_on_with", earlier),

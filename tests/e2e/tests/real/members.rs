@@ -20,7 +20,7 @@ const REPLACED_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
     let mut trials = vec![
-        stage.own("members::workers_fail_over_leave_and_are_removed", 3, workers),
+        stage.own_serial("members::workers_fail_over_leave_and_are_removed", 3, workers),
         stage.own("members::a_replaced_voter_comes_back_as_a_worker_under_another_leader", 3, replaced_voter),
     ];
     trials.extend(upgrade::trials(stage));

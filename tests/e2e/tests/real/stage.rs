@@ -105,11 +105,22 @@ impl Stage {
         self.beside(name, self.on_new_hosts(hosts, case))
     }
 
-    /// Like [`Stage::own`], but no other case runs at the same time.
+    /// Like [`Stage::own`], but no other case runs at the same time. Every case that checks a failover time needs this or
+    /// [`Stage::shared`]: the limit leaves 100 ms, and on two CPUs the agents of other cases can use that up.
     pub fn own_serial(&self, name: &str, hosts: usize, case: fn(&mut Cluster) -> Played) -> Trial {
-        let (called, case) = (name.to_owned(), self.on_new_hosts(hosts, case));
+        self.serial(name, self.on_new_hosts(hosts, case))
+    }
+
+    /// Like [`Stage::alone`], but no other case runs at the same time.
+    pub fn alone_serial(&self, name: &str, case: fn() -> Played) -> Trial {
+        self.serial(name, move || case().map_err(|error| error.to_string()))
+    }
+
+    fn serial(&self, name: &str, case: impl FnMut() -> Result<(), String> + Send + 'static) -> Trial {
+        let (called, second) = (name.to_owned(), Arc::clone(&self.second));
         self.trial(name, move || {
             let _machine = MACHINE.write().unwrap_or_else(PoisonError::into_inner);
+            stop(&second);
             timed(&called, case)
         })
     }

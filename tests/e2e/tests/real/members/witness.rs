@@ -26,14 +26,17 @@ const WITNESS_DOWN: Duration = Duration::from_secs(3);
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
     vec![
-        stage.own("members::witness::either_main_host_fails_over", 3, |cluster| {
+        stage.own_serial("members::witness::either_main_host_fails_over", 3, |cluster| {
             on_site(cluster, main_hosts_fail)
         }),
-        stage
-            .own("members::witness::its_failure_stops_nothing", 3, |cluster| on_site(cluster, witness_fails)),
-        stage.own("members::witness::it_wins_an_election_and_transfers_the_leadership", 3, |cluster| {
-            on_site(cluster, witness_is_elected)
+        stage.own_serial("members::witness::its_failure_stops_nothing", 3, |cluster| {
+            on_site(cluster, witness_fails)
         }),
+        stage.own_serial(
+            "members::witness::it_wins_an_election_and_transfers_the_leadership",
+            3,
+            |cluster| on_site(cluster, witness_is_elected),
+        ),
     ]
 }
 

@@ -157,6 +157,7 @@ fn every_key_is_read() {
         timeout: Duration::from_millis(500),
         failures: 3,
         start_timeout: Some(Duration::from_secs(120)),
+        restart_after: None,
     };
     let exists = |path: &str| HostPath::Exists(path.to_owned());
     let expected = ServiceSpec {
@@ -387,6 +388,10 @@ fn contradictions_about_starts_and_ends_are_named_too() {
             "requires_mount: 'srv' is not an absolute path",
         ),
         ("\"2m\"", "\"0s\"", "task.server.health.start_timeout: is out of range"),
+        ("start_timeout = \"2m\"", "restart_after = \"8d\"", "health.restart_after: is out of range"),
+        ("tcp = \"127.0.0.1:6379\"", "path = \"/health\"", "health.path: needs a port of the service"),
+        ("tcp = \"127.0.0.1:6379\"", "path = \"health\"", "health.path: is not a path"),
+        ("tcp = \"127.0.0.1:6379\"", "path = \"/a\\r\\nHost: b\"", "health.path: is not a path"),
         (
             "restart = \"on-failure\"",
             "once = true\nrestart = \"never\"",

@@ -33,6 +33,7 @@ fn check(check: &Check) -> Markup {
     match check {
         Check::Tcp(address) => html! { "TCP " code { (address) } },
         Check::Http(url) => html! { "HTTP " code { (url) } },
+        Check::Path(path) => html! { "HTTP " code { (path) } },
         Check::Exec(command) => {
             let words: Vec<_> = command.iter().map(|word| text::quoted(word)).collect();
             html! { code { (words.join(" ")) } }

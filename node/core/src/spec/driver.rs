@@ -40,6 +40,7 @@ static IS_READY: HealthSpec = HealthSpec {
     timeout: DEFAULT_HEALTH_TIMEOUT,
     failures: DEFAULT_HEALTH_FAILURES,
     start_timeout: None,
+    restart_after: None,
 };
 
 /// The driver and its own settings.

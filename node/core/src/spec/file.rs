@@ -317,8 +317,10 @@ table!(
 );
 
 table!(
-    /// A health check. It has exactly one of `tcp`, `http`, `exec` and `notify`.
+    /// A health check. It has exactly one of `path`, `tcp`, `http`, `exec` and `notify`.
     HealthEntry, "health" {
+        /// Healthy if the service's port responds to this path with a 2xx or 3xx status. The request has the route's `Host`.
+        path: Option<String>,
         /// Healthy if a TCP connection to this `HOST:PORT` succeeds.
         tcp: Option<String>,
         /// Healthy if this URL responds with a 2xx or 3xx status.
@@ -335,5 +337,7 @@ table!(
         failures: Option<u32>,
         /// The time allowed until the first check succeeds. Default: `5m`.
         start_timeout: Option<Time>,
+        /// How long the task may stay unhealthy before it is restarted. Default: `60s` for `replicated` and `everywhere`, else `0s`.
+        restart_after: Option<Time>,
     }
 );

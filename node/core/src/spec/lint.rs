@@ -60,7 +60,7 @@ fn local_port(task: &TaskSpec) -> Option<u16> {
     let address = match &task.health.as_ref()?.check {
         Check::Tcp(address) => address.clone(),
         Check::Http(url) => address_of(url),
-        Check::Exec(_) | Check::Notify => return None,
+        Check::Path(_) | Check::Exec(_) | Check::Notify => return None,
     };
     let (host, port) = address.rsplit_once(':')?;
     let is_local = match host.trim_matches(['[', ']']).parse::<IpAddr>() {
@@ -77,7 +77,7 @@ fn check_task(task: &TaskSpec) -> Result<(), SpecError> {
         Some(Check::Tcp(address)) => check_tcp(address, at("health.tcp")),
         Some(Check::Http(url)) => check_http(url, at("health.http")),
         Some(Check::Exec(command)) => check_probe(command, at("health.exec")),
-        Some(Check::Notify) | None => Ok(()),
+        Some(Check::Path(_) | Check::Notify) | None => Ok(()),
     }
 }
 

@@ -227,6 +227,12 @@ impl Route<'_> {
 }
 
 impl ServiceSpec {
+    /// The port that `health.path` requests: the first one with a route, or else the first one.
+    #[must_use]
+    pub fn checked_port(&self) -> Option<&PortSpec> {
+        self.named_ports.iter().find(|port| port.route.is_some()).or(self.named_ports.first())
+    }
+
     /// The routes of all ports.
     pub fn routes(&self) -> impl Iterator<Item = Route<'_>> {
         let routed = self.named_ports.iter().filter_map(|port| Some((port, port.route.as_ref()?)));

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{Driver, Enforcement, FileSpec, HostPath, Mount, RoleSpec};
+use super::{Driver, Enforcement, FileSpec, HostPath, Mode, Mount, RoleSpec};
 use crate::id::{SecretName, TaskName};
 use crate::state::features;
 
@@ -102,6 +102,13 @@ impl TaskSpec {
     /// The feature level that agents need to support this task.
     #[must_use]
     pub fn features(&self) -> u32 {
+        if self
+            .health
+            .as_ref()
+            .is_some_and(|it| it.restart_after.is_some() || matches!(it.check, Check::Path(_)))
+        {
+            return self.driver.features().max(features::LEVEL_16_HEALTH_KEYS);
+        }
         if self.role.as_ref().is_some_and(|role| !role.probe.is_empty()) {
             return self.driver.features().max(features::LEVEL_15_ROLE_PROBE);
         }
@@ -162,7 +169,20 @@ pub struct HealthSpec {
     pub failures: u32,
     /// Failures are ignored for this long after the start, until the first success. `None` means [`DEFAULT_START_TIMEOUT`].
     pub start_timeout: Option<Duration>,
+    /// How long the task may stay unhealthy before it is restarted. `None`: see [`Self::restart_after_in`].
+    pub restart_after: Option<Duration>,
 }
+
+impl HealthSpec {
+    /// [`Self::restart_after`] in a service of this mode. By default, only an instance that others can stand in for may wait.
+    #[must_use]
+    pub fn restart_after_in(&self, mode: Mode) -> Duration {
+        self.restart_after.unwrap_or(if mode.needs_lease() { Duration::ZERO } else { DEFAULT_RESTART_AFTER })
+    }
+}
+
+/// The default of [`HealthSpec::restart_after`] for replicated instances. It outlasts a burst of slow requests.
+pub const DEFAULT_RESTART_AFTER: Duration = Duration::from_secs(60);
 
 /// The default start timeout of a task with a health check. It is longer than a database's crash recovery.
 pub const DEFAULT_START_TIMEOUT: Duration = Duration::from_secs(300);
@@ -174,6 +194,8 @@ pub enum Check {
     Tcp(String),
     /// A GET request for the URL returns a status from 200 to 399.
     Http(String),
+    /// The same for this path at [`super::ServiceSpec::checked_port`], with the headers of its route.
+    Path(String),
     /// The command, run alongside the task, exits with status 0.
     Exec(Vec<String>),
     /// The task signals its own readiness, as with `sd_notify`.

@@ -80,6 +80,7 @@ pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
             ));
         }
         check_task(task, spec.mode)?;
+        check_health_path(spec, task)?;
     }
     super::driver::container::check_service(spec)?;
     super::task_file::check(spec)?;
@@ -202,6 +203,9 @@ fn check_health(task: &TaskSpec) -> Result<(), SpecError> {
     if health.start_timeout.is_some_and(|time| time.is_zero() || time > MAX_DURATION) {
         return Err(wrong(at("start_timeout"), "is out of range", "use 10ms to 7d"));
     }
+    if health.restart_after.is_some_and(|time| time > MAX_DURATION) {
+        return Err(wrong(at("restart_after"), "is out of range", "use 0s to 7d"));
+    }
     if health.failures == 0 {
         return Err(wrong(at("failures"), "is 0", "use 1 or more"));
     }
@@ -217,6 +221,33 @@ fn check_health(task: &TaskSpec) -> Result<(), SpecError> {
         Check::Exec(command) if command.is_empty() => {
             Err(wrong(at("exec"), "is empty", "write it as [\"/path/program\", \"argument\"]"))
         }
-        Check::Tcp(_) | Check::Http(_) | Check::Exec(_) | Check::Notify => Ok(()),
+        Check::Tcp(_) | Check::Http(_) | Check::Path(_) | Check::Exec(_) | Check::Notify => Ok(()),
     }
 }
+
+fn check_health_path(spec: &ServiceSpec, task: &TaskSpec) -> Result<(), SpecError> {
+    let Some(Check::Path(path)) = task.health.as_ref().map(|health| &health.check) else { return Ok(()) };
+    let at = format!("task.{}.health.path", task.name);
+    // It is written into a request line.
+    if !path.starts_with('/')
+        || path.len() > MAX_HEALTH_PATH_BYTES
+        || !path.bytes().all(|byte| byte.is_ascii_graphic())
+    {
+        let problem = format!(
+            "is not a path of at most {MAX_HEALTH_PATH_BYTES} printable ASCII characters without spaces"
+        );
+        return Err(wrong(at, problem, "write it as \"/health\", with percent-encoding if needed"));
+    }
+    match spec.checked_port() {
+        None => Err(wrong(at, "needs a port of the service", "add a [[service.port]], or use health.http")),
+        Some(port) if port.proxy_protocol => Err(wrong(
+            at,
+            format!("cannot check the port {}, because it expects the PROXY protocol", port.name),
+            "use health.tcp, or health.http with another port",
+        )),
+        Some(_) => Ok(()),
+    }
+}
+
+/// The longest `health.path`. Common servers accept a request line of this size.
+const MAX_HEALTH_PATH_BYTES: usize = 2048;

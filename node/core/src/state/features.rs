@@ -21,7 +21,7 @@
 //! | 13 | [`LEVEL_13_SANDBOX`], [`LEVEL_13_MONITOR_TIMEOUT`], [`LEVEL_13_CONTAINER_GROUPS`], [`LEVEL_13_JOBS`] |
 //! | 14 | [`LEVEL_14_VERIFIED_POSITIONS`], [`LEVEL_14_SAFE_PLACEMENT`], [`LEVEL_14_SAFE_OPERATIONS`], [`LEVEL_14_AWAITED_HOSTS`], [`LEVEL_14_PORTABLE_DATA`], [`LEVEL_14_STABLE_RECOVERIES`], [`LEVEL_14_PUT_USER`], [`LEVEL_14_VOLUMES`], [`LEVEL_14_INGRESS`], [`LEVEL_14_CLAIMS`], [`LEVEL_14_READ_ONLY_STANDBYS`], [`LEVEL_14_POSTGRES_STORAGE`], [`LEVEL_14_MAJOR_UPGRADES`], [`LEVEL_14_POSTGRES_SLOTS`], [`LEVEL_14_POSTGRES_ROTATION`], [`LEVEL_14_SERVICE_LABELS`], [`LEVEL_14_SCOPED_TOKENS`], [`LEVEL_14_NEAR`], [`LEVEL_14_PINNED`], [`LEVEL_14_MIN_READY`], [`LEVEL_14_PRIMARY_FAILBACK`] |
 //! | 15 | [`LEVEL_15_PINNED_MIN_READY`], [`LEVEL_15_ALLOWED_SETTINGS`], [`LEVEL_15_DISK_MARKS`], [`LEVEL_15_CONFIRMED_FORKS`], [`LEVEL_15_CONTAINER_KEYS`], [`LEVEL_15_DATABASES`], [`LEVEL_15_PUBLIC_PORTS`], [`LEVEL_15_LOST_COPIES`], [`LEVEL_15_VOLUME_CHECKS`], [`LEVEL_15_VOTER_PROCESS`], [`LEVEL_15_SUSPENSION`], [`LEVEL_15_ROUTE_RULES`], [`LEVEL_15_PROBES`], [`LEVEL_15_ROLE_PROBE`], [`LEVEL_15_REGIONS`], [`LEVEL_15_CERTIFICATES`] |
-//! | 16 | [`LEVEL_16_IMAGE_FALLBACK`], [`LEVEL_16_DEFERRED_CLOSE`], [`LEVEL_16_SOCKET_NAMES`], [`LEVEL_16_LEASE_REPORTS`] |
+//! | 16 | [`LEVEL_16_IMAGE_FALLBACK`], [`LEVEL_16_DEFERRED_CLOSE`], [`LEVEL_16_SOCKET_NAMES`], [`LEVEL_16_LEASE_REPORTS`], [`LEVEL_16_HEALTH_KEYS`], [`LEVEL_16_FAILING_INSTANCES`], [`LEVEL_16_LOG_BOUNDS`] |
 
 use super::State;
 use super::bearer::BearerCommand;
@@ -180,6 +180,12 @@ pub const LEVEL_16_DEFERRED_CLOSE: u32 = 16;
 pub const LEVEL_16_SOCKET_NAMES: u32 = 16;
 /// Agents know the hook filter `NodeLost:unplanned`, and the advice `not_suspendable`.
 pub const LEVEL_16_LEASE_REPORTS: u32 = 16;
+/// The keys `health.path` and `health.restart_after`.
+pub const LEVEL_16_HEALTH_KEYS: u32 = 16;
+/// An update halts if an ingress reports that a new instance fails requests (INGRESS.md O6).
+pub const LEVEL_16_FAILING_INSTANCES: u32 = 16;
+/// A standby that cannot replay its log takes part in an election with the end of that log (PROMOTION.md P17).
+pub const LEVEL_16_LOG_BOUNDS: u32 = 16;
 
 impl Command {
     /// The level that must be active before this command is proposed, because older agents stop at a command that they do not

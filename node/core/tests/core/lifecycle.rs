@@ -28,6 +28,7 @@ fn service(tasks: usize, checked: usize) -> ServiceSpec {
         timeout: ms(100),
         failures: 1,
         start_timeout: None,
+        restart_after: None,
     };
     let named = |i: usize| TaskSpec {
         name: TaskName::new(&format!("t{i}")).unwrap(),

@@ -135,13 +135,14 @@ fn health() -> impl Strategy<Value = HealthSpec> {
         prop::collection::vec(text(), 1..3).prop_map(Check::Exec),
         Just(Check::Notify),
     ];
-    (check, time(), time(), 1..=u32::MAX, option::of(time())).prop_map(
-        |(check, interval, timeout, failures, start_timeout)| HealthSpec {
+    (check, time(), time(), 1..=u32::MAX, option::of(time()), option::of(time())).prop_map(
+        |(check, interval, timeout, failures, start_timeout, restart_after)| HealthSpec {
             check,
             interval,
             timeout,
             failures,
             start_timeout,
+            restart_after,
         },
     )
 }

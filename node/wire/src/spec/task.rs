@@ -202,6 +202,7 @@ fn health_to_proto(health: &HealthSpec) -> v1::HealthSpec {
         Check::Http(url) => Wire::Http(url.clone()),
         Check::Exec(command) => Wire::Exec(v1::ExecCheck { command: command.clone() }),
         Check::Notify => Wire::Notify(true),
+        Check::Path(path) => Wire::Path(path.clone()),
     };
     v1::HealthSpec {
         check: Some(check),
@@ -209,6 +210,7 @@ fn health_to_proto(health: &HealthSpec) -> v1::HealthSpec {
         timeout_ms: to_ms(health.timeout),
         failures: health.failures,
         start_timeout_ms: health.start_timeout.map(to_ms),
+        restart_after_ms: health.restart_after.map(to_ms),
     }
 }
 
@@ -219,6 +221,7 @@ fn health_from_proto(health: v1::HealthSpec) -> Result<HealthSpec, DecodeError> 
         Wire::Http(url) => Check::Http(url),
         Wire::Exec(exec) => Check::Exec(exec.command),
         Wire::Notify(_) => Check::Notify,
+        Wire::Path(path) => Check::Path(path),
     };
     Ok(HealthSpec {
         check,
@@ -226,5 +229,6 @@ fn health_from_proto(health: v1::HealthSpec) -> Result<HealthSpec, DecodeError> 
         timeout: Duration::from_millis(health.timeout_ms),
         failures: health.failures,
         start_timeout: health.start_timeout_ms.map(Duration::from_millis),
+        restart_after: health.restart_after_ms.map(Duration::from_millis),
     })
 }

@@ -106,6 +106,7 @@ fn spec() -> ServiceSpec {
         timeout: Duration::from_millis(500),
         failures: 3,
         start_timeout: None,
+        restart_after: None,
     };
     let task = TaskSpec::new(TaskName::new("server").expect("a legal name"), Driver::Exec(exec));
     let task = TaskSpec { health: Some(health), ..task };

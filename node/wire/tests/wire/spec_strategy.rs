@@ -196,16 +196,18 @@ fn health() -> impl Strategy<Value = HealthSpec> {
     let check = prop_oneof![
         text().prop_map(Check::Tcp),
         text().prop_map(Check::Http),
+        text().prop_map(Check::Path),
         texts().prop_map(Check::Exec),
         Just(Check::Notify),
     ];
-    (check, time(), time(), any::<u32>(), option::of(time())).prop_map(
-        |(check, interval, timeout, failures, start_timeout)| HealthSpec {
+    (check, time(), time(), any::<u32>(), option::of(time()), option::of(time())).prop_map(
+        |(check, interval, timeout, failures, start_timeout, restart_after)| HealthSpec {
             check,
             interval,
             timeout,
             failures,
             start_timeout,
+            restart_after,
         },
     )
 }

@@ -44,6 +44,7 @@ static IS_STARTED: HealthSpec = HealthSpec {
     timeout: DEFAULT_HEALTH_TIMEOUT,
     failures: DEFAULT_HEALTH_FAILURES,
     start_timeout: None,
+    restart_after: None,
 };
 
 /// A container.

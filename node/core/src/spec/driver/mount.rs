@@ -50,6 +50,7 @@ static VOLUME_IS_READY: HealthSpec = HealthSpec {
     timeout: DEFAULT_HEALTH_TIMEOUT,
     failures: DEFAULT_HEALTH_FAILURES,
     start_timeout: Some(MAX_DURATION),
+    restart_after: None,
 };
 
 /// The exit status of the first obstacle.

@@ -33,6 +33,7 @@ static IS_STARTED: HealthSpec = HealthSpec {
     timeout: DEFAULT_HEALTH_TIMEOUT,
     failures: DEFAULT_HEALTH_FAILURES,
     start_timeout: None,
+    restart_after: None,
 };
 /// On this signal, the task has the resource agent reload the resource.
 static RELOAD: LazyLock<Reload> = LazyLock::new(|| Reload::Signal("HUP".to_owned()));

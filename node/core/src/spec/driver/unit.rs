@@ -22,6 +22,7 @@ static IS_UP: HealthSpec = HealthSpec {
     timeout: DEFAULT_HEALTH_TIMEOUT,
     failures: DEFAULT_HEALTH_FAILURES,
     start_timeout: Some(MAX_DURATION),
+    restart_after: None,
 };
 /// On this signal, the task runs `ExecReload`.
 static RELOAD: LazyLock<Reload> = LazyLock::new(|| Reload::Signal("HUP".to_owned()));

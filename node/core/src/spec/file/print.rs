@@ -146,11 +146,13 @@ fn health(spec: &HealthSpec) -> HealthEntry {
         timeout: unless(spec.timeout, &DEFAULT_HEALTH_TIMEOUT).map(Time),
         failures: unless(spec.failures, &DEFAULT_HEALTH_FAILURES),
         start_timeout: spec.start_timeout.map(Time),
+        restart_after: spec.restart_after.map(Time),
         ..HealthEntry::default()
     };
     match &spec.check {
         Check::Tcp(address) => HealthEntry { tcp: Some(address.clone()), ..entry },
         Check::Http(url) => HealthEntry { http: Some(url.clone()), ..entry },
+        Check::Path(path) => HealthEntry { path: Some(path.clone()), ..entry },
         Check::Exec(command) => HealthEntry { exec: Some(CommandEntry(command.clone())), ..entry },
         Check::Notify => HealthEntry { notify: true, ..entry },
     }

@@ -234,19 +234,25 @@ fn task(at: usize, mut entry: TaskEntry, mode: Mode) -> Result<TaskSpec, SpecErr
 }
 
 fn health(path: &str, entry: HealthEntry, driver: &Driver) -> Result<HealthSpec, SpecError> {
-    let check = match (entry.tcp, entry.http, entry.exec, entry.notify) {
-        (Some(address), None, None, false) => Check::Tcp(address),
-        (None, Some(url), None, false) => Check::Http(url),
-        (None, None, Some(command), false) => Check::Exec(command.0),
-        (None, None, None, true) => Check::Notify,
-        (None, None, None, false) => {
-            return Err(wrong(path, "has no check", "add one of tcp, http, exec and notify"));
-        }
-        _ => return Err(wrong(path, "has more than one check", "keep one of tcp, http, exec and notify")),
-    };
+    let declared = [
+        entry.path.map(Check::Path),
+        entry.tcp.map(Check::Tcp),
+        entry.http.map(Check::Http),
+        entry.exec.map(|command| Check::Exec(command.0)),
+        entry.notify.then_some(Check::Notify),
+    ];
+    let mut declared = declared.into_iter().flatten();
+    let check = declared
+        .next()
+        .ok_or_else(|| wrong(path, "has no check", "add one of path, tcp, http, exec and notify"))?;
+    if declared.next().is_some() {
+        return Err(wrong(path, "has more than one check", "keep one of path, tcp, http, exec and notify"));
+    }
     let (interval, timeout) = match check {
         Check::Exec(_) => (driver.command_check_time(), driver.command_check_time()),
-        Check::Tcp(_) | Check::Http(_) | Check::Notify => (DEFAULT_HEALTH_INTERVAL, DEFAULT_HEALTH_TIMEOUT),
+        Check::Tcp(_) | Check::Http(_) | Check::Path(_) | Check::Notify => {
+            (DEFAULT_HEALTH_INTERVAL, DEFAULT_HEALTH_TIMEOUT)
+        }
     };
     Ok(HealthSpec {
         check,
@@ -254,5 +260,6 @@ fn health(path: &str, entry: HealthEntry, driver: &Driver) -> Result<HealthSpec,
         timeout: entry.timeout.map_or(timeout, |t| t.0),
         failures: entry.failures.unwrap_or(DEFAULT_HEALTH_FAILURES),
         start_timeout: entry.start_timeout.map(|t| t.0),
+        restart_after: entry.restart_after.map(|t| t.0),
     })
 }

@@ -17,6 +17,7 @@ fn service(command: &[&str], env: &[&str], check: Option<Check>) -> ServiceSpec 
         timeout: second,
         failures: 3,
         start_timeout: None,
+        restart_after: None,
     });
     let task = TaskSpec { health, ..TaskSpec::new(TaskName::new("main").unwrap(), Driver::Exec(exec)) };
     ServiceSpec::with_defaults(ServiceName::new("web").unwrap(), Mode::Exclusive, vec![task])

@@ -142,7 +142,8 @@ fn commands_check_a_container_from_inside() {
     assert_eq!(health(&task, Path::new("/m")).as_ref(), task.check(), "the holder says when it runs");
     let check = |check| {
         let (interval, timeout) = (Duration::from_secs(5), Duration::from_secs(3));
-        let health = HealthSpec { check, interval, timeout, failures: 3, start_timeout: None };
+        let health =
+            HealthSpec { check, interval, timeout, failures: 3, start_timeout: None, restart_after: None };
         super::health(&TaskSpec { health: Some(health), ..task.clone() }, Path::new("/m")).unwrap()
     };
     let inside = check(Check::Exec(vec!["pg_isready".to_owned(), "-q".to_owned()]));

@@ -95,7 +95,7 @@ impl SecretSource for Nobody {
 
 fn health(check: spec::Check) -> Option<spec::HealthSpec> {
     let (interval, timeout) = (Duration::from_secs(1), Duration::from_secs(1));
-    Some(spec::HealthSpec { check, interval, timeout, failures: 3, start_timeout: None })
+    Some(spec::HealthSpec { check, interval, timeout, failures: 3, start_timeout: None, restart_after: None })
 }
 
 /// A task that sets every key.

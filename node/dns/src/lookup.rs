@@ -199,10 +199,6 @@ fn is_exclusive(mode: Mode, role: ServedBy) -> bool {
     mode.needs_lease() && role == ServedBy::Primary
 }
 
-fn ready<'a>(state: &'a State, service: &'a ServiceName) -> impl Iterator<Item = Endpoint<'a>> {
-    state.endpoints(service).filter(Endpoint::is_ready)
-}
-
 /// Whether the label `near` of a port makes this node prefer other instances to this one.
 fn is_remote(view: &View, endpoint: &Endpoint<'_>, near: Option<&str>) -> bool {
     near.is_some_and(|label| {
@@ -215,7 +211,8 @@ fn addresses(view: &View, service: &Service, role: ServedBy) -> Entry {
     let ports = &service.spec.named_ports;
     let near = ports.iter().filter(|port| port.served_by == role).find_map(|port| port.near.as_deref());
     let mut addresses = Addresses::default();
-    for endpoint in ready(&view.state, &service.spec.name).filter(|endpoint| endpoint.serves(role)) {
+    for endpoint in view.state.serving_endpoints(&service.spec.name).into_iter().filter(|it| it.serves(role))
+    {
         let group =
             if is_remote(view, &endpoint, near) { &mut addresses.remote } else { &mut addresses.local };
         let virtual_ips = virtual_ips(&view.state, service, &endpoint);
@@ -239,7 +236,7 @@ fn virtual_ips(state: &State, service: &Service, endpoint: &Endpoint<'_>) -> Vec
 }
 
 fn targets(view: &View, service: &Service, port: &str) -> Option<Entry> {
-    let ready: Vec<_> = ready(&view.state, &service.spec.name).collect();
+    let ready = view.state.serving_endpoints(&service.spec.name);
     // During an update, instances of the previous version may have a port that the current version lacks.
     let mut known = service.spec.named_ports.iter().chain(ready.iter().flat_map(|endpoint| endpoint.ports));
     let mode = service.spec.mode;
@@ -280,7 +277,10 @@ fn find_instance(state: &State, name: &str) -> Option<Entry> {
     }
     // Clients look up every target of a service, so a lookup must not visit the other slots. The clone shares all tables.
     let single = State { slots: std::iter::once((id.clone(), slot)).collect(), ..state.clone() };
-    let addresses = ready(&single, &id.service).flat_map(|endpoint| endpoint.addresses).collect();
+    let serves =
+        |it: &Endpoint<'_>| it.is_ready() || !state.endpoints(&id.service).any(|other| other.is_ready());
+    let serving = single.serving_endpoints(&id.service).into_iter().filter(serves);
+    let addresses = serving.flat_map(|endpoint| endpoint.addresses).collect();
     let needs_current_state = service.spec.mode.is_exclusive() || state.is_primary(&id);
     Some(Entry { records: Records::Addresses(addresses), needs_current_state })
 }

@@ -28,6 +28,8 @@ pub struct Endpoint<'a> {
     pub role: Option<ServedBy>,
     /// Whether it is ready, or why not.
     pub readiness: Readiness,
+    /// Whether it is a replicated instance that runs and only fails a health check. It gets clients while no instance is ready.
+    pub is_last_resort: bool,
 }
 
 /// Whether clients may be sent to an instance, or why not.
@@ -113,8 +115,25 @@ impl State {
             let role =
                 set.map(|set| if set.is_primary(slot.index) { ServedBy::Primary } else { ServedBy::Replica });
             let ports = &service?.declaration_of(placement).named_ports;
-            Some(Endpoint { slot, generation: placement.generation, node, addresses, ports, role, readiness })
+            // A restart does not help against a failed dependency, and must not end the traffic.
+            let fails_check = match (readiness, placement.observed.state) {
+                (Readiness::Unhealthy, InstanceState::Unhealthy) => true,
+                (Readiness::Starting, InstanceState::Starting) => placement.observed.restarts > 0,
+                _ => false,
+            };
+            let is_last_resort = fails_check && !service?.spec.mode.needs_lease();
+            let generation = placement.generation;
+            Some(Endpoint { slot, generation, node, addresses, ports, role, readiness, is_last_resort })
         })
+    }
+
+    /// The endpoints that get clients: the ready ones, or else those that only fail their health checks. If all checks fail, the
+    /// cause is probably load or a dependency, and some requests may still succeed.
+    #[must_use]
+    pub fn serving_endpoints<'a>(&'a self, name: &'a ServiceName) -> Vec<Endpoint<'a>> {
+        let candidates = self.endpoints(name).filter(|it| it.is_ready() || it.is_last_resort);
+        let (ready, failing): (Vec<_>, Vec<_>) = candidates.partition(Endpoint::is_ready);
+        if ready.is_empty() { failing } else { ready }
     }
 
     fn readiness(&self, slot: &SlotId, placement: &Placement, addresses: &[IpAddr]) -> Readiness {

@@ -143,8 +143,10 @@ impl Tables {
         for service in self.publishers.iter().filter_map(|name| state.services.get(name)) {
             let spec = &service.spec;
             let endpoints: Vec<_> = state.endpoints(&spec.name).collect();
+            let none_is_ready = !endpoints.iter().any(Endpoint::is_ready);
             for port in &spec.named_ports {
-                let backends = || endpoints.iter().filter_map(|it| backend(it, port, spec, me)).collect();
+                let backends =
+                    || endpoints.iter().filter_map(|it| backend(it, port, spec, me, none_is_ready)).collect();
                 let publish =
                     port.publish.filter(|number| self.publishes && !self.agent_ports.contains_key(number));
                 if let Some(number) = publish {
@@ -198,6 +200,7 @@ fn backend(
     published: &PortSpec,
     spec: &ServiceSpec,
     me: Option<&Node>,
+    none_is_ready: bool,
 ) -> Option<Backend> {
     let mode = spec.mode;
     // During an update, the instance may run a version in which the port has another name, number or header.
@@ -213,6 +216,7 @@ fn backend(
         Readiness::Ready => Admission::Ready,
         // If the instance's own port is now published, its node's balancer may have taken it over, which would form a loop.
         Readiness::Lost if !mode.needs_lease() && Some(own.port) != published.publish => Admission::Fallback,
+        Readiness::Unhealthy if endpoint.is_last_resort && none_is_ready => Admission::Fallback,
         _ => Admission::Closed,
     };
     Some(Backend {

@@ -2,6 +2,7 @@
 //! decides how to react.
 
 mod probe;
+mod target;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
+pub use self::target::Target;
 use crate::driver::{Driver, TaskId};
 use muster_base::clock;
 
@@ -46,6 +48,8 @@ pub enum Verdict {
     NotYet(String),
     /// The task is unhealthy, or did not become healthy in time, for this reason.
     Unhealthy(String),
+    /// Precedes `Unhealthy` if the voters have stopped answering this host, whose lease lasts for this much longer.
+    CutOff(Duration),
 }
 
 /// The watchers of all tasks of this host.
@@ -58,6 +62,7 @@ pub struct HealthChecks {
 struct Watched {
     run: u64,
     spec: HealthSpec,
+    target: Target,
     task: AbortHandle,
     is_suspended: watch::Sender<bool>,
 }
@@ -81,23 +86,34 @@ impl HealthChecks {
         self.driver.health(task)
     }
 
-    /// Watches this run of a task, unless it is already watched with the same spec. `was_healthy`: the task has finished
-    /// starting.
-    pub fn watch(&mut self, id: &TaskId, run: u64, spec: &HealthSpec, was_healthy: bool) {
-        if self.watchers.get(id).is_some_and(|w| w.run == run && w.spec == *spec) {
+    /// Watches this run of a task, unless it is already watched with the same spec. `was_healthy` is its last verdict, or
+    /// `None` while it is starting.
+    pub fn watch(
+        &mut self,
+        id: &TaskId,
+        run: u64,
+        spec: &HealthSpec,
+        target: &Target,
+        was_healthy: Option<bool>,
+    ) {
+        if self.watchers.get(id).is_some_and(|w| w.run == run && w.spec == *spec && w.target == *target) {
             return;
         }
         let watcher = Watcher {
             id: id.clone(),
             run,
             spec: spec.clone(),
+            target: target.clone(),
             was_healthy,
             driver: Arc::clone(&self.driver),
             reports: self.reports.clone(),
         };
         let (is_suspended, suspensions) = watch::channel(false);
         let task = tokio::spawn(watcher.run(suspensions)).abort_handle();
-        self.watchers.insert(id.clone(), Watched { run, spec: spec.clone(), task, is_suspended });
+        self.watchers.insert(
+            id.clone(),
+            Watched { run, spec: spec.clone(), target: target.clone(), task, is_suspended },
+        );
     }
 
     /// Interrupts or continues the checks of a task. A check in progress is discarded, and the time does not count.
@@ -117,7 +133,8 @@ struct Watcher {
     id: TaskId,
     run: u64,
     spec: HealthSpec,
-    was_healthy: bool,
+    target: Target,
+    was_healthy: Option<bool>,
     driver: Arc<dyn Driver>,
     reports: mpsc::Sender<HealthReport>,
 }
@@ -144,9 +161,13 @@ impl Watcher {
                 continue;
             };
             if let Some(verdict) = result.and_then(|health| tally.count(health, clock::monotonic())) {
-                let report = HealthReport { id: self.id.clone(), run: self.run, verdict };
-                if self.reports.send(report).await.is_err() {
-                    return;
+                let is_failure = matches!(verdict, Verdict::Unhealthy(_));
+                let lease_left = if is_failure { self.driver.unrenewed_lease().await } else { None };
+                for verdict in lease_left.map(Verdict::CutOff).into_iter().chain([verdict]) {
+                    let report = HealthReport { id: self.id.clone(), run: self.run, verdict };
+                    if self.reports.send(report).await.is_err() {
+                        return;
+                    }
                 }
             }
             due = Some(began + tally.pace(began));
@@ -159,7 +180,7 @@ impl Watcher {
             tokio::time::sleep_until(due).await;
         }
         let began = clock::monotonic();
-        (began, probe::probe(&self.spec, &self.id, self.driver.as_ref()).await)
+        (began, probe::probe(&self.spec, &self.target, &self.id, self.driver.as_ref()).await)
     }
 }
 
@@ -177,10 +198,10 @@ struct Tally<'a> {
 }
 
 impl<'a> Tally<'a> {
-    fn new(spec: &'a HealthSpec, was_healthy: bool, now: Instant) -> Self {
+    fn new(spec: &'a HealthSpec, was_healthy: Option<bool>, now: Instant) -> Self {
         Self {
             spec,
-            healthy: was_healthy.then_some(true),
+            healthy: was_healthy,
             failures: 0,
             began: now,
             tell_at: now + SLOW_AFTER,
@@ -233,7 +254,7 @@ impl<'a> Tally<'a> {
 
     fn pace(&self, now: Instant) -> Duration {
         let startup = match self.spec.check {
-            Check::Tcp(_) | Check::Http(_) | Check::Notify => {
+            Check::Tcp(_) | Check::Http(_) | Check::Path(_) | Check::Notify => {
                 ((now - self.began) / EAGER.0).clamp(EAGER.1, STARTUP_PACE)
             }
             Check::Exec(_) => STARTUP_PACE_EXEC,
@@ -261,6 +282,7 @@ pub(super) mod tests {
             timeout: Duration::from_secs(1),
             failures: 3,
             start_timeout: Some(Duration::from_secs(60)),
+            restart_after: None,
         }
     }
 
@@ -272,7 +294,7 @@ pub(super) mod tests {
     fn a_start_has_its_own_time_and_says_ever_more_rarely_what_it_waits_for() {
         let spec = spec();
         let begin = Instant::now();
-        let mut tally = Tally::new(&spec, false, begin);
+        let mut tally = Tally::new(&spec, None, begin);
         let pace_ms = |ms| tally.pace(begin + Duration::from_millis(ms)).as_millis();
         assert_eq!([0, 40, 200, 900].map(pace_ms), [4, 10, 50, 50]);
         let (mut now, mut told) = (begin + STARTUP_PACE * EAGER.0, Vec::new());
@@ -295,7 +317,7 @@ pub(super) mod tests {
     fn the_same_cause_is_told_once() {
         let spec = spec();
         let begin = Instant::now();
-        let mut tally = Tally::new(&spec, false, begin);
+        let mut tally = Tally::new(&spec, None, begin);
         let told = (0..50).filter(|s| tally.count(bad(), begin + Duration::from_secs(*s)).is_some()).count();
         assert_eq!(told, 1);
     }
@@ -304,7 +326,7 @@ pub(super) mod tests {
     fn failures_in_a_row_count_and_one_success_clears_them() {
         let spec = spec();
         let now = Instant::now();
-        let mut tally = Tally::new(&spec, false, now);
+        let mut tally = Tally::new(&spec, None, now);
         assert_eq!(tally.count(Ok(()), now), Some(Verdict::Healthy));
         assert_eq!(tally.pace(now), spec.interval);
         assert_eq!(tally.count(bad(), now), None);
@@ -321,7 +343,7 @@ pub(super) mod tests {
     fn what_was_healthy_before_the_agent_came_does_not_start_again() {
         let spec = spec();
         let now = Instant::now();
-        let mut tally = Tally::new(&spec, true, now);
+        let mut tally = Tally::new(&spec, Some(true), now);
         let verdicts: Vec<_> = (0..3).filter_map(|_| tally.count(bad(), now)).collect();
         assert_eq!(verdicts, [Verdict::Unhealthy("refused".to_owned())]);
     }
@@ -330,11 +352,11 @@ pub(super) mod tests {
     fn a_suspension_counts_neither_against_the_start_nor_as_a_failure() {
         let (spec, begin) = (spec(), Instant::now());
         let at = |seconds| begin + Duration::from_secs(seconds);
-        let mut tally = Tally::new(&spec, false, begin);
+        let mut tally = Tally::new(&spec, None, begin);
         tally.exclude(Duration::from_secs(50));
         assert!(matches!(tally.count(bad(), at(109)), Some(Verdict::NotYet(_))));
         assert!(matches!(tally.count(bad(), at(110)), Some(Verdict::Unhealthy(_))));
-        let mut tally = Tally::new(&spec, true, begin);
+        let mut tally = Tally::new(&spec, Some(true), begin);
         for _ in 0..2 {
             assert_eq!([1, 2].map(|seconds| tally.count(bad(), at(seconds))), [None, None]);
             tally.exclude(Duration::ZERO);
@@ -388,16 +410,16 @@ pub(super) mod tests {
             tokio::time::sleep(Duration::from_millis(9900)).await;
             driver.0.load(Ordering::Relaxed) - before
         };
-        checks.watch(&task(), 1, &spec, true);
+        checks.watch(&task(), 1, &spec, &Target::default(), Some(true));
         assert_eq!(ten_seconds().await, 10);
-        checks.watch(&task(), 1, &spec, true);
+        checks.watch(&task(), 1, &spec, &Target::default(), Some(true));
         assert_eq!(ten_seconds().await, 10, "it is watched already");
-        checks.watch(&task(), 2, &spec, false);
+        checks.watch(&task(), 2, &spec, &Target::default(), None);
         assert_eq!(ten_seconds().await, 10);
         let run = reports.try_recv().map(|report| report.run);
         assert_eq!(run, Ok(2), "what it says is about the new run");
         let slower = HealthSpec { interval: Duration::from_secs(5), ..spec };
-        checks.watch(&task(), 2, &slower, true);
+        checks.watch(&task(), 2, &slower, &Target::default(), Some(true));
         assert_eq!(ten_seconds().await, 2);
         checks.forget(&task());
         assert_eq!(ten_seconds().await, 0);

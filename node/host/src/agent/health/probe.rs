@@ -7,10 +7,11 @@ use muster_guard::protocol::ExitHow;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use super::target::{Target, Visitor};
 use crate::driver::{Driver, DriverError, TaskId};
 
-/// The status line is at the very beginning of a response.
-const HTTP_HEAD_BYTES: usize = 512;
+/// The most bytes that are read to find the status line and, in a redirect, the location.
+const HTTP_HEAD_BYTES: usize = 16 << 10;
 const HTTP_PORT: u16 = 80;
 
 /// The result of one attempt. An error describes the check and its outcome.
@@ -18,15 +19,25 @@ pub(super) type Health = Result<(), String>;
 
 /// Runs one attempt within the declared timeout. Returns `None` if the attempt is inconclusive, because the driver is unreachable
 /// or the task is not running.
-pub(super) async fn probe(spec: &HealthSpec, id: &TaskId, driver: &dyn Driver) -> Option<Health> {
+pub(super) async fn probe(
+    spec: &HealthSpec,
+    target: &Target,
+    id: &TaskId,
+    driver: &dyn Driver,
+) -> Option<Health> {
     match &spec.check {
         Check::Tcp(address) => {
             let result = within(spec.timeout, tcp(address)).await;
             Some(result.map_err(|why| format!("tcp {address}: {why}")))
         }
         Check::Http(url) => {
-            let result = within(spec.timeout, http(url)).await;
+            let result = http(url, target.visitor.as_ref(), spec.timeout).await;
             Some(result.map_err(|why| format!("GET {}: {why}", without_secrets(url))))
+        }
+        Check::Path(path) => {
+            let url = format!("http://{}{path}", target.address?);
+            let result = visit(&url, target.visitor.as_ref(), spec.timeout).await;
+            Some(result.map_err(|why| format!("GET {}: {why}", without_secrets(&url))))
         }
         Check::Exec(argv) => exec(driver, id, argv, spec.timeout).await,
         Check::Notify => match driver.is_ready(id.clone()).await {
@@ -46,7 +57,7 @@ fn without_secrets(url: &str) -> String {
     format!("{scheme}://{host}{path}{query}")
 }
 
-async fn within(limit: Duration, work: impl Future<Output = Result<(), String>>) -> Result<(), String> {
+async fn within<T>(limit: Duration, work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
     let too_slow = || Err(format!("no response within {} ms", limit.as_millis()));
     tokio::time::timeout(limit, work).await.unwrap_or_else(|_| too_slow())
 }
@@ -55,31 +66,87 @@ async fn tcp(address: &str) -> Result<(), String> {
     TcpStream::connect(address).await.map(drop).map_err(|error| error.to_string())
 }
 
-async fn http(url: &str) -> Result<(), String> {
-    let target = HttpTarget::parse(url).ok_or("not an http:// URL")?;
-    let status = get(&target).await.map_err(|error| error.to_string())?;
-    match status {
-        Some(200..=399) => Ok(()),
-        Some(status) => Err(format!("status {status}")),
-        None => Err("the response is not HTTP".to_owned()),
+/// `health.http`. An application that redirects or rejects the request has not looked at its path, so it is asked again as by the
+/// ingress.
+async fn http(url: &str, visitor: Option<&Visitor>, limit: Duration) -> Health {
+    let first = within(limit, get(url, None, visitor.is_some())).await?;
+    let is_redirected = first.location.as_ref().is_some_and(|location| location.starts_with("https://"));
+    let Some(visitor) = visitor.filter(|_| is_redirected || (400..500).contains(&first.status)) else {
+        return first.health();
+    };
+    let second = within(limit, get(url, Some(visitor), false)).await;
+    // The redirect alone is healthy, so the URL may be one that does not exist, needs a login, or takes longer than the timeout.
+    if is_redirected && !second.as_ref().is_ok_and(|second| second.status >= 500) {
+        return Ok(());
+    }
+    second.and_then(|second| second.health()).map_err(|why| format!("{why}, with the host {}", visitor.host))
+}
+
+/// `health.path`.
+async fn visit(url: &str, visitor: Option<&Visitor>, limit: Duration) -> Health {
+    let response = within(limit, get(url, visitor, visitor.is_some())).await?;
+    let public_url = visitor.filter(|visitor| visitor.is_https).zip(HttpTarget::parse(url));
+    let public_url = public_url.map(|(visitor, target)| format!("https://{}{}", visitor.host, target.path));
+    if public_url.is_some() && response.location == public_url {
+        return Err("it redirects to the same URL; make the application trust X-Forwarded-Proto".to_owned());
+    }
+    response.health()
+}
+
+struct Response {
+    status: u16,
+    location: Option<String>,
+}
+
+impl Response {
+    fn health(&self) -> Health {
+        if (200..400).contains(&self.status) { Ok(()) } else { Err(format!("status {}", self.status)) }
     }
 }
 
-/// Returns the status code of the response, or `None` if the response is not HTTP.
-async fn get(target: &HttpTarget<'_>) -> std::io::Result<Option<u16>> {
-    let mut stream = TcpStream::connect((target.host, target.port)).await?;
-    let request = format!(
-        "GET {} HTTP/1.1\r\nHost: {}\r\nUser-Agent: muster\r\nAccept: */*\r\nConnection: close\r\n\r\n",
-        target.path, target.authority
-    );
-    stream.write_all(request.as_bytes()).await?;
-    let mut head = Vec::with_capacity(HTTP_HEAD_BYTES);
-    while head.len() < HTTP_HEAD_BYTES && !head.contains(&b'\n') {
-        if stream.read_buf(&mut head).await? == 0 {
-            break;
+async fn get(url: &str, visitor: Option<&Visitor>, needs_location: bool) -> Result<Response, String> {
+    let target = HttpTarget::parse(url).ok_or("not an http:// URL")?;
+    let headers = match visitor {
+        Some(Visitor { host, is_https }) => {
+            format!("Host: {host}\r\nX-Forwarded-Proto: {}", if *is_https { "https" } else { "http" })
         }
-    }
-    Ok(status_of(&head))
+        None => format!("Host: {}", target.authority),
+    };
+    let request = format!(
+        "GET {} HTTP/1.1\r\n{headers}\r\nUser-Agent: muster\r\nAccept: */*\r\nConnection: close\r\n\r\n",
+        target.path
+    );
+    let head = read_head(&target, &request, needs_location).await.map_err(|error| error.to_string())?;
+    let status = status_of(&head).ok_or("the response is not HTTP")?;
+    Ok(Response { status, location: location_of(&head).filter(|_| (300..400).contains(&status)) })
+}
+
+/// Returns the status line, and with `needs_location` the whole head of a redirect.
+async fn read_head(target: &HttpTarget<'_>, request: &str, needs_location: bool) -> std::io::Result<Vec<u8>> {
+    let mut stream = TcpStream::connect((target.host, target.port)).await?;
+    stream.write_all(request.as_bytes()).await?;
+    let is_complete = |head: &[u8]| {
+        let is_redirect =
+            needs_location && status_of(head).is_some_and(|status| (300..400).contains(&status));
+        head.contains(&b'\n') && (!is_redirect || lines(head).any(<[u8]>::is_empty))
+    };
+    let mut head = Vec::with_capacity(HTTP_HEAD_BYTES);
+    while head.len() < HTTP_HEAD_BYTES && !is_complete(&head) && stream.read_buf(&mut head).await? > 0 {}
+    Ok(head)
+}
+
+/// The complete lines, without their ends.
+fn lines(head: &[u8]) -> impl Iterator<Item = &[u8]> {
+    head.split_inclusive(|byte| *byte == b'\n')
+        .filter(|line| line.ends_with(b"\n"))
+        .map(<[u8]>::trim_ascii_end)
+}
+
+fn location_of(head: &[u8]) -> Option<String> {
+    lines(head).take_while(|line| !line.is_empty()).find_map(|line| {
+        let (name, value) = std::str::from_utf8(line).ok()?.split_once(':')?;
+        name.eq_ignore_ascii_case("location").then(|| value.trim().to_owned())
+    })
 }
 
 fn status_of(head: &[u8]) -> Option<u16> {
@@ -90,15 +157,15 @@ fn status_of(head: &[u8]) -> Option<u16> {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct HttpTarget<'a> {
+pub(super) struct HttpTarget<'a> {
     authority: &'a str,
     host: &'a str,
-    port: u16,
+    pub port: u16,
     path: &'a str,
 }
 
 impl<'a> HttpTarget<'a> {
-    fn parse(url: &'a str) -> Option<Self> {
+    pub fn parse(url: &'a str) -> Option<Self> {
         let rest = url.strip_prefix("http://")?;
         let (authority, path) = rest.find('/').map_or((rest, "/"), |slash| rest.split_at(slash));
         let has_port = authority.rfind(':') > authority.rfind(']');
@@ -147,6 +214,8 @@ mod tests {
     use super::super::tests::{Checks, task};
     use super::*;
 
+    const LIMIT: Duration = muster_test_support::PATIENCE;
+
     #[test]
     fn urls_have_a_host_a_port_and_a_path() {
         let parts = |url| HttpTarget::parse(url).map(|t| (t.host, t.port, t.path));
@@ -185,12 +254,62 @@ mod tests {
 
     #[tokio::test]
     async fn success_and_redirects_are_healthy_errors_are_not() {
-        assert_eq!(http(&answer_once("HTTP/1.1 200 OK\r\n\r\n").await).await, Ok(()));
-        assert_eq!(http(&answer_once("HTTP/1.0 302 Found\r\n\r\n").await).await, Ok(()));
-        let refused = http(&answer_once("HTTP/1.1 503 Busy\r\n\r\n").await).await;
+        assert_eq!(http(&answer_once("HTTP/1.1 200 OK\r\n\r\n").await, None, LIMIT).await, Ok(()));
+        assert_eq!(http(&answer_once("HTTP/1.0 302 Found\r\n\r\n").await, None, LIMIT).await, Ok(()));
+        let refused = http(&answer_once("HTTP/1.1 503 Busy\r\n\r\n").await, None, LIMIT).await;
         assert_eq!(refused, Err("status 503".to_owned()));
-        let nonsense = http(&answer_once("220 smtp ready\r\n").await).await;
+        let nonsense = http(&answer_once("220 smtp ready\r\n").await, None, LIMIT).await;
         assert_eq!(nonsense, Err("the response is not HTTP".to_owned()));
+    }
+
+    /// Starts a server that gives one response to requests with the headers of the route, and another to all others.
+    async fn application(to_others: &'static str, to_visitors: &'static str) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}/ready", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let mut request = Vec::with_capacity(1024);
+                stream.read_buf(&mut request).await.unwrap();
+                let is_visitor = String::from_utf8_lossy(&request)
+                    .contains("Host: site.test\r\nX-Forwarded-Proto: https\r\n");
+                let head = if is_visitor { to_visitors } else { to_others };
+                stream.write_all(format!("HTTP/1.1 {head}\r\n\r\n").as_bytes()).await.unwrap();
+            }
+        });
+        url
+    }
+
+    #[tokio::test]
+    async fn a_routed_port_is_checked_with_the_headers_of_its_route() {
+        const TO_HTTPS: &str = "301 Moved\r\nlocation: https://site.test/ready";
+        const TO_LOGIN: &str = "302 Found\r\nLocation: /login";
+        let visitor = Visitor { host: "site.test".to_owned(), is_https: true };
+        // The two responses, and whether `health.http` and `health.path` pass.
+        for (to_others, to_visitors, expected) in [
+            (TO_HTTPS, "200 OK", [true, true]),
+            (TO_HTTPS, "500 Error", [false, false]),
+            (TO_HTTPS, "404 Not Found", [true, false]),
+            (TO_HTTPS, TO_HTTPS, [true, false]),
+            (TO_LOGIN, "500 Error", [true, false]),
+            ("400 Bad Request", "200 OK", [true, true]),
+            ("400 Bad Request", TO_LOGIN, [true, true]),
+            ("404 Not Found", "404 Not Found", [false, false]),
+            ("500 Error", "200 OK", [false, true]),
+        ] {
+            let url = application(to_others, to_visitors).await;
+            let results = [http(&url, Some(&visitor), LIMIT).await, visit(&url, Some(&visitor), LIMIT).await];
+            assert_eq!(results.map(|result| result.is_ok()), expected, "{to_others}, {to_visitors}");
+        }
+        assert_eq!(http(&application(TO_HTTPS, "500 Error").await, None, LIMIT).await, Ok(()));
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn a_location_is_found_only_in_a_complete_line_of_the_head(text in "(HTTP/1.1 301|Location|:| |x|é|\r|\n){0,20}") {
+            let (head, _) = text.rsplit_once('\n').unwrap_or_default();
+            proptest::prop_assert!(location_of(text.as_bytes()).is_none() || head.contains("Location:"));
+            proptest::prop_assert_eq!(location_of(format!("\r\n{text}").as_bytes()), None);
+        }
     }
 
     #[tokio::test]
@@ -199,8 +318,15 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let try_it = async |check| {
             let (interval, timeout) = (Duration::from_secs(1), Duration::from_secs(1));
-            let spec = HealthSpec { check, interval, timeout, failures: 3, start_timeout: None };
-            probe(&spec, &task(), &Checks::default()).await.unwrap()
+            let spec = HealthSpec {
+                check,
+                interval,
+                timeout,
+                failures: 3,
+                start_timeout: None,
+                restart_after: None,
+            };
+            probe(&spec, &Target::default(), &task(), &Checks::default()).await.unwrap()
         };
         assert_eq!(try_it(Check::Tcp(address.to_string())).await, Ok(()));
         drop(listener);

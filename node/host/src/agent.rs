@@ -17,6 +17,7 @@ pub mod health;
 mod images;
 mod instance;
 pub mod networks;
+mod outages;
 mod paths;
 mod reconcile;
 mod replica;
@@ -122,7 +123,6 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
     let arming = WatchdogKeeper::new(&keeper, watchdog.clone()).run();
     let (unclean_sender, unclean) = mpsc::channel(1);
     let paths = HostPaths::new(guard.clone(), &options);
-    let looking = paths::watch(options.node, paths.clone(), state.clone(), Arc::clone(&submit));
     let (links, replica_reports) = replica::Links::new(&keeper, &options, &health_sender);
     let drainer = draining::Drainer::new(&options, &state);
     let claiming = claims::watch(&options, state.clone(), local.clone(), Arc::clone(&submit));
@@ -143,6 +143,7 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
         instances: BTreeMap::new(),
         steps: JoinSet::new(),
         seen: None,
+        outages: outages::Outages::default(),
         unclean,
         links,
         replica_reports,
@@ -154,7 +155,7 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
     run(Box::pin(reconciler.run()));
     run(Box::pin(unclean::watch(keeper.state.clone(), guard.clone(), unclean_sender)));
     run(Box::pin(task_logs::removed::tidy(options.data_dir.clone(), keeper.state.clone())));
-    run(Box::pin(looking));
+    run(Box::pin(paths::watch(options.node, paths.clone(), keeper.state.clone(), Arc::clone(&submit))));
     run(claiming);
     run(Box::pin(resumes::ResumeReporter::new(&keeper).run()));
     run(Box::pin(keeper.run()));

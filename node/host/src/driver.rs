@@ -49,6 +49,10 @@ pub trait Driver: Send + Sync {
     fn explain(&self, _order: StartOrder, _description: String) -> BoxFuture<'_, Option<String>> {
         Box::pin(async { None })
     }
+    /// The remaining time of the host's lease, if it is still valid although most voters have stopped answering.
+    fn unrenewed_lease(&self) -> BoxFuture<'_, Option<Duration>> {
+        Box::pin(async { None })
+    }
     /// Whether the task has reported that it is ready.
     fn is_ready(&self, id: TaskId) -> BoxFuture<'_, Result<bool, DriverError>>;
 }

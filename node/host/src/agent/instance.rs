@@ -8,6 +8,7 @@ mod life;
 mod role;
 mod steps;
 mod suspension;
+mod unhealthy;
 mod wanted;
 
 use std::net::IpAddr;
@@ -16,15 +17,15 @@ use muster_core::command::{Observation, StopCause, Stopped};
 use muster_core::id::{BootId, Generation, NodeId, SessionId, SlotId, TaskName};
 use muster_core::lifecycle::{Happened, Report as Seen, TaskState};
 use muster_core::promotion::{self, Activity};
-use muster_core::spec::Restart;
 use muster_core::state::slot::InstanceState;
 use muster_guard::protocol::{Event, ExitHow, TaskReport};
 use tokio::time::Instant;
 
 use self::life::Life;
 pub(super) use self::steps::{Next, Step, StepResult};
+pub(super) use self::unhealthy::Holds;
 pub(super) use self::wanted::{Placed, Wanted};
-use super::health::{HealthChecks, HealthReport, Verdict};
+use super::health::{HealthChecks, HealthReport, Target, Verdict};
 use super::replica::Runner;
 use super::report::Report;
 use super::view::GuardView;
@@ -70,6 +71,11 @@ pub(super) struct Instance {
     /// The earliest time of the next step, after the previous one was temporarily refused.
     retry_at: Option<Instant>,
     wake: Option<Instant>,
+    /// When the next unhealthy task is restarted.
+    restart_at: Option<Instant>,
+    holds: Holds,
+    /// The lowest [`Holds::ahead`] since a task became unhealthy, and when it was first seen.
+    shortest_queue: Option<(u32, Instant)>,
     /// When a task began to wait for a path on the host.
     waits_since: Option<Instant>,
     /// The latest status from the life cycle, and the last status and stop that were reported to the cluster.
@@ -98,6 +104,9 @@ impl Instance {
             is_busy: false,
             retry_at: None,
             wake: None,
+            restart_at: None,
+            holds: Holds::default(),
+            shortest_queue: None,
             waits_since: None,
             seen: None,
             told: None,
@@ -111,7 +120,7 @@ impl Instance {
 
     /// When to evaluate the slot again, unless an event arrives first.
     pub fn wake(&self) -> Option<Instant> {
-        self.wake
+        self.wake.into_iter().chain(self.restart_at).min()
     }
 
     /// Applies the desired state. Returns whether that may require a step.
@@ -162,6 +171,10 @@ impl Instance {
         let placed = self.wanted.placed.as_ref().filter(|placed| placed.generation == generation);
         let declared = self.wanted.declared.as_ref();
         self.life = Some(match placed {
+            Some(placed) if placed.was_failing_checks() => {
+                Life::adopted(reports, generation, placed.spec.clone(), (placed.before().0, true), now)
+                    .with_failed_checks(now)
+            }
             Some(placed) => Life::adopted(reports, generation, placed.spec.clone(), placed.before(), now),
             None => Life::leftover(&self.slot.service, declared, reports, generation, now),
         });
@@ -171,7 +184,7 @@ impl Instance {
     /// Handles the loss of the connection to the guard.
     pub fn take_guard_lost(&mut self) {
         self.is_known = false;
-        self.wake = None;
+        (self.wake, self.restart_at) = (None, None);
     }
 
     /// Handles an event about one of the slot's tasks.
@@ -212,22 +225,21 @@ impl Instance {
     pub fn take_health(&mut self, report: &HealthReport, now: Instant) {
         let Some(life) = &mut self.life else { return };
         let Some(index) = life.index_of(&report.id.task) else { return };
-        if life.tasks[index].run == report.run {
-            life.tasks[index].unhealthy = None;
-            let happened = match report.verdict.clone() {
-                Verdict::Healthy => Happened::Health(index, true),
-                Verdict::NotYet(why) => Happened::NotYet(index, life.not_yet(index, why)),
-                Verdict::Unhealthy(why) => {
-                    life.tasks[index].unhealthy = Some(why);
-                    // A task that is never restarted is only reported in any case.
-                    if self.wanted.is_paused && life.spec.tasks[index].restart != Restart::Never {
-                        return;
-                    }
-                    Happened::Health(index, false)
-                }
-            };
-            life.on(happened, now);
+        if life.tasks[index].run != report.run {
+            return;
         }
+        let happened = match report.verdict.clone() {
+            Verdict::CutOff(_) => return,
+            Verdict::Healthy => Happened::Health(index, true),
+            Verdict::NotYet(why) => Happened::NotYet(index, life.not_yet(index, why)),
+            Verdict::Unhealthy(why) => {
+                (life.tasks[index].unhealthy, life.tasks[index].unhealthy_since) = (Some(why), Some(now));
+                self.shortest_queue = None;
+                return;
+            }
+        };
+        life.tasks[index].unhealthy = None;
+        life.on(happened, now);
     }
 
     /// Records why the guard cannot clean up after one of the tasks, or clears that reason. Returns whether it changed.
@@ -244,11 +256,7 @@ impl Instance {
             return Some(Seen { state: InstanceState::Stopping, message: Some(why.clone()), ..seen });
         }
         let is_up = matches!(seen.state, InstanceState::Starting | InstanceState::Running);
-        let deferred = self.life.as_ref().filter(|_| is_up).and_then(|life| {
-            let (task, why) = life.deferred_failure()?;
-            let name = &life.spec.tasks[task].name;
-            Some(format!("task {name} is unhealthy ({why}); it is not restarted while the cluster is paused"))
-        });
+        let deferred = self.deferral_message().filter(|_| is_up);
         Some(if deferred.is_some() {
             Seen { state: InstanceState::Unhealthy, message: deferred, ..seen }
         } else {
@@ -273,7 +281,9 @@ impl Instance {
             let id = TaskId { slot: self.slot.clone(), task: task.name.clone() };
             match (checks.spec_of(task), state) {
                 (Some(health), TaskState::Running { healthy }) if is_wanted => {
-                    checks.watch(&id, known.run, &health, healthy.is_some());
+                    let target = Target::of(&health.check, &life.spec, self.wanted.service_address);
+                    let verdict = if known.unhealthy.is_some() { Some(false) } else { *healthy };
+                    checks.watch(&id, known.run, &health, &target, verdict);
                     checks.set_suspended(&id, self.is_suspended());
                 }
                 _ => checks.forget(&id),

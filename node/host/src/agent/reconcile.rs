@@ -25,9 +25,10 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::draining::Drainer;
-use super::health::{HealthChecks, HealthReport};
-use super::instance::{Instance, LocalInstance, Next, Step, StepResult, Wanted};
+use super::health::{HealthChecks, HealthReport, Verdict};
+use super::instance::{Holds, Instance, LocalInstance, Next, Step, StepResult, Wanted};
 use super::networks;
+use super::outages::Outages;
 use super::paths::HostPaths;
 use super::replica::{Links, Runner};
 use super::report::{Report, Reporter};
@@ -65,6 +66,7 @@ pub(super) struct Reconciler {
     pub steps: JoinSet<(SlotId, Generation, StepResult)>,
     /// The last state that was compared: its topology, and whether it was paused or held.
     pub seen: Option<(Revision, bool, bool)>,
+    pub outages: Outages,
     pub unclean: mpsc::Receiver<Unclean>,
     pub links: Links,
     pub replica_reports: mpsc::Receiver<(Runner, promotion::Report)>,
@@ -99,6 +101,9 @@ impl Reconciler {
                     Err(_) => return,
                 },
                 Some(report) = self.health_reports.recv() => {
+                    if let Verdict::CutOff(remaining) = report.verdict {
+                        self.outages.take_unrenewed_lease(remaining, clock::monotonic());
+                    }
                     if let Some(instance) = self.instances.get_mut(&report.id.slot) {
                         instance.take_health(&report, clock::monotonic());
                         concerned.insert(report.id.slot);
@@ -136,8 +141,12 @@ impl Reconciler {
     fn take_state(&mut self) -> BTreeSet<SlotId> {
         let state = Arc::clone(&self.state.borrow_and_update());
         let seen = (state.topology, state.pause.is_some(), state.is_held());
+        self.outages.take_failovers(state.changing_primaries(), clock::monotonic());
+        // Their turn depends on the reports of other instances, which are no change of the topology.
+        let unhealthy = self.instances.iter().filter(|(_, instance)| instance.awaits_restart());
+        let mut concerned: BTreeSet<_> = unhealthy.map(|(slot, _)| slot.clone()).collect();
         if self.seen.replace(seen) == Some(seen) {
-            return BTreeSet::new();
+            return concerned;
         }
         self.drainer.released_ports.take_state(&state, self.node, clock::monotonic());
         let placed: BTreeMap<_, _> = state.placements_on(self.node).collect();
@@ -147,7 +156,6 @@ impl Reconciler {
                 self.instances.insert((*slot).clone(), Instance::new((*slot).clone(), boot));
             }
         }
-        let mut concerned = BTreeSet::new();
         for (slot, instance) in &mut self.instances {
             if instance.take_state(Wanted::new(&state, slot, placed.get(slot).copied())) {
                 concerned.insert(slot.clone());
@@ -170,6 +178,7 @@ impl Reconciler {
 
     fn take_welcome(&mut self, welcome: &Welcome) -> BTreeSet<SlotId> {
         self.view.send_replace(GuardView::of(welcome));
+        self.outages.take_lease(welcome.lease.phase, clock::monotonic());
         let mut by_slot: BTreeMap<SlotId, Vec<TaskReport>> = BTreeMap::new();
         // The load balancer and the writers of files run in slots of their own.
         for report in welcome.tasks.iter().filter(|report| report.slot.index != u64::MAX) {
@@ -198,7 +207,8 @@ impl Reconciler {
                 instance.take_event(event, &self.view.borrow(), clock::monotonic());
                 BTreeSet::from([slot.clone()])
             }
-            Event::LeasePhase { .. } => {
+            Event::LeasePhase { phase, .. } => {
+                self.outages.take_lease(*phase, clock::monotonic());
                 let changed = self.view.send_if_modified(|view| view.take(event));
                 // Instances may be waiting for a lease, and must see both ends of even the shortest suspension.
                 if changed { self.instances.keys().cloned().collect() } else { BTreeSet::new() }
@@ -224,6 +234,14 @@ impl Reconciler {
         let view = self.view.borrow().clone();
         for slot in concerned {
             let Some(instance) = self.instances.get_mut(slot) else { continue };
+            if instance.awaits_restart() {
+                let holds = Holds {
+                    network_until: self.outages.network_until(),
+                    failover_until: self.outages.failover_until(),
+                    ahead: u32::try_from(self.state.borrow().restarts_ahead_of(slot)).unwrap_or(u32::MAX),
+                };
+                instance.take_holds(holds, clock::monotonic());
+            }
             let next = instance.next(clock::monotonic(), &view, &self.node_name);
             instance.watch_health(&mut self.health);
             self.links.keep(slot, instance.runner(), instance.is_suspended());

@@ -202,6 +202,7 @@ impl Link {
                     if !state.has_features(features::LEVEL_15_REGIONS) {
                         report.remove_level_15_times();
                     }
+                    report.log_bound.take_if(|_| !state.has_features(features::LEVEL_16_LOG_BOUNDS));
                     let reported = report.disk_mark.filter(|_| state.has_features(features::LEVEL_15_DISK_MARKS));
                     report.disk_mark = DiskMark::later(self.recorded(&state).and_then(|it| it.disk_mark), reported);
                     reports.receive(report, clock::monotonic());

@@ -333,6 +333,7 @@ async fn an_unhealthy_task_is_restarted_and_the_check_is_named() {
         timeout: Duration::from_secs(1),
         failures: 2,
         start_timeout: Some(Duration::from_millis(100)),
+        restart_after: None,
     };
     let mut spec = with_health(service("db", Mode::Exclusive, &["server"]), health);
     spec.restart.attempts = 1;

@@ -44,6 +44,9 @@ const CHECK_SLACK: Duration = Duration::from_secs(2);
 const JOURNAL_PRIORITY: &str = "6";
 const BASE_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
+/// A voter that has not answered for this long has missed several heartbeats with any timing profile.
+const SILENT_VOTER_MS: u64 = 1000;
+
 /// The destinations of task output.
 #[derive(Clone, Debug)]
 pub struct Logs {
@@ -295,6 +298,21 @@ impl Driver for UnderGuard {
             // Without the secrets, nothing of the log can be quoted safely.
             let secrets = self.secrets_of(&order).await.ok()?;
             reason::explain(&self.logs.data_dir, order.id, &description, &secrets).await
+        }
+        .boxed()
+    }
+
+    fn unrenewed_lease(&self) -> BoxFuture<'_, Option<Duration>> {
+        async move {
+            let Ok(Reply::Lease(lease)) = self.guard.call(Request::LeaseStatus, ORDER_TIME).await else {
+                return None;
+            };
+            let voters = |is_selected: fn(&guard::LinkStatus) -> bool| {
+                let links = lease.links.iter().filter(|link| is_selected(link));
+                links.map(|link| link.voter).collect::<std::collections::BTreeSet<_>>().len()
+            };
+            let (all, answering) = (voters(|_| true), voters(|link| link.silent_ms < SILENT_VOTER_MS));
+            (all > 0 && answering * 2 <= all).then(|| Duration::from_millis(lease.remaining_ms))
         }
         .boxed()
     }

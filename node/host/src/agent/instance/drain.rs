@@ -200,7 +200,9 @@ impl Instance {
         let has_failed =
             |life: &Life| (0..life.tasks.len()).any(|task| life.cycle.failure_of(task).is_some());
         let states = [self.seen().map(|seen| seen.state), recorded.map(|recorded| recorded.state)];
-        states.contains(&Some(InstanceState::Running)) && !self.life.as_ref().is_some_and(has_failed)
+        states.contains(&Some(InstanceState::Running))
+            && !self.life.as_ref().is_some_and(has_failed)
+            && !self.awaits_restart()
     }
 
     /// The connections to observe, while it is draining.

@@ -70,6 +70,8 @@ pub(super) struct Known {
     pub out_of_memory: bool,
     /// The message of the last health check, if that check failed.
     pub unhealthy: Option<String>,
+    /// When the task last became unhealthy.
+    pub unhealthy_since: Option<Instant>,
     /// The processes of its last run that had to be killed because they did not stop in time.
     killed: Option<String>,
     /// The description of its last exit status, while the cause has still to be read from its log.
@@ -143,6 +145,19 @@ impl Life {
             reports.iter().any(|r| r.generation == generation && r.binding == guard::Binding::Exclusive);
         life.compare(reports, now);
         life
+    }
+
+    /// Marks the checks of its running tasks as failing, until each of them passes.
+    pub fn with_failed_checks(mut self, now: Instant) -> Self {
+        for (index, task) in self.tasks.iter_mut().enumerate() {
+            if self.cycle.tasks()[index] == (TaskState::Running { healthy: Some(true) })
+                && self.spec.tasks[index].health.is_some()
+            {
+                task.unhealthy = Some("its check has not passed since the agent started".to_owned());
+                task.unhealthy_since = Some(now);
+            }
+        }
+        self
     }
 
     /// Synchronises the task states with the reports of a newly connected guard.
@@ -232,9 +247,9 @@ impl Life {
         }
     }
 
-    /// The first running task with a failed health check that has not been passed to the life cycle, and the check's message.
-    pub fn deferred_failure(&self) -> Option<(usize, &str)> {
-        self.tasks.iter().zip(self.cycle.tasks()).enumerate().find_map(|(task, (known, state))| {
+    /// The running tasks with a failed health check that has not been passed to the life cycle, each with the check's message.
+    pub fn deferred_failures(&self) -> impl Iterator<Item = (usize, &str)> {
+        self.tasks.iter().zip(self.cycle.tasks()).enumerate().filter_map(|(task, (known, state))| {
             let is_untold = matches!(state, TaskState::Running { healthy: None | Some(true) });
             Some((task, known.unhealthy.as_deref().filter(|_| is_untold)?))
         })

@@ -68,7 +68,7 @@ pub(in crate::agent) enum StepResult {
 impl Instance {
     /// Returns the next step, if one is due. The caller runs it and passes the result back.
     pub fn next(&mut self, now: Instant, view: &GuardView, node: &NodeName) -> Next {
-        self.wake = None;
+        (self.wake, self.restart_at) = (None, None);
         self.follow_suspension(view, now);
         if self.is_busy || !self.is_known || self.is_suspended() {
             return Next::Wait;
@@ -118,17 +118,7 @@ impl Instance {
             (0..life.tasks.len()).for_each(|task| life.expect_end(task, now));
             return self.begin(Step::Revoke);
         }
-        while !self.wanted.is_paused
-            && let Some((task, why)) = life.deferred_failure()
-        {
-            let message = Some(format!("task {} is unhealthy ({why})", life.spec.tasks[task].name));
-            life.on(Happened::Health(task, false), now);
-            // The life cycle stops the task before it reports. The instance must not appear healthy in between.
-            if let Some(seen) = &mut self.seen {
-                (seen.state, seen.message) = (InstanceState::Unhealthy, message);
-                life.on(Happened::Reported(seen.clone()), now);
-            }
-        }
+        self.restart_unhealthy(now);
         self.stop_tasks_of_ended_run(now);
         self.advance(run, now, view, node)
     }

@@ -8,6 +8,7 @@ mod life;
 mod role;
 mod steps;
 mod suspension;
+mod unhealthy;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -36,6 +37,7 @@ fn declared(command: &str) -> ServiceSpec {
         timeout: Duration::from_secs(1),
         failures: 3,
         start_timeout: None,
+        restart_after: None,
     };
     let exec = ExecSpec { command: vec![command.to_owned()], env: BTreeMap::new(), ..ExecSpec::default() };
     let task = TaskSpec::new(TaskName::new("server").unwrap(), Driver::Exec(exec));

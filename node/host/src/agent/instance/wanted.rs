@@ -32,6 +32,8 @@ pub(in crate::agent) struct Wanted {
     pub revoked_for: Duration,
     /// See [`super::LocalInstance::loopback_address`]. Set only for a service with named ports.
     pub loopback_address: Option<IpAddr>,
+    /// The address at which the load balancers reach it. Set only for a service with named ports.
+    pub service_address: Option<IpAddr>,
     /// Units get their sandbox only from the feature level at which an operator can turn it off.
     pub sandboxes_units: bool,
     /// See [`muster_base::task::StartOrder::socket_cluster`].
@@ -113,6 +115,7 @@ impl Wanted {
             },
             loopback_address: node
                 .and_then(|node| node.service_addresses().into_iter().find(IpAddr::is_loopback)),
+            service_address: node.and_then(|node| node.service_addresses().first().copied()),
             is_paused: state.pause.is_some(),
             sandboxes_units: state.has_features(features::LEVEL_13_SANDBOX),
             socket_cluster: state
@@ -134,6 +137,12 @@ impl Placed {
     /// The last status that the cluster has recorded: the restart count, and whether all tasks are running.
     pub fn before(&self) -> (u32, bool) {
         self.recorded.as_ref().map_or((0, false), |r| (r.restarts, r.state == InstanceState::Running))
+    }
+
+    /// Whether the cluster has recorded it as unhealthy, and it may have been waiting for its restart.
+    pub fn was_failing_checks(&self) -> bool {
+        !self.spec.mode.needs_lease()
+            && self.recorded.as_ref().is_some_and(|r| r.state == InstanceState::Unhealthy)
     }
 
     pub fn is_exclusive(&self) -> bool {

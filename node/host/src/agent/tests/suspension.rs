@@ -19,6 +19,7 @@ async fn running() -> (World, AgentHandle) {
         timeout: Duration::from_secs(1),
         failures: 1,
         start_timeout: None,
+        restart_after: None,
     };
     world.guard.set_check(ExitHow::Code(0));
     world.run(with_health(service("db", Mode::Exclusive, &["server"]), health)).await;

@@ -1,12 +1,16 @@
 //! The balancer's decisions: which instance gets a connection, when to retry, and which connections to reset. Time and
 //! randomness are arguments.
 
+mod history;
+pub mod outliers;
+
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use slab::Slab;
 
+use self::outliers::{Responses, Traffic};
 use crate::sticky::Affinity;
 use crate::table::{Admission, Backend};
 
@@ -63,6 +67,7 @@ pub struct Member {
     heard_at: Option<Instant>,
     /// The connects without a response since then.
     unanswered: u32,
+    responses: Responses,
 }
 
 /// Consecutive failed connects.
@@ -131,6 +136,7 @@ pub struct Pool {
     ready: Vec<MemberId>,
     /// The ready members that are local, or all ready ones if none is.
     nearest: Vec<MemberId>,
+    traffic: Traffic,
 }
 
 impl Pool {
@@ -169,6 +175,7 @@ impl Pool {
                 valid_until: None,
                 heard_at: None,
                 unanswered: 0,
+                responses: Responses::default(),
             };
             has_gained |= member.is_eligible();
             self.members.insert(member);
@@ -224,9 +231,9 @@ impl Pool {
         (self.ready.len() - aside, aside)
     }
 
-    /// Of two random members, returns the one with fewer connections. Members that are set aside or lost are considered only
-    /// if there are no others, and expired ones never. Among otherwise equal members, local ones come first, or last with
-    /// `prefers_remote`.
+    /// Of two random members, returns the one with fewer connections. Members that are set aside, lost or outliers are
+    /// considered only if there are no others, and expired ones never. Among otherwise equal members, local ones come first, or
+    /// last with `prefers_remote`.
     fn choose(
         &self,
         now: Instant,
@@ -234,13 +241,20 @@ impl Pool {
         prefers_remote: bool,
         rng: &mut Rng,
     ) -> Option<MemberId> {
-        let is_usable = |id: &MemberId| !self.members[*id].is_set_aside(now) && !excluded.contains(id);
+        let is_usable = |id: &MemberId| {
+            let member = &self.members[*id];
+            !member.is_set_aside(now) && !member.responses.is_ejected(now) && !excluded.contains(id)
+        };
+        // Local members that fail can be judged only if the others get requests too.
+        let are_nearest_failing = self.traffic.needs_random_choice(now)
+            && self.nearest.iter().all(|id| self.members[*id].responses.is_failing());
         // The usual case takes constant time.
-        let pair = two_of(&self.nearest, rng)
+        let pair = two_of(if are_nearest_failing { &self.ready } else { &self.nearest }, rng)
             .filter(|pair| !prefers_remote && pair.iter().all(is_usable))
             .or_else(|| {
                 let rank = |member: &Member| {
-                    (member.is_set_aside(now), !member.is_ready(), member.backend.is_remote != prefers_remote)
+                    let is_far = member.backend.is_remote != prefers_remote;
+                    (member.is_set_aside(now), !member.is_ready(), member.responses.is_ejected(now), is_far)
                 };
                 let eligible = self.members.iter().filter(|(id, member)| {
                     member.is_eligible() && !member.is_expired(now) && !excluded.contains(id)
@@ -250,6 +264,9 @@ impl Pool {
                     eligible.filter(|(_, member)| rank(member) == best).map(|(id, _)| id).collect();
                 two_of(&ids, rng)
             })?;
+        if self.traffic.needs_random_choice(now) {
+            return Some(pair[0]);
+        }
         pair.into_iter().min_by_key(|id| self.members[*id].connections)
     }
 
@@ -257,10 +274,13 @@ impl Pool {
     /// failed connect must not end all of its sessions.
     fn choose_sticky(&self, affinity: Affinity, now: Instant, excluded: &[MemberId]) -> Option<MemberId> {
         let is_usable = |member: &Member| {
-            !member.is_set_aside(now) || (affinity.names(&member.backend) && !member.is_expired(now))
+            !member.responses.is_ejected(now)
+                && (!member.is_set_aside(now) || (affinity.names(&member.backend) && !member.is_expired(now)))
         };
-        let usable =
-            self.ready.iter().copied().filter(|id| is_usable(&self.members[*id]) && !excluded.contains(id));
+        // Sessions also survive while all instances fail their health checks.
+        let unready = self.ready.is_empty().then(|| self.members.iter().filter(|(_, it)| it.is_eligible()));
+        let all = self.ready.iter().copied().chain(unready.into_iter().flatten().map(|(id, _)| id));
+        let usable = all.filter(|id| is_usable(&self.members[*id]) && !excluded.contains(id));
         usable.max_by_key(|id| affinity.rank(&self.members[*id].backend))
     }
 

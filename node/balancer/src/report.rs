@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::table::Version;
+use crate::table::{RouteId, Version};
 
 /// The state of one process.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,6 +45,38 @@ pub struct PortReport {
     pub set_aside_backends: u64,
     /// Its connections and their totals.
     pub counters: Counters,
+    /// The listener of a routed port.
+    pub route: Option<RouteId>,
+    /// The ready instances that are set aside or have too many errors.
+    pub instances: Vec<InstanceReport>,
+}
+
+/// The balancer's experience with one instance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InstanceReport {
+    /// Where it listens.
+    pub address: SocketAddr,
+    /// Its placement.
+    pub generation: u64,
+    /// Whether other instances are preferred to it.
+    pub is_set_aside: bool,
+    /// Its fault, once that is confirmed.
+    pub fault: Option<Fault>,
+    /// Its errors of the last minute, while they are most of its responses and its siblings or its predecessor work.
+    pub suspect_errors: u64,
+}
+
+/// Why an instance is set aside.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Fault {
+    /// It responds with a status from 500 on, or closes connections without a response.
+    Errors,
+    /// Its responses are late.
+    Stalls,
+    /// Connects to it keep failing. Values of later releases are read as this one.
+    #[serde(other)]
+    Unreachable,
 }
 
 /// The connections of a port, and totals since the process started.
@@ -71,6 +103,10 @@ pub struct Counters {
     pub received_bytes: u64,
     /// Bytes read from instances.
     pub sent_bytes: u64,
+    /// Routed requests that an instance has answered.
+    pub responses: u64,
+    /// The sum of the times from the end of each of them to the head of its response.
+    pub response_time_us: u64,
 }
 
 /// An address on which the balancer cannot listen. It tries again every second.

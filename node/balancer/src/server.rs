@@ -285,6 +285,7 @@ impl Server {
         let probed: BTreeSet<PortId> = self.probes.iter().map(|(_, probe)| probe.port).collect();
         self.ports.retain(|id, port| port.is_listed || port.counters.open > 0 || probed.contains(id));
         self.reset_silent();
+        self.find_outliers();
         self.find_suspects();
     }
 

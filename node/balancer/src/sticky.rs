@@ -43,6 +43,12 @@ pub fn search(bytes: &[u8]) -> Search {
 }
 
 impl Affinity {
+    /// Returns a hash of the client's address.
+    #[must_use]
+    pub fn client(&self) -> u64 {
+        self.client
+    }
+
     /// Returns whether the cookie names this instance.
     #[must_use]
     pub fn names(&self, backend: &Backend) -> bool {

@@ -128,7 +128,7 @@ pub struct Backend {
 pub enum Admission {
     /// It gets new connections.
     Ready,
-    /// It gets new connections only if no ready instance can be reached.
+    /// It gets new connections only if no ready instance can be reached: its host is lost, or no instance passes its check.
     Fallback,
     /// It is not the primary that the port requires. Its connections are reset.
     Demoted,

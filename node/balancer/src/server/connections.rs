@@ -1,6 +1,7 @@
 //! The life of a client connection: waiting for an instance, connecting to it, and relaying. The client's bytes stay in the
 //! kernel until an instance has accepted, so a retry never repeats a byte.
 
+mod outcomes;
 mod routed;
 mod silent;
 
@@ -41,6 +42,7 @@ pub(super) struct Connection {
     attempts: Attempts,
     timer: Option<Instant>,
     stage: Stage,
+    pending: Option<outcomes::Pending>,
 }
 
 enum Stage {
@@ -138,6 +140,7 @@ impl Server {
                 attempts,
                 timer: None,
                 stage,
+                pending: None,
             });
             if self.health.map(PortId::Route) == Some(port) {
                 self.answer_health_check(key);
@@ -221,8 +224,9 @@ impl Server {
         }
         let backend = self.member(port, member).map(|member| member.backend);
         if self.open(key, backend).is_err() {
-            self.reset(key);
+            return self.reset(key);
         }
+        self.begin_request(key);
     }
 
     fn open(&mut self, key: usize, backend: Option<Backend>) -> io::Result<()> {
@@ -258,7 +262,7 @@ impl Server {
 
     fn transfer(&mut self, key: usize) {
         let Connection { port, client, stage, .. } = &mut self.connections[key];
-        let Stage::Open { socket, relay, is_queued, is_flushing, .. } = stage else { return };
+        let Stage::Open { socket, relay, .. } = stage else { return };
         let was_deferring = relay.is_deferring_close();
         let (progress, [received, sent]) = relay.transfer([client, socket], &mut self.buffers);
         if received > 0 && relay.awaits_response() {
@@ -269,6 +273,10 @@ impl Server {
             port.counters.received_bytes += count(received);
             port.counters.sent_bytes += count(sent);
         }
+        self.follow_request(key, received > 0, matches!(progress, Progress::Failed));
+        let Stage::Open { relay, is_queued, is_flushing, .. } = &mut self.connections[key].stage else {
+            return;
+        };
         match progress {
             Progress::Finished => return self.close(key),
             Progress::Failed => return self.reset(key),

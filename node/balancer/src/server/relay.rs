@@ -262,6 +262,15 @@ impl Relay {
         self.response.is_awaited()
     }
 
+    pub fn response(&self) -> &Response {
+        &self.response
+    }
+
+    /// Returns whether the client has closed its connection.
+    pub fn is_abandoned(&self) -> bool {
+        self.flows[Side::Client as usize].has_ended || self.is_broken[Side::Client as usize]
+    }
+
     /// Returns the last bytes for the ingress after a failure, unless closing its connection signals that.
     pub fn failure(&self) -> Option<Vec<u8>> {
         let flow = &self.flows[Side::Backend as usize];

@@ -147,6 +147,8 @@ impl Server {
                 usable_backends: count(usable),
                 set_aside_backends: count(aside),
                 counters: port.counters,
+                route: if let PortId::Route(route) = *id { Some(route) } else { None },
+                instances: port.pool.noteworthy(self.now).collect(),
             });
         }
         for (&address, &errno) in self.listeners.failures() {

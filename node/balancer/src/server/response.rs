@@ -6,6 +6,8 @@
 //! The ingress passes on a body without a length as complete, however its connection ends. Such a body is therefore divided into
 //! chunks, and only an orderly close of the instance produces the last one.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
+
 /// The size of the ingress's buffer. It rejects a longer head itself.
 pub(super) const MAX_HEAD_BYTES: usize = 72 << 10;
 const PREFIX: &[u8] = b"HTTP/";
@@ -45,6 +47,19 @@ fn is_empty_line(line: &[u8]) -> bool {
 
 fn has_status(head: &[u8], digits: &[u8]) -> bool {
     head.get(VERSION.len() + 1..).is_some_and(|status| status.starts_with(digits))
+}
+
+fn status_of(head: &[u8]) -> Option<u16> {
+    str::from_utf8(head.get(VERSION.len() + 1..VERSION.len() + 4)?).ok()?.parse().ok()
+}
+
+/// Identifies the URL of a GET request.
+fn url_of(request: &[u8]) -> Option<u64> {
+    let mut hasher = DefaultHasher::new();
+    lines(request).next().filter(|first| first.starts_with(b"GET "))?.hash(&mut hasher);
+    // The ingress writes the names of headers in lower case.
+    lines(request).find(|line| line.starts_with(b"host:")).hash(&mut hasher);
+    Some(hasher.finish())
 }
 
 fn has_line(head: &[u8], prefix: &[u8]) -> bool {
@@ -90,6 +105,7 @@ fn append_chunk(output: &mut Vec<u8>, data: &[u8]) {
 struct Request {
     allows_chunks: bool,
     is_http2: bool,
+    url: Option<u64>,
 }
 
 enum Stage {
@@ -104,6 +120,8 @@ enum Stage {
 pub(super) struct Response {
     /// A header line that is added to the final head, or nothing.
     pub added_line: String,
+    /// The status in the final head, once that has arrived.
+    pub status: Option<u16>,
     request: Option<Request>,
     stage: Stage,
 }
@@ -112,7 +130,7 @@ impl Response {
     /// Only the bytes of a route are HTTP.
     pub fn new(is_route: bool) -> Self {
         let stage = if is_route { Stage::Head(Vec::new()) } else { Stage::Unchanged };
-        Self { added_line: String::new(), request: None, stage }
+        Self { added_line: String::new(), status: None, request: None, stage }
     }
 
     /// Returns whether the final head has not been passed on yet.
@@ -138,7 +156,13 @@ impl Response {
             allows_chunks: has_body && first.ends_with(b" HTTP/1.1\r\n"),
             // The ingress sets this header for exactly these requests.
             is_http2: has_line(bytes, b"te: trailers"),
+            url: url_of(bytes),
         });
+    }
+
+    /// Returns a hash of the URL, if the request is a GET.
+    pub fn url(&self) -> Option<u64> {
+        self.request?.url
     }
 
     /// Takes the next bytes, or none at an orderly close. Returns the bytes for the ingress, or `None` if the head is cut.
@@ -162,10 +186,14 @@ impl Response {
     }
 
     /// Returns the next stage.
-    fn translate_heads(&self, mut bytes: &[u8], output: &mut Vec<u8>) -> Stage {
+    fn translate_heads(&mut self, mut bytes: &[u8], output: &mut Vec<u8>) -> Stage {
         let allows_chunks = self.request.is_some_and(|request| request.allows_chunks);
         loop {
-            match inspect(bytes) {
+            let head = inspect(bytes);
+            if matches!(head, Head::Final(_)) {
+                self.status = status_of(bytes);
+            }
+            match head {
                 Head::Incomplete => return Stage::Head(bytes.to_vec()),
                 Head::Interim(length) => {
                     output.extend_from_slice(&bytes[..length]);
@@ -264,6 +292,7 @@ mod tests {
         assert_eq!(pass("a: b\r\n\r\nx"), [head, CHUNKED, b"1\r\nx\r\n".as_slice()].concat());
         assert_eq!(pass("0123456789"), b"a\r\n0123456789\r\n");
         assert_eq!(pass(""), LAST_CHUNK);
+        assert_eq!(response.status, Some(200));
         assert!(!response.is_translated());
     }
 

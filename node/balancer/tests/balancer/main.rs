@@ -2,6 +2,7 @@
 
 mod control;
 mod harness;
+mod outliers;
 mod policy;
 mod relay;
 mod routes;

@@ -1,0 +1,269 @@
+//! Outlier detection: sets aside an instance that fails or stalls requests while its siblings work (INGRESS.md O1 to O5).
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use super::history::{Baseline, Counts, History, MIN_RESPONSES, WINDOW};
+use super::{Member, MemberId, Pool, doubled};
+use crate::report::{Fault, InstanceReport};
+
+/// A request that waits this long for its response has stalled.
+pub const STALL_TIME: Duration = Duration::from_secs(2);
+/// An outlier is set aside for the first of these times, doubling with each failed trial up to the second.
+pub const EJECTION: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(120));
+/// It returns after this many successful trial requests in a row.
+pub const TRIALS: u32 = 5;
+/// The next trial request is sent after this time, if the previous one has no result.
+const TRIAL_TIME: Duration = Duration::from_secs(5);
+/// An outlier that gets no trial request for this long is no longer known to be one.
+const UNTRIED_FOR: Duration = Duration::from_secs(60);
+/// After an error, requests choose their instance at random for this long.
+const RANDOM_FOR: Duration = Duration::from_secs(10);
+/// The most URLs that are remembered as working, and for how long.
+const KNOWN_URLS: (usize, Duration) = (1024, Duration::from_secs(600));
+/// An instance is reported as unreachable after this many doublings of its pause, and for this long after a failed connect.
+const UNREACHABLE: (u32, Duration) = (3, Duration::from_secs(20));
+
+/// The result of a routed request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// A response with this status.
+    Status(u16),
+    /// The instance has closed the connection without a response.
+    Closed,
+    /// There is no response after [`STALL_TIME`]. Another outcome may follow.
+    Stalled,
+}
+
+/// A routed request.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Request {
+    /// A hash of its URL, if it is a GET.
+    pub url: Option<u64>,
+    /// A hash of its client, if the route is sticky.
+    pub client: Option<u64>,
+    /// Whether its instance was set aside when it began.
+    pub is_trial: bool,
+    /// Whether [`Outcome::Stalled`] was recorded for it.
+    pub has_stalled: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Ejection {
+    fault: Fault,
+    until: Instant,
+    doublings: u32,
+    successes: u32,
+}
+
+/// The experience with the responses of one instance.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Responses {
+    errors: History,
+    stalls: History,
+    /// Its responses, where only errors for URLs that another instance has served count as bad.
+    regressions: History,
+    last_bad_client: Option<u64>,
+    ejection: Option<Ejection>,
+    /// Its errors, while they are most of its responses and its siblings work.
+    suspect_errors: u64,
+    /// Whether it has no sibling with responses, and fails the URLs that an earlier instance has served.
+    is_regressed: bool,
+}
+
+impl Responses {
+    pub fn is_ejected(&self, now: Instant) -> bool {
+        self.ejection.is_some_and(|ejection| now < ejection.until)
+    }
+
+    pub fn is_failing(&self) -> bool {
+        self.ejection.is_none() && self.errors.is_mostly_bad()
+    }
+
+    fn history(&self, fault: Fault) -> &History {
+        if fault == Fault::Stalls { &self.stalls } else { &self.errors }
+    }
+}
+
+/// The experience with the responses of all instances of a port.
+#[derive(Debug, Default)]
+pub(super) struct Traffic {
+    /// The generation that has last served each URL, and when.
+    urls: HashMap<u64, (u64, Instant)>,
+    last_error: Option<Instant>,
+}
+
+impl Traffic {
+    /// O3. The number of connections depends on the clients, so one of them could otherwise steer its errors to one instance.
+    pub fn needs_random_choice(&self, now: Instant) -> bool {
+        self.last_error.is_some_and(|at| now < at + RANDOM_FOR)
+    }
+
+    /// Records the status of a URL. Returns whether it is an error, although another instance has served that URL.
+    fn note_url(&mut self, url: u64, generation: u64, is_error: bool, now: Instant) -> bool {
+        if !is_error {
+            if self.urls.len() >= KNOWN_URLS.0 {
+                self.urls.clear();
+            }
+            self.urls.insert(url, (generation, now));
+            return false;
+        }
+        let is_regression =
+            self.urls.get(&url).is_some_and(|(server, at)| *server != generation && now < *at + KNOWN_URLS.1);
+        if !is_regression {
+            self.urls.remove(&url);
+        }
+        is_regression
+    }
+}
+
+impl Member {
+    /// Returns whether other instances are compared with it.
+    fn is_standard(&self, fault: Fault) -> bool {
+        self.is_ready() && self.responses.ejection.is_none() && !self.responses.history(fault).is_mostly_bad()
+    }
+}
+
+impl Pool {
+    /// Records that a request is sent to a member. Returns whether it is a trial, of which there is one at a time.
+    pub fn begin_request(&mut self, id: MemberId, now: Instant) -> bool {
+        let ejection = self.members.get_mut(id).and_then(|member| member.responses.ejection.as_mut());
+        ejection.map(|ejection| ejection.until = now + TRIAL_TIME).is_some()
+    }
+
+    /// Records the outcome of a request.
+    pub fn record_outcome(&mut self, id: MemberId, request: Request, outcome: Outcome, now: Instant) {
+        let Some(Member { backend, responses, .. }) = self.members.get_mut(id) else { return };
+        let is_error = matches!(outcome, Outcome::Status(500..) | Outcome::Closed);
+        let is_bad = is_error || outcome == Outcome::Stalled;
+        // O3. The client of a sticky route chooses its instance, so its repeated failures count once.
+        if is_bad
+            && request.client.is_some()
+            && std::mem::replace(&mut responses.last_bad_client, request.client) == request.client
+            && !request.is_trial
+        {
+            return;
+        }
+        if !request.has_stalled {
+            responses.stalls.count(outcome == Outcome::Stalled, now);
+        }
+        if outcome != Outcome::Stalled {
+            responses.errors.count(is_error, now);
+            let is_regression =
+                request.url.is_some_and(|url| self.traffic.note_url(url, backend.generation, is_error, now));
+            if is_regression || !is_error {
+                responses.regressions.count(is_regression, now);
+            }
+        }
+        if is_error {
+            self.traffic.last_error = Some(now);
+        }
+        if request.is_trial && !request.has_stalled {
+            let fault = if is_error { Fault::Errors } else { Fault::Stalls };
+            self.finish_trial(id, is_bad.then_some(fault), now);
+        }
+    }
+
+    fn finish_trial(&mut self, id: MemberId, fault: Option<Fault>, now: Instant) {
+        // A failure is no evidence against this instance if its siblings have the same one.
+        let is_own = fault
+            .is_some_and(|fault| Counts { good: 0, bad: 1 }.is_worse_than(self.baseline(fault, now).total()));
+        let is_last = self.standing() == 0;
+        let responses = &mut self.members[id].responses;
+        let Some(ejection) = &mut responses.ejection else { return };
+        if is_own && !is_last {
+            (ejection.doublings, ejection.successes) = (ejection.doublings.saturating_add(1), 0);
+            ejection.until = now + doubled(EJECTION, ejection.doublings);
+            return;
+        }
+        (ejection.until, ejection.successes) = (now, ejection.successes + 1);
+        if ejection.successes >= TRIALS || is_last {
+            *responses = Responses::default();
+        }
+    }
+
+    fn baseline(&self, fault: Fault, now: Instant) -> Baseline {
+        let standards = self.members.iter().filter(|(_, member)| member.is_standard(fault));
+        Baseline::of(standards.map(|(_, member)| member.responses.history(fault)), now)
+    }
+
+    /// The number of ready members that are not set aside as outliers.
+    fn standing(&self) -> usize {
+        self.ready.iter().filter(|id| self.members[**id].responses.ejection.is_none()).count()
+    }
+
+    /// Compares the members, and begins the next second. Returns those that it has set aside. Call it once a second.
+    pub fn find_outliers(&mut self, now: Instant) -> Vec<(MemberId, Fault)> {
+        let mut found = self.eject(Fault::Errors, now);
+        found.extend(self.eject(Fault::Stalls, now));
+        let is_alone = self.standing() == 0;
+        for (_, Member { responses, .. }) in &mut self.members {
+            if responses.ejection.is_some_and(|ejection| is_alone || now >= ejection.until + UNTRIED_FOR) {
+                *responses = Responses::default();
+            }
+            for history in [&mut responses.errors, &mut responses.stalls, &mut responses.regressions] {
+                history.advance();
+            }
+        }
+        found
+    }
+
+    fn eject(&mut self, fault: Fault, now: Instant) -> Vec<(MemberId, Fault)> {
+        let mut found = Vec::new();
+        let mut all = None;
+        let busy =
+            self.ready.iter().filter(|id| self.members[**id].responses.errors.last(WINDOW).total() > 0);
+        let is_only_busy_member = busy.count() == 1;
+        for id in self.ready.clone() {
+            let own = self.members[id].responses.history(fault).last(WINDOW);
+            let responses = &mut self.members[id].responses;
+            if fault == Fault::Errors {
+                (responses.suspect_errors, responses.is_regressed) = (0, false);
+            }
+            if own.bad == 0 || responses.ejection.is_some() {
+                continue;
+            }
+            let mut others = all.get_or_insert_with(|| self.baseline(fault, now)).clone();
+            let member = &self.members[id];
+            if member.is_standard(fault) {
+                others.remove(member.responses.history(fault), now);
+            }
+            let is_outlier = others.has_outlier(member.responses.history(fault)) && self.standing() > 1;
+            let responses = &mut self.members[id].responses;
+            if is_outlier {
+                responses.ejection =
+                    Some(Ejection { fault, until: now + EJECTION.0, doublings: 0, successes: 0 });
+                found.push((id, fault));
+                all = None;
+            } else if fault == Fault::Errors {
+                let own = if is_only_busy_member { responses.regressions.last(WINDOW) } else { own };
+                let has_standard = is_only_busy_member || others.total().good > 0;
+                if has_standard && own.bad >= own.good && own.is_worse_than(others.total()) {
+                    responses.suspect_errors = own.bad;
+                    responses.is_regressed = is_only_busy_member && own.bad >= MIN_RESPONSES;
+                }
+            }
+        }
+        found
+    }
+
+    /// Returns the ready members that are set aside or have too many errors.
+    pub fn noteworthy(&self, now: Instant) -> impl Iterator<Item = InstanceReport> {
+        self.ready.iter().filter_map(move |id| {
+            let Member { backend, failures, responses, .. } = &self.members[*id];
+            let failures = failures.filter(|failures| now < failures.last + UNREACHABLE.1);
+            let is_unreachable = failures.is_some_and(|failures| failures.doublings >= UNREACHABLE.0);
+            let ejected_for = responses.ejection.map(|ejection| ejection.fault);
+            let report = InstanceReport {
+                address: backend.address,
+                generation: backend.generation,
+                is_set_aside: failures.is_some() || ejected_for.is_some(),
+                fault: ejected_for
+                    .or(responses.is_regressed.then_some(Fault::Errors))
+                    .or(is_unreachable.then_some(Fault::Unreachable)),
+                suspect_errors: responses.suspect_errors,
+            };
+            (report.is_set_aside || report.suspect_errors > 0).then_some(report)
+        })
+    }
+}

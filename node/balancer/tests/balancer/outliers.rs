@@ -1,0 +1,215 @@
+//! Outlier detection, with simulated time and visitors.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use fastrand::Rng;
+use muster_balancer::policy::outliers::{EJECTION, Outcome, Request};
+use muster_balancer::policy::{Attempts, MemberId, Pool, Step};
+use muster_balancer::report::{Fault, InstanceReport};
+use muster_balancer::table::Backend;
+
+use crate::harness::{SESSION, ready};
+
+const SECOND: Duration = Duration::from_secs(1);
+const OK: Outcome = Outcome::Status(200);
+const ERROR: Outcome = Outcome::Status(500);
+/// The URL that works unless an instance is broken, and the one that always fails.
+const HOME: u64 = 1;
+const BROKEN_URL: u64 = 2;
+
+/// A route. Each instance's generation is also its port.
+struct Site {
+    pool: Pool,
+    now: Instant,
+    rng: Rng,
+    /// The generation and the fault of each instance that was ever set aside.
+    ejected: Vec<(u64, Fault)>,
+    failed_requests: u32,
+}
+
+impl Site {
+    #[expect(clippy::disallowed_methods, reason = "an Instant has no other constructor")]
+    fn new(generations: &[u16], seed: u64) -> Self {
+        let (pool, now, rng) = (Pool::default(), Instant::now(), Rng::with_seed(seed));
+        let mut site = Self { pool, now, rng, ejected: Vec::new(), failed_requests: 0 };
+        site.place(generations);
+        site
+    }
+
+    fn place(&mut self, generations: &[u16]) {
+        let backend = |generation: &u16| Backend {
+            generation: (*generation).into(),
+            ..ready(SocketAddr::from(([192, 0, 2, 1], *generation)))
+        };
+        self.pool.update(&generations.iter().map(backend).collect::<Vec<_>>(), &[SESSION].into());
+    }
+
+    fn generation(&self, member: MemberId) -> u64 {
+        self.pool.get(member).expect("a member").backend.generation
+    }
+
+    fn request(&mut self, url: u64, respond: impl Fn(u64) -> Outcome) {
+        let step = Attempts::until(self.now + SECOND).next_step(&self.pool, self.now, &mut self.rng);
+        let Step::Connect(member) = step else { panic!("no instance: {step:?}") };
+        let request = Request {
+            url: Some(url),
+            is_trial: self.pool.begin_request(member, self.now),
+            ..Request::default()
+        };
+        let outcome = if url == BROKEN_URL { ERROR } else { respond(self.generation(member)) };
+        self.failed_requests += u32::from(outcome != OK);
+        self.pool.record_outcome(member, request, outcome, self.now);
+    }
+
+    fn tick(&mut self) {
+        self.now += SECOND;
+        for (member, fault) in self.pool.find_outliers(self.now) {
+            self.ejected.push((self.generation(member), fault));
+        }
+    }
+
+    /// Sends three requests a second. `respond` receives the generation of the instance.
+    fn visit(&mut self, seconds: u64, respond: impl Fn(u64) -> Outcome) {
+        for _ in 0..seconds {
+            (0..3).for_each(|_| self.request(HOME, &respond));
+            self.tick();
+        }
+    }
+
+    fn reports(&self) -> Vec<InstanceReport> {
+        self.pool.noteworthy(self.now).collect()
+    }
+}
+
+fn failing(broken: &'static [u64], outcome: Outcome) -> impl Fn(u64) -> Outcome {
+    move |generation| if broken.contains(&generation) { outcome } else { OK }
+}
+
+#[test]
+fn a_failing_instance_is_set_aside_tried_again_and_restored() {
+    for (outcome, fault) in
+        [(ERROR, Fault::Errors), (Outcome::Closed, Fault::Errors), (Outcome::Stalled, Fault::Stalls)]
+    {
+        for seed in 0..20 {
+            let mut site = Site::new(&[1, 2], seed);
+            site.visit(120, |_| OK);
+            site.visit(300, failing(&[2], outcome));
+            assert_eq!(site.ejected, [(2, fault)]);
+            // The detection and four or five trials.
+            assert!((9..=22).contains(&site.failed_requests), "seed {seed}: {}", site.failed_requests);
+            assert_eq!(Vec::from_iter(site.reports().iter().map(|it| it.fault)), [Some(fault)]);
+            site.visit(EJECTION.1.as_secs() + 20, |_| OK);
+            assert_eq!(site.reports(), []);
+        }
+    }
+}
+
+#[test]
+fn two_of_three_instances_can_be_set_aside() {
+    let mut site = Site::new(&[1, 2, 3], 1);
+    site.visit(120, |_| OK);
+    site.visit(60, failing(&[2, 3], ERROR));
+    assert_eq!(BTreeSet::from_iter(site.ejected.iter().map(|it| it.0)), [2, 3].into());
+}
+
+#[test]
+fn a_fault_of_all_instances_sets_none_aside() {
+    for seed in 0..50 {
+        let mut site = Site::new(&[1, 2, 3], seed);
+        for outcome in [OK, ERROR, OK, Outcome::Stalled, OK] {
+            site.visit(40, |_| outcome);
+        }
+        assert_eq!(site.ejected, [], "seed {seed}");
+    }
+}
+
+#[test]
+fn the_last_instance_is_never_set_aside() {
+    let mut site = Site::new(&[1, 2], 1);
+    site.visit(20, failing(&[2], ERROR));
+    site.visit(60, |_| ERROR);
+    assert_eq!(site.ejected, [(2, Fault::Errors)]);
+
+    let mut site = Site::new(&[1, 2], 1);
+    site.visit(20, failing(&[2], ERROR));
+    site.place(&[2]);
+    site.visit(1, |_| OK);
+    assert_eq!(site.reports(), []);
+}
+
+#[test]
+fn a_broken_url_sets_no_instance_aside_at_any_rate() {
+    for (seed, per_minute) in (0..).zip([1, 3, 6, 12, 30, 60, 180, 1200]) {
+        let mut site = Site::new(&[1, 2], seed);
+        // A long connection makes one instance the busier one.
+        site.pool.acquire(0, site.now, SECOND);
+        for _ in 0..3600 {
+            for _ in 0..20 {
+                if site.rng.u32(..1200) < per_minute {
+                    site.request(BROKEN_URL, |_| OK);
+                }
+            }
+            site.visit(1, |_| OK);
+        }
+        assert_eq!(site.ejected, [], "{per_minute} requests a minute");
+    }
+}
+
+#[test]
+fn one_client_of_a_sticky_route_cannot_remove_its_instance() {
+    for (clients, is_ejected) in [(1, false), (20, true)] {
+        let mut site = Site::new(&[1, 2], 1);
+        for number in 0..100 {
+            let request = |client| Request { client: Some(client), ..Request::default() };
+            site.pool.record_outcome(0, request(1000), OK, site.now);
+            site.pool.record_outcome(1, request(number % clients), ERROR, site.now);
+            site.tick();
+        }
+        assert_eq!(!site.ejected.is_empty(), is_ejected);
+    }
+}
+
+#[test]
+fn a_single_instance_is_compared_with_the_urls_that_its_predecessor_served() {
+    for (url, expected) in [(HOME, Some(Fault::Errors)), (BROKEN_URL, None)] {
+        let mut site = Site::new(&[1], 1);
+        site.visit(10, |_| OK);
+        site.place(&[2]);
+        (0..10).for_each(|_| site.request(url, |_| ERROR));
+        site.tick();
+        assert_eq!(site.reports().first().and_then(|it| it.fault), expected);
+        assert!(site.reports().iter().all(|it| !it.is_set_aside));
+    }
+}
+
+#[test]
+fn the_first_errors_of_a_new_instance_make_it_a_suspect() {
+    let mut site = Site::new(&[1], 1);
+    site.visit(10, |_| OK);
+    site.place(&[1, 2]);
+    site.pool.record_outcome(1, Request::default(), ERROR, site.now);
+    site.tick();
+    let reports = site.reports();
+    assert_eq!(
+        Vec::from_iter(reports.iter().map(|it| (it.generation, it.suspect_errors, it.fault))),
+        [(2, 1, None)]
+    );
+    site.visit(10, |_| OK);
+    assert_eq!(site.reports(), []);
+}
+
+#[test]
+fn the_only_near_instance_is_compared_with_remote_ones_once_it_fails() {
+    let mut site = Site::new(&[], 1);
+    let backend = |port: u16| Backend {
+        generation: port.into(),
+        is_remote: port != 1,
+        ..ready(SocketAddr::from(([192, 0, 2, 1], port)))
+    };
+    site.pool.update(&[1, 2, 3].map(backend), &[SESSION].into());
+    site.visit(20, |generation| if generation == 1 { OK } else { panic!("{generation} is remote") });
+    site.visit(20, |generation| if generation == 1 { ERROR } else { OK });
+    assert_eq!(site.ejected, [(1, Fault::Errors)]);
+}

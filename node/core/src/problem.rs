@@ -12,7 +12,7 @@ pub mod zones;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use crate::id::{NodeId, Revision, ServiceName};
+use crate::id::{Generation, NodeId, Revision, ServiceName, SlotId};
 use crate::lease::message::{MAX_ADDRESSES, MAX_LISTED};
 use crate::probe::{MAX_PROBES, Outcome, Probe};
 
@@ -81,6 +81,27 @@ pub struct HostReport {
     pub ingress: Option<Revision>,
     /// The outcomes of recent probes. Stored from feature level 15.
     pub probes: BTreeMap<Probe, Outcome>,
+    /// The new instances of updates that fail requests of this host's ingress. Stored from feature level 16.
+    pub failing_instances: BTreeSet<FailingInstance>,
+}
+
+/// An instance that fails clearly more requests than its siblings or its predecessor (INGRESS.md O6).
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FailingInstance {
+    /// The instance.
+    pub slot: SlotId,
+    /// Its placement.
+    pub generation: Generation,
+    /// Its errors while they may still be chance; `None` once the failure is confirmed.
+    pub suspect_errors: Option<u32>,
+}
+
+impl FailingInstance {
+    /// Returns whether it adds evidence to an earlier report about the same placement.
+    #[must_use]
+    pub fn is_worse_than(&self, earlier: &Self) -> bool {
+        self.suspect_errors.unwrap_or(u32::MAX) > earlier.suspect_errors.unwrap_or(u32::MAX)
+    }
 }
 
 impl HostReport {
@@ -96,6 +117,7 @@ impl HostReport {
             && self.probes.len() <= MAX_PROBES
             && self.probes.iter().all(probe_fits)
             && self.problems.len() <= MAX_PROBLEMS
+            && self.failing_instances.len() <= MAX_PROBLEMS
             && self.problems.iter().all(fits)
             && self.slow_voters.len() <= MAX_LISTED
             && self.down_links.as_ref().is_none_or(|links| links.len() <= MAX_LISTED * MAX_ADDRESSES)

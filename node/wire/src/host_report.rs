@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use muster_core::command::Command;
-use muster_core::id::{NodeId, Revision};
+use muster_core::id::{Generation, NodeId, Revision};
 use muster_core::probe::{Outcome, Probe};
-use muster_core::problem::{HostReport, Problem};
+use muster_core::problem::{FailingInstance, HostReport, Problem};
 use muster_proto::v1;
 
 use crate::error::{DecodeError, service_name};
+use crate::slot::{slot_from_proto, slot_to_proto};
 
 /// An empty report is omitted, so snapshots without reports keep their encoding.
 pub(crate) fn to_proto(report: &HostReport) -> Option<v1::HostReport> {
@@ -23,6 +24,11 @@ pub(crate) fn to_proto(report: &HostReport) -> Option<v1::HostReport> {
         peer: probe.peer.map(|id| id.0),
         failure: outcome.failure().map(str::to_owned),
     };
+    let failing = |instance: &FailingInstance| v1::FailingInstance {
+        slot: Some(slot_to_proto(&instance.slot)),
+        generation: instance.generation.0,
+        suspect_errors: instance.suspect_errors,
+    };
     (*report != HostReport::default()).then(|| v1::HostReport {
         guard_version: report.guard_version.clone(),
         problems: report.problems.iter().map(problem).collect(),
@@ -31,6 +37,7 @@ pub(crate) fn to_proto(report: &HostReport) -> Option<v1::HostReport> {
         slow_voters: report.slow_voters.iter().map(|id| id.0).collect(),
         ingress: report.ingress.map(|revision| revision.0),
         probes: report.probes.iter().map(probe).collect(),
+        failing_instances: report.failing_instances.iter().map(failing).collect(),
     })
 }
 
@@ -44,7 +51,13 @@ pub(crate) fn from_proto(report: Option<v1::HostReport>) -> Result<Arc<HostRepor
         let outcome = probe.failure.map_or(Outcome::Passed, Outcome::Failed);
         Ok((Probe { service, kind: probe.kind, peer: probe.peer.map(NodeId) }, outcome))
     };
+    let failing = |v1::FailingInstance { slot, generation, suspect_errors }| {
+        let slot = slot_from_proto(slot, "failing_instance.slot")?;
+        Ok(FailingInstance { slot, generation: Generation(generation), suspect_errors })
+    };
     let report = report.unwrap_or_default();
+    let failing_instances =
+        report.failing_instances.into_iter().map(failing).collect::<Result<_, DecodeError>>()?;
     let probes = report.probes.into_iter().map(probe).collect::<Result<_, DecodeError>>()?;
     let problems = report.problems.into_iter().map(problem).collect::<Result<_, DecodeError>>()?;
     let address =
@@ -60,6 +73,7 @@ pub(crate) fn from_proto(report: Option<v1::HostReport>) -> Result<Arc<HostRepor
         slow_voters,
         ingress,
         probes,
+        failing_instances,
     }))
 }
 

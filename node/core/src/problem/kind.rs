@@ -196,6 +196,8 @@ problem_kinds! {
     LEASE_PENDING = "lease_pending": Host, Warning, None, InMessage;
     /// One address of a voter does not answer this host's heartbeats, while another does.
     LINK_DOWN = "link_down": Host, Warning, None, InMessage;
+    /// A voter has answered none of this host's heartbeats for 10 s, although the other voters hear both hosts.
+    LINK_BROKEN = "link_broken": Host, Warning, None, InMessage;
     /// The voter process of a voter or standby cannot be started or replaced, or keeps exiting. Without it, that host
     /// acknowledges heartbeats only while its agent runs.
     VOTER_PROCESS = "voter_process": Host, Warning, None,
@@ -237,6 +239,9 @@ problem_kinds! {
     /// The node's [load balancer](../how-to/load-balancing.md#troubleshoot) is not running or not responding, cannot open a
     /// published port, cannot connect to any ready instance, or has refused connections at its limit within the last minute.
     BALANCER = "balancer": Host, Warning, None, Step("see logs/balancer.log in the data directory of NODE");
+    /// The node's load balancer [avoids an instance](../how-to/https.md#failing-instances) that passes its health check, because
+    /// it fails or stalls requests while its siblings work, or cannot be reached from this node.
+    INSTANCE_SET_ASIDE = "instance_set_aside": Host, Warning, None, InMessage;
     /// The leader cannot measure the load of an autoscaled service, so its count stays unchanged.
     AUTOSCALING = "autoscaling": Host, Warning, None,
         Step("repair the node, Prometheus server or query that the message names");
@@ -330,6 +335,9 @@ problem_kinds! {
         Step("see 'musterctl route list' for the state of each ingress node");
     /// No ready instance has the routed port, although the service is in its desired state.
     ROUTE_DOWN = "route_down": Routes, Critical, Some(Ingress), Step("see 'musterctl service endpoints SERVICE --all'");
+    /// Most requests of a route at one ingress node have had a status from 500 on, for at least 5 s and 10 requests.
+    ROUTE_FAILING = "route_failing": Routes, Critical, Some(Ingress),
+        Step("see 'musterctl service logs SERVICE' and 'musterctl route list'");
     /// The first order has failed, the cluster orders no certificates, or a supplied one is unusable.
     CERTIFICATE_MISSING = "certificate_missing": Routes, Critical, Some(Ingress), Step("see 'musterctl route list'");
     /// The certificate of a host has expired.

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use muster_core::command::{Command, RolloutDecision, StopCause, Stopped};
+use muster_core::id::NodeId;
+use muster_core::problem::{FailingInstance, HostReport};
 use muster_core::scheduler;
 use muster_core::spec::{Mode, OnUpdateFailure, PortSpec, ServiceSpec};
 use muster_core::state::endpoint::Readiness::{self, Leaving, Lost, Ready, Starting, Unhealthy};
@@ -72,6 +74,97 @@ fn only_a_running_instance_on_a_live_node_is_ready() {
     world.must(Command::ScaleService { service, count: 2 });
     world.schedule();
     assert_eq!(readiness(&world), [Unhealthy, Lost, Leaving]);
+}
+
+#[test]
+fn unhealthy_instances_get_clients_only_while_none_is_ready() {
+    let serving = |world: &World| {
+        Vec::from_iter(world.state.serving_endpoints(&name("web")).iter().map(|endpoint| endpoint.slot.index))
+    };
+    let mut world = running(3, web(3, 1));
+    observe(&mut world, 0, InstanceState::Unhealthy);
+    observe(&mut world, 1, InstanceState::Starting);
+    assert_eq!(serving(&world), [2]);
+    observe(&mut world, 2, InstanceState::Unhealthy);
+    assert_eq!(serving(&world), [0, 1, 2], "also one that has not recovered after a restart");
+
+    let mut world = World::new(3, 1);
+    world.put(web(3, 1)).reply.unwrap();
+    world.schedule();
+    assert_eq!(serving(&world), [0; 0], "none has ever been ready");
+
+    let mut world = running(2, with_port(spec("web", Mode::Exclusive), 8080, Some(80)));
+    observe(&mut world, 0, InstanceState::Unhealthy);
+    assert_eq!(serving(&world), [0; 0], "an exclusive instance is about to be restarted");
+}
+
+#[test]
+fn unhealthy_instances_take_turns_to_restart() {
+    let ahead = |world: &World| [0, 1, 2].map(|index| world.state.restarts_ahead_of(&slot("web", index)));
+    let mut world = running(3, web(3, 1));
+    for index in [2, 0, 1] {
+        world.wait(Duration::from_secs(1));
+        observe(&mut world, index, InstanceState::Unhealthy);
+    }
+    assert_eq!(ahead(&world), [1, 2, 0]);
+    observe(&mut world, 2, InstanceState::Starting);
+    assert_eq!(ahead(&world)[..2], [1, 2]);
+    observe(&mut world, 2, InstanceState::Running);
+    assert_eq!(ahead(&world)[..2], [0, 1]);
+}
+
+/// The ingress of the first node reports the errors of an instance.
+fn report_errors(world: &mut World, index: u64, suspect_errors: Option<u32>) {
+    let slot = slot("web", index);
+    let failing = FailingInstance { generation: current(world, &slot).generation, slot, suspect_errors };
+    let report = HostReport { failing_instances: [failing].into(), ..HostReport::default() }.into();
+    world.must(Command::ReportHost { node: NodeId(1), report });
+}
+
+/// Version 1 runs twice, and then one instance is replaced. Returns the index of the new one, which is on trial.
+fn with_instance_on_trial(on_failure: OnUpdateFailure) -> (World, u64) {
+    let mut world = running(2, web(2, 1));
+    let mut next = web(2, 2);
+    (next.update.on_failure, next.update.min_healthy) = (on_failure, Duration::from_secs(5));
+    world.put(next).reply.unwrap();
+    world.come_to_rest();
+    let updated = updated(&world);
+    assert_eq!(updated.len(), 1);
+    (world, updated[0])
+}
+
+fn updated(world: &World) -> Vec<u64> {
+    let service = &world.state.services[&name("web")];
+    (0..2).filter(|index| !service.is_outdated(&current(world, &slot("web", *index)))).collect()
+}
+
+#[test]
+fn an_update_halts_if_a_new_instance_fails_requests() {
+    let (mut world, new) = with_instance_on_trial(OnUpdateFailure::Pause);
+    report_errors(&mut world, 1 - new, None);
+    assert!(!world.state.services[&name("web")].is_paused(), "the old version is the one that fails");
+    report_errors(&mut world, new, None);
+    assert!(world.state.services[&name("web")].is_paused());
+
+    let (mut world, new) = with_instance_on_trial(OnUpdateFailure::Revert);
+    report_errors(&mut world, new, None);
+    assert_eq!(world.state.services[&name("web")].spec.tasks, web(2, 1).tasks);
+}
+
+#[test]
+fn a_few_errors_only_extend_the_trial() {
+    let (mut world, new) = with_instance_on_trial(OnUpdateFailure::Pause);
+    for (errors, expected) in [(1, 1), (2, 1), (2, 2)] {
+        world.wait(Duration::from_secs(1));
+        report_errors(&mut world, new, Some(errors));
+        world.wait(Duration::from_millis(2100));
+        world.come_to_rest();
+        assert_eq!(updated(&world).len(), expected, "after {errors} errors");
+    }
+    world.wait(Duration::from_secs(6));
+    world.come_to_rest();
+    report_errors(&mut world, new, None);
+    assert!(!world.state.services[&name("web")].is_paused(), "the update has finished");
 }
 
 #[test]

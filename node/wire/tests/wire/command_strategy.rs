@@ -347,8 +347,17 @@ pub fn host_report(texts: Vec<String>) -> std::sync::Arc<muster_core::problem::H
         message: text,
     };
     let guard_version = texts.first().cloned().unwrap_or_default();
+    let failing = (0..).zip([None, Some(2)]).take(texts.len() / 2).map(|(index, suspect_errors)| {
+        let slot = muster_core::id::SlotId { service: service.clone(), index };
+        muster_core::problem::FailingInstance {
+            slot,
+            generation: muster_core::id::Generation(7),
+            suspect_errors,
+        }
+    });
     muster_core::problem::HostReport {
         guard_version,
+        failing_instances: failing.collect(),
         problems: texts.into_iter().enumerate().map(problem).collect(),
         down_links: None,
         slow_voters: [].into(),

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use super::{Applied, Effect};
 use crate::command::RolloutDecision;
 use crate::event::{Event, EventKind};
-use crate::id::{Revision, ServiceName, SlotId};
+use crate::id::{NodeId, Revision, ServiceName, SlotId};
+use crate::problem::FailingInstance;
 use crate::refusal::Refusal;
 use crate::spec::{OnUpdateFailure, ServiceSpec};
 use crate::state::service::{Former, Halt, Progress, Service};
@@ -73,13 +74,10 @@ impl State {
         }
         let name = &slot.service;
         let Some(service) = self.services.get(name).filter(|s| s.wanted) else { return false };
-        let update = &service.spec.update;
-        let fails_trial = failed.on_trial && !failed.has_run_for(update.min_healthy, self.now);
-        let is_paused = service.is_paused();
-        let is_judged = fails_trial || (!is_paused && self.has_outdated(service));
-        if service.is_outdated(failed) || !is_judged {
+        if !self.decides_rollout(service, failed) {
             return false;
         }
+        let (update, is_paused) = (&service.spec.update, service.is_paused());
         let wants_back = update.on_failure == OnUpdateFailure::Revert;
         let why = format!("{slot} on {}: {why}", self.name_of(failed.node));
         if is_paused {
@@ -89,6 +87,44 @@ impl State {
         }
         self.halt_rollout(name, why, true, events);
         true
+    }
+
+    /// Halts a rollout whose new instance fails the requests of an ingress. While that may be chance, the instance's trial begins
+    /// again instead. Returns whether either has happened.
+    pub(super) fn evaluate_failing_instance(
+        &mut self,
+        ingress: NodeId,
+        failing: &FailingInstance,
+        events: &mut Vec<Event>,
+    ) -> bool {
+        let FailingInstance { slot, generation, suspect_errors } = failing;
+        let placement = self.slots.get(slot).and_then(|slot| slot.placement(*generation));
+        let Some(placement) = placement.filter(|placement| placement.is_running()).cloned() else {
+            return false;
+        };
+        if suspect_errors.is_none() {
+            let why = format!(
+                "it fails clearly more requests than the previous version, as seen by the ingress on {}",
+                self.name_of(ingress)
+            );
+            return self.evaluate_rollout(slot, &placement, &why, events);
+        }
+        let (now, service) = (self.now, self.services.get(&slot.service));
+        let is_on_trial = placement.on_trial
+            && service.is_some_and(|service| !placement.has_run_for(service.spec.update.min_healthy, now));
+        if is_on_trial {
+            self.edit_placement(slot, *generation, |placement| placement.observed.since = now);
+        }
+        is_on_trial
+    }
+
+    /// Whether the failure of a placement would halt a rollout.
+    #[must_use]
+    pub fn decides_rollout(&self, service: &Service, placement: &Placement) -> bool {
+        let is_on_trial =
+            placement.on_trial && !placement.has_run_for(service.spec.update.min_healthy, self.now);
+        !service.is_outdated(placement)
+            && (is_on_trial || (!service.is_paused() && self.has_outdated(service)))
     }
 
     /// Halts a rollout according to its `on_failure`. `is_bad`: the cause justifies reverting the new spec.

@@ -1,5 +1,7 @@
 //! The state of this node's load balancer.
 
+use std::collections::BTreeMap;
+
 use muster_core::id::Revision;
 
 /// The latest report of the load balancer.
@@ -16,6 +18,8 @@ pub struct BalancerStatus {
     pub connection_limit: Option<u64>,
     /// The ports of the serving process.
     pub ports: Vec<PortStatus>,
+    /// For the listener of each routed port, the number of its responses and the sum of their times in microseconds.
+    pub response_times: BTreeMap<u64, [u64; 2]>,
 }
 
 /// A published port on this node. The totals count from the start of the serving process.

@@ -1,5 +1,7 @@
 //! The state of this node's ingress.
 
+use std::time::Duration;
+
 use muster_core::id::Revision;
 
 /// The most services with a rejected certificate that a node names, so that they leave room in its report.
@@ -27,4 +29,29 @@ pub struct ResponseCounts {
     pub port: String,
     /// The totals of the status classes 1xx to 5xx.
     pub by_class: [u64; 5],
+    /// The latest ones.
+    pub recent: Traffic,
+}
+
+/// The responses of a routed port in a recent period.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Traffic {
+    /// The length of the period.
+    pub period: Duration,
+    /// All responses.
+    pub responses: u64,
+    /// Those with a status from 500 on.
+    pub errors: u64,
+    /// Those that have passed through the load balancer, which measures their time.
+    pub timed_responses: u64,
+    /// The sum of those times.
+    pub response_time_us: u64,
+}
+
+impl Traffic {
+    /// The mean time to the head of a response; `None` without one.
+    #[must_use]
+    pub fn mean_response_time(&self) -> Option<Duration> {
+        self.response_time_us.checked_div(self.timed_responses).map(Duration::from_micros)
+    }
 }

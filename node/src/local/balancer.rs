@@ -2,11 +2,14 @@
 
 pub(super) mod direct;
 mod launcher;
+mod outliers;
 mod processes;
 pub(super) mod routes;
 mod status;
 mod table;
 
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -63,6 +66,7 @@ pub(crate) async fn run(
         launcher,
         handles,
         inspector: Inspector::default(),
+        set_aside: BTreeSet::new(),
         has_discovered: false,
         has_caught_up: false,
         failing_since: None,
@@ -92,6 +96,8 @@ struct Supervisor {
     launcher: Launcher,
     processes: Processes,
     inspector: Inspector,
+    /// The instances that the serving process avoids.
+    set_aside: BTreeSet<SocketAddr>,
     /// Whether the guard has been asked for the processes of a previous agent.
     has_discovered: bool,
     /// Whether the local state has been current at some time since this agent started, and the guard is known.
@@ -122,12 +128,12 @@ impl Supervisor {
             let started = clock::monotonic();
             let goal = self.goal(&state, current_until);
             if was_current && self.has_caught_up && !self.tables.direct.is_empty() {
-                let ports = Arc::clone(&self.tables.direct);
+                let ports = direct::without(&self.tables.direct, &self.set_aside);
                 self.confirmation.send_replace(Some(Confirmation { ports, at: checked }));
             }
             let pause = MIN_PAUSE.max((clock::monotonic() - started) * BUILD_PAUSE_FACTOR);
             let Some(is_settled) = self.round(&goal).await else { return };
-            self.publish(&goal, is_settled);
+            self.publish(&state, &goal, is_settled);
             sleep(pause).await;
             let limit = if is_settled { REPORT_INTERVAL } else { retry_pause };
             let backoff = Backoff::new(MIN_PAUSE, REPORT_INTERVAL);
@@ -181,10 +187,15 @@ impl Supervisor {
         Some(self.has_discovered && !lacks_own && self.processes.all_have(&goal.table))
     }
 
-    fn publish(&mut self, goal: &Goal, is_settled: bool) {
+    fn publish(&mut self, state: &State, goal: &Goal, is_settled: bool) {
         let (now, processes) = (clock::monotonic(), &self.processes);
         let serving = processes.serving();
+        let name = &self.handles.name;
+        let findings = serving.map(|report| outliers::Findings::of(report, state, name)).unwrap_or_default();
+        self.set_aside = findings.set_aside;
+        self.handles.problems.set_failing_instances(findings.failing);
         self.handles.balancer.send_modify(|status| {
+            status.response_times = serving.map(status::response_times).unwrap_or_default();
             status.revision = if self.has_discovered && processes.all.is_empty() {
                 None
             } else if self.has_discovered && processes.all_have(&goal.table) {
@@ -197,10 +208,10 @@ impl Supervisor {
             status.connection_limit = serving.map(|report| report.connection_limit);
             status.ports = status::ports(processes);
         });
-        let name = &self.handles.name;
         let mut problems =
             serving.map(|report| self.inspector.problems(name, report, now)).unwrap_or_default();
         problems.extend(status::conflict_problems(name, &self.tables.conflicts));
+        problems.extend(findings.problems);
         self.failing_since = (goal.is_needed && !is_settled).then(|| self.failing_since.unwrap_or(now));
         let is_failing = self.failing_since.is_some_and(|since| now - since >= PROBLEM_AFTER);
         if is_failing || (goal.is_needed && self.launcher.is_crash_looping(now)) {

@@ -7,6 +7,7 @@ mod config;
 mod direct;
 mod probe;
 mod runner;
+mod traffic;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use muster_api::ingress_status::{IngressStatus, ResponseCounts};
 use muster_base::clock;
 use muster_config::Config;
 use muster_core::backoff::Backoff;
-use muster_core::id::{BootId, Revision, SecretName};
+use muster_core::id::{BootId, Revision, SecretName, ServiceName};
 use muster_core::problem::{Problem, kind};
 use muster_core::state::State;
 use muster_runners::ingress::protocol::{Configuration, Report, Request};
@@ -39,6 +40,8 @@ const LOADING_PAUSE: Duration = Duration::from_millis(100);
 const BUILD_PAUSE_FACTOR: u32 = 4;
 /// An ingress that is missing or cannot be updated is reported after this time. A start takes less.
 const PROBLEM_AFTER: Duration = Duration::from_secs(5);
+/// The most failing ports that are named in problems, so that they leave room in the host's report.
+const MAX_FAILING_PORTS: usize = 8;
 
 /// The configuration that a state requires.
 struct Goal {
@@ -60,6 +63,7 @@ struct Supervisor {
     /// The cause for which the probe's requests keep failing.
     probe_fault: watch::Receiver<Option<String>>,
     target: watch::Sender<Option<Target>>,
+    traffic: traffic::Ports,
 }
 
 pub(crate) async fn run(
@@ -94,6 +98,7 @@ async fn supervise(
         failing_since: None,
         probe_fault,
         target,
+        traffic: traffic::Ports::default(),
     };
     let mut pause = PAUSE.first;
     loop {
@@ -139,6 +144,7 @@ fn responses_by_port(report: &Report) -> Vec<ResponseCounts> {
         service: service.to_owned(),
         port: port.to_owned(),
         by_class,
+        recent: Default::default(),
     };
     totals.into_iter().map(counts).collect()
 }
@@ -160,7 +166,7 @@ impl Supervisor {
     async fn round(&mut self, state: &Arc<State>) -> Option<Duration> {
         let is_ingress = state.nodes.get(&self.handles.me).is_some_and(|node| state.is_ingress_node(node));
         if !is_ingress || state.routes().next().is_none() {
-            (self.goal, self.certificates, self.failing_since) = Default::default();
+            (self.goal, self.certificates, self.failing_since, self.traffic) = Default::default();
             self.handles.ingress.send_if_modified(|status| std::mem::take(status) != *status);
             self.handles.problems.set("ingress", Vec::new());
             self.target.send_replace(None);
@@ -241,14 +247,16 @@ impl Supervisor {
     }
 
     fn publish(&mut self, report: Option<&Report>, error: Option<String>) {
-        let (now, name) = (clock::monotonic(), &self.handles.name);
+        let now = clock::monotonic();
         let serving = report.filter(|report| report.loaded.is_some());
         let revision = serving.and_then(|report| self.served_revision(report));
+        let responses = serving.map(|report| self.measure(report, now)).unwrap_or_default();
+        let name = &self.handles.name;
         self.handles.ingress.send_replace(IngressStatus {
             is_up: Some(serving.is_some()),
             revision,
             retiring_processes: report.map_or(0, |report| report.retiring_processes),
-            responses: serving.map(responses_by_port).unwrap_or_default(),
+            responses,
         });
         let silence = || format!("does not respond; see {} on that host", self.runner.log().display());
         // A failure that the task reports is more specific than that of the probe.
@@ -266,7 +274,36 @@ impl Supervisor {
             problems.extend(certificates::rejections(&goal.state, name, &report.rejected));
             problems.extend(self.certificates.closed_routes(&goal.state, name));
         }
+        problems.extend(self.failing_routes().filter(|_| serving.is_some()).take(MAX_FAILING_PORTS));
         self.handles.problems.set("ingress", problems);
+    }
+
+    /// Returns the responses of each port, with its recent traffic.
+    fn measure(&mut self, report: &Report, now: Instant) -> Vec<ResponseCounts> {
+        let (mut ports, guard) = (responses_by_port(report), self.goal.as_ref().map(|goal| goal.guard));
+        let times = self.handles.balancer.borrow().response_times.clone();
+        let totals = |ResponseCounts { service, port, by_class, .. }: &ResponseCounts| {
+            let listener =
+                guard.zip(ServiceName::new(service).ok()).map(|(guard, it)| route_id(guard, &it, port));
+            let [timed, time_us] = listener.and_then(|id| times.get(&id.0).copied()).unwrap_or_default();
+            ((service.clone(), port.clone()), [by_class.iter().sum(), by_class[4], timed, time_us])
+        };
+        self.traffic.update(ports.iter().map(totals).collect(), now);
+        ports.iter_mut().for_each(|it| it.recent = self.traffic.traffic(&it.service, &it.port, now));
+        ports
+    }
+
+    fn failing_routes(&self) -> impl Iterator<Item = Problem> {
+        self.traffic.failing().filter_map(|(service, port)| {
+            let service = self.goal.as_ref()?.state.services.get(&ServiceName::new(service).ok()?)?;
+            let route = service.spec.routes().find(|route| route.port.name == *port && service.wanted)?;
+            let (node, name) = (&self.handles.name, &service.spec.name);
+            let message = format!(
+                "most requests for {}{} (service {name}) fail with a status from 500 on at the ingress on {node}",
+                route.host, route.path
+            );
+            Some(Problem::new(kind::ROUTE_FAILING, message).of(name))
+        })
     }
 
     /// Returns the newest revision that both the running HAProxy and the load balancer have.

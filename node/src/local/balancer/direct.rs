@@ -1,6 +1,6 @@
 //! The instances to which the ingress may send requests without the load balancer (INGRESS.md Q3, Q4, Q6).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use muster_core::time::Timestamp;
 /// The routed ports, by service and name.
 pub(crate) type DirectPorts = BTreeMap<(ServiceName, String), DirectPort>;
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DirectPort {
     /// The instances that the load balancer prefers.
     pub addresses: Vec<SocketAddr>,
@@ -25,6 +25,16 @@ pub(crate) struct DirectPort {
 pub(crate) struct Confirmation {
     pub ports: Arc<DirectPorts>,
     pub at: Timestamp,
+}
+
+/// Removes the instances that the load balancer has set aside. The result is the same allocation if there are none.
+pub(super) fn without(ports: &Arc<DirectPorts>, set_aside: &BTreeSet<SocketAddr>) -> Arc<DirectPorts> {
+    let mut ports = Arc::clone(ports);
+    if !set_aside.is_empty() {
+        let all = Arc::make_mut(&mut ports).values_mut();
+        all.for_each(|port| port.addresses.retain(|address| !set_aside.contains(address)));
+    }
+    ports
 }
 
 impl DirectPort {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use muster_api::balancer_status::PortStatus;
-use muster_balancer::report::{ListenFailure, Report};
+use muster_balancer::report::{ListenFailure, PortReport, Report};
 use muster_core::id::ServiceName;
 use muster_core::problem::{Problem, kind};
 use nix::errno::Errno;
@@ -49,6 +49,13 @@ pub(super) fn ports(processes: &Processes) -> Vec<PortStatus> {
         sent_bytes: port.counters.sent_bytes,
     });
     ports.collect()
+}
+
+/// See [`muster_api::balancer_status::BalancerStatus::response_times`].
+pub(super) fn response_times(report: &Report) -> BTreeMap<u64, [u64; 2]> {
+    let totals =
+        |port: &PortReport| Some((port.route?.0, [port.counters.responses, port.counters.response_time_us]));
+    report.routes.iter().filter_map(totals).collect()
 }
 
 /// Finds the problems in the reports of the serving process.

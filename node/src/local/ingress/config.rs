@@ -34,6 +34,10 @@ pub(super) const DIRECT_MAP: &str = "direct.map";
 const FRAMED_MAP: &str = "framed.map";
 /// Has an entry while [`DIRECT_MAP`] is current (Q4).
 pub(super) const VALIDITY_TABLE: &str = "current";
+/// Has the rate at which each port's GET requests pass through the load balancer (O1).
+const SAMPLE_TABLE: &str = "sampled";
+/// Only the requests above this rate are direct. The others show the load balancer how each instance responds.
+const SAMPLES_PER_SECOND: u32 = 20;
 /// Distinguishes the second backend of a port.
 pub(super) const DIRECT_SUFFIX: &str = ":direct";
 /// Encloses the direct path. Early releases of 2.6 can return another key's entry while a map is being replaced.
@@ -203,7 +207,8 @@ fn choice_of_backend() -> [String; 6] {
         format!(
             "http-request set-var(txn.instances) var(txn.backend),map_str({DIRECT_MAP}) \
              if {{ method GET HEAD }} !{{ req.hdr(upgrade) -m found }} {{ req.body_size eq 0 }} \
-             {{ var(txn.backend),map_str({FRAMED_MAP}) -m str yes }} {{ int(1),in_table({VALIDITY_TABLE}) }}"
+             {{ var(txn.backend),map_str({FRAMED_MAP}) -m str yes }} {{ int(1),in_table({VALIDITY_TABLE}) }} \
+             {{ var(txn.backend),table_http_req_rate({SAMPLE_TABLE}) ge {SAMPLES_PER_SECOND} }}"
         ),
         format!("use_backend %[var(txn.backend)]{DIRECT_SUFFIX} if {{ var(txn.instances) -m found }}"),
         ".endif".to_owned(),

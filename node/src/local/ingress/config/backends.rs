@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use muster_balancer::table::RouteId;
+use muster_core::state::ingress::MAX_ROUTED_PORTS;
 
-use super::{HEALTH_BACKEND, IF_DIRECT, Inputs, VALIDITY_TABLE, backend_of};
+use super::{HEALTH_BACKEND, IF_DIRECT, Inputs, SAMPLE_TABLE, VALIDITY_TABLE, backend_of};
 
 /// Sends each request to the load balancer.
 const BALANCED: &str = include_str!("balanced.cfg");
@@ -12,6 +13,8 @@ const BALANCED: &str = include_str!("balanced.cfg");
 const DIRECT: &str = include_str!("direct.cfg");
 /// Q4. With the delay of a steering, it stays within `ROUTE_VALIDITY`. It also ends before a drain may.
 const VALIDITY_MS: u32 = 3000;
+/// The name of a backend consists of two names of at most 63 characters.
+const MAX_NAME_BYTES: usize = 128;
 /// Q5. A direct connection fails if the instance's kernel is silent for this long, or for a lease if that is longer.
 const MIN_SILENCE_MS: u32 = 3000;
 
@@ -41,6 +44,9 @@ pub(super) fn generate(inputs: &Inputs<'_>, rules: &BTreeMap<String, String>) ->
         format!(
             "\nbackend {HEALTH_BACKEND}\n  option http-server-close\n  timeout server 5s\n  server balancer abns@{}\n",
             inputs.health
+        ),
+        format!(
+            "\nbackend {SAMPLE_TABLE}\n  stick-table type string len {MAX_NAME_BYTES} size {MAX_ROUTED_PORTS} expire 10s store http_req_rate(1s)\n"
         ),
         for_each_port(BALANCED),
         format!(

@@ -1,0 +1,71 @@
+//! Passes on the load balancer's findings about single instances (INGRESS.md O5, O6).
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use muster_balancer::report::{Fault, InstanceReport, PortReport, Report};
+use muster_core::id::ServiceName;
+use muster_core::problem::{FailingInstance, MAX_PROBLEMS, Problem, kind};
+use muster_core::state::State;
+
+/// The most instances that are named in problems, so that they leave room in the host's report.
+const MAX_NAMED_INSTANCES: usize = 4;
+/// Each further error of a suspect begins its trial again, up to this number.
+const MAX_SUSPECT_ERRORS: u32 = 12;
+
+/// The findings in one report.
+#[derive(Default)]
+pub(super) struct Findings {
+    /// The addresses that the direct path must not use.
+    pub set_aside: BTreeSet<SocketAddr>,
+    pub problems: Vec<Problem>,
+    pub failing: BTreeSet<FailingInstance>,
+}
+
+impl Findings {
+    pub fn of(report: &Report, state: &State, me: &str) -> Self {
+        let mut findings = Self::default();
+        for port in report.routes.iter().chain(&report.ports) {
+            for instance in &port.instances {
+                findings.set_aside.extend(instance.is_set_aside.then_some(instance.address));
+                findings.add(port, instance, state, me);
+            }
+        }
+        findings
+    }
+
+    fn add(&mut self, port: &PortReport, instance: &InstanceReport, state: &State, me: &str) -> Option<()> {
+        let name = ServiceName::new(&port.service).ok()?;
+        let endpoint = state.endpoints(&name).find(|it| {
+            it.generation.0 == instance.generation && it.addresses.first() == Some(&instance.address.ip())
+        })?;
+        let (slot, generation, node) = (endpoint.slot, endpoint.generation, &endpoint.node.name);
+        let is_confirmed = instance.fault == Some(Fault::Errors);
+        let service = state.services.get(&name)?;
+        // It stays in the report during a pause, because as a new entry it would undo `rollout resume`.
+        if (is_confirmed || instance.suspect_errors > 0)
+            && self.failing.len() < MAX_PROBLEMS
+            && (service.is_paused()
+                || state.decides_rollout(service, state.slots.get(slot)?.placement(generation)?))
+        {
+            let errors = u32::try_from(instance.suspect_errors).unwrap_or(u32::MAX).min(MAX_SUSPECT_ERRORS);
+            let suspect_errors = (!is_confirmed).then_some(errors);
+            self.failing.insert(FailingInstance { slot: slot.clone(), generation, suspect_errors });
+        }
+        let logs = format!("see 'musterctl service logs {name}'");
+        let cause = match instance.fault.filter(|_| instance.is_set_aside)? {
+            Fault::Errors => format!("it fails requests that other instances serve; {logs}"),
+            Fault::Stalls => format!("it responds much later than other instances; {logs}"),
+            // A port without any reachable instance has a problem of its own.
+            Fault::Unreachable if port.usable_backends == 0 => return None,
+            Fault::Unreachable => {
+                format!("it cannot connect to it; check the link and the firewall between {me} and {node}")
+            }
+        };
+        let message = format!("the load balancer on {me} avoids {slot} on {node}, because {cause}");
+        if self.problems.len() < MAX_NAMED_INSTANCES {
+            self.problems.push(Problem::new(kind::INSTANCE_SET_ASIDE, message).of(&name));
+        }
+        Some(())
+    }
+}

@@ -51,7 +51,7 @@ groups:
           summary: "systemd runs a second copy of {{ $labels.service }} on {{ $labels.node }}"
           description: "Run 'systemctl mask --now UNIT' there; 'musterctl check' names the unit."
       - alert: MusterHostProblem
-        expr: max by (cluster, node, kind, service) (muster_problem{kind!~"disk_hung|disk_failed|log_stalled|second_copy|restart_loop|paused|backup_stale|rto_missed|fence_pending|fence_device|no_primary|commits_blocked|confirmations_reduced|cannot_fail_over|failover_paused|replica_fault|replica_stale|pending_restart|slot_unprotected|not_suspendable|hook_failing|job_failed|volume_.+|address_unclaimed|no_ingress|route_down|certificate_(pending|missing|order_failed|expiring|expired)"}) > 0
+        expr: max by (cluster, node, kind, service) (muster_problem{kind!~"disk_hung|disk_failed|log_stalled|second_copy|restart_loop|paused|backup_stale|rto_missed|fence_pending|fence_device|no_primary|commits_blocked|confirmations_reduced|cannot_fail_over|failover_paused|replica_fault|replica_stale|pending_restart|slot_unprotected|not_suspendable|hook_failing|job_failed|volume_.+|address_unclaimed|no_ingress|route_down|route_failing|certificate_(pending|missing|order_failed|expiring|expired)"}) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -356,6 +356,13 @@ groups:
         annotations:
           summary: "A route of {{ $labels.service }} has no ready instance"
           description: "'musterctl check' shows the cause. Follow /usr/share/doc/muster/docs/runbooks/ingress.md."
+      - alert: MusterRouteFailing
+        expr: max by (cluster, service) (muster_problem{kind="route_failing"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Most requests for a route of {{ $labels.service }} fail"
+          description: "'musterctl route list' shows the share of errors. Follow /usr/share/doc/muster/docs/runbooks/ingress.md."
       - alert: MusterRouteCertificateUnusable
         expr: max by (cluster, kind) (muster_health{kind=~"certificate_missing|certificate_expired"} and on (cluster, instance) muster_raft_is_leader == 1) > 0
         for: 1m

@@ -163,6 +163,7 @@ CASES = [
     volume(None, "volume_unused"),
     route("MusterRoutesNotServed", "no_ingress"),
     route("MusterRouteDown", "route_down", "service"),
+    route("MusterRouteFailing", "route_failing", "service"),
     route("MusterRouteCertificateUnusable", "certificate_expired", "kind"),
     route("MusterRouteCertificateAtRisk", "certificate_order_failed", "kind"),
     route("MusterAddressUnclaimed", "address_unclaimed", "service"),

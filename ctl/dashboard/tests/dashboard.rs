@@ -187,8 +187,14 @@ fn autoscaled(text: &str) -> pb::ServiceStatus {
 fn spec(text: &str) -> Spec {
     let (check, second) =
         (Check::Exec(vec!["/bin/check".to_owned(), text.to_owned()]), Duration::from_secs(1));
-    let health =
-        HealthSpec { check, interval: 2 * second, timeout: second, failures: 3, start_timeout: None };
+    let health = HealthSpec {
+        check,
+        interval: 2 * second,
+        timeout: second,
+        failures: 3,
+        start_timeout: None,
+        restart_after: None,
+    };
     let task = TaskSpec::new(TaskName::new("main").expect("a valid name"), Driver::Exec(ExecSpec::default()));
     let tasks = vec![TaskSpec { health: Some(health), ..task }];
     Spec { toml: text.to_owned(), revision: 1, annotations: BTreeMap::new(), tasks }

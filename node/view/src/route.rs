@@ -47,6 +47,21 @@ pub struct Route {
     pub rules: Vec<String>,
     /// The host to which this host's requests are redirected.
     pub redirect: Option<String>,
+    /// The requests of the last 30 s, which the routes of one port share; null if no ingress node has reported them.
+    pub traffic: Option<RouteTraffic>,
+}
+
+/// The recent requests of a routed port.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct RouteTraffic {
+    /// The number of requests per second.
+    pub requests_per_second: f64,
+    /// The share of responses with a status from 500 on, from 0 to 1; null without requests.
+    pub error_ratio: Option<f64>,
+    /// The mean time until an instance began its response, from a sample of the requests; null without one.
+    pub response_time_ms: Option<f64>,
+    /// The number of ingress nodes that are included.
+    pub nodes: u32,
 }
 
 /// The certificate of a routed host.
@@ -196,6 +211,11 @@ impl From<pb::RouteStatus> for Route {
             certificate: wire.certificate.map(RouteCertificate::from),
             rules: wire.rules,
             redirect: some(&wire.redirect),
+            traffic: wire.traffic.map(
+                |pb::RouteTraffic { requests_per_second, error_ratio, response_time_ms, nodes }| {
+                    RouteTraffic { requests_per_second, error_ratio, response_time_ms, nodes }
+                },
+            ),
         }
     }
 }
@@ -233,6 +253,17 @@ impl Route {
             }
         }
         parts.join("; ")
+    }
+
+    /// The request rate, the share of errors and the response time as text. Unknown ones are empty.
+    pub fn traffic_figures(&self) -> [String; 3] {
+        let Some(traffic) = &self.traffic else { return Default::default() };
+        let number = |value: f64| format!("{value:.*}", usize::from(value > 0.0 && value < 10.0));
+        [
+            number(traffic.requests_per_second),
+            traffic.error_ratio.map(|ratio| format!("{} %", number(ratio * 100.0))).unwrap_or_default(),
+            traffic.response_time_ms.map(|ms| format!("{} ms", number(ms))).unwrap_or_default(),
+        ]
     }
 
     /// The target of a redirected host, or else the keys of the route's rules.

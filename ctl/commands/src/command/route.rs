@@ -55,7 +55,8 @@ async fn list(
     stale: bool,
 ) -> Result<pb::ListRoutesReply, Failure> {
     let host = host.map(parse_host).transpose()?.map(|host| host.to_string()).unwrap_or_default();
-    let request = pb::ListRoutesRequest { stale, services: service.into_iter().collect(), host };
+    let request =
+        pb::ListRoutesRequest { stale, services: service.into_iter().collect(), host, traffic: true };
     let reply = run.client.list_routes(request.clone()).await?;
     if !reply.routes.is_empty() {
         return Ok(reply);

@@ -17,7 +17,9 @@ impl View for RouteList {
         }
         let relative = |ms| time_format::relative(ms, screen.now_ms);
         let table = Table::new().fixed("HOST").fixed("PATH").fixed("SERVICE").wide("PORT").fixed("STATE");
-        let table = table.right("READY").shrinks("NODES").spare().shrinks("CERTIFICATE");
+        let table =
+            table.right("READY").right("REQ/S").spare().right("ERRORS").spare().right("LATENCY").spare();
+        let table = table.shrinks("NODES").spare().shrinks("CERTIFICATE");
         let mut table = table.fixed("EXPIRES").wide("NEXT ORDER").shrinks("RULES").spare().wraps("DETAILS");
         for route in &self.routes {
             let certificate = route.certificate.as_ref();
@@ -29,6 +31,7 @@ impl View for RouteList {
                     _ => format!("{} ({})", it.origin(), it.state),
                 },
             );
+            let [rate, errors, latency] = route.traffic_figures();
             table.row([
                 route.host.as_str().into(),
                 route.path.as_str().into(),
@@ -36,6 +39,9 @@ impl View for RouteList {
                 route.port.as_str().into(),
                 Cell::state(&route.state),
                 route.ready_instances.to_string().into(),
+                rate.into(),
+                errors.into(),
+                latency.into(),
                 route.served_by(if screen.wide { usize::MAX } else { NAMED_NODES }).into(),
                 Cell::painted(source, paint),
                 certificate.and_then(|it| it.not_after_ms).map(relative).unwrap_or_default().into(),

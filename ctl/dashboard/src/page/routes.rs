@@ -44,7 +44,8 @@ fn routes(context: &Context<'_>, all: &[Route]) -> Markup {
     });
     let (shown, pager) = list::paginate(context.route, &matching);
     let head = html! {
-        th { "URL" } th { "State" } th { "Service" } th.r.wide { "Ready" } th.wide { "Nodes" } th { "Certificate" }
+        th { "URL" } th { "State" } th { "Service" } th.r.wide { "Ready" }
+        th.r.wide { "Requests/s" } th.r.wide { "Errors" } th.r.wide { "Latency" } th.wide { "Nodes" } th { "Certificate" }
         th.wide { "Expires" } th.wide { "Rules" } th { "Details" }
     };
     let rows = html! { @for route in shown { (row(context, route)) } };
@@ -67,6 +68,7 @@ fn row(context: &Context<'_>, route: &Route) -> Markup {
             td { (pill((tone(route), route.state.as_str()))) }
             td { (widget::service_link(&route.service)) }
             td.r.wide { (number(route.ready_instances)) }
+            @for figure in route.traffic_figures() { td.r.wide { (figure) } }
             td.wide { (route.served_by(NAMED_NODES)) }
             td {
                 @if let Some(certificate) = certificate {

@@ -248,7 +248,8 @@ impl Source<'_> {
     /// All routes, and the ingress nodes.
     pub async fn routes(&self) -> Shared<RouteList> {
         let read = async {
-            let request = pb::ListRoutesRequest { stale: self.is_stale(), ..Default::default() };
+            let request =
+                pb::ListRoutesRequest { stale: self.is_stale(), traffic: true, ..Default::default() };
             Ok(RouteList::from(self.client(READ_LIMIT).list_routes(request).await?))
         };
         self.caches.routes.get(String::new(), self.read_validity(), read).await

@@ -1,6 +1,7 @@
 //! Operations that list routes, renew and revoke their certificates, and configure the ingress.
 
 pub(super) mod checks;
+mod traffic;
 
 use std::sync::Arc;
 
@@ -46,11 +47,16 @@ impl Operations {
         let state = state.reported();
         let mut live_status = self.live_status(&state, request.stale).await;
         let (supplied, keyring) = (self.handles.supplied.clone(), self.handles.keyring.clone());
+        let (listed, needs_traffic) = (Arc::clone(&state), request.traffic);
         let list = move || {
-            live_status.supplied = supplied.of(&state, &keyring);
-            View::new(&state, &live_status).routes(&request)
+            live_status.supplied = supplied.of(&listed, &keyring);
+            View::new(&listed, &live_status).routes(&request)
         };
-        blocking::run(list).await.map_err(|error| ApiError::Internal(error.to_string()))
+        let mut reply = blocking::run(list).await.map_err(|error| ApiError::Internal(error.to_string()))?;
+        if needs_traffic {
+            self.add_traffic(&state, &mut reply.routes).await;
+        }
+        Ok(reply)
     }
 
     /// Requests a new certificate for a host, and ends the backoff of its orders.

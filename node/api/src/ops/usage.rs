@@ -15,6 +15,7 @@ use muster_proto::v1;
 
 use super::{CallContext, OpResult, Operations};
 use crate::handles::Handles;
+use crate::ingress_status::ResponseCounts;
 
 impl Operations {
     pub(crate) async fn get_usage(
@@ -45,7 +46,20 @@ impl Handles {
         }
         // The host's clock, because it continues across a restart of the agent, as the counters do.
         let clock_us = clock::host_now().raw_ns / 1000;
-        v1::GetUsageReply { instances: join_all(measurements).await, clock_us }
+        let routes = if request.routes { self.route_usage() } else { Vec::new() };
+        v1::GetUsageReply { instances: join_all(measurements).await, clock_us, routes }
+    }
+
+    fn route_usage(&self) -> Vec<v1::RoutedPortUsage> {
+        let usage = |ResponseCounts { service, port, recent, .. }: &ResponseCounts| v1::RoutedPortUsage {
+            service: service.clone(),
+            port: port.clone(),
+            period_ms: u64::try_from(recent.period.as_millis()).unwrap_or(u64::MAX),
+            responses: recent.responses,
+            errors: recent.errors,
+            response_time_us: recent.mean_response_time().and_then(|time| time.as_micros().try_into().ok()),
+        };
+        self.ingress.borrow().responses.iter().map(usage).collect()
     }
 
     /// Measures the CPU time and the memory of this node's instances of one service, or else of all instances and the host.

@@ -18,7 +18,14 @@ pub(super) fn record_local(page: &Page, status: &IngressStatus) {
     .set(count(status.retiring_processes));
     let responses =
         page.counter("muster_ingress_responses_total", "HTTP responses of a routed port, by status class.");
+    let time = page.gauge(
+        "muster_ingress_response_time_seconds",
+        "The mean time until an instance of a routed port began its response, over the last 30 s.",
+    );
     for counts in &status.responses {
+        if let Some(mean) = counts.recent.mean_response_time() {
+            time.set_for(&[("service", &counts.service), ("port", &counts.port)], mean.as_secs_f64());
+        }
         for (class, total) in ["1xx", "2xx", "3xx", "4xx", "5xx"].into_iter().zip(counts.by_class) {
             responses
                 .set_for(&[("service", &counts.service), ("port", &counts.port), ("code", class)], total);

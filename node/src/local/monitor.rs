@@ -3,6 +3,7 @@
 //! Each inspection runs at its own interval and replaces only its own findings, so a hung one does not hide the others'
 //! results. The report reaches `status`, the events and the metrics through the log.
 
+mod broken_links;
 mod clock_skew;
 mod cluster;
 mod components;
@@ -145,7 +146,8 @@ impl Monitor {
     /// Builds the report from the findings, and logs each new problem.
     async fn assemble(&self, findings: &Findings, links: &watch::Sender<LinkReport>) {
         let (mut changes, mut ingress) = (findings.subscribe(), self.ingress.clone());
-        let mut probes = self.components.probes.subscribe();
+        let (mut probes, mut failing) =
+            (self.components.probes.subscribe(), self.components.failing_instances());
         loop {
             let problems =
                 limited(&self.name, changes.borrow_and_update().values().flatten().cloned().collect());
@@ -157,6 +159,7 @@ impl Monitor {
                 slow_voters,
                 ingress: ingress.borrow_and_update().revision,
                 probes: self.components.probes.recent(),
+                failing_instances: failing.borrow_and_update().clone(),
             });
             let before = self.report.send_replace(Arc::clone(&report));
             for problem in report.problems.difference(&before.problems) {
@@ -166,6 +169,7 @@ impl Monitor {
                 _ = tokio::time::timeout(TICK, changes.changed()) => {}
                 Ok(()) = ingress.changed() => {}
                 Ok(()) = probes.changed() => {}
+                Ok(()) = failing.changed() => {}
             }
         }
     }
@@ -176,13 +180,14 @@ impl Monitor {
         let (mut reports, mut examined) = (self.report.subscribe(), Arc::<HostReport>::default());
         loop {
             // `service apply` waits only briefly to learn that a published port cannot be opened, and waits for routes.
-            // A failed probe can start a failover.
+            // A failed probe can start a failover, and a failing instance must stop an update before its next step.
             let is_urgent = |problem: &Problem| {
                 problem.kind == kind::INGRESS || (problem.kind == kind::BALANCER && problem.service.is_some())
             };
             let urgent = reports.wait_for(|report| {
                 report.ingress != examined.ingress
                     || report.probes != examined.probes
+                    || report.failing_instances != examined.failing_instances
                     || report.problems.difference(&examined.problems).any(is_urgent)
             });
             drop(tokio::time::timeout(TICK, urgent).await);
@@ -210,10 +215,13 @@ impl Monitor {
     }
 }
 
-/// Removes the probes from a report if the cluster would not store them. The report would otherwise be submitted again and again.
+/// Removes the parts of a report that the cluster would not store. The report would otherwise be submitted again and again.
 fn storable(state: &State, mut report: Arc<HostReport>) -> Arc<HostReport> {
     if !state.has_features(features::LEVEL_15_PROBES) && !report.probes.is_empty() {
         Arc::make_mut(&mut report).probes.clear();
+    }
+    if !state.has_features(features::LEVEL_16_FAILING_INSTANCES) && !report.failing_instances.is_empty() {
+        Arc::make_mut(&mut report).failing_instances.clear();
     }
     report
 }

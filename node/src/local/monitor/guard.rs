@@ -9,6 +9,7 @@ use muster_guard::protocol::{LeasePhase, LeaseStatus};
 use muster_host::agent::WatchdogState;
 use tokio::sync::watch;
 
+use super::broken_links::BrokenLinkProbe;
 use super::links::LinkProbe;
 use super::voter_links::VoterLinkProbe;
 use super::{Findings, Inspection, LinkReport, Monitor, TICK, record};
@@ -20,7 +21,8 @@ impl Monitor {
     pub(super) async fn watch_guard(&self, findings: &Findings, report: &watch::Sender<LinkReport>) {
         let (mut link_probe, mut voter_probe) =
             (LinkProbe::default(), VoterLinkProbe::new(self.raft.heartbeat_ms()));
-        let mut recorder = Recorder::new(&self.components.probes);
+        let (mut broken_links, mut recorder) =
+            (BrokenLinkProbe::default(), Recorder::new(&self.components.probes));
         loop {
             let (lease, state) = (self.agent.status().await.lease, self.state());
             // Without heartbeats nothing is measured. That is reported as the loss of the node.
@@ -34,6 +36,7 @@ impl Monitor {
                 slow_voters: slow.keys().copied().filter(|_| stores_slow_voters).collect(),
             });
             problems.splice(0..0, slow.into_values());
+            problems.extend(broken_links.check(&state, self.me, links));
             record(findings, Inspection::Links, problems);
             if let Some(lease) = &lease {
                 let problem = watchdog_problem(&self.name, self.agent.watchdog(), lease.watchdog.as_deref());

@@ -114,6 +114,8 @@ fn report_to_proto(report: &Report) -> v1::ReplicaReport {
         standby_lags: report.standbys.clone().unwrap_or_default(),
         standby_lag_seconds: report.time_lags.clone(),
         last_commit_ms: report.last_commit.map(|at| at.0),
+        log_bound_election: report.log_bound.map_or(0, |(election, _)| election),
+        log_bound: report.log_bound.map(|(_, position)| position_to_proto(position)),
         reinit: report.reinit,
         unverified: report.is_unverified,
         next_member: report.next_member,
@@ -141,6 +143,9 @@ fn report_from_proto(report: v1::ReplicaReport) -> Result<Report, DecodeError> {
         standbys: report.lists_standbys.then_some(report.standby_lags),
         time_lags: report.standby_lag_seconds,
         last_commit: report.last_commit_ms.map(Timestamp),
+        log_bound: report
+            .log_bound
+            .map(|position| (report.log_bound_election, position_from_proto(position))),
         reinit: report.reinit,
         is_unverified: report.unverified,
         next_member: report.next_member,

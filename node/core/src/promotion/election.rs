@@ -99,16 +99,36 @@ impl ReplicaSet {
 
     /// The responses that count (P7, P12, P14).
     fn responses<R: Rules>(&self, context: &Context) -> BTreeMap<MemberId, Position> {
-        let counts = |id: &MemberId| {
-            if self.is_read_only(*id) {
-                return !(R::READ_ONLY_NEVER_WINS && R::READ_ONLY_NEVER_COUNTS);
-            }
-            self.is_in_quorum(*id)
-                && (self.has_synced_copy(context, *id) || !R::NEW_COPY_WAITS)
-                && self.is_verified_under::<R>(context, *id)
-        };
-        let members = self.members.keys().copied().filter(counts);
+        let members = self.members.keys().copied().filter(|id| self.counts::<R>(context, *id));
         members.filter_map(|id| Some((id, self.response::<R>(context, id)?))).collect()
+    }
+
+    fn counts<R: Rules>(&self, context: &Context, id: MemberId) -> bool {
+        if self.is_read_only(id) {
+            return !(R::READ_ONLY_NEVER_WINS && R::READ_ONLY_NEVER_COUNTS);
+        }
+        self.is_in_quorum(id)
+            && (self.has_synced_copy(context, id) || !R::NEW_COPY_WAITS)
+            && self.is_verified_under::<R>(context, id)
+    }
+
+    /// P17: the responses, and the bounds of the members that are still replaying and could not outrank the best response.
+    fn with_bounds<R: Rules>(
+        &self,
+        context: &Context,
+        responses: &BTreeMap<MemberId, Position>,
+    ) -> BTreeMap<MemberId, Position> {
+        // P13: only a response shows that a member knows of no members that the backup lacks.
+        let best = responses.values().max().filter(|_| !self.is_restored());
+        let bound = |id: MemberId| {
+            let (election, bound) = self.live_report(context, id)?.log_bound?;
+            let counts = context.is_live(id)
+                && self.counts::<R>(context, id)
+                && (election == self.timeline || !R::BOUND_IS_FOR_ONE_ELECTION)
+                && (bound <= *best? || !R::BOUND_NEEDS_LONGER_LOG);
+            counts.then_some((id, bound))
+        };
+        self.members.keys().copied().filter_map(bound).chain(responses.clone()).collect()
     }
 
     /// The response of the last primary, if it still has the copy with which it was promoted.
@@ -149,7 +169,7 @@ impl ReplicaSet {
         let resumed = |may_improve| {
             last.map(|(member, position)| Candidate { member, position, is_proven: true, may_improve })
         };
-        let is_proven = self.shortfall::<R>(&responses) == 0
+        let is_proven = self.shortfall::<R>(&self.with_bounds::<R>(context, &responses)) == 0
             || last.is_some_and(|(member, _)| responses.contains_key(&member));
         let rank = |(id, position): &(&MemberId, &Position)| {
             let host = context.hosts.get(id);
@@ -389,6 +409,7 @@ impl ReplicaSet {
                     "has responded, but has not caught up with a primary since its data was restored, replaced or reloaded".to_owned()
                 }
                 (_, Some(problem)) => format!("cannot respond: {problem}"),
+                _ if report.log_bound.is_some() => "is still replaying its log".to_owned(),
                 (Data::Present | Data::Unknown, None) => "has not responded yet".to_owned(),
             },
         }

@@ -193,6 +193,7 @@ impl<R: Rules> Instance<R> {
 
     /// Announces a step, before it has any effect.
     pub fn begin(&mut self, step: Step) {
+        self.report.log_bound.take_if(|_| step != Step::Detach);
         let activity = match step {
             Step::Create | Step::Adopt | Step::Rewind | Step::Copy => {
                 (self.is_server_running, self.copied_from, self.report.position) = (false, None, None);
@@ -219,6 +220,12 @@ impl<R: Rules> Instance<R> {
         (self.report.copy, self.report.data) = (copy, data);
     }
 
+    /// P17: records the result of a [`Step::Detach`] under `directive` that has not finished. With a bound, the server receives
+    /// nothing, and its log ends there at the latest.
+    pub fn note_log_bound(&mut self, directive: &Directive, bound: Option<Position>) {
+        self.report.log_bound = bound.map(|bound| (directive.timeline, bound));
+    }
+
     /// Records that a step has succeeded under `directive`. `position` is the result of `Detach` and `Barrier`.
     pub fn finish(&mut self, step: Step, directive: &Directive, position: Option<Position>) {
         let report = &mut self.report;
@@ -229,7 +236,7 @@ impl<R: Rules> Instance<R> {
                 (report.activity, report.timeline, report.position) =
                     (Activity::Detached, directive.timeline, position);
                 // The next primary may still have the records that the previous one had discarded.
-                self.needs_copy = false;
+                (self.needs_copy, report.log_bound) = (false, None);
             }
             Step::Rewind => self.copied_from = Some(directive.timeline),
             Step::Copy => {

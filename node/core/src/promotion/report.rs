@@ -32,6 +32,8 @@ pub struct Report {
     pub timeline: u64,
     /// The end of its log, if the server could be queried.
     pub position: Option<Position>,
+    /// Standby that has stopped receiving and is still replaying: the election, and a position that its log does not exceed (P17).
+    pub log_bound: Option<(u64, Position)>,
     /// Primary: the number and position of the latest barrier.
     pub barrier: Option<(u64, Position)>,
     /// Primary: whether standbys can be copied or rewound from it.
@@ -162,6 +164,7 @@ impl Report {
         };
         summary(self) != summary(old)
             || self.pending_restart != old.pending_restart
+            || self.log_bound != old.log_bound
             || self.upgrade != old.upgrade
             || self.slots != old.slots
             || !self.time_lags.keys().eq(old.time_lags.keys())

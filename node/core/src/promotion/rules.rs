@@ -56,6 +56,10 @@ pub trait Rules {
     const RESTORED_MEMBERS_MUST_BE_COMPLETE: bool = true;
     /// P15: only a primary that has stopped its server can prove that a rollback loses no write.
     const ROLLBACK_NEEDS_STOPPED_SERVER: bool = true;
+    /// P17: a standby that is still replaying counts only if the winner's log reaches the end of its own.
+    const BOUND_NEEDS_LONGER_LOG: bool = true;
+    /// P17: its bound counts only in the election for which it was given.
+    const BOUND_IS_FOR_ONE_ELECTION: bool = true;
     /// P14: a read-only standby does not win an election.
     const READ_ONLY_NEVER_WINS: bool = true;
     /// P14: the response of a read-only standby is not one of those that an election needs.

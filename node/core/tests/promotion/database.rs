@@ -58,6 +58,10 @@ pub enum Flaw {
     ConvertedWhileServing,
     /// P15: the conversion leaves no mark in the old data.
     UnmarkedOldData,
+    /// P17: the bound is the position of the replay, not the end of the log.
+    BoundOfReplay,
+    /// P17: the standby continues to receive after it has reported its bound.
+    BoundWhileReceiving,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -233,6 +237,16 @@ impl World {
             Step::Exit => {}
         }
         Some(None)
+    }
+
+    /// P17: returns the end of the log of a standby that cannot replay it.
+    pub fn stop_receiving(&mut self, index: usize) -> Position {
+        if !self.has(Flaw::BoundWhileReceiving) {
+            self.task(index).server = Some(Server::Detached);
+        }
+        let disk = &self.nodes[index].disk;
+        let length = if self.has(Flaw::BoundOfReplay) { disk.durable } else { disk.log.len() };
+        self.position(index, length)
     }
 
     fn detach(&mut self, index: usize) -> Position {

@@ -109,6 +109,23 @@ fn the_position_decides_before_a_drain_the_weight_and_the_instance_number() {
 }
 
 #[test]
+fn a_standby_that_cannot_replay_blocks_an_election_only_if_its_log_is_the_longest() {
+    for (receive, winner) in [(100, Some(2)), (0, None)] {
+        let mut world = three();
+        (world.nodes[1].pace.is_replay_stuck, world.nodes[2].pace.receive) = (true, receive);
+        world.commit(1);
+        world.crash(0);
+        assert_eq!(world.set.primary().map(|primary| primary.member), winner);
+        if winner.is_none() {
+            world.assert_obstacle("instance 1 on n1 is still replaying its log");
+        }
+        (world.nodes[1].pace.is_replay_stuck, world.nodes[2].pace.receive) = (false, 100);
+        world.quiesce();
+        assert_eq!(world.open_primary(), winner.or(Some(1)));
+    }
+}
+
+#[test]
 fn a_restarted_service_waits_five_seconds_for_its_last_primary() {
     for (responds, winner) in [(true, 0), (false, 1)] {
         let mut world = three();

@@ -118,6 +118,10 @@ const MUTANTS: &[(&str, Scenario, Variant)] = &[
     ("converted-while-serving", UPGRADES, flawed(Flaw::ConvertedWhileServing)),
     ("rollback-trusts-last-report", UPGRADES, without!(ROLLBACK_NEEDS_STOPPED_SERVER)),
     ("old-version-elected-after-recovery", RECOVERED_UPGRADES, flawed(Flaw::UnmarkedOldData)),
+    ("longer-log-is-ignored", STUCK_REPLAYS, without!(BOUND_NEEDS_LONGER_LOG)),
+    ("bound-of-earlier-election", STUCK_REPLAYS, without!(BOUND_IS_FOR_ONE_ELECTION)),
+    ("bound-of-replay", STUCK_REPLAYS, flawed(Flaw::BoundOfReplay)),
+    ("bound-while-receiving", STUCK_REPLAYS, flawed(Flaw::BoundWhileReceiving)),
 ];
 
 /// A change of the rules or of the simulation changes the runs. The test then searches, and prints new lines for `seeds.txt`.

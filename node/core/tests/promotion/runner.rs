@@ -20,6 +20,7 @@ pub trait AnyInstance {
     fn resume_copy(&mut self, copied: Copied);
     fn take_record(&mut self, disk: &Disk);
     fn finish(&mut self, step: Step, directive: &Directive, position: Option<Position>);
+    fn note_log_bound(&mut self, directive: &Directive, bound: Position);
     fn observe(&mut self, sample: Sample);
     fn set_upgrade(&mut self, report: UpgradeReport);
 }
@@ -51,6 +52,9 @@ impl<R: Rules> AnyInstance for Instance<R> {
     }
     fn finish(&mut self, step: Step, directive: &Directive, position: Option<Position>) {
         Instance::finish(self, step, directive, position);
+    }
+    fn note_log_bound(&mut self, directive: &Directive, bound: Position) {
+        Instance::note_log_bound(self, directive, Some(bound));
     }
     fn observe(&mut self, sample: Sample) {
         Instance::observe(self, sample);
@@ -172,6 +176,12 @@ impl World {
         let task = self.task(index);
         task.step = None;
         let directive = task.instance.directive().clone();
+        if step == Step::Detach && self.nodes[index].pace.is_replay_stuck {
+            let bound = self.stop_receiving(index);
+            note!(self, "n{index}: cannot replay in {}; its log ends at {bound}", directive.timeline);
+            return self.task(index).instance.note_log_bound(&directive, bound);
+        }
+        let task = self.task(index);
         let is_superseded = matches!(step, Step::Copy | Step::Rewind | Step::Follow)
             && task.inbox.as_ref().is_some_and(|(new, _)| new.timeline > directive.timeline);
         // A step that fails or is cancelled may have had no effect, or all of its effects.

@@ -14,6 +14,8 @@ pub struct Scenario {
     pub read_only: &'static [(usize, u64)],
     /// Whether a restart loses the records that a standby has not replayed.
     pub is_volatile: bool,
+    /// Whether standbys sometimes receive records but cannot replay them.
+    pub has_stuck_replays: bool,
     pub adopts: bool,
     /// Whether the faults begin before the first primary is open.
     pub disturbs_bootstrap: bool,
@@ -53,12 +55,25 @@ pub const FAILOVERS: Scenario = Scenario {
     when_alone: WhenAlone::Wait,
     read_only: &[],
     is_volatile: false,
+    has_stuck_replays: false,
     adopts: false,
     disturbs_bootstrap: false,
     faults: &[KillPrimary],
 };
 pub const FIVE: Scenario = Scenario { name: "five", sizes: &[(5, 1)], ..FAILOVERS };
 pub const SURVIVORS: Scenario = Scenario { name: "survivors", faults: &[IsolatePrimary], ..FAILOVERS };
+pub const STUCK_REPLAYS: Scenario = Scenario {
+    name: "stuck-replays",
+    has_stuck_replays: true,
+    faults: &[KillPrimary, IsolatePrimary, IsolatePrimary, RestartAgent],
+    ..FAILOVERS
+};
+const MIXED_STUCK_REPLAYS: Scenario = Scenario {
+    name: "mixed-stuck-replays",
+    sizes: &[(4, 1), (3, 1), (5, 2)],
+    faults: ALL_FAULTS,
+    ..STUCK_REPLAYS
+};
 pub const STALE_AGENTS: Scenario =
     Scenario { name: "stale-agents", faults: &[IsolatePrimary, RestartAgent, RestartBoth], ..FAILOVERS };
 pub const DISK_IMAGES: Scenario = Scenario {
@@ -170,6 +185,8 @@ pub const SCENARIOS: &[Scenario] = &[
     FAILOVERS,
     FIVE,
     SURVIVORS,
+    STUCK_REPLAYS,
+    MIXED_STUCK_REPLAYS,
     STALE_AGENTS,
     RESTORES,
     DISK_IMAGES,

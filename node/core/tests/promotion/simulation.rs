@@ -35,6 +35,7 @@ pub struct Pace {
     pub write: u64,
     pub receive: u64,
     pub is_connected: bool,
+    pub is_replay_stuck: bool,
 }
 
 impl Default for Pace {
@@ -48,6 +49,7 @@ impl Default for Pace {
             write: 0,
             receive: 100,
             is_connected: true,
+            is_replay_stuck: false,
         }
     }
 }
@@ -63,6 +65,7 @@ impl Pace {
             write: random.pick(&[10, 50, 100]),
             receive: random.pick(&[0, 0, 30, 100, 100]),
             is_connected: random.percent(90),
+            is_replay_stuck: false,
         }
     }
 }
@@ -135,6 +138,9 @@ impl World {
                 let node = &mut self.nodes[index];
                 node.pace = Pace::random(&mut self.random);
                 (node.weight, node.is_leaving) = (self.random.pick(&[0, 0, 1]), self.random.percent(10));
+            }
+            if self.scenario.has_stuck_replays && !keeps_pace {
+                self.nodes[index].pace.is_replay_stuck = self.random.percent(35);
             }
             if self.random.percent(returns) {
                 self.return_host(index);

@@ -169,6 +169,7 @@ fn report() -> BoxedStrategy<Report> {
                     is_source,
                     time_lags: standbys.clone().filter(|_| is_source).unwrap_or_default(),
                     last_commit: delayed_since.filter(|_| is_source),
+                    log_bound: position.filter(|_| is_unverified).map(|position| (run, position)),
                     standbys,
                     reinit,
                     is_unverified,

@@ -9,7 +9,7 @@ use crate::id::{NodeId, ServiceName, SlotId};
 use crate::plan::Target;
 use crate::problem::kind;
 use crate::promotion::rules::Sound;
-use crate::promotion::{Change, Context, ElectionCause, MemberId, Quorum, ReplicaSet};
+use crate::promotion::{Change, Context, ElectionCause, MemberId, Quorum, ReplicaSet, Report};
 use crate::refusal::Refusal;
 use crate::spec::{PostgresSpec, ServiceSpec};
 use crate::state::failover::FailoverCause;
@@ -136,7 +136,9 @@ impl State {
                     if member_on(node)? != member || !set.accepts_reports(context, member, generation) {
                         return Err(format!("the report of instance {member} is from an earlier placement"));
                     }
-                    set.record(context, member, generation, (**report).clone());
+                    let log_bound =
+                        report.log_bound.filter(|_| state.has_features(features::LEVEL_16_LOG_BOUNDS));
+                    set.record(context, member, generation, Report { log_bound, ..(**report).clone() });
                 }
                 PromotionCommand::PrimaryExited { node, timeline, guard_boot } => {
                     let session = set.primary().and_then(|primary| state.sessions.get(&primary.session));

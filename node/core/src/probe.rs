@@ -17,6 +17,8 @@ pub mod kind {
     pub const ARCHIVE: &str = "archive";
     /// The WAL that the replication slots of a primary retain.
     pub const SLOTS: &str = "slots";
+    /// A standby replays the log that it has received. Only failures are reported.
+    pub const REPLAY: &str = "replay";
     /// A write with `fsync` to the storage of an instance or of a copy of its volumes.
     pub const WRITE: &str = "write";
     /// The programs and the connection that DRBD needs on this host when the peer fails or returns.

@@ -1,4 +1,4 @@
-//! Promotable services: several copies of a database, of which one is the primary. The rules P1 to P16 are in
+//! Promotable services: several copies of a database, of which one is the primary. The rules P1 to P18 are in
 //! `docs/internals/PROMOTION.md`.
 //!
 //! ```text

@@ -43,6 +43,8 @@ pub struct Directive {
     pub awaits_first_primary: bool,
     /// Whether a primary whose disk hangs must exit, so that another member can take over.
     pub may_step_down: bool,
+    /// Whether a primary whose disk is full or too slow must exit, because the standbys would do better (P18).
+    pub has_healthy_successor: bool,
     /// Whether the service should run, so that another promotion follows the stop of a primary.
     pub is_wanted: bool,
     /// The host name or IP address of each member that has a node.

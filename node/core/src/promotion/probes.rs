@@ -1,13 +1,19 @@
 //! The probes of a promotable service: the connections that each member tests, and the consequences of the outcomes.
 //!
-//! They affect the reported readiness and the choice of a switchover's target. In an election, they only break ties.
+//! They affect the reported readiness, the choice of a switchover's target, and whether a primary steps down. In an election, they only break ties.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use super::{Activity, Member, MemberId, ReplicaSet};
+use super::{Activity, Member, MemberId, Quorum, ReplicaSet};
 use crate::id::{NodeId, ServiceName, SlotId};
 use crate::probe::{Outcome, Probe, kind};
+use crate::spec::WhenAlone;
 use crate::state::{State, features};
+use crate::time::Timestamp;
+
+/// A primary does not step down for a full or slow disk within this time after another member has failed.
+pub const STEP_DOWN_PAUSE: Duration = Duration::from_secs(600);
 
 /// A failed probe of one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,6 +59,37 @@ impl State {
         others.filter_map(|id| Some((id, set.members.get(&id)?.report.run))).collect()
     }
 
+    /// P18: whether this is a primary with a failed `write` probe, and a failover would restore commits without losing one.
+    pub(crate) fn has_healthy_successor(&self, slot: &SlotId, set: &ReplicaSet) -> bool {
+        let (name, write) = (&slot.service, Probe::of(kind::WRITE, &slot.service));
+        let outcome = |id: MemberId| self.probe(set.members.get(&id)?.node?, &write);
+        if !set.is_primary(slot.index) || outcome(slot.index).is_none_or(|it| *it == Outcome::Passed) {
+            return false;
+        }
+        let Some((_, context)) = self.replica_set(name, self.now) else { return false };
+        let is_healthy = |id: &MemberId| {
+            set.can_take_over(&context, *id)
+                && outcome(*id) == Some(&Outcome::Passed)
+                && set.members.get(id).is_some_and(|member| member.report.problem.is_none())
+                && context.hosts.get(id).is_some_and(|host| host.failed_probe.is_none() && !host.is_leaving)
+        };
+        // A fault that follows the role, such as a load that fills every disk, has recently ended another primary.
+        let has_just_restarted = self.slots_of(name).filter(|(id, _)| *id != slot).any(|(_, other)| {
+            let is_recent = |since: Timestamp| self.now.since(since) < STEP_DOWN_PAUSE;
+            other.failures.last().is_some_and(|failure| is_recent(failure.at))
+                || other.current().is_some_and(|it| it.observed.restarts > 0 && is_recent(it.observed.since))
+        });
+        // Any standby can win the election, so all must be healthy.
+        let Quorum { members, confirmed_by } = &set.quorum;
+        let mut standbys = members.iter().filter(|id| **id != slot.index);
+        let confirmers_left = u32::try_from(members.len().saturating_sub(2)).unwrap_or(u32::MAX);
+        set.next_quorum.is_none()
+            && *confirmed_by > 0
+            && (confirmers_left >= *confirmed_by || context.policy.when_alone == WhenAlone::GoOn)
+            && standbys.all(is_healthy)
+            && !has_just_restarted
+    }
+
     /// The probes of a promotable service that have recently failed.
     #[must_use]
     pub fn failed_replica_probes(&self, name: &ServiceName, set: &ReplicaSet) -> Vec<FailedProbe> {
@@ -86,6 +123,8 @@ impl State {
                 kind::ARCHIVE => primary_archives.then_some(member),
                 kind::START => (primary_lacks != Some(cause)).then_some(member),
                 kind::WRITE => Some(member),
+                // Older agents store this probe and ignore it, and all must break ties alike.
+                kind::REPLAY if self.has_features(features::LEVEL_16_LOG_BOUNDS) => Some(member),
                 kind::SLOTS => None,
                 _ => return None,
             };

@@ -155,6 +155,7 @@ impl State {
             incarnation,
             slots: self.has_features(features::LEVEL_14_POSTGRES_SLOTS).then(|| set.slot_order(slot.index)),
             may_step_down,
+            has_healthy_successor: may_step_down && self.has_healthy_successor(slot, set),
             is_wanted: service.wanted,
             ..directive
         })

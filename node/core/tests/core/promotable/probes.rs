@@ -2,6 +2,7 @@
 
 use muster_core::probe::{Outcome, Probe, kind};
 use muster_core::problem::HostReport;
+use muster_core::promotion::probes::STEP_DOWN_PAUSE;
 
 use super::*;
 
@@ -115,4 +116,47 @@ fn a_restart_keeps_the_primary_until_a_standby_passes_its_probes() {
     assert!(promotions(&mut world).is_empty());
     fail(&mut world, 2, &[]);
     assert_eq!(promotions(&mut world), [2]);
+}
+
+/// Reports the `write` probe of each member, and returns whether the primary should then step down.
+fn steps_down(world: &mut World, passes: [Option<bool>; 3]) -> bool {
+    for (member, passes) in (0..).zip(passes) {
+        let outcome = passes.map(|it| if it { Outcome::Passed } else { Outcome::Failed("full".to_owned()) });
+        let probes = outcome.map(|it| (Probe::of(kind::WRITE, &name("db")), it)).into_iter().collect();
+        let report = HostReport { probes, ..HostReport::default() }.into();
+        world.must(Command::ReportHost { node: node(world, member), report });
+    }
+    world.state.directive(&slot("db", primary(world).unwrap())).unwrap().has_healthy_successor
+}
+
+#[test]
+fn a_primary_steps_down_only_for_a_fault_that_no_standby_has() {
+    let (passes, fails) = (Some(true), Some(false));
+    let mut world = running(3);
+    assert!(steps_down(&mut world, [fails, passes, passes]));
+    for outcomes in [[passes; 3], [fails; 3], [fails, passes, fails], [fails, passes, None]] {
+        assert!(!steps_down(&mut world, outcomes), "{outcomes:?}");
+    }
+    lose(&mut world, 2);
+    assert!(!steps_down(&mut world, [fails, passes, passes]), "no standby would be left to confirm commits");
+}
+
+#[test]
+fn the_next_primary_does_not_step_down_at_once() {
+    let mut world = running(3);
+    let placement = world.state.slots[&slot("db", 1)].current().unwrap().clone();
+    world.must(Command::Stopped(Stopped {
+        slot: slot("db", 1),
+        node: placement.node,
+        session: placement.session,
+        generation: placement.generation,
+        guard_boot: Some(GUARD),
+        why: StopCause::Failed { message: "its disk is full".to_owned(), restarts: 0 },
+    }));
+    let outcomes = [Some(false), Some(true), Some(true)];
+    for (time, expected) in [(STEP_DOWN_PAUSE / 2, false), (STEP_DOWN_PAUSE, true)] {
+        world.wait(time);
+        settle(&mut world);
+        assert_eq!(steps_down(&mut world, outcomes), expected);
+    }
 }

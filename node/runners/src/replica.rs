@@ -4,6 +4,7 @@
 pub mod backend;
 pub mod channel;
 pub mod data_dir;
+mod device;
 mod disk;
 pub mod external;
 mod lost_peers;

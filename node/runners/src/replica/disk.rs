@@ -1,4 +1,4 @@
-//! Notices a data disk that completes no writes, and ends the run of a primary on such a disk.
+//! Notices a data disk that is hung, full or very slow, and ends the run of a primary on such a disk (P18).
 //!
 //! Processes that wait for a disk cannot exit, so the guard would never see the task end. The runner therefore kills the server
 //! itself and reports a new run, which tells the agent that the elected one is over (P3).
@@ -24,7 +24,7 @@ use super::backend::Error;
 use super::external::{self, External};
 use super::probes::{Outcomes, Test};
 use super::process;
-use super::{data_dir, process_tree, say};
+use super::{data_dir, device, process_tree, say};
 use crate::task_clock::{self, timeout};
 
 /// The pause between two test writes.
@@ -35,6 +35,12 @@ const SHORT_INTERVAL: Duration = Duration::from_secs(1);
 const SLOW_WRITE: Duration = Duration::from_secs(5);
 /// A primary ends after a write has taken this long. It exceeds the freeze of a snapshot and a typical multipath failover.
 const HUNG_WRITE: Duration = Duration::from_secs(30);
+/// The same after the test has failed for this long, if the standbys pass it.
+const FAILING_TIME: Duration = Duration::from_secs(30);
+/// A write that waits this long for the disk fails the test, unless the disk is busy.
+const CRAWLING_WRITE: Duration = Duration::from_millis(750);
+/// A disk that completes this many requests a second is busy. Its standbys' disks would be no faster under that load.
+const BUSY_REQUESTS: u32 = 50;
 /// How often the conditions are examined while a write is outstanding.
 const TICK: Duration = Duration::from_millis(250);
 
@@ -48,24 +54,40 @@ pub(super) enum Disk {
     Stalled,
     /// The server was killed because of that.
     Abandoned,
+    /// The server was killed, because the disk is full, faulty or very slow.
+    Failed,
 }
 
 impl Disk {
+    /// Why the server was killed, if it was.
+    pub fn cause_of_exit(self) -> Option<&'static str> {
+        match self {
+            Self::Working | Self::Stalled => None,
+            Self::Abandoned => Some("the server was killed while its disk completed no writes"),
+            Self::Failed => Some("the server was killed, because its disk is full, faulty or very slow"),
+        }
+    }
+
+    pub fn is_abandoned(self) -> bool {
+        self.cause_of_exit().is_some()
+    }
+
     /// Adds the condition to a report of the supervisor, which may itself be waiting for the disk.
     pub fn amend(self, report: &mut Report) {
-        let consequence = match self {
+        let problem = match self {
             Self::Working => return,
-            Self::Stalled => "",
+            Self::Stalled => "completes no writes",
             Self::Abandoned => {
-                let Report { run, copy, data, reinit, is_unverified, next_member, .. } = *report;
-                let run = run.wrapping_add(1).max(1);
-                *report = Report { run, copy, data, reinit, is_unverified, next_member, ..Report::default() };
-                ", so the server was killed; it starts again when the disk responds"
+                "completes no writes, so the server was killed; it starts again when the disk responds"
             }
+            Self::Failed => "is full, faulty or very slow, so the server was killed",
         };
-        report.problem = Some(format!(
-            "a disk of the database completes no writes{consequence}; check the host's storage"
-        ));
+        if self.is_abandoned() {
+            let Report { run, copy, data, reinit, is_unverified, next_member, .. } = *report;
+            let run = run.wrapping_add(1).max(1);
+            *report = Report { run, copy, data, reinit, is_unverified, next_member, ..Report::default() };
+        }
+        report.problem = Some(format!("a disk of the database {problem}; check the host's storage"));
     }
 }
 
@@ -111,11 +133,12 @@ impl Monitor {
     /// Returns when the disk responds again after the server was killed.
     pub async fn run(self) {
         let (mut counted, mut failures, mut pause) = (None, Failures::default(), SHORT_INTERVAL);
-        while *self.condition.borrow() != Disk::Abandoned {
+        let (mut failing_since, mut devices) = (None, vec![None; self.files.len()]);
+        while !self.condition.borrow().is_abandoned() {
             sleep(pause).await;
-            let (mut is_written, mut failure) = (true, None);
-            for file in &self.files {
-                if let Err(cause) = self.write(file, &[0; 512]).await {
+            let (began, mut is_written, mut failure) = (task_clock::now(), true, None);
+            for (file, device) in self.files.iter().zip(&mut devices) {
+                if let Err(cause) = self.test(file, device).await {
                     (is_written, failure) = (false, failure.or(cause));
                 }
             }
@@ -125,19 +148,66 @@ impl Monitor {
             }
             // The directories may not exist before the server runs.
             let is_steady = matches!(self.reports.borrow().activity, Activity::Streaming | Activity::Primary);
+            let is_failing = is_steady && (failure.is_some() || self.outcomes.has_failed(Test::Session));
+            failing_since = is_failing.then(|| failing_since.unwrap_or(began));
+            if failing_since.is_some_and(|since| task_clock::now() >= since + FAILING_TIME)
+                && self.step_down()
+            {
+                return;
+            }
             let is_known = failures.confirm(failure.is_some() && is_steady, Duration::ZERO) || is_written;
             if is_known {
                 self.outcomes.record(Test::Write, failure);
             } else if failures.count() == 0 {
                 self.outcomes.forget(Test::Write);
             }
-            pause = if is_known { PROBE_INTERVAL } else { SHORT_INTERVAL };
+            pause = if is_known && !is_failing { PROBE_INTERVAL } else { SHORT_INTERVAL };
             // A run has a position only after it has compared the counter with the state.
             let position = self.reports.borrow().position;
             if position.is_some() && position != counted && self.raise_counter().await {
                 counted = position;
             }
         }
+    }
+
+    /// Tests one disk, whose `device` is kept between tests. An error has no cause if the result is unknown.
+    async fn test(&self, file: &Path, device: &mut Option<u64>) -> Result<(), Option<String>> {
+        let (directory, began) = (file.parent().unwrap_or(file), task_clock::now());
+        let before = device.and_then(device::completed_requests);
+        let blocked = self.write(file, &[0; 512]).await?;
+        // The disk has just responded, so these calls do not wait for it.
+        *device = device::of(directory);
+        if let Some(full) = [self.data.as_path(), directory].into_iter().find(|path| device::is_full(path)) {
+            return Err(Some(format!("the disk of {} is full; free some space", full.display())));
+        }
+        let requests = before.filter(|_| blocked >= CRAWLING_WRITE).and_then(|before| {
+            u32::try_from(device::completed_requests((*device)?)?.checked_sub(before)?).ok()
+        });
+        let took = task_clock::now() - began;
+        if requests.is_some_and(|requests| Duration::from_secs(requests.into()) < took * BUSY_REQUESTS) {
+            return Err(Some(format!(
+                "writes to the disk of {} take more than {} ms although it is not busy; check the host's storage",
+                directory.display(),
+                CRAWLING_WRITE.as_millis()
+            )));
+        }
+        Ok(())
+    }
+
+    /// Kills the server of a primary whose standbys would do better. A switchover would need several writes to the same disk.
+    fn step_down(&self) -> bool {
+        let is_due = self.may_step_down()
+            && self.directives.borrow().as_ref().is_some_and(|directive| directive.has_healthy_successor)
+            && *self.condition.borrow() == Disk::Working;
+        if is_due {
+            process_tree::kill_descendants(None);
+            self.change(Disk::Working, Disk::Failed);
+            say(format_args!(
+                "killed the server, because its write probe has failed for {} s",
+                FAILING_TIME.as_secs()
+            ));
+        }
+        is_due
     }
 
     async fn raise_counter(&self) -> bool {
@@ -164,8 +234,9 @@ impl Monitor {
     }
 
     /// The write is made by a child process, because the runner could not exit while one of its threads waits for the disk.
-    /// On success the content is durable. An error has no cause if the write could not be attempted.
-    async fn write(&self, file: &Path, content: &[u8]) -> Result<(), Option<String>> {
+    /// On success the content is durable, and the result is the time for which the child waited for the disk and not for a CPU.
+    /// An error has no cause if the write could not be attempted.
+    async fn write(&self, file: &Path, content: &[u8]) -> Result<Duration, Option<String>> {
         let mut command = process::command("dd");
         command.args(["bs=512", "count=1", "conv=notrunc,fsync"]).env("LC_ALL", "C").stdin(Stdio::piped());
         let Ok(mut job) = process::spawn(command.arg(format!("of={}", file.display()))) else {
@@ -174,13 +245,17 @@ impl Monitor {
         let Some(mut input) = job.0.stdin.take() else { return Err(None) };
         let (is_sent, started) = (input.write_all(content).await.is_ok(), task_clock::now());
         drop(input);
+        let mut blocked = Duration::ZERO;
         loop {
             if let Ok(status) = timeout(TICK, job.0.wait()).await {
                 self.change(Disk::Stalled, Disk::Working);
                 if is_sent && status.is_ok_and(|status| status.success()) {
-                    return Ok(());
+                    return Ok(blocked);
                 }
                 return Err(cause_of_failure(&mut job).await);
+            }
+            if pid_of(&job.0).and_then(process_tree::state) == Some('D') {
+                blocked += TICK;
             }
             let waited = task_clock::now() - started;
             if waited >= SLOW_WRITE && self.change(Disk::Working, Disk::Stalled) {

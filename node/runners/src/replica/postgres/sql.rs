@@ -82,6 +82,32 @@ impl Session {
         UnixStream::connect(&self.socket).await.map_err(Error::io("connect to", &self.socket))
     }
 
+    fn config(&self) -> tokio_postgres::Config {
+        let mut config = tokio_postgres::Config::new();
+        config.user(&self.user).dbname(&self.database).application_name("muster").options(OPTIONS);
+        config
+    }
+
+    /// Runs statements on a new connection, and describes an error of the server's storage. A timeout, a full connection limit and
+    /// a lack of memory are signs of load, and yield `None`.
+    pub async fn storage_error(&self, sql: &str) -> Option<&'static str> {
+        let attempt = async {
+            let stream = self.open_socket().await.ok()?;
+            let result = async {
+                let (client, connection) = self.config().connect_raw(stream, NoTls).await?;
+                let _driver = AbortOnDropHandle::new(tokio::spawn(connection));
+                client.batch_execute(sql).await
+            };
+            // The server's own message names a file, which differs each time.
+            match *result.await.err()?.code()? {
+                SqlState::DISK_FULL => Some("the disk is full"),
+                SqlState::IO_ERROR => Some("the disk reports an I/O error"),
+                _ => None,
+            }
+        };
+        timeout(QUERY_TIME, attempt).await.ok()?
+    }
+
     /// Runs statements that are safe to repeat, and returns the rows of all of them.
     pub async fn rows_within(&mut self, sql: &str, limit: Duration) -> Result<Vec<Row>, Error> {
         let attempts = async {
@@ -92,9 +118,7 @@ impl Session {
                 self.connection = Some(connection);
                 return Ok(messages);
             }
-            let mut config = tokio_postgres::Config::new();
-            config.user(&self.user).dbname(&self.database).application_name("muster").options(OPTIONS);
-            let connected = config.connect_raw(self.open_socket().await?, NoTls).await;
+            let connected = self.config().connect_raw(self.open_socket().await?, NoTls).await;
             let (client, connection) = connected.map_err(|error| describe(&error))?;
             let driver = AbortOnDropHandle::new(tokio::spawn(connection));
             let messages = client.simple_query(sql).await.map_err(|error| describe(&error))?;

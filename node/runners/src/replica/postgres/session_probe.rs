@@ -1,0 +1,45 @@
+//! Tests that a new session can allocate disk space, as a client's `INSERT` must (P18).
+
+use std::time::Duration;
+
+use muster_base::probes::Failures;
+
+use super::{Background, Postgres};
+use crate::replica::probes::Test;
+use crate::task_clock::{self, Instant};
+
+/// The pause after a test that has passed, and after one that has failed.
+const INTERVAL: Duration = Duration::from_secs(10);
+const SHORT_INTERVAL: Duration = Duration::from_secs(1);
+/// Fills a temporary file. Unlike a table, that works on a standby, and uses neither WAL nor a transaction ID.
+const WRITE: &str = "SET work_mem = '64kB'; SET temp_file_limit = -1; SET temp_tablespaces = ''; SET log_temp_files = -1; \
+    SELECT count(*) FROM generate_series(1, 10000)";
+
+#[derive(Default)]
+pub(super) struct State {
+    due: Option<Instant>,
+    test: Option<Background<Option<&'static str>>>,
+    failures: Failures,
+}
+
+impl Postgres {
+    /// Starts a test if one is due, and records the result of the previous one. Only a failure is an outcome.
+    pub(super) async fn probe_session(&mut self) {
+        let (probe, now) = (&mut self.session_probe, task_clock::now());
+        if let Some(result) = Background::take(&mut probe.test).await {
+            let failure = result.ok().flatten();
+            probe.due = Some(now + if failure.is_some() { SHORT_INTERVAL } else { INTERVAL });
+            if probe.failures.confirm(failure.is_some(), Duration::ZERO) {
+                let cause =
+                    |message| format!("a new session cannot write: {message}; check the host's storage");
+                self.outcomes.record(Test::Session, failure.map(cause));
+            } else {
+                self.outcomes.forget(Test::Session);
+            }
+        }
+        if probe.test.is_none() && now >= *probe.due.get_or_insert(now + INTERVAL) {
+            let session = self.layout.session();
+            probe.test = Some(Background::spawn(async move { Ok(session.storage_error(WRITE).await) }));
+        }
+    }
+}

@@ -124,6 +124,11 @@ pub trait Backend {
     /// Stops receiving, waits until the whole log is replayed, and returns its end (P4).
     async fn detach(&mut self, directive: &Directive) -> Result<Response, Error>;
 
+    /// After a `Pending` from [`Self::detach`]: a position that the log does not exceed, if the server receives nothing more (P17).
+    fn log_bound(&self) -> Option<Position> {
+        None
+    }
+
     /// Makes the server replicate from the primary, which may still be a standby for a moment. Starts the server if it is not
     /// running, which is the case after a copy or a rewind.
     async fn follow(&mut self, directive: &Directive) -> Result<(), Error>;

@@ -19,9 +19,11 @@ mod passwords;
 mod pgbackrest;
 mod primary;
 mod probes;
+mod replay;
 mod restore_gate;
 mod retention;
 mod server;
+mod session_probe;
 mod settings;
 mod slots;
 mod sql;
@@ -117,6 +119,8 @@ pub struct Postgres {
     running: server::Running,
     settings: settings::State,
     standby: standby::State,
+    replay: replay::State,
+    session_probe: session_probe::State,
     primary: primary::State,
     archiver: archiver::State,
     health: health::State,
@@ -171,6 +175,8 @@ impl Postgres {
             running: server::Running::default(),
             settings: settings::State::default(),
             standby: standby::State::default(),
+            replay: replay::State::default(),
+            session_probe: session_probe::State::default(),
             primary: primary::State::default(),
             archiver: archiver::State::default(),
             health: health::State::default(),
@@ -268,6 +274,10 @@ impl Backend for Postgres {
         Ok(Response { position: self.stop_receiving(directive).await?, doubt: None })
     }
 
+    fn log_bound(&self) -> Option<Position> {
+        self.replay.bound
+    }
+
     async fn follow(&mut self, directive: &Directive) -> Result<(), Error> {
         self.take_passwords(directive).unwrap_or_else(say);
         self.start_receiving(directive).await
@@ -282,6 +292,8 @@ impl Backend for Postgres {
     }
 
     async fn observe(&mut self, directive: &Directive, _: Activity) -> Result<Observation, Error> {
+        // It comes first, so that an earlier failure is replaced even while the other queries fail.
+        self.probe_session().await;
         let passwords = self.take_passwords(directive);
         let mut observation = match self.role {
             Role::Primary => self.observe_primary(directive).await?,

@@ -37,6 +37,10 @@ pub(super) enum Test {
     Slots,
     /// A write to each disk.
     Write,
+    /// A write by a new session of the database.
+    Session,
+    /// The progress of a standby's replay.
+    Replay,
 }
 
 /// The outcome of one test, as the agent receives it. A probe with several tests has failed if any of them has.
@@ -65,6 +69,10 @@ impl Outcomes {
         self.0.send_if_modified(|all| all.remove(&test).is_some());
     }
 
+    pub(super) fn has_failed(&self, test: Test) -> bool {
+        self.0.borrow().get(&test).is_some_and(Option::is_some)
+    }
+
     pub(super) fn subscribe(&self) -> watch::Receiver<BTreeMap<Test, Option<String>>> {
         self.0.subscribe()
     }
@@ -75,7 +83,8 @@ impl Outcomes {
                 Test::Connection(member) => (kind::REPLICATION, Some(member)),
                 Test::ArchiveProgram | Test::Archiver => (kind::ARCHIVE, None),
                 Test::Slots => (kind::SLOTS, None),
-                Test::Write => (kind::WRITE, None),
+                Test::Write | Test::Session => (kind::WRITE, None),
+                Test::Replay => (kind::REPLAY, None),
             };
             TestOutcome { kind: kind.to_owned(), peer, failure: failure.clone() }
         };

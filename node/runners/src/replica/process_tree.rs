@@ -33,6 +33,23 @@ pub(super) fn title(pid: Pid) -> String {
     String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default()).into_owned()
 }
 
+/// The letter for the state of a process: `R` running, `S` sleeping, `D` waiting for a disk, `T` stopped.
+pub(super) fn state(pid: Pid) -> Option<char> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    status.lines().find_map(|line| line.strip_prefix("State:"))?.trim().chars().next()
+}
+
+/// A number that grows whenever a process runs; `None` if it is running or waits for a disk now.
+pub(super) fn activity_if_idle(pid: Pid) -> Option<u64> {
+    state(pid).filter(|state| !matches!(state, 'R' | 'D'))?;
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    status
+        .lines()
+        .filter_map(|line| line.split_once("ctxt_switches:"))
+        .map(|(_, count)| count.trim().parse::<u64>().ok())
+        .sum()
+}
+
 /// Whether a process is known to have no handler for a signal.
 pub(super) fn lacks_handler(pid: Pid, signal: Signal) -> bool {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();

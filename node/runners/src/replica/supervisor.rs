@@ -114,14 +114,15 @@ pub(super) async fn run<B: Backend>(mut backend: B, config: &Config, keep: Optio
     });
     let result = tokio::select! {
         biased;
-        _ = disk.wait_for(|disk| *disk == Disk::Abandoned) => Ok(()),
+        _ = disk.wait_for(|disk| disk.is_abandoned()) => Ok(()),
         result = supervise(backend, (config, keep), (&reports, progress, &counter), directives, (hangup, &exiting)) => result,
     };
     // While the disk hangs the task cannot end, so the runner stays to report that its server has.
     out_of_time.cancel();
-    if disk.wait_for(|disk| *disk != Disk::Stalled).await.is_ok_and(|disk| *disk == Disk::Abandoned) {
+    let condition = disk.wait_for(|disk| *disk != Disk::Stalled).await.map(|disk| *disk);
+    if let Some(cause) = condition.ok().and_then(Disk::cause_of_exit) {
         let _has_responded = monitor.await;
-        return Err(Error::Fatal("the server was killed while its disk completed no writes".to_owned()));
+        return Err(Error::Fatal(cause.to_owned()));
     }
     result
 }
@@ -393,6 +394,10 @@ impl<B: Backend> Supervisor<B> {
         };
         self.progress.send_replace(None);
         self.take_record();
+        if step == Step::Detach {
+            let is_replaying = matches!(result, Err(Error::Pending(_)));
+            self.instance.note_log_bound(&directive, self.backend.log_bound().filter(|_| is_replaying));
+        }
         let (now, before) = (task_clock::now(), self.retry_of(step));
         self.urgent_until = now + URGENT_TIME;
         let is_alive = matches!(result, Err(Error::Pending(_) | Error::Full(_)));

@@ -58,6 +58,7 @@ impl Postgres {
             None => self.stop_receiving(directive).await?,
         };
         self.read_kept_segments().await;
+        self.forget_replay();
         self.role = Role::Primary;
         self.archiver.keeps_all_wal = self.layout.spec.archive.is_some();
         let accepts_connections = self.running.is_ready;

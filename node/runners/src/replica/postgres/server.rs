@@ -77,6 +77,7 @@ impl Postgres {
         if self.server.is_started() {
             return Ok(());
         }
+        self.forget_replay();
         // The short retry interval cannot be ended on a server that accepts no connections.
         self.urgent_until = task_clock::now();
         let layout = self.layout.clone();

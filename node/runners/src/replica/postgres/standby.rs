@@ -123,7 +123,7 @@ impl Postgres {
         if self.role != Role::Detached {
             (self.role, self.standby, self.urgent_retry) = (Role::Detached, State::default(), URGENT_RETRY);
         }
-        (self.standby.response, self.hold) = (None, None);
+        (self.standby.response, self.hold, self.replay.bound) = (None, None, None);
         self.close_gate()?;
         self.standby.is_response_delayed = directive.delay().is_some();
         if self.standby.is_response_delayed {
@@ -209,6 +209,7 @@ impl Postgres {
                     self.urgent_retry =
                         Backoff::new(URGENT_RETRY, LONGEST_URGENT_RETRY).after(self.urgent_retry);
                 }
+                self.examine_slow_replay(&row).await?;
                 let left = received.saturating_sub(replayed).div_ceil(1 << 20);
                 return Err(Error::Pending(format!("replaying the received WAL; about {left} MiB remain")));
             }
@@ -223,6 +224,7 @@ impl Postgres {
             self.discard_abandoned_wal(directive, response).await?;
         }
         let now = task_clock::now();
+        self.forget_replay();
         self.role = Role::Following(upstream(directive)?.to_owned());
         let followed_from =
             self.standby.response.map(|position| position.offset).filter(|_| self.server.is_started());
@@ -295,6 +297,7 @@ impl Postgres {
                 pgbackrest::note_streaming(&self.layout)?;
             }
             self.hold.iter().for_each(|hold| hold.note_received(row.lsn("flushed_lsn")));
+            self.watch_replay(&row, directive);
             observation.sample.is_streaming = true;
             observation.sample.position = position.map(|(timeline, offset)| Position { timeline, offset });
         } else if directive.delay().is_some() && self.has_wal_to_apply(&row) {

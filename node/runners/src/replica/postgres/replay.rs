@@ -1,0 +1,95 @@
+//! A standby that receives WAL and does not replay it: reports that, and keeps it from blocking an election (P17).
+
+use std::time::Duration;
+
+use muster_core::promotion::{Directive, Position};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use super::sql::Row;
+use super::standby::waits_for_query;
+use super::{Postgres, history};
+use crate::replica::backend::Error;
+use crate::replica::probes::Test;
+use crate::replica::{process_tree, say};
+use crate::task_clock::{self, Instant};
+
+/// The probe `replay` fails if received WAL waits this long without any progress.
+const STUCK_AFTER: Duration = Duration::from_secs(15);
+/// While a response is awaited, a startup process that has not run for this long is killed.
+const HUNG_AFTER: Duration = Duration::from_secs(5);
+/// The startup process would end the receiver when it reloads its configuration.
+const END_RECEIVER: &str =
+    "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE backend_type = 'walreceiver'";
+
+#[derive(Default)]
+pub(super) struct State {
+    /// See [`crate::replica::backend::Backend::log_bound`].
+    pub bound: Option<Position>,
+    /// The primary's timeline, once this server has streamed from it.
+    streamed: Option<u64>,
+    /// The position of the replay, and since when WAL after it has been waiting.
+    waiting: Option<(u64, Instant)>,
+    /// The activity of the startup process, and since when it is unchanged.
+    idle: Option<(u64, Instant)>,
+}
+
+impl Postgres {
+    pub(super) fn forget_replay(&mut self) {
+        self.replay = State::default();
+        self.outcomes.forget(Test::Replay);
+    }
+
+    /// Examines the status of a streaming standby.
+    pub(super) fn watch_replay(&mut self, status: &Row, directive: &Directive) {
+        if status.number("received_tli") == Some(directive.timeline) {
+            self.replay.streamed = Some(directive.timeline);
+        }
+        let (replayed, now) = (status.lsn("replayed").unwrap_or(0), task_clock::now());
+        // An election ends a pause and conflicting queries, and does not wait for a delayed standby.
+        let is_due = status.lsn("flushed_lsn") > Some(replayed)
+            && !status.is_true("is_paused")
+            && !waits_for_query(status)
+            && directive.delay().is_none();
+        let unchanged = self.replay.waiting.filter(|(position, _)| *position == replayed);
+        self.replay.waiting = is_due.then(|| unchanged.unwrap_or((replayed, now)));
+        if self.replay.waiting.is_some_and(|(_, since)| now >= since + STUCK_AFTER) {
+            let cause = format!(
+                "it has replayed none of its received WAL for {} s; check its startup process and its disk, or restart the instance",
+                STUCK_AFTER.as_secs()
+            );
+            self.outcomes.record(Test::Replay, Some(cause));
+        } else {
+            self.outcomes.forget(Test::Replay);
+        }
+    }
+
+    /// Examines the status of a standby whose response is late. Its configuration has no upstream by now.
+    pub(super) async fn examine_slow_replay(&mut self, status: &Row) -> Result<(), Error> {
+        let (received, replayed) = (status.lsn("received").unwrap_or(0), status.lsn("replayed").unwrap_or(0));
+        if status.is_true("has_receiver") {
+            self.session.rows(END_RECEIVER).await?;
+        } else if replayed < received || !status.text("wait_event").is_empty() {
+            // After a wait and after each record, the startup process reloads its configuration before it can start a receiver.
+            self.replay.bound = match self.replay.streamed {
+                // Without its agent, the server can have followed its upstream to a later timeline. The history file arrives first.
+                Some(timeline) if !history::has_later(&self.layout.wal(), timeline)? => {
+                    Some(Position { timeline, offset: received.max(replayed) })
+                }
+                Some(_) | None => None,
+            };
+        }
+        let Some(startup) = status.number("pid").map(Pid::from_raw) else { return Ok(()) };
+        let (activity, now) = (process_tree::activity_if_idle(startup), task_clock::now());
+        let unchanged = self.replay.idle.filter(|(before, _)| Some(*before) == activity);
+        self.replay.idle = unchanged.or(activity.map(|activity| (activity, now)));
+        if self.replay.idle.take_if(|(_, since)| now >= *since + HUNG_AFTER).is_some() {
+            // The server then exits, and the next run replays its WAL.
+            say(
+                "killing the startup process, because it hangs and the replay is needed for a change of the primary",
+            );
+            let _already_gone = kill(startup, Signal::SIGKILL);
+        }
+        Ok(())
+    }
+}

@@ -12,11 +12,15 @@ Each response is a JSON object with `service`, `node`, `version`, `method`, `pat
     end=close   responds with "row" and no length, and closes the connection
     end=reset   the same, but resets the connection
 
+A fault is a file named JOURNAL.NODE or JOURNAL.VERSION. It holds `PATH?QUERY`, and adds that query to the requests for
+the path on this node or version.
+
 A request with `Upgrade: websocket` is accepted, and all bytes that follow are echoed.
 """
 
 import argparse
 import base64
+import contextlib
 import hashlib
 import json
 import os
@@ -25,6 +29,7 @@ import socketserver
 import struct
 import time
 from http.server import BaseHTTPRequestHandler
+from pathlib import Path
 from urllib.parse import parse_qsl, urlsplit
 
 # RFC 6455, section 1.3.
@@ -43,8 +48,16 @@ class Handler(BaseHTTPRequestHandler):
     disable_nagle_algorithm = True
     server: Server
 
+    def query(self) -> dict[str, str]:
+        own, options = urlsplit(self.path), self.server.options
+        urls = [own]
+        for suffix in (os.environ.get("MUSTER_NODE", ""), options.version):
+            with contextlib.suppress(OSError):
+                urls.append(urlsplit(Path(f"{options.journal}.{suffix}").read_text()))
+        return {key: value for url in urls if url.path == own.path for key, value in parse_qsl(url.query)}
+
     def respond(self) -> None:
-        query = dict(parse_qsl(urlsplit(self.path).query))
+        query = self.query()
         received = self.rfile.read(int(self.headers.get("Content-Length", "0")))
         if "id" in query:
             with open(self.server.options.journal, "a") as journal:

@@ -26,6 +26,8 @@ from support import TIMEOUT, arguments_of, is_running, missing
 # The value of `certificate` for plain HTTP.
 PLAIN = '"none"'
 HEALTH_PATH = "/.well-known/muster/health"
+# The GET requests of a port that pass through the load balancer (INGRESS.md O1).
+SAMPLES_PER_SECOND = 20
 # The remaining validity of a new certificate.
 LIFETIME = datetime.timedelta(days=30)
 
@@ -54,8 +56,10 @@ def routed_service(
     journal: Path = Path(os.devnull),
     extra: str = "",
     port_extra: str = "",
+    check: str = "",
 ) -> str:
-    """Returns a service that runs `route_backend.py`. `extra` and `port_extra` hold further keys."""
+    """Returns a service that runs `route_backend.py`. `extra`, `port_extra` and `check` hold keys."""
+    check = check or f'http = "http://127.0.0.1:{port}/"'
     program = Path(__file__).resolve().with_name("route_backend.py")
     command = [sys.executable, "-I", str(program), f"--port={port}", f"--version={version}", f"--journal={journal}"]
     lines = [
@@ -66,7 +70,7 @@ def routed_service(
         f'host = {json.dumps(host)}\npath = "{path}"\ncertificate = {certificate}',
         port_extra,
         f'[[service.task]]\nname = "main"\n[service.task.exec]\ncommand = {json.dumps(command)}',
-        f'[service.task.health]\nhttp = "http://127.0.0.1:{port}/"\ntimeout = "5s"',
+        f'[service.task.health]\n{check}\ntimeout = "5s"',
     ]
     return "".join(f"{line}\n" for line in lines if line)
 
@@ -163,6 +167,19 @@ def fetch(
         connection.request(method, path, body, headers or {})
         response = connection.getresponse()
         return Response(response.status, response.headers, response.read())
+
+
+def direct_responses(
+    hosts: Hosts, ip: str, name: str, path: str = "/", tls: ssl.SSLContext | None = None
+) -> list[Response]:
+    """Sends more GET requests in a row than the load balancer samples, and returns the responses of the direct ones."""
+    responses = []
+    with contextlib.closing(connect(hosts, ip, name, tls)) as connection:
+        for _ in range(3 * SAMPLES_PER_SECOND):
+            connection.request("GET", path)
+            response = connection.getresponse()
+            responses.append(Response(response.status, response.headers, response.read()))
+    return [response for response in responses if response.is_direct()]
 
 
 def runners(host: Host) -> list[int]:

@@ -9,7 +9,17 @@ import pytest
 
 from hosts import Hosts
 from load import Load
-from routes import HEALTH_PATH, Authority, Connection, fetch, haproxies, require_haproxy, routed_service, secret
+from routes import (
+    HEALTH_PATH,
+    Authority,
+    Connection,
+    direct_responses,
+    fetch,
+    haproxies,
+    require_haproxy,
+    routed_service,
+    secret,
+)
 from support import LONG, arguments_of, binary, require_tool, wait_for
 
 CA = Authority()
@@ -41,7 +51,7 @@ def arrivals(hosts) -> Counter[str]:
 
 
 def is_direct(hosts, name: str) -> bool:
-    return fetch(hosts, hosts.nodes[0].ip, name, tls=TLS).is_direct()
+    return bool(direct_responses(hosts, hosts.nodes[0].ip, name, tls=TLS))
 
 
 def has_drain_timed_out(hosts) -> bool:
@@ -86,6 +96,8 @@ def traffic(hosts, *names: str, may_lose_posts: bool = False) -> Iterator[list[L
 def test_only_idempotent_requests_without_a_response_are_retried(hosts):
     def send(method: str, query: str) -> tuple[int, int]:
         body = b"x" * 1000 if method in ("PUT", "POST", "PATCH") else None
+        # A GET is direct only at a high rate.
+        assert method not in ("GET", "HEAD") or is_direct(hosts, WEB)
         response = fetch(hosts, hosts.nodes[0].ip, WEB, f"/?{query}=503&id={query}", tls=TLS, method=method, body=body)
         return response.status, arrivals(hosts)[f"{method} {query}"]
 

@@ -21,6 +21,7 @@ from routes import (
     PLAIN,
     Authority,
     connect,
+    direct_responses,
     fetch,
     haproxies,
     require_haproxy,
@@ -162,24 +163,29 @@ def test_http_2_and_ipv6_are_served(hosts, tmp_path):
 
 def test_only_a_get_without_a_body_reuses_a_connection_to_the_instance(hosts):
     def is_reused() -> bool:
-        ports = [get(hosts, OPEN).json()["peer_port"] for _ in range(8)]
+        ports = [each.json()["peer_port"] for each in direct_responses(hosts, hosts.nodes[0].ip, OPEN)]
         return len(set(ports)) < len(ports)
 
-    wait_for(lambda: get(hosts, OPEN).is_direct() and is_reused(), "a reused connection")
+    wait_for(is_reused, "a reused connection")
     for method, body in [("GET", b"x"), ("POST", b""), ("DELETE", None)]:
-        assert not get(hosts, OPEN, method=method, body=body).is_direct(), method
+        assert is_reused() and not get(hosts, OPEN, method=method, body=body).is_direct(), method
     counter = r'muster_ingress_responses_total\{(?=.*"open")(?=.*"2xx").*\} (\d+)'
     wait_for(lambda: [int(n) >= 12 for n in re.findall(counter, hosts.nodes[0].get("/metrics"))] == [True], "one total")
 
 
 def test_a_cut_response_without_a_length_does_not_look_complete(hosts):
+    def is_direct() -> bool:
+        return bool(direct_responses(hosts, hosts.nodes[0].ip, SHOP, "/api", TLS))
+
+    def send_until_direct() -> bool:
+        is_direct()
+        assert get(hosts, SHOP, "/api?end=close", tls=TLS).body == b"row"
+        return not is_direct()
+
     url = f"https://{SHOP}/api?end="
-    wait_for(lambda: get(hosts, SHOP, "/api", tls=TLS).is_direct(), "the direct path")
+    wait_for(is_direct, "the direct path")
     # Only the load balancer can signal the cut, so the first such response ends the direct path.
-    wait_for(
-        lambda: curl(hosts, f"{url}close").stdout == "row" and not get(hosts, SHOP, "/api", tls=TLS).is_direct(),
-        "the direct path to end",
-    )
+    wait_for(send_until_direct, "the direct path to end")
     for options in (["--http1.1"], ["--http2"], ["--http2", "-d", "x"]):
         complete = curl(hosts, *options, "-i", f"{url}close")
         assert (complete.returncode, complete.stdout[-3:]) == (0, "row") and "muster" not in complete.stdout, options

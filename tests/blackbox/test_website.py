@@ -88,3 +88,9 @@ def test_check_must_report_a_lasting_disturbance(disturbed, before, during, afte
     samples = {-1: before, 3: [], 15: during, 40: after}
     outcome.judge_check([Verdict(time, frozenset(problems)) for time, problems in samples.items()], start=0)
     assert outcome.check == expected
+
+
+@pytest.mark.long
+def test_heavy_load_causes_no_restart_switchover_or_paused_update():
+    require_programs()
+    subprocess.run([sys.executable, "-m", "website.overload"], cwd=Path(__file__).parent, check=True)

@@ -63,7 +63,8 @@ def measure(events: Sequence[Event], version: Version, installed: Version, out: 
         for event in events:
             log = out / f"{version.name}-{event.name}.log"
             try:
-                if not site:
+                if not site or event.is_first:
+                    cluster.close()
                     print(f"deploying the site on {installed.name}", flush=True)
                     site = Deployment(cluster.enter_context(Servers(installed)), event.setting == "pooled")
                     site.install(declares_databases=installed.name != "0.3.0")

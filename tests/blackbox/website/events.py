@@ -40,6 +40,8 @@ class Event:
     run: Callable[[Trial], None]
     budget: Budget
     setting: Setting = "direct"
+    # Whether it needs a new cluster. A primary does not step down for its disk soon after another instance has failed.
+    is_first: bool = False
 
 
 def rolling_update(trial: Trial) -> None:
@@ -235,7 +237,7 @@ EVENTS = [
     Event("failing-instance", failing_instance, _seconds(INSTANCE_BUDGET)),
     Event("hung-instance", hung_instance, _seconds(INSTANCE_BUDGET)),
     Event("broken-link", broken_link, _seconds(LINK_BUDGET)),
-    Event("full-disk", full_disk, _seconds(DISK_BUDGET)),
+    Event("full-disk", full_disk, _seconds(DISK_BUDGET), is_first=True),
     Event("hung-disk", partial(stalled_disk, None), _seconds(DISK_BUDGET)),
-    Event("slow-disk", partial(stalled_disk, 4), _seconds(DISK_BUDGET)),
+    Event("slow-disk", partial(stalled_disk, 4), _seconds(DISK_BUDGET), is_first=True),
 ]

@@ -113,7 +113,7 @@ fn in_json(kind: &str) -> String {
     }
     let text = match kind {
         "String" | "&'static str" => "text",
-        "u32" | "u64" | "usize" | "i32" | "i64" => "number",
+        "u32" | "u64" | "usize" | "i32" | "i64" | "f64" => "number",
         "[u32; 2]" => "two numbers",
         "bool" => "true or false",
         "Value" => "any",

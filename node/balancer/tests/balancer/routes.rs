@@ -5,7 +5,7 @@ use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use muster_balancer::table::{Backend, Route, RouteId, Table};
+use muster_balancer::table::{Admission, Backend, Route, RouteId, Table};
 use muster_test_support::PATIENCE;
 use socket2::{Domain, SockAddr, SockRef, Socket, Type};
 
@@ -65,9 +65,12 @@ fn a_sticky_request_reaches_the_instance_that_an_earlier_response_has_named() {
     set(&[backend]);
     let response = ask("", 0);
     let tag = response.lines().nth(1).unwrap().strip_prefix("muster-sticky: ").unwrap();
-    set(&[echo(b'a'), backend, echo(b'b')]);
-    for client in 0..20 {
-        assert_eq!(ask(tag, client), "HTTP/1.1 204 No Content\r\n\r\n");
+    let backends = [echo(b'a'), backend, echo(b'b')];
+    for admission in [Admission::Ready, Admission::Fallback] {
+        set(&backends.map(|backend| Backend { admission, ..backend }));
+        for client in 0..20 {
+            assert_eq!(ask(tag, client), "HTTP/1.1 204 No Content\r\n\r\n");
+        }
     }
 }
 

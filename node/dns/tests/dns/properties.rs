@@ -77,6 +77,10 @@ proptest! {
                 cluster.placements("web", index)[0].observed.state = InstanceState::Unhealthy;
             }
         }
+        if ready.is_empty() {
+            // All of them only fail their health checks.
+            ready.extend((1..=healthy.len()).map(|host| format!("10.0.0.{host}")));
+        }
         let message = if is_srv {
             query("_http._tcp.web.service.muster", Rtype::SRV, udp_bytes)
         } else {

@@ -338,7 +338,7 @@ pub fn put_secret() -> impl Strategy<Value = PutSecret> {
     })
 }
 
-/// Returns a report with one problem for each text.
+/// Returns a report with one problem for each text. From three texts on, it also has failing instances.
 pub fn host_report(texts: Vec<String>) -> std::sync::Arc<muster_core::problem::HostReport> {
     let service = muster_core::id::ServiceName::new("db").expect("a name");
     let problem = |(at, text): (usize, String)| muster_core::problem::Problem {
@@ -347,14 +347,15 @@ pub fn host_report(texts: Vec<String>) -> std::sync::Arc<muster_core::problem::H
         message: text,
     };
     let guard_version = texts.first().cloned().unwrap_or_default();
-    let failing = (0..).zip([None, Some(2)]).take(texts.len() / 2).map(|(index, suspect_errors)| {
-        let slot = muster_core::id::SlotId { service: service.clone(), index };
-        muster_core::problem::FailingInstance {
-            slot,
-            generation: muster_core::id::Generation(7),
-            suspect_errors,
-        }
-    });
+    let failing =
+        (0..).zip([None, Some(2)]).take(texts.len().saturating_sub(2)).map(|(index, suspect_errors)| {
+            let slot = muster_core::id::SlotId { service: service.clone(), index };
+            muster_core::problem::FailingInstance {
+                slot,
+                generation: muster_core::id::Generation(7),
+                suspect_errors,
+            }
+        });
     muster_core::problem::HostReport {
         guard_version,
         failing_instances: failing.collect(),

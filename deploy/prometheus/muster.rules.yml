@@ -357,7 +357,7 @@ groups:
           summary: "A route of {{ $labels.service }} has no ready instance"
           description: "'musterctl check' shows the cause. Follow /usr/share/doc/muster/docs/runbooks/ingress.md."
       - alert: MusterRouteFailing
-        expr: max by (cluster, service) (muster_problem{kind="route_failing"}) > 0
+        expr: max by (cluster, service) (muster_health{kind="route_failing"} and on (cluster, instance) muster_raft_is_leader == 1) > 0
         for: 1m
         labels: { severity: critical }
         annotations:

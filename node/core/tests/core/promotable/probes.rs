@@ -3,6 +3,7 @@
 use muster_core::probe::{Outcome, Probe, kind};
 use muster_core::problem::HostReport;
 use muster_core::promotion::probes::STEP_DOWN_PAUSE;
+use muster_core::state::features;
 
 use super::*;
 
@@ -81,6 +82,18 @@ fn a_standby_with_a_failed_probe_loses_a_tie() {
     fail(&mut world, 1, &[Probe::of(kind::WRITE, &name("db"))]);
     lose(&mut world, 0);
     assert_eq!(settle(&mut world).0, [2]);
+}
+
+#[test]
+fn a_stuck_replay_loses_a_tie_only_when_all_agents_know_that_probe() {
+    for (level, winner) in [(features::LEVEL_15_PROBES, 1), (features::LEVEL_16_LOG_BOUNDS, 2)] {
+        let mut world = World::with_features(3, 3, level);
+        world.put(database(3)).reply.unwrap();
+        settle(&mut world);
+        fail(&mut world, 1, &[Probe::of(kind::REPLAY, &name("db"))]);
+        lose(&mut world, 0);
+        assert_eq!(settle(&mut world).0, [winner], "at level {level}");
+    }
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! A standby that receives WAL and does not replay it: reports that, and keeps it from blocking an election (P17).
 
+use std::path::Path;
 use std::time::Duration;
 
 use muster_core::promotion::{Directive, Position};
@@ -71,13 +72,7 @@ impl Postgres {
             self.session.rows(END_RECEIVER).await?;
         } else if replayed < received || !status.text("wait_event").is_empty() {
             // After a wait and after each record, the startup process reloads its configuration before it can start a receiver.
-            self.replay.bound = match self.replay.streamed {
-                // Without its agent, the server can have followed its upstream to a later timeline. The history file arrives first.
-                Some(timeline) if !history::has_later(&self.layout.wal(), timeline)? => {
-                    Some(Position { timeline, offset: received.max(replayed) })
-                }
-                Some(_) | None => None,
-            };
+            self.replay.bound = bound(&self.layout.wal(), self.replay.streamed, received.max(replayed))?;
         }
         let Some(startup) = status.number("pid").map(Pid::from_raw) else { return Ok(()) };
         let (activity, now) = (process_tree::activity_if_idle(startup), task_clock::now());
@@ -91,5 +86,25 @@ impl Postgres {
             let _already_gone = kill(startup, Signal::SIGKILL);
         }
         Ok(())
+    }
+}
+
+/// The end of the received WAL, if its timeline is known. Without its agent, a server can follow its upstream to a later timeline than
+/// `streamed`. The history file of that timeline arrives before its WAL.
+fn bound(wal: &Path, streamed: Option<u64>, offset: u64) -> Result<Option<Position>, Error> {
+    let Some(timeline) = streamed else { return Ok(None) };
+    Ok((!history::has_later(wal, timeline)?).then_some(Position { timeline, offset }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn there_is_no_bound_if_the_server_may_have_received_a_later_timeline() {
+        let wal = tempfile::tempdir().unwrap();
+        std::fs::write(wal.path().join("00000003.history"), "").unwrap();
+        let bounds = [Some(3), Some(2), None].map(|streamed| bound(wal.path(), streamed, 9).unwrap());
+        assert_eq!(bounds, [Some(Position { timeline: 3, offset: 9 }), None, None]);
     }
 }

@@ -168,7 +168,7 @@ fn kill_guard(cluster: &mut Cluster) -> Played {
 }
 
 fn reload_guard(cluster: &mut Cluster) -> Played {
-    let scene = Scene::open(cluster, "guard-anew")?;
+    let scene = Scene::open(cluster, "new-guard")?;
     let run = scene.run()?;
     let host = scene.cluster.host(&run.node)?;
     let before = host.guard_pid();
@@ -180,10 +180,10 @@ fn reload_guard(cluster: &mut Cluster) -> Played {
         return Err(HarnessError::broken("the guard is another process than before"));
     }
     wait::pass(AWAY);
-    scene.cluster.uninterrupted("guard-anew", &run)?;
+    scene.cluster.uninterrupted("new-guard", &run)?;
     // The state that was handed over is usable: the new binary can still move the service away.
     let to = scene.cluster.others(&[&run.node]).swap_remove(0);
-    scene.cluster.api().move_service("guard-anew", &to, false)?;
+    scene.cluster.api().move_service("new-guard", &to, false)?;
     scene.moved(&run, "moved after that")?;
     scene.close()
 }

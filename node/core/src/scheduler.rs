@@ -5,8 +5,9 @@
 //!   State ─▶ PlanContext (a copy, validated by apply) ◀── until nothing changes ───┘ ─▶ failback ─▶ Plan
 //! ```
 //! Each pass runs a [`query`](placement_query::PlacementQuery): filters reject nodes with a reason, and scores rank the rest.
-//! The same state and time always produce the same plan. Applying a plan leaves nothing to plan, with one exception: an
-//! instance with affinity to a service that moves in the same plan follows it in the next plan.
+//! The same state and time always produce the same plan. Applying a plan leaves nothing to plan, with two exceptions. An
+//! instance with affinity to a service that moves in the same plan follows it in the next plan. An instance that a plan still
+//! places in the way of a higher-priority one after [`MAX_REPETITIONS`] is preempted by the next plan.
 
 mod backoff;
 mod blocked;
@@ -46,7 +47,7 @@ use crate::id::SessionId;
 use crate::plan::Plan;
 use crate::state::State;
 use crate::time::Timestamp;
-use plan_context::PlanContext;
+use plan_context::{PlanContext, Reservations};
 
 pub(crate) use fit::Fit;
 pub(crate) use group::named_by;
@@ -78,6 +79,8 @@ pub use survive::{MAX_COMBINATIONS, Survival, survive};
 
 /// Each pass builds on the previous ones; the longest chains follow `with` from service to service.
 const MAX_PASSES: usize = 64;
+/// Each repetition costs a whole plan, and may find only one more node to reserve.
+const MAX_REPETITIONS: usize = 2;
 
 /// Computes the actions that are due now. The plan is empty if the cluster is in its desired state or has to wait; see
 /// [`next_wakeup`].
@@ -86,6 +89,16 @@ pub fn plan(state: &State, now: Timestamp) -> Plan {
     let mut context = PlanContext::new(state, now);
     if !state.is_held() {
         run_passes(&mut context);
+    }
+    // Otherwise the next plan would preempt an instance that this one starts.
+    let mut reservations = Reservations::new();
+    for _ in 0..MAX_REPETITIONS {
+        if context.kept_too_late.is_empty() {
+            break;
+        }
+        reservations.append(&mut context.kept_too_late);
+        context = PlanContext::new(state, now);
+        run_passes_with(&mut context, reservations.clone());
     }
     context.into_plan(state.topology)
 }
@@ -119,6 +132,17 @@ fn run_passes(context: &mut PlanContext<'_>) {
         moves::fail_back(context);
         needful(context);
     });
+}
+
+/// Runs the passes with nodes that are reserved from the start, and then without, because the reservations may have become
+/// unnecessary. Only then is an instance preempted.
+fn run_passes_with(context: &mut PlanContext<'_>, reservations: Reservations) {
+    context.keep_early(reservations);
+    context.stops_nobody = true;
+    run_passes(context);
+    context.keep_early(Reservations::new());
+    context.stops_nobody = false;
+    run_passes(context);
 }
 
 /// A single pass over the work queue only, for callers that know that all other slots are settled.

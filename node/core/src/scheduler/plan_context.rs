@@ -32,6 +32,9 @@ use crate::time::Timestamp;
 /// Node losses within this period count together for mass-failure protection; older ones no longer count.
 pub const BRAKE_HOLDS: Duration = Duration::from_secs(600);
 
+/// The nodes that are reserved for a vacant slot, with that slot's priority.
+pub(super) type Reservations = BTreeMap<NodeId, (u32, SlotId)>;
+
 /// A working copy of the state, with caches for filters and scores.
 pub(super) struct PlanContext<'a> {
     /// The input state. Steps change neither nodes nor sessions, so those are read from here.
@@ -53,8 +56,11 @@ pub(super) struct PlanContext<'a> {
     pub(super) brake_is_on: bool,
     pub(super) work_queue: WorkQueue,
     steps: Vec<Action>,
-    /// The nodes that are reserved for a vacant slot, with that slot's priority.
-    kept: BTreeMap<NodeId, (u32, SlotId)>,
+    kept: Reservations,
+    /// The reservations that hold from the start of each pass.
+    kept_early: Reservations,
+    /// The reservations that came after this plan had placed one of their victims on the node.
+    pub(super) kept_too_late: Reservations,
     /// The name of the node that was just lost, and the exclusive slots that its loss freed.
     pub(super) freed: Option<(String, BTreeSet<SlotId>)>,
     /// If set, capacity is reserved but no instance is preempted.
@@ -98,7 +104,9 @@ impl<'a> PlanContext<'a> {
             brake_is_on: is_brake_on(given, now),
             work_queue,
             steps: Vec::new(),
-            kept: BTreeMap::new(),
+            kept: Reservations::new(),
+            kept_early: Reservations::new(),
+            kept_too_late: Reservations::new(),
             freed: None,
             stops_nobody: false,
             blocked: None,
@@ -124,7 +132,16 @@ impl<'a> PlanContext<'a> {
     }
 
     pub(super) fn forget_kept(&mut self) {
-        self.kept.clear();
+        self.kept.clone_from(&self.kept_early);
+    }
+
+    pub(super) fn keep_early(&mut self, reservations: Reservations) {
+        self.kept_early = reservations;
+    }
+
+    /// Whether this plan has made the placement.
+    pub(super) fn is_planned(&self, generation: Generation) -> bool {
+        generation.0 == self.state.revision.0
     }
 
     pub(super) fn keeps_any(&self) -> bool {

@@ -102,6 +102,9 @@ pub(super) fn preempt_for(context: &mut PlanContext<'_>, victims: &mut Option<Vi
     if context.stops_nobody {
         return;
     }
+    if offer.leaves.iter().filter_map(|victim| victim.runs).any(|generation| context.is_planned(generation)) {
+        context.kept_too_late.entry(offer.node).or_insert_with(|| (priority, slot.clone()));
+    }
     for victim in &offer.leaves {
         if let Some(generation) = victim.runs {
             context.revoke(

@@ -136,3 +136,14 @@ def test_a_broken_link_is_named_and_avoided(hosts):
         assert not [each for each in load.failures if each.started > since], load.summary()
         first.run("nft", "delete table inet t")
         wait_for(lambda: not problems(hosts, "link_broken"), "the problem to end")
+
+
+def test_a_busy_instance_stays_ready_and_a_hung_one_does_not(hosts):
+    hosts.apply(service(hosts, "4").replace('timeout = "5s"', 'timeout = "1s"'))
+    cursor = hosts.ctl_lines("events", "--limit", "1")[-1]["cursor"]
+    (journal := hosts.dir / "journal").touch()
+    with fault(hosts, "/ready?seconds=1.5&id=late", "n2"):
+        wait_for(lambda: journal.read_text().count("late") > 6, "twice the number of failures that is allowed")
+        assert not [each for each in hosts.ctl_lines("events", "--after", cursor) if each["kind"] == "InstanceChanged"]
+    with fault(hosts, "/ready?seconds=60", "n2"):
+        wait_for(lambda: instances(hosts, "state") == ["running", "unhealthy"], "one unhealthy instance")

@@ -1,6 +1,7 @@
 //! Health checks: one watcher for each running task that has a check. A watcher reports only changes; the life cycle
 //! decides how to react.
 
+mod overdue;
 mod probe;
 mod target;
 
@@ -15,6 +16,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
+use self::overdue::OverdueRequests;
 pub use self::target::Target;
 use crate::driver::{Driver, TaskId};
 use muster_base::clock;
@@ -142,12 +144,16 @@ struct Watcher {
 impl Watcher {
     async fn run(self, mut is_suspended: watch::Receiver<bool>) {
         let mut tally = Tally::new(&self.spec, self.was_healthy, clock::monotonic());
-        let mut due = None;
+        let (mut due, mut overdue) = (None, OverdueRequests::default());
         loop {
+            // A starting instance has no traffic that could explain a late response.
+            if tally.healthy.is_none() {
+                overdue = OverdueRequests::default();
+            }
             let checked = tokio::select! {
                 biased;
                 changed = is_suspended.changed() => if changed.is_ok() { None } else { return },
-                checked = self.check_at(due) => Some(checked),
+                checked = self.check_at(due, &mut overdue) => Some(checked),
             };
             let Some((began, result)) = checked else {
                 let since = clock::monotonic();
@@ -156,6 +162,7 @@ impl Watcher {
                 }
                 let now = clock::monotonic();
                 tally.exclude(now - since);
+                overdue = OverdueRequests::default();
                 // A virtual IP is restored shortly after the resume.
                 due = Some(now + tally.pace(now));
                 continue;
@@ -175,12 +182,16 @@ impl Watcher {
     }
 
     /// Runs one check, immediately unless `due` is given. Returns when it began, and its result.
-    async fn check_at(&self, due: Option<Instant>) -> (Instant, Option<Result<(), String>>) {
+    async fn check_at(
+        &self,
+        due: Option<Instant>,
+        overdue: &mut OverdueRequests,
+    ) -> (Instant, Option<Result<(), String>>) {
         if let Some(due) = due {
             tokio::time::sleep_until(due).await;
         }
         let began = clock::monotonic();
-        (began, probe::probe(&self.spec, &self.target, &self.id, self.driver.as_ref()).await)
+        (began, probe::probe(&self.spec, &self.target, &self.id, self.driver.as_ref(), overdue).await)
     }
 }
 

@@ -7,6 +7,7 @@ use muster_guard::protocol::ExitHow;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use super::overdue::OverdueRequests;
 use super::target::{Target, Visitor};
 use crate::driver::{Driver, DriverError, TaskId};
 
@@ -24,6 +25,7 @@ pub(super) async fn probe(
     target: &Target,
     id: &TaskId,
     driver: &dyn Driver,
+    overdue: &mut OverdueRequests,
 ) -> Option<Health> {
     match &spec.check {
         Check::Tcp(address) => {
@@ -36,7 +38,9 @@ pub(super) async fn probe(
         }
         Check::Path(path) => {
             let url = format!("http://{}{path}", target.address?);
-            let result = visit(&url, target.visitor.as_ref(), spec.timeout).await;
+            let (requested, visitor) = (url.clone(), target.visitor.clone());
+            let request = async move { visit(&requested, visitor.as_ref()).await };
+            let result = overdue.run(request, spec.timeout).await;
             Some(result.map_err(|why| format!("GET {}: {why}", without_secrets(&url))))
         }
         Check::Exec(argv) => exec(driver, id, argv, spec.timeout).await,
@@ -58,8 +62,11 @@ fn without_secrets(url: &str) -> String {
 }
 
 async fn within<T>(limit: Duration, work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
-    let too_slow = || Err(format!("no response within {} ms", limit.as_millis()));
-    tokio::time::timeout(limit, work).await.unwrap_or_else(|_| too_slow())
+    tokio::time::timeout(limit, work).await.unwrap_or_else(|_| Err(no_response(limit)))
+}
+
+pub(super) fn no_response(limit: Duration) -> String {
+    format!("no response within {} ms", limit.as_millis())
 }
 
 async fn tcp(address: &str) -> Result<(), String> {
@@ -83,8 +90,8 @@ async fn http(url: &str, visitor: Option<&Visitor>, limit: Duration) -> Health {
 }
 
 /// `health.path`.
-async fn visit(url: &str, visitor: Option<&Visitor>, limit: Duration) -> Health {
-    let response = within(limit, get(url, visitor, visitor.is_some())).await?;
+async fn visit(url: &str, visitor: Option<&Visitor>) -> Health {
+    let response = get(url, visitor, visitor.is_some()).await?;
     let public_url = visitor.filter(|visitor| visitor.is_https).zip(HttpTarget::parse(url));
     let public_url = public_url.map(|(visitor, target)| format!("https://{}{}", visitor.host, target.path));
     if public_url.is_some() && response.location == public_url {
@@ -297,7 +304,7 @@ mod tests {
             ("500 Error", "200 OK", [false, true]),
         ] {
             let url = application(to_others, to_visitors).await;
-            let results = [http(&url, Some(&visitor), LIMIT).await, visit(&url, Some(&visitor), LIMIT).await];
+            let results = [http(&url, Some(&visitor), LIMIT).await, visit(&url, Some(&visitor)).await];
             assert_eq!(results.map(|result| result.is_ok()), expected, "{to_others}, {to_visitors}");
         }
         assert_eq!(http(&application(TO_HTTPS, "500 Error").await, None, LIMIT).await, Ok(()));
@@ -326,7 +333,8 @@ mod tests {
                 start_timeout: None,
                 restart_after: None,
             };
-            probe(&spec, &Target::default(), &task(), &Checks::default()).await.unwrap()
+            let overdue = &mut OverdueRequests::default();
+            probe(&spec, &Target::default(), &task(), &Checks::default(), overdue).await.unwrap()
         };
         assert_eq!(try_it(Check::Tcp(address.to_string())).await, Ok(()));
         drop(listener);

@@ -67,7 +67,7 @@ def measure(events: Sequence[Event], version: Version, installed: Version, out: 
                     cluster.close()
                     print(f"deploying the site on {installed.name}", flush=True)
                     site = Deployment(cluster.enter_context(Servers(installed)), event.setting == "pooled")
-                    site.install(declares_databases=installed.name != "0.3.0")
+                    site.install(installed)
                 trial = Trial(site, version)
                 event.run(trial)
                 log.write_text(site.servers.logs())

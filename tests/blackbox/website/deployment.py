@@ -11,7 +11,7 @@ from postgres_disks import BIN
 from routes import Authority
 from support import REPOSITORY, wait_for
 from website.servers import Server, Servers
-from website.software import SOURCE, VENV
+from website.software import SOURCE, VENV, Version
 
 HOST = "site.test"
 APPLICATION = ("web", "worker")
@@ -41,8 +41,11 @@ class Deployment:
             database, self._services["pool"] = tomllib.loads(example)["service"]
             self._services["db"]["task"].append(database["task"][-1])
 
-    def install(self, declares_databases: bool) -> None:
-        """Starts all services. Without `declares_databases`, it avoids the keys that 0.3.0 lacks."""
+    def install(self, version: Version) -> None:
+        """Starts all services, without the keys that the installed version lacks."""
+        declares_databases = version.name != "0.3.0"
+        if version.name in ("0.3.0", "0.4.0"):
+            self._services["web"]["task"][0]["health"] = {"http": "http://127.0.0.1:8080/health/"}
         values = {name: secrets.token_hex() for name in ("db-replication", "redis-password", "gate-password")}
         values |= {"db-password": self._password, "certificate": self.authority.issue(HOST)}
         for name, value in values.items():

@@ -49,9 +49,10 @@ def main() -> int:
     os.umask(0o022)
     software.install_python_packages()
     make_mounts_private()
-    with Servers(software.current()) as servers, ThreadPoolExecutor(CLIENTS) as threads:
+    version = software.current()
+    with Servers(version) as servers, ThreadPoolExecutor(CLIENTS) as threads:
         site, stopping = Deployment(servers, pooled=False), threading.Event()
-        site.install(declares_databases=True)
+        site.install(version)
         site.wait_recovered()
         cursor = servers.ctl_lines("events", "--limit", "1")[-1]["cursor"]
         visitors = Visitors(servers.client, site.authority.context())

@@ -211,8 +211,9 @@ impl Pool {
     fn eject(&mut self, fault: Fault, now: Instant) -> Vec<(MemberId, Fault)> {
         let mut found = Vec::new();
         let mut all = None;
-        let busy =
-            self.ready.iter().filter(|id| self.members[**id].responses.errors.last(WINDOW).total() > 0);
+        // No instance is compared with one that is set aside, even if that one has recent responses.
+        let ready = self.ready.iter().map(|id| &self.members[*id].responses);
+        let busy = ready.filter(|it| it.ejection.is_none() && it.errors.last(WINDOW).total() > 0);
         let is_only_busy_member = busy.count() == 1;
         for id in self.ready.clone() {
             let own = self.members[id].responses.history(fault).last(WINDOW);

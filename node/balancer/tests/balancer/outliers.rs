@@ -185,6 +185,21 @@ fn a_single_instance_is_compared_with_the_urls_that_its_predecessor_served() {
 }
 
 #[test]
+fn a_new_instance_is_judged_while_its_only_sibling_is_set_aside() {
+    for (url, expected) in [(HOME, Some(Fault::Errors)), (BROKEN_URL, None)] {
+        let mut site = Site::new(&[1, 2], 1);
+        site.visit(20, |_| OK);
+        while site.ejected.is_empty() {
+            site.visit(1, failing(&[2], Outcome::Stalled));
+        }
+        site.place(&[2, 3]);
+        (0..10).for_each(|_| site.request(url, failing(&[3], ERROR)));
+        site.tick();
+        assert_eq!(site.reports().iter().find(|it| it.generation == 3).and_then(|it| it.fault), expected);
+    }
+}
+
+#[test]
 fn the_first_errors_of_a_new_instance_make_it_a_suspect() {
     let mut site = Site::new(&[1], 1);
     site.visit(10, |_| OK);

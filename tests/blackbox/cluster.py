@@ -38,9 +38,12 @@ def environment() -> dict[str, str]:
     return {name: value for name, value in os.environ.items() if not name.startswith("MUSTER_") and name != "COLUMNS"}
 
 
-def run(*command: str | Path, input: str = "", check: bool = True) -> subprocess.CompletedProcess[str]:
+def run(
+    *command: str | Path, input: str = "", check: bool = True, variables: dict[str, str] | None = None
+) -> subprocess.CompletedProcess[str]:
     """Runs a program to its end. With `check`, a failure raises an AssertionError that contains its output."""
-    done = subprocess.run(command, input=input, capture_output=True, text=True, env=environment(), timeout=3 * TIMEOUT)
+    env = environment() | (variables or {})
+    done = subprocess.run(command, input=input, capture_output=True, text=True, env=env, timeout=3 * TIMEOUT)
     return _succeeded(done) if check else done
 
 
@@ -310,6 +313,7 @@ class Cluster:
         context: Path | None = None,
         node: Node | None = None,
         once: bool = False,
+        variables: dict[str, str] | None = None,
     ) -> subprocess.CompletedProcess[str]:
         """Runs `musterctl`, and returns its exit status and output.
 
@@ -319,7 +323,8 @@ class Cluster:
         limit = [] if "--timeout" in arguments else ["--timeout", f"{TIMEOUT:g}s"]
         deadline = time.monotonic() + (0 if once else TIMEOUT)
         while True:
-            done = run(*self.command(*limit, *arguments, context=context, node=node), input=input, check=False)
+            command = self.command(*limit, *arguments, context=context, node=node)
+            done = run(*command, input=input, check=False, variables=variables)
             is_refused = done.returncode == 107 and any(code in done.stderr for code in TRANSIENT_REFUSALS)
             if not is_refused or time.monotonic() > deadline:
                 return _succeeded(done) if check else done

@@ -41,6 +41,14 @@ def _restoring_namespace() -> Iterator[None]:
             _check(_libc.setns(original.fileno(), _CLONE_NEWNET))
 
 
+@contextlib.contextmanager
+def entered(path: str) -> Iterator[None]:
+    """Moves the calling thread into the network namespace with this path."""
+    with _restoring_namespace(), open(path, "rb") as namespace:
+        _check(_libc.setns(namespace.fileno(), _CLONE_NEWNET))
+        yield
+
+
 def require_namespaces() -> None:
     """Skips the test unless this process can create network namespaces."""
     require_tool("ip")

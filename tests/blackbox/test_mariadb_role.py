@@ -67,6 +67,23 @@ def test_the_timeouts_of_the_user_override_the_defaults(pair):
     assert pair.sql(STANDBY, "SHOW STATUS LIKE 'Slave_heartbeat_period'")[1] == "2.000"
 
 
+def test_only_a_complete_dump_of_the_primary_is_loaded(pair):
+    def load(number, text, *options):
+        (pair.dir / str(number)).mkdir(exist_ok=True)
+        command = pair.role(number, "load", f"--defaults-file={pair.dir}/my.cnf", *options)
+        return pair.network.run(*command, input=text, check=False)
+
+    assert "not the primary" in pair.network.run(*pair.role(STANDBY, "dump"), check=False).stderr
+    dump = pair.network.run(*pair.role(PRIMARY, "dump")).stdout
+    assert "outside the data directory" in load(3, dump, f"--innodb_undo_directory={pair.dir}").stderr
+    assert "was not written by" in load(3, "").stderr
+    assert "the dump is incomplete" in load(3, dump.partition("-- Current Database: `shop`")[0]).stderr
+    assert "not empty" in load(3, dump).stderr
+    done = load(4, dump)
+    assert done.returncode == 0, done.stderr
+    assert (pair.dir / "4/shop/item.ibd").exists() and not (pair.dir / "4/muster/timeline.ibd").exists()
+
+
 def test_a_commit_whose_confirmation_was_lost_ends_after_a_reconnection(pair):
     network = pair.network
     network.run("nft", "add rule inet t i tcp dport 3306 drop")

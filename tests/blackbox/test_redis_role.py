@@ -43,3 +43,28 @@ def test_the_timeouts_of_the_user_override_the_defaults(tmp_path_factory, settin
         wait_for(lambda: run(*query, "port", check=False).returncode == 0, "the server to listen")
         for name, value in {"tcp-keepalive": "8", "repl-timeout": timeout, "repl-ping-replica-period": "7"}.items():
             assert run(*query, name).stdout.split() == [name, value]
+
+
+@pytest.mark.parametrize("diskless", ["yes", "no"])
+def test_only_a_complete_dump_of_the_primary_is_loaded(tmp_path_factory, diskless):
+    def role(data, *arguments, password="new", empty=""):
+        variables = f"DATA={data} EMPTY={empty} TIMELINE=7 CONFIRMED_BY=0 PRIMARY= INSTANCE=1".split()
+        script = REPOSITORY / "deploy/roles/redis"
+        return ["env", f"REDIS_PASSWORD={password}", *(f"MUSTER_{each}" for each in variables), script, *arguments]
+
+    cli = require_tool("redis-cli")
+    old, new = tmp_path_factory.mktemp("r"), tmp_path_factory.mktemp("r")
+    server = ["server", "--port", "0", "--repl-diskless-sync", diskless]
+    with background(role(old, *server, password="old", empty="1"), old / "log"):
+        wait_for(lambda: run(*role(old, "status", password="old")), "the server")
+        assert "not the primary" in run(*role(old, "dump", password="old"), check=False).stderr
+        run(*role(old, "promote", password="old"))
+        run(cli, "-s", old / "muster.sock", "-a", "old", "SET", "item", "apple")
+        dump = subprocess.check_output(role(old, "dump", password="old"), timeout=TIMEOUT)
+    for damaged in (b"", dump[:-45], dump.replace(b"apple", b"apply")):
+        assert subprocess.run(role(tmp_path_factory.mktemp("r"), "load"), input=damaged).returncode == 1
+    subprocess.run(role(new, "load"), input=dump, check=True, timeout=TIMEOUT)
+    assert "not empty" in run(*role(new, "load"), check=False).stderr
+    with background(role(new, *server), new / "log"):
+        assert wait_for(lambda: run(*role(new, "status")).stdout, "the restored server") == "0 0\n"
+        assert run(cli, "-s", new / "muster.sock", "-a", "new", "GET", "item").stdout == "apple\n"

@@ -23,8 +23,8 @@ from support import TIMEOUT, free_port, require_tool, wait_for
 
 BUCKET = "backups"
 REGION = "us-east-1"
+WEED = "/var/tmp/muster-seaweedfs/bin/weed"
 
-_WEED = "/var/tmp/muster-seaweedfs/bin/weed"
 _S3_PORT = 8333
 _FILER_PORT = 8888
 _DIRECTORY_MODE = 1 << 31
@@ -51,6 +51,7 @@ class S3Store:
         self.ip, self.port = ip, free_port()
         self.url = f"https://{ip}:{self.port}/{BUCKET}"
         self.key, self.second_key, self.read_only_key = Key(), Key(), Key()
+        self._revoked: set[Key] = set()
         self._network = namespace
         self._listener: socket.socket | None = None
         self._connections: set[socket.socket] = set()
@@ -69,8 +70,8 @@ class S3Store:
             self.ca_file, self.data_dir = self.dir / "ca.pem", self.dir / "data"
             self._namespace = stack.enter_context(contextlib.closing(Namespace()))
             self._namespace.ip("link set lo up")
-            stack.enter_context(self._namespace.background(self._configure(), self.dir / "log", cwd=self.dir, env={}))
-            wait_for(self._create_bucket, "SeaweedFS to start", 3 * TIMEOUT)
+            self._command, self._server = self._configure(), stack.enter_context(contextlib.ExitStack())
+            self._start()
             stack.callback(self.stop)
             self.resume()
             self._cleanup = stack.pop_all()
@@ -113,6 +114,18 @@ class S3Store:
         self._network = namespace
         self.resume()
 
+    def accepts(self, key: Key) -> bool:
+        """Tells whether a key can list the bucket."""
+        options = ["--aws-sigv4", f"aws:amz:{REGION}:s3", "--cacert", str(self.ca_file), "--noproxy", "*"]
+        url, user = f"https://localhost:{_S3_PORT}/{BUCKET}", f"user = {key.id}:{key.secret}"
+        return "ListBucketResult" in self._namespace.run("curl", "--config", "-", *options, url, input=user).stdout
+
+    def revoke(self, key: Key) -> None:
+        """Restarts the server, which then refuses this key."""
+        self._revoked.add(key)
+        self._server.close()
+        self._start()
+
     def objects(self, directory: str = "") -> list[str]:
         """Lists the objects below a directory. Like `read`, `write` and `delete`, it also works during an outage."""
         found = []
@@ -133,12 +146,7 @@ class S3Store:
         """Deletes an object, or a directory with its objects."""
         self._request("DELETE", f"{path}?recursive=true")
 
-    def _configure(self) -> list[str]:
-        """Writes the server's files, and returns its command line."""
-        # pgBackRest 2.45 compares an IP address with the DNS names.
-        names = f"subjectAltName=IP:{self.ip},DNS:{self.ip},DNS:localhost"
-        request = f"req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=store -addext {names}"
-        run("openssl", *request.split(), "-keyout", self.dir / "key.pem", "-out", self.ca_file)
+    def _start(self) -> None:
         identities = [
             {
                 "name": f"user{number}",
@@ -146,14 +154,24 @@ class S3Store:
                 "actions": ["Read", "List"] + ([] if key is self.read_only_key else ["Write"]),
             }
             for number, key in enumerate((self.key, self.second_key, self.read_only_key))
+            if key not in self._revoked
         ]
         (self.dir / "s3.json").write_text(json.dumps({"identities": identities}))
+        self._server.enter_context(self._namespace.background(self._command, self.dir / "log", cwd=self.dir, env={}))
+        wait_for(self._create_bucket, "SeaweedFS to start", 3 * TIMEOUT)
+
+    def _configure(self) -> list[str]:
+        """Writes the server's files, and returns its command line."""
+        # pgBackRest 2.45 compares an IP address with the DNS names.
+        names = f"subjectAltName=IP:{self.ip},DNS:{self.ip},DNS:localhost"
+        request = f"req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=store -addext {names}"
+        run("openssl", *request.split(), "-keyout", self.dir / "key.pem", "-out", self.ca_file)
         self.data_dir.mkdir()
         options = f"""server -dir={self.data_dir} -ip=127.0.0.1 -master.telemetry=false -master.peers=none
             -master.volumeSizeLimitMB=500 -volume.max=200 -filer.localSocket={self.dir}/filer.sock
             -s3 -s3.localSocket={self.dir}/s3.sock -s3.config=s3.json -s3.port.iceberg=0
             -s3.cert.file=ca.pem -s3.key.file=key.pem"""
-        return [require_tool(_WEED), *options.split()]
+        return [require_tool(WEED), *options.split()]
 
     def _create_bucket(self) -> bool:
         self._namespace.connect("127.0.0.1", _S3_PORT).close()

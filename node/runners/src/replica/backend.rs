@@ -7,6 +7,7 @@ use std::path::Path;
 use muster_core::promotion::instance::Sample;
 use muster_core::promotion::upgrade::UpgradeReport;
 use muster_core::promotion::{Activity, Directive, MemberId, Position, Report};
+use muster_core::repository::ArchiveReport;
 use muster_core::time::Timestamp;
 use tokio::sync::watch;
 
@@ -55,7 +56,7 @@ pub struct Observation {
     pub sample: Sample,
     /// Advice for the operator.
     pub message: Option<String>,
-    /// A fault that needs an operator, such as an invalid parameter or a failing archive.
+    /// A fault that needs an operator, such as an invalid parameter.
     pub problem: Option<String>,
     /// See [`Response::doubt`].
     pub doubt: Option<String>,
@@ -145,6 +146,11 @@ pub trait Backend {
     /// [`Report::time_lags`] at the latest measurement.
     fn time_lags(&self) -> BTreeMap<MemberId, u64> {
         BTreeMap::new()
+    }
+
+    /// [`Report::archive`] at the latest measurement.
+    fn archive(&self) -> Option<ArchiveReport> {
+        None
     }
 
     /// The commit time of the last transaction that a standby had replayed at its response or at the latest measurement.

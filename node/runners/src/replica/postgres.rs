@@ -6,6 +6,7 @@
 mod adopt;
 mod archive;
 mod archiver;
+pub(crate) mod backup;
 mod collations;
 mod config;
 mod copy;
@@ -14,7 +15,7 @@ mod delay;
 mod health;
 mod history;
 mod lag;
-mod lock_file;
+pub(super) mod lock_file;
 mod passwords;
 mod pgbackrest;
 mod primary;
@@ -45,6 +46,7 @@ use std::time::Duration;
 
 use muster_core::promotion::upgrade::UpgradeReport;
 use muster_core::promotion::{Activity, Directive, MemberId, Password, Position, Report};
+use muster_core::repository::ArchiveReport;
 use muster_core::spec::PostgresSpec;
 use muster_core::time::Timestamp;
 use muster_guard::atomic_file::{self, Durability, Readers};
@@ -53,7 +55,7 @@ use tokio::sync::watch;
 
 use super::backend::{Backend, Error, Observation, Progress, Response};
 use super::external::External;
-use super::probes::Outcomes;
+use super::probes::{Outcomes, Test};
 use super::process::Server;
 use super::{Config, PASSWORD_VARIABLE, SUPERUSER_PASSWORD_VARIABLE, data_dir, say};
 use crate::task_clock;
@@ -122,6 +124,7 @@ pub struct Postgres {
     replay: replay::State,
     session_probe: session_probe::State,
     primary: primary::State,
+    archive: archive::status::State,
     archiver: archiver::State,
     health: health::State,
     retention: retention::State,
@@ -178,6 +181,7 @@ impl Postgres {
             replay: replay::State::default(),
             session_probe: session_probe::State::default(),
             primary: primary::State::default(),
+            archive: archive::status::State::default(),
             archiver: archiver::State::default(),
             health: health::State::default(),
             retention: retention::State::default(),
@@ -271,6 +275,7 @@ impl Backend for Postgres {
     }
 
     async fn detach(&mut self, directive: &Directive) -> Result<Response, Error> {
+        self.probe_archive(directive, false);
         Ok(Response { position: self.stop_receiving(directive).await?, doubt: None })
     }
 
@@ -300,6 +305,7 @@ impl Backend for Postgres {
             Role::Detached | Role::Following(_) => self.observe_standby(directive).await?,
         };
         observation.problem = passwords.err().map(|error| error.to_string()).or(observation.problem);
+        self.probe_archive(directive, self.role == Role::Primary || observation.sample.position.is_some());
         if !self.running.is_ready {
             return Ok(observation);
         }
@@ -310,6 +316,10 @@ impl Backend for Postgres {
 
     fn time_lags(&self) -> BTreeMap<MemberId, u64> {
         self.primary.time_lags.clone()
+    }
+
+    fn archive(&self) -> Option<ArchiveReport> {
+        self.archive.report.clone()
     }
 
     fn last_commit(&self) -> Option<Timestamp> {
@@ -329,7 +339,8 @@ impl Backend for Postgres {
     }
 
     async fn stop(&mut self) {
-        self.hold = None;
+        (self.hold, self.archiver.probe) = (None, None);
+        self.outcomes.forget(Test::ArchiveRead);
         if self.role == Role::Primary {
             self.checkpoint_before_shutdown().await;
         }

@@ -33,6 +33,12 @@ pub(super) enum Test {
     ArchiveProgram,
     /// The server's archiver.
     Archiver,
+    /// A read from the WAL archive.
+    ArchiveRead,
+    /// The list of base backups.
+    BaseBackup,
+    /// The age of the oldest commit that is not archived.
+    RecoveryPoint,
     /// The WAL that replication slots retain.
     Slots,
     /// A write to each disk.
@@ -82,6 +88,7 @@ impl Outcomes {
             let (kind, peer) = match *test {
                 Test::Connection(member) => (kind::REPLICATION, Some(member)),
                 Test::ArchiveProgram | Test::Archiver => (kind::ARCHIVE, None),
+                Test::ArchiveRead | Test::BaseBackup | Test::RecoveryPoint => (kind::ARCHIVE_READ, None),
                 Test::Slots => (kind::SLOTS, None),
                 Test::Write | Test::Session => (kind::WRITE, None),
                 Test::Replay => (kind::REPLAY, None),

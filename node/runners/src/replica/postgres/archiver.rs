@@ -1,4 +1,4 @@
-//! Keeps the archiver from delaying the shutdown of a primary. The next primary archives its backlog ([`archive::complete`]).
+//! Keeps the archiver from delaying the shutdown of a primary. The next primary archives its backlog ([`archive::completion`]).
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,6 +10,7 @@ use muster_core::promotion::{Directive, Order, Position};
 use nix::sys::signal::{Signal, kill};
 use postgres_protocol::escape::escape_literal;
 use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::archive::{self, TIMELINE_DIGITS};
 use super::config::{ALL_WAL_MB, Role};
@@ -41,6 +42,8 @@ pub(super) struct State {
     pub max_segments: usize,
     /// The primary's timeline, and the first segment whose absence from the archive would be a gap.
     required: Option<(u64, String)>,
+    /// The probe that reads the archive, with its timeline.
+    pub probe: Option<(u64, AbortOnDropHandle<()>)>,
 }
 
 /// The archiver during one shutdown.
@@ -135,8 +138,8 @@ impl Postgres {
         let is_first = matches!(directive.order, Order::Lead { is_first: true, .. });
         let recorded = if is_first { None } else { self.recorded_backlog(fork.timeline).await };
         let segment_bytes = self.running.segment_bytes;
-        let name = archive::inherited(ancestors, segment_bytes)
-            .next()
+        let name = history::segments(ancestors, 0, segment_bytes)
+            .next_back()
             .map(|last| history::segment_name(last, segment_bytes))
             .filter(|last| !is_first && self.layout.wal().join(last).exists())
             .unwrap_or_else(|| history::segment_name(fork, segment_bytes));
@@ -145,7 +148,7 @@ impl Postgres {
         recorded
     }
 
-    /// Writes the start of the backlog to the WAL. Without it, the next primary could not distinguish a gap from expired WAL.
+    /// Writes the start of the backlog to the WAL. The next primary then searches beyond the first archived segment.
     pub(super) async fn record_backlog(&mut self) {
         let Some((timeline, required)) = self.archiver.required.take() else { return };
         let start = if self.archiver.keeps_all_wal {

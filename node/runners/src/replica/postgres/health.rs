@@ -1,4 +1,4 @@
-//! Periodic checks that do not affect elections: pending restarts, the archiver, disk space, collations and unsupported features.
+//! Periodic checks that do not affect elections: pending restarts, disk space, collations and unsupported features.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,7 +15,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const LOW_SPACE_BYTES: u64 = 1 << 30;
 
 const QUERY: &str = "SELECT (SELECT string_agg(name, ' ') FROM pg_settings WHERE pending_restart) AS pending, \
-    (SELECT last_failed_wal FROM pg_stat_archiver WHERE last_failed_time > coalesce(last_archived_time, '-infinity')) AS unarchived, \
     EXISTS (SELECT FROM pg_db_role_setting, unnest(setconfig) entry \
     WHERE entry ~* '^synchronous_commit=(?!(on|true|yes|1|remote_apply)$)') AS has_weak_commits, \
     (SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend') >= current_setting('max_connections')::int \
@@ -61,8 +60,8 @@ impl Postgres {
         }
         observation.sample.pending_restart.clone_from(&self.health.pending_restart);
         observation.message = observation.message.take().or_else(|| self.health.message.clone());
-        let unused_slot = self.retention.unused_slot.as_ref().filter(|_| !directive.stores_probes);
-        let problem = self.health.problem.as_ref().or(unused_slot);
+        let probe = self.retention.failing_command.as_ref().or(self.retention.unused_slot.as_ref());
+        let problem = self.health.problem.as_ref().or(probe.filter(|_| !directive.stores_probes));
         observation.problem = observation.problem.take().or_else(|| problem.cloned());
         Ok(())
     }
@@ -75,12 +74,6 @@ impl Postgres {
         self.health.pending_restart =
             pending.map(str::to_owned).collect::<std::collections::BTreeSet<_>>().into_iter().collect();
         let is_primary = self.role == Role::Primary;
-        let archiver =
-            Some(row.text("unarchived")).filter(|file| is_primary && !file.is_empty()).map(|file| {
-                format!(
-                    "archive_command fails for {file}, so WAL accumulates on the primary; see the task's log"
-                )
-            });
         let tablespaces =
             tablespaces::find_undeclared(&self.layout).map(|location| tablespaces::undeclared(&location));
         let subscription = Some(row.text("weak_subscription")).filter(|name| is_primary && !name.is_empty()).map(|name| {
@@ -98,7 +91,6 @@ impl Postgres {
         let collation = collations::find_mismatch(&mut self.session, self.running.version).await;
         self.health.problem = low_space(&self.layout.data)
             .or_else(|| self.layout.external.directories().find_map(low_space))
-            .or(archiver)
             .or(full)
             .or(subscription)
             .or(slot)

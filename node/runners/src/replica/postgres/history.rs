@@ -31,6 +31,28 @@ pub(super) fn segment_name(at: Position, segment_bytes: u64) -> String {
     format!("{:08X}{:08X}{:08X}", at.timeline, at.offset >> 32, (at.offset & 0xffff_ffff) / segment_bytes)
 }
 
+/// The start of a segment.
+pub(super) fn segment_start(name: &str, segment_bytes: u64) -> Option<Position> {
+    let part =
+        |index: usize| u32::from_str_radix(name.get(8 * index..8 * index + 8)?, 16).ok().map(u64::from);
+    let offset = (part(1)? << 32).checked_add(part(2)?.checked_mul(segment_bytes)?)?;
+    Some(Position { timeline: part(0)?, offset })
+}
+
+/// The start of each complete segment from the offset `from` on. `ends` has the end of each timeline of a history.
+pub(super) fn segments(
+    ends: &[Position],
+    from: u64,
+    segment_bytes: u64,
+) -> impl DoubleEndedIterator<Item = Position> {
+    let count = ends.last().map_or(0, |end| end.offset / segment_bytes);
+    (from / segment_bytes..count).filter_map(move |number| {
+        // A segment belongs to the timeline of its last byte.
+        let owner = ends.iter().find(|end| end.offset / segment_bytes > number)?;
+        Some(Position { timeline: owner.timeline, offset: number * segment_bytes })
+    })
+}
+
 /// The names of the segment that contains `start`, and of the last segment of its timeline. `None` if the former is missing, or
 /// is only preallocated.
 pub(super) fn segment_range(

@@ -23,7 +23,8 @@ use crate::replica::data_dir::{remove, write_durably};
 use crate::replica::process;
 use crate::replica::{external, say};
 use crate::task_clock;
-use catalog::{Backup, Choice, Primary};
+pub(super) use catalog::Primary;
+use catalog::{Backup, Choice};
 
 const NAME: &str = "pgbackrest";
 /// The time limit of a request to the repository, other than the restore.
@@ -79,7 +80,9 @@ pub(super) async fn restore(
     remove(&this.scratch).await?;
     external::create(&this.scratch)?;
     let primary = this.inspect_primary(directive.timeline).await?;
-    let choice = catalog::choose(&this.info(&[], CATALOG_TIME).await?, &primary).map_err(Error::Failed)?;
+    let choice =
+        catalog::choose(&info(command(repository, "info", "off"), &[], CATALOG_TIME).await?, &primary)
+            .map_err(Error::Failed)?;
     let label = &choice.backup.label;
     if fs::read_to_string(marker(layout)).is_ok_and(|previous| previous == *label) {
         return Err(Error::Failed(format!(
@@ -114,40 +117,44 @@ pub(super) async fn restore(
     write_durably(&marker(layout), label.as_bytes())
 }
 
+/// Reads the manifest of the latest usable backup, and returns the start of that backup (A4).
+pub(super) async fn test_latest(repository: PgBackRest, primary: Primary) -> Result<Position, Error> {
+    let list = info(command(&repository, "info", "off"), &[], CATALOG_TIME).await?;
+    let Choice { backup, start, .. } = catalog::choose(&list, &primary).map_err(Error::Failed)?;
+    let details = info(command(&repository, "info", "off"), &backup.selection(), REQUEST_TIME).await?;
+    let unreadable = |_| Error::Failed(format!("the manifest of backup {} cannot be read", backup.label));
+    catalog::choose(&details, &primary).map(|_| start).map_err(unreadable)
+}
+
+fn command(repository: &PgBackRest, verb: &str, console: &str) -> Command {
+    let mut command = process::command(NAME);
+    command.current_dir("/").arg(format!("--stanza={}", repository.stanza));
+    command.args(repository.config.iter().map(|path| format!("--config={path}")));
+    command.args(["--log-level-file=off", "--no-log-timestamp", &format!("--log-level-console={console}")]);
+    // With a console log, errors are read from it.
+    command
+        .args([if console == "off" { "--log-level-stderr=error" } else { "--log-level-stderr=off" }, verb]);
+    command
+}
+
+/// Runs a command with the verb `info`.
+async fn info(mut command: Command, options: &[String], limit: Duration) -> Result<String, Error> {
+    let mut job = process::spawn(command.arg("--output=json").args(options))?;
+    let (stdout, stderr) = (job.0.stdout.take(), job.0.stderr.take());
+    let read = async {
+        use tokio::io::AsyncReadExt;
+        let (mut json, mut errors) = (String::new(), String::new());
+        let (stdout, stderr) = stdout.zip(stderr).ok_or(std::io::ErrorKind::BrokenPipe)?;
+        let (mut stdout, mut stderr) = (stdout.take(MAX_CATALOG_BYTES), stderr.take(MAX_CATALOG_BYTES));
+        tokio::try_join!(stdout.read_to_string(&mut json), stderr.read_to_string(&mut errors))?;
+        std::io::Result::Ok((json, errors))
+    };
+    let result = task_clock::timeout(limit, read).await.unwrap_or_else(|late| Err(late.into()));
+    let (json, errors) = result.map_err(|error| Error::Failed(format!("{NAME} info failed: {error}")))?;
+    copy::finish(job, NAME, errors).await.map(|()| json)
+}
+
 impl Restore<'_> {
-    fn command(&self, verb: &str, console: &str) -> Command {
-        let mut command = process::command(NAME);
-        command.current_dir("/").arg(format!("--stanza={}", self.repository.stanza));
-        command.args(self.repository.config.iter().map(|path| format!("--config={path}")));
-        command.args([
-            "--log-level-file=off",
-            "--no-log-timestamp",
-            &format!("--log-level-console={console}"),
-        ]);
-        // With a console log, errors are read from it.
-        command.args([
-            if console == "off" { "--log-level-stderr=error" } else { "--log-level-stderr=off" },
-            verb,
-        ]);
-        command
-    }
-
-    async fn info(&self, options: &[String], limit: Duration) -> Result<String, Error> {
-        let mut job = process::spawn(self.command("info", "off").arg("--output=json").args(options))?;
-        let (stdout, stderr) = (job.0.stdout.take(), job.0.stderr.take());
-        let read = async {
-            use tokio::io::AsyncReadExt;
-            let (mut json, mut errors) = (String::new(), String::new());
-            let (stdout, stderr) = stdout.zip(stderr).ok_or(std::io::ErrorKind::BrokenPipe)?;
-            let (mut stdout, mut stderr) = (stdout.take(MAX_CATALOG_BYTES), stderr.take(MAX_CATALOG_BYTES));
-            tokio::try_join!(stdout.read_to_string(&mut json), stderr.read_to_string(&mut errors))?;
-            std::io::Result::Ok((json, errors))
-        };
-        let result = task_clock::timeout(limit, read).await.unwrap_or_else(|late| Err(late.into()));
-        let (json, errors) = result.map_err(|error| Error::Failed(format!("{NAME} info failed: {error}")))?;
-        copy::finish(job, NAME, errors).await.map(|()| json)
-    }
-
     /// A file of the primary's data directory; empty if it is missing.
     async fn read_from_primary(&self, name: &str) -> Result<Vec<u8>, Error> {
         let path = self.scratch.join("encoded");
@@ -186,11 +193,13 @@ impl Restore<'_> {
     }
 
     async fn restore_files(&self, backup: &Backup, report: impl Fn(&str)) -> Result<(), Error> {
-        let selection = [format!("--set={}", backup.label), format!("--repo={}", backup.database.repository)];
-        let mut command = self.command("restore", "detail");
+        let selection = backup.selection();
+        let mut command = command(self.repository, "restore", "detail");
         command.args(&selection).args(RESTORE_OPTIONS).arg(format!("--pg1-path={}", self.target.display()));
-        for tablespace in
-            catalog::tablespaces(&self.info(&selection, REQUEST_TIME).await?).map_err(Error::Failed)?
+        for tablespace in catalog::tablespaces(
+            &info(self::command(self.repository, "info", "off"), &selection, REQUEST_TIME).await?,
+        )
+        .map_err(Error::Failed)?
         {
             if !self.layout.external.tablespaces.contains(&tablespace.destination) {
                 return Err(Error::Failed(format!(
@@ -219,7 +228,7 @@ impl Restore<'_> {
 
     /// Copies a file from the archive to a directory. Returns false if the archive lacks it.
     async fn fetch_archived(&self, name: &str, directory: &Path) -> Result<bool, Error> {
-        let mut command = self.command("archive-get", "off");
+        let mut command = command(self.repository, "archive-get", "off");
         command.arg("--no-archive-async").arg(format!("--pg1-path={}", self.target.display()));
         let output = process::run(command.arg(name).arg(directory.join(name)), REQUEST_TIME).await?;
         if output.status.code() == Some(1) { Ok(false) } else { output.success(NAME).map(|_| true) }

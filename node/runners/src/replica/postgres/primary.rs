@@ -41,8 +41,6 @@ pub(super) struct State {
     /// Creates the replication role, and performs the timeline's first checkpoint.
     preparation: Option<Background<()>>,
     preparation_problem: Option<String>,
-    archiving: Option<Background<()>>,
-    archiving_problem: Option<String>,
     databases: super::databases::State,
     /// Checkpoints that prove that the checkpointer has loaded the quorum.
     quorum_checkpoints: Option<Background<()>>,
@@ -105,10 +103,7 @@ impl Postgres {
         }
         self.health.postpone();
         self.prepare_as_source(directive);
-        let backlog = self.inherit_backlog(directive, &ancestors).await;
-        let completion =
-            archive::complete(self.layout.clone(), timeline, self.running.segment_bytes, backlog);
-        self.primary.archiving = Some(Background::spawn(completion));
+        self.take_over_archive(directive, ancestors).await;
         Ok(())
     }
 
@@ -219,6 +214,7 @@ impl Postgres {
 
     /// Writes dirty pages while clients are still served, so that the shutdown is short.
     pub(super) async fn checkpoint_before_shutdown(&mut self) {
+        self.archive = archive::status::State::default();
         self.read_kept_segments().await;
         if std::mem::take(&mut self.primary).is_flushed {
             self.suspend_archiving().await.unwrap_or_else(say);
@@ -242,15 +238,7 @@ impl Postgres {
                 self.prepare_as_source(directive);
             }
         }
-        if let Some(result) = Background::take(&mut self.primary.archiving).await {
-            self.archiver.keeps_all_wal = false;
-            self.primary.archiving_problem = result.err().map(|error| {
-                format!("the archive may lack WAL of the previous primary: {error}; take a new base backup, and then switch over to clear this problem")
-            });
-            if let Some(problem) = &self.primary.archiving_problem {
-                say(problem);
-            }
-        }
+        self.watch_archive(directive).await;
         let passwords = self.apply_passwords(directive, self.primary.is_source).await;
         // This waits for the first checkpoint, which the standbys need.
         let databases = if self.primary.is_source {
@@ -260,10 +248,7 @@ impl Postgres {
         };
         let problem = self.try_configure(directive).await?.or(passwords).or(databases);
         let problem = problem.or_else(|| self.primary.preparation_problem.clone());
-        let mut observation = Observation {
-            problem: problem.or_else(|| self.primary.archiving_problem.clone()),
-            ..Observation::default()
-        };
+        let mut observation = Observation { problem, ..Observation::default() };
         let position = self.flushed(directive).await?;
         observation.sample.position = Some(position);
         observation.sample.standbys = Some(self.standbys(directive, position).await?);

@@ -16,6 +16,7 @@ const STALL_TIME: Duration = Duration::from_secs(30);
 /// `pg_stat_archiver` shows neither a command that hangs nor an exit status above 125. An adopted database may have the slots of
 /// its former standbys. There is a row for each slot that retains too much, and at least one.
 const QUERY: &str = "SELECT current_setting('archive_mode') = 'off' AS is_off, \
+    (SELECT last_failed_wal FROM pg_stat_archiver WHERE last_failed_time > coalesce(last_archived_time, '-infinity')) AS unarchived, \
     (SELECT min(left(name, -6) COLLATE \"C\") FROM pg_ls_dir('pg_wal/archive_status', true, false) name \
     WHERE name LIKE '%.ready') AS oldest, slot_name, active, slot_type = 'physical' AS is_physical, \
     concat_ws(' ', restart_lsn, confirmed_flush_lsn) AS lsns FROM (SELECT) one LEFT JOIN pg_replication_slots \
@@ -67,6 +68,8 @@ pub(super) struct State {
     slots: BTreeMap<String, (String, Instant)>,
     /// The failure of an unused physical slot. It is a problem of the instance while the cluster stores no probes.
     pub unused_slot: Option<String>,
+    /// The same for a failing `archive_command`.
+    pub failing_command: Option<String>,
 }
 
 impl State {
@@ -111,6 +114,9 @@ impl Postgres {
             let oldest =
                 Some(row.text("oldest")).filter(|file| self.role == Role::Primary && !file.is_empty());
             let has_stalled = self.retention.note_oldest(oldest, now);
+            self.retention.failing_command = oldest.and(Some(row.text("unarchived"))).filter(|file| !file.is_empty()).map(|file| {
+    format!("archive_command fails for {file}, so WAL accumulates on the primary; see the task's log")
+});
             let failure = if row.is_true("is_off") {
                 Some("archive_mode is off, so nothing is archived; remove that setting and restart the service".to_owned())
             } else {
@@ -119,7 +125,7 @@ impl Postgres {
                     format!("archive_command has not archived {file} within {seconds} s, so WAL accumulates; see the task's log")
                 })
             };
-            self.outcomes.record(Test::Archiver, failure);
+            self.outcomes.record(Test::Archiver, self.retention.failing_command.clone().or(failure));
         }
         let slots: Vec<Slot<'_>> = rows.iter().filter_map(Slot::of).collect();
         self.outcomes.record(Test::Slots, self.retention.note_slots(&slots, now));

@@ -125,6 +125,7 @@ impl Postgres {
             urgent_retry: (task_clock::now() < self.urgent_until).then_some(self.urgent_retry),
             reads_archive: restore_gate::is_open(&self.layout),
             keeps_all_wal: self.archiver.keeps_all_wal,
+            rpo: directive.rpo,
             version: self.running.version,
         };
         config::server_file(&self.layout, &inputs)

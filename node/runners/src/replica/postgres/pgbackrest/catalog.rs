@@ -5,8 +5,10 @@ use std::path::PathBuf;
 use muster_core::promotion::Position;
 use serde::Deserialize;
 
+use super::super::history::segment_start;
+
 /// The database that a backup must belong to.
-pub(super) struct Primary {
+pub(in super::super) struct Primary {
     /// The system identifier.
     pub identity: u64,
     pub segment_bytes: u64,
@@ -74,19 +76,18 @@ pub(super) struct Tablespace {
     pub destination: PathBuf,
 }
 
+impl Backup {
+    /// The options that select it.
+    pub fn selection(&self) -> [String; 2] {
+        [format!("--set={}", self.label), format!("--repo={}", self.database.repository)]
+    }
+}
+
 fn parse(json: &str) -> Result<Stanza, String> {
     let stanzas = serde_json::from_str::<Vec<Stanza>>(json);
     let mut stanzas =
         stanzas.map_err(|error| format!("the output of pgbackrest info is invalid: {error}"))?;
     stanzas.pop().ok_or_else(|| "the repository lacks the stanza".to_owned())
-}
-
-/// The start of a segment.
-fn position(name: &str, segment_bytes: u64) -> Option<Position> {
-    let part =
-        |index: usize| u32::from_str_radix(name.get(8 * index..8 * index + 8)?, 16).ok().map(u64::from);
-    let offset = (part(1)? << 32).checked_add(part(2)?.checked_mul(segment_bytes)?)?;
-    Some(Position { timeline: part(0)?, offset })
 }
 
 /// The latest usable backup, or the reason why there is none.
@@ -111,7 +112,7 @@ fn examine(backup: &Backup, systems: &[System], primary: &Primary) -> Result<Cho
     } else if backup.error == Some(true) {
         return Err("has pages with invalid checksums");
     }
-    let read = |name: &Option<String>| position(name.as_ref()?, primary.segment_bytes);
+    let read = |name: &Option<String>| segment_start(name.as_ref()?, primary.segment_bytes);
     let (start, last) =
         read(&backup.archive.start).zip(read(&backup.archive.stop)).ok_or("was taken offline")?;
     let end = Position { offset: last.offset.saturating_add(primary.segment_bytes), ..last };
@@ -174,7 +175,7 @@ mod tests {
         fn progress_and_segment_names_are_read(percent in 0_u8..=100, file in "[ -~]{0,30}", noise in "\\PC{0,30}") {
             let line = format!("P01 DETAIL: restore file {file} (bundle 1/0, 8KB, {percent}.25%) checksum 1a");
             prop_assert_eq!(share(&line), Some(percent));
-            prop_assert!(position(&noise, SEGMENT).is_none_or(|at| at.offset % SEGMENT == 0));
+            prop_assert!(segment_start(&noise, SEGMENT).is_none_or(|at| at.offset % SEGMENT == 0));
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Real files in the data directory, and programs that print the output of PostgreSQL 15 with chosen values.
 
+use super::archive::completion::{Completion, Finding};
 use super::*;
 use crate::replica::process;
 
@@ -189,42 +190,81 @@ async fn a_failed_search_for_tablespaces_is_noticed_and_prevents_no_start() {
     }
 }
 
-/// Completes the archive for timeline 3, which began in segment 6. Returns the result and the queued segments.
+/// Completes the archive for timeline 3, which began in segment 6. The archive has these segments and history files. Returns
+/// the result and the queued segments.
 async fn complete_archive(
     local: &[u64],
-    archived: &[u64],
+    (archived, timelines): (&[u64], &[u64]),
     backlog: Option<u64>,
-) -> (Result<(), Error>, Vec<u64>) {
+) -> (Finding, Vec<u64>) {
     let mut fixture = Fixture::new("postgres");
     let fails_once = "! mkdir ../%f.tried && cp ../%f %p";
     fixture.postgres.layout.spec.archive = Some(("true".to_owned(), fails_once.to_owned()));
     fs::create_dir_all(fixture.wal("archive_status")).unwrap();
-    fs::write(fixture.wal("00000003.history"), "1\t0/1000028\treason\n2\t0/6000028\treason\n").unwrap();
     let name = |number: u64| format!("00000002{number:016X}");
     for number in local {
         fs::write(fixture.wal(&name(*number)), "").unwrap();
     }
-    for file in archived.iter().copied().map(name).chain([2, 3].map(history::file_name)) {
+    for file in archived.iter().copied().map(name).chain(timelines.iter().copied().map(history::file_name)) {
         fs::write(fixture.root.path().join(file), "").unwrap();
     }
-    let start = backlog.map(|number| format!("{number:016X}"));
-    let result = archive::complete(fixture.postgres.layout.clone(), 3, 16 << 20, start).await;
+    let completion = Completion {
+        layout: fixture.postgres.layout.clone(),
+        timeline: 3,
+        ancestors: vec![at(1, 0x128), at(2, 0x628)],
+        segment_bytes: SEGMENT_BYTES,
+        backlog: backlog.map(|number| format!("{number:016X}")),
+        is_first: false,
+    };
+    let finding = completion.run().await.unwrap();
     let is_queued = |number: &u64| fixture.wal(&format!("archive_status/{}.ready", name(*number))).exists();
-    let queued = (0..7).filter(is_queued).collect();
-    (result, queued)
+    (finding, (0..7).filter(is_queued).collect())
 }
 
 #[tokio::test]
-async fn a_recorded_backlog_is_archived_or_reported_as_a_gap() {
-    assert_eq!(complete_archive(&[2, 3, 4, 5], &[2, 5], Some(4)).await, (Ok(()), vec![3, 4]));
-    let (result, queued) = complete_archive(&[4, 5], &[2], Some(3)).await;
-    assert!(result.unwrap_err().to_string().contains("000000020000000000000003"));
-    assert_eq!(queued, [4, 5]);
+async fn a_backlog_is_archived_or_reported_as_a_gap() {
+    assert_eq!(
+        complete_archive(&[2, 3, 4, 5], (&[2, 5], &[3]), Some(4)).await,
+        (Finding::Complete, vec![3, 4])
+    );
+    let gap = (Finding::Gap(at(2, 0x300)), vec![4, 5]);
+    assert_eq!(complete_archive(&[4, 5], (&[], &[3]), Some(3)).await, gap);
+    // A primary that crashes records no backlog.
+    assert_eq!(complete_archive(&[4, 5], (&[], &[2, 3]), None).await, gap);
+    assert_eq!(complete_archive(&[4, 5], (&[1], &[3]), None).await, gap);
 }
 
 #[tokio::test]
-async fn a_new_or_pruned_archive_has_no_gap() {
-    assert_eq!(complete_archive(&[4, 5], &[], None).await, (Ok(()), vec![4, 5]));
-    assert_eq!(complete_archive(&[4, 5], &[], Some(4)).await, (Ok(()), vec![4, 5]));
-    assert_eq!(complete_archive(&[5], &[3, 4], Some(3)).await, (Ok(()), vec![5]));
+async fn a_new_pruned_or_unreadable_archive_has_no_gap() {
+    assert_eq!(complete_archive(&[4, 5], (&[], &[3]), None).await, (Finding::Complete, vec![4, 5]));
+    assert_eq!(complete_archive(&[4, 5], (&[], &[3]), Some(4)).await, (Finding::Complete, vec![4, 5]));
+    assert_eq!(complete_archive(&[5], (&[3, 4], &[2, 3]), Some(3)).await, (Finding::Complete, vec![5]));
+    assert_eq!(complete_archive(&[], (&[5], &[2, 3]), None).await, (Finding::Complete, vec![]));
+    assert_eq!(complete_archive(&[], (&[], &[]), Some(3)).await, (Finding::Unknown(at(2, 0x500)), vec![]));
+}
+
+#[tokio::test]
+async fn the_probe_notices_an_unreadable_archive_and_a_second_writer() {
+    const SEGMENT: &str = "000000030000000000000007";
+    for (files, failure) in [
+        (&[("00000003.history", "own")][..], None),
+        (&[(SEGMENT, "")], None),
+        (&[], Some("cannot fetch 00000003")),
+        (&[("00000003.history", "other")], Some("has written 00000003")),
+        (&[("00000003.history", "own"), ("00000004.history", "")], Some("has written 00000004")),
+    ] {
+        let mut fixture = Fixture::new("postgres");
+        fixture.postgres.layout.spec.archive = Some(("true".to_owned(), "cp ../%f %p".to_owned()));
+        fs::create_dir_all(fixture.wal("archive_status")).unwrap();
+        fs::write(fixture.wal("00000003.history"), "own").unwrap();
+        fs::write(fixture.wal(&format!("archive_status/{SEGMENT}.done")), "").unwrap();
+        for (name, content) in files {
+            fs::write(fixture.root.path().join(name), content).unwrap();
+        }
+        match (archive::reading::test(fixture.postgres.layout.clone(), 3).await, failure) {
+            (Ok(()), None) => {}
+            (Err(Some(text)), Some(expected)) if text.contains(expected) => {}
+            (result, _) => panic!("{files:?}: {result:?}"),
+        }
+    }
 }

@@ -1,0 +1,118 @@
+//! Reads the archive with `restore_command`, and tests that it belongs to this database alone (A4).
+
+use std::time::Duration;
+
+use muster_core::promotion::Directive;
+use tokio::fs;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::super::{Layout, Postgres, history};
+use crate::replica::backend::Error;
+use crate::replica::probes::{Test, TestResult};
+use crate::replica::process;
+
+/// The time limit of one `restore_command` in the search for missing files.
+const SEARCH_TIME: Duration = Duration::from_secs(300);
+/// The same in the probe, so that three failures take less than a minute.
+pub(super) const PROBE_TIME: Duration = Duration::from_secs(15);
+/// The pause between two probes. A store may charge for each request.
+pub(super) const INTERVAL: Duration = Duration::from_secs(40);
+/// The first probe waits until a new primary has archived its history file.
+pub(super) const FIRST_DELAY: Duration = Duration::from_secs(10);
+
+pub(super) struct Reader<'a> {
+    pub layout: &'a Layout,
+    /// The file that the command writes, relative to the data directory.
+    target: &'static str,
+    limit: Duration,
+}
+
+impl<'a> Reader<'a> {
+    pub fn for_search(layout: &'a Layout) -> Self {
+        Self { layout, target: "pg_wal/MUSTER_ARCHIVE_CHECK", limit: SEARCH_TIME }
+    }
+
+    /// Returns the content of a history file, or no bytes for a segment; `None` if the command fails.
+    async fn fetch(&self, name: &str) -> Result<Option<Vec<u8>>, Error> {
+        let Some((_, command)) = &self.layout.spec.archive else { return Ok(None) };
+        let expand =
+            |part: &str| part.replace("%f", name).replace("%p", self.target).replace("%r", &"0".repeat(24));
+        let script = command.split("%%").map(expand).collect::<Vec<_>>().join("%");
+        let (mut shell, target) = (process::command("/bin/sh"), self.layout.data.join(self.target));
+        let _left_by_an_interruption = fs::remove_file(&target).await;
+        let output =
+            process::run(shell.args(["-c", &script]).current_dir(&self.layout.data), self.limit).await;
+        let content = if name.contains('.') {
+            fs::read(&target).await.ok()
+        } else {
+            // A command that is not atomic leaves a short segment if it is killed.
+            let own = fs::metadata(self.layout.wal().join(name)).await.map_or(0, |own| own.len());
+            fs::metadata(&target).await.is_ok_and(|fetched| fetched.len() >= own).then(Vec::new)
+        };
+        let _may_be_missing = fs::remove_file(&target).await;
+        output.map(|output| content.filter(|_| output.status.success()))
+    }
+
+    /// Whether the archive lacks a file. The command's status does not distinguish that from a transient error, so it must fail
+    /// twice.
+    pub async fn lacks(&self, name: &str) -> Result<bool, Error> {
+        Ok(self.fetch(name).await?.is_none() && self.fetch(name).await?.is_none())
+    }
+
+    /// Whether it has the newest or the oldest complete segment of this instance. Some tools expire history files.
+    async fn has_own_segment(&self) -> Result<bool, Error> {
+        let wal = self.layout.wal();
+        let names =
+            tokio::task::spawn_blocking(move || super::with_status(&wal, ".done")).await.unwrap_or_default();
+        let mut segments = names.iter().filter(|name| !name.contains('.'));
+        for name in [segments.next_back(), segments.next()].into_iter().flatten() {
+            if self.fetch(name).await?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+pub(in super::super) async fn test(layout: Layout, timeline: u64) -> TestResult {
+    let reader = Reader { layout: &layout, target: "pg_wal/MUSTER_ARCHIVE_PROBE", limit: PROBE_TIME };
+    let [current, next] = [timeline, timeline + 1].map(history::file_name);
+    let own = fs::read(layout.wal().join(&current)).await.map_err(|_| None)?;
+    let late = |error| Some(format!("restore_command cannot read the WAL archive: {error}; check the store"));
+    let foreign = match reader.fetch(&current).await.map_err(late)? {
+        Some(archived) if archived != own => current,
+        None if !reader.has_own_segment().await.map_err(late)? => {
+            return Err(Some(format!(
+                "restore_command cannot fetch {current} from the WAL archive; check the store, and run the command as {} on this host",
+                layout.user
+            )));
+        }
+        _ if reader.fetch(&next).await.map_err(late)?.is_some() => next,
+        _ => return Ok(()),
+    };
+    Err(Some(format!(
+        "another database has written {foreign} to the WAL archive, so a restore may return its data; \
+         give this service a new archive, and take a base backup"
+    )))
+}
+
+impl Postgres {
+    /// Runs the probe while the instance is known to be on the latest timeline. Otherwise the next one could be its own set's.
+    pub(in super::super) fn probe_archive(&mut self, directive: &Directive, is_current: bool) {
+        let wanted = (is_current && self.layout.spec.archive.is_some()).then_some(directive.timeline);
+        if self.archiver.probe.as_ref().map(|(timeline, _)| *timeline) == wanted {
+            return;
+        }
+        self.outcomes.forget(Test::ArchiveRead);
+        self.archiver.probe = wanted.map(|timeline| {
+            let (layout, outcomes) = (self.layout.clone(), self.outcomes.clone());
+            let probe = tokio::spawn(async move {
+                tokio::time::sleep(FIRST_DELAY).await;
+                outcomes
+                    .repeat(Test::ArchiveRead, (INTERVAL, INTERVAL), move || test(layout.clone(), timeline))
+                    .await;
+            });
+            (timeline, AbortOnDropHandle::new(probe))
+        });
+    }
+}

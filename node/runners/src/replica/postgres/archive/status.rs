@@ -1,0 +1,203 @@
+//! The primary's report on its archive: the recovery point, gaps and base backups (A2 to A4).
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use muster_base::clock;
+use muster_core::promotion::{Directive, Order, Position};
+use muster_core::repository::{ArchiveReport, Gap};
+
+use super::super::pgbackrest::{self, Primary};
+use super::super::{Background, Postgres, history};
+use super::completion::{Completion, Finding};
+use super::recovery_point::RecoveryPoint;
+use super::schedule::Schedule;
+use crate::replica::backend::{Backend, Error};
+use crate::replica::probes::Test;
+use crate::replica::say;
+use crate::task_clock::{self, Instant};
+
+/// The least pause between two measurements.
+const INTERVAL: Duration = Duration::from_millis(900);
+/// The pause between two tests of the latest base backup.
+const BACKUP_INTERVAL: Duration = Duration::from_secs(300);
+/// A commit that is not archived this long after `archive_timeout` is a problem.
+const LATE_TIME: Duration = Duration::from_secs(60);
+const QUERY: &str = "SELECT pg_current_snapshot() AS snapshot, pg_current_wal_insert_lsn() AS inserted, \
+    pg_current_wal_flush_lsn() AS flushed, current_setting('archive_mode') = 'off' AS is_off, \
+    extract(epoch FROM current_setting('archive_timeout')::interval)::bigint AS timeout";
+
+#[derive(Default)]
+pub(in super::super) struct State {
+    pub report: Option<ArchiveReport>,
+    due: Option<Instant>,
+    pub(super) timeline: u64,
+    pub(super) ancestors: Vec<Position>,
+    _partial_copy: Option<Background<()>>,
+    /// The search for missing files, until it has a result.
+    completion: Option<Completion>,
+    search: Option<Background<Finding>>,
+    gap: Option<Gap>,
+    pub(super) point: RecoveryPoint,
+    schedule: Schedule,
+    backup: Option<Background<Position>>,
+}
+
+/// The WAL at one measurement.
+pub(super) struct Queue {
+    /// The flushed offset.
+    pub flushed: u64,
+    /// The files that wait for the archiver. Every other segment before `flushed` has passed it.
+    pub files: BTreeSet<String>,
+}
+
+impl Postgres {
+    /// Begins the work of a new primary.
+    pub(in super::super) async fn take_over_archive(
+        &mut self,
+        directive: &Directive,
+        ancestors: Vec<Position>,
+    ) {
+        let (layout, timeline, segment_bytes) =
+            (self.layout.clone(), directive.timeline, self.running.segment_bytes);
+        let partial = ancestors.last().map(|fork| history::segment_name(*fork, segment_bytes));
+        let copy = partial.map(|name| super::keep_partial_segment(layout.wal(), name));
+        self.archive = State {
+            // The first measurement is kept out of the failover.
+            due: Some(task_clock::now() + INTERVAL),
+            timeline,
+            ancestors: ancestors.clone(),
+            _partial_copy: copy
+                .map(|copy| Background::spawn(async { copy.await.inspect_err(|error| say(error)) })),
+            ..State::default()
+        };
+        if self.layout.spec.archive.is_some() {
+            let is_first = matches!(directive.order, Order::Lead { is_first: true, .. });
+            let backlog = self.inherit_backlog(directive, &ancestors).await;
+            let completion = Completion { layout, timeline, ancestors, segment_bytes, backlog, is_first };
+            self.archive.search = Some(Background::spawn(completion.clone().run()));
+            self.archive.completion = Some(completion);
+        }
+    }
+
+    /// Updates the report. No fault of the archive is a problem of the instance, because all instances share the store.
+    pub(in super::super) async fn watch_archive(&mut self, directive: &Directive) {
+        let now = task_clock::now();
+        let has_finding = self.take_finding().await;
+        if self.layout.spec.archive.is_none()
+            || (!has_finding && self.archive.due.is_some_and(|due| now < due))
+        {
+            return;
+        }
+        self.archive.due = Some(now + INTERVAL);
+        let Ok(Some(_queue)) = self.measure_archive(now).await else { return };
+        self.test_base_backup(directive).await;
+        let State { completion, point, gap, schedule, .. } = &self.archive;
+        self.archive.report = Some(ArchiveReport {
+            until: point.until.filter(|_| completion.is_none()),
+            gap: gap.clone(),
+            backup_start: schedule.backup_start.clone(),
+            ..ArchiveReport::default()
+        });
+    }
+
+    /// Returns whether a search has ended.
+    async fn take_finding(&mut self) -> bool {
+        let Some(result) = Background::take(&mut self.archive.search).await else { return false };
+        let Some(completion) = self.archive.completion.take() else { return false };
+        self.archiver.keeps_all_wal = false;
+        let lost = match result {
+            Ok(Finding::Complete) => None,
+            Ok(Finding::Gap(segment)) => Some(segment),
+            Ok(Finding::Unknown(segment)) => {
+                self.archive.search = Some(Background::spawn(completion.clone().retry(segment)));
+                self.archive.completion = Some(completion);
+                None
+            }
+            // Only a later base backup is then known to be restorable.
+            Err(error) => {
+                say(format_args!("cannot add the WAL of the previous primary to the archive: {error}"));
+                history::segments(&completion.ancestors, 0, completion.segment_bytes).next_back()
+            }
+        };
+        if let Some(segment) = lost.map(|at| history::segment_name(at, self.running.segment_bytes)) {
+            say(format_args!("the WAL archive has a gap up to {segment}; take a new base backup"));
+            self.archive.gap = Some(Gap { segment, intact_until: None });
+        }
+        true
+    }
+
+    /// Advances the recovery point. Returns `None` if `archive_mode` is off.
+    async fn measure_archive(&mut self, now: Instant) -> Result<Option<Queue>, Error> {
+        let (time, bytes) = (clock::wall_now(), self.running.segment_bytes);
+        let row = self.session.row(QUERY).await?;
+        let offsets = row.lsn("inserted").zip(row.lsn("flushed")).filter(|_| !row.is_true("is_off"));
+        let Some((inserted, flushed)) = offsets else { return Ok(None) };
+        let queue = Queue { flushed, files: super::with_status(&self.layout.wal(), ".ready") };
+        let first_offset = |name: &String| match name.split_once('.') {
+            None => history::segment_start(name, bytes).map(|start| start.offset),
+            Some((_, suffix)) => (suffix == "history").then_some(0),
+        };
+        let point = &mut self.archive.point;
+        point.sample((time, row.text("snapshot"), inserted), bytes, now);
+        if !self.archiver.keeps_all_wal {
+            point.note_archived(queue.files.iter().filter_map(first_offset).fold(queue.flushed, u64::min));
+        }
+        let timeout = row.number("timeout").filter(|seconds| *seconds > 0).map(Duration::from_secs);
+        let limit =
+            timeout.map(|timeout| timeout + LATE_TIME).filter(|limit| point.age_after(0, now) > *limit);
+        let late = limit.map(|limit| {
+            format!("a commit has not reached the WAL archive within {} s; check the store, and see the task's log", limit.as_secs())
+        });
+        self.outcomes.record(Test::RecoveryPoint, late);
+        // A commit just before a switch may be attributed to the next segment, which PostgreSQL regards as unused.
+        if timeout.is_some_and(|timeout| point.age_after(flushed, now) > timeout + INTERVAL) {
+            self.session.rows("SELECT pg_switch_wal()").await?;
+        }
+        Ok(Some(queue))
+    }
+
+    /// The history that a usable backup belongs to.
+    pub(super) async fn own_history(&mut self) -> Option<Primary> {
+        let current = Position { timeline: self.archive.timeline, offset: u64::MAX };
+        let ends = self.archive.ancestors.iter().copied().chain([current]).collect();
+        Some(Primary {
+            identity: self.identity().await?.parse().ok()?,
+            segment_bytes: self.running.segment_bytes,
+            ends,
+        })
+    }
+
+    /// Tests the repository that the key `pgbackrest` names.
+    async fn test_base_backup(&mut self, directive: &Directive) {
+        let State { schedule, backup, .. } = &mut self.archive;
+        let Some(repository) = &directive.settings.copy.pgbackrest else {
+            (*schedule, *backup) = (Schedule::default(), None);
+            return self.outcomes.forget(Test::BaseBackup);
+        };
+        schedule.watch_backups(&self.layout.wal());
+        match Background::take(backup).await {
+            Some(Ok(start)) => {
+                schedule.note_success(
+                    Some(history::segment_name(start, self.running.segment_bytes)),
+                    BACKUP_INTERVAL,
+                );
+                self.outcomes.record(Test::BaseBackup, None);
+            }
+            Some(Err(error)) if schedule.note_failure() => {
+                let failure = format!(
+                    "no base backup can be restored: {error}; check the repository, and run 'pgbackrest backup'"
+                );
+                self.outcomes.record(Test::BaseBackup, Some(failure));
+            }
+            Some(Err(_)) | None => {}
+        }
+        if backup.is_none()
+            && schedule.is_due()
+            && let Some(primary) = self.own_history().await
+        {
+            self.archive.backup =
+                Some(Background::spawn(pgbackrest::test_latest(repository.clone(), primary)));
+        }
+    }
+}

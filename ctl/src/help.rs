@@ -17,7 +17,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
         &["service", "job", "route", "volume", "secret", "move", "failover", "switchover", "rebalance"],
     ),
     ("Maintain nodes", &["node", "drain", "undrain", "cordon", "uncordon"]),
-    ("Prepare for failures", &["simulate", "drill", "snapshot", "recover", "fence", "hook"]),
+    ("Prepare for failures", &["backup", "simulate", "drill", "snapshot", "recover", "fence", "hook"]),
     ("Configure the cluster", &["setup", "cluster", "raft"]),
     ("Control access", &["user", "token", "cert"]),
     ("Set up this client", &["context", "completion", "version"]),

@@ -20,7 +20,7 @@ ACTIONS = "logs,restart,scale,run-job,rollback,set-image"
 # Routes that show an administrator nothing that an owner has named. Every other one must show the mark.
 WITHOUT_OWNERS = {"getCa", "getRaft", "getOpenApi", "getCaller", "listJoinTokens", "getDisasterRecovery"}
 # Routes that may be empty without a failover, a fence or a backup. They must be closed to scoped tokens.
-NOT_FILLED = {"listRecoveries", "listFences", "getBackupStatus"}
+NOT_FILLED = {"listRecoveries", "listFences", "getBackupStatus", "getBackups"}
 # A value for each query parameter that selects no object by its name. A flag is set to true.
 QUERY_VALUES = {"since": "1h", "after": "1.0", "limit": "1000", "tail": "1000", "instance": "0", "run": "1"}
 QUERY_VALUES |= {"kind": "ServiceApplied", "node": "n1", "if_revision": "1", "for": "running"}

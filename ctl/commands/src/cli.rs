@@ -8,6 +8,7 @@ use crate::context::Endpoint;
 use crate::output::Format;
 use crate::time_format::parse_duration;
 
+pub mod backup;
 pub mod calls;
 pub mod cert;
 pub mod cluster;
@@ -222,8 +223,21 @@ pub enum Verb {
         #[command(subcommand)]
         verb: UserVerb,
     },
-    /// Save, schedule and inspect encrypted backups of the cluster state
-    #[command(visible_alias = "backup")]
+    /// Back up databases, volumes and the cluster state, with tested restores
+    #[command(
+        after_help = "keygen, save, inspect and schedule are those of 'snapshot', and cover only the cluster state.
+
+Examples:
+  musterctl backup enable https://s3.example.com/bucket --kit site.kit
+  musterctl backup status
+  musterctl service restore db --to '2026-03-01 12:00+01'"
+    )]
+    Backup {
+        /// The subcommand.
+        #[command(subcommand)]
+        verb: backup::BackupVerb,
+    },
+    /// Save, schedule and inspect encrypted files with only the cluster state
     Snapshot {
         /// The subcommand.
         #[command(subcommand)]

@@ -19,6 +19,7 @@ use crate::run::{OwnCertificate, Run, TIMEOUT, find_node, find_service};
 
 mod apply;
 mod audit;
+mod backup;
 mod calls;
 mod cert;
 mod check;
@@ -135,6 +136,7 @@ fn run_verb(run: &mut Run, verb: Verb) -> Running<'_> {
         Verb::Raft { verb } => Box::pin(raft::raft(run, verb)),
         Verb::Drill(args) => Box::pin(drill::drill(run, args)),
         Verb::Recoveries(args) => Box::pin(recoveries::recoveries(run, args)),
+        Verb::Backup { verb } => Box::pin(backup::backup(run, verb)),
         Verb::Snapshot { verb } => Box::pin(snapshot::snapshot(run, verb)),
         Verb::Recover { verb } => Box::pin(recover::recover(run, verb)),
         Verb::Fence { verb } => Box::pin(fence::fence(run, verb)),

@@ -12,7 +12,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use muster_backup::{Backup, BackupError, Envelope, IfExists, KeyError};
+use muster_backup::{Backup, BackupError, Envelope, IfExists, KeyError, Kit, KitError};
 use muster_core::spec::driver::unit::UnitSpec;
 use muster_unit_ocf::unit::{RunPlan, Unsupported, load, values};
 
@@ -113,6 +113,10 @@ pub fn inspect_backup(
     key: Option<&Path>,
 ) -> io::Result<Result<(Envelope, Option<Backup>), BackupError>> {
     permit().map(|()| muster_backup::inspect(file, key))
+}
+
+pub fn read_kit(file: &Path) -> io::Result<Result<Kit, KitError>> {
+    permit().map(|()| Kit::read(file))
 }
 
 pub fn read_recipients(file: &Path) -> io::Result<Result<Vec<String>, KeyError>> {

@@ -9,6 +9,7 @@ mod backup;
 pub mod calls;
 mod cert;
 pub mod change;
+pub mod data_backup;
 mod endpoint;
 pub mod event;
 mod fence;

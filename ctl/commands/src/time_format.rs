@@ -4,6 +4,10 @@ use std::time::Duration;
 
 use muster_core::calendar::{UtcTime, date_of, days_until};
 
+mod zoned;
+
+pub use self::zoned::parse_zoned;
+
 const MS_PER_DAY: u64 = 86_400_000;
 
 /// A point in time as ISO 8601 UTC with milliseconds: `2026-01-01T00:00:00.000Z`.

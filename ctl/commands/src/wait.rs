@@ -11,6 +11,7 @@ use crate::failure::Failure;
 use crate::progress::Progress;
 use crate::run::Run;
 
+pub mod backups;
 mod draining;
 pub mod files;
 pub mod node;

@@ -224,7 +224,7 @@ fn aliases_and_shorthands_do_the_same_as_their_commands() {
         assert_eq!(names(short).expect(0).stdout, names(long).stdout, "{short:?}");
     }
     assert_eq!(fake.scene().acts.len(), writes);
-    assert_eq!(ctl(&["backup", "--help"]).expect(0).stdout, ctl(&["snapshot", "--help"]).stdout);
+    ctl(&["backup", "keygen", "-"]).expect(0);
     let wrong = ctl(&["service", "move"]).expect(64).stderr;
     assert!(
         wrong.contains("did you mean 'musterctl move' or 'musterctl volume move'?")

@@ -1,5 +1,6 @@
 //! A fake agent with canned responses, to test the requests that the command sends and its handling of the responses.
 
+mod backups;
 mod calls;
 mod cluster;
 mod examples;
@@ -57,6 +58,7 @@ pub struct Scene {
     /// The number of log streams that have not been read to the end, and its peak.
     pub unread: usize,
     pub unread_most: usize,
+    pub backups: backups::Backups,
     pub plan: pb::PlanReply,
     /// Errors returned to the next calls, before any other response.
     pub refusals: VecDeque<Status>,

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot set up its scene should end")]
 
 mod acts;
+mod backups;
 #[path = "../../../tests/fixtures/bad_states.rs"]
 mod bad_states;
 mod belonging;

@@ -20,6 +20,11 @@ pub const COMMANDS_WITHOUT_ROUTE: &[(&str, &str)] = &[
     ("service import", "It needs no cluster."),
     ("snapshot keygen", "It needs no cluster, and the private key must stay outside the cluster."),
     ("snapshot inspect", "It needs no cluster, and the private key must stay outside the cluster."),
+    ("backup enable", "It writes the recovery kit, whose private key must stay outside the cluster."),
+    ("backup keygen", "It is the same as `snapshot keygen`."),
+    ("backup save", "It is the same as `snapshot save`."),
+    ("backup inspect", "It is the same as `snapshot inspect`."),
+    ("backup schedule", "It is the same as `snapshot schedule`."),
     ("service status", "It is a shorthand for `service list` and `service show`."),
     ("cordon", "It is a shorthand for `node cordon`."),
     ("uncordon", "It is a shorthand for `node uncordon`."),
@@ -41,6 +46,7 @@ pub const FLAGS_WITHOUT_PARAMETER: &[(&str, &str, &str)] = &[
     ("audit", "follow", "Poll with `since` set to the last revision."),
     ("service plan", "fail-on-drift", "It sets the exit status. Read `drift` in the plan."),
     ("service remove", "file", "It names a local file."),
+    ("service restore", "kit", "It names a local file."),
     ("snapshot save", "recipients-file", "It names a local file. Use `recipient`."),
     ("snapshot schedule", "recipients-file", "It names a local file. Use `recipient`."),
 ];
@@ -55,6 +61,8 @@ const RPCS_WITHOUT_ROUTE: &[(&str, &str)] = &[
     ("Exec", "interactive"),
     ("ExecInTerminal", "interactive"),
     ("RecordBackup", "the server cannot know whether a download was stored"),
+    ("EnableBackups", "the recovery kit must be created outside the cluster"),
+    ("ProbeStore", "only agents call it"),
     ("CreateLogin", "the dashboard has its own login routes"),
 ];
 

@@ -254,6 +254,8 @@ Examples:
     Reinit(ReinitArgs),
     /// Upgrade a PostgreSQL service to a later major version
     Upgrade(UpgradeArgs),
+    /// Restore a service's data from its backups, in place or as a copy
+    Restore(super::backup::RestoreArgs),
     /// Pause the automatic failover of promotable services
     #[command(
         after_help = "While failover is paused, only the last primary is promoted automatically. 'service switchover' and

@@ -10,6 +10,8 @@ use crate::time_format::parse_duration;
 /// Subcommands.
 #[derive(Debug, Subcommand)]
 pub enum SnapshotVerb {
+    /// Show the times to which each service can be restored, and the backups of the cluster state
+    Status,
     /// Generate a key pair for backups and print its public key; needs no cluster
     #[command(
         after_help = "The file holds the private key, in the format of age-keygen. Keep it outside the cluster: without it no
@@ -67,8 +69,6 @@ Examples:
   musterctl snapshot schedule --off"
     )]
     Schedule(ScheduleArgs),
-    /// Show the schedule, the last good backup and the last failure
-    Status,
 }
 
 /// The public keys to which backups are encrypted.

@@ -1,6 +1,7 @@
 //! One client method per API call. Writes carry the request ID.
 
 use muster_proto::v1 as pb;
+use muster_view::data_backup::DataBackups;
 
 use super::{Client, Grpc};
 use crate::failure::Failure;
@@ -50,6 +51,8 @@ reads! {
     read_audit(ReadAuditRequest) -> ReadAuditReply;
     /// Returns the backup schedule and the latest results.
     get_backups(GetBackupsRequest) -> BackupsView;
+    /// Returns the backup repository, the backups of services, and their restores.
+    get_data_backups(GetDataBackupsRequest) -> DataBackupsView;
     /// Returns the progress of a disaster recovery.
     get_restore(GetRestoreRequest) -> RestoreView;
     /// Returns records of failovers.
@@ -123,6 +126,12 @@ writes! {
     set_backup_schedule(SetBackupScheduleRequest) -> ActReply;
     /// Records that a backup was stored completely.
     record_backup(RecordBackupRequest) -> ActReply;
+    /// Tests a store from every host, and enables backups to it.
+    enable_backups(EnableBackupsRequest, check_only) -> ActReply;
+    /// Dismisses the gap in a database's own WAL archive.
+    dismiss_gap(DismissGapRequest) -> ActReply;
+    /// Begins, rolls back or finishes the restore of a service's data.
+    restore_service(RestoreServiceRequest) -> RestoreServiceReply;
     /// Confirms hosts as off, and ends the hold of a disaster recovery.
     finish_restore(FinishRestoreRequest) -> ActReply;
     /// Causes a failover, or returns the plan for a dry run.
@@ -182,6 +191,11 @@ impl Client {
         Ok(all)
     }
 
+    /// [`Self::get_data_backups`] for all services.
+    pub async fn data_backups(&mut self, stale: bool) -> Result<DataBackups, Failure> {
+        self.get_data_backups(pb::GetDataBackupsRequest { stale, ..Default::default() }).await.map(Into::into)
+    }
+
     /// Renews the caller's own certificate. An extra certificate is harmless, so no request ID is needed.
     pub async fn renew_certificate(
         &mut self,
@@ -194,6 +208,12 @@ impl Client {
     pub async fn resume(&mut self) -> Result<pb::ActReply, Failure> {
         let request = pb::ResumeRequest { request: self.next_request(&()) };
         self.write(request, |mut grpc, request| async move { grpc.resume(request).await }).await
+    }
+
+    /// Stops the backups to the repository.
+    pub async fn disable_backups(&mut self) -> Result<pb::ActReply, Failure> {
+        let request = pb::DisableBackupsRequest { request: self.next_request(&()) };
+        self.write(request, |mut grpc, request| async move { grpc.disable_backups(request).await }).await
     }
 
     /// Re-encrypts all secrets with a new key.

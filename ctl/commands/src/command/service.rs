@@ -28,6 +28,7 @@ mod endpoints;
 mod files;
 pub mod lifecycle;
 pub mod promotion;
+mod restore;
 pub mod specs;
 mod upgrade;
 
@@ -77,6 +78,7 @@ fn validate(files: &[String], out: Printer) -> Result<Exit, Failure> {
 
 async fn list(run: &mut Run, selector: Option<Selector>) -> Result<Exit, Failure> {
     let mut services = Status::from(run.status().await?).services;
+    services.retain(|service| service.generated_for.is_none());
     if let Some(selector) = selector {
         services.retain(|service| selector.matches(&service.labels));
         if services.is_empty() && !run.out.is_structured() {
@@ -127,6 +129,7 @@ pub async fn service(run: &mut Run, verb: ServiceVerb) -> Result<Exit, Failure> 
         ServiceVerb::Promote(args) => promotion::promote(run, &args).await,
         ServiceVerb::Reinit(args) => promotion::reinit(run, &args).await,
         ServiceVerb::Upgrade(args) => upgrade::upgrade(run, &args).await,
+        ServiceVerb::Restore(args) => restore::restore(run, &args).await,
         ServiceVerb::PauseFailover(args) => lifecycle::pause_failover(run, &args.services, true).await,
         ServiceVerb::ResumeFailover(args) => lifecycle::pause_failover(run, &args.services, false).await,
         ServiceVerb::Stop(args) => lifecycle::stop(run, &args.args).await,

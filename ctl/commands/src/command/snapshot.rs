@@ -12,6 +12,7 @@ use muster_proto::v1 as pb;
 use muster_view::backup::BackupStatus;
 
 use super::Run;
+use crate::cli::backup::BackupVerb;
 use crate::cli::snapshot::{RecipientArgs, SnapshotVerb};
 use crate::cli::{Cli, Verb};
 use crate::exit::Exit;
@@ -39,7 +40,9 @@ pub async fn snapshot(run: &mut Run, verb: SnapshotVerb) -> Result<Exit, Failure
 
 /// Runs the subcommands that need no cluster.
 pub fn without_cluster(cli: &Cli, out: Printer) -> Option<Result<Exit, Failure>> {
-    let Verb::Snapshot { verb } = &cli.verb else { return None };
+    let (Verb::Snapshot { verb } | Verb::Backup { verb: BackupVerb::Snapshot(verb) }) = &cli.verb else {
+        return None;
+    };
     let result = match verb {
         SnapshotVerb::Keygen { file } => offline::keygen(out, file),
         SnapshotVerb::Inspect { file, key } => offline::inspect(out, file, key.as_deref()),
@@ -62,11 +65,11 @@ fn public_keys(args: RecipientArgs) -> Result<Vec<String>, Failure> {
     Recipients::parse(&keys).map(|keys| keys.to_strings()).map_err(|error| Failure::Usage(error.to_string()))
 }
 
-fn unusable(error: impl std::fmt::Display) -> Failure {
+pub(super) fn unusable(error: impl std::fmt::Display) -> Failure {
     Failure::Backup { message: error.to_string(), exit: Exit::BadFile }
 }
 
-fn cannot_write(file: &Path, error: &std::io::Error) -> Failure {
+pub(super) fn cannot_write(file: &Path, error: &std::io::Error) -> Failure {
     let file = file.display();
     let (message, exit) = match error.kind() {
         ErrorKind::AlreadyExists => {

@@ -3,9 +3,9 @@
 use std::fmt::Display;
 
 use muster_view::state::{
-    AgentState, ApplyResult, CertificateState, CopyState, EndpointState, FenceResult, FileState, HookState,
-    IngressState, InstanceState, NodeState, PlanAction, PlugState, RouteState, RunState, ServiceState,
-    VolumeSetState,
+    AgentState, ApplyResult, BackupCondition, CertificateState, CopyState, EndpointState, FenceResult,
+    FileState, HookState, IngressState, InstanceState, NodeState, PlanAction, PlugState, RouteState,
+    RunState, ServiceState, VolumeSetState,
 };
 
 use super::Paint;
@@ -168,6 +168,18 @@ impl Painted for FenceResult {
             Self::Succeeded => Paint::Good,
             Self::Failed | Self::Refuted => Paint::Bad,
             Self::Unknown(_) => Paint::Warn,
+        }
+    }
+}
+
+impl Painted for BackupCondition {
+    fn paint(&self) -> Paint {
+        match self {
+            Self::Ok => Paint::Good,
+            Self::Pending | Self::Untested | Self::Uncovered => Paint::Warn,
+            Self::Stale | Self::Failing | Self::Gap => Paint::Bad,
+            Self::Disabled | Self::Closed => Paint::Dim,
+            Self::External | Self::Unknown(_) => Paint::Plain,
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::output::{Screen, View};
 use crate::time_format::{relative, span};
 
 /// One line for each field. Values are not wrapped, so that paths and keys can be copied.
-fn fields(rows: &[(&str, String)]) -> String {
+pub(super) fn fields(rows: &[(&str, String)]) -> String {
     rows.iter().map(|(label, value)| format!("{label:<12}{}\n", one_line(value))).collect()
 }
 
@@ -71,40 +71,48 @@ impl View for SnapshotInspected {
 }
 
 impl View for BackupStatus {
-    fn table(&self, _screen: &Screen) -> String {
-        let mut rows = vec![("state", explained(&self.state))];
-        match &self.last_good {
-            Some(last) => rows.extend([
-                ("last good", format!("{} ({} ago)", last.time, span(self.age_ms.unwrap_or_default()))),
-                ("", format!("revision {}, {} bytes, made by {}", last.revision, last.bytes, last.node)),
-                ("location", last.location.clone()),
-                ("sha256", last.sha256.clone()),
-            ]),
-            None => rows.push(("last good", "never".to_owned())),
+    fn table(&self, screen: &Screen) -> String {
+        let repository = self.data.table(screen);
+        if self.data.repository.is_some() && self.state == BackupState::None {
+            return repository;
         }
-        if let Some(failure) = &self.last_failure {
-            rows.extend([
-                ("failed", format!("{} on {}", failure.time, failure.node)),
-                ("", failure.message.clone()),
-            ]);
-        }
-        let Some(schedule) = &self.schedule else {
-            rows.push(("schedule", "none; see 'musterctl snapshot schedule --help'".to_owned()));
-            return fields(&rows);
-        };
-        rows.push(("schedule", format!("every {}, keep {}", span(schedule.every_ms), schedule.keep)));
-        rows.push(destination(schedule));
-        rows.extend(schedule.recipients.iter().map(|key| ("recipient", key.clone())));
-        if self.next.is_some() {
-            let is_due = self.next_ms <= self.now_ms;
-            rows.push(("next", if is_due { "now".to_owned() } else { relative(self.next_ms, self.now_ms) }));
-        }
-        fields(&rows)
+        format!("{repository}\nSnapshots of the cluster state\n{}", snapshots(self))
     }
 
     fn names(&self) -> Vec<String> {
         self.last_good.iter().map(|last| last.location.clone()).collect()
     }
+}
+
+fn snapshots(status: &BackupStatus) -> String {
+    let mut rows = vec![("state", explained(&status.state))];
+    match &status.last_good {
+        Some(last) => rows.extend([
+            ("last good", format!("{} ({} ago)", last.time, span(status.age_ms.unwrap_or_default()))),
+            ("", format!("revision {}, {} bytes, made by {}", last.revision, last.bytes, last.node)),
+            ("location", last.location.clone()),
+            ("sha256", last.sha256.clone()),
+        ]),
+        None => rows.push(("last good", "never".to_owned())),
+    }
+    if let Some(failure) = &status.last_failure {
+        rows.extend([
+            ("failed", format!("{} on {}", failure.time, failure.node)),
+            ("", failure.message.clone()),
+        ]);
+    }
+    let Some(schedule) = &status.schedule else {
+        rows.push(("schedule", "none; see 'musterctl snapshot schedule --help'".to_owned()));
+        return fields(&rows);
+    };
+    rows.push(("schedule", format!("every {}, keep {}", span(schedule.every_ms), schedule.keep)));
+    rows.push(destination(schedule));
+    rows.extend(schedule.recipients.iter().map(|key| ("recipient", key.clone())));
+    if status.next.is_some() {
+        let is_due = status.next_ms <= status.now_ms;
+        rows.push(("next", if is_due { "now".to_owned() } else { relative(status.next_ms, status.now_ms) }));
+    }
+    fields(&rows)
 }
 
 fn explained(state: &BackupState) -> String {

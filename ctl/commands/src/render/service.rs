@@ -242,6 +242,9 @@ impl View for ServiceDetail {
         {
             head.row(["rollout".into(), rollout_text(rollout).into()]);
         }
+        for line in self.restore.iter().flat_map(super::data_backup::unfinished) {
+            head.row(["restore".into(), line.into()]);
+        }
         let revision = format!(
             "{}, created {}",
             service.revision,

@@ -26,13 +26,18 @@ pub fn brief(status: &Status, screen: &Screen) -> String {
     }
     let nodes = format!("{} of {} nodes are alive and schedulable", fine.len(), status.nodes.len());
     text.push_str(&format!("{nodes}\n"));
-    let (fine, not): (Vec<&Service>, Vec<&Service>) =
-        status.services.iter().partition(|service| service.is_in_desired_state());
+    let (fine, not) = by_desired_state(status);
+    let count = fine.len() + not.len();
     if !not.is_empty() {
         text.push_str(&service::table(not, screen));
     }
-    text.push_str(&format!("{} of {} services in desired state\n", fine.len(), status.services.len()));
+    text.push_str(&format!("{} of {count} services in desired state\n", fine.len()));
     text
+}
+
+/// The services in their desired state, and the others. The faults of generated jobs appear as problems of the backups.
+fn by_desired_state(status: &Status) -> (Vec<&Service>, Vec<&Service>) {
+    status.declared_services().partition(|it| it.is_in_desired_state())
 }
 
 fn headline(status: &Status, screen: &Screen) -> String {
@@ -81,14 +86,13 @@ fn remarks(status: &Status, screen: &Screen) -> String {
 }
 
 fn services_text(status: &Status, screen: &Screen) -> String {
-    if status.services.is_empty() {
+    let (fine, not) = by_desired_state(status);
+    if fine.is_empty() && not.is_empty() {
         return NO_SERVICES.to_owned();
     }
-    let (fine, not): (Vec<&Service>, Vec<&Service>) =
-        status.services.iter().partition(|s| s.is_in_desired_state());
     let mut text = String::new();
     if !not.is_empty() {
-        let title = format!("{} of {} services not in desired state", not.len(), status.services.len());
+        let title = format!("{} of {} services not in desired state", not.len(), fine.len() + not.len());
         text.push_str(&format!("{}\n", Paint::Bad.on(&title, screen)));
         text.push_str(&service::table(not.iter().copied(), screen));
     }

@@ -14,9 +14,10 @@ pub(super) const MESSAGE: &str =
 pub(super) const HINT: &str = "start 'musterctl ui' without --read-only";
 
 /// The methods that a viewer may call, except those that issue credentials. A new method is refused until it is listed.
-const ALLOWED: [&str; 15] = [
+const ALLOWED: [&str; 16] = [
     "Explain",
     "GetCaller",
+    "GetDataBackups",
     "GetJob",
     "GetRaft",
     "GetRestore",

@@ -104,6 +104,33 @@ impl Cluster for Service {
         Err(Status::unimplemented(""))
     }
 
+    async fn get_data_backups(&self, _: Request<pb::GetDataBackupsRequest>) -> Reply<pb::DataBackupsView> {
+        Service::get_data_backups(self)
+    }
+
+    async fn enable_backups(&self, request: Request<pb::EnableBackupsRequest>) -> Reply<pb::ActReply> {
+        Service::enable_backups(self, request.into_inner())
+    }
+
+    async fn restore_service(
+        &self,
+        request: Request<pb::RestoreServiceRequest>,
+    ) -> Reply<pb::RestoreServiceReply> {
+        Service::restore_service(self, request.into_inner())
+    }
+
+    async fn probe_store(&self, _: Request<pb::ProbeStoreRequest>) -> Reply<pb::ProbeStoreReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn disable_backups(&self, _: Request<pb::DisableBackupsRequest>) -> Reply<pb::ActReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn dismiss_gap(&self, _: Request<pb::DismissGapRequest>) -> Reply<pb::ActReply> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn set_backup_schedule(&self, _: Request<pb::SetBackupScheduleRequest>) -> Reply<pb::ActReply> {
         Err(Status::unimplemented(""))
     }

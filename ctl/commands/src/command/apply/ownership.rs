@@ -35,7 +35,7 @@ impl Survey {
         let declared: BTreeSet<&str> = services.iter().map(|it| it.spec.name.as_str()).collect();
         let (mut pruned, mut kept) = (Vec::new(), Vec::new());
         let others = status.services.iter().filter(|it| scope.prune && !declared.contains(it.name.as_str()));
-        for other in others {
+        for other in others.filter(|it| it.generated_for.is_empty()) {
             match selector {
                 Some(selector) if !selector.matches(&other.labels) => {}
                 None if !other.labels.is_empty() => kept.push(other.name.clone()),

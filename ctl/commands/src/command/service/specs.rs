@@ -122,6 +122,7 @@ fn detail(view: pb::ServiceView) -> Result<ServiceDetail, Failure> {
         created: (view.created_ms > 0).then(|| time_format::iso(view.created_ms)),
         former: view.former,
         kept: view.kept.iter().map(|kept| kept.made).filter(|made| *made > 0).collect(),
+        restore: view.restore.map(Into::into),
         volume_set: view.volume_set.map(Into::into),
     })
 }
@@ -130,7 +131,9 @@ fn detail(view: pb::ServiceView) -> Result<ServiceDetail, Failure> {
 pub async fn export(run: &mut Run, names: &[String]) -> Result<Exit, Failure> {
     let views = if names.is_empty() {
         let request = pb::ListServicesRequest { stale: run.stale, ..Default::default() };
-        run.client.list_services(request).await?.services
+        let mut views = run.client.list_services(request).await?.services;
+        views.retain(|view| view.status.as_ref().is_none_or(|status| status.generated_for.is_empty()));
+        views
     } else {
         fetch_all(run, &each_once(names)).await?.0
     };

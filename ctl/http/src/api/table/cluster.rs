@@ -2,6 +2,7 @@
 
 use muster_view::audit::Record;
 use muster_view::backup::BackupStatus;
+use muster_view::data_backup::{DataBackups, ServiceRestored};
 use muster_view::event::Event;
 use muster_view::health::Check;
 use muster_view::outcome::Outcome;
@@ -100,6 +101,22 @@ pub(super) const HISTORY: &[Route] = &[
 ];
 
 pub(super) const BACKUPS: &[Route] = &[
+    Route::new("getBackups", "GET /v1/backups", "backup status")
+        .summary("Show the backup repository, and the times to which each service can be restored")
+        .viewer(&["GetDataBackups"])
+        .flags(&["stale"])
+        .returns::<DataBackups>(),
+    Route::new("disableBackups", "POST /v1/backups/disable", "backup disable").admin(&["DisableBackups"]),
+    Route::new("restoreService", "POST /v1/services/{service}/restore", "service restore")
+        .operator(&["RestoreService"])
+        .named()
+        .flags(&["to", "as", "accept-loss", "rollback", "finish"])
+        .detaches()
+        .confirms()
+        .returns::<ServiceRestored>(),
+    Route::new("dismissGap", "POST /v1/services/{service}/dismiss-gap", "backup dismiss-gap")
+        .operator(&["DismissGap"])
+        .named(),
     Route::new("getBackupStatus", "GET /v1/snapshots", "snapshot status")
         .admin(&["GetBackups"])
         .flags(&["stale"])

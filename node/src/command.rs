@@ -130,6 +130,15 @@ pub enum Command {
     /// Run one instance of a database (internal; used by promotable services)
     #[command(hide = true)]
     RunReplica,
+    /// Take, test or restore a backup (internal; used by the jobs of 'musterctl backup')
+    #[command(hide = true)]
+    RunBackup(muster_runners::backup::job::Arguments),
+    /// Send a request to the store of the backup repository (internal; used by 'musterctl backup')
+    #[command(hide = true)]
+    UseStore {
+        /// Socket on which the agent provides the request
+        socket: PathBuf,
+    },
     /// Start, monitor and stop an OCF resource agent (internal; used by the ocf driver)
     #[command(hide = true)]
     RunResourceAgent {

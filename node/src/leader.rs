@@ -8,6 +8,7 @@ mod hooks;
 mod jobs;
 mod leadership;
 mod recoveries;
+mod repository;
 mod traces;
 
 use muster_api::handles::Handles;
@@ -19,6 +20,7 @@ use tokio_util::task::TaskTracker;
 pub fn start(config: &Config, handles: &Handles, tasks: &TaskTracker, stop: &CancellationToken) {
     tasks.spawn(traces::run(config.traces.clone(), handles.clone(), stop.clone()));
     tasks.spawn(backups::run(handles.clone(), stop.clone()));
+    tasks.spawn(repository::run(handles.clone(), stop.clone()));
     tasks.spawn(fencer::run(handles.clone(), stop.clone()));
     tasks.spawn(hooks::run(handles.clone(), stop.clone()));
     tasks.spawn(autoscaler::run(handles.clone(), stop.clone()));

@@ -118,6 +118,9 @@ fn run_own(command: Command) -> Result<(), CommandError> {
             Ok(muster_runners::ocf::run(&agent, interval, Duration::from_millis(stop_ms), command::say)?)
         }
         Command::RunReplica => Ok(muster_runners::replica::run()?),
+        Command::RunBackup(arguments) => Ok(muster_runners::backup::job::run(&arguments)?),
+        Command::UseStore { socket } => muster_runners::backup::store::run(&socket)
+            .map_err(|source| CommandError::Io { what: socket.display().to_string(), source }),
         Command::RunUnit { unit } => Ok(muster_runners::unit::run(&unit, command::say)?),
         Command::HoldMount(order) => Ok(mount::run(&order, command::say)?),
         Command::AwaitDevice { device } => {

@@ -16,6 +16,7 @@ pub mod certificates;
 pub mod fetch;
 pub mod keeper;
 pub mod keyring;
+pub mod repository;
 
 use muster_core::command::SealedValue;
 use muster_core::id::{ClusterId, SecretKeyId, SecretName};
@@ -91,6 +92,19 @@ pub fn open(
     secret: &Secret,
 ) -> Result<Zeroizing<Vec<u8>>, SecretError> {
     let key = keyring.get(secret.key).ok_or(SecretError::NoKey(secret.key))?;
+    open_with(state, &key, name, secret)
+}
+
+/// Like [`open`], with a key that need not be in this node's keyring.
+///
+/// # Errors
+/// [`SecretError`].
+pub fn open_with(
+    state: &State,
+    key: &SealingKey,
+    name: &SecretName,
+    secret: &Secret,
+) -> Result<Zeroizing<Vec<u8>>, SecretError> {
     let opened = key.open(&place(cluster(state)?, secret.key, name), &secret.sealed.0);
     opened.map_err(|source| SecretError::Seal { name: name.clone(), source })
 }

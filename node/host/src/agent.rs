@@ -7,6 +7,8 @@
 //! **Architecture invariant:** nothing here reads or writes Raft; this module is given a state to watch and an
 //! interface for submitting commands.
 
+mod backup_jobs;
+pub mod backup_store;
 mod calls;
 mod claims;
 pub mod daemons;
@@ -125,7 +127,10 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
     let paths = HostPaths::new(guard.clone(), &options);
     let (links, replica_reports) = replica::Links::new(&keeper, &options, &health_sender);
     let drainer = draining::Drainer::new(&options, &state);
-    let claiming = claims::watch(&options, state.clone(), local.clone(), Arc::clone(&submit));
+    let (stop, parts) = (CancellationToken::new(), TaskTracker::new());
+    let run = |part: BoxFuture<'static, ()>| drop(parts.spawn(stop.clone().run_until_cancelled_owned(part)));
+    run(claims::watch(&options, state.clone(), local.clone(), Arc::clone(&submit)));
+    run(backup_jobs::watch(&options, state.clone(), local.clone(), Arc::clone(&submit)));
     let reconciler = Reconciler {
         node: options.node,
         node_name: options.node_name,
@@ -150,13 +155,10 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
         drainer,
         data_dir: options.data_dir.clone(),
     };
-    let (stop, parts) = (CancellationToken::new(), TaskTracker::new());
-    let run = |part: BoxFuture<'static, ()>| drop(parts.spawn(stop.clone().run_until_cancelled_owned(part)));
     run(Box::pin(reconciler.run()));
     run(Box::pin(unclean::watch(keeper.state.clone(), guard.clone(), unclean_sender)));
     run(Box::pin(task_logs::removed::tidy(options.data_dir.clone(), keeper.state.clone())));
     run(Box::pin(paths::watch(options.node, paths.clone(), keeper.state.clone(), Arc::clone(&submit))));
-    run(claiming);
     run(Box::pin(resumes::ResumeReporter::new(&keeper).run()));
     run(Box::pin(keeper.run()));
     run(Box::pin(arming));

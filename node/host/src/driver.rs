@@ -1,5 +1,6 @@
 //! The driver interface for running tasks. A driver only provides operations; the caller decides which to use and when.
 
+pub(crate) mod backup;
 pub mod calls;
 mod claim;
 mod container;

@@ -14,6 +14,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod backup;
 pub mod claim;
 pub mod container;
 pub mod engine;

@@ -12,6 +12,8 @@ use tokio::net::UnixStream;
 /// The kind of a runner's socket.
 #[derive(Clone, Copy, Debug)]
 pub enum Socket {
+    /// The reports of a backup, test or restore job.
+    Backup,
     /// The reports of a `claim` task.
     Claim,
     /// The reload requests of a `unit` or `ocf` task.
@@ -41,6 +43,7 @@ impl Socket {
 
     fn name(self, cluster: Option<ClusterId>, node: &str, id: &TaskId, generation: Generation) -> String {
         let kind = match self {
+            Self::Backup => "backup",
             Self::Claim => "claim",
             Self::Reload => "reload",
             Self::Replica => "replica",

@@ -5,10 +5,11 @@ mod passwords;
 use std::time::Duration;
 
 use muster_core::command::{Command, PutSecret, SecretWrite};
-use muster_core::id::{Generation, Revision, SecretKeyId, SecretName, TaskName};
+use muster_core::id::{Generation, RequestId, Revision, SecretKeyId, SecretName, TaskName};
 use muster_core::refusal::Refusal;
 use muster_core::spec::ServiceSpec;
 use muster_core::state::State;
+use muster_core::state::apply::Reply;
 use muster_core::state::service::Service;
 use muster_proto::v1;
 
@@ -90,16 +91,7 @@ impl Operations {
             false if self.has_value(&state, &name, &request.value) => SecretWrite::KEEP,
             false => SecretWrite::Set,
         };
-        if self.state().sealing_key().is_none() {
-            self.make_first_key(context).await?;
-        }
-        let turn = tokio::time::timeout(ROTATION_WAIT, self.handles.keyring.turn().read()).await;
-        let key = self.state().sealing_key().ok_or(Refusal::StaleSecretKey)?.id;
-        let sealing = self.handles.keyring.get(key).ok_or(SecretError::NoKey(key))?;
-        let sealed = secrets::seal(&self.state(), (key, &sealing), &name, &request.value)?;
-        let put = PutSecret { name: name.clone(), key, sealed, how };
-        let reply = self.submit(context, id, Command::PutSecret(put)).await?;
-        drop(turn);
+        let reply = self.write_secret(context, id, &name, &request.value, how).await?;
         let state = self.state_at(context, reply.revision).await?;
         if !reply.changed {
             let revision = state.secrets.get(&name).map_or(reply.revision, |secret| secret.revision).0;
@@ -125,6 +117,26 @@ impl Operations {
             rotated_by: rotating.map(|service| service.spec.name.to_string()).collect(),
             unchanged: false,
         })
+    }
+
+    /// On the leader: encrypts a value with the current key, and submits it.
+    pub(super) async fn write_secret(
+        &self,
+        context: &CallContext,
+        id: RequestId,
+        name: &SecretName,
+        value: &[u8],
+        how: SecretWrite,
+    ) -> Result<Reply, ApiError> {
+        if self.state().sealing_key().is_none() {
+            self.make_first_key(context).await?;
+        }
+        let _turn = tokio::time::timeout(ROTATION_WAIT, self.handles.keyring.turn().read()).await;
+        let key = self.state().sealing_key().ok_or(Refusal::StaleSecretKey)?.id;
+        let sealing = self.handles.keyring.get(key).ok_or(SecretError::NoKey(key))?;
+        let sealed = secrets::seal(&self.state(), (key, &sealing), name, value)?;
+        let put = PutSecret { name: name.clone(), key, sealed, how };
+        self.submit(context, id, Command::PutSecret(put)).await
     }
 
     /// Whether a secret has this value. Only operators get the result, and they can read every secret through a service.
@@ -193,11 +205,7 @@ impl Operations {
 
     /// Generates a key, and offers it to the other members. Returns the newest offered key, which is a different one if this is a
     /// retry. Calls must not overlap, because generating a key discards any earlier key that has not been offered.
-    async fn offer_key(
-        &self,
-        context: &CallContext,
-        request: muster_core::id::RequestId,
-    ) -> Result<SecretKeyId, ApiError> {
+    async fn offer_key(&self, context: &CallContext, request: RequestId) -> Result<SecretKeyId, ApiError> {
         let keyring = self.handles.keyring.clone();
         let named: Vec<SecretKeyId> = self.state().secret_keys.iter().map(|key| key.id).collect();
         let made = muster_base::blocking::run(move || keyring.make(&named)).await;
@@ -230,6 +238,13 @@ impl Operations {
             let value = secrets::open(&state, &self.handles.keyring, name, secret)?;
             let value = value.to_vec().into();
             found.push(v1::SecretValue { name: name.to_string(), value });
+        }
+        let generation = Generation(request.generation);
+        if let Some(json) =
+            secrets::repository::grant(&state, &self.handles.keyring, node, &slot, generation, &task)
+        {
+            let name = SecretName::repository().to_string();
+            found.push(v1::SecretValue { name, value: json.as_bytes().to_vec().into() });
         }
         Ok(v1::GetSecretsReply { secrets: found })
     }

@@ -14,7 +14,7 @@ use muster_proto::v1;
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
-use super::{Keyring, certificates, open};
+use super::{Keyring, certificates, open, repository};
 use crate::peers::{Peers, sender};
 use muster_base::task::{NoSecrets, SecretSource, SecretValues, StartOrder};
 
@@ -73,6 +73,15 @@ impl Fetcher {
             let value = text(name, value.map_err(|error| NoSecrets(error.to_string()))?)?;
             values.insert(name.clone(), value);
         }
+        let grant = repository::grant(
+            state,
+            &self.keyring,
+            self.me,
+            &order.id.slot,
+            order.generation,
+            &order.id.task,
+        );
+        values.extend(grant.map(|json| (SecretName::repository(), json.as_str().into())));
         Ok(values)
     }
 
@@ -84,8 +93,9 @@ impl Fetcher {
         order: &StartOrder,
         mut why: NoSecrets,
     ) -> Result<SecretValues, NoSecrets> {
-        let revisions =
-            order.spec.secrets().into_iter().filter_map(|name| Some(state.secrets.get(name)?.revision.0));
+        let keys = order.spec.driver.as_postgres().map(|_| SecretName::repository());
+        let names = order.spec.secrets().into_iter().chain(&keys);
+        let revisions = names.filter_map(|name| Some(state.secrets.get(name)?.revision.0));
         let request = v1::GetSecretsRequest {
             sender: Some(sender(state, self.me)),
             slot: Some(muster_wire::slot_to_proto(&order.id.slot)),
@@ -111,7 +121,7 @@ impl Fetcher {
 fn values_of(reply: v1::GetSecretsReply) -> Result<SecretValues, NoSecrets> {
     let mut values = BTreeMap::new();
     for secret in reply.secrets {
-        let name = SecretName::new(&secret.name).map_err(|error| NoSecrets(error.to_string()))?;
+        let name = SecretName::stored(&secret.name).map_err(|error| NoSecrets(error.to_string()))?;
         let value = text(&name, Zeroizing::new(secret.value.to_vec()))?;
         values.insert(name, value);
     }

@@ -3,6 +3,7 @@
 mod passwords;
 mod probes;
 mod reports;
+mod repository;
 mod silence;
 
 use std::collections::BTreeMap;
@@ -32,6 +33,7 @@ use tokio_util::task::AbortOnDropHandle;
 use self::passwords::PasswordFetcher;
 use self::probes::outcomes_of;
 use self::reports::Reports;
+use self::repository::AccessFetcher;
 use self::silence::{SILENCE_LIMIT, Silence};
 use super::Options;
 use super::health::{HealthReport, Verdict};
@@ -157,7 +159,7 @@ impl Link {
     async fn exchange(&mut self, mut connection: Connection) -> io::Result<io::Error> {
         let (mut reports, mut sent) = (Reports::new(clock::monotonic()), None::<Directive>);
         let mut recording: Fuse<BoxFuture<'static, ()>> = Fuse::terminated();
-        let mut passwords = PasswordFetcher::new();
+        let (mut passwords, mut access) = (PasswordFetcher::new(), AccessFetcher::new());
         let mut probes = Recorder::new(&self.shared.probes);
         let deferred_until = clock::monotonic() + DEFER_TIME;
         loop {
@@ -170,6 +172,8 @@ impl Link {
                 wake = wake.min(deferred_until);
             } else if let Some(mut directive) = self.directive(&state) {
                 directive.passwords = passwords.current(&self.shared, &self.runner, &state);
+                directive.repository =
+                    access.current(&self.shared, &self.runner, &state, directive.lineage.as_deref());
                 let recorded = self.recorded(&state);
                 if let Some(report) =
                     recorded.and_then(|old| reports.take_for_state(old, directive.barrier(), now))
@@ -203,6 +207,7 @@ impl Link {
                         report.remove_level_15_times();
                     }
                     report.log_bound.take_if(|_| !state.has_features(features::LEVEL_16_LOG_BOUNDS));
+                    report.archive.take_if(|_| !state.has_features(features::LEVEL_17_REPOSITORY));
                     let reported = report.disk_mark.filter(|_| state.has_features(features::LEVEL_15_DISK_MARKS));
                     report.disk_mark = DiskMark::later(self.recorded(&state).and_then(|it| it.disk_mark), reported);
                     reports.receive(report, clock::monotonic());
@@ -211,6 +216,7 @@ impl Link {
                 changed = self.shared.state.changed() => changed.map_err(io::Error::other)?,
                 () = &mut recording, if !recording.is_terminated() => reports.finish_submission(),
                 () = passwords.finished() => {}
+                () = access.finished() => {}
                 () = sleep_until(wake) => if self.silence.is_too_long(clock::monotonic()) {
                     return Ok(io::ErrorKind::TimedOut.into());
                 },

@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use super::calls::ORDER_TIME;
 use super::files::{self, TaskFiles};
 use super::{
-    Cause, Driver, DriverError, SecretSource, SecretValues, StartOrder, StartProblem, TaskId, claim,
+    Cause, Driver, DriverError, SecretSource, SecretValues, StartOrder, StartProblem, TaskId, backup, claim,
     container, exec, mount, ocf, replica, unit, vip,
 };
 use crate::guard_link::{GuardError, GuardLink};
@@ -122,6 +122,7 @@ impl UnderGuard {
             Some(files) => files.prepare_start(self, &order, &secrets).await?,
             None => return Err(cannot(Cause::File("this host has no run directory for files".to_owned()))),
         };
+        let spec = backup::with_order(spec, &order, &secrets, &self.muster)?;
         let spec = exec::sandboxed(spec, &order.spec.driver, &self.muster).map_err(cannot)?;
         let spec = self.with_suspension(spec, &order);
         let start = guard::StartTask {
@@ -187,7 +188,7 @@ impl UnderGuard {
     }
 
     pub(crate) async fn secrets_of(&self, order: &StartOrder) -> Result<SecretValues, DriverError> {
-        if order.spec.secrets().is_empty() {
+        if order.spec.secrets().is_empty() && !backup::is_job(&order.spec) {
             return Ok(SecretValues::new());
         }
         self.secrets.fetch(order).await.map_err(DriverError::NoSecrets)

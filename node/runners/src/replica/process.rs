@@ -11,6 +11,7 @@ use tokio::process::{Child, Command};
 
 use super::backend::Error;
 use super::{CONFIG_VARIABLE, PASSWORD_VARIABLE, SUPERUSER_PASSWORD_VARIABLE};
+use crate::backup::ORDER_VARIABLE;
 use crate::task_clock;
 
 /// The end of each output stream that is kept.
@@ -22,11 +23,20 @@ const QUOTED_LINES: usize = 3;
 #[expect(clippy::disallowed_methods, reason = "the runner is a task: the guard kills its children with it")]
 pub fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
-    for name in [CONFIG_VARIABLE, PASSWORD_VARIABLE, SUPERUSER_PASSWORD_VARIABLE] {
+    for name in [CONFIG_VARIABLE, PASSWORD_VARIABLE, SUPERUSER_PASSWORD_VARIABLE, ORDER_VARIABLE] {
         command.env_remove(name);
     }
     command.stdin(Stdio::null());
     command
+}
+
+/// Withholds the task's variables with these prefixes from a command.
+pub fn remove_variables(command: &mut Command, prefixes: &[&str]) {
+    for (name, _) in std::env::vars_os() {
+        if prefixes.iter().any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes())) {
+            command.env_remove(name);
+        }
+    }
 }
 
 fn name_of(command: &Command) -> String {

@@ -7,6 +7,7 @@
 use muster_core::audit::Actor;
 use muster_core::command::{Command, NewCertificate};
 use muster_core::id::NodeId;
+use muster_core::repository::RepositoryCommand;
 use muster_core::state::State;
 use muster_core::state::fence::FenceCommand;
 use muster_core::state::hook::HookCommand;
@@ -63,6 +64,7 @@ fn origin(command: &Command) -> Origin {
         Command::Ingress(IngressCommand::FailOrder { .. } | IngressCommand::FinishRequest { .. })
         | Command::PutIngressSecret(_) => Origin::Caller,
         Command::Ingress(_) => Origin::Leader,
+        Command::Repository(command) => origin_of_repository(command),
         Command::Volume(command) => origin_of_volume(command),
         // A Raft member also requests certificates on behalf of other nodes.
         Command::IssueCertificate(NewCertificate::Node { .. } | NewCertificate::User { .. })
@@ -119,6 +121,20 @@ fn origin(command: &Command) -> Origin {
         )
         | Command::Fence(FenceCommand::Finish { .. } | FenceCommand::WatchdogExpired(_))
         | Command::ApplyPlan(_) => Origin::Leader,
+    }
+}
+
+fn origin_of_repository(command: &RepositoryCommand) -> Origin {
+    match command {
+        RepositoryCommand::Report { node, .. } => Origin::Node(*node),
+        RepositoryCommand::StateSaved(_)
+        | RepositoryCommand::Failed(_)
+        | RepositoryCommand::Deleted { .. }
+        | RepositoryCommand::Advance => Origin::Leader,
+        RepositoryCommand::Enable { .. }
+        | RepositoryCommand::Disable
+        | RepositoryCommand::DismissGap(_)
+        | RepositoryCommand::Restore { .. } => Origin::Caller,
     }
 }
 

@@ -1,0 +1,124 @@
+//! The options with which pgBackRest uses one path of the repository. The host's own configuration is never read.
+
+use std::path::Path;
+
+use muster_core::repository::{Access, Store};
+use tokio::process::Command;
+
+use super::memory_file::MemoryFile;
+pub use super::versions::check_supports;
+use crate::replica::backend::Error;
+use crate::replica::process;
+
+/// The name of the program.
+pub const PROGRAM: &str = "pgbackrest";
+/// The stanza of every lineage.
+pub const STANZA: &str = "db";
+const VARIABLE_PREFIX: &str = "PGBACKREST_";
+/// Parts of pgBackRest's messages, each with its remedy.
+const REMEDIES: [(&[&str], &str); 5] = [
+    (&["with 401", "with 403"], "check the store's keys, their permissions and this host's clock"),
+    (&["with 404"], "create the bucket, or correct the URL"),
+    (&["with 301", "with 400"], "check the URL and --region"),
+    (&["certificate"], "use a host name in the store's certificate, and pass a private CA with --ca-file"),
+    (
+        &["unable to connect to '", "unable to get address", "timeout after"],
+        "check the store and the network",
+    ),
+];
+
+/// Builds commands that have their options in the environment. It must outlive them, because it holds the CA file.
+pub struct PgBackRest {
+    variables: Vec<(String, String)>,
+    _ca: Option<MemoryFile>,
+}
+
+impl PgBackRest {
+    /// # Errors
+    /// If the location or a key is invalid.
+    pub fn new(access: &Access) -> Result<Self, Error> {
+        let ca = access.location.ca.as_ref().map(|pem| MemoryFile::new(pem.as_bytes())).transpose()?;
+        let options = options(access, ca.as_ref().map(MemoryFile::path))?;
+        let variable = |name: &str| format!("{VARIABLE_PREFIX}{}", name.to_uppercase().replace('-', "_"));
+        let variables = options.into_iter().map(|(name, value)| (variable(name), value)).collect();
+        Ok(Self { variables, _ca: ca })
+    }
+
+    /// A command for the stanza. Further arguments override its options.
+    #[must_use]
+    pub fn command(&self, verb: &str) -> Command {
+        let mut command = self.command_without_stanza(verb);
+        command.arg(format!("--stanza={STANZA}"));
+        command
+    }
+
+    pub(super) fn command_without_stanza(&self, verb: &str) -> Command {
+        let mut command = process::command(PROGRAM);
+        self.configure(command.current_dir("/").args(["--no-config", verb]));
+        command
+    }
+
+    /// Passes the options to a program that runs `pgbackrest --no-config --stanza=db` itself.
+    pub fn configure(&self, command: &mut Command) {
+        process::remove_variables(command, &[VARIABLE_PREFIX]);
+        command.envs(self.variables.iter().cloned());
+    }
+}
+
+/// The section `[global]` of a file for `--config`. It contains the credentials. `ca_file` holds the location's certificates.
+///
+/// # Errors
+/// If the location or a key is invalid.
+pub fn config_text(access: &Access, ca_file: Option<&Path>) -> Result<String, Error> {
+    let lines = options(access, ca_file)?.into_iter().map(|(name, value)| format!("{name}={value}\n"));
+    Ok(format!("[global]\n{}", lines.collect::<String>()))
+}
+
+/// The output of a command that has succeeded.
+///
+/// # Errors
+/// The cause, without the headers of an HTTP request, and a remedy for the common faults of a store.
+pub fn success(output: process::Output) -> Result<String, Error> {
+    let error = output.stderr.split_once("ERROR: ").filter(|_| !output.status.success());
+    let Some((_, error)) = error else { return output.success(PROGRAM) };
+    let line = error.lines().next().unwrap_or_default().trim_end_matches(':');
+    let cause = line.split_once("]: ").map_or(line, |(_, cause)| cause);
+    let code = error.split_once("<Code>").and_then(|(_, rest)| rest.split_once('<'));
+    let code = code.map(|(code, _)| format!(", {code}")).unwrap_or_default();
+    let remedy = REMEDIES.iter().find(|(signs, _)| signs.iter().any(|sign| cause.contains(sign)));
+    let remedy = remedy.map(|(_, remedy)| format!("; {remedy}")).unwrap_or_default();
+    Err(Error::Failed(format!("{PROGRAM} failed: {cause}{code}{remedy}")))
+}
+
+fn options(access: &Access, ca_file: Option<&Path>) -> Result<Vec<(&'static str, String)>, Error> {
+    let common = [
+        ("repo1-cipher-type", "aes-256-cbc"),
+        ("repo1-cipher-pass", &access.password.0),
+        ("repo1-bundle", "y"),
+        ("compress-type", "zst"),
+        ("log-level-file", "off"),
+        ("log-level-console", "off"),
+        ("log-level-stderr", "warn"),
+        ("log-timestamp", "n"),
+    ];
+    let mut options = Vec::from(common.map(|(name, value)| (name, value.to_owned())));
+    match super::checked_store(access)? {
+        Store::Directory(directory) => options.push(("repo1-path", format!("{directory}/{}", access.path))),
+        Store::S3 { host, port, bucket, prefix } => {
+            options.extend([
+                ("repo1-type", "s3".to_owned()),
+                ("repo1-path", Path::new("/").join(prefix).join(&access.path).display().to_string()),
+                ("repo1-s3-endpoint", host.to_owned()),
+                ("repo1-storage-port", port.to_string()),
+                ("repo1-s3-uri-style", "path".to_owned()),
+                ("repo1-s3-bucket", bucket.to_owned()),
+                ("repo1-s3-region", access.location.region.clone()),
+                ("repo1-s3-key", access.access_key.0.clone()),
+                ("repo1-s3-key-secret", access.secret_key.0.clone()),
+            ]);
+            let ca_file = ca_file.filter(|_| access.location.ca.is_some());
+            options.extend(ca_file.map(|path| ("repo1-storage-ca-file", path.display().to_string())));
+        }
+    }
+    Ok(options)
+}

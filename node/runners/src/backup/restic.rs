@@ -1,0 +1,193 @@
+//! Runs restic, version 0.14 or later, on one path of the repository.
+
+mod snapshots;
+mod transfer;
+
+use std::path::Path;
+use std::time::Duration;
+
+use muster_core::repository::{Access, JobOutcome, Store, TakenBackup};
+use muster_core::time::Timestamp;
+use serde::Deserialize;
+use tokio::process::Command;
+
+pub(super) use self::snapshots::{Snapshot, tags};
+use self::transfer::request;
+pub use self::transfer::{Meter, success, supervise, transfer};
+use super::memory_file::MemoryFile;
+use crate::replica::backend::{Error, Progress};
+use crate::replica::{process, say};
+
+/// The name of the program.
+pub const PROGRAM: &str = "restic";
+/// The host name of all snapshots of data. restic finds the previous snapshot by it.
+const HOST: &str = "muster";
+/// The exit status for a missing repository, since version 0.17.
+const NO_REPOSITORY: i32 = 10;
+/// The messages of older versions in that case, for S3 and for a directory.
+const NO_CONFIG: [&str; 2] = ["The specified key does not exist", "config: no such file or directory"];
+/// The most snapshots that expire at once, which bounds the command line.
+const MAX_EXPIRED: usize = 1000;
+
+/// Builds and runs commands. It must outlive them, because it holds the CA file.
+pub struct Restic {
+    variables: Vec<(&'static str, String)>,
+    ca: Option<MemoryFile>,
+}
+
+/// A snapshot that does not count as a backup before [`Restic::complete`].
+#[derive(Debug, Deserialize)]
+pub struct Uploaded {
+    snapshot_id: String,
+    /// The size of its files.
+    #[serde(rename = "total_bytes_processed")]
+    pub bytes: u64,
+}
+
+impl Restic {
+    /// # Errors
+    /// If the location or a key is invalid.
+    pub fn new(access: &Access) -> Result<Self, Error> {
+        let mut variables = vec![("RESTIC_PASSWORD", access.password.0.clone())];
+        let url = format!("{}/{}", access.location.url.trim_end_matches('/'), access.path);
+        match super::checked_store(access)? {
+            Store::Directory(_) => variables.push(("RESTIC_REPOSITORY", url)),
+            Store::S3 { .. } => variables.extend([
+                ("RESTIC_REPOSITORY", format!("s3:{url}")),
+                ("AWS_ACCESS_KEY_ID", access.access_key.0.clone()),
+                ("AWS_SECRET_ACCESS_KEY", access.secret_key.0.clone()),
+                ("AWS_DEFAULT_REGION", access.location.region.clone()),
+            ]),
+        }
+        let ca = access.location.ca.as_ref().map(|pem| MemoryFile::new(pem.as_bytes())).transpose()?;
+        Ok(Self { variables, ca })
+    }
+
+    pub(super) fn command(&self, verb: &str) -> Command {
+        let mut command = process::command(PROGRAM);
+        // pgBackRest uses no proxy, and both programs must reach the same store.
+        process::remove_variables(&mut command, &["RESTIC_", "AWS_", "HTTPS_PROXY", "https_proxy"]);
+        command.current_dir("/").envs(self.variables.iter().cloned()).args([verb, "--no-cache", "--quiet"]);
+        if let Some(ca) = &self.ca {
+            command.arg("--cacert").arg(ca.path());
+        }
+        command
+    }
+
+    /// A command that only reads, such as `dump`. It takes no lock, so a read-only key is enough.
+    #[must_use]
+    pub fn reader(&self, verb: &str) -> Command {
+        let mut command = self.command(verb);
+        command.arg("--no-lock");
+        command
+    }
+
+    /// All snapshots; `None` if the store has responded that the repository does not exist.
+    pub(super) async fn snapshots(&self) -> Result<Option<Vec<Snapshot>>, Error> {
+        let output = request(self.reader("snapshots").arg("--json")).await?;
+        let lacks_config = !output.status.success() && NO_CONFIG.iter().any(|it| output.stderr.contains(it));
+        if lacks_config || output.status.code() == Some(NO_REPOSITORY) {
+            return Ok(None);
+        }
+        snapshots::parse(&success(output)?).map(Some)
+    }
+
+    /// Creates the repository if it is missing, and returns its snapshots.
+    pub(super) async fn open(&self) -> Result<Vec<Snapshot>, Error> {
+        // After any other failure, version 0.14 could overwrite an existing repository.
+        match self.snapshots().await? {
+            Some(snapshots) => Ok(snapshots),
+            None => self.run("init", &[]).await.map(|()| Vec::new()),
+        }
+    }
+
+    pub(super) async fn run(&self, verb: &str, arguments: &[&str]) -> Result<(), Error> {
+        success(request(self.command(verb).args(arguments)).await?).map(drop)
+    }
+
+    /// Creates the repository if it is missing, and removes all locks. Only a backup job may call it, whose lease excludes
+    /// other writers.
+    ///
+    /// # Errors
+    /// If restic fails.
+    pub async fn prepare(&self) -> Result<(), Error> {
+        self.open().await?;
+        self.run("unlock", &["--remove-all"]).await
+    }
+
+    /// Creates a snapshot. `source` adds the paths, or `--stdin` and the input, to the command.
+    ///
+    /// # Errors
+    /// If restic fails, or cannot read a file.
+    pub async fn upload(
+        &self,
+        source: impl FnOnce(&mut Command),
+        progress: &Progress,
+    ) -> Result<Uploaded, Error> {
+        let mut command = self.command("backup");
+        source(command.args(["--json", "--host", HOST]));
+        let output = transfer(command, Meter::Read("backing up", progress)).await?;
+        let summary = output.lines().rev().find_map(|line| serde_json::from_str(line).ok());
+        summary.ok_or_else(|| {
+            Error::Failed("restic has not reported a snapshot; use version 0.14 or later".to_owned())
+        })
+    }
+
+    /// Marks a snapshot as a complete backup of the data at `time`, and then expires old and incomplete ones.
+    ///
+    /// # Errors
+    /// If it cannot be marked. A failed expiry is only logged, because the next backup repeats it.
+    pub async fn complete(
+        &self,
+        uploaded: Uploaded,
+        time: Timestamp,
+        keep: Duration,
+        tested: Option<&str>,
+    ) -> Result<JobOutcome, Error> {
+        self.run("tag", &["--add", &tags(time, uploaded.bytes), &uploaded.snapshot_id]).await?;
+        // A tag changes the snapshot's ID.
+        let all = self.snapshots().await?.unwrap_or_default();
+        let backup = all.iter().filter_map(Snapshot::backup).find(|backup| backup.time == time);
+        let backup = backup.ok_or_else(|| {
+            Error::Failed("the store does not list the new backup; check the store".to_owned())
+        })?;
+        let cutoff = time.minus(keep);
+        if let Err(error) = self.forget(&snapshots::expired(&all, cutoff, tested)).await {
+            say(format_args!("cannot expire old backups: {error}"));
+        }
+        Ok(JobOutcome::BackedUp { backup, oldest: snapshots::window_start(&all, cutoff).unwrap_or(time) })
+    }
+
+    pub(super) async fn forget(&self, ids: &[&str]) -> Result<(), Error> {
+        if ids.is_empty() {
+            return Ok(());
+        }
+        let mut command = self.command("forget");
+        command.arg("--prune").args(ids.iter().take(MAX_EXPIRED));
+        transfer(command, Meter::None).await.map(drop)
+    }
+
+    /// The latest complete backup, up to a time.
+    ///
+    /// # Errors
+    /// If restic fails, or there is none.
+    pub async fn select(&self, to: Option<Timestamp>) -> Result<TakenBackup, Error> {
+        snapshots::select(&self.snapshots().await?.unwrap_or_default(), to).map_err(Error::Failed)
+    }
+
+    /// Restores the files of a backup below `target`, and verifies them. `options` are those of `restic restore`.
+    ///
+    /// # Errors
+    /// If restic fails.
+    pub async fn restore(
+        &self,
+        backup: &TakenBackup,
+        target: &Path,
+        options: &[&str],
+        progress: &Progress,
+    ) -> Result<(), Error> {
+        let mut command = self.reader("restore");
+        command.args([&backup.label, "--verify", "--target"]).arg(target).args(options);
+        transfer(command, Meter::Written("restoring", backup.bytes, progress)).await.map(drop)
+    }
+}

@@ -1,0 +1,115 @@
+//! The time limits and the progress of restic. Version 0.14 reports no progress of a restore, and waits for a store without
+//! limit, so both are derived from the kernel's counts of its input and output.
+
+use std::time::Duration;
+
+use muster_base::subprocess::{Keep, Leftovers, Process};
+use tokio::process::Command;
+
+use crate::replica::backend::{Error, Progress};
+use crate::replica::process::{self, Output};
+use crate::task_clock;
+
+/// The time limit of a command that transfers no data.
+const REQUEST_TIME: Duration = Duration::from_secs(180);
+/// A transfer ends if it has moved less than [`MIN_BYTES`] in this time.
+const STALL_TIME: Duration = Duration::from_secs(15 * 60);
+/// It exceeds the traffic of retries and lock renewals.
+const MIN_BYTES: u64 = 256 << 10;
+/// The time limit of a transfer if the kernel keeps no counts.
+const UNMETERED_TIME: Duration = Duration::from_secs(24 * 3600);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// Holds a list of 30,000 snapshots.
+const MAX_OUTPUT_BYTES: usize = 16 << 20;
+
+/// How a transfer reports its progress. The text names the step.
+#[derive(Clone, Copy)]
+pub enum Meter<'a> {
+    None,
+    /// The bytes that it has read.
+    Read(&'a str, &'a Progress),
+    /// The bytes that it has written, as a share of this total.
+    Written(&'a str, u64, &'a Progress),
+}
+
+impl Meter<'_> {
+    fn show(self, read: u64, written: u64) {
+        let (progress, text) = match self {
+            Self::None => return,
+            Self::Read(step, progress) => (progress, format!("{step}: {} MiB", read >> 20)),
+            Self::Written(step, total, progress) => {
+                (progress, format!("{step}: {}%", (written.saturating_mul(100) / total.max(1)).min(99)))
+            }
+        };
+        progress.send_replace(Some(text));
+    }
+}
+
+/// Runs a command for as long as it moves data, and returns its output.
+///
+/// # Errors
+/// If it fails or stalls.
+pub async fn transfer(mut command: Command, meter: Meter<'_>) -> Result<String, Error> {
+    let process = process::spawn(&mut command)?;
+    // The command holds the input's pipe, whose writer must notice when restic exits.
+    drop(command);
+    supervise(process, meter).await
+}
+
+/// Like [`transfer`], for a process that is running.
+///
+/// # Errors
+/// If it fails or stalls.
+pub async fn supervise(process: Process, meter: Meter<'_>) -> Result<String, Error> {
+    let path = format!("/proc/{}/io", process.0.id().unwrap_or_default());
+    let stall = async {
+        let (mut moved, mut since, mut limit) = (0, task_clock::now(), UNMETERED_TIME);
+        while since.elapsed() < limit {
+            if let Some((read, written)) = counts(&path) {
+                limit = STALL_TIME;
+                meter.show(read, written);
+                if read + written >= moved + MIN_BYTES {
+                    (moved, since) = (read + written, task_clock::now());
+                }
+            }
+            task_clock::sleep(SAMPLE_INTERVAL).await;
+        }
+    };
+    success(finish(process, stall).await?)
+}
+
+fn counts(path: &str) -> Option<(u64, u64)> {
+    let text = std::fs::read_to_string(path).ok()?;
+    let count = |name| text.lines().find_map(|line| line.strip_prefix(name)?.parse().ok());
+    count("rchar: ").zip(count("wchar: "))
+}
+
+pub(super) async fn request(command: &mut Command) -> Result<Output, Error> {
+    finish(process::spawn(command)?, task_clock::sleep(REQUEST_TIME)).await
+}
+
+async fn finish(process: Process, expiry: impl Future<Output = ()>) -> Result<Output, Error> {
+    let ended = process.finish(&[], Keep::Last(MAX_OUTPUT_BYTES), Leftovers::Await, expiry).await;
+    let ended = ended.map_err(|error| Error::Failed(format!("cannot wait for restic: {error}")))?;
+    let [stdout, stderr] =
+        [&ended.stdout, &ended.stderr].map(|bytes| String::from_utf8_lossy(bytes).into_owned());
+    let status = ended.status.ok_or_else(|| {
+        let cause = stderr.lines().next_back().unwrap_or("no response");
+        Error::Failed(format!("restic makes no progress ({cause}); check the store and the network"))
+    })?;
+    Ok(Output { status, stdout, stderr })
+}
+
+/// The output of a command that has succeeded. The last lines of a failure can be a stack trace, so they are not quoted.
+///
+/// # Errors
+/// The cause.
+pub fn success(output: Output) -> Result<String, Error> {
+    if output.status.success() {
+        return Ok(output.stdout);
+    }
+    let fatal = output.stderr.lines().find_map(|line| Some(line.split_once("Fatal: ")?.1));
+    let first = output.stderr.lines().find(|line| !line.is_empty()).filter(|line| !line.contains("Fatal: "));
+    let causes: Vec<&str> = fatal.into_iter().chain(first).collect();
+    Err(Error::Failed(format!("restic failed ({}): {}", output.status, causes.join("; "))))
+}

@@ -8,6 +8,7 @@ mod device;
 mod disk;
 pub mod external;
 mod lost_peers;
+pub(crate) mod parked;
 pub mod postgres;
 pub mod probes;
 pub mod process;

@@ -5,6 +5,7 @@
 //!   DATA.muster/          the record, unfinished copies, and the backend's own files
 //!   DATA.old-TIME         data of this service that was replaced or rewound; deleted only by keep_old_data
 //!   DATA.foreign-TIME     other data that an operator had replaced; never deleted
+//!   DATA.set-ID/          the result of a restore, or the data that it has replaced; see `parked`
 //! ```
 //!
 //! [`super::external`] has the parts of each of these that lie outside the data directory.
@@ -18,8 +19,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use muster_base::clock;
-use muster_core::promotion::Data;
 use muster_core::promotion::notes::Notes;
+use muster_core::promotion::{Data, Directive};
 use muster_guard::atomic_file::{self, Durability, Readers};
 use serde::{Deserialize, Serialize};
 
@@ -27,11 +28,11 @@ use super::backend::Error;
 use super::external::{External, Locks};
 use super::say;
 
-const RECORD: &str = "instance.json";
+pub(super) const RECORD: &str = "instance.json";
 pub(super) const INCOMING: &str = "incoming";
 
 /// The inode and creation time of a file.
-type Anchor = (u64, Option<Duration>);
+pub(super) type Anchor = (u64, Option<Duration>);
 
 /// The directory for Muster's own files that belongs to a data directory.
 #[must_use]
@@ -39,7 +40,7 @@ pub fn state_dir(data: &Path) -> PathBuf {
     sibling(data, "muster")
 }
 
-fn sibling(data: &Path, suffix: &str) -> PathBuf {
+pub(super) fn sibling(data: &Path, suffix: &str) -> PathBuf {
     PathBuf::from(format!("{}.{suffix}", data.display()))
 }
 
@@ -60,7 +61,7 @@ pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
     atomic_file::sync_directory(path).map_err(|error| error.source)
 }
 
-fn read_anchor(path: &Path) -> Option<Anchor> {
+pub(super) fn read_anchor(path: &Path) -> Option<Anchor> {
     let metadata = fs::metadata(path).ok()?;
     Some((metadata.ino(), metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok())))
 }
@@ -196,6 +197,14 @@ impl DataDir {
 
     fn read_anchor(&self) -> Option<Anchor> {
         read_anchor(&self.anchor)
+    }
+
+    /// Checks that no restore has replaced the set since the directory was examined. Only the next run can exchange the data.
+    pub fn check_set(&self, directive: &Directive) -> Result<(), Error> {
+        if directive.directories.is_some() && directive.set != self.record.set {
+            return Err(Error::Fatal("a restore has replaced the data of this service".to_owned()));
+        }
+        Ok(())
     }
 
     /// Checks that the data has not been removed or replaced under the running server.

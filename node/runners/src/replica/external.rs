@@ -44,6 +44,15 @@ pub struct External {
 #[derive(Default)]
 pub(super) struct Locks(Vec<(PathBuf, File, (u64, u64))>);
 
+impl Drop for Locks {
+    /// A child that another thread is starting shares the files until it executes its program, and would keep the locks.
+    fn drop(&mut self) {
+        for (_, file, _) in &self.0 {
+            let _closed_next = flock(file, FlockOperation::Unlock);
+        }
+    }
+}
+
 impl Locks {
     /// Checks that no directory was unmounted or replaced.
     pub fn verify(&self) -> Result<(), Error> {
@@ -102,15 +111,19 @@ impl External {
         self.wal.iter().chain(&self.tablespaces).map(PathBuf::as_path)
     }
 
-    /// Checks that every directory is mounted and belongs to the user, and locks it. `state` is the state directory.
+    /// Checks that every directory is mounted and belongs to the user, and creates [`work`] in it. `state` is the state directory.
+    pub(super) fn prepare(&self, state: &Path) -> Result<(), Error> {
+        if self.directories().next().is_some() {
+            mounts::check(self, state)?;
+        }
+        self.directories().try_for_each(|directory| create(&work(directory)))
+    }
+
+    /// Prepares every directory, and locks it.
     pub(super) fn lock(&self, state: &Path) -> Result<Locks, Error> {
         let mut locks = Locks::default();
-        if self.directories().next().is_none() {
-            return Ok(locks);
-        }
-        mounts::check(self, state)?;
+        self.prepare(state)?;
         for directory in self.directories() {
-            create(&work(directory))?;
             let path = work(directory).join(LOCK);
             let file =
                 File::options().append(true).create(true).open(&path).map_err(Error::io("create", &path))?;

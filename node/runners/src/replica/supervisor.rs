@@ -22,7 +22,7 @@ use super::channel::Endpoint;
 use super::data_dir::{self, DataDir};
 use super::disk::{self, Disk};
 use super::probes::Outcomes;
-use super::{Config, say};
+use super::{Config, parked, say};
 use crate::task_clock::{self, Instant, sleep};
 
 /// The time between two measurements.
@@ -139,6 +139,12 @@ async fn supervise<B: Backend>(
         () = exiting.cancelled() => return Ok(()),
     };
     counter.send_replace(disk::read_counter(&config.data)?);
+    tokio::spawn(parked::sweep(
+        config.data.clone(),
+        backend.external(),
+        directives.clone(),
+        reports.subscribe(),
+    ));
     let mut supervisor = Supervisor::new(backend, dir, counter.subscribe(), reports.clone(), progress);
     directives.mark_changed();
     loop {
@@ -160,12 +166,18 @@ async fn open<B: Backend>(
     directives: &mut Directives,
     reports: &watch::Sender<Report>,
 ) -> Result<DataDir, Error> {
-    let first = directives.wait_for(Option::is_some).await.ok().and_then(|directive| directive.clone());
-    let set = first.ok_or_else(|| Error::Fatal("the socket for the agent has failed".to_owned()))?.set;
     loop {
+        let latest = directives.wait_for(Option::is_some).await.ok().and_then(|directive| directive.clone());
+        let latest = latest.ok_or_else(|| Error::Fatal("the socket for the agent has failed".to_owned()))?;
         let attempt = async {
-            let mut dir =
-                DataDir::open(&config.data, B::ANCHOR, &set, backend.identity().await.as_deref(), keep)?;
+            parked::exchange(backend, &config.data, &latest).await?;
+            let mut dir = DataDir::open(
+                &config.data,
+                B::ANCHOR,
+                &latest.set,
+                backend.identity().await.as_deref(),
+                keep,
+            )?;
             dir.attach(backend.external(), backend.external_version().await?).await.map(|()| dir)
         };
         match attempt.await {
@@ -217,6 +229,7 @@ impl<B: Backend> Supervisor<B> {
         hangup: &mut tokio::signal::unix::Signal,
     ) -> Result<(), Error> {
         self.take_directive(directives);
+        self.dir.check_set(self.instance.directive())?;
         self.check_rollback()?;
         self.backend.server().check()?;
         self.serve_upgrade().await;

@@ -154,6 +154,12 @@ impl DataDir {
         self.prune(usize::from(is_own && !self.is_disposable)).await
     }
 
+    /// Empties the data directory for another set. Its contents are never deleted.
+    pub async fn set_aside_as_foreign(&mut self) -> Result<(), Error> {
+        (self.data, self.is_disposable) = (Data::Foreign, false);
+        self.vacate().await
+    }
+
     /// Deletes the present data if it is disposable, and otherwise sets it aside.
     async fn vacate(&mut self) -> Result<(), Error> {
         let is_known = self.record.anchor == self.read_anchor();

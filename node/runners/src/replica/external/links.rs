@@ -73,7 +73,7 @@ impl External {
     pub(in crate::replica) fn links(
         &self,
         data: &Path,
-        place: fn(&Path) -> PathBuf,
+        place: impl Fn(&Path) -> PathBuf,
     ) -> Result<Vec<Link>, Error> {
         let Some(version) = major_version(data) else { return Ok(Vec::new()) };
         let mut found = Vec::new();

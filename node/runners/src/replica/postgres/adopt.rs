@@ -9,7 +9,7 @@ use super::tools::{self, ControlData};
 use super::{Layout, config, lock_file, remove_file, replace_file, tablespaces, unlogged, wal_directory};
 use crate::replica::backend::Error;
 use crate::replica::data_dir::write_durably;
-use crate::replica::{external, say};
+use crate::replica::{external, parked, say};
 
 /// Debian and Ubuntu keep the configuration of each cluster in `VERSION/NAME` below this directory.
 const DEBIAN_CLUSTERS: &str = "/etc/postgresql";
@@ -37,6 +37,10 @@ pub(super) async fn prepare(layout: &Layout, settings: &Settings) -> Result<(), 
     }
     wal_directory::check(layout)?;
     tablespaces::check_present(layout, version)?;
+    // A backup has the configuration that Muster has used, and no rows of unlogged tables.
+    if parked::is_restored(data) {
+        return Ok(());
+    }
     let own = data.join("postgresql.conf");
     let elsewhere = debian.map(|cluster| cluster.join("postgresql.conf")).or_else(|| last_config_file(data));
     let source = elsewhere.as_ref().unwrap_or(&own);

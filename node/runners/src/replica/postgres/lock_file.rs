@@ -49,7 +49,7 @@ fn attached(table: &str, segment: &str) -> u64 {
 
 /// Removes the lock file of a dead server. Every process of a live one is attached to its shared memory. The next postmaster
 /// removes the abandoned segment.
-pub(super) async fn release(data: &Path) -> Result<(), Error> {
+pub(in crate::replica) async fn release(data: &Path) -> Result<(), Error> {
     let path = data.join(LOCK_FILE);
     if !path.exists() {
         return Ok(());

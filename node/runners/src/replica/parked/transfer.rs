@@ -1,0 +1,115 @@
+//! Moves data between the data directory and the directory of its set. That takes renames on several file systems, so a journal
+//! names the transfer in progress. It is always completed, whatever the next directive says.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Parked, RECEIPT, exists};
+use crate::replica::backend::Error;
+use crate::replica::data_dir::{RECORD, rename_durably, state_dir, sync_directory, write_durably};
+use crate::replica::external::{self, External, Link};
+use crate::replica::say;
+
+/// The files in the state directory that describe the data. The others describe the instance or its disks.
+const RECORDS: [&str; 4] = [RECEIPT, RECORD, "unlogged-hidden", "restored-backup"];
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Transfer {
+    /// The directory of the set did not exist at the start.
+    Park(Parked),
+    /// The data directory was empty at the start, and had no records.
+    Unpark(Parked),
+}
+
+fn journal(data: &Path) -> PathBuf {
+    state_dir(data).join("transfer.json")
+}
+
+fn remove_durably(path: &Path) -> Result<(), Error> {
+    match fs::remove_file(path).and_then(|()| path.parent().map_or(Ok(()), sync_directory)) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io("remove", path)(error)),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+pub(super) fn remove_records(directory: &Path) -> Result<(), Error> {
+    RECORDS.into_iter().try_for_each(|name| remove_durably(&directory.join(name)))
+}
+
+/// Returns false if none is left.
+fn move_record(from: &Path, to: &Path) -> Result<bool, Error> {
+    for name in RECORDS {
+        if exists(&from.join(name))? {
+            return external::move_entry(name.as_ref(), from, to).map(|()| true);
+        }
+    }
+    Ok(false)
+}
+
+/// Moves one entry, or the link after the last one.
+fn move_link(link: &Link, from: &Path, to: &Path) -> Result<(), Error> {
+    link.entries.first().map_or_else(|| link.point_to(to), |name| external::move_entry(name, from, to))
+}
+
+impl Transfer {
+    pub fn read(data: &Path) -> Result<Option<Self>, Error> {
+        let path = journal(data);
+        // `DataDir::open` explains a state directory that cannot be used.
+        let is_absent = |error: &io::Error| error.kind() == ErrorKind::NotFound || !state_dir(data).is_dir();
+        match fs::read(&path).and_then(|json| Ok(serde_json::from_slice(&json)?)) {
+            Err(error) if is_absent(&error) => Ok(None),
+            result => result.map_err(Error::io("read", &path)),
+        }
+    }
+
+    pub fn begin(&self, data: &Path) -> Result<(), Error> {
+        let json = serde_json::to_vec(self).map_err(|error| Error::Failed(error.to_string()))?;
+        write_durably(&journal(data), &json)
+    }
+
+    /// Makes the next change, and removes the journal after the last one.
+    pub fn advance(&self, data: &Path, external: &External) -> Result<(), Error> {
+        match self {
+            Self::Park(parked) => park(parked, data, external),
+            Self::Unpark(parked) => unpark(parked, data, external),
+        }
+    }
+}
+
+fn park(parked: &Parked, data: &Path, external: &External) -> Result<(), Error> {
+    if !exists(&parked.0)? {
+        external::create(&parked.0)
+    } else if !exists(&parked.data())? {
+        rename_durably(data, &parked.data()).map_err(Error::io("rename", data))
+    } else if let Some(link) = external.links(&parked.data(), Path::to_owned)?.first() {
+        let place = external::aside(&link.directory, &parked.0);
+        external::create(&place)?;
+        move_link(link, &link.directory, &place)
+    } else if move_record(&state_dir(data), &parked.0)? {
+        Ok(())
+    } else {
+        say(format_args!("moved the previous data to {}", parked.data().display()));
+        remove_durably(&journal(data))
+    }
+}
+
+fn unpark(parked: &Parked, data: &Path, external: &External) -> Result<(), Error> {
+    let place = |directory: &Path| external::aside(directory, &parked.0);
+    if let Some(link) = external.links(&parked.data(), place)?.first() {
+        move_link(link, &place(&link.directory), &link.directory)
+    } else if move_record(&parked.0, &state_dir(data))? {
+        Ok(())
+    } else if exists(&parked.data())? {
+        rename_durably(&parked.data(), data).map_err(Error::io("create", data))
+    } else {
+        for directory in external.directories().map(place).chain([parked.0.clone()]) {
+            let _is_absent = fs::remove_dir(directory);
+        }
+        say(format_args!("moved {} to {}", parked.data().display(), data.display()));
+        remove_durably(&journal(data))
+    }
+}

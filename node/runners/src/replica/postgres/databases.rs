@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use muster_core::promotion::{Directive, Password};
+use muster_core::promotion::{Directive, Order, Password};
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 
 use super::passwords::verifier;
@@ -18,7 +18,7 @@ use crate::replica::say;
 use crate::task_clock::sleep;
 
 /// The start of the comment.
-const COMMENT: &str = "Muster has set the password from the secret of revision ";
+pub(super) const COMMENT: &str = "Muster has set the password from the secret of revision ";
 /// The pause after a failure.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
@@ -47,18 +47,27 @@ impl State {
         {
             let (session, declared) = (layout.session(), passwords.databases.clone());
             let pause = if self.problem.is_some() { RETRY_PAUSE } else { Duration::ZERO };
-            self.work = Some(Background::spawn(provide_all(session, declared, pause)));
+            // The comments in restored data may come from another cluster.
+            let is_new = matches!(directive.order, Order::Lead { is_first: true, .. })
+                && self.applied.is_empty()
+                && self.problem.is_none();
+            self.work = Some(Background::spawn(provide_all(session, declared, pause, is_new)));
         }
         self.problem.clone()
     }
 }
 
 /// A failure with one database does not withhold the others.
-async fn provide_all(mut session: Session, declared: Declared, pause: Duration) -> Result<Declared, Error> {
+async fn provide_all(
+    mut session: Session,
+    declared: Declared,
+    pause: Duration,
+    is_new: bool,
+) -> Result<Declared, Error> {
     sleep(pause).await;
     let mut failure = None;
     for (name, password) in &declared {
-        if let Err(error) = provide(&mut session, name, password.as_ref()).await {
+        if let Err(error) = provide(&mut session, name, password.as_ref(), is_new).await {
             failure.get_or_insert(Error::Failed(format!(
                 "cannot set up the database {name} and its role: {error}"
             )));
@@ -67,7 +76,12 @@ async fn provide_all(mut session: Session, declared: Declared, pause: Duration) 
     failure.map_or(Ok(declared), Err)
 }
 
-async fn provide(session: &mut Session, name: &str, password: Option<&Password>) -> Result<(), Error> {
+async fn provide(
+    session: &mut Session,
+    name: &str,
+    password: Option<&Password>,
+    is_new: bool,
+) -> Result<(), Error> {
     let Some(Password { revision, value }) = password else {
         return Err(Error::Failed("its secret is not a password; store one line of text in it".to_owned()));
     };
@@ -82,7 +96,7 @@ async fn provide(session: &mut Session, name: &str, password: Option<&Password>)
         return Err(Error::Failed("the role is a superuser; use another name in databases".to_owned()));
     }
     let comment = format!("{COMMENT}{}", revision.0);
-    if found.text("comment") != comment {
+    if is_new || found.text("comment") != comment {
         let verb = if found.is_true("has_role") { "ALTER" } else { "CREATE" };
         let transaction = format!(
             "SET LOCAL lock_timeout = '500ms'; {verb} ROLE {identifier} LOGIN PASSWORD {}; \

@@ -17,7 +17,7 @@ use crate::replica::say;
 use crate::task_clock::{self, Instant};
 
 /// The start of the comment.
-const COMMENT: &str = "Muster has set the passwords from the secrets of revisions ";
+pub(super) const COMMENT: &str = "Muster has set the passwords from the secrets of revisions ";
 /// The pause after a failed change.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
@@ -85,6 +85,8 @@ impl Postgres {
         // The role is about to be created.
         let Some(role) = self.session.rows(&query).await?.pop() else { return Ok(()) };
         let recorded = role.text("comment").strip_prefix(COMMENT).and_then(|rest| rest.split_once(" and "));
+        // The comment in restored data may come from another cluster.
+        let recorded = recorded.filter(|_| !is_first || self.passwords.applied.is_some());
         let [replication, superuser] = revisions(passwords).map(|revision| revision.to_string());
         if recorded != Some((replication.as_str(), superuser.as_str())) {
             let mut changed = Vec::new();

@@ -1,0 +1,213 @@
+//! Chooses the backup, the timeline, the segments and the target of a restore from the listing of the archive (B13, B14).
+
+use std::path::Path;
+
+use muster_core::calendar::UtcTime;
+use muster_core::promotion::Position;
+use muster_core::repository::Marker;
+use muster_core::time::Timestamp;
+
+use super::catalog::{Backup, Catalog};
+use super::repository::Repository;
+use crate::replica::backend::Error;
+use crate::replica::postgres::history::{self, segment_name, segment_start};
+use crate::replica::postgres::listing::Listing;
+use crate::replica::say;
+
+#[derive(Default)]
+pub(super) struct Request {
+    /// The backup that a test must use.
+    pub label: Option<String>,
+    /// A restore point up to which the archive should be complete. Later WAL is not used.
+    pub marker: Option<Marker>,
+    pub to: Option<Timestamp>,
+    pub accept_loss: bool,
+}
+
+/// The point at which a replay ends.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Target {
+    /// The end of the last segment of the plan.
+    End,
+    /// The end of the backup.
+    Consistent,
+    /// A restore point.
+    Marker(String),
+    /// The first commit after this time.
+    Time(Timestamp),
+    /// The commit with this time, as PostgreSQL prints it. The server then exits, and can continue the replay.
+    Before(String),
+    /// The end of this transaction.
+    Transaction(u32),
+}
+
+pub(super) struct Plan {
+    pub backup: Backup,
+    /// The major version of the database.
+    pub version: Option<u32>,
+    pub segment_bytes: u64,
+    /// The timeline to follow.
+    pub timeline: u64,
+    /// Whether that is later than the timeline of the backup. Only then is its history file required.
+    pub changes_timeline: bool,
+    /// The names of the consecutive segments from the start of the backup. The replay reads no others.
+    pub segments: Vec<String>,
+    pub target: Target,
+    /// The error, if these segments have no commit after the requested time and a gap follows them.
+    pub gap_error: Option<String>,
+}
+
+/// A backup, and the archived WAL that follows it without a gap.
+struct Chain<'a> {
+    backup: &'a Backup,
+    segments: Vec<String>,
+    /// The name of the file at which it breaks.
+    missing: Option<String>,
+}
+
+impl<'a> Chain<'a> {
+    /// `ends` has the end of each timeline of a history. `None` if the backup is not part of it, or lacks its own WAL.
+    fn of(backup: &'a Backup, listing: &Listing, ends: &[Position], bytes: u64) -> Option<Self> {
+        let from = segment_start(&backup.archive.start, bytes)?.offset;
+        let present = history::segments(ends, from, bytes).take_while(|at| listing.contains(*at));
+        let segments: Vec<_> = present.map(|at| segment_name(at, bytes)).collect();
+        let missing = listing.missing(ends, from).next().map(|at| segment_name(at, bytes));
+        segments.contains(&backup.archive.stop).then_some(Self { backup, segments, missing })
+    }
+}
+
+impl Request {
+    /// The backups that may be used, in the order of preference. It is never empty.
+    fn candidates<'a>(&self, catalog: &'a Catalog) -> Result<Vec<&'a Backup>, Error> {
+        let fits = |backup: &&Backup| {
+            self.label.as_ref().is_none_or(|label| *label == backup.label)
+                && self.to.is_none_or(|to| backup.time() <= to)
+        };
+        let mut all: Vec<_> = catalog.backups.iter().rev().filter(fits).collect();
+        all.sort_by_key(|backup| backup.is_damaged());
+        Err(Error::Failed(match (&self.label, catalog.backups.first()) {
+            _ if !all.is_empty() => return Ok(all),
+            (Some(label), _) => format!("the repository lacks backup {label}; take a new backup"),
+            (None, Some(oldest)) => {
+                format!("the backups begin at {}; choose a later time", UtcTime(oldest.time().0))
+            }
+            (None, None) => "the repository has no backup of this database; check the store".to_owned(),
+        }))
+    }
+
+    /// Checks that a chain whose last segment was archived at `end` reaches the target. Returns [`Plan::gap_error`].
+    fn check_end(&self, missing: Option<&str>, end: Timestamp) -> Result<Option<String>, String> {
+        let shown = UtcTime(end.0);
+        let gap = missing.map(|name| {
+            let remedy = match self.label {
+                Some(_) => "take a new backup",
+                None => "choose another time with --to, or add --accept-loss to end the restore there",
+            };
+            format!("the WAL archive has a gap after {shown}: it lacks {name}; {remedy}")
+        });
+        match (self.to, gap) {
+            (Some(to), gap) if to <= end => Ok(gap),
+            (_, Some(gap)) => Err(gap),
+            (Some(_), None) => {
+                Err(format!("the WAL archive ends at {shown}; choose an earlier time, or omit --to"))
+            }
+            (None, None) => Ok(None),
+        }
+    }
+}
+
+impl Plan {
+    /// The history file of [`Self::timeline`] is left in `work`.
+    pub async fn read(
+        repository: &Repository,
+        catalog: &Catalog,
+        request: &Request,
+        work: &Path,
+    ) -> Result<Self, Error> {
+        let (candidates, bytes) = (request.candidates(catalog)?, catalog.segment_bytes());
+        let timeline_of =
+            |backup: &Backup| segment_start(&backup.archive.start, bytes).unwrap_or_default().timeline;
+        let listing = Listing::read(&mut repository.0.command("repo-ls"), bytes).await?;
+        let marked = request.marker.as_ref().and_then(|marker| segment_start(&marker.segment, bytes));
+        let (mut last, mut lost_history) = (marked.or(listing.newest()).unwrap_or_default(), None);
+        let own = candidates.first().map_or(0, |backup| timeline_of(backup));
+        if last.timeline > own && !listing.histories.contains(&last.timeline) {
+            lost_history = Some(history::file_name(last.timeline));
+            let mut earlier = listing.histories.range(own..last.timeline).rev().chain([&own]);
+            last = earlier.find_map(|timeline| listing.last(*timeline)).unwrap_or_default();
+        }
+        let mut ends = match listing.histories.contains(&last.timeline) {
+            true => repository.history(catalog, last.timeline, work).await?,
+            false => Vec::new(),
+        };
+        ends.push(Position { offset: last.offset.saturating_add(bytes), ..last });
+        let chain = candidates.iter().find_map(|backup| Chain::of(backup, &listing, &ends, bytes));
+        let Chain { backup, segments, missing } = chain.ok_or_else(|| {
+            let cause = "the archive lacks the WAL that makes the backup consistent";
+            Error::Failed(format!("{cause}; choose a later time, or take a new backup"))
+        })?;
+        let (missing, mut gap_error) = (missing.or(lost_history), None);
+        let marker = request.marker.as_ref().filter(|_| missing.is_none());
+        if let Some(name) = missing.as_ref().filter(|_| request.accept_loss) {
+            say(format_args!("the WAL archive lacks {name}; the restore ends there at the latest"));
+        } else if let Some(name) = segments.last().filter(|_| marker.is_none() && !request.accept_loss) {
+            let end = repository.archived_at(catalog, name).await?;
+            gap_error = request.check_end(missing.as_deref(), end).map_err(Error::Failed)?;
+        }
+        let end = marker.map_or(Target::End, |marker| Target::Marker(marker.name.clone()));
+        Ok(Self {
+            backup: backup.clone(),
+            version: catalog.version(),
+            segment_bytes: bytes,
+            timeline: last.timeline,
+            changes_timeline: last.timeline != timeline_of(backup),
+            segments,
+            target: request.to.map_or(end, Target::Time),
+            gap_error,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::catalog::tests::{catalog, day};
+    use super::*;
+
+    const BYTES: u64 = 16 << 20;
+
+    fn at(timeline: u64, number: u64) -> Position {
+        Position { timeline, offset: number * BYTES + 40 }
+    }
+
+    #[test]
+    fn a_chain_follows_the_history_up_to_the_first_gap() {
+        let name = |(timeline, number)| segment_name(at(timeline, number), BYTES);
+        let mut listing = Listing::new(BYTES);
+        for segment in [(2, 1), (2, 2), (2, 3), (4, 3), (4, 5), (4, 6)] {
+            listing.add(&format!("{}-ab.zst", name(segment)));
+        }
+        let all = catalog(&[("full", 2, 1), ("incr", 2, 3), ("incr", 4, 4), ("incr", 4, 5)]);
+        let chain = |index: usize| {
+            Chain::of(&all.backups[index], &listing, &[at(2, 3), at(4, 7)], BYTES)
+                .map(|it| (it.segments, it.missing))
+        };
+        assert_eq!(chain(0), Some(([(2, 1), (2, 2), (4, 3)].map(name).to_vec(), Some(name((4, 4))))));
+        assert_eq!(chain(1), None, "a former primary took it after the fork");
+        assert_eq!(chain(2), None, "its own segment is missing");
+        assert_eq!(chain(3), Some(([(4, 5), (4, 6)].map(name).to_vec(), None)));
+    }
+
+    #[test]
+    fn a_time_must_lie_between_a_backup_and_the_end_of_its_chain() {
+        let to = |number| Request { to: Some(day(number)), ..Request::default() };
+        let all = catalog(&[("full", 1, 2), ("diff", 1, 4), ("diff", 1, 6)]);
+        assert!(to(1).candidates(&all).is_err());
+        assert_eq!(to(5).candidates(&all).unwrap()[0].label, "4");
+        assert_eq!(to(7).check_end(None, day(7)), Ok(None));
+        assert!(to(8).check_end(None, day(7)).is_err());
+        assert!(to(6).check_end(Some("a"), day(7)).unwrap().is_some(), "only the replay can decide");
+        assert!(to(8).check_end(Some("a"), day(7)).is_err());
+        assert!(Request::default().check_end(Some("a"), day(7)).is_err());
+        assert_eq!(Request::default().check_end(None, day(7)), Ok(None));
+    }
+}

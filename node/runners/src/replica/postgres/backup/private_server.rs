@@ -1,0 +1,251 @@
+//! The server that replays the WAL onto restored files. It has its own configuration, without a network, an archiver or background
+//! workers, so it cannot act in place of the original.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::time::Duration;
+
+use futures::StreamExt;
+use muster_base::subprocess::{Process, pid_of};
+use muster_core::calendar::UtcTime;
+use nix::sys::signal::{Signal, kill};
+use tokio::process::ChildStderr;
+use tokio_util::codec::{AnyDelimiterCodec, FramedRead};
+
+use super::Job;
+use super::plan::{Plan, Target};
+use crate::backup::pgbackrest::{PROGRAM, STANZA};
+use crate::replica::backend::Error;
+use crate::replica::postgres::copy::COPY_SILENCE;
+use crate::replica::postgres::tools::{self, ControlData, MAX_LINE_BYTES};
+use crate::replica::postgres::{Layout, config, lock_file, replace_file, server};
+use crate::replica::{process, process_tree};
+use crate::task_clock::timeout;
+
+/// The time limit of the shutdown.
+const STOP_TIME: Duration = Duration::from_secs(600);
+/// The job makes the result durable after the server has stopped.
+const SETTINGS: [&str; 14] = [
+    "listen_addresses=",
+    "archive_mode=off",
+    "hot_standby=off",
+    "autovacuum=off",
+    "max_worker_processes=0",
+    "max_logical_replication_workers=0",
+    "restart_after_crash=off",
+    "fsync=off",
+    "wal_log_hints=on",
+    "wal_recycle=off",
+    "huge_pages=off",
+    "lc_messages=C",
+    "timezone=UTC",
+    "log_line_prefix=",
+];
+/// The parameters that the replay needs, with their labels in `pg_controldata`.
+const INHERITED: [(&str, &str); 4] = [
+    ("max_connections", "max_connections setting"),
+    ("max_locks_per_transaction", "max_locks_per_xact setting"),
+    ("max_prepared_transactions", "max_prepared_xacts setting"),
+    ("track_commit_timestamp", "track_commit_timestamp setting"),
+];
+
+/// The facts in the server's log.
+#[derive(Debug, Default)]
+pub(super) struct Log {
+    pub is_consistent: bool,
+    /// Whether the replay has ended, and the server accepts connections.
+    pub is_ready: bool,
+    /// Whether the WAL has ended before the target.
+    pub lacks_target: bool,
+    /// The last segment that was fetched.
+    pub segment: String,
+    /// The time of the last transaction that was replayed, as PostgreSQL prints it.
+    pub last_commit: Option<String>,
+    /// The transaction before which the replay has stopped.
+    pub next_transaction: Option<u32>,
+    creates_tablespace: bool,
+    /// The first error of the server or of pgBackRest.
+    error: Option<String>,
+}
+
+impl Log {
+    fn take(&mut self, line: &str) {
+        let Some((level, text)) = line.split_once(": ") else { return };
+        let text = text.trim();
+        self.is_consistent |= text.starts_with("consistent recovery state reached");
+        self.is_ready |= text == "database system is ready to accept connections";
+        self.lacks_target |= text == "recovery ended before configured recovery target was reached";
+        self.creates_tablespace |= level == "CONTEXT" && text.contains("Tablespace/CREATE");
+        if let Some(name) = text.strip_prefix("restored log file \"").and_then(|rest| rest.split('"').next())
+        {
+            self.segment = name.max(&self.segment).to_owned();
+        } else if let Some(time) = text.strip_prefix("last completed transaction was at log time ") {
+            self.last_commit = Some(time.to_owned());
+        } else if let Some(rest) = text.strip_prefix("recovery stopping before ") {
+            self.next_transaction = rest.split([' ', ',']).find_map(|word| word.parse().ok());
+        } else if ["ERROR", "FATAL", "PANIC"].iter().any(|name| level.ends_with(name)) {
+            self.error.get_or_insert_with(|| text.to_owned());
+        }
+    }
+
+    /// Explains why the server has exited.
+    pub fn failure(&self) -> Error {
+        Error::Failed(if self.creates_tablespace {
+            "the WAL after the backup has a CREATE TABLESPACE, which would write to the directory of the running database; \
+             choose a time before it, or after the next backup"
+                .to_owned()
+        } else {
+            let cause = self.error.as_deref().unwrap_or("PostgreSQL has exited");
+            format!("the replay of the WAL has failed: {cause}; check the store, and try again")
+        })
+    }
+}
+
+/// It is killed when it is dropped.
+pub(super) struct PrivateServer {
+    process: Process,
+    lines: FramedRead<ChildStderr, AnyDelimiterCodec>,
+    pub log: Log,
+}
+
+impl Drop for PrivateServer {
+    /// Each child of the postmaster has a process group of its own.
+    fn drop(&mut self) {
+        if let Some(pid) = pid_of(&self.process.0) {
+            process_tree::kill_below(pid, None);
+        }
+    }
+}
+
+/// The service's values override those of the backup, unless they are lower.
+async fn inherited_settings(layout: &Layout) -> Result<Vec<String>, Error> {
+    let control = ControlData::read(layout).await?;
+    let declared = |wanted: &str| {
+        let mut all = layout.spec.settings.parameters.iter();
+        all.find(|(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value.as_str())
+    };
+    let setting = |(name, label)| {
+        let value = declared(name).filter(|value| value.parse().ok() >= control.number(label).ok());
+        format!("{name}={}", value.unwrap_or(control.text(label)))
+    };
+    // An extension can have its own kinds of WAL records.
+    let libraries =
+        declared("shared_preload_libraries").map(|list| format!("shared_preload_libraries={list}"));
+    Ok(INHERITED.map(setting).into_iter().chain(libraries).collect())
+}
+
+fn recovery_settings(plan: &Plan, target: &Target) -> Vec<String> {
+    // PostgreSQL takes an ordinary failure for the end of the WAL. Status 255 is fatal.
+    let fetch =
+        format!("{PROGRAM} --no-config --stanza={STANZA} archive-get %f \"$PWD/%p\" --pg1-path=\"$PWD\"");
+    let action = if matches!(target, Target::Before(_)) { "shutdown" } else { "promote" };
+    let timeline = if plan.changes_timeline { plan.timeline.to_string() } else { "current".to_owned() };
+    let mut all = vec![
+        format!("restore_command=grep -qxF %f \"$MUSTER_SEGMENTS\" || exit 1; {fetch} || exit 255"),
+        format!("recovery_target_timeline={timeline}"),
+        format!("recovery_target_action={action}"),
+        format!("recovery_target_inclusive={}", !matches!(target, Target::Before(_))),
+    ];
+    all.extend(match target {
+        Target::End => None,
+        Target::Consistent => Some("recovery_target=immediate".to_owned()),
+        Target::Marker(name) => Some(format!("recovery_target_name={name}")),
+        // The whole millisecond is included, so that the reported time of a commit restores that commit.
+        Target::Time(time) => {
+            Some(format!("recovery_target_time={}", UtcTime(time.0)).replace('Z', "999+00"))
+        }
+        Target::Before(time) => Some(format!("recovery_target_time={time}")),
+        Target::Transaction(id) => Some(format!("recovery_target_xid={id}")),
+    });
+    all
+}
+
+impl PrivateServer {
+    /// Starts the server, and waits until it accepts connections or has exited.
+    pub async fn replay(job: &Job<'_>, layout: &Layout, plan: &Plan, target: &Target) -> Result<Self, Error> {
+        let [empty, segments] = ["postgresql.conf", "segments"].map(|name| layout.state.join(name));
+        replace_file(&empty, "")?;
+        replace_file(&segments, &plan.segments.join("\n"))?;
+        replace_file(&config::hba_path(layout), &format!("local all \"{}\" peer\n", layout.user))?;
+        replace_file(&layout.data.join("recovery.signal"), "")?;
+        server::create_socket_dir(layout)?;
+        lock_file::release_socket(&layout.socket_in(&layout.socket_dir)).await;
+        let mut settings = vec![
+            format!("hba_file={}", config::hba_path(layout).display()),
+            format!("ident_file={}", empty.display()),
+            format!("unix_socket_directories=\"{}\"", layout.socket_dir.display()),
+            format!("port={}", layout.spec.port),
+        ];
+        settings.extend(SETTINGS.map(str::to_owned).into_iter().chain(recovery_settings(plan, target)));
+        settings.extend(inherited_settings(layout).await?);
+        settings.extend((plan.version >= Some(17)).then(|| "event_triggers=off".to_owned()));
+        let mut command = tools::postgres(layout, &empty);
+        command.args(settings.iter().map(|setting| format!("--{setting}"))).env("MUSTER_SEGMENTS", segments);
+        job.repository.0.configure(&mut command);
+
+        // The record of a CREATE TABLESPACE names the directory of the running database. The server must fail to link to it.
+        let links = layout.data.join("pg_tblspc");
+        let set_mode =
+            |mode| fs::set_permissions(&links, mode).map_err(Error::io("change the mode of", &links));
+        let mode = fs::metadata(&links).map_err(Error::io("read", &links))?.permissions();
+        set_mode(fs::Permissions::from_mode(0o500))?;
+        let mut process = process::spawn(&mut command)?;
+        let output =
+            process.0.stderr.take().ok_or_else(|| Error::Failed("postgres has no output".to_owned()))?;
+        let codec = AnyDelimiterCodec::new_with_max_length(b"\n".to_vec(), Vec::new(), 64 * MAX_LINE_BYTES);
+        let mut this = Self { process, lines: FramedRead::new(output, codec), log: Log::default() };
+        while !this.log.is_ready && this.read_line().await? {
+            let fetched = plan.segments.partition_point(|name| *name <= this.log.segment);
+            job.report(format!("replaying the WAL: segment {} of {}", fetched.max(1), plan.segments.len()));
+        }
+        set_mode(mode).map(|()| this)
+    }
+
+    /// Returns false once all processes of the server have exited.
+    async fn read_line(&mut self) -> Result<bool, Error> {
+        let seconds = COPY_SILENCE.as_secs();
+        let silent =
+            |_| Error::Failed(format!("the replay has made no progress for {seconds} s; check the store"));
+        let line = timeout(COPY_SILENCE, self.lines.next()).await.map_err(silent)?.transpose();
+        let line =
+            line.map_err(|error| Error::Failed(format!("cannot read the log of the replay: {error}")))?;
+        Ok(line.map(|line| self.log.take(&String::from_utf8_lossy(&line))).is_some())
+    }
+
+    /// Shuts the server down cleanly.
+    pub async fn stop(mut self) -> Result<(), Error> {
+        if let Some(pid) = pid_of(&self.process.0) {
+            let _already_gone = kill(pid, Signal::SIGINT);
+        }
+        let exit = async {
+            while self.read_line().await.unwrap_or(false) {}
+            self.process.0.wait().await
+        };
+        match timeout(STOP_TIME, exit).await {
+            Ok(Ok(status)) if status.success() => Ok(()),
+            _ => {
+                Err(Error::Failed("the restored server has not shut down cleanly; check the disk".to_owned()))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn other_lines_hide_no_fact_of_the_log(noise in "(LOG:  |recovery stopping before |\\PC){0,30}", id: u32) {
+            let mut log = Log::default();
+            log.take("P00  ERROR: [049]: unable to connect");
+            log.take(&noise);
+            log.take(&format!("LOG:  recovery stopping before commit of transaction {id}, time 2026-01-01 00:00:00+00"));
+            log.take("FATAL:  could not restore file");
+            prop_assert_eq!((log.next_transaction, log.is_ready), (Some(id), false));
+            prop_assert_eq!(log.error.as_deref(), Some("[049]: unable to connect"));
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! The pgBackRest commands of a job.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use muster_base::subprocess::{Keep, Leftovers};
+use muster_core::promotion::Position;
+use muster_core::repository::Access;
+use muster_core::time::Timestamp;
+use tokio::process::Command;
+
+use super::catalog::{Backup, Catalog, Kind};
+use crate::backup::pgbackrest::{self, PROGRAM, PgBackRest, STANZA};
+use crate::replica::backend::Error;
+use crate::replica::postgres::tools::MAX_LINE_BYTES;
+use crate::replica::postgres::{Layout, copy, history};
+use crate::replica::process::{self, Output};
+use crate::replica::say;
+use crate::task_clock::sleep;
+
+/// The time limit of a request for a list or a small file.
+const REQUEST_TIME: Duration = Duration::from_secs(120);
+/// pgBackRest repeats such a request for this long. With its default, an unreachable store is reported only after minutes.
+const REQUEST_RETRY: &str = "--io-timeout=15";
+/// The longest response: a list of some thousands of backups.
+const MAX_RESPONSE_BYTES: usize = 16 << 20;
+/// A backup waits this long for its own WAL, which may follow a backlog.
+const ARCHIVE_WAIT: &str = "--archive-timeout=600";
+/// The most parallel processes. A backup uses half of them, to leave the rest to the database.
+const MAX_PROCESSES: usize = 8;
+
+pub(super) struct Repository(pub PgBackRest);
+
+fn processes() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from).min(MAX_PROCESSES)
+}
+
+fn path_option(name: &str, path: &Path) -> String {
+    format!("--{name}={}", path.display())
+}
+
+/// The whole percentage in a line such as `DETAIL: backup file /db/base/1/2 (bundle 1/0, 8KB, 12.34%) checksum 1a`.
+fn share(line: &str) -> Option<u8> {
+    line.rsplit_once("%)")?.0.rsplit_once(' ')?.1.split('.').next()?.parse().ok()
+}
+
+async fn request(command: &mut Command) -> Result<String, Error> {
+    let job = process::spawn(command.arg(REQUEST_RETRY))?;
+    let ended = job.finish(&[], Keep::Last(MAX_RESPONSE_BYTES), Leftovers::Await, sleep(REQUEST_TIME)).await;
+    let ended = ended.map_err(|error| Error::Failed(format!("cannot wait for {PROGRAM}: {error}")))?;
+    let status = ended.status.ok_or_else(|| {
+        Error::Failed(format!(
+            "the store did not respond within {} s; check it and the network",
+            REQUEST_TIME.as_secs()
+        ))
+    })?;
+    let [stdout, stderr] =
+        [ended.stdout, ended.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    pgbackrest::success(Output { status, stdout, stderr })
+}
+
+/// Runs a command that may take hours. `report` receives its percentage.
+async fn transfer(command: &mut Command, report: impl Fn(u8)) -> Result<(), Error> {
+    command.args(["--log-level-console=detail", "--log-level-stderr=off"]);
+    let (mut job, mut errors) = (process::spawn(command)?, String::new());
+    report(0);
+    copy::read_lines(job.0.stdout.take(), PROGRAM, |line| {
+        if let Some((_, error)) = line.split_once("ERROR: ").filter(|_| errors.len() < MAX_LINE_BYTES) {
+            errors += &format!("{error}\n");
+        } else if let Some(share) = share(line) {
+            report(share);
+        }
+    })
+    .await?;
+    copy::finish(job, PROGRAM, errors).await
+}
+
+impl Repository {
+    pub fn new(access: &Access) -> Result<Self, Error> {
+        PgBackRest::new(access).map(Self)
+    }
+
+    /// All backups, or one with its tablespaces.
+    pub async fn catalog(&self, label: Option<&str>) -> Result<Catalog, Error> {
+        let mut command = self.0.command("info");
+        command.arg("--output=json").args(label.map(|label| format!("--set={label}")));
+        Catalog::parse(&request(&mut command).await?).map_err(Error::Failed)
+    }
+
+    /// Fetches the history file of a timeline to a directory, and returns the ends of its ancestors.
+    pub async fn history(
+        &self,
+        catalog: &Catalog,
+        timeline: u64,
+        directory: &Path,
+    ) -> Result<Vec<Position>, Error> {
+        let name = history::file_name(timeline);
+        let (source, path) =
+            (format!("archive/{STANZA}/{}/{name}", catalog.archive_id()), directory.join(name));
+        fs::write(&path, request(self.0.command("repo-get").arg(source)).await?)
+            .map_err(Error::io("write", &path))?;
+        history::ancestors(directory, timeline)
+    }
+
+    pub async fn back_up(&self, primary: &Layout, kind: Kind, report: impl Fn(u8)) -> Result<(), Error> {
+        let mut command = self.0.command("backup");
+        command.args([kind.option(), "--start-fast", "--no-expire-auto", ARCHIVE_WAIT]).args([
+            path_option("pg1-path", &primary.data),
+            path_option("pg1-socket-path", &primary.socket_dir),
+            path_option("lock-path", &primary.state),
+            format!("--pg1-port={}", primary.spec.port),
+            format!("--pg1-user={}", primary.user),
+            format!("--process-max={}", processes().div_ceil(2)),
+        ]);
+        transfer(command.env("PGOPTIONS", "-c statement_timeout=0 -c lock_timeout=0"), report).await
+    }
+
+    /// Deletes the backups and the WAL that precede `kept`.
+    pub async fn expire(&self, primary: &Layout, kept: &[Backup]) -> Result<(), Error> {
+        let count = kept.iter().filter(|backup| backup.kind == Kind::Full).count();
+        say(format_args!("deleting all but the last {} backups", kept.len()));
+        let mut command = self.0.command("expire");
+        command.args([path_option("lock-path", &primary.state), format!("--repo1-retention-full={count}")]);
+        transfer(&mut command, drop).await.map_err(|error| {
+            Error::Failed(format!(
+                "cannot delete expired backups: {error}; check that the store's key may delete"
+            ))
+        })
+    }
+
+    /// Restores the files of a backup. Links other than those of `tablespaces` become directories, also `pg_wal`.
+    pub async fn restore(
+        &self,
+        label: &str,
+        target: &Layout,
+        tablespaces: &BTreeMap<u32, PathBuf>,
+        report: impl Fn(u8),
+    ) -> Result<(), Error> {
+        let mut command = self.0.command("restore");
+        command.arg("--type=none").args([
+            format!("--set={label}"),
+            path_option("pg1-path", &target.data),
+            path_option("lock-path", &target.state),
+            path_option("spool-path", &target.state),
+            format!("--process-max={}", processes()),
+        ]);
+        command
+            .args(tablespaces.iter().map(|(oid, path)| path_option(&format!("tablespace-map={oid}"), path)));
+        transfer(&mut command, report).await
+    }
+
+    /// The time at which the store received a segment, rounded up.
+    pub async fn archived_at(&self, catalog: &Catalog, segment: &str) -> Result<Timestamp, Error> {
+        let mut command = self.0.command("repo-ls");
+        command.args(["--output=json", &format!("--filter=^{segment}-")]);
+        let json =
+            request(command.arg(format!("archive/{STANZA}/{}/{segment:.16}", catalog.archive_id()))).await?;
+        let files: BTreeMap<String, serde_json::Value> = serde_json::from_str(&json).unwrap_or_default();
+        let seconds = files.values().find_map(|file| file["time"].as_u64());
+        let time = seconds.map(|seconds| Timestamp(seconds.saturating_add(1).saturating_mul(1000)));
+        time.ok_or_else(|| Error::Failed(format!("the archive no longer lists {segment}; try again")))
+    }
+}

@@ -183,6 +183,8 @@ pub enum Command {
     Ingress(crate::state::ingress::IngressCommand),
     /// Stores the ACME account or an ordered certificate. Like [`Self::PutSecret`], it reaches workers without its value.
     PutIngressSecret(crate::state::ingress::PutIngressSecret),
+    /// Changes the backup repository, or restores a service from it.
+    Repository(Box<crate::repository::RepositoryCommand>),
     /// Applies a command about one service or node only if that has not changed after the revision `since`.
     IfUnchanged { since: Revision, command: Box<Command> },
 }

@@ -165,6 +165,12 @@ event_kinds! {
     BackupSaved,
     /// A scheduled backup failed.
     BackupFailed,
+    /// Backups to a repository were enabled or disabled.
+    BackupRepositoryChanged,
+    /// The WAL archive of a database lacks a segment.
+    ArchiveGapFound,
+    /// The restore of a service has entered another stage.
+    ServiceRestoreChanged,
     /// A host followed the recovered cluster, or was confirmed to be off.
     RestoreProgressed,
     /// A disaster recovery was finished, and services are placed again.

@@ -287,6 +287,18 @@ impl SecretName {
         Self(Name::new("_acme-account"))
     }
 
+    /// The secret with the keys of the backup repository.
+    #[must_use]
+    pub fn repository() -> Self {
+        Self(Name::new("_repository"))
+    }
+
+    /// The same for another cluster's repository, from which a copy is restored.
+    #[must_use]
+    pub fn foreign_repository() -> Self {
+        Self(Name::new("_foreign-repository"))
+    }
+
     /// The secret with the ordered certificate of a host, and its private key.
     #[must_use]
     pub fn of_certificate(host: &crate::spec::route::Host) -> Self {
@@ -324,9 +336,9 @@ impl SecretName {
             let (revision, original) = rest.split_once('.')?;
             Some(Self::new(original).ok()?.kept_copy(Revision(revision.parse().ok()?)))
         });
-        let managed =
-            host.map(|host| Self::of_certificate(&host)).or(copy).unwrap_or_else(Self::of_acme_account);
-        if managed.as_str() == name { Ok(managed) } else { Self::new(name) }
+        let fixed = [Self::of_acme_account(), Self::repository(), Self::foreign_repository()];
+        let mut managed = host.map(|host| Self::of_certificate(&host)).into_iter().chain(copy).chain(fixed);
+        managed.find(|managed| managed.as_str() == name).map_or_else(|| Self::new(name), Ok)
     }
 }
 

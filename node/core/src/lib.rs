@@ -34,6 +34,7 @@ pub mod probe;
 pub mod problem;
 pub mod promotion;
 pub mod refusal;
+pub mod repository;
 pub mod scheduler;
 pub mod spec;
 pub mod state;

@@ -15,6 +15,8 @@ pub mod kind {
     pub const REPLICATION: &str = "replication";
     /// The archiving of WAL files.
     pub const ARCHIVE: &str = "archive";
+    /// The contents of a WAL archive, and the store of the backup repository. All instances share them, so no decision depends on it.
+    pub const ARCHIVE_READ: &str = "archive-read";
     /// The WAL that the replication slots of a primary retain.
     pub const SLOTS: &str = "slots";
     /// A standby replays the log that it has received. Only failures are reported.

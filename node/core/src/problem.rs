@@ -60,7 +60,14 @@ impl Problem {
     /// Returns whether nothing is broken yet, and only a further failure or an attack would cause harm.
     #[must_use]
     pub fn is_advisory(&self) -> bool {
-        [kind::NO_FAILOVER_TARGET, kind::PUBLIC_PORT, kind::NOT_SUSPENDABLE].contains(&self.kind.as_str())
+        [
+            kind::NO_FAILOVER_TARGET,
+            kind::PUBLIC_PORT,
+            kind::NOT_SUSPENDABLE,
+            kind::NO_BACKUP,
+            kind::RESTORE_KEEPS_DATA,
+        ]
+        .contains(&self.kind.as_str())
     }
 }
 

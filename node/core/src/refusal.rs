@@ -263,6 +263,9 @@ pub enum Refusal {
     /// A step of a disaster recovery, or a change that has to wait for its end.
     #[error("disaster recovery: {0}")]
     Restore(String),
+    /// A request that concerns the backup repository, or the restore of a service.
+    #[error("{0}")]
+    Backup(String),
     /// A drill.
     #[error("cannot start the drill: {0}")]
     Drill(String),
@@ -438,6 +441,7 @@ impl Refusal {
             Self::NoSuchVolume(_) => ("MU1086", NotFound),
             Self::OutOfScope(_) => ("MU1087", Denied),
             Self::PrunedWithoutSelector(_) => ("MU1088", Conflict),
+            Self::Backup(_) => ("MU1089", Conflict),
         }
     }
 }

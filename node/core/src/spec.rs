@@ -2,6 +2,7 @@
 //!
 //! The file format (TOML, JSON, YAML) is [`file`]; the grammar of `require` and `prefer` is [`selector`].
 
+pub mod backup;
 pub mod delegate;
 pub mod driver;
 pub mod duration;
@@ -94,8 +95,10 @@ pub struct ServiceSpec {
     pub failback: Failback,
     /// The recovery time objective, with which each failover is compared.
     pub rto: Option<Duration>,
-    /// The recovery point objective: the greatest acceptable lag of a read-only standby without a delay.
+    /// The recovery point objective: the greatest acceptable lag of the WAL archive, and of a read-only standby without a delay.
     pub rpo: Option<Duration>,
+    /// Whether and when its data is backed up.
+    pub backup: backup::BackupPolicy,
     /// Placement constraints and preferences.
     pub placement: PlacementSpec,
     /// The resources that each instance reserves.
@@ -242,6 +245,8 @@ pub struct PlacementSpec {
     pub max_per_node: Option<u32>,
     /// Affinity: on the same node as these services.
     pub with: Vec<ServiceName>,
+    /// Whether a job needs the primary of each promotable service in `with`, not any instance.
+    pub only_primary: bool,
     /// Anti-affinity: never on the same node as these services.
     pub apart: Vec<ServiceName>,
     /// Placed only once these are running.
@@ -314,6 +319,7 @@ impl ServiceSpec {
             failback: Failback::Manual,
             rto: None,
             rpo: None,
+            backup: backup::BackupPolicy::default(),
             placement: PlacementSpec::default(),
             resources: Resources::default(),
             ports: BTreeSet::new(),
@@ -396,6 +402,7 @@ impl ServiceSpec {
             || self.placement.max_per_node.is_some()
             || !self.ports.is_empty();
         let own = match self.fenced_by_operator {
+            _ if self.has_backup_keys() => features::LEVEL_17_REPOSITORY,
             _ if self.routes().any(|route| route.orders_wildcard()) => features::LEVEL_15_CERTIFICATES,
             _ if self.suspend_for.is_some() => features::LEVEL_15_SUSPENSION,
             _ if self.rpo.is_some() => features::LEVEL_15_REGIONS,

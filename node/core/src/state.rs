@@ -111,6 +111,8 @@ pub struct State {
     pub awaited_hosts: imbl::OrdSet<NodeId>,
     /// The backup schedule and the latest results.
     pub backups: backup::Backups,
+    /// The backups and restores of the services' data.
+    pub data_backups: crate::repository::DataBackups,
     /// The latest disaster recovery.
     pub restore: Option<Arc<restore::Restore>>,
     /// Failovers in progress, and the latest finished ones.

@@ -9,6 +9,7 @@ mod probes;
 pub mod report;
 pub mod rules;
 mod set;
+pub mod staging;
 mod unknown;
 
 use std::net::IpAddr;
@@ -38,6 +39,8 @@ pub const MAX_RETIRED: usize = 8;
 pub struct Volumes {
     /// The sets by service. A set outlives its service until an operator removes it.
     pub sets: OrdMap<ServiceName, Arc<VolumeSet>>,
+    /// V15: the sets that restores keep. Their copies are detached, and each has the index of its service's entry in `sets`.
+    pub parked: OrdMap<ServiceName, Arc<VolumeSet>>,
     /// The latest pool report of each node. Nodes report only while [`Self::is_used`].
     pub pools: OrdMap<NodeId, Arc<Pool>>,
     /// The data to copy into volumes when they are formatted.
@@ -88,6 +91,8 @@ pub struct VolumeSet {
     pub verified: Option<Verified>,
     /// V13: the request for a snapshot of each copy, from a comparison that has found differences.
     pub kept: Option<Kept>,
+    /// The revision at which the service began to use this set; `None` if that was below feature level 17.
+    pub history: Option<Revision>,
 }
 
 /// One volume of a set.

@@ -115,6 +115,7 @@ pub const REMEDIES: &[(&str, &str)] = &[
     ("MU1081", "get a new link with 'musterctl ui --link', or log in again"),
     ("MU1082", "'musterctl hook list' shows the hooks"),
     ("MU1083", "use a new Idempotency-Key for each operation, and the same one only to retry it"),
+    ("MU1089", "'musterctl backup status' shows the backups and restores"),
     ("MU1084", "'musterctl job history JOB' lists the runs of a job"),
     ("MU1085", "'musterctl volume show SERVICE' shows the state of each copy"),
     ("MU1086", "'musterctl volume list' shows the volumes"),

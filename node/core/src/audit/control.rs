@@ -5,6 +5,7 @@ use crate::calendar::UtcTime;
 use crate::command::Command;
 use crate::id::{NodeName, ServiceName};
 use crate::promotion::upgrade::UpgradeRequest;
+use crate::repository::{RepositoryCommand, RestoreRequest};
 use crate::state::State;
 use crate::state::backup::BackupCommand;
 use crate::state::bearer::{BearerCommand, BearerKind, bearer_id};
@@ -70,6 +71,7 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<Act> {
             ("node fence", format!("{} {}", state.name_of(*node), purpose.as_str()))
         }
         Command::Promotion { service, command } => describe_promotion(state, service, command)?,
+        Command::Repository(command) => describe_repository(command)?,
         Command::Bearer(command) => describe_bearer(state, command),
         Command::Image { service, command } => describe_image(service, command),
         Command::Hook(HookCommand::Put(hook)) => ("hook add", hook.name.clone()),
@@ -120,6 +122,33 @@ fn describe_volume(
         ),
         OperatorCommand::Remove => ("volume remove", service.to_string()),
     }
+}
+
+fn describe_repository(command: &RepositoryCommand) -> Option<(&'static str, String)> {
+    Some(match command {
+        // An invalid URL may contain a key.
+        RepositoryCommand::Enable { location, .. } => {
+            ("backup enable", location.store().map(|_| location.url.clone()).unwrap_or_default())
+        }
+        RepositoryCommand::Disable => ("backup disable", String::new()),
+        RepositoryCommand::DismissGap(service) => ("backup dismiss-gap", service.to_string()),
+        RepositoryCommand::Restore { service, request } => {
+            let detail = match request {
+                RestoreRequest::Start { source, to, accept_loss, .. } => {
+                    let to = to.map(|to| format!(" to={}", UtcTime(to.0))).unwrap_or_default();
+                    format!("from={}{to}{}", source.path, if *accept_loss { " accept-loss" } else { "" })
+                }
+                RestoreRequest::RollBack => "rollback".to_owned(),
+                RestoreRequest::Finish => "finish".to_owned(),
+            };
+            ("service restore", format!("{service} {detail}"))
+        }
+        RepositoryCommand::StateSaved(_)
+        | RepositoryCommand::Failed(_)
+        | RepositoryCommand::Deleted { .. }
+        | RepositoryCommand::Advance
+        | RepositoryCommand::Report { .. } => return None,
+    })
 }
 
 fn describe_job(service: &ServiceName, command: JobCommand) -> Option<(&'static str, String)> {

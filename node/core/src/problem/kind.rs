@@ -211,8 +211,23 @@ problem_kinds! {
     /// The same as `voter_slow`, where one of the two voters is a witness.
     WITNESS_SLOW = "witness_slow": Host, Warning, None, InMessage;
     /// The latest scheduled [backup](../how-to/backup.md) failed, or there has been no good one for two intervals plus a
-    /// minute. Never reported without a schedule.
+    /// minute. With a repository: the recovery point of the cluster's state or of a service is too old.
     BACKUP_STALE = "backup_stale": Host, Warning, None, Step("see 'musterctl snapshot status'");
+    /// The store, a WAL archive, the latest backup of a service or its latest restore test fails. That includes an archive
+    /// without a base backup, or with a second writer.
+    BACKUP_FAILING = "backup_failing": Host, Warning, None, Step("see 'musterctl backup status'");
+    /// A service has a backup, but its restore test is overdue or cannot run.
+    BACKUP_UNTESTED = "backup_untested": Host, Warning, None, Step("see 'musterctl backup status'");
+    /// A WAL archive lacks a segment, and no base backup follows it.
+    ARCHIVE_GAP = "archive_gap": Promotable, Warning, None, InMessage;
+    /// A service has data that is not backed up. `backup = false` silences it.
+    NO_BACKUP = "no_backup": Host, Advice, None, InMessage;
+    /// A copy, or a service of a rebuilt cluster, stays stopped because its restore has failed.
+    RESTORE_FAILED = "restore_failed": Host, Critical, None,
+        Step("correct the cause and repeat 'musterctl service restore', or remove the service");
+    /// The data that a restore or its rollback has replaced still takes space.
+    RESTORE_KEEPS_DATA = "restore_keeps_data": Host, Advice, None,
+        Step("delete it with 'musterctl service restore SERVICE --finish'");
     /// A disaster recovery is not finished, so nothing is placed.
     RESTORE_PENDING = "restore_pending": Host, Critical, Some(LostQuorum), InMessage;
     /// During a recovery, a host runs an instance that the recovered state does not place there.

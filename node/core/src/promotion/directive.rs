@@ -9,6 +9,7 @@ use super::slots::SlotOrder;
 use super::upgrade::UpgradeOrder;
 use super::{DiskMark, Fork, MemberId, Passwords, Phase, Position, Quorum, ReplicaSet};
 use crate::id::Revision;
+use crate::repository::{Access, DirectoryOrder};
 use crate::spec::driver::postgres::CopySettings;
 
 /// The desired state of one instance.
@@ -61,6 +62,14 @@ pub struct Directive {
     pub slots: Option<SlotOrder>,
     /// The passwords; `None` while the agent does not have the current ones.
     pub passwords: Option<Passwords>,
+    /// PostgreSQL: the path of the lineage to which a primary archives its WAL.
+    pub lineage: Option<String>,
+    /// The access to a lineage; `None` while the agent does not have it.
+    pub repository: Option<Access>,
+    /// The service's `rpo`.
+    pub rpo: Option<Duration>,
+    /// The directories of the service's latest restore.
+    pub directories: Option<DirectoryOrder>,
 }
 
 /// The settings of a `postgres` task that are reloaded.

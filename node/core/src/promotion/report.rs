@@ -9,6 +9,7 @@ use super::slots::SlotReport;
 use super::upgrade::UpgradeReport;
 use super::{Context, DiskMark, MAX_MEMBERS, MemberId, Position, ReplicaSet};
 use crate::id::Generation;
+use crate::repository::ArchiveReport;
 use crate::time::Timestamp;
 
 /// The longest message in a report.
@@ -64,6 +65,8 @@ pub struct Report {
     pub upgrade: Option<Box<UpgradeReport>>,
     /// Its replication slots (P16). The `postgres` runner of release 0.2.0 reports none, and also ignores changed passwords.
     pub slots: Option<SlotReport>,
+    /// PostgreSQL primary: the state of its WAL archive.
+    pub archive: Option<ArchiveReport>,
 }
 
 /// The contents of a data directory.
@@ -126,6 +129,12 @@ impl Report {
         self.pending_restart.truncate(MAX_PENDING_RESTART);
         self.slots.iter_mut().for_each(SlotReport::truncate);
         let texts = self.message.iter_mut().chain(&mut self.problem).chain(&mut self.pending_restart);
+        let texts = texts.chain(self.archive.iter_mut().flat_map(|it| {
+            it.lineage
+                .iter_mut()
+                .chain(&mut it.backup_start)
+                .chain(it.gap.as_mut().map(|gap| &mut gap.segment))
+        }));
         for text in texts.chain(self.upgrade.as_mut().map(|upgrade| &mut upgrade.text)) {
             let end = (0..=MAX_TEXT_BYTES.min(text.len())).rfind(|end| text.is_char_boundary(*end));
             text.truncate(end.unwrap_or(0));
@@ -167,6 +176,7 @@ impl Report {
             || self.log_bound != old.log_bound
             || self.upgrade != old.upgrade
             || self.slots != old.slots
+            || self.archive.as_ref().map(|it| &it.gap) != old.archive.as_ref().map(|it| &it.gap)
             || !self.time_lags.keys().eq(old.time_lags.keys())
     }
 

@@ -20,13 +20,14 @@ const GENERAL: [Filter; 4] = [session, agent, |query, site| query.fit.role(site)
 
 /// Filters that depend on the instance, each with a test of whether it applies. They are in reporting order; failures come last,
 /// because only they expire by themselves.
-const OWN: [(Matters, Filter); 19] = [
+const OWN: [(Matters, Filter); 20] = [
     (
         |query| query.context.state.is_held() || query.context.state.fencing.holds.contains_key(query.slot),
         held,
     ),
     (has_place, in_place),
     (|query| query.version.spec.uses_volumes(), volumes),
+    (|query| query.spec().mode == Mode::Job, data),
     (|query| !query.spec().placement.require.is_empty(), |query, site| query.fit.requirements(site)),
     (|query| query.spec().mode.needs_lease(), |query, site| query.fit.enforcement(site)),
     (|query| query.spec().fence.is_some(), fenceable),
@@ -100,8 +101,19 @@ fn agent(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
 
 fn operator(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
     let mut refused = query.fit.operator(site);
-    // A restart in place adds no instance to the node.
-    refused.retain(|why| *why != Refused::Cordoned || query.purpose != Purpose::Stay(site.node.id));
+    // A restart in place adds no instance to the node, and the data on a cordoned node still needs its backups.
+    let is_backup = || {
+        query
+            .context
+            .state
+            .data_backups
+            .jobs
+            .get(&query.slot.service)
+            .is_some_and(|(service, _)| query.context.state.data_hosts(service).1.contains(&site.node.id))
+    };
+    refused.retain(|why| {
+        *why != Refused::Cordoned || (query.purpose != Purpose::Stay(site.node.id) && !is_backup())
+    });
     refused
 }
 
@@ -162,6 +174,10 @@ fn fenceable(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
     let missing =
         fence.filter(|fence| site.session.is_some() && !query.context.state.can_fence(site.node.id, *fence));
     missing.map(Refused::NoFence).into_iter().collect()
+}
+
+fn data(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
+    query.context.state.data_objection(query.spec(), site.node).map(Refused::Data).into_iter().collect()
 }
 
 fn volumes(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {

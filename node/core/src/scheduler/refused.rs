@@ -109,6 +109,8 @@ pub enum Refused {
     Awaits(NodeName),
     /// It has no usable copy of the volumes.
     Volume(crate::volume::Objection),
+    /// It does not have the primary or the data that a job needs.
+    Data(&'static str),
     /// A probe shows that the service would not work on it.
     Probe {
         /// One of [`crate::probe::kind`].
@@ -175,6 +177,7 @@ impl Refused {
             Self::NotChecked => "not-checked",
             Self::Awaits(_) => "awaits",
             Self::Volume(_) => "volume",
+            Self::Data(_) => "data",
             Self::Probe { .. } => "probe",
             Self::Failed { .. } => "failed",
         }
@@ -263,6 +266,7 @@ impl fmt::Display for Refused {
             Self::Kept(slot) => write!(f, "is reserved for {slot}, which has a higher priority"),
             Self::Missing(path) => write!(f, "{path}"),
             Self::Volume(objection) => f.write_str(&objection.why),
+            Self::Data(why) => f.write_str(why),
             Self::Probe { kind, cause } => write!(f, "fails the probe '{kind}': {cause}"),
             Self::Failed { ago: time, message } => {
                 write!(f, "is excluded because the instance failed on it {}: {message}", ago(*time))

@@ -112,8 +112,10 @@ table!(
         failback: Option<Choice<Failback>>,
         /// The recovery time objective, with which each failover is compared. Default: none.
         rto: Option<Time>,
-        /// The recovery point objective, with which the lag of each read-only standby without a delay is compared. Default: none.
+        /// PostgreSQL: the recovery point objective of the WAL archive, and of each read-only standby without a delay. Default: none.
         rpo: Option<Time>,
+        /// `false` excludes the service's data from backups. A table sets their schedule and retention.
+        backup: Option<super::backup::BackupEntry>,
         /// The constraints and preferences that select the nodes.
         placement: PlacementEntry,
         /// The CPU, memory and host ports that each instance reserves.
@@ -214,6 +216,8 @@ table!(
         max_per_node: Option<u32>,
         /// Affinity: the service runs on the same node as these services.
         with: Vec<ServiceName>,
+        /// Jobs: runs beside the primary of each promotable service in `with`. Default: beside any instance.
+        only: Option<Choice<Only>>,
         /// Anti-affinity: the service never runs on the same node as these services.
         apart: Vec<ServiceName>,
         /// Ordering: the service is placed only once these services run.

@@ -215,17 +215,19 @@ fn check_settings(job: &JobSpec) -> Result<(), SpecError> {
     if job.timeout.is_some_and(|timeout| timeout < Duration::from_secs(1) || timeout > MAX_DURATION) {
         return Err(wrong("timeout", "is out of range", "use 1s to 7d"));
     }
-    let texts =
+    let mut texts =
         job.schedule.iter().flat_map(|schedule| [("schedule", &schedule.cron), ("zone", &schedule.zone)]);
-    for (key, text) in texts {
-        let is_plain = text.chars().all(|c| c.is_ascii_graphic() || c == ' ');
-        if text.trim().is_empty() || text.len() > MAX_SCHEDULE_BYTES || !is_plain {
-            return Err(wrong(
-                key,
-                "is empty, too long or not plain text",
-                "use 1 to 256 printable ASCII characters",
-            ));
-        }
+    texts.try_for_each(|(key, text)| check_schedule_text(key, text))
+}
+
+pub(super) fn check_schedule_text(key: &str, text: &str) -> Result<(), SpecError> {
+    let is_plain = text.chars().all(|c| c.is_ascii_graphic() || c == ' ');
+    if text.trim().is_empty() || text.len() > MAX_SCHEDULE_BYTES || !is_plain {
+        return Err(wrong(
+            key,
+            "is empty, too long or not plain text",
+            "use 1 to 256 printable ASCII characters",
+        ));
     }
     Ok(())
 }

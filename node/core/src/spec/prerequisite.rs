@@ -125,6 +125,8 @@ impl ServiceSpec {
             || task.driver.needs().iter().map(|need| need.path()).filter(|path| path.starts_with('/'));
         let executables = || programs().map(|path| Prerequisite::Executable(path.to_owned()));
         let mut all = match &task.driver {
+            // It runs the agent's own program, and its service has the other prerequisites.
+            Driver::Exec(exec) if exec.is_backup_job() => return Vec::new(),
             Driver::Exec(exec) => self.prerequisites_of_exec(task, exec, is_independent),
             Driver::Ocf(_) => {
                 let libraries = programs().map(|path| Prerequisite::OcfLibrary(path.to_owned()));

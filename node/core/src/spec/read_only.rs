@@ -60,12 +60,8 @@ pub(super) fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
     } else if let Some(node) = spec.adopted_node().filter(|node| standbys.contains_key(*node)) {
         let problem = format!("{node} has the data to adopt, so it must be the first primary");
         Err(wrong(format!("{KEY}.node"), problem, "use another node, or remove adopt after the adoption"))
-    } else if spec.rpo.is_some() && !standbys.values().any(Duration::is_zero) {
-        Err(wrong(
-            "rpo",
-            "applies only to services with a read-only standby that has no delay",
-            "add one, or remove rpo",
-        ))
+    } else if spec.rpo.is_some() && spec.postgres().is_none() {
+        Err(wrong("rpo", "applies only to the postgres driver", "remove it"))
     } else if spec.rpo.is_some_and(|rpo| rpo < MIN_RPO) {
         Err(wrong("rpo", "is too short", "use at least 1s"))
     } else {

@@ -91,6 +91,12 @@ pub struct RoleSpec {
     /// Tests a connection to another instance. Empty: the connections are not tested.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub probe: Vec<String>,
+    /// Writes a consistent copy of the primary's data to standard output. Empty: the data is not backed up.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dump: Vec<String>,
+    /// Fills an empty data directory from such a copy on standard input.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub load: Vec<String>,
     /// Whether a restarted server may have lost writes that it confirmed.
     pub resync_after_restart: bool,
     /// The number of old data directories to keep; `None`: all.
@@ -114,6 +120,10 @@ table!(
         follow: Option<CommandEntry>,
         /// The command that tests a connection to another instance. Default: none, and the failover readiness is unknown.
         probe: Option<CommandEntry>,
+        /// The command that writes a backup to standard output. Default: none, and the data is not backed up.
+        dump: Option<CommandEntry>,
+        /// The command that fills an empty data directory from the output of `dump`.
+        load: Option<CommandEntry>,
         /// Whether a restart can lose writes that a standby has confirmed. Default: false.
         resync_after_restart: bool,
         /// The number of old data directories to keep. Default: all.
@@ -137,6 +147,8 @@ impl RoleEntry {
             promote: command("promote", self.promote)?,
             follow: command("follow", self.follow)?,
             probe: self.probe.map(|probe| probe.0).unwrap_or_default(),
+            dump: self.dump.map(|dump| dump.0).unwrap_or_default(),
+            load: self.load.map(|load| load.0).unwrap_or_default(),
             resync_after_restart: self.resync_after_restart,
             keep_old_data: self.keep_old_data,
         })
@@ -154,6 +166,8 @@ impl From<&RoleSpec> for RoleEntry {
             promote: command(&role.promote),
             follow: command(&role.follow),
             probe: command(&role.probe).filter(|_| !role.probe.is_empty()),
+            dump: command(&role.dump).filter(|_| !role.dump.is_empty()),
+            load: command(&role.load).filter(|_| !role.load.is_empty()),
             resync_after_restart: role.resync_after_restart,
             keep_old_data: role.keep_old_data,
         }
@@ -175,7 +189,7 @@ impl TaskSpec {
         }
         let mut task = self.clone();
         task.files.iter_mut().for_each(super::FileSpec::clear_live_settings);
-        task.role.iter_mut().for_each(|role| role.adopt = None);
+        task.role.iter_mut().for_each(|role| (role.adopt, role.dump, role.load) = Default::default());
         if let Driver::Postgres(postgres) = &mut task.driver {
             (postgres.settings, postgres.adopt) = Default::default();
             // Only the presence of the key counts, because a runner of release 0.3.0 would ignore it.
@@ -318,8 +332,13 @@ fn check_role(task: &TaskSpec, role: &RoleSpec) -> Result<(), SpecError> {
     ];
     let is_unusable =
         |command: &[String]| command.is_empty() || command.iter().any(|word| word.contains('\0'));
-    let probe = Some(("probe", &role.probe)).filter(|_| !role.probe.is_empty());
-    if let Some((key, _)) = commands.into_iter().chain(probe).find(|(_, command)| is_unusable(command)) {
+    if role.dump.is_empty() != role.load.is_empty() {
+        return Err(wrong(at, "has only one of dump and load", "add the other command"));
+    }
+    let optional = [("probe", &role.probe), ("dump", &role.dump), ("load", &role.load)]
+        .into_iter()
+        .filter(|(_, command)| !command.is_empty());
+    if let Some((key, _)) = commands.into_iter().chain(optional).find(|(_, command)| is_unusable(command)) {
         return Err(wrong(
             format!("{at}.{key}"),
             "is empty or contains a NUL character",

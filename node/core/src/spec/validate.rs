@@ -87,6 +87,7 @@ pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
     super::replication::check(spec)?;
     super::read_only::check(spec)?;
     super::volume::check(spec)?;
+    super::backup::check(spec)?;
     super::suspension::check(spec)?;
     mount::check(spec)
 }
@@ -169,6 +170,13 @@ fn check_relations(spec: &ServiceSpec) -> Result<(), SpecError> {
         if names.contains(&spec.name) {
             return Err(wrong(format!("placement.{key}"), "refers to the service itself", "remove it"));
         }
+    }
+    if spec.placement.only_primary && (spec.mode != Mode::Job || spec.placement.with.is_empty()) {
+        return Err(wrong(
+            "placement.only",
+            "applies only to jobs with placement.with",
+            "remove it, or name a database in placement.with",
+        ));
     }
     if let Some(both) = spec.placement.with.iter().find(|n| spec.placement.apart.contains(n)) {
         return Err(wrong("placement", format!("'{both}' is in both with and apart"), "remove one of them"));

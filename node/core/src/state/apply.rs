@@ -30,6 +30,7 @@ mod placements;
 mod promotion;
 mod recovered;
 pub use recovered::RecoveryInputs;
+mod repository;
 mod resolved_failures;
 mod restore;
 mod rollback;
@@ -217,11 +218,16 @@ impl State {
     }
 
     fn dispatch(&mut self, command: &Command, events: &mut Vec<Event>) -> Applied {
-        let effect = self.run_command(command, events)?;
+        let mut effect = self.run_command(command, events)?;
         if effect.topology && !matches!(command.unconditional(), Command::Promotion { .. }) {
             self.advance_replica_sets(events);
         }
         if effect.topology {
+            self.advance_volumes(events);
+        }
+        if effect.changed && self.advance_data_backups(effect.topology, events) {
+            effect.topology = true;
+            self.advance_replica_sets(events);
             self.advance_volumes(events);
         }
         Ok(effect)
@@ -264,7 +270,10 @@ impl State {
             Command::Observe(observation) => self.observe(observation, events),
             Command::PutServices { services, if_revision: at } => self.put_services(services, *at, events),
             Command::KeepServices { services } => Ok(Effect::NONE.with(ReplyValue::unchanged(services))),
-            Command::RemoveService { service } => self.remove_service(service, events),
+            Command::RemoveService { service } => {
+                self.check_not_generated(service)?;
+                self.remove_service(service, events)
+            }
             Command::SetServiceWanted { service, wanted } => self.set_wanted(service, *wanted, events),
             Command::RestartService { service } => self.restart_service(service, events),
             Command::ScaleService { service, count } => self.scale_service(service, *count, events),
@@ -294,6 +303,7 @@ impl State {
             Command::Voting(command) => self.change_voting(*command, events),
             Command::Lease(command) => self.change_leases(command, events),
             Command::Backup(command) => self.change_backups(command, events),
+            Command::Repository(command) => self.change_repository(command, events),
             Command::Restore(command) => self.change_restore(command, events),
             Command::Drill(command) => self.start_drill(command, events),
             Command::Fence(command) => self.change_fencing(command, events),

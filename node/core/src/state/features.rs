@@ -22,6 +22,7 @@
 //! | 14 | [`LEVEL_14_VERIFIED_POSITIONS`], [`LEVEL_14_SAFE_PLACEMENT`], [`LEVEL_14_SAFE_OPERATIONS`], [`LEVEL_14_AWAITED_HOSTS`], [`LEVEL_14_PORTABLE_DATA`], [`LEVEL_14_STABLE_RECOVERIES`], [`LEVEL_14_PUT_USER`], [`LEVEL_14_VOLUMES`], [`LEVEL_14_INGRESS`], [`LEVEL_14_CLAIMS`], [`LEVEL_14_READ_ONLY_STANDBYS`], [`LEVEL_14_POSTGRES_STORAGE`], [`LEVEL_14_MAJOR_UPGRADES`], [`LEVEL_14_POSTGRES_SLOTS`], [`LEVEL_14_POSTGRES_ROTATION`], [`LEVEL_14_SERVICE_LABELS`], [`LEVEL_14_SCOPED_TOKENS`], [`LEVEL_14_NEAR`], [`LEVEL_14_PINNED`], [`LEVEL_14_MIN_READY`], [`LEVEL_14_PRIMARY_FAILBACK`] |
 //! | 15 | [`LEVEL_15_PINNED_MIN_READY`], [`LEVEL_15_ALLOWED_SETTINGS`], [`LEVEL_15_DISK_MARKS`], [`LEVEL_15_CONFIRMED_FORKS`], [`LEVEL_15_CONTAINER_KEYS`], [`LEVEL_15_DATABASES`], [`LEVEL_15_PUBLIC_PORTS`], [`LEVEL_15_LOST_COPIES`], [`LEVEL_15_VOLUME_CHECKS`], [`LEVEL_15_VOTER_PROCESS`], [`LEVEL_15_SUSPENSION`], [`LEVEL_15_ROUTE_RULES`], [`LEVEL_15_PROBES`], [`LEVEL_15_ROLE_PROBE`], [`LEVEL_15_REGIONS`], [`LEVEL_15_CERTIFICATES`] |
 //! | 16 | [`LEVEL_16_IMAGE_FALLBACK`], [`LEVEL_16_DEFERRED_CLOSE`], [`LEVEL_16_SOCKET_NAMES`], [`LEVEL_16_LEASE_REPORTS`], [`LEVEL_16_HEALTH_KEYS`], [`LEVEL_16_FAILING_INSTANCES`], [`LEVEL_16_LOG_BOUNDS`] |
+//! | 17 | [`LEVEL_17_REPOSITORY`] |
 
 use super::State;
 use super::bearer::BearerCommand;
@@ -34,7 +35,7 @@ use crate::volume::{OperatorCommand, VolumeCommand};
 /// The lowest level that this version supports.
 pub const LOWEST: u32 = 1;
 /// The highest level that this version supports.
-pub const HIGHEST: u32 = 16;
+pub const HIGHEST: u32 = 17;
 /// Agents support [`Command::NoteAgent`]; an older agent would stop at it.
 pub const LEVEL_2_AGENT_NOTES: u32 = 2;
 /// `Stopped` is accepted only from the guard that holds the session. An assignment must respect `apart`, `with` and the node's
@@ -186,6 +187,8 @@ pub const LEVEL_16_HEALTH_KEYS: u32 = 16;
 pub const LEVEL_16_FAILING_INSTANCES: u32 = 16;
 /// A standby that cannot replay its log takes part in an election with the end of that log (PROMOTION.md P17).
 pub const LEVEL_16_LOG_BOUNDS: u32 = 16;
+/// The backup repository, restores, gaps in WAL archives, and their keys in service files (BACKUPS.md).
+pub const LEVEL_17_REPOSITORY: u32 = 17;
 
 impl Command {
     /// The level that must be active before this command is proposed, because older agents stop at a command that they do not
@@ -205,6 +208,7 @@ impl Command {
             }
             Self::Lease(_) => Some(LEVEL_9_LEASE_EPOCHS),
             Self::Backup(_) | Self::Restore(_) => Some(LEVEL_9_BACKUPS),
+            Self::Repository(_) => Some(LEVEL_17_REPOSITORY),
             Self::Drill(_) => Some(LEVEL_9_FAILOVER_RECORDS),
             Self::Fence(_) => Some(LEVEL_9_FENCING),
             Self::Promotion { command: PromotionCommand::Upgrade(_), .. } => Some(LEVEL_14_MAJOR_UPGRADES),

@@ -54,7 +54,7 @@ impl State {
             let failed_probe = failed.iter().find(|it| it.unfit == Some(*id)).map(|it| it.text.clone());
             Some((*id, Host { failed_probe, ..self.member_host(service, *id, member.node?) }))
         });
-        let adopted = service.spec.adopted_node().filter(|_| !set.is_initialized());
+        let adopted = self.adopting_node(&service.spec, set);
         let role = service.spec.replicated_task().and_then(|task| task.role.as_ref());
         let read_only = service.spec.read_only_standbys.iter();
         let context = Context {
@@ -67,7 +67,7 @@ impl State {
             policy,
             replace_after: service.spec.replace_after,
             resync_after_restart: role.is_some_and(|role| role.resync_after_restart),
-            adopt: adopted.and_then(|name| set.member_on(self.node_named(name.as_str())?.id)),
+            adopt: adopted.and_then(|node| set.member_on(node)),
             read_only: read_only
                 .filter_map(|(name, delay)| Some((self.node_named(name.as_str())?.id, *delay)))
                 .collect(),
@@ -137,8 +137,9 @@ impl State {
     #[must_use]
     pub fn directive(&self, slot: &SlotId) -> Option<Directive> {
         let (set, service) = (self.replica_sets.get(&slot.service)?, self.services.get(&slot.service)?);
-        let mut directive =
-            set.directive(self.revision, slot.index, service.spec.adopted_node().is_some())?;
+        let adopts =
+            service.spec.adopted_node().is_some() || self.restored_node(&slot.service, set).is_some();
+        let mut directive = set.directive(self.revision, slot.index, adopts)?;
         if let Some((order, node)) = directive.upgrade.as_mut().zip(set.members.get(&slot.index)?.node) {
             order.other.data = order.other.data.replace(NODE_PLACEHOLDER, &self.name_of(node));
         }
@@ -157,6 +158,9 @@ impl State {
             may_step_down,
             has_healthy_successor: may_step_down && self.has_healthy_successor(slot, set),
             is_wanted: service.wanted,
+            lineage: postgres.and(self.data_backups.open_lineage(&slot.service)).map(|it| it.path.clone()),
+            rpo: service.spec.rpo,
+            directories: self.directory_order(&slot.service, set, slot.index),
             ..directive
         })
     }

@@ -23,6 +23,7 @@ impl VolumeSet {
             verifying: None,
             verified: None,
             kept: None,
+            history: None,
         }
     }
 
@@ -48,6 +49,11 @@ impl VolumeSet {
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.volumes.iter().map(|volume| volume.wanted_bytes).fold(0, u64::saturating_add)
+    }
+
+    /// Its two copies, and the replaced ones that are not deleted yet.
+    pub fn all_copies(&self) -> impl Iterator<Item = &CopyId> {
+        self.copies.iter().map(|copy| &copy.id).chain(&self.retired)
     }
 
     /// The copy on a node.

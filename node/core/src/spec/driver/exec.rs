@@ -108,7 +108,7 @@ impl DriverTable for ExecSpec {
     }
 
     fn program(&self) -> Option<&str> {
-        self.command.first().map(String::as_str)
+        self.command.first().map(String::as_str).filter(|_| !self.is_backup_job())
     }
 
     fn meaning(&self, status: i32) -> Option<String> {

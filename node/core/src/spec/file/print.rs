@@ -57,6 +57,7 @@ impl From<&ServiceSpec> for ServiceEntry {
             failback: unless(spec.failback, &base.failback).map(Choice),
             rto: spec.rto.map(Time),
             rpo: spec.rpo.map(Time),
+            backup: spec.backup.print(),
             placement: placement(&spec.placement),
             resources: ResourcesEntry {
                 cpu_millis: spec.resources.cpu_millis,
@@ -91,6 +92,7 @@ fn placement(spec: &PlacementSpec) -> PlacementEntry {
         max_per_node: spec.max_per_node,
         portable_data: spec.portable_data.clone(),
         with: spec.with.clone(),
+        only: spec.only_primary.then_some(Choice(Only::Primary)),
         apart: spec.apart.clone(),
         after: spec.after.clone(),
     }

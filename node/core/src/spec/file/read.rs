@@ -68,6 +68,7 @@ impl TryFrom<ServiceEntry> for ServiceSpec {
             failback: entry.failback.map_or(base.failback, |c| c.0),
             rto: entry.rto.map(|t| t.0),
             rpo: entry.rpo.map(|t| t.0),
+            backup: crate::spec::backup::BackupPolicy::read(entry.backup),
             placement: placement(entry.placement)?,
             resources: Resources {
                 cpu_millis: entry.resources.cpu_millis,
@@ -165,6 +166,7 @@ fn placement(entry: PlacementEntry) -> Result<PlacementSpec, SpecError> {
         max_per_node: entry.max_per_node,
         portable_data: entry.portable_data,
         with: entry.with,
+        only_primary: entry.only.is_some(),
         apart: entry.apart,
         after: entry.after,
     })

@@ -12,6 +12,7 @@ use super::{
 };
 use crate::id::{NodeName, SecretName, ServiceName, TaskName, VolumeName};
 use crate::spec::Reload;
+use crate::spec::backup::{BackupEntry, BackupSettingsEntry};
 use crate::spec::driver::container::Ulimit;
 use crate::spec::driver::container::file::{AttachmentEntry, NetworksEntry};
 use crate::spec::duration::{Time, TimeRange};
@@ -141,6 +142,7 @@ key_values! {
     generator;
     CommandEntry => Vec::<String>::schema(generator);
     Paths, HostsEntry, Reload => either(&json_schema!({ "type": "string" }), &Vec::<String>::schema(generator));
+    BackupEntry => either(&bool::schema(generator), &BackupSettingsEntry::schema(generator));
     EnvEntry => either(&String::schema(generator), &SecretEntry::schema(generator));
     CertificateEntry =>
         either(&json_schema!({ "type": "string", "enum": ["acme", "none"] }), &SecretEntry::schema(generator));

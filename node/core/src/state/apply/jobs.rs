@@ -131,7 +131,7 @@ impl State {
     }
 
     /// Queues a run. `overlap` overrides the job's setting. After an error, nothing has changed.
-    fn queue_run(
+    pub(super) fn queue_run(
         &mut self,
         name: &ServiceName,
         tick: Option<Tick>,

@@ -138,7 +138,14 @@ impl State {
                     }
                     let log_bound =
                         report.log_bound.filter(|_| state.has_features(features::LEVEL_16_LOG_BOUNDS));
-                    set.record(context, member, generation, Report { log_bound, ..(**report).clone() });
+                    let archive =
+                        report.archive.clone().filter(|_| state.has_features(features::LEVEL_17_REPOSITORY));
+                    set.record(
+                        context,
+                        member,
+                        generation,
+                        Report { log_bound, archive, ..(**report).clone() },
+                    );
                 }
                 PromotionCommand::PrimaryExited { node, timeline, guard_boot } => {
                     let session = set.primary().and_then(|primary| state.sessions.get(&primary.session));
@@ -263,6 +270,7 @@ impl State {
             let Some((_, next)) = self.replica_set(name, self.now) else { break };
             context = next;
         }
+        self.note_archive(name, events);
         let removed = before.members.keys().filter(|id| !set.members.contains_key(id));
         for slot in removed.map(|index| SlotId { service: name.clone(), index: *index }) {
             if self.slots.get(&slot).is_some_and(|slot| slot.placements.is_empty()) {
@@ -278,18 +286,15 @@ impl State {
 
     /// Gives the node whose data is adopted a member, and begins the switchover for a drain or a failback.
     fn prepare(&self, name: &ServiceName, set: &mut ReplicaSet, context: &Context, events: &mut Vec<Event>) {
-        let adopted = self
-            .services
-            .get(name)
-            .and_then(|service| self.node_named(service.spec.adopted_node()?.as_str()));
-        if let Some(node) = adopted.filter(|node| !set.is_initialized() && set.member_on(node.id).is_none()) {
+        let adopted = self.services.get(name).and_then(|service| self.adopting_node(&service.spec, set));
+        if let Some(node) = adopted.filter(|node| set.member_on(*node).is_none()) {
             // A member that is bound to another node gives way, and is removed because it is in no quorum.
             if set.members.values().filter(|member| !member.is_retiring).count()
                 >= context.policy.count as usize
             {
                 set.members.values_mut().next_back().into_iter().for_each(|member| member.is_retiring = true);
             }
-            set.add_member(Some(node.id));
+            set.add_member(Some(node));
         }
         if let Some((to, node)) = self.switch_over_for_drain(set, context) {
             let message = format!(
@@ -407,5 +412,15 @@ fn summary(set: &ReplicaSet, context: &Context) -> impl PartialEq + use<> {
         .primary()
         .map(|primary| (primary.member, primary.is_open, primary.is_fork_confirmed, primary.is_stopping));
     let stage = set.upgrade.as_ref().map(|upgrade| upgrade.stage);
-    (members.collect::<Vec<_>>(), primary, set.timeline, set.active_quorum().clone(), set.is_paused, stage)
+    // A queued backup waits until the primary archives to its lineage.
+    let lineage = set.primary_report().and_then(|report| report.archive.as_ref()?.lineage.clone());
+    (
+        members.collect::<Vec<_>>(),
+        primary,
+        lineage,
+        set.timeline,
+        set.active_quorum().clone(),
+        set.is_paused,
+        stage,
+    )
 }

@@ -80,6 +80,7 @@ impl State {
             self.replica_sets.insert(name, Arc::new(set));
         }
         self.distrust_volumes(inputs.copy.is_some());
+        self.distrust_data_backups(inputs.copy.is_some());
         self.void_fence_tests();
         self.reset_hooks();
         // Earlier backups contain the old CA, so the next one is due as soon as the recovery is finished.

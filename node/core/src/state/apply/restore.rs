@@ -113,6 +113,15 @@ impl State {
         Ok(id)
     }
 
+    /// Confirms that every unknown host is off, in the result of [`Self::recovered`].
+    ///
+    /// # Errors
+    /// [`Refusal::Restore`] if the state was not recovered, or is a copy.
+    pub fn confirm_all_off(&mut self) -> Result<(), Refusal> {
+        let names = self.restore.iter().flat_map(|it| it.unknown_hosts()).cloned().collect();
+        self.change_restore(&RestoreCommand::ConfirmOff(names), &mut Vec::new()).map(drop)
+    }
+
     fn confirm_off(&mut self, mut restore: Restore, names: &[NodeName], events: &mut Vec<Event>) -> Applied {
         let mut confirmed = Vec::new();
         for name in names {

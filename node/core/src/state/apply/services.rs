@@ -70,6 +70,7 @@ impl State {
         }
         self.check_conflicts(specs)?;
         self.check_promotable(specs)?;
+        self.check_stanzas(specs)?;
         self.check_volumes(specs)?;
         let new = names.iter().filter(|n| !self.services.contains_key(**n)).count();
         if self.services.len() + new > MAX_SERVICES {
@@ -94,6 +95,7 @@ impl State {
             return Err(Refusal::Job { service: spec.name.clone(), why });
         }
         self.check_can_be_pinned(spec)?;
+        self.check_restore_change(spec)?;
         self.check_replication_change(spec)
     }
 
@@ -215,6 +217,7 @@ impl State {
             self.keep_certificates_of_service(name, None);
             self.services.remove(name);
             self.replica_sets.remove(name);
+            self.forget_backups_of(name);
             self.remove_from_scopes(name);
             events.push(self.service_event(
                 EventKind::ServiceRemoved,
@@ -235,7 +238,7 @@ impl State {
         }
     }
 
-    fn drop_vacant_slots(&mut self, name: &ServiceName) {
+    pub(super) fn drop_vacant_slots(&mut self, name: &ServiceName) {
         let vacant: Vec<SlotId> =
             self.slots_of(name).filter(|(_, s)| s.placements.is_empty()).map(|(id, _)| id.clone()).collect();
         for slot in vacant {
@@ -249,6 +252,9 @@ impl State {
         wanted: bool,
         events: &mut Vec<Event>,
     ) -> Applied {
+        if wanted {
+            self.check_may_start(name)?;
+        }
         let service = self.existing_service_mut(name)?;
         if service.removing {
             return Err(Refusal::BeingRemoved(name.clone()));

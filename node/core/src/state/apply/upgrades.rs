@@ -40,6 +40,7 @@ impl State {
             .and_then(|spec| Some((spec, installation_of(spec)?)))
             .ok_or("only a service with the postgres driver can be upgraded; change its file and apply it")?;
         if let UpgradeRequest::Start { to, .. } = request {
+            self.check_no_restore(name)?;
             crate::spec::validate::check(&with_installation(spec, to)).map_err(|error| error.to_string())?;
         }
         set.request_upgrade(context, &current, request)

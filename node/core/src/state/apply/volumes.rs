@@ -1,6 +1,7 @@
 //! Applies the commands about volumes, and keeps their records in line with the service specs and the nodes.
 
 mod operator;
+mod restores;
 mod snapshots;
 mod specs;
 
@@ -18,6 +19,7 @@ use crate::volume::report::{CopyReport, Pool};
 use crate::volume::rules::Sound;
 use crate::volume::{
     CopyId, Denied, HostCommand, Kept, MAX_RETIRED, Move, Verified, VolumeCommand, VolumeCopy, VolumeSet,
+    Volumes,
 };
 
 const REPORT_LIMIT: Refusal =
@@ -326,14 +328,15 @@ impl State {
             self.volumes.sets.remove(service);
             return;
         };
-        if !declared.wanted || self.is_held() {
+        let awaits_restore =
+            self.data_backups.restores.get(service).is_some_and(|restore| restore.lacks_data);
+        if !declared.wanted || self.is_held() || awaits_restore {
             return;
         }
         let Some(nodes) = Choice::new(self, service, set).pair() else { return };
         let copies = nodes.map(|node| VolumeCopy::new(CopyId { node, number: self.revision }, self.now));
-        self.volumes
-            .sets
-            .insert(service.clone(), Arc::new(VolumeSet { copies: copies.into(), ..set.clone() }));
+        let set = self.with_new_history(VolumeSet { copies: copies.into(), ..set.clone() });
+        self.volumes.sets.insert(service.clone(), Arc::new(set));
         let [first, second] = nodes.map(|node| self.name_of(node));
         let message = format!("the volumes of {service} are being created on {first} and {second}");
         events.push(self.service_event(EventKind::VolumeChanged, service, message));
@@ -377,17 +380,18 @@ impl State {
 
     /// V10. A rehearsal copy has none of the hosts, so its volumes start empty.
     pub(super) fn distrust_volumes(&mut self, is_copy: bool) {
-        let sets = std::mem::take(&mut self.volumes).sets;
+        let Volumes { sets, parked, .. } = std::mem::take(&mut self.volumes);
         if is_copy {
             for service in self.services.clone().values() {
                 self.declare_volumes(&service.spec);
             }
             return;
         }
-        for (service, set) in sets {
-            let mut set = Arc::unwrap_or_clone(set);
-            set.distrust::<Sound>(self.now);
-            self.volumes.sets.insert(service, Arc::new(set));
-        }
+        let distrusted = |(service, mut set): (ServiceName, Arc<VolumeSet>)| {
+            Arc::make_mut(&mut set).distrust::<Sound>(self.now);
+            (service, set)
+        };
+        self.volumes.sets = sets.into_iter().map(distrusted).collect();
+        self.volumes.parked = parked.into_iter().map(distrusted).collect();
     }
 }

@@ -222,6 +222,11 @@ impl State {
         Ok(Effect::TOPOLOGY)
     }
 
+    pub(super) fn cancel_imports(&mut self, service: &ServiceName) {
+        let imports = std::mem::take(&mut self.volumes.imports);
+        self.volumes.imports = imports.into_iter().filter(|(id, _)| id.service != *service).collect();
+    }
+
     /// Refuses to delete a copy while one of its snapshots is in use.
     fn check_unmounted(&self, service: &ServiceName, copy: &VolumeCopy) -> Result<(), Refusal> {
         if !self.fresh_report(copy).is_some_and(|report| report.has_mounted_snapshot) {
@@ -259,9 +264,9 @@ impl State {
         if set.is_none() && !has_imports {
             return Err(Refusal::NoSuchVolume(service.to_string()));
         }
-        let imports = std::mem::take(&mut self.volumes.imports);
-        self.volumes.imports = imports.into_iter().filter(|(id, _)| id.service != *service).collect();
-        for copy in set.iter().flat_map(|set| set.copies.iter().map(|copy| &copy.id).chain(&set.retired)) {
+        self.cancel_imports(service);
+        let parked = self.volumes.parked.remove(service);
+        for copy in set.iter().chain(&parked).flat_map(|set| set.all_copies()) {
             self.discard(service, *copy);
         }
         events.push(self.service_event(

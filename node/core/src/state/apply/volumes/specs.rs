@@ -73,7 +73,7 @@ impl State {
     }
 }
 
-fn new_volume(spec: &VolumeSpec) -> Volume {
+pub(super) fn new_volume(spec: &VolumeSpec) -> Volume {
     Volume {
         name: spec.name.clone(),
         file_system: spec.file_system,

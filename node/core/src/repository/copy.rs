@@ -1,0 +1,108 @@
+//! The spec of a service that `service restore --as` creates (B16).
+
+use std::collections::BTreeSet;
+
+use crate::id::ServiceName;
+use crate::spec::backup::BackupPolicy;
+use crate::spec::mount::Device;
+use crate::spec::{Driver, Mode, PlacementSpec, Replication, Restart, ServiceSpec, TaskSpec};
+use crate::state::State;
+
+/// The ports of copies. They are below the kernel's range for outgoing connections.
+const PORTS: std::ops::Range<u16> = 25432..32768;
+
+/// The index of the word in a server's command that ends with its port, and that port.
+fn port_option(command: &[String]) -> Option<(usize, u16)> {
+    (1..command.len()).rev().find_map(|at| {
+        let word = command[at].as_str();
+        let value = if command[at - 1] == "--port" { word } else { word.strip_prefix("--port=")? };
+        Some((at, value.parse().ok()?))
+    })
+}
+
+/// Gives a database another directory and port.
+fn relocate(task: &mut TaskSpec, name: &ServiceName, port: u16) -> Result<(), String> {
+    if let Driver::Postgres(postgres) = &mut task.driver {
+        postgres.directories.tablespaces.iter_mut().for_each(|path| *path = format!("{path}-{name}"));
+        (postgres.data, postgres.port) = (format!("{}-{name}", postgres.data), port);
+        (postgres.directories.wal, postgres.adopt) = Default::default();
+        // The certificate may be among the files, which the copy does not get.
+        postgres.tls.take_if(|_| !task.files.is_empty());
+    } else if let (Driver::Exec(exec), Some(role)) = (&mut task.driver, &mut task.role) {
+        let (at, _) = port_option(&exec.command)
+            .ok_or("a copy needs another port, and its command has no option --port; add that option")?;
+        exec.command[at] =
+            format!("{}{port}", exec.command[at].trim_end_matches(|c: char| c.is_ascii_digit()));
+        (exec.runtime_directory, exec.clean_up) = (None, None);
+        (role.data, role.adopt) = (format!("{}-{name}", role.data), None);
+    }
+    Ok(())
+}
+
+impl State {
+    /// The spec of a copy: one instance of the task with the data, to which no client is routed.
+    ///
+    /// # Errors
+    /// The cause and the remedy, if it cannot run beside the original.
+    pub fn spec_of_copy(&self, original: &ServiceSpec, name: &ServiceName) -> Result<ServiceSpec, String> {
+        if let Some(copy) = self
+            .services
+            .get(name)
+            .filter(|_| self.data_backups.restores.get(name).is_some_and(|it| it.is_copy))
+        {
+            return Ok(ServiceSpec::clone(&copy.spec));
+        }
+        let is_volume = |mount: &crate::spec::Mount| matches!(mount.device, Device::Volume(_));
+        let has_data = |task: &&TaskSpec| task.is_replicated() || task.mounts.iter().any(is_volume);
+        let mut tasks: Vec<TaskSpec> = original.tasks.iter().filter(has_data).cloned().collect();
+        let mut ports = BTreeSet::new();
+        for task in &mut tasks {
+            if task.is_replicated() {
+                let port = self.free_port().ok_or("no port is free for the copy; remove another copy")?;
+                relocate(task, name, port)?;
+                ports.insert(port);
+            } else {
+                // An application would use the original's ports, databases and queues, so the copy only keeps the files mounted.
+                let command = ["sleep", "infinity"].map(str::to_owned).into();
+                let driver = Driver::Exec(crate::spec::ExecSpec { command, ..Default::default() });
+                let mounts = task.mounts.iter().filter(|it| is_volume(it)).map(|mount| crate::spec::Mount {
+                    path: format!("/run/muster-copy/{}", mount.device.as_str()),
+                    ..mount.clone()
+                });
+                *task = TaskSpec { mounts: mounts.collect(), ..TaskSpec::new(task.name.clone(), driver) };
+            }
+            // Its files would replace those of the original.
+            (task.health, task.after, task.files, task.restart) = (None, None, Vec::new(), Restart::Always);
+        }
+        let mode = if original.mode.is_promotable() {
+            Mode::Promotable(Replication::new(1))
+        } else {
+            Mode::Exclusive
+        };
+        Ok(ServiceSpec {
+            backup: BackupPolicy { is_disabled: true, ..BackupPolicy::default() },
+            placement: PlacementSpec {
+                require: original.placement.require.clone(),
+                ..PlacementSpec::default()
+            },
+            enforcement: original.enforcement,
+            stop_timeout: original.stop_timeout,
+            ports,
+            ..ServiceSpec::with_defaults(name.clone(), mode, tasks).with_volumes(original.volumes.clone())
+        })
+    }
+
+    fn free_port(&self) -> Option<u16> {
+        let mut used = BTreeSet::new();
+        for spec in self.services.values().map(|service| &service.spec) {
+            used.extend(
+                spec.ports
+                    .iter()
+                    .copied()
+                    .chain(spec.published_ports())
+                    .chain(spec.postgres().map(|it| it.port)),
+            );
+        }
+        PORTS.into_iter().find(|port| !used.contains(port))
+    }
+}

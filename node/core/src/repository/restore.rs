@@ -1,0 +1,207 @@
+//! The restore of one service's data (B14 to B16).
+//!
+//! ```text
+//!   Preparing ─▶ Stopping ─▶ Restored ──────────────────────▶ Finished
+//!       │           │           └─▶ Reverting ─▶ RolledBack ──▶┘
+//!       └─▶ Failed ◀┘
+//! ```
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::{DataBackups, Lineage, Location};
+use crate::calendar::UtcTime;
+use crate::id::{NodeId, Revision, ServiceName};
+use crate::promotion::ReplicaSet;
+use crate::spec::ServiceSpec;
+use crate::state::State;
+use crate::time::Timestamp;
+
+/// A request of `service restore`. A repeated one changes nothing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RestoreRequest {
+    /// Restores the service that the command names.
+    Start {
+        source: RestoreSource,
+        /// `None`: the latest data.
+        to: Option<Timestamp>,
+        /// Whether the restore may end at a gap before `to`.
+        accept_loss: bool,
+        /// With `--as`: the spec of the service, which must be new.
+        copy: Option<Arc<ServiceSpec>>,
+    },
+    /// Cancels a restore, or returns to the previous data.
+    RollBack,
+    /// Deletes the data that is not in use.
+    Finish,
+}
+
+/// The lineage that a restore reads.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RestoreSource {
+    pub location: Location,
+    /// [`Lineage::path`].
+    pub path: String,
+    /// Whether its keys are in `SecretName::foreign_repository`, because it belongs to another cluster.
+    pub is_foreign: bool,
+}
+
+/// The latest restore of a service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DataRestore {
+    /// The revision of the request.
+    pub request: Revision,
+    /// When it was requested.
+    pub since: Timestamp,
+    pub stage: RestoreStage,
+    pub source: RestoreSource,
+    /// The requested time.
+    pub to: Option<Timestamp>,
+    /// Whether it may end at a gap before that.
+    pub accept_loss: bool,
+    /// Whether the result must not act in place of the original.
+    pub is_copy: bool,
+    /// Whether the service has no data of its own, and so must not start before the restore has succeeded.
+    pub lacks_data: bool,
+    /// Whether the service is started after the switch.
+    pub starts_service: bool,
+    /// Identifies the restored data. For a database, it is the ID of the new replica set.
+    pub data: String,
+    /// The node that has prepared the data, and the time of the data.
+    pub prepared: Option<(NodeId, Timestamp)>,
+    /// The current step, or the cause of the failure.
+    pub message: String,
+    /// The replica set whose directories are kept: the previous one, or after a rollback the restored one.
+    pub kept: Option<Arc<ReplicaSet>>,
+    /// The IDs of the data that hosts are to delete, also from earlier restores.
+    pub discarded: Vec<String>,
+}
+
+/// The stage of a [`DataRestore`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RestoreStage {
+    /// A job restores the data beside the running service.
+    Preparing,
+    /// The data is ready, and the service is being stopped.
+    Stopping,
+    /// The service uses the restored data, and the previous data is kept.
+    Restored,
+    /// The service is being stopped for a rollback.
+    Reverting,
+    /// The service uses the previous data again, and the restored data is kept.
+    RolledBack,
+    /// Only the data in use remains. A service that had no data gets here directly.
+    Finished,
+    /// The service's data is unchanged.
+    Failed,
+}
+
+impl RestoreStage {
+    /// The stable name in output.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Preparing => "preparing",
+            Self::Stopping => "stopping",
+            Self::Restored => "restored",
+            Self::Reverting => "reverting",
+            Self::RolledBack => "rolled_back",
+            Self::Finished => "finished",
+            Self::Failed => "failed",
+        }
+    }
+
+    /// Whether unused data remains until an operator deletes it.
+    #[must_use]
+    pub fn keeps_data(self) -> bool {
+        matches!(self, Self::Restored | Self::RolledBack)
+    }
+
+    /// Whether it ends without an operator.
+    #[must_use]
+    pub fn is_running(self) -> bool {
+        matches!(self, Self::Preparing | Self::Stopping | Self::Reverting)
+    }
+}
+
+/// The part of a directive that concerns restores. The data of each replica set that is not in use has a directory of its own,
+/// which the runner exchanges with the data directory before it examines that.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DirectoryOrder {
+    /// The set whose data is kept.
+    pub kept: Option<String>,
+    /// The sets whose data is deleted.
+    pub discarded: Vec<String>,
+    /// Whether this member must begin the directive's set with the result of a restore job. No other data may be adopted.
+    pub adopts_restored: bool,
+}
+
+impl DataRestore {
+    /// Whether the service must stay stopped.
+    #[must_use]
+    pub fn holds_service(&self) -> bool {
+        self.lacks_data || matches!(self.stage, RestoreStage::Stopping | RestoreStage::Reverting)
+    }
+}
+
+impl DataBackups {
+    /// The lineage from which a service is restored to a time, or to its latest data.
+    ///
+    /// # Errors
+    /// The cause and the remedy, if no backup covers that time.
+    pub fn lineage_at(&self, service: &ServiceName, to: Option<Timestamp>) -> Result<&Lineage, String> {
+        let backed_up = || self.lineages_of(service).filter_map(|it| Some((it.as_ref(), it.window?.0)));
+        let (_, oldest) = backed_up().next().ok_or("it has no backup; see 'musterctl backup status'")?;
+        let time = to.unwrap_or(Timestamp(u64::MAX));
+        let (lineage, _) = backed_up().rfind(|(_, from)| *from <= time).ok_or_else(|| {
+            format!("its backups begin at {}; choose a later time", UtcTime(oldest.0.next_multiple_of(1000)))
+        })?;
+        // Between two lineages, the service had data that no backup holds.
+        match lineage.closed.filter(|closed| to.is_some() && *closed < time) {
+            None => Ok(lineage),
+            Some(closed) => Err(format!(
+                "no backup covers {}; choose a time up to {}, or see 'musterctl backup status'",
+                UtcTime(time.0),
+                UtcTime(lineage.window.map_or(closed, |(_, until)| until).0)
+            )),
+        }
+    }
+}
+
+impl State {
+    /// Whether a restore keeps the service stopped.
+    #[must_use]
+    pub fn is_held_for_restore(&self, service: &ServiceName) -> bool {
+        self.data_backups.restores.get(service).is_some_and(|restore| restore.holds_service())
+    }
+
+    /// The node that has prepared the data with which this set begins, if a restore has created the set.
+    pub(crate) fn restored_node(&self, service: &ServiceName, set: &ReplicaSet) -> Option<NodeId> {
+        let restore = self.data_backups.restores.get(service).filter(|restore| restore.data == set.id)?;
+        restore.prepared.map(|(node, _)| node)
+    }
+
+    /// The node whose existing data is the first copy of a set.
+    pub(crate) fn adopting_node(&self, spec: &ServiceSpec, set: &ReplicaSet) -> Option<NodeId> {
+        let declared = || Some(self.node_named(spec.adopted_node()?.as_str())?.id);
+        let node = self.restored_node(&spec.name, set).or_else(declared)?;
+        (!set.is_initialized() && self.nodes.contains_key(&node)).then_some(node)
+    }
+
+    pub(crate) fn directory_order(
+        &self,
+        service: &ServiceName,
+        set: &ReplicaSet,
+        member: u64,
+    ) -> Option<DirectoryOrder> {
+        let restore = self.data_backups.restores.get(service)?;
+        Some(DirectoryOrder {
+            kept: restore.kept.as_ref().map(|kept| kept.id.clone()),
+            discarded: restore.discarded.clone(),
+            adopts_restored: !set.is_initialized()
+                && self.restored_node(service, set).and_then(|node| set.member_on(node)) == Some(member),
+        })
+    }
+}

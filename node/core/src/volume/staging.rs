@@ -1,0 +1,66 @@
+//! The directories into which jobs restore the backups of volumes, before the files are imported (V15).
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::{NodeId, ServiceName};
+use crate::repository::JobKind;
+use crate::spec::ServiceSpec;
+use crate::state::State;
+
+/// Stands for the ID of the data in the directory of a restore test.
+pub const TEST: &str = "test";
+/// Holds the staged files of a host whose pool is an LVM volume group.
+const WITHOUT_DIRECTORY_POOL: &str = "/var/lib/muster-volumes";
+
+/// The volumes of a service, for a job that backs them up or restores them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeData {
+    /// The location of the pool of the job's host.
+    pub pool: String,
+    /// The name of each volume, and its size in bytes.
+    pub volumes: Vec<(String, u64)>,
+}
+
+/// The directory with all staged files of a host.
+#[must_use]
+pub fn root(pool: &str) -> String {
+    let parent = if pool.starts_with('/') { pool.trim_end_matches('/') } else { WITHOUT_DIRECTORY_POOL };
+    format!("{parent}/muster-restores")
+}
+
+/// The entry of [`root`] for one restore. It has a directory for each volume.
+#[must_use]
+pub fn entry(service: &str, data: &str) -> String {
+    format!("{service}+{data}")
+}
+
+impl State {
+    /// Describes the volumes of a service to a job on `node`.
+    #[must_use]
+    pub fn volume_data(&self, spec: &ServiceSpec, node: NodeId) -> VolumeData {
+        let volumes = self.set_for_restore(spec).volumes.into_iter();
+        VolumeData {
+            pool: self.volumes.pools.get(&node).map(|pool| pool.location.clone()).unwrap_or_default(),
+            volumes: volumes.map(|volume| (volume.name.to_string(), volume.wanted_bytes)).collect(),
+        }
+    }
+
+    /// Whether a job or an import may still use an entry of [`root`]. The state must have been read after the entry was seen.
+    #[must_use]
+    pub fn needs_staged_files(&self, name: &str) -> bool {
+        let parts =
+            name.split_once('+').and_then(|(service, data)| Some((ServiceName::new(service).ok()?, data)));
+        // Muster has not created such an entry.
+        let Some((service, data)) = parts else { return true };
+        let jobs = self.data_backups.jobs.iter();
+        let mut tests = jobs.filter(|(_, (owner, kind))| *owner == service && *kind == JobKind::Test);
+        (data == TEST
+            && tests.any(|(job, _)| self.slots_of(job).any(|(_, slot)| !slot.placements.is_empty())))
+            || self
+                .data_backups
+                .restores
+                .get(&service)
+                .is_some_and(|it| it.data == data && it.stage.is_running())
+            || self.volumes.imports.values().any(|import| import.source.split('/').any(|part| part == name))
+    }
+}

@@ -35,6 +35,12 @@ fn main() -> Result<(), Box<dyn Error>> {
         .boxed(".muster.v1.ReplicationStatus.upgrade")
         .boxed(".muster.v1.ActOnServiceRequest.act.upgrade")
         .boxed(".muster.v1.ReplicaReport.slots")
+        .skip_debug([".muster.v1.SecretText"])
+        .boxed(".muster.v1.ReplicaReport.archive")
+        // Neither do log entries and snapshot records grow with the rare ones of backups.
+        .boxed(".muster.v1.RepositoryRestoreCommand.copy")
+        .boxed(".muster.v1.StoredLineage.spec")
+        .boxed(".muster.v1.StoredDataRestore.kept")
         .build_transport(true)
         .compile_fds(descriptors)?;
     Ok(())

@@ -25,6 +25,7 @@ mod plan;
 mod promotion;
 mod proposal;
 mod reply;
+mod repository;
 mod restore;
 mod scaling;
 mod secret;

@@ -29,6 +29,8 @@ macro_rules! same_variants {
     };
 }
 
+pub(crate) use same_variants;
+
 mod failback;
 mod slots;
 mod upgrade;
@@ -114,6 +116,7 @@ fn report_to_proto(report: &Report) -> v1::ReplicaReport {
         standby_lags: report.standbys.clone().unwrap_or_default(),
         standby_lag_seconds: report.time_lags.clone(),
         last_commit_ms: report.last_commit.map(|at| at.0),
+        archive: report.archive.as_ref().map(crate::repository::archive_to_proto).map(Box::new),
         log_bound_election: report.log_bound.map_or(0, |(election, _)| election),
         log_bound: report.log_bound.map(|(_, position)| position_to_proto(position)),
         reinit: report.reinit,
@@ -143,6 +146,7 @@ fn report_from_proto(report: v1::ReplicaReport) -> Result<Report, DecodeError> {
         standbys: report.lists_standbys.then_some(report.standby_lags),
         time_lags: report.standby_lag_seconds,
         last_commit: report.last_commit_ms.map(Timestamp),
+        archive: report.archive.map(|archive| crate::repository::archive_from_proto(*archive)),
         log_bound: report
             .log_bound
             .map(|position| (report.log_bound_election, position_from_proto(position))),

@@ -84,8 +84,10 @@ pub(crate) fn put_to_proto(put: &PutSecret) -> v1::PutSecret {
 pub(crate) fn put_from_proto(put: &v1::PutSecret) -> Result<PutSecret, DecodeError> {
     use v1::put_secret::How;
     Ok(PutSecret {
-        // A managed secret can only be re-encrypted with this command.
+        // Other managed secrets than those of repositories can only be re-encrypted with this command.
         name: match put.how {
+            _ if put.name == SecretName::repository().as_str() => SecretName::repository(),
+            _ if put.name == SecretName::foreign_repository().as_str() => SecretName::foreign_repository(),
             Some(How::Reseal(_)) => stored_name(&put.name, "put_secret.name")?,
             Some(How::Create(_) | How::Set(_)) | None => secret_name(&put.name, "put_secret.name")?,
         },

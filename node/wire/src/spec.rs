@@ -13,6 +13,7 @@ mod vip;
 
 use std::time::Duration;
 
+use muster_core::spec::backup::BackupPolicy;
 use muster_core::spec::selector::{Requirement, Test};
 use muster_core::spec::{
     Failback, Mode, OnQuorumLoss, OnUpdateFailure, PlacementSpec, Preference, Replication, RestartPolicy,
@@ -45,6 +46,11 @@ pub fn spec_to_proto(spec: &ServiceSpec) -> v1::ServiceSpec {
         failback_auto: spec.failback == Failback::Auto,
         rto_ms: spec.rto.map(to_ms),
         rpo_ms: spec.rpo.map(to_ms),
+        backup: (spec.backup != BackupPolicy::default()).then(|| v1::BackupPolicySpec {
+            disabled: spec.backup.is_disabled,
+            schedule: spec.backup.schedule.clone(),
+            keep_ms: spec.backup.keep.map(to_ms),
+        }),
         suspend_for_ms: spec.suspend_for.map(to_ms),
         placement: Some(placement_to_proto(&spec.placement)),
         resources: Some(resources_to_proto(spec.resources)),
@@ -92,6 +98,11 @@ pub fn spec_from_proto(spec: v1::ServiceSpec) -> Result<ServiceSpec, DecodeError
         failback: if spec.failback_auto { Failback::Auto } else { Failback::Manual },
         rto: spec.rto_ms.map(Duration::from_millis),
         rpo: spec.rpo_ms.map(Duration::from_millis),
+        backup: spec.backup.map_or_else(BackupPolicy::default, |it| BackupPolicy {
+            is_disabled: it.disabled,
+            schedule: it.schedule,
+            keep: it.keep_ms.map(Duration::from_millis),
+        }),
         suspend_for: spec.suspend_for_ms.map(Duration::from_millis),
         placement: placement_from_proto(spec.placement.unwrap_or_default())?,
         resources: spec.resources.as_ref().map(resources_from_proto).unwrap_or_default(),
@@ -192,6 +203,7 @@ fn placement_to_proto(placement: &PlacementSpec) -> v1::PlacementSpec {
             .collect(),
         spread: placement.spread.clone(),
         max_per_node: placement.max_per_node,
+        only_primary: placement.only_primary,
         portable_data: placement.portable_data.clone(),
         with: names(&placement.with),
         apart: names(&placement.apart),
@@ -209,6 +221,7 @@ fn placement_from_proto(placement: v1::PlacementSpec) -> Result<PlacementSpec, D
         prefer: placement.prefer.into_iter().map(preference).collect::<Result<_, DecodeError>>()?,
         spread: placement.spread,
         max_per_node: placement.max_per_node,
+        only_primary: placement.only_primary,
         portable_data: placement.portable_data,
         with: service_names(&placement.with, "placement.with")?,
         apart: service_names(&placement.apart, "placement.apart")?,

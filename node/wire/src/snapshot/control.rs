@@ -32,6 +32,7 @@ pub(super) fn records(state: &State) -> impl Iterator<Item = Record> + '_ {
         .chain(state.hooks.values().map(|it| Record::Hook(hook::hook_to_proto(it))))
         .chain(crate::volume::stored::records(&state.volumes).map(Record::Volume))
         .chain(crate::ingress::records(&state.ingress).map(Record::Ingress))
+        .chain(crate::repository::stored::records(&state.data_backups).map(Record::Repository))
 }
 
 fn control(state: &State) -> v1::StoredControl {

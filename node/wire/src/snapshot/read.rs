@@ -52,6 +52,7 @@ enum Kind {
     Hook,
     Volume,
     Ingress,
+    Repository,
 }
 
 impl Kind {
@@ -79,6 +80,7 @@ impl Kind {
             Record::Hook(_) => Self::Hook,
             Record::Volume(_) => Self::Volume,
             Record::Ingress(_) => Self::Ingress,
+            Record::Repository(_) => Self::Repository,
         }
     }
 
@@ -106,6 +108,7 @@ impl Kind {
             Self::Hook => "hook",
             Self::Volume => "volume",
             Self::Ingress => "ingress",
+            Self::Repository => "repository",
         }
     }
 }
@@ -254,6 +257,7 @@ impl StateReader {
             Record::Hook(hook) => control::read_hook(state, hook)?,
             Record::Volume(record) => crate::volume::stored::read(&mut state.volumes, record)?,
             Record::Ingress(record) => crate::ingress::read(&mut state.ingress, record)?,
+            Record::Repository(record) => crate::repository::stored::read(&mut state.data_backups, record)?,
         })
     }
 }

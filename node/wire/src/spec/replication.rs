@@ -21,6 +21,8 @@ pub(super) fn role_to_proto(role: &RoleSpec) -> v1::RoleSpec {
         promote: role.promote.clone(),
         follow: role.follow.clone(),
         probe: role.probe.clone(),
+        dump: role.dump.clone(),
+        load: role.load.clone(),
         resync_after_restart: role.resync_after_restart,
         keep_old_data: role.keep_old_data,
     }
@@ -35,6 +37,8 @@ pub(super) fn role_from_proto(role: v1::RoleSpec) -> Result<Box<RoleSpec>, Decod
         promote: role.promote,
         follow: role.follow,
         probe: role.probe,
+        dump: role.dump,
+        load: role.load,
         resync_after_restart: role.resync_after_restart,
         keep_old_data: role.keep_old_data,
     }))

@@ -29,7 +29,9 @@ pub(crate) fn records(volumes: &Volumes) -> impl Iterator<Item = v1::StoredVolum
             copy: Some(id_to_proto(*copy)),
         })
     });
-    sets.chain(pools).chain(imports).chain(discarded).map(|kind| v1::StoredVolumeRecord { kind: Some(kind) })
+    let parked = volumes.parked.iter().map(|(service, set)| Kind::Parked(set_to_proto(service, set)));
+    let kinds = sets.chain(pools).chain(imports).chain(discarded).chain(parked);
+    kinds.map(|kind| v1::StoredVolumeRecord { kind: Some(kind) })
 }
 
 /// Returns false for a duplicate.
@@ -38,6 +40,9 @@ pub(crate) fn read(volumes: &mut Volumes, record: v1::StoredVolumeRecord) -> Res
     Ok(match required(record.kind, "volume.kind")? {
         Kind::Set(set) => {
             volumes.sets.insert(service(&set.service)?, Arc::new(set_from_proto(set)?)).is_none()
+        }
+        Kind::Parked(set) => {
+            volumes.parked.insert(service(&set.service)?, Arc::new(set_from_proto(set)?)).is_none()
         }
         Kind::Pool(pool) => {
             let (node, pool) = report::pool_from_proto(pool)?;
@@ -87,6 +92,7 @@ fn set_to_proto(service: &ServiceName, set: &VolumeSet) -> v1::StoredVolumeSet {
         moving: set.moving.map(|it| v1::VolumeCopyMove { from: it.from.0, to: Some(it.to.0) }),
         retired: set.retired.iter().copied().map(id_to_proto).collect(),
         verifying: set.verifying.map(|request| request.0),
+        history: set.history.map(|begin| begin.0),
         kept_request: set.kept.map(|kept| kept.request.0),
         kept_decided: set.kept.is_some_and(|kept| kept.is_decided),
         kept_ms: set.kept.map_or(0, |kept| kept.time.0),
@@ -110,6 +116,7 @@ fn set_from_proto(set: v1::StoredVolumeSet) -> Result<VolumeSet, DecodeError> {
         moving: set.moving.map(moving).transpose()?,
         retired: set.retired.into_iter().map(id_from_proto).collect(),
         verifying: set.verifying.map(Revision),
+        history: set.history.map(Revision),
         kept: set.kept_request.map(|request| Kept {
             request: Revision(request),
             time: Timestamp(set.kept_ms),

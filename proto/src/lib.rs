@@ -10,3 +10,9 @@ pub mod outcome;
 pub mod v1 {
     tonic::include_proto!("muster.v1");
 }
+
+impl std::fmt::Debug for v1::SecretText {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("[secret]")
+    }
+}

@@ -17,6 +17,9 @@ macro_rules! cluster_methods {
                 create_token(CreateTokenRequest) -> CreateTokenReply;
                 transfer_leader(HandOverRequest) -> ActReply;
                 get_backups(GetBackupsRequest) -> BackupsView;
+                get_data_backups(GetDataBackupsRequest) -> DataBackupsView;
+                probe_store(ProbeStoreRequest) -> ProbeStoreReply;
+                restore_service(RestoreServiceRequest) -> RestoreServiceReply;
                 get_restore(GetRestoreRequest) -> RestoreView;
                 list_recoveries(ListRecoveriesRequest) -> ListRecoveriesReply;
                 drill(DrillRequest) -> DrillReply;
@@ -58,6 +61,9 @@ macro_rules! cluster_methods {
                 resume(ResumeRequest) -> ActReply;
                 set_backup_schedule(SetBackupScheduleRequest) -> ActReply;
                 record_backup(RecordBackupRequest) -> ActReply;
+                enable_backups(EnableBackupsRequest) -> ActReply;
+                disable_backups(DisableBackupsRequest) -> ActReply;
+                dismiss_gap(DismissGapRequest) -> ActReply;
                 finish_restore(FinishRestoreRequest) -> ActReply;
                 act_on_volume(ActOnVolumeRequest) -> ActReply;
                 administer_volume(AdministerVolumeRequest) -> ActReply;

@@ -38,6 +38,7 @@ mod pruning;
 mod quorum;
 mod recoveries;
 mod removal;
+mod repository;
 pub mod restore;
 mod retry;
 mod routes;
@@ -95,6 +96,8 @@ pub(crate) struct Operations {
     dry_runs: DryRunQueue,
     /// Examines the directory of a new backup schedule, whose file system may hang.
     backup_threads: tokio::sync::Mutex<Threads>,
+    /// Held while the secret of a backup repository and the command that needs it are written.
+    repository_lock: tokio::sync::Mutex<()>,
     /// The latest probe of the voters.
     voter_probe: tokio::sync::Mutex<Option<quorum::VoterProbe>>,
     /// Since when this agent knows that no majority of the voters from before a disaster recovery exists.
@@ -116,6 +119,7 @@ impl Operations {
             followers,
             dry_runs,
             backup_threads: tokio::sync::Mutex::default(),
+            repository_lock: tokio::sync::Mutex::default(),
             voter_probe,
             restore_wait,
             routing_rounds,

@@ -24,11 +24,15 @@ pub use schedule::Schedule;
 /// Why a schedule cannot be used. The path is the key `schedule` or `zone`.
 pub type ScheduleError = SpecError;
 
-/// Checks the schedule of a service, if it has one.
+/// Checks the schedules of a job and of a service's backups.
 ///
 /// # Errors
 /// See [`Schedule::new`].
 pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
+    if let Some(expression) = &spec.backup.schedule {
+        pattern::Pattern::parse(expression)
+            .map_err(|error| SpecError { path: "backup.schedule".to_owned(), ..error })?;
+    }
     let schedule = spec.job.as_ref().and_then(|job| job.schedule.as_ref());
     schedule.map_or(Ok(()), |schedule| Schedule::new(schedule).map(drop))
 }

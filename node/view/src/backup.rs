@@ -4,10 +4,11 @@ use muster_proto::v1 as pb;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::data_backup::DataBackups;
 use crate::state::BackupState;
 use crate::{iso, time};
 
-/// `snapshot status`.
+/// `backup status`, `snapshot status`.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct BackupStatus {
     /// none (no backup and no schedule), manual (no schedule), pending (the schedule has no result yet), ok, failing, stale, or
@@ -23,6 +24,9 @@ pub struct BackupStatus {
     pub last_failure: Option<FailedBackup>,
     /// When the next backup is due. Absent while failed attempts are retried.
     pub next: Option<String>,
+    /// The repository and its content. The other fields describe only the backup files of `snapshot`.
+    #[serde(flatten)]
+    pub data: DataBackups,
     /// `next` in milliseconds since the Unix epoch.
     #[serde(skip)]
     pub next_ms: u64,
@@ -164,6 +168,7 @@ impl From<pb::BackupsView> for BackupStatus {
             last_good: wire.last_good.map(SavedBackup::from),
             last_failure: wire.last_failure.map(failure),
             next: time(wire.next_ms),
+            data: wire.data.unwrap_or_default().into(),
             next_ms: wire.next_ms,
             now_ms: wire.now_ms,
         }

@@ -335,7 +335,9 @@ fn longer_lease(status: &Status, least_ms: i64, ttl_ms: u32) -> String {
 }
 
 fn of_service(service: &Service) -> Vec<Finding> {
-    if service.is_in_desired_state() {
+    // The problems of backups describe the failures of generated jobs, but not why a run has no node.
+    let is_covered = service.generated_for.is_some() && service.state != ServiceState::Unplaced;
+    if service.is_in_desired_state() || is_covered {
         return Vec::new();
     }
     let Service { name, state, .. } = service;

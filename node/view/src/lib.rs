@@ -18,6 +18,7 @@ pub mod bearer;
 pub mod calls;
 pub mod cert;
 pub mod change;
+pub mod data_backup;
 pub mod drift;
 pub mod endpoint;
 pub mod event;

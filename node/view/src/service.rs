@@ -64,6 +64,9 @@ pub struct Service {
     /// The schedule and the latest runs; present only for jobs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub job: Option<Box<JobStatus>>,
+    /// The service that it backs up, tests or restores; present only for jobs that Muster generates.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub generated_for: Option<String>,
 }
 
 /// The progress of a rolling update or restart.
@@ -147,6 +150,7 @@ impl From<pb::ServiceStatus> for Service {
             replication: wire.replication.map(Replication::from),
             autoscaling: wire.autoscaling.map(Autoscaling::from),
             job: wire.job.map(|job| Box::new(JobStatus::from(*job))),
+            generated_for: some(&wire.generated_for),
         }
     }
 }
@@ -261,4 +265,7 @@ pub struct ServiceDetail {
     pub kept: Vec<u64>,
     /// Its replicated volumes; null if it has none.
     pub volume_set: Option<crate::volume::VolumeSet>,
+    /// The latest restore of its data; present only if there is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restore: Option<crate::data_backup::DataRestore>,
 }

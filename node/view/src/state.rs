@@ -365,6 +365,31 @@ status_enums! {
         Held = "held",
     }
 
+    /// The condition of a service's backups.
+    enum BackupCondition {
+        Ok = "ok",
+        Pending = "pending",
+        Untested = "untested",
+        Stale = "stale",
+        Failing = "failing",
+        Gap = "gap",
+        Disabled = "disabled",
+        External = "external",
+        Uncovered = "uncovered",
+        Closed = "closed",
+    }
+
+    /// The stage of the restore of a service's data.
+    enum DataRestoreStage {
+        Preparing = "preparing",
+        Stopping = "stopping",
+        Restored = "restored",
+        Reverting = "reverting",
+        RolledBack = "rolled_back",
+        Finished = "finished",
+        Failed = "failed",
+    }
+
     /// The state of a disaster recovery.
     enum RestoreState {
         None = "none",

@@ -236,6 +236,11 @@ impl Status {
         self.cluster.leader.as_deref().unwrap_or_default()
     }
 
+    /// The services other than the jobs that Muster generates.
+    pub fn declared_services(&self) -> impl Iterator<Item = &Service> {
+        self.services.iter().filter(|service| service.generated_for.is_none())
+    }
+
     /// Whether the control plane can act.
     pub fn has_quorum(&self) -> bool {
         self.cluster.quorum.margin >= 0

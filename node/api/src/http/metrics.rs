@@ -41,6 +41,7 @@ pub(super) async fn render(State(handles): State<Handles>) -> impl IntoResponse 
     cluster::record(&page, &status);
     control::record(&page, &state);
     backup::record(&page, &state);
+    backup::record_repository(&page, &state, handles.proposer.now(&state));
     fence::record(&page, &state);
     hooks::record(&page, &state);
     jobs::record(&page, &status, &state);

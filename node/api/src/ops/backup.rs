@@ -46,7 +46,8 @@ impl Operations {
     ) -> OpResult<v1::BackupsView> {
         let kind = CallKind::Read { stale: request.stale || self.leader_predates_backups() };
         self.on_leader(context, kind, request, |state, _| async move {
-            Ok(view(&state, self.handles.proposer.now(&state)))
+            let data = self.data_backups(Arc::clone(&state), String::new()).await?;
+            Ok(view(&state, self.handles.proposer.now(&state), data))
         })
         .await
     }
@@ -189,7 +190,7 @@ pub fn shortened(mut text: String) -> String {
     text
 }
 
-fn view(state: &State, now: Timestamp) -> v1::BackupsView {
+fn view(state: &State, now: Timestamp, data: v1::DataBackupsView) -> v1::BackupsView {
     let backups = &state.backups;
     // After a failure the delay is known only to the leader's backup task.
     let next = next_due(state, now).filter(|_| backups.last_failure.is_none());
@@ -201,6 +202,7 @@ fn view(state: &State, now: Timestamp) -> v1::BackupsView {
         last_scheduled_ms: backups.last_scheduled.map_or(0, |time| time.0),
         next_ms: next.map_or(0, |time| time.0),
         now_ms: now.0,
+        data: Some(data),
     }
 }
 

@@ -69,7 +69,11 @@ impl Database {
             {"name": "server", "postgres": postgres},
             {"name": "address", "only": "primary", "vip": {"address": "192.0.2.50"}},
         ]);
-        database.apply(json!({"name": "db", "mode": "promotable", "count": count, "task": tasks})).await;
+        database
+            .apply(
+                json!({"name": "db", "mode": "promotable", "count": count, "backup": false, "task": tasks}),
+            )
+            .await;
         for (index, session) in (0..count).zip(sessions) {
             database.solo.place_instance("db", index, session).await;
         }

@@ -26,8 +26,11 @@ pub(super) fn record(page: &Page, status: &ClusterStatus, state: &State) {
             .set_for(&labels, flag(job.current.as_ref().is_some_and(|run| run.state() != RunState::Queued)));
         queued.set_for(&labels, job.queued);
         unplaced.set_for(&labels, flag(service.state() == ServiceState::Unplaced));
-        let has_failed = job.last.as_ref().is_some_and(|run| run.state() != RunState::Succeeded);
-        failed.set_for(&labels, flag(has_failed && service.state() != ServiceState::Stopped));
+        // The failure of a generated job is a problem of the service's backups, which has its own alert.
+        if service.generated_for.is_empty() {
+            let has_failed = job.last.as_ref().is_some_and(|run| run.state() != RunState::Succeeded);
+            failed.set_for(&labels, flag(has_failed && service.state() != ServiceState::Stopped));
+        }
         let took = job.last.as_ref().and_then(|run| Some(run.ended_ms?.saturating_sub(run.started_ms?)));
         for (gauge, ms) in [(&success, job.last_success_ms), (&duration, took), (&next, job.next_tick_ms)] {
             if let Some(ms) = ms {

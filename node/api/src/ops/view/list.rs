@@ -13,6 +13,7 @@ use muster_view::state::{HasState, ServiceState};
 
 use super::{Page, View, count};
 use crate::ops::planner;
+use crate::ops::repository::restore_view;
 
 /// If more services than this are unplaced, their status refers to `explain` instead of giving a reason.
 const EXPLAINED_MAX: usize = 20;
@@ -104,6 +105,7 @@ impl View<'_> {
             made: service.made().0,
             feature_level: service.spec.features(),
             kept: if with_kept { kept(service) } else { Vec::new() },
+            restore: self.state.data_backups.restores.get(name).map(|it| restore_view(self.state, name, it)),
             volume_set: self.volume_set(name),
         }
     }

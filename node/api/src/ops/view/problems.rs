@@ -53,18 +53,31 @@ impl View<'_> {
         let sources =
             [restore::problems, fence::problems, backup::problems, recoveries::problems, hooks::problems];
         let derived = sources.into_iter().flat_map(|problems| problems(self.state, self.live_status.now));
+        // Advice must not push a failure past the limit of the list.
+        let (backup_advice, backup_failures): (Vec<_>, Vec<_>) =
+            self.backup_problems().partition(|problem| problem.advisory);
         self.lease_problems()
             .into_iter()
             .chain(self.voting_problems())
             .chain(derived)
             .chain(self.replication_problems())
+            .chain(backup_failures)
             .chain(self.route_problems())
             .chain(self.volume_problems())
             .chain(self.job_problems())
             .chain(self.blocked_stops())
             .chain(self.local_data_problems())
+            .chain(backup_advice)
             .take(MAX_LISTED)
             .collect()
+    }
+
+    fn backup_problems(&self) -> impl Iterator<Item = v1::Problem> {
+        self.state.backup_problems(self.live_status.now).into_iter().map(|problem| v1::Problem {
+            advisory: problem.is_advisory(),
+            service: problem.service.map(|name| name.to_string()).unwrap_or_default(),
+            ..cluster_problem(&problem.kind, problem.message)
+        })
     }
 
     fn blocked_stops(&self) -> impl Iterator<Item = v1::Problem> + '_ {

@@ -48,6 +48,7 @@ impl View<'_> {
                 .any(|(id, slot)| !was_refused(slot) && self.crash(service, id, slot).is_some()),
             ended: current().filter(|p| has_ended(p)).count(),
         };
+        let generated_for = self.state.data_backups.jobs.get(name);
         let mut status = v1::ServiceStatus {
             name: name.to_string(),
             labels: service.spec.labels.clone(),
@@ -84,6 +85,7 @@ impl View<'_> {
             ports: endpoints::ports(&service.spec),
             autoscaling: self.live_status.autoscaler.of(self.state, name),
             job: None,
+            generated_for: generated_for.map(|(service, _)| service.to_string()).unwrap_or_default(),
         };
         if let Some(job) = &service.job {
             self.consider_job(service, job, &mut status);

@@ -8,6 +8,7 @@ pub mod action;
 pub mod audit;
 mod autoscaling;
 pub mod backups;
+mod data_backups;
 mod endpoints;
 pub mod events;
 mod failover;

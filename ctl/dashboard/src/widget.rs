@@ -19,7 +19,7 @@ pub fn page(context: &Context<'_>, kind: &str, title: &str, content: &Markup) ->
     let outage = state::critical(status).next().map(|finding| state::headline(finding).0);
     html! {
         .body data-page=(kind) data-title=(title) data-cluster=(status.cluster.name)
-            data-revision=(status.cluster.revision) data-services=(status.services.len())
+            data-revision=(status.cluster.revision) data-services=(status.declared_services().count())
             data-nodes=(status.nodes.len()) data-outage=[outage.as_deref()] {
             @if let Some(outage) = outage.as_deref().filter(|_| kind != "overview") {
                 p.callout.outage data-key="outage" {

@@ -220,7 +220,25 @@ fn samples(text: &str) -> [Sample; 1] {
 
 fn backups(text: &str) -> BackupStatus {
     let command = vec![text.to_owned(), "--password=hunter2".to_owned()];
+    let service = pb::ServiceBackupView {
+        condition: "gap".to_owned(),
+        reason: text.to_owned(),
+        gaps: vec![pb::PeriodView::default(); 5],
+        last_test: Some(pb::RestoreTestView {
+            duration_ms: 4200,
+            node: text.to_owned(),
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    let data = pb::DataBackupsView {
+        repository: Some(pb::RepositoryView { failure: text.to_owned(), ..Default::default() }),
+        services: vec![service],
+        restores: vec![pb::DataRestoreView { progress: text.to_owned(), ..Default::default() }],
+        ..Default::default()
+    };
     BackupStatus::from(pb::BackupsView {
+        data: Some(data),
         state: "failing".to_owned(),
         schedule: Some(pb::BackupSchedule { command, ..Default::default() }),
         last_good: Some(pb::SavedBackup { location: text.to_owned(), ..Default::default() }),
@@ -262,7 +280,7 @@ fn render(cluster: &Cluster, address: &str, is_operator: bool) -> String {
     let context =
         &Context { route: &route, status, headroom: &headroom, now_ms: *now_ms, is_operator, is_demo: true };
     let text = &status.cluster.name;
-    let spec = spec(text);
+    let (spec, backups) = (spec(text), backups(text));
     finish(match &route.page {
         Page::Overview => page::overview::render(context, History { events, recoveries, is_current: true }),
         Page::Services => page::services::render(context, recoveries),
@@ -273,9 +291,11 @@ fn render(cluster: &Cluster, address: &str, is_operator: bool) -> String {
                 if *tab == Tab::Logs { Content::Run(Ok(history)) } else { Content::Runs(Ok(history)) };
             page::service::render(context, name, content)
         }
-        Page::Service(name, Tab::Summary) => {
-            page::service::render(context, name, Content::Summary(Ok(recoveries), Ok(endpoints), Ok(&spec)))
-        }
+        Page::Service(name, Tab::Summary) => page::service::render(
+            context,
+            name,
+            Content::Summary(Ok(recoveries), Ok(endpoints), Ok(&spec), Ok(&backups.data)),
+        ),
         Page::Service(name, Tab::Logs) => page::service::render(context, name, Content::Logs),
         Page::Service(name, Tab::Events) => page::service::render(context, name, Content::Events(Ok(events))),
         Page::Service(name, Tab::Spec) => page::service::render(context, name, Content::Spec(Ok(&spec))),
@@ -283,7 +303,9 @@ fn render(cluster: &Cluster, address: &str, is_operator: bool) -> String {
             page::service::render(context, name, Content::Versions(Ok(&versions(text))))
         }
         Page::Usage => page::usage::fragment(context, Ok(&samples(text))),
-        Page::Backups => page::backups::render(context, is_operator.then_some(Ok(&backups(text)))),
+        Page::Backups => {
+            page::backups::render(context, Ok(&backups.data), is_operator.then_some(Ok(&backups)))
+        }
         Page::Nodes => page::nodes::render(context),
         Page::Node(name) => page::node::render(context, name, Ok(events), &[probe(text)]),
         Page::Recoveries => page::recoveries::render(context, Ok(recoveries)),
@@ -341,6 +363,8 @@ fn the_service_page_shows_endpoints_with_problems_first_and_offers_to_resume_aut
 fn tasks_versions_usage_and_backups_are_shown() {
     let cluster = cluster(4, 3, "a b");
     for (address, text) in [
+        ("/services/s0000", "took 4.2 s on a b"),
+        ("/backups", "2 earlier gaps"),
         ("/services/s0000", "/bin/check 'a b'"),
         ("/services/s0000", "every 2 s, timeout 1 s, unhealthy after 3 failures"),
         ("/services/s0000/versions", "+ key = a b"),

@@ -3,31 +3,51 @@
 use maud::{Markup, html};
 use muster_core::problem::kind;
 use muster_view::backup::{BackupSchedule, BackupStatus, SavedBackup};
+use muster_view::data_backup::DataBackups;
 use muster_view::state::BackupState;
 
+use super::data_backups;
 use crate::state::Tone;
 use crate::text::{self, number};
 use crate::widget::{self, card, property};
 use crate::{Context, Loaded};
 
 /// Renders the page. Only the admin role may read `status`; other users see the problems that the cluster reports.
-pub fn render(context: &Context<'_>, status: Option<Loaded<'_, BackupStatus>>) -> Markup {
-    let content = match status {
+pub fn render(
+    context: &Context<'_>,
+    data: Loaded<'_, DataBackups>,
+    status: Option<Loaded<'_, BackupStatus>>,
+) -> Markup {
+    let has_repository = data.is_ok_and(|data| data.repository.as_ref().is_some_and(|it| it.enabled));
+    let files = match status {
+        // The repository has the cluster's state, so backup files are optional.
+        Some(Ok(status)) if has_repository && status.state == BackupState::None => html! {},
         Some(Ok(status)) => details(context, status),
         Some(Err(error)) => html! { .card { (widget::error(error)) } },
         None => restricted(context),
+    };
+    let content = html! {
+        @match data {
+            Ok(data) => { (data_backups::cards(context, data)) },
+            Err(error) => { .card { (widget::error(error)) } },
+        }
+        (files)
     };
     widget::page(context, "backups", "Backups", &content)
 }
 
 fn restricted(context: &Context<'_>) -> Markup {
-    let problems =
-        context.status.cluster.problems.iter().filter(|problem| problem.kind == kind::BACKUP_STALE);
+    let problems = context
+        .status
+        .cluster
+        .problems
+        .iter()
+        .filter(|problem| problem.kind == kind::BACKUP_STALE && problem.service.is_none());
     html! {
         @for problem in problems { p.callout { (widget::tone_icon(Tone::Warn)) span { (problem.message) } } }
         .card {
             p.notice data-notice="forbidden" {
-                b { (widget::icon("lock", "")) "The details of backups require the admin role" }
+                b { (widget::icon("lock", "")) "The details of backup files require the admin role" }
                 "A failed or overdue scheduled backup is shown to every role."
             }
             (widget::command("musterctl snapshot status"))
@@ -66,7 +86,7 @@ fn details(context: &Context<'_>, status: &BackupStatus) -> Markup {
     };
     let none = || widget::empty("No schedule", "Set one with 'musterctl snapshot schedule'.");
     html! {
-        (card("backups", "Cluster state", "backups do not include the data of services", &html! {}, &summary))
+        (card("backups", "Backup files", "the cluster's state, without the data of services", &html! {}, &summary))
         .split data-key="details" {
             (card("last-backup", "Last good backup", "", &html! {}, &last))
             (card("schedule", "Schedule", "", &html! {}, &status.schedule.as_ref().map_or_else(none, schedule)))

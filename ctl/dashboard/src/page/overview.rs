@@ -34,8 +34,8 @@ pub struct History<'a> {
 pub fn render(context: &Context<'_>, history: History<'_>) -> Markup {
     let status = context.status;
     let all_services =
-        html! { a.more href=(Page::Services.href()) { "All " (number(status.services.len())) } };
-    let sorted = services::by_severity(status.services.iter());
+        html! { a.more href=(Page::Services.href()) { "All " (number(status.declared_services().count())) } };
+    let sorted = services::by_severity(status.declared_services());
     let services = html! {
         @if sorted.is_empty() { (services::none()) } @else {
             (services::table(&sorted[..sorted.len().min(MAX_SERVICES)], history.recoveries))
@@ -79,8 +79,8 @@ fn fraction(part: usize, whole: usize, tones: impl Iterator<Item = Tone>) -> Mar
 }
 
 fn services_tile(status: &Status) -> Markup {
-    let all = &status.services;
-    let other = services::by_severity(all.iter().filter(|service| !service.is_in_desired_state()));
+    let all: Vec<_> = status.declared_services().collect();
+    let other = services::by_severity(all.iter().copied().filter(|service| !service.is_in_desired_state()));
     let names: Vec<String> =
         other.iter().map(|service| format!("{}: {}", service.name, state::service(service).1)).collect();
     let has_problem = status.cluster.health.iter().any(|it| it.service.is_some() && needs_attention(it));

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use maud::{Markup, html};
 use muster_core::spec::TaskSpec;
+use muster_view::data_backup::DataBackups;
 use muster_view::endpoint::Endpoint;
 use muster_view::event::Event;
 use muster_view::job::JobHistory;
@@ -13,8 +14,8 @@ use muster_view::state::{InstanceState, RolloutState, ServiceState};
 
 use super::versions::{self, Version};
 use super::{
-    autoscaling, endpoints, events, failover, job, placement, recoveries, replication, services, tasks,
-    usage, volumes,
+    autoscaling, data_backups, endpoints, events, failover, job, placement, recoveries, replication,
+    services, tasks, usage, volumes,
 };
 use crate::route::{Action, Page, Tab, encode};
 use crate::state::{self, Tone};
@@ -45,8 +46,8 @@ pub struct Spec {
 /// The selected tab and its data.
 #[derive(Clone, Copy)]
 pub enum Content<'a> {
-    /// The summary, with the recoveries of all services and the endpoints and the spec of this one.
-    Summary(Loaded<'a, RecoveryList>, Loaded<'a, [Endpoint]>, Loaded<'a, Spec>),
+    /// The summary, with the recoveries of all services and the endpoints, the spec and the backups of this one.
+    Summary(Loaded<'a, RecoveryList>, Loaded<'a, [Endpoint]>, Loaded<'a, Spec>, Loaded<'a, DataBackups>),
     /// Live logs, which the browser streams.
     Logs,
     /// The summary of a job.
@@ -68,8 +69,8 @@ pub fn render(context: &Context<'_>, name: &str, content: Content<'_>) -> Markup
         return super::not_found(context, format!("There is no service {name}"), hint);
     };
     let (selected, body) = match content {
-        Content::Summary(recoveries, found, spec) => {
-            (Tab::Summary, summary(context, service, recoveries, found, spec))
+        Content::Summary(recoveries, found, spec, backups) => {
+            (Tab::Summary, summary(context, service, recoveries, found, spec, backups))
         }
         Content::Logs => (Tab::Logs, logs(context, service)),
         Content::Runs(history) => {
@@ -137,6 +138,7 @@ fn summary(
     list: Loaded<'_, RecoveryList>,
     found: Loaded<'_, [Endpoint]>,
     spec: Loaded<'_, Spec>,
+    backups: Loaded<'_, DataBackups>,
 ) -> Markup {
     let own = recoveries::newest_first(
         list.iter().flat_map(|l| &l.recoveries).filter(|r| r.service == service.name),
@@ -162,6 +164,7 @@ fn summary(
         @if let Some(status) = &service.autoscaling { (autoscaling::card(context, &service.name, status)) }
         (instances_card(context, &instances, true))
         (volumes::of_service(context, &service.name))
+        (data_backups::of_service(context, backups))
         (usage::card("service", &service.name))
         (tasks::card(spec))
         @if !service.ports.is_empty() { (endpoints::card(context, service, found)) }

@@ -18,9 +18,10 @@ const MAX_NODES_NAMED: usize = 3;
 
 /// Renders the list of services.
 pub fn render(context: &Context<'_>, recoveries: &RecoveryList) -> Markup {
-    let (all, filter) = (&context.status.services, Filter::of(context.route));
+    let all: Vec<_> = context.status.declared_services().collect();
+    let filter = Filter::of(context.route);
     let matching = all.iter().filter(|s| filter.matches_named(&s.name, &[&s.mode, state::service(s).1]));
-    let matching = by_severity(matching);
+    let matching = by_severity(matching.copied());
     let (rows, pager) = list::paginate(context.route, &matching);
     let tools = html! {
         .tools {

@@ -106,8 +106,13 @@ async fn fragment(context: &Context<'_>, source: &Source<'_>) -> String {
         // The agent would refuse a viewer, and record a refusal for every refresh.
         Page::Audit if !context.is_operator => page::audit::render(context, Ok(&[])),
         Page::Audit => page::audit::render(context, slice(&source.audit().await)),
-        Page::Backups if source.session.role < UserRole::Admin => page::backups::render(context, None),
-        Page::Backups => page::backups::render(context, Some(loaded(&source.backups().await))),
+        Page::Backups if source.session.role < UserRole::Admin => {
+            page::backups::render(context, loaded(&source.data_backups(None).await), None)
+        }
+        Page::Backups => {
+            let status = source.backups().await;
+            page::backups::render(context, loaded(&status).map(|status| &status.data), Some(loaded(&status)))
+        }
         Page::Usage => page::usage::fragment(
             context,
             slice(&source.usage(route.get("service"), route.get("node")).await),
@@ -137,13 +142,18 @@ async fn service(context: &Context<'_>, source: &Source<'_>, name: &str, tab: Ta
         Tab::Summary if is_job => render(Content::Runs(loaded(&source.job(name).await))),
         Tab::Logs if is_job => render(Content::Run(loaded(&source.job(name).await))),
         Tab::Summary if context.service(name).is_some_and(|service| !service.ports.is_empty()) => {
-            let (recoveries, endpoints, spec) =
-                tokio::join!(source.recoveries(), source.endpoints(name), source.spec(name));
-            render(Content::Summary(loaded(&recoveries), slice(&endpoints), loaded(&spec)))
+            let (recoveries, endpoints, spec, backups) = tokio::join!(
+                source.recoveries(),
+                source.endpoints(name),
+                source.spec(name),
+                source.data_backups(Some(name))
+            );
+            render(Content::Summary(loaded(&recoveries), slice(&endpoints), loaded(&spec), loaded(&backups)))
         }
         Tab::Summary => {
-            let (recoveries, spec) = tokio::join!(source.recoveries(), source.spec(name));
-            render(Content::Summary(loaded(&recoveries), Ok(&[]), loaded(&spec)))
+            let (recoveries, spec, backups) =
+                tokio::join!(source.recoveries(), source.spec(name), source.data_backups(Some(name)));
+            render(Content::Summary(loaded(&recoveries), Ok(&[]), loaded(&spec), loaded(&backups)))
         }
         Tab::Logs => render(Content::Logs),
         Tab::Events => render(Content::Events(slice(&source.events(Some(name), None).await))),

@@ -19,6 +19,7 @@ use muster_proto::v1 as pb;
 use muster_view::audit::Record;
 use muster_view::backup::BackupStatus;
 use muster_view::change::changes;
+use muster_view::data_backup::DataBackups;
 use muster_view::endpoint::Endpoint;
 use muster_view::event::Event;
 use muster_view::job::JobHistory;
@@ -63,6 +64,7 @@ pub(super) struct Caches {
     usage: Cache<Vec<Sample>>,
     probes: Cache<Vec<NodeProbe>>,
     backups: Cache<BackupStatus>,
+    data_backups: Cache<DataBackups>,
     endpoints: Cache<Vec<Endpoint>>,
     routes: Cache<RouteList>,
     jobs: Cache<JobHistory>,
@@ -233,6 +235,16 @@ impl Source<'_> {
             Ok(BackupStatus::from(self.client(READ_LIMIT).get_backups(request).await?))
         };
         self.caches.backups.get(String::new(), self.read_validity(), read).await
+    }
+
+    /// The repository, with the backups and restores of one service or of all.
+    pub async fn data_backups(&self, service: Option<&str>) -> Shared<DataBackups> {
+        let service = service.unwrap_or_default();
+        let read = async {
+            let request = pb::GetDataBackupsRequest { stale: self.is_stale(), service: service.to_owned() };
+            Ok(DataBackups::from(self.client(READ_LIMIT).get_data_backups(request).await?))
+        };
+        self.caches.data_backups.get(service.to_owned(), self.read_validity(), read).await
     }
 
     /// The endpoints of a service, ready or not.

@@ -51,7 +51,7 @@ groups:
           summary: "systemd runs a second copy of {{ $labels.service }} on {{ $labels.node }}"
           description: "Run 'systemctl mask --now UNIT' there; 'musterctl check' names the unit."
       - alert: MusterHostProblem
-        expr: max by (cluster, node, kind, service) (muster_problem{kind!~"disk_hung|disk_failed|log_stalled|second_copy|restart_loop|paused|backup_stale|rto_missed|fence_pending|fence_device|no_primary|commits_blocked|confirmations_reduced|cannot_fail_over|failover_paused|replica_fault|replica_stale|pending_restart|slot_unprotected|not_suspendable|hook_failing|job_failed|volume_.+|address_unclaimed|no_ingress|route_down|route_failing|certificate_(pending|missing|order_failed|expiring|expired)"}) > 0
+        expr: max by (cluster, node, kind, service) (muster_problem{kind!~"disk_hung|disk_failed|log_stalled|second_copy|restart_loop|paused|backup_.+|no_backup|archive_gap|restore_failed|restore_keeps_data|rto_missed|fence_pending|fence_device|no_primary|commits_blocked|confirmations_reduced|cannot_fail_over|failover_paused|replica_fault|replica_stale|pending_restart|slot_unprotected|not_suspendable|hook_failing|job_failed|volume_.+|address_unclaimed|no_ingress|route_down|route_failing|certificate_(pending|missing|order_failed|expiring|expired)"}) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -93,11 +93,39 @@ groups:
         expr: >-
           max by (cluster) (muster_backup_interval_seconds) == 0
           and time() - max by (cluster) (muster_backup_last_success_timestamp_seconds) > 7 * 86400
+          unless max by (cluster) (muster_backup_repository_enabled) == 1
         for: 1d
         labels: { severity: warning }
         annotations:
           summary: Backups are not scheduled, and none was saved in the last week
           description: See docs/how-to/backup.md.
+      - alert: MusterBackupRepositoryStale
+        expr: >-
+          time() - max by (cluster) (muster_backup_repository_state_timestamp_seconds) > 2 * 3600
+          and max by (cluster) (muster_backup_repository_enabled and on (cluster, instance) muster_raft_is_leader == 1) == 1
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: The backup repository has no cluster state from the last two hours
+          description: "'musterctl backup status' shows the cause."
+      - alert: MusterBackupAtRisk
+        # The kind changes during one outage of the store. The rules above cover backup_stale without a service.
+        expr: >-
+          max by (cluster, service) (
+          (muster_health{kind=~"backup_failing|backup_untested|archive_gap"} or muster_health{kind="backup_stale",service!=""})
+          and on (cluster, instance) muster_raft_is_leader == 1) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The backups of {{ or $labels.service \"the cluster\" }} fail, are out of date or are untested"
+          description: "'musterctl backup status' shows the cause and the latest restorable time."
+      - alert: MusterRestoreFailed
+        expr: max by (cluster, service) (muster_health{kind="restore_failed"} and on (cluster, instance) muster_raft_is_leader == 1) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.service }} has no data, because its restore has failed"
+          description: "'musterctl check' shows the cause and the remedy."
       - alert: MusterPausedTooLong
         expr: max by (cluster) (muster_paused) == 1
         for: 2h

@@ -35,6 +35,8 @@ HEALTHY = {
     "muster_backup_interval_seconds": 3600,
     "muster_backup_last_success_timestamp_seconds": 2 * DAY,
     "muster_backup_last_failure_timestamp_seconds": 0,
+    "muster_backup_repository_enabled": 0,
+    "muster_backup_repository_state_timestamp_seconds": LONG_AGO,
     'muster_certificate_end_timestamp_seconds{of="node"}': 30 * DAY,
     "muster_recoveries_rto_missed_total": 4,
     "muster_heartbeats_rejected_total": 4,
@@ -117,6 +119,11 @@ CASES = [
     Case("MusterBackupFailing", {"muster_backup_last_failure_timestamp_seconds": 5}),
     Case("MusterBackupStale", {LAST_BACKUP: LONG_AGO}, seen_by="all"),
     Case("MusterNoBackup", {LAST_BACKUP: LONG_AGO, "muster_backup_interval_seconds": 0}, seen_by="all"),
+    Case("MusterBackupRepositoryStale", {"muster_backup_repository_enabled": 1}),
+    *(volume("MusterBackupAtRisk", kind) for kind in ("backup_failing", "backup_stale", "archive_gap")),
+    Case(None, {'muster_health{kind="backup_stale"}': 1}),
+    volume("MusterRestoreFailed", "restore_failed"),
+    volume(None, "no_backup"),
     Case("MusterPausedTooLong", {"muster_paused": 1}, seen_by="one"),
     Case("MusterRtoMissed", {"muster_recoveries_rto_missed_total": GROWING}, seen_by="one"),
     Case("MusterFencePending", {"muster_fence_held_instances": 1}),
@@ -263,6 +270,16 @@ def test_a_cluster_without_any_responding_agent_has_lost_its_quorum(tmp_path):
         "no target": ([], [firing("MusterQuorumLost", {})]),
     }
     run_promtool(tmp_path, 2, scenarios, pending=True)
+
+
+def test_a_repository_replaces_the_backup_schedule(tmp_path):
+    values = {
+        LAST_BACKUP: LONG_AGO,
+        "muster_backup_interval_seconds": 0,
+        "muster_backup_repository_enabled": 1,
+        "muster_backup_repository_state_timestamp_seconds": 2 * DAY,
+    }
+    run_promtool(tmp_path, DAY // 5, {"enabled": (agent_series("a", "first", True, values), [])}, pending=False)
 
 
 def test_every_alert_has_a_case():

@@ -128,7 +128,7 @@ class S3Store:
 
     def objects(self, directory: str = "") -> list[str]:
         """Lists the objects below a directory. Like `read`, `write` and `delete`, it also works during an outage."""
-        found = []
+        found: list[str] = []
         for entry in json.loads(self._request("GET", f"{directory}/?limit=100000"))["Entries"] or []:
             path = entry["FullPath"].removeprefix(f"/buckets/{BUCKET}/")
             found += self.objects(path) if entry["Mode"] & _DIRECTORY_MODE else [path]

@@ -1,0 +1,191 @@
+//! Backups through the role commands `dump` and `load` (B7). A pipe connects each of them to restic.
+
+use std::path::Path;
+use std::pin::pin;
+use std::process::Stdio;
+use std::time::Duration;
+
+use muster_base::clock;
+use muster_base::subprocess::{Keep, Leftovers, Process};
+use muster_core::repository::{DataSource, JobOrder, JobOutcome, TakenBackup, Work};
+use muster_core::spec::RoleSpec;
+use muster_core::time::Timestamp;
+use tokio::process::Command;
+
+use super::restic::{Meter, Restic, supervise};
+use crate::replica::backend::{Error, Progress};
+use crate::replica::external::External;
+use crate::replica::parked::{self, Staging};
+use crate::replica::{process, say};
+use crate::task_clock;
+
+/// The only file of a snapshot. Its name is a stored format.
+const FILE: &str = "/dump";
+/// The time limit of each command, as for a full copy. A pipe that stalls ends restic much earlier.
+const COMMAND_TIME: Duration = Duration::from_secs(24 * 3600);
+/// How long one end of a pipe may run after the other has failed. Its error may be the cause.
+const FAILURE_GRACE: Duration = Duration::from_secs(2);
+/// The end of a failed command's error output that is logged.
+const MAX_LOGGED_BYTES: usize = 16 * 1024;
+
+/// Carries out the order of a job.
+pub(crate) async fn run(order: &JobOrder, progress: &Progress) -> Result<JobOutcome, Error> {
+    let DataSource::Role { role, secret_variables } = &order.data else {
+        return Err(Error::Failed(format!("service {} has no role commands", order.service)));
+    };
+    let secrets = secret_variables.iter().filter_map(|name| std::env::var(name).ok()).collect();
+    let job =
+        Job { role, data: Path::new(&role.data), secrets, restic: Restic::new(&order.access)?, progress };
+    match &order.work {
+        Work::Backup { keep, tested, .. } => job.back_up(*keep, tested.as_deref()).await,
+        Work::Test(backup) => job.test(backup).await,
+        Work::Restore { data, to, .. } => job.restore(data, *to).await,
+    }
+}
+
+struct Job<'a> {
+    role: &'a RoleSpec,
+    /// The data directory of the service's instance.
+    data: &'a Path,
+    /// The values of the task's secrets.
+    secrets: Vec<String>,
+    restic: Restic,
+    progress: &'a Progress,
+}
+
+impl Job<'_> {
+    async fn back_up(&self, keep: Duration, tested: Option<&str>) -> Result<JobOutcome, Error> {
+        self.restic.prepare().await?;
+        let time = next_second().await;
+        let mut dump = spawn(&self.role.dump, self.data, Stdio::null())?;
+        let pipe = take_output(&mut dump)?;
+        let source = |command: &mut Command| {
+            command.args(["--stdin", "--stdin-filename", FILE]).stdin(pipe);
+        };
+        // restic takes any end of its input for a success.
+        let uploaded =
+            both(self.restic.upload(source, self.progress), self.finish("role.dump", dump)).await?;
+        if uploaded.bytes == 0 {
+            return Err(Error::Failed(
+                "role.dump has printed nothing; write the dump to standard output".to_owned(),
+            ));
+        }
+        self.restic.complete(uploaded, time, keep, tested).await
+    }
+
+    async fn test(&self, backup: &TakenBackup) -> Result<JobOutcome, Error> {
+        let started = task_clock::now();
+        let staging = match self.stage(parked::TEST, backup).await {
+            Err(Error::Full(cause)) => return Ok(JobOutcome::Untested(cause)),
+            result => result?,
+        };
+        let duration_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        staging.discard().await;
+        Ok(JobOutcome::Tested { label: backup.label.clone(), duration_ms })
+    }
+
+    async fn restore(&self, set: &str, to: Option<Timestamp>) -> Result<JobOutcome, Error> {
+        if let Some(point) = parked::restored_point(self.data, set) {
+            return Ok(JobOutcome::Restored { point });
+        }
+        let backup = self.restic.select(to).await?;
+        self.stage(set, &backup).await?.complete(backup.time).await?;
+        Ok(JobOutcome::Restored { point: backup.time })
+    }
+
+    /// Loads a backup beside the data directory. A failure leaves nothing; [`Error::Full`] means too little space.
+    async fn stage(&self, set: &str, backup: &TakenBackup) -> Result<Staging, Error> {
+        let staging = Staging::begin(self.data, set, External::default()).await?;
+        let result = match staging.lack_of_space(backup.bytes) {
+            Some(cause) => Err(Error::Full(cause)),
+            // With its indexes, the data can be much larger than its dump.
+            None => staging.watch_space(self.load(backup, &staging.data())).await,
+        };
+        if let Err(error) = result {
+            staging.discard().await;
+            return Err(error);
+        }
+        Ok(staging)
+    }
+
+    async fn load(&self, backup: &TakenBackup, target: &Path) -> Result<(), Error> {
+        let mut reader = process::spawn(self.restic.reader("dump").arg(&backup.label).arg(FILE))?;
+        let load = spawn(&self.role.load, target, take_output(&mut reader)?)?;
+        let download = supervise(reader, Meter::Written("loading", backup.bytes, self.progress));
+        both(download, self.finish("role.load", load)).await?;
+        // The server would initialise an empty directory.
+        if std::fs::read_dir(target).map_err(Error::io("read", target))?.next().is_none() {
+            return Err(Error::Failed(
+                "role.load has created no file; write the data to MUSTER_DATA".to_owned(),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Waits for a role command, and kills any server that it has left running.
+    async fn finish(&self, name: &str, command: Process) -> Result<(), Error> {
+        let ended = command
+            .finish(&[], Keep::Last(MAX_LOGGED_BYTES), Leftovers::Kill, task_clock::sleep(COMMAND_TIME))
+            .await;
+        let ended = ended.map_err(|error| Error::Failed(format!("cannot wait for {name}: {error}")))?;
+        let timed_out =
+            || Error::Failed(format!("{name} did not finish within {} s", COMMAND_TIME.as_secs()));
+        let status = ended.status.ok_or_else(timed_out)?;
+        if status.success() {
+            return Ok(());
+        }
+        let text = muster_template::redact(
+            &String::from_utf8_lossy(&ended.stderr),
+            self.secrets.iter().map(String::as_str),
+        );
+        // A line that was cut may begin with the end of a secret.
+        text.lines().skip(usize::from(ended.stderr.len() == MAX_LOGGED_BYTES)).for_each(say);
+        let cause = text.lines().map(str::trim).rfind(|line| !line.is_empty()).unwrap_or("no message");
+        Err(Error::Failed(format!("{name} failed ({status}): {cause}")))
+    }
+}
+
+/// Waits for a whole second, so that the time which is printed for a backup also selects it.
+async fn next_second() -> Timestamp {
+    let now = clock::wall_now();
+    let next = Timestamp(now.0.next_multiple_of(1000));
+    task_clock::sleep(next.since(now)).await;
+    next
+}
+
+fn spawn(argv: &[String], data: &Path, input: Stdio) -> Result<Process, Error> {
+    let missing = || Error::Failed("the task lacks role.dump or role.load; add both commands".to_owned());
+    let (program, arguments) = argv.split_first().ok_or_else(missing)?;
+    process::spawn(process::command(program).args(arguments).env("MUSTER_DATA", data).stdin(input))
+}
+
+fn take_output(process: &mut Process) -> Result<Stdio, Error> {
+    let pipe = process.0.stdout.take().ok_or_else(|| std::io::Error::from(std::io::ErrorKind::BrokenPipe));
+    pipe.and_then(TryInto::try_into)
+        .map_err(|error| Error::Failed(format!("cannot connect a pipe to restic: {error}")))
+}
+
+/// Waits for the two ends of a pipe, which must both succeed. Their errors are reported in the order of their occurrence.
+async fn both<T>(
+    restic: impl Future<Output = Result<T, Error>>,
+    command: impl Future<Output = Result<(), Error>>,
+) -> Result<T, Error> {
+    let (mut restic, mut command) = (pin!(restic), pin!(command));
+    tokio::select! {
+        result = &mut restic => match result {
+            Ok(value) => command.await.map(|()| value),
+            Err(error) => Err(with_error_of(command, error).await),
+        },
+        result = &mut command => match result {
+            Ok(()) => restic.await,
+            Err(error) => Err(with_error_of(restic, error).await),
+        },
+    }
+}
+
+async fn with_error_of<T>(other: impl Future<Output = Result<T, Error>>, first: Error) -> Error {
+    match task_clock::timeout(FAILURE_GRACE, other).await {
+        Ok(Err(second)) => Error::Failed(format!("{first}; {second}")),
+        Ok(Ok(_)) | Err(_) => first,
+    }
+}

@@ -153,6 +153,15 @@ impl PrivateKeys {
         Ok(Self(keys))
     }
 
+    /// The key in this line; none if it is invalid.
+    pub(crate) fn from_line(line: &str) -> Self {
+        Self::parse(line).unwrap_or(Self(Vec::new()))
+    }
+
+    pub(crate) fn first_public(&self) -> Option<&str> {
+        self.0.first().map(|(public, _)| public.as_str())
+    }
+
     pub(crate) fn identities(&self) -> impl Iterator<Item = &dyn Identity> {
         self.0.iter().map(|(_, key)| key.as_ref() as &dyn Identity)
     }
@@ -171,22 +180,31 @@ fn abbreviate(text: &str) -> String {
     }
 }
 
-/// The lines that are neither blank nor comments, trimmed, with their numbers.
-fn key_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
+/// All lines, trimmed, with their numbers.
+pub(crate) fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let lines = (1..).zip(text.lines()).flat_map(|(number, line)| line.split('\r').map(move |l| (number, l)));
-    let is_blank = |c: char| c.is_whitespace() || c == '\u{feff}';
-    let trimmed = lines.map(move |(number, line)| {
-        (number, line.split('#').next().unwrap_or_default().trim_matches(is_blank))
-    });
-    trimmed.filter(|(_, line)| !line.is_empty())
+    lines.map(|(number, line)| (number, line.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}')))
+}
+
+/// The lines that are neither blank nor comments.
+fn key_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    let bare =
+        lines(text).map(|(number, line)| (number, line.split('#').next().unwrap_or_default().trim_end()));
+    bare.filter(|(_, line)| !line.is_empty())
+}
+
+pub(crate) fn unreadable(error: std::io::Error) -> String {
+    format!("{error}; check the path and its permissions")
+}
+
+fn read_text(file: &Path) -> Result<Zeroizing<String>, String> {
+    decode_text(File::open(file).map_err(unreadable)?)
 }
 
 /// Reads UTF-8, or UTF-16 with a byte order mark, which PowerShell writes.
-fn read_text(file: &Path) -> Result<Zeroizing<String>, String> {
+pub(crate) fn decode_text(input: impl Read) -> Result<Zeroizing<String>, String> {
     let mut bytes = Zeroizing::new(Vec::with_capacity(MAX_KEY_FILE_BYTES + 1));
-    File::open(file)
-        .and_then(|file| file.take(MAX_KEY_FILE_BYTES as u64 + 1).read_to_end(&mut bytes))
-        .map_err(|error| format!("{error}; check the path and its permissions"))?;
+    input.take(MAX_KEY_FILE_BYTES as u64 + 1).read_to_end(&mut bytes).map_err(unreadable)?;
     if bytes.len() > MAX_KEY_FILE_BYTES {
         return Err(format!(
             "it is larger than the limit of {MAX_KEY_FILE_BYTES} bytes; check the file name"

@@ -3,6 +3,7 @@
 mod build;
 mod error;
 mod follow;
+mod kit;
 mod plan;
 mod probe;
 mod source;
@@ -38,13 +39,22 @@ pub struct Recover {
     #[command(flatten)]
     pub config: ConfigPath,
     /// Restore this backup from 'musterctl snapshot save' [default: use this host's Raft log]
-    #[arg(long, value_name = "FILE", requires = "key")]
+    #[arg(long, value_name = "FILE", requires = "key", group = "backup")]
     pub from: Option<PathBuf>,
     /// File with the private key of the backup
     #[arg(long, value_name = "FILE", requires = "from")]
     pub key: Option<PathBuf>,
+    /// Restore the latest state and the services' data with this kit from 'musterctl backup enable'; '-' reads it from stdin
+    #[arg(long, value_name = "FILE", group = "backup", conflicts_with = "key")]
+    pub kit: Option<PathBuf>,
+    /// Only describe the saved cluster, for 'musterctl setup'
+    #[arg(long, hide = true, requires = "backup")]
+    pub summary: bool,
+    /// Confirm that all other hosts of the old cluster are powered off. If one is running, exclusive services can run twice
+    #[arg(long, requires = "backup", conflicts_with = "as_copy")]
+    pub confirm_all_off: bool,
     /// Create a separate cluster for a rehearsal: with a new cluster ID, no other hosts, and all services stopped
-    #[arg(long, requires = "from")]
+    #[arg(long, requires = "backup")]
     pub as_copy: bool,
     /// Start revisions and fencing tokens above N, and accept this host's clock [default: derive them from the clock]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(..MAX_ABOVE))]
@@ -55,7 +65,7 @@ pub struct Recover {
     /// Retire this host's old membership and join the recovered cluster at these addresses
     #[arg(
         long, value_name = "HOST:PORT", value_parser = agent_address, num_args = 1..,
-        conflicts_with_all = ["from", "key", "as_copy", "above", "confirm"]
+        conflicts_with_all = ["from", "key", "kit", "summary", "confirm_all_off", "as_copy", "above", "confirm"]
     )]
     pub follow: Vec<String>,
     /// Join token for --follow; note that arguments are visible in 'ps' [default: prompt for it, or read it from stdin]
@@ -73,6 +83,12 @@ pub struct Recover {
     pub now: bool,
 }
 
+impl Recover {
+    fn reads_backup(&self) -> bool {
+        self.from.is_some() || self.kit.is_some()
+    }
+}
+
 /// Runs the command.
 ///
 /// # Errors
@@ -85,8 +101,15 @@ pub async fn run(args: &Recover) -> Result<(), CommandError> {
         return follow::run(args).await;
     }
     // A backup that cannot be read must leave the host untouched.
-    let backup = args.from.as_deref().zip(args.key.as_deref());
-    let backup = backup.map(|(file, key)| Source::from_backup(file, key)).transpose()?;
+    let backup = match (&args.kit, &args.from, &args.key) {
+        (Some(kit), ..) => Some(kit::fetch(kit).await?),
+        (None, Some(file), Some(key)) => Some(Source::from_backup(file, key)?),
+        _ => None,
+    };
+    if let Some(backup) = backup.as_ref().filter(|_| args.summary) {
+        say(&kit::summary(backup));
+        return Ok(());
+    }
     let config = match &backup {
         Some(backup) if needs_config(args) => create_config(args, backup).await?,
         _ => load_config(args)?,

@@ -19,8 +19,8 @@ use muster_storage::seed::Seed;
 use muster_storage::superseded::Superseded;
 use muster_tls::Authority;
 
-use super::RecoverError;
 use super::plan::Plan;
+use super::{RecoverError, kit};
 use crate::command::CommandError;
 use crate::command::init::{TOKEN_TTL, TOKEN_USES, node_credentials};
 use crate::node::NodeError;
@@ -42,9 +42,13 @@ pub(super) fn stage(directory: &DataDirectory, plan: &Plan) -> Result<Option<Tok
     }
     let cluster = if plan.is_copy { random_cluster_id()? } else { plan.source.cluster.id };
     let authority = Authority::generate(cluster, plan.now).map_err(NodeError::from)?;
-    let (mut state, me) = recovered_state(plan, cluster, &authority)?;
+    let mut source = plan.source.state.clone();
+    if let Some(kit) = &plan.source.kit {
+        kit::use_store(kit, &mut source, &keyring)?;
+    }
+    let (mut state, me) = recovered_state(plan, &source, cluster, &authority)?;
     if plan.is_copy {
-        reseal(&plan.source.state, &mut state, &keyring).map_err(RecoverError::from)?;
+        reseal(&source, &mut state, &keyring).map_err(RecoverError::from)?;
     }
     let mut token = |role| add_token(plan, &mut state, &authority, role);
     let tokens = if plan.is_copy {
@@ -83,6 +87,7 @@ fn random_cluster_id() -> Result<ClusterId, NodeError> {
 
 fn recovered_state(
     plan: &Plan,
+    source: &State,
     cluster: ClusterId,
     authority: &Authority,
 ) -> Result<(State, NodeId), CommandError> {
@@ -113,10 +118,16 @@ fn recovered_state(
         notice: notice.into(),
         copy: plan.is_copy.then_some(cluster),
     };
-    let (mut state, me) = plan.source.state.clone().recovered(inputs).map_err(RecoverError::from)?;
+    let (mut state, me) = source.clone().recovered(inputs).map_err(RecoverError::from)?;
     if let Some(restore) = state.restore.as_mut().filter(|_| !plan.is_copy) {
         let known = &plan.source.known;
         Arc::make_mut(restore).learn(&known.hosts, &known.voters).map_err(RecoverError::from)?;
+    }
+    if plan.are_others_off {
+        state.confirm_all_off().map_err(RecoverError::from)?;
+    }
+    if plan.source.kit.is_some() {
+        state.restore_all_data(&source.data_backups);
     }
     Ok((state, me))
 }

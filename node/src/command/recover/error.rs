@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use muster_backup::BackupError;
+use muster_backup::{BackupError, KitError};
 use muster_cluster::secrets::SecretError;
 use muster_core::calendar::UtcTime;
 use muster_core::refusal::Refusal;
@@ -15,6 +15,22 @@ pub enum RecoverError {
     /// The backup or its key cannot be used.
     #[error(transparent)]
     Backup(#[from] BackupError),
+    /// The recovery kit cannot be used.
+    #[error(transparent)]
+    Kit(#[from] KitError),
+    /// The kit does not lead to a usable state.
+    #[error("cannot read the cluster's state from {url} with this kit: {cause}")]
+    Repository {
+        /// The repository.
+        url: String,
+        /// The cause and the remedy.
+        cause: String,
+    },
+    /// Hosts that were confirmed off respond.
+    #[error(
+        "these hosts of the old cluster are not off: {0}. Power them off, or run 'systemctl disable --now muster muster-guard' there"
+    )]
+    NotOff(String),
     /// The agent holds the data directory.
     #[error(
         "an agent is using {}: stop it first ('systemctl stop muster', or 'muster@NAME' for a witness). Its tasks keep running",
@@ -32,7 +48,7 @@ pub enum RecoverError {
     CopyOnMember(PathBuf),
     /// There is no log from which to recover.
     #[error(
-        "{} has no Raft log: run this command on a voter or standby, or restore a backup with --from FILE --key FILE",
+        "{} has no Raft log: run this command on a voter or standby, or restore a backup with --from FILE --key FILE or --kit FILE",
         .0.display()
     )]
     NoLog(PathBuf),
@@ -150,8 +166,8 @@ pub enum RecoverError {
     /// The rules of the state refuse.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// A secret cannot be encrypted for the copy.
-    #[error("cannot encrypt the secrets for the copy: {0}")]
+    /// A secret cannot be encrypted again.
+    #[error("cannot encrypt the secrets for the recovered cluster: {0}")]
     Secret(#[from] SecretError),
     /// The guard did not end its session.
     #[error(
@@ -166,12 +182,17 @@ impl RecoverError {
     #[must_use]
     pub fn exit_status(&self) -> u8 {
         match self {
-            Self::Backup(_) | Self::NoLog(_) | Self::NoMembership(_) => 78,
+            Self::Backup(_)
+            | Self::Kit(_)
+            | Self::Repository { .. }
+            | Self::NoLog(_)
+            | Self::NoMembership(_) => 78,
             Self::OtherMember { .. } => 108,
             Self::Unconfirmed(_) => 64,
             Self::Secret(_) | Self::Guard(_) => 1,
             Self::AgentRunning(_)
             | Self::HasQuorum
+            | Self::NotOff(_)
             | Self::CopyOnMember(_)
             | Self::GuardInUse(_)
             | Self::AlreadyRecovered(_)

@@ -35,6 +35,8 @@ pub(super) struct Plan {
     /// Whether this host was the old cluster's node of that name.
     pub(super) is_same_host: bool,
     pub(super) is_copy: bool,
+    /// Whether the operator has confirmed that all other hosts are off.
+    pub(super) are_others_off: bool,
     pub(super) base: Revision,
     pub(super) now: Timestamp,
     /// The CAs that old hosts may trust.
@@ -77,9 +79,9 @@ impl Plan {
 
         // This host's log can know hosts, CAs and revisions that are newer than the backup.
         let own = args
-            .from
-            .as_ref()
-            .and_then(|_| source::replay_if_readable(directory))
+            .reads_backup()
+            .then(|| source::replay_if_readable(directory))
+            .flatten()
             .map(|replayed| replayed.state);
         own.iter().for_each(|state| source.known.add(state));
         let states = || std::iter::once(&source.state).chain(&own);
@@ -101,6 +103,7 @@ impl Plan {
             description: join::description_of(config, addresses),
             is_same_host: member.is_some(),
             is_copy: args.as_copy,
+            are_others_off: args.confirm_all_off,
             base,
             now,
             old_authorities,
@@ -141,7 +144,13 @@ impl Plan {
             lines.push("services are stopped. The original cluster is not contacted.".into());
         } else {
             lines.extend(self.describe_hosts());
-            lines.extend(describe_volumes(state));
+            lines.extend(describe_volumes(state).filter(|_| self.source.kit.is_none()));
+        }
+        if self.source.kit.is_some() {
+            lines.push("Databases and volumes are restored from the repository, even if a host still has newer data.".into());
+            lines.push(
+                "Those without a backup stay stopped. 'musterctl backup status' shows the restores.".into(),
+            );
         }
         if !self.without_agent.is_empty() {
             lines.push(format!(
@@ -152,7 +161,8 @@ impl Plan {
         }
         if let Some(own) = self.own_revision.filter(|own| *own > state.revision) {
             lines.push(format!(
-                "\nwarning: this host's log is newer (revision {own}); omit --from to keep its changes"
+                "\nwarning: this host's log is newer (revision {own}); omit {} to keep its changes",
+                if self.source.kit.is_some() { "--kit" } else { "--from" }
             ));
         }
         if !lost_secrets.is_empty() {
@@ -191,8 +201,13 @@ impl Plan {
                 .to_owned();
         };
         let (stop, now) = if is_systemd { ("", "--now ") } else { ("stop the agent and ", "") };
+        let (action, command) = if self.are_others_off {
+            ("new host, run".to_owned(), format!("join {now}"))
+        } else {
+            (format!("other host, {stop}run"), format!("recover {now}--follow "))
+        };
         format!(
-            "\non every other host, {stop}run (it prompts for the token):\n  muster recover {now}--follow {}\n\n\
+            "\non every {action} (it prompts for the token):\n  muster {command}{}\n\n\
              token: {any_role}\ntoken for hosts with the role worker: {worker}\n\
              (valid for one day; 'musterctl token create' creates another)\n\n\
              then, on this host:\n  musterctl recover status\n  musterctl recover finish",
@@ -219,8 +234,11 @@ async fn contact_hosts(
     probe::check(source, &responses)?;
     // The recovery stops this host's voter, and its notice stops those that have an agent.
     without_agent.retain(|host| Some(host) != own && !responses.contains_key(host));
+    if args.confirm_all_off && !(responses.is_empty() && without_agent.is_empty()) {
+        return Err(RecoverError::NotOff(list(responses.keys().chain(&without_agent))).into());
+    }
     // A backup may be restored over working hosts, which keep their tasks until they follow. R19 refuses to confirm them off.
-    if args.from.is_none() && voters::are_majority(source, &without_agent) {
+    if !args.reads_backup() && voters::are_majority(source, &without_agent) {
         return Err(RecoverError::VotersAlive(list(without_agent.iter())).into());
     }
     Ok((responses, without_agent))

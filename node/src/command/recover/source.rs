@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use muster_backup::{Backup, Kit};
 use muster_cluster::raft::Position;
 use muster_cluster::raft::offline::{self, KnownHosts, Replayed};
 use muster_cluster::secrets::Keyring;
@@ -34,18 +35,22 @@ pub(super) struct Source {
     pub(super) known: KnownHosts,
     /// A short description for the operator.
     pub(super) description: String,
+    /// The kit, if the services' data is restored too.
+    pub(super) kit: Option<Kit>,
 }
 
 impl Source {
     pub(super) fn from_backup(file: &Path, key: &Path) -> Result<Self, RecoverError> {
-        let backup = muster_backup::read(file, key)?;
+        let name = file.file_name().unwrap_or_default().to_string_lossy();
+        Self::from_decrypted(muster_backup::read(file, key)?, format!("backup {name}"))
+    }
+
+    pub(super) fn from_decrypted(backup: Backup, description: String) -> Result<Self, RecoverError> {
         let keys = backup.secret_keys.iter().filter_map(|(_, bytes)| SealingKey::from_bytes(bytes)).collect();
         let mut known = KnownHosts::default();
         known.add(&backup.state);
         let last = Position { term: 0, index: backup.state.revision.0 };
-        let name = file.file_name().unwrap_or_default().to_string_lossy();
-        let source =
-            Self::new(Replayed { state: backup.state, last, known }, keys, format!("backup {name}"))?;
+        let source = Self::new(Replayed { state: backup.state, last, known }, keys, description)?;
         Ok(Self { time: source.time.max(backup.created), ..source })
     }
 
@@ -70,7 +75,7 @@ impl Source {
         for name in &lost_secrets {
             state.secrets.remove(name);
         }
-        Ok(Self { time: state.now, state, cluster, keys, lost_secrets, last, known, description })
+        Ok(Self { time: state.now, state, cluster, keys, lost_secrets, last, known, description, kit: None })
     }
 
     /// The addresses of all hosts.

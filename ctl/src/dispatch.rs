@@ -60,10 +60,11 @@ async fn dispatch(cli: Cli, out: Printer, writes: Rc<Cell<WriteState>>) -> Resul
     if matches!(cli.verb, Verb::Relay) {
         return relay::relay(&cli.global.endpoint);
     }
+    let yes = cli.global.yes;
     let connect = || command::connect(cli.global, out, writes);
     match cli.verb {
         Verb::Version => out.put(&crate::definition().render_long_version()).map(|()| Exit::Done),
-        Verb::Setup(args) => Box::pin(setup::setup(&args, out)).await,
+        Verb::Setup(args) => Box::pin(setup::setup(&args, out, yes)).await,
         Verb::Man { directory } => man::write(&directory),
         Verb::Service { verb: ServiceVerb::Import { sources, crontab, compose } } => {
             let node = if sources.iter().any(|source| muster_import::needs_local_node(source)) {

@@ -3,6 +3,7 @@
 //! `survey` collects facts, `plan` derives the obstacles and the missing steps from them, and `steps` carries those out with
 //! the functions of `host.sh`. No state is kept between runs.
 
+mod confirmation;
 mod context;
 mod facts;
 mod network;
@@ -10,49 +11,58 @@ mod obstacles;
 mod plan;
 mod profile;
 mod programs;
+mod rebuild;
 mod remote;
+mod restores;
+mod sequence;
 mod steps;
 mod survey;
 mod tunnel;
 
 use std::path::{Path, PathBuf};
 
+use muster_backup::Kit;
 use muster_commands::cli::setup::SetupArgs;
-use muster_commands::context::{Environment, configured};
 use muster_commands::exit::Exit;
 use muster_commands::failure::Failure;
 use muster_commands::output::Printer;
-use muster_commands::render::setup::SetupReport;
 use muster_commands::ssh::Prompts;
 use muster_core::id::NodeName;
 
-use self::facts::Host;
-use self::plan::{Action, Plan, Request};
+use self::plan::Request;
 use self::programs::Program;
+use self::rebuild::Rebuild;
 use self::remote::Remote;
-use self::steps::Executor;
+use self::sequence::Setup;
 
 /// All hosts are contacted at once, and each measures its link to every other.
 const MAX_HOSTS: usize = 32;
-const DEFAULT_NAME: &str = "muster";
 
 /// Runs `setup`.
 ///
 /// # Errors
 /// With all obstacles that were found, or if a step fails.
-pub async fn setup(args: &SetupArgs, out: Printer) -> Result<Exit, Failure> {
-    let request = request(args).map_err(Failure::Usage)?;
+pub async fn setup(args: &SetupArgs, out: Printer, yes: bool) -> Result<Exit, Failure> {
+    let mut request = request(args).map_err(Failure::Usage)?;
+    if let Some(file) = &args.restore {
+        let kit = Kit::read(file).map_err(|error| Failure::Setup {
+            message: error.to_string(),
+            hint: "--restore needs the file that 'musterctl backup enable --kit' wrote",
+            exit: Exit::BadFile,
+        })?;
+        request.rebuild = Some(Rebuild { kit, is_copy: args.as_copy, saved: None });
+        if !request.programs.contains(&Program::backup()) {
+            request.programs.push(Program::backup());
+        }
+    }
     let remote = Remote(if out.can_ask() { Prompts::Allowed } else { Prompts::Forbidden });
-    let setup = Setup { args, request, remote, out };
-    let report = tokio::select! {
+    tokio::select! {
         biased;
         Ok(()) = tokio::signal::ctrl_c() => {
-            return Err(Failure::Interrupted("the hosts finish their current steps; repeat the command to continue"));
+            Err(Failure::Interrupted("the hosts finish their current steps; repeat the command to continue"))
         }
-        report = setup.run() => report?,
-    };
-    out.show_outcome(&report)?;
-    Ok(Exit::Done)
+        exit = Setup { args, request, remote, out, yes }.run() => exit,
+    }
 }
 
 fn request(args: &SetupArgs) -> Result<Request, String> {
@@ -73,6 +83,7 @@ fn request(args: &SetupArgs) -> Result<Request, String> {
         programs: args.with.iter().map(|name| Program::parse(name)).collect::<Result<_, _>>()?,
         wireguard: args.wireguard,
         network: network.transpose()?,
+        rebuild: None,
     })
 }
 
@@ -105,142 +116,5 @@ fn failed(errors: Vec<String>) -> Failure {
         message: errors.join("\n"),
         hint: "remove the cause, and repeat the command; it continues with the steps that are missing",
         exit: Exit::Failed,
-    }
-}
-
-/// Hosts without obstacles, and the changes that they need.
-struct Checked {
-    hosts: Vec<Host>,
-    plan: Plan,
-    /// The name of the context, and of a new cluster.
-    name: String,
-    /// The new endpoints of the context, if it changes.
-    endpoints: Option<Vec<String>>,
-    /// The timing profile, if it is known yet.
-    profile: Option<String>,
-}
-
-impl Checked {
-    fn steps(&self) -> Vec<String> {
-        let steps = self.plan.steps.iter().map(|(index, action)| action.describe(&self.hosts[*index]));
-        steps.chain(self.endpoints.as_ref().map(|_| format!("write the context '{}'", self.name))).collect()
-    }
-}
-
-struct Setup<'a> {
-    args: &'a SetupArgs,
-    request: Request,
-    remote: Remote,
-    out: Printer,
-}
-
-impl Setup<'_> {
-    async fn run(&self) -> Result<SetupReport, Failure> {
-        let mut checked = self.check().await?;
-        let mut steps = checked.steps();
-        if self.args.dry_run {
-            let Checked { name: context, profile, .. } = checked;
-            return Ok(SetupReport {
-                dry_run: true,
-                steps,
-                profile,
-                voters: None,
-                nodes: Vec::new(),
-                context,
-            });
-        }
-        if checked.plan.starts_nodes() {
-            self.executor(&checked.plan, "", "").prepare(&mut checked.hosts).await.map_err(failed)?;
-            steps.truncate(checked.plan.steps.len());
-            checked = self.check().await?;
-            steps.extend(checked.steps());
-        }
-        let Checked { mut hosts, plan, name, endpoints, mut profile } = checked;
-        let executor = self.executor(&plan, "", "");
-        executor.prepare(&mut hosts).await.map_err(failed)?;
-        executor.in_order(&hosts, |it| !it.is_preparation() && !it.adds_node()).await.map_err(failed)?;
-        if plan.adds_nodes() && !plan.peers.is_empty() {
-            profile = Some(self.measure(&hosts, &plan).await.map_err(refused)?);
-        }
-        let executor = self.executor(&plan, &name, profile.as_deref().unwrap_or_default());
-        executor.in_order(&hosts, Action::adds_node).await.map_err(failed)?;
-        self.write_context(&name, endpoints.as_deref())?;
-        self.out.note("waiting for the nodes");
-        let cluster = executor.settle(&hosts).await.map_err(failed)?;
-        Ok(SetupReport {
-            dry_run: false,
-            steps,
-            profile: Some(cluster.profile),
-            voters: Some(cluster.voters),
-            nodes: cluster.nodes.into_iter().map(|node| node.name).collect(),
-            context: name.clone(),
-        })
-    }
-
-    fn executor<'p>(&self, plan: &'p Plan, name: &'p str, profile: &'p str) -> Executor<'p> {
-        Executor { remote: self.remote, out: self.out, plan, name, profile }
-    }
-
-    /// Finds all obstacles that can be found without changing a host.
-    async fn check(&self) -> Result<Checked, Failure> {
-        let contexts = configured::list(&Environment::read())?;
-        self.out.note("checking the hosts");
-        let (hosts, mut obstacles) =
-            survey::hosts(self.remote, &self.request, &self.args.hosts, self.args.remove.as_ref()).await;
-        let plan = plan::plan(&self.request, &hosts);
-        obstacles.extend(plan.obstacles.iter().cloned());
-        let cluster = plan.cluster.as_ref().map(|(_, cluster)| cluster);
-        let existing = cluster.map(|cluster| cluster.name.as_str()).filter(|name| is_valid_name(name));
-        let name = self.args.name.as_deref().or(existing).unwrap_or(DEFAULT_NAME).to_owned();
-        let mut endpoints = None;
-        if !hosts.is_empty() && !plan.starts_nodes() {
-            match context::endpoints(contexts.iter().find(|it| it.name == name), &hosts, cluster) {
-                Ok(wanted) => endpoints = wanted,
-                Err(obstacle) => obstacles.push(obstacle),
-            }
-        }
-        let mut profile = cluster.map(|cluster| cluster.profile.clone());
-        // The links of a tunnel can be measured only once it is configured.
-        if plan.adds_nodes() && plan.peers.is_empty() {
-            match self.measure(&hosts, &plan).await {
-                Ok(chosen) => profile = Some(chosen),
-                Err(found) => obstacles.extend(found),
-            }
-        }
-        if !obstacles.is_empty() {
-            obstacles.sort();
-            return Err(refused(obstacles));
-        }
-        Ok(Checked { hosts, plan, name, endpoints, profile })
-    }
-
-    /// Checks the links between the hosts, and returns the timing profile.
-    async fn measure(&self, hosts: &[Host], plan: &Plan) -> Result<String, Vec<String>> {
-        self.out.note("measuring the round trips");
-        let slowest = survey::slowest_link(self.remote, hosts, plan).await?;
-        self.out.note(&format!("the slowest round trip takes {:.1} ms", slowest.as_secs_f64() * 1000.0));
-        if let Some((_, cluster)) = &plan.cluster {
-            if let Some(warning) = profile::warning(slowest, &cluster.profile) {
-                self.out.warn(&warning);
-            }
-            return Ok(cluster.profile.clone());
-        }
-        let may_stall = !plan.peers.is_empty() || hosts.iter().any(|host| host.facts.has("virtual", "yes"));
-        profile::choose(slowest, may_stall).map(str::to_owned).map_err(|obstacle| vec![obstacle])
-    }
-
-    fn write_context(&self, name: &str, endpoints: Option<&[String]>) -> Result<(), Failure> {
-        let environment = Environment::read();
-        if let Some(endpoints) = endpoints {
-            self.out.note(&format!("write the context '{name}'"));
-            configured::store(name, endpoints, &environment)?;
-        }
-        let is_default = configured::list(&environment)?.iter().any(|it| it.name == name && it.current);
-        if environment.context.as_deref().map_or(!is_default, |selected| selected != name) {
-            self.out.warn(&format!(
-                "musterctl uses another context by default; add --context {name}, or run 'musterctl context use {name}'"
-            ));
-        }
-        Ok(())
     }
 }

@@ -9,6 +9,11 @@ fn endpoint(host: &Host) -> String {
     Endpoint::Ssh(host.destination.clone()).to_string()
 }
 
+/// Whether a context leads to one of these hosts.
+pub fn has_any(context: &ConfiguredContext, hosts: &[Host]) -> bool {
+    hosts.iter().any(|host| context.endpoints.contains(&endpoint(host)))
+}
+
 /// Returns the endpoints that the context should have; `None` if it has them.
 ///
 /// # Errors
@@ -21,7 +26,7 @@ pub fn endpoints(
     let named: Vec<String> = hosts.iter().map(endpoint).collect();
     let mut wanted: Vec<String> = hosts.iter().filter(|host| !host.is_leaving).map(endpoint).collect();
     let Some(existing) = existing else { return Ok(Some(wanted)) };
-    if !existing.endpoints.iter().any(|it| named.contains(it)) {
+    if !has_any(existing, hosts) {
         return Err(format!(
             "the context '{}' exists and has none of these hosts; to add a host to its cluster, name a member too, as \
              'musterctl context list' shows it; otherwise choose another --name",

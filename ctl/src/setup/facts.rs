@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use muster_commands::ssh::Destination;
-use muster_view::state::NodeState;
+use muster_view::state::{NodeState, RestoreHostState, RestoreState};
 use serde_json::Value;
 
 /// Lines of the form `KEY=VALUE`. A key may be repeated. Other lines, such as those of a login script, are ignored.
@@ -63,7 +63,7 @@ impl Facts {
             && unfinished.into_iter().all(|state| self.version(state, "muster").is_none())
     }
 
-    fn json(&self, key: &'static str) -> Option<Value> {
+    pub fn json(&self, key: &'static str) -> Option<Value> {
         serde_json::from_str(self.one(key)?).ok()
     }
 
@@ -82,11 +82,32 @@ impl Facts {
             voters: cluster["quorum"]["voters"].as_u64()?,
             wanted_voters: cluster["voting"]["target"].as_u64().unwrap_or(0),
             nodes: status["nodes"].as_array()?.iter().map(node).collect(),
+            recovery: self.recovery(),
         })
+    }
+
+    fn recovery(&self) -> Recovery {
+        let status = self.json("recovery").unwrap_or_default();
+        let is_off = |host: &&Value| {
+            host["status"].as_str().map(RestoreHostState::from) == Some(RestoreHostState::ConfirmedOff)
+        };
+        Recovery {
+            state: status["state"].as_str().map_or(RestoreState::None, RestoreState::from),
+            source: text(&status["source"]),
+            hosts_off: items(&status["hosts"]).filter(is_off).map(|host| text(&host["name"])).collect(),
+        }
     }
 }
 
-fn text(value: &Value) -> String {
+pub fn items(array: &Value) -> impl Iterator<Item = &Value> {
+    array.as_array().into_iter().flatten()
+}
+
+pub fn texts(array: &Value) -> Vec<String> {
+    items(array).map(text).collect()
+}
+
+pub fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
@@ -132,6 +153,16 @@ pub struct Cluster {
     pub voters: u64,
     pub wanted_voters: u64,
     pub nodes: Vec<Node>,
+    pub recovery: Recovery,
+}
+
+/// The parts of `musterctl recover status` that `setup` needs. Only a survey reports them.
+#[derive(Clone, Debug)]
+pub struct Recovery {
+    pub state: RestoreState,
+    pub source: String,
+    /// The old hosts that are confirmed off.
+    pub hosts_off: Vec<String>,
 }
 
 impl Cluster {

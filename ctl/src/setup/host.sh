@@ -19,10 +19,13 @@ login() {
     [ ! -e $lock ] || { flock $lock true || sudo -n flock $lock true; } 2>/dev/null || true
 }
 
-cluster_status() {
-    json=$(ctl --timeout 10s -o json status) || return 0
-    printf 'status=%s\n' "$(printf %s "$json" | tr -d '\n')"
+# query KEY TIMEOUT ARGUMENT...
+query() {
+    json=$(shift; ctl -o json --timeout "$@") || return
+    printf '%s=%s\n' "$1" "$(printf %s "$json" | tr -d '\n')"
 }
+
+cluster_status() { query status 10s status || true; }
 
 # survey [PACKAGE]...
 survey() {
@@ -58,6 +61,7 @@ survey() {
     if [ -r /var/lib/muster/identity.json ]; then
         printf 'identity=%s\n' "$(tr -d '\n' </var/lib/muster/identity.json)"
         cluster_status
+        query recovery 10s recover status
     fi
     # shellcheck disable=SC2016
     dpkg-query -W -f '${db:Status-Status}=${Package} ${Version}\n' muster "$@"
@@ -207,8 +211,29 @@ restrict_balancer() {
 init_cluster() {
     restrict_balancer "$2"
     MUSTER_TIMING__PROFILE=$3 muster init --now --name "$1" --listen "$2" >/dev/null
-    for id in $(ctl -o name token list); do ctl -q token revoke "$id"; done
+    revoke_tokens
 }
+
+revoke_tokens() { for id in $(ctl -o name token list); do ctl -q token revoke "$id"; done; }
+
+# saved_cluster, with the kit on stdin
+saved_cluster() { json=$(muster recover --kit - --summary) && printf 'saved=%s\n' "$json"; }
+
+# recover_cluster NAME ADDRESS OPTION, with the kit on stdin
+recover_cluster() {
+    restrict_balancer "$2"
+    muster recover --now --kit - --confirm="$1" --listen "$2" "$3" >/dev/null
+    revoke_tokens
+}
+
+remove_old_node() { ctl --timeout 60s --yes node remove "$1" --host-is-off; }
+
+finish_recovery() { ctl --timeout 60s recover finish --detach; }
+
+restore_status() { query backups 10s backup status; query recovery 10s recover status; cluster_status; }
+
+# Once the recovery is finished, this command only waits.
+await_services() { query outcome 10m recover finish; }
 
 create_token() { token=$(ctl -q token create --ttl 10m) && echo "token=$token"; }
 

@@ -7,10 +7,13 @@ mod tests;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
+use muster_view::state::RestoreState;
+
 use super::facts::{Cluster, Host, Node};
 use super::network;
 use super::obstacles;
 use super::programs::{self, Program};
+use super::rebuild::Rebuild;
 use super::tunnel::{self, Peer};
 
 const AGENT_UNIT: &str = "muster.service";
@@ -23,6 +26,7 @@ pub struct Request {
     pub programs: Vec<Program>,
     pub wireguard: bool,
     pub network: Option<ipnet::Ipv4Net>,
+    pub rebuild: Option<Rebuild>,
 }
 
 /// A change to a host.
@@ -37,7 +41,12 @@ pub enum Action {
     RemoveTunnel,
     ConfigureTunnel(Peer),
     Init(Ipv4Addr),
+    /// Replaces `Init` in a rebuild.
+    Recover(Ipv4Addr),
+    RemoveOldNode(String),
     Join(Ipv4Addr),
+    /// Follows the joins, so that services are spread over all hosts.
+    FinishRecovery,
 }
 
 impl Action {
@@ -47,7 +56,16 @@ impl Action {
     }
 
     pub fn adds_node(&self) -> bool {
-        matches!(self, Self::Init(_) | Self::Join(_))
+        matches!(self, Self::Init(_) | Self::Recover(_) | Self::Join(_))
+    }
+
+    /// Whether it must precede the measurement of a tunnel.
+    pub fn changes_network(&self) -> bool {
+        matches!(self, Self::Leave | Self::RemoveTunnel | Self::ConfigureTunnel(_))
+    }
+
+    pub fn forms_cluster(&self) -> bool {
+        self.adds_node() || matches!(self, Self::RemoveOldNode(_))
     }
 
     pub fn describe(&self, host: &Host) -> String {
@@ -60,6 +78,11 @@ impl Action {
             Self::RemoveTunnel => "remove the tunnel and its key".to_owned(),
             Self::ConfigureTunnel(peer) => format!("configure the tunnel with the address {}", peer.address),
             Self::Init(address) => format!("create the cluster as node {} at {address}", host.node_name()),
+            Self::Recover(address) => {
+                format!("restore the cluster as node {} at {address}", host.node_name())
+            }
+            Self::RemoveOldNode(name) => format!("remove the old node {name}"),
+            Self::FinishRecovery => "finish the recovery".to_owned(),
             Self::Join(address) => format!("join as node {} at {address}", host.node_name()),
         })
     }
@@ -80,6 +103,11 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// The index of the host that responds for the cluster. The first host creates a new one.
+    pub fn member(&self) -> usize {
+        self.cluster.as_ref().map_or(0, |(index, _)| *index)
+    }
+
     pub fn adds_nodes(&self) -> bool {
         self.steps.iter().any(|(_, action)| action.adds_node())
     }
@@ -118,13 +146,18 @@ pub fn needed_programs(request: &Request, hosts: &[Host]) -> Vec<Program> {
 
 /// Plans the changes to these hosts.
 pub fn plan(request: &Request, hosts: &[Host]) -> Plan {
-    let found = find_cluster(hosts);
+    let mut found = find_cluster(hosts);
+    let old_nodes = request
+        .rebuild
+        .as_ref()
+        .and_then(|it| take_old_nodes(it, hosts, found.as_mut().map(|(_, cluster)| cluster)));
     let cluster = found.as_ref().map(|(_, cluster)| cluster);
     let mut plan = Plan { cluster: found.clone(), ..Plan::default() };
     for host in hosts {
         plan.refuse(host, &obstacles::of_system(host));
     }
     plan.obstacles.extend(obstacles::of_membership(hosts, cluster));
+    plan.obstacles.extend(request.rebuild.as_ref().and_then(|rebuild| rebuild.obstacle(cluster?)));
     let stopped =
         staying(hosts).filter(|(_, host)| host.is_member() && !host.facts.has("enabled", AGENT_UNIT));
     plan.steps.extend(stopped.map(|(index, _)| (index, Action::Start)));
@@ -151,12 +184,38 @@ pub fn plan(request: &Request, hosts: &[Host]) -> Plan {
     } else {
         choose_addresses(&mut plan, request, hosts, cluster);
     }
-    let new = plan.addresses.iter().filter(|(index, _)| !hosts[*index].is_member());
-    for (position, &(index, address)) in new.enumerate() {
-        let is_first = position == 0 && cluster.is_none();
-        plan.steps.push((index, if is_first { Action::Init(address) } else { Action::Join(address) }));
-    }
+    plan_nodes(&mut plan, request, hosts, old_nodes.as_deref());
     plan
+}
+
+/// Takes the nodes of the lost hosts out of `cluster`, and returns their names; `None` if no recovery has to be finished.
+fn take_old_nodes(rebuild: &Rebuild, hosts: &[Host], cluster: Option<&mut Cluster>) -> Option<Vec<String>> {
+    let Some(Cluster { nodes, recovery, .. }) = cluster else {
+        return (!rebuild.is_copy)
+            .then(|| rebuild.saved.iter().flat_map(|saved| saved.hosts.clone()).collect());
+    };
+    let is_old = |node: &mut Node| {
+        let has_joined =
+            node.is_alive || hosts.iter().any(|host| host.is_member() && host.node_name() == node.name);
+        !has_joined && recovery.hosts_off.contains(&node.name)
+    };
+    (recovery.state == RestoreState::Held)
+        .then(|| nodes.extract_if(.., is_old).map(|node| node.name).collect())
+}
+
+fn plan_nodes(plan: &mut Plan, request: &Request, hosts: &[Host], old_nodes: Option<&[String]>) {
+    let member = plan.member();
+    let mut new = plan.addresses.iter().copied().filter(|(index, _)| !hosts[*index].is_member());
+    if plan.cluster.is_none() {
+        let create = if request.rebuild.is_some() { Action::Recover } else { Action::Init };
+        plan.steps.extend(new.next().map(|(index, address)| (index, create(address))));
+    }
+    // A host with the name of an old one inherits its node, with the labels.
+    let gone =
+        old_nodes.into_iter().flatten().filter(|name| hosts.iter().all(|host| host.node_name() != **name));
+    plan.steps.extend(gone.map(|name| (member, Action::RemoveOldNode(name.clone()))));
+    plan.steps.extend(new.map(|(index, address)| (index, Action::Join(address))));
+    plan.steps.extend(old_nodes.map(|_| (member, Action::FinishRecovery)));
 }
 
 fn plan_installation(plan: &mut Plan, request: &Request, hosts: &[Host]) {

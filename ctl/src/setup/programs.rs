@@ -42,12 +42,15 @@ impl Program {
             // The agent needs the public CAs to order certificates.
             "haproxy" => Self::new(&["haproxy", "ca-certificates"], Unit::Masked("haproxy.service")),
             "pgbouncer" => Self::new(&["pgbouncer"], Unit::Masked("pgbouncer.service")),
+            "mariadb" => Self::new(&["mariadb-server"], Unit::Masked("mariadb.service")),
+            "redis" => Self::new(&["redis-server"], Unit::Masked("redis-server.service")),
+            "backup" => Self::backup(),
             "drbd" => Self::new(&["drbd-utils"], Unit::Masked("drbd.service")),
             _ if name == POSTGRESQL || has_version => Self::new(&[name], Unit::Masked("postgresql.service")),
             _ => {
                 return Err(format!(
                     "--with does not know '{name}'; choose from docker, podman, haproxy, postgresql, \
-                     postgresql-VERSION, pgbouncer and drbd"
+                     postgresql-VERSION, pgbouncer, mariadb, redis, drbd and backup"
                 ));
             }
         })
@@ -57,7 +60,12 @@ impl Program {
         Self::new(&[WIREGUARD], Unit::Absent)
     }
 
-    fn is(&self, package: &str) -> bool {
+    /// Both programs need the public CAs to verify a store.
+    pub fn backup() -> Self {
+        Self::new(&["pgbackrest", "restic", "ca-certificates"], Unit::Absent)
+    }
+
+    pub fn is(&self, package: &str) -> bool {
         self.packages.iter().any(|it| it == package)
     }
 
@@ -82,6 +90,7 @@ impl Program {
     pub fn describe(&self, facts: &Facts) -> String {
         match postgresql_major(facts) {
             Some(major) if self.is(POSTGRESQL) => format!("{POSTGRESQL} (version {major})"),
+            _ if self.is("restic") => "pgbackrest and restic".to_owned(),
             _ => self.packages.first().cloned().unwrap_or_default(),
         }
     }

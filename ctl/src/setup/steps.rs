@@ -9,6 +9,7 @@ use muster_commands::output::Printer;
 use super::facts::{Cluster, Facts, Host};
 use super::plan::{Action, Plan};
 use super::programs::Unit;
+use super::rebuild::Rebuild;
 use super::remote::Remote;
 use super::tunnel;
 
@@ -21,6 +22,7 @@ pub struct Executor<'a> {
     pub remote: Remote,
     pub out: Printer,
     pub plan: &'a Plan,
+    pub rebuild: Option<&'a Rebuild>,
     /// The name and the timing profile of a new cluster.
     pub name: &'a str,
     pub profile: &'a str,
@@ -107,8 +109,18 @@ impl Executor<'_> {
                 let address = address.to_string();
                 self.change(host, &["init_cluster", self.name, address.as_str(), self.profile]).await
             }
+            Action::Recover(address) => {
+                let Some(Rebuild { kit, is_copy, saved: Some(saved) }) = self.rebuild else {
+                    return Err("the repository has not been read".to_owned());
+                };
+                let option = if *is_copy { "--as-copy" } else { "--confirm-all-off" };
+                let words = ["change", "recover_cluster", &saved.name, &address.to_string(), option];
+                self.remote.call_with(host, &words, kit.print().as_bytes()).await
+            }
+            Action::RemoveOldNode(name) => self.change(host, &["remove_old_node", name]).await,
+            Action::FinishRecovery => self.change(host, &["finish_recovery"]).await,
             Action::Join(address) => {
-                let member = self.member(hosts);
+                let member = &hosts[self.plan.member()];
                 let cluster = self.status(hosts).await?;
                 let agent =
                     &cluster.node(&member.node_name()).ok_or("the member has left the cluster")?.agent;
@@ -120,13 +132,8 @@ impl Executor<'_> {
         }
     }
 
-    /// The host that responds for the cluster. The first host creates a new one.
-    fn member<'h>(&self, hosts: &'h [Host]) -> &'h Host {
-        &hosts[self.plan.cluster.as_ref().map_or(0, |(index, _)| *index)]
-    }
-
     async fn status(&self, hosts: &[Host]) -> Result<Cluster, String> {
-        let member = self.member(hosts);
+        let member = &hosts[self.plan.member()];
         let facts =
             self.remote.call(member, &["cluster_status"]).await.map_err(|cause| member.about(&cause))?;
         facts.cluster().ok_or_else(|| member.about("the cluster has no quorum; run 'musterctl status' there"))

@@ -17,7 +17,8 @@ Examples:
   musterctl setup h1 h2 h3 --package muster_1.0.0-1_amd64.deb --dry-run
   musterctl setup h1 h2 h3 --package muster_1.0.0-1_amd64.deb --with docker,haproxy,postgresql
   musterctl setup root@h1 root@h2 root@h3 --package muster_1.0.0-1_amd64.deb --wireguard
-  musterctl setup h1 h2 h3 --remove h4"
+  musterctl setup h1 h2 h3 --remove h4
+  musterctl setup n1 n2 n3 --package muster_1.0.0-1_amd64.deb --restore site.kit"
 )]
 pub struct SetupArgs {
     /// Hosts of the cluster, as for ssh
@@ -26,7 +27,8 @@ pub struct SetupArgs {
     /// Muster's .deb, for the hosts that lack Muster; may be repeated, once for each architecture
     #[arg(long, value_name = "FILE")]
     pub package: Vec<PathBuf>,
-    /// Also install these programs: docker, podman, haproxy, postgresql, postgresql-VERSION, pgbouncer, drbd
+    /// Also install these programs: docker, podman, haproxy, postgresql, postgresql-VERSION, pgbouncer, mariadb, redis, drbd,
+    /// backup (pgBackRest and restic)
     #[arg(long, value_name = "PROGRAM", value_delimiter = ',')]
     pub with: Vec<String>,
     /// Connect the hosts with WireGuard, over UDP port 51820
@@ -41,6 +43,12 @@ pub struct SetupArgs {
     /// Drain this host, and remove it from the cluster and from the WireGuard network
     #[arg(long, value_name = "HOST", value_parser = Destination::parse)]
     pub remove: Option<Destination>,
+    /// Rebuild a lost cluster on these hosts, with its services and their data, from the kit of 'backup enable'
+    #[arg(long, value_name = "KIT", conflicts_with = "remove")]
+    pub restore: Option<PathBuf>,
+    /// Rehearse --restore: build a separate cluster that only reads the backups, and whose services stay stopped
+    #[arg(long, requires = "restore", conflicts_with = "remove")]
+    pub as_copy: bool,
     /// Check the hosts and show the steps, but change nothing
     #[arg(long)]
     pub dry_run: bool,

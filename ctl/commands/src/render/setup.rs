@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::output::{Screen, View};
+use crate::output::{Screen, Table, View};
 
 /// `setup`.
 #[derive(Debug, Serialize)]
@@ -19,10 +19,25 @@ pub struct SetupReport {
     pub nodes: Vec<String>,
     /// The name of the context.
     pub context: String,
+    /// With `--restore`: the services that have data.
+    pub restores: Vec<RestoredService>,
+}
+
+/// The result of `setup --restore` for a service with data.
+#[derive(Debug, Serialize)]
+pub struct RestoredService {
+    /// Its name.
+    pub service: String,
+    /// The time of the restored data; null if it was not restored.
+    pub point: Option<String>,
+    /// Whether it stays stopped.
+    pub stopped: bool,
+    /// Why its restore has failed. A service without a backup has neither this nor `point`.
+    pub failure: Option<String>,
 }
 
 impl View for SetupReport {
-    fn table(&self, _screen: &Screen) -> String {
+    fn table(&self, screen: &Screen) -> String {
         let mut lines = if self.dry_run { self.steps.clone() } else { Vec::new() };
         if self.steps.is_empty() {
             lines.push("nothing to change".to_owned());
@@ -36,7 +51,15 @@ impl View for SetupReport {
         } else {
             format!("context   {}", self.context)
         });
-        lines.join("\n") + "\n"
+        let mut table = Table::new().shrinks("SERVICE").fixed("RECOVERY POINT").fixed("STATE");
+        for RestoredService { service, point, stopped, failure } in &self.restores {
+            let point =
+                point.as_deref().unwrap_or(if failure.is_some() { "restore failed" } else { "no backup" });
+            let state = if *stopped { "stays stopped" } else { "started" };
+            table.row([service.as_str(), point, state].map(Into::into));
+        }
+        lines.push(if table.is_empty() { String::new() } else { format!("\n{}", table.draw(screen)) });
+        lines.join("\n")
     }
 
     fn names(&self) -> Vec<String> {

@@ -1,8 +1,11 @@
+use muster_backup::Kit;
 use muster_commands::ssh::Destination;
+use muster_core::repository::{Location, Redacted};
 use serde_json::json;
 
 use super::*;
 use crate::setup::facts::Facts;
+use crate::setup::rebuild::Saved;
 
 /// A new Debian host `hN`. The lines of `first` take precedence.
 fn host(n: u8, first: &str) -> Host {
@@ -42,7 +45,13 @@ fn tunnelled(nodes: &[u8]) -> Vec<Host> {
 
 fn request(programs: &[&str], wireguard: bool) -> Request {
     let programs = programs.iter().map(|name| Program::parse(name).unwrap()).collect();
-    Request { packages: vec![("amd64".into(), "m.deb".into())], programs, wireguard, network: None }
+    Request {
+        packages: vec![("amd64".into(), "m.deb".into())],
+        programs,
+        wireguard,
+        network: None,
+        rebuild: None,
+    }
 }
 
 #[track_caller]
@@ -164,4 +173,43 @@ fn a_host_behind_its_own_nat_is_reached_at_its_public_address() {
     let peers = tunnel::lay_out(&hosts, None, None).unwrap();
     let endpoints: Vec<String> = peers.iter().map(|peer| peer.endpoint.to_string()).collect();
     assert_eq!(endpoints, ["198.51.100.1", "10.0.0.2", "10.0.0.3", "203.0.113.4"]);
+}
+
+fn rebuild(is_copy: bool) -> Request {
+    let location = Location { url: "/mnt/backups".into(), ..Location::default() };
+    let kit = Kit::generate(&"1".repeat(32), location, Redacted::default(), Redacted::default()).unwrap();
+    let saved = Saved::from_facts(&Facts::parse(r#"saved={"hosts": ["h2", "h3"]}"#));
+    Request { rebuild: Some(Rebuild { kit, is_copy, saved }), ..request(&[], false) }
+}
+
+/// The host `h1`, on which the cluster of the lost nodes `h2` and `h3` was recovered.
+fn recovered(state: &str, old_status: &str) -> Host {
+    let node = |n: u8| json!({ "name": format!("h{n}"), "addresses": [format!("10.0.0.{n}:7420")], "state": "lost" });
+    let status = json!({ "cluster": { "quorum": { "voters": 1 } }, "nodes": [node(1), node(2), node(3)] });
+    let old = ["h1", "h2", "h3"].map(|name| json!({ "name": name, "status": old_status }));
+    let recovery =
+        json!({ "state": state, "source": rebuild(false).rebuild.unwrap().kit.source(), "hosts": old });
+    let mut facts = Facts::parse(&format!("status={status}\nrecovery={recovery}"));
+    facts.extend(member(1, "10.0.0", &[]).facts);
+    Host { facts, ..host(1, "") }
+}
+
+#[test]
+fn a_rebuild_continues_and_removes_only_nodes_that_its_recovery_has_confirmed_off() {
+    let new = |n| host(n, "program=muster");
+    let all = [
+        "h1: restore the cluster as node h1 at 10.0.0.1",
+        "h1: remove the old node h3",
+        "h2: join as node h2 at 10.0.0.2",
+        "h1: finish the recovery",
+    ];
+    assert_eq!(steps(&rebuild(false), &[new(1), new(2)]), all);
+    assert_eq!(steps(&rebuild(true), &[new(1), new(2)]), [all[0], all[2]]);
+    assert_eq!(steps(&rebuild(false), &[new(2), recovered("held", "confirmed-off")]), all[1..]);
+    assert_eq!(steps(&rebuild(false), &[recovered("held", "unknown")]), all[3..]);
+    assert!(steps(&rebuild(false), &[recovered("finished", "confirmed-off")]).is_empty());
+    assert!(steps(&request(&[], false), &[recovered("held", "confirmed-off")]).is_empty());
+    assert_obstacles(&rebuild(false), &[member(1, "10.0.0", &[1])], &["the hosts belong to cluster"]);
+    assert_obstacles(&rebuild(false), &[recovered("copy", "")], &["the hosts belong to cluster"]);
+    assert_obstacles(&rebuild(true), &[recovered("held", "")], &["the hosts belong to cluster"]);
 }

@@ -15,6 +15,7 @@ mod delay;
 mod health;
 mod history;
 mod lag;
+mod listing;
 pub(super) mod lock_file;
 mod passwords;
 mod pgbackrest;
@@ -69,6 +70,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The facts about an instance that are fixed for one run.
 #[derive(Clone)]
 struct Layout {
+    /// With a lineage, its `archive` has the commands for the repository.
     spec: PostgresSpec,
     data: PathBuf,
     external: External,
@@ -83,6 +85,23 @@ struct Layout {
 }
 
 impl Layout {
+    fn without_passwords(spec: &PostgresSpec, data: &Path) -> Result<Self, Error> {
+        let user = User::from_uid(geteuid()).ok().flatten().ok_or_else(|| {
+            Error::Fatal(format!("user {} has no name; PostgreSQL needs an account on this host", geteuid()))
+        })?;
+        let state = data_dir::state_dir(data);
+        Ok(Self {
+            spec: spec.clone(),
+            data: data.to_owned(),
+            external: External::new(&spec.directories),
+            socket_dir: config::socket_dir(&state),
+            state,
+            user: user.name,
+            password: String::new(),
+            superuser_password: None,
+        })
+    }
+
     fn wal(&self) -> PathBuf {
         self.data.join("pg_wal")
     }
@@ -126,6 +145,7 @@ pub struct Postgres {
     primary: primary::State,
     archive: archive::status::State,
     archiver: archiver::State,
+    lineage: archive::lineage::State,
     health: health::State,
     retention: retention::State,
     outcomes: Outcomes,
@@ -149,20 +169,9 @@ impl Postgres {
                 spec.password
             ))
         })?;
-        let user = User::from_uid(geteuid()).ok().flatten().ok_or_else(|| {
-            Error::Fatal(format!("user {} has no name; PostgreSQL needs an account on this host", geteuid()))
-        })?;
-        let state = data_dir::state_dir(&config.data);
-        let layout = Layout {
-            spec: spec.clone(),
-            data: config.data.clone(),
-            external: External::new(&spec.directories),
-            socket_dir: config::socket_dir(&state),
-            state,
-            user: user.name,
-            password,
-            superuser_password: secret(SUPERUSER_PASSWORD_VARIABLE),
-        };
+        let superuser_password = secret(SUPERUSER_PASSWORD_VARIABLE);
+        let layout =
+            Layout { password, superuser_password, ..Layout::without_passwords(spec, &config.data)? };
         Ok(Self::with_layout(layout, config.stop_timeout))
     }
 
@@ -183,6 +192,7 @@ impl Postgres {
             primary: primary::State::default(),
             archive: archive::status::State::default(),
             archiver: archiver::State::default(),
+            lineage: archive::lineage::State::default(),
             health: health::State::default(),
             retention: retention::State::default(),
             outcomes: Outcomes::default(),
@@ -289,6 +299,7 @@ impl Backend for Postgres {
     }
 
     async fn promote(&mut self, directive: &Directive) -> Result<(), Error> {
+        self.follow_lineage(directive);
         self.end_recovery(directive).await
     }
 
@@ -299,6 +310,7 @@ impl Backend for Postgres {
     async fn observe(&mut self, directive: &Directive, _: Activity) -> Result<Observation, Error> {
         // It comes first, so that an earlier failure is replaced even while the other queries fail.
         self.probe_session().await;
+        self.follow_lineage(directive);
         let passwords = self.take_passwords(directive);
         let mut observation = match self.role {
             Role::Primary => self.observe_primary(directive).await?,

@@ -33,6 +33,10 @@ pub(super) enum Test {
     ArchiveProgram,
     /// The server's archiver.
     Archiver,
+    /// The same for the backup repository.
+    RepositoryArchiver,
+    /// The configuration for that repository.
+    Credentials,
     /// A read from the WAL archive.
     ArchiveRead,
     /// The list of base backups.
@@ -88,7 +92,11 @@ impl Outcomes {
             let (kind, peer) = match *test {
                 Test::Connection(member) => (kind::REPLICATION, Some(member)),
                 Test::ArchiveProgram | Test::Archiver => (kind::ARCHIVE, None),
-                Test::ArchiveRead | Test::BaseBackup | Test::RecoveryPoint => (kind::ARCHIVE_READ, None),
+                Test::RepositoryArchiver
+                | Test::Credentials
+                | Test::ArchiveRead
+                | Test::BaseBackup
+                | Test::RecoveryPoint => (kind::ARCHIVE_READ, None),
                 Test::Slots => (kind::SLOTS, None),
                 Test::Write | Test::Session => (kind::WRITE, None),
                 Test::Replay => (kind::REPLAY, None),

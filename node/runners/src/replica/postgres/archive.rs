@@ -1,9 +1,12 @@
 //! The WAL archive. This file has the archiver's queue; the rules are in `docs/internals/BACKUPS.md`.
 
 pub(super) mod completion;
+pub(super) mod lineage;
 pub(super) mod reading;
 mod recovery_point;
+mod repository;
 mod schedule;
+mod stanza;
 pub(super) mod status;
 
 use std::collections::BTreeSet;

@@ -94,6 +94,9 @@ pub(super) struct Inputs<'a> {
     /// Whether checkpoints must remove no WAL.
     pub keeps_all_wal: bool,
     pub rpo: Option<Duration>,
+    pub archive_command: &'a str,
+    /// Whether this run has archived to the backup repository. The end of that needs no restart.
+    pub has_had_lineage: bool,
     /// The major version.
     pub version: u32,
 }
@@ -198,7 +201,7 @@ fn reserved(layout: &Layout, inputs: &Inputs<'_>) -> Vec<(&'static str, String)>
         ("restart_after_crash", "off".to_owned()),
         ("recovery_min_apply_delay", inputs.delay.unwrap_or_default().as_millis().to_string()),
         ("recovery_target_timeline", "latest".to_owned()),
-        ("archive_command", archive.map(|(command, _)| command.clone()).unwrap_or_default()),
+        ("archive_command", inputs.archive_command.to_owned()),
         (
             "restore_command",
             restore.map(|(_, command)| restore_gate::wrap(layout, command)).unwrap_or_default(),
@@ -209,6 +212,7 @@ fn reserved(layout: &Layout, inputs: &Inputs<'_>) -> Vec<(&'static str, String)>
     ];
     all.extend(CLEARED.map(|name| (name, String::new())));
     all.extend(inputs.keeps_all_wal.then(|| ("wal_keep_size", ALL_WAL_MB.to_string())));
+    all.extend(inputs.has_had_lineage.then(|| ("archive_mode", "on".to_owned())));
     all.extend(inputs.slots.fixed.iter().cloned());
     all.extend((inputs.version >= 15).then(|| ("archive_library", String::new())));
     all.extend((inputs.version < 16).then(|| ("promote_trigger_file", String::new())));

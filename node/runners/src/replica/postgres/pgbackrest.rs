@@ -23,8 +23,8 @@ use crate::replica::data_dir::{remove, write_durably};
 use crate::replica::process;
 use crate::replica::{external, say};
 use crate::task_clock;
-pub(super) use catalog::Primary;
-use catalog::{Backup, Choice};
+use catalog::Backup;
+pub(super) use catalog::{Choice, Primary};
 
 const NAME: &str = "pgbackrest";
 /// The time limit of a request to the repository, other than the restore.
@@ -124,6 +124,11 @@ pub(super) async fn test_latest(repository: PgBackRest, primary: Primary) -> Res
     let details = info(command(&repository, "info", "off"), &backup.selection(), REQUEST_TIME).await?;
     let unreadable = |_| Error::Failed(format!("the manifest of backup {} cannot be read", backup.label));
     catalog::choose(&details, &primary).map(|_| start).map_err(unreadable)
+}
+
+/// The backups on the primary's history, oldest first. `command` has the verb `info`.
+pub(super) async fn list(command: Command, primary: &Primary) -> Result<Vec<Choice>, Error> {
+    catalog::list(&info(command, &[], REQUEST_TIME).await?, primary).map_err(Error::Failed)
 }
 
 fn command(repository: &PgBackRest, verb: &str, console: &str) -> Command {

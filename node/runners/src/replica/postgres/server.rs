@@ -78,6 +78,7 @@ impl Postgres {
             return Ok(());
         }
         self.forget_replay();
+        self.follow_lineage(directive);
         // The short retry interval cannot be ended on a server that accepts no connections.
         self.urgent_until = task_clock::now();
         let layout = self.layout.clone();
@@ -218,7 +219,7 @@ impl Postgres {
 }
 
 /// The directory may be in `/tmp`, where another user could have created it.
-fn create_socket_dir(layout: &Layout) -> Result<(), Error> {
+pub(super) fn create_socket_dir(layout: &Layout) -> Result<(), Error> {
     let path = &layout.socket_dir;
     if *path == layout.state {
         return Ok(());

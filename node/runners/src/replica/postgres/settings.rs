@@ -126,6 +126,8 @@ impl Postgres {
             reads_archive: restore_gate::is_open(&self.layout),
             keeps_all_wal: self.archiver.keeps_all_wal,
             rpo: directive.rpo,
+            archive_command: self.archive_command(),
+            has_had_lineage: self.lineage.has_begun(),
             version: self.running.version,
         };
         config::server_file(&self.layout, &inputs)

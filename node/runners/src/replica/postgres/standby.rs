@@ -333,7 +333,9 @@ impl Postgres {
                 if let Some(offset) = offset {
                     self.compare(&source, directive, offset, is_waiting).await;
                 }
-                if self.layout.spec.archive.is_some()
+                if self.is_repository_down() {
+                    self.close_gate()?;
+                } else if self.layout.spec.archive.is_some()
                     && restore_gate::open(&self.layout, &source, forks, bytes)?
                 {
                     // The server gets a whole interval to try the archive before it counts as stalled.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::Either;
 use muster_core::promotion::Directive;
 use tokio::fs;
 use tokio_util::task::AbortOnDropHandle;
@@ -99,7 +100,10 @@ pub(in super::super) async fn test(layout: Layout, timeline: u64) -> TestResult 
 impl Postgres {
     /// Runs the probe while the instance is known to be on the latest timeline. Otherwise the next one could be its own set's.
     pub(in super::super) fn probe_archive(&mut self, directive: &Directive, is_current: bool) {
-        let wanted = (is_current && self.layout.spec.archive.is_some()).then_some(directive.timeline);
+        // A lineage has no second writer, so its probe does not depend on the timeline.
+        let access = self.lineage.path.is_some().then(|| self.lineage.access.subscribe());
+        let own = (is_current && self.layout.spec.archive.is_some()).then_some(directive.timeline);
+        let wanted = if access.is_some() { Some(0) } else { own };
         if self.archiver.probe.as_ref().map(|(timeline, _)| *timeline) == wanted {
             return;
         }
@@ -108,9 +112,11 @@ impl Postgres {
             let (layout, outcomes) = (self.layout.clone(), self.outcomes.clone());
             let probe = tokio::spawn(async move {
                 tokio::time::sleep(FIRST_DELAY).await;
-                outcomes
-                    .repeat(Test::ArchiveRead, (INTERVAL, INTERVAL), move || test(layout.clone(), timeline))
-                    .await;
+                let run = move || match &access {
+                    Some(access) => Either::Left(super::lineage::test(access.borrow().clone())),
+                    None => Either::Right(test(layout.clone(), timeline)),
+                };
+                outcomes.repeat(Test::ArchiveRead, (INTERVAL, INTERVAL), run).await;
             });
             (timeline, AbortOnDropHandle::new(probe))
         });

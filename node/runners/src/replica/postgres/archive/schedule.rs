@@ -43,6 +43,10 @@ impl Schedule {
             .map(|(_, at)| at.elapsed())
     }
 
+    pub fn make_due(&mut self) {
+        self.due = None;
+    }
+
     pub fn is_due(&self) -> bool {
         self.due.is_none_or(|due| task_clock::now() >= due)
     }

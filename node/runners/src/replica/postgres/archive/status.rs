@@ -41,6 +41,7 @@ pub(in super::super) struct State {
     pub(super) point: RecoveryPoint,
     schedule: Schedule,
     backup: Option<Background<Position>>,
+    pub(super) repository: super::repository::State,
 }
 
 /// The WAL at one measurement.
@@ -71,7 +72,7 @@ impl Postgres {
                 .map(|copy| Background::spawn(async { copy.await.inspect_err(|error| say(error)) })),
             ..State::default()
         };
-        if self.layout.spec.archive.is_some() {
+        if self.layout.spec.archive.is_some() && self.lineage.path.is_none() {
             let is_first = matches!(directive.order, Order::Lead { is_first: true, .. });
             let backlog = self.inherit_backlog(directive, &ancestors).await;
             let completion = Completion { layout, timeline, ancestors, segment_bytes, backlog, is_first };
@@ -90,7 +91,15 @@ impl Postgres {
             return;
         }
         self.archive.due = Some(now + INTERVAL);
-        let Ok(Some(_queue)) = self.measure_archive(now).await else { return };
+        let Ok(queue) = self.measure_archive(now).await else { return };
+        if self.lineage.path.is_some() {
+            self.archive.report = self.watch_repository(queue).await;
+        } else if queue.is_some() {
+            self.watch_own_archive(directive).await;
+        }
+    }
+
+    async fn watch_own_archive(&mut self, directive: &Directive) {
         self.test_base_backup(directive).await;
         let State { completion, point, gap, schedule, .. } = &self.archive;
         self.archive.report = Some(ArchiveReport {

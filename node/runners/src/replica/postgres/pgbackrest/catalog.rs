@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use muster_core::promotion::Position;
+use muster_core::time::Timestamp;
 use serde::Deserialize;
 
 use super::super::history::segment_start;
@@ -18,7 +19,7 @@ pub(in super::super) struct Primary {
 
 /// A usable backup, with the whole segments that make it consistent.
 #[derive(Debug)]
-pub(super) struct Choice {
+pub(in super::super) struct Choice {
     pub backup: Backup,
     pub start: Position,
     pub end: Position,
@@ -46,9 +47,11 @@ struct System {
 }
 
 #[derive(Clone, Debug, Deserialize)]
-pub(super) struct Backup {
+pub(in super::super) struct Backup {
     pub label: String,
     pub database: Database,
+    #[serde(default)]
+    pub timestamp: Times,
     archive: Segments,
     /// Whether pages had invalid checksums.
     error: Option<bool>,
@@ -57,10 +60,23 @@ pub(super) struct Backup {
 }
 
 #[derive(Clone, Debug, Deserialize)]
-pub(super) struct Database {
+pub(in super::super) struct Database {
     id: u64,
     #[serde(rename = "repo-key")]
     pub repository: u64,
+}
+
+/// Seconds since the Unix epoch.
+#[derive(Clone, Debug, Default, Deserialize)]
+pub(in super::super) struct Times {
+    pub start: u64,
+    stop: u64,
+}
+
+impl Times {
+    pub fn end(&self) -> Timestamp {
+        Timestamp(self.stop.saturating_mul(1000))
+    }
 }
 
 /// An offline backup has none.
@@ -100,6 +116,22 @@ pub(super) fn choose(json: &str, primary: &Primary) -> Result<Choice, String> {
     let status = stanza.status.message.lines().next().unwrap_or_default();
     let latest = verdicts.next().ok_or_else(|| format!("the repository has no backup ({status})"))?;
     latest.or_else(|reason| verdicts.find_map(Result::ok).ok_or(reason))
+}
+
+/// All backups on the primary's history. Those with invalid pages count, because another backup would have them too.
+pub(super) fn list(json: &str, primary: &Primary) -> Result<Vec<Choice>, String> {
+    let Stanza { backup, db, status } = parse(json)?;
+    // The program exits with 0 even if the store has failed.
+    if db.is_empty() {
+        return Err(format!(
+            "pgbackrest info cannot read the stanza ({})",
+            status.message.lines().next().unwrap_or_default()
+        ));
+    }
+    Ok(backup
+        .into_iter()
+        .filter_map(|backup| examine(&Backup { error: None, ..backup }, &db, primary).ok())
+        .collect())
 }
 
 fn examine(backup: &Backup, systems: &[System], primary: &Primary) -> Result<Choice, &'static str> {

@@ -126,6 +126,9 @@ pub(super) async fn run(
     is_primary: bool,
 ) -> Result<Vec<String>, Error> {
     let version = new_version(&old, &target).await?;
+    if directive.lineage.is_some() && target.spec.archive.is_none() {
+        crate::backup::pgbackrest::check_supports(version).await?;
+    }
     directories::discard(&target, &directive.set).await?;
     directories::check_vacant(&target, version)?;
     references::check(&old.data, &target, &directive.settings, &old.data)?;

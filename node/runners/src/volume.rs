@@ -16,6 +16,7 @@ pub mod protocol;
 pub mod record;
 mod restore;
 mod snapshot;
+mod staging;
 mod tool;
 pub mod write_probe;
 
@@ -25,6 +26,7 @@ use std::io;
 pub use self::command::{Command, run};
 pub use self::converge::needs_resize;
 pub use self::snapshot::Mounted;
+pub(crate) use self::staging::Staging;
 
 /// A failure, with its object, cause and remedy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

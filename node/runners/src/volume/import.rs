@@ -106,6 +106,12 @@ fn writer<'a>(running: &'a Value, source: &str, directory: &Path) -> Option<&'a 
     Some(container["Names"][0].as_str().unwrap_or("without a name").trim_start_matches('/'))
 }
 
+/// The space that a directory and its contents take, in bytes.
+pub(super) fn disk_usage(directory: &Path) -> Result<u64, VolumeError> {
+    let measured = tool::run_to_end("du", [OsStr::new("-s"), OsStr::new("-B1"), directory.as_os_str()])?;
+    Ok(measured.split_whitespace().next().and_then(|bytes| bytes.parse().ok()).unwrap_or(0))
+}
+
 /// Copies the contents and the attributes of the directory `source` to the root of an empty file system.
 pub(super) fn copy(source: &Path, root: &Path, said: &dyn Fn(&str)) -> Result<(), VolumeError> {
     let shown = source.display();
@@ -113,8 +119,7 @@ pub(super) fn copy(source: &Path, root: &Path, said: &dyn Fn(&str)) -> Result<()
     if root.starts_with(source) {
         return Err(failed("it contains the new volume; import the directory with the data".to_owned()));
     }
-    let measured = tool::run_to_end("du", [OsStr::new("-s"), OsStr::new("-B1"), source.as_os_str()])?;
-    let total = measured.split_whitespace().next().and_then(|bytes| bytes.parse::<u64>().ok()).unwrap_or(0);
+    let total = disk_usage(source)?;
     let empty = file_system::usage(root).map_err(VolumeError::io(root.display()))?;
     let total_mib = total.div_ceil(MIB);
     if total > empty.free_bytes {

@@ -25,7 +25,7 @@ use muster_core::volume::report::{MAX_UNKNOWN, Pool};
 use self::name::{Kind, Part};
 use self::store::Store;
 use super::protocol::{Allocation, CopyName, Provision, Provisioned};
-use super::{VolumeError, tool};
+use super::{VolumeError, staging, tool};
 
 /// The time after which [`provision`] stops zeroing logical volumes. Its next run continues.
 const ZEROING_PER_RUN: Duration = Duration::from_secs(15);
@@ -71,8 +71,9 @@ pub(super) fn close(pool: &str, name: &CopyName, minor: u32) -> Result<(), Volum
 fn reconcile(request: &Provision, store: &dyn Store, host: Result<(), VolumeError>) -> Provisioned {
     let obstacle = host.clone().err().map(message);
     let usable = host.and_then(|()| store.check());
-    let deadline = clock::monotonic() + ZEROING_PER_RUN;
     // Deletions come first, because they free space.
+    let unstaged = staging::discard(&request.pool, &request.discarded_staging);
+    let deadline = clock::monotonic() + ZEROING_PER_RUN;
     let deletions: Vec<_> = request.discarded.iter().map(|name| (name, copy::delete(store, name))).collect();
     let allocate = |resource| {
         let (volumes, error) = copy::provide(store, resource, &usable, deadline);
@@ -85,7 +86,7 @@ fn reconcile(request: &Provision, store: &dyn Store, host: Result<(), VolumeErro
     };
     let copies = request.copies.iter().map(allocate).collect();
     let free = usable.and_then(|()| store.free_bytes());
-    let undeleted = deletions.iter().find_map(|(_, result)| result.clone().err());
+    let undeleted = deletions.iter().find_map(|(_, result)| result.clone().err()).or(unstaged.err());
     let unknown = unknown(request, store);
     let history = |name: &String| {
         let data = Part::parse(name).filter(|part| part.kind == Kind::Data && !part.is_temporary)?;
@@ -103,7 +104,7 @@ fn reconcile(request: &Provision, store: &dyn Store, host: Result<(), VolumeErro
         unknown,
     };
     let deleted = deletions.into_iter().filter(|(_, result)| result.is_ok()).map(|(name, _)| name.clone());
-    Provisioned { pool, copies, deleted: deleted.collect() }
+    Provisioned { pool, copies, deleted: deleted.collect(), staged: staging::list(&request.pool) }
 }
 
 /// Returns the first entries with Muster's prefix that belong to no copy of the request.
@@ -121,7 +122,7 @@ fn unknown(request: &Provision, store: &dyn Store) -> Vec<String> {
 }
 
 /// Returns the total size of the volumes that fit into `free` bytes together with their metadata.
-fn free_for_data(free: u64) -> u64 {
+pub(super) fn free_for_data(free: u64) -> u64 {
     let rounding = SIZE_STEP * u64::try_from(MAX_VOLUMES).unwrap_or(0);
     let data = free.saturating_sub(metadata::bytes_for(free) + rounding);
     let dropped = (u64::BITS - data.leading_zeros()).saturating_sub(FREE_SPACE_BITS);

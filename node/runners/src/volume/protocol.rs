@@ -74,10 +74,13 @@ pub struct Provision {
     pub pool: String,
     /// The copies to create, grow and take snapshots of. One that `is_allocated` is never created again.
     pub copies: Vec<Resource>,
-    /// Replaced copies, which are left as they are.
+    /// Replaced and parked copies, which are left as they are.
     pub retired: Vec<CopyName>,
     /// The copies to delete. The kernel no longer has their DRBD resources.
     pub discarded: Vec<CopyName>,
+    /// The entries of [`Provisioned::staged`] to delete.
+    #[serde(default)]
+    pub discarded_staging: Vec<String>,
 }
 
 /// The state of a pool after a [`Provision`].
@@ -89,6 +92,9 @@ pub struct Provisioned {
     pub copies: Vec<Allocation>,
     /// The discarded copies that no longer exist.
     pub deleted: Vec<CopyName>,
+    /// V15: the names of the directories with files from backups.
+    #[serde(default)]
+    pub staged: Vec<String>,
 }
 
 /// The state of a copy in its pool.

@@ -224,10 +224,11 @@ fn set() -> BoxedStrategy<Arc<VolumeSet>> {
         option::of(revision()),
         option::of(verified),
         option::of(kept),
+        option::of(revision()),
     );
     (any::<(u8, u64, bool)>(), vec(volume(), 0..3), vec(copy, 0..3), vec(copy_id(), 0..3), requests)
         .prop_map(|((index, epoch, is_initialized), volumes, copies, retired, requests)| {
-            let (forced, moving, verifying, verified, kept) = requests;
+            let (forced, moving, verifying, verified, kept, history) = requests;
             Arc::new(VolumeSet {
                 index,
                 volumes,
@@ -240,6 +241,7 @@ fn set() -> BoxedStrategy<Arc<VolumeSet>> {
                 verifying,
                 verified,
                 kept,
+                history,
             })
         })
         .boxed()
@@ -248,12 +250,14 @@ fn set() -> BoxedStrategy<Arc<VolumeSet>> {
 pub fn tables() -> BoxedStrategy<Volumes> {
     (
         vec((service_name(), set()), 0..2),
+        vec((service_name(), set()), 0..2),
         vec((node_id(), pool()), 0..2),
         vec((id(), import()), 0..2),
         vec((service_name(), copy_id()), 0..2),
     )
-        .prop_map(|(sets, pools, imports, discarded)| Volumes {
+        .prop_map(|(sets, parked, pools, imports, discarded)| Volumes {
             sets: sets.into_iter().collect(),
+            parked: parked.into_iter().collect(),
             pools: pools.into_iter().collect(),
             imports: imports.into_iter().collect(),
             discarded: discarded.into_iter().collect(),

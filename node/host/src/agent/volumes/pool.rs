@@ -79,6 +79,7 @@ async fn start(host: &Host) -> Endpoint {
                 let (mut request, _) = request(host, &state, identity.endpoint).await;
                 request.retired.extend(request.copies.drain(..).map(|copy| copy.name));
                 request.retired.append(&mut request.discarded);
+                request.discarded_staging.clear();
                 provision(host, &request, identity.endpoint).await.pool.clone()
             }
         };
@@ -107,7 +108,9 @@ async fn request(host: &Host, state: &State, endpoint: Endpoint) -> (Provision, 
     let sets = state.volumes.sets.iter();
     let retired =
         sets.flat_map(|(service, set)| set.retired.iter().filter_map(move |copy| own(service, copy)));
-    let mut retired: Vec<_> = retired.collect();
+    let parked = state.volumes.parked.iter();
+    let parked = parked.flat_map(|(service, set)| set.all_copies().filter_map(move |copy| own(service, copy)));
+    let mut retired: Vec<_> = retired.chain(parked).collect();
     let mut discarded: Vec<_> =
         state.volumes.discarded.iter().filter_map(|(service, copy)| own(service, copy)).collect();
     let count = discarded.len();
@@ -119,7 +122,9 @@ async fn request(host: &Host, state: &State, endpoint: Endpoint) -> (Provision, 
     }
     let is_complete = discarded.len() == count;
     let copies = view::resources(state, &host.settings, endpoint).into_values().collect();
-    (Provision { pool: host.settings.pool.clone(), copies, retired, discarded }, is_complete)
+    let mut discarded_staging = host.provisioned.borrow().staged.clone();
+    discarded_staging.retain(|name| !state.needs_staged_files(name));
+    (Provision { pool: host.settings.pool.clone(), copies, retired, discarded, discarded_staging }, is_complete)
 }
 
 /// Removes the fields that do not concern the pool, so that a failover does not start a program.

@@ -6,8 +6,8 @@ use muster_auth::access::Needs;
 use muster_auth::api_error::ApiError;
 use muster_auth::note::CallSummary;
 use muster_core::audit::ActorRole;
-use muster_core::command::UserRole;
-use muster_core::id::{Revision, SecretName, ServiceName};
+use muster_core::command::{Proposal, UserRole};
+use muster_core::id::{RequestId, Revision, SecretName, ServiceName};
 use muster_core::refusal::Refusal;
 use muster_core::repository::{Keys, RepositoryCommand, RestoreRequest, RestoreSource};
 use muster_core::state::{State, features};
@@ -91,33 +91,40 @@ impl Operations {
         let request = plan(&self.state(), foreign.as_ref(), name, copy, &start).map_err(refuse)?;
         let target = copy.unwrap_or(name);
         if let Some(foreign) = &foreign {
-            self.store_foreign_keys(context, target, &foreign.keys).await?;
+            self.store_foreign_keys(context, target, request.clone(), &foreign.keys).await?;
         }
         self.submit_restore(context, id, target, request).await
     }
 
-    /// Stores the keys for a restore that can start. All other clusters share one secret.
+    /// Stores the keys of another cluster, but only if the request starts a restore, whose end removes them.
     async fn store_foreign_keys(
         &self,
         context: &CallContext,
         copy: &ServiceName,
+        request: RestoreRequest,
         keys: &Keys,
     ) -> Result<(), ApiError> {
         let state = self.state();
-        let restores = &state.data_backups.restores;
-        let has_data =
-            state.services.contains_key(copy) && !restores.get(copy).is_some_and(|it| it.lacks_data);
-        let running = restores.iter().find(|(_, it)| it.source.is_foreign && it.stage.is_running());
-        match running {
-            Some((other, _)) if other != copy => Err(Refusal::Backup(format!(
+        let trial = Proposal {
+            stamp: self.handles.proposer.now(&state),
+            request: RequestId::default(),
+            actor: context.actor.clone(),
+            command: super::command(RepositoryCommand::Restore { service: copy.clone(), request }),
+        };
+        if !State::clone(&state).apply(Revision(state.revision.0 + 1), &trial).reply?.changed {
+            return Ok(());
+        }
+        // All other clusters share one secret.
+        let running =
+            state.data_backups.restores.iter().find(|(_, it)| it.source.is_foreign && it.stage.is_running());
+        if let Some((other, _)) = running {
+            return Err(Refusal::Backup(format!(
                 "cannot restore service {copy}: service {other} is being restored with a kit; wait for it, or cancel \
                  it with 'musterctl service restore {other} --rollback'"
             ))
-            .into()),
-            None if !has_data => self.store_keys(context, &SecretName::foreign_repository(), keys).await,
-            // The request is a repetition, or `apply` refuses it.
-            Some(_) | None => Ok(()),
+            .into());
         }
+        self.store_keys(context, &SecretName::foreign_repository(), keys).await
     }
 
     /// Submits a request, and waits until the local state has it.
@@ -130,8 +137,8 @@ impl Operations {
     ) -> Result<v1::ActReply, ApiError> {
         let (done, nothing) = match request {
             RestoreRequest::Start { .. } => ("has started", "was already requested"),
-            RestoreRequest::RollBack => ("is being rolled back", "was already rolled back"),
-            RestoreRequest::Finish => ("is finished", "was already finished"),
+            RestoreRequest::RollBack => ("is being rolled back", "has nothing to roll back"),
+            RestoreRequest::Finish => ("is finished", "keeps no unused data"),
         };
         let [done, nothing] = [done, nothing].map(|text| format!("the restore of service {name} {text}"));
         let command = super::command(RepositoryCommand::Restore { service: name.clone(), request });

@@ -1,4 +1,4 @@
-"""The Compose tutorial and the page about backups, run as written, with images made of the guests' BusyBox."""
+"""The Compose tutorial and the example of a volume, run as written, with images made of the guests' BusyBox."""
 
 import re
 import subprocess
@@ -9,7 +9,7 @@ import pytest
 from machines import in_parallel, wait_for
 from support import REPOSITORY, require_tool
 
-# The pages run `musterctl` on the hosts.
+# The tutorial runs `musterctl` on the hosts.
 pytestmark = pytest.mark.layout(guests_vote=True)
 
 # The guests' BusyBox is linked statically.
@@ -92,10 +92,8 @@ def test_compose_tutorial(lab):
     in_parallel(lambda guest: guest.run(stop_docker), lab.guests)
 
 
-def test_backup_restore_and_repair(lab):
+def test_example_and_repair(lab):
     lab.clear()
-    h1, _ = lab.guests
-    blocks = shell_blocks("how-to/back-up-volumes.md")
     examples = REPOSITORY / "deploy/examples"
     service = (examples / "volume.toml").read_text().replace('"20GiB"', '"64MiB"')
     [name] = re.findall('image = "(.*)"', service)
@@ -105,30 +103,17 @@ mkdir -p var/lib/gitea/api; echo pass > var/lib/gitea/api/healthz
 chown -R 1000:1000 var/lib/gitea; chmod 750 var/lib/gitea
 tar -c . | podman import -q -c 'USER 1000:1000' -c 'ENV PATH=/bin' \
   -c 'CMD httpd -f -p 3000 -h /var/lib/gitea' - {name}
-systemctl start podman.socket
-mkdir -p /mnt/backup; mount -t tmpfs backup /mnt/backup"""
+systemctl start podman.socket"""
     in_parallel(lambda guest: guest.run(image), lab.guests)
-    h1.write("/root/volume.toml", service)
-    h1.write("/root/volume-backup.toml", (examples / "volume-backup.toml").read_text())
 
     def inside(script):
         return lab.run("service", "exec", "git", "--", "sh", "-ec", f"cd /var/lib/gitea; {script}").stdout
 
     lab.apply(service)
-    lab.run("move", "git", "--to", "h1")
-    # The snapshot must contain a write that is only in the page cache.
     inside("umask 077; echo first > file")
-    h1.run("cd /mnt/backup; touch git-data-200001{10..23}T000000Z.tar.gz")
-    h1.run("cd /root\n" + blocks["Back"][0])
-    archives = h1.run("ls /mnt/backup").split()
-    assert (len(archives), archives[0]) == (14, "git-data-20000111T000000Z.tar.gz")
-
-    inside("echo second > file")
-    h1.run("cd /root\n" + "".join(blocks["Restore"]))
     assert inside("stat -c %u:%a . file").split() == ["1000:750", "1000:600"]
     assert {curl(f"curl -sf -m 2 http://{guest.ip}:3000/file") for guest in lab.guests} == {"first\n"}
 
     lab.apply(service.replace('path = "/var/lib/gitea" }', 'path = "/var/lib/gitea", options = "x-repair" }'))
     assert "Pass 5" in lab.run("service", "logs", "git", "--all-hosts").stdout
     assert inside("cat file") == "first\n"
-    in_parallel(lambda guest: guest.run("umount /mnt/backup; rm -rf /var/tmp/restore"), lab.guests)

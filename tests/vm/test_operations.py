@@ -85,7 +85,7 @@ def test_full_volume_grows_online_and_fails_over(lab, kind, size):
         """)
         wait_for(lambda: ledger.errors, "a write to fail")
         wait_for(lambda: percent() >= 99, "the cluster to report the use")
-        assert "ledger" in lab.run("check", check=False).stdout
+        ledger.wait_problem("ledger/data")
 
         lab.apply(file(2 * size))
         wait_for(lambda: 0 < percent() < 75, "the file system to grow")

@@ -154,7 +154,11 @@ fn another_result_than_the_requested_one_is_a_failure() {
 #[test]
 fn generated_jobs_are_not_listed_exported_or_pruned() {
     let (fake, directory) = cluster();
-    let job = pb::ServiceStatus { generated_for: "web".into(), ..service("muster-backup-web", "job", &[]) };
+    let job = pb::ServiceStatus {
+        generated_for: "web".into(),
+        state: "idle".into(),
+        ..service("muster-backup-web", "job", &[])
+    };
     fake.scene().specs.push(pb::ServiceSpec { name: job.name.clone(), ..Default::default() });
     fake.scene().status.services.push(job);
     let file = directory.path().join("new.toml");

@@ -35,9 +35,11 @@ pub fn brief(status: &Status, screen: &Screen) -> String {
     text
 }
 
-/// The services in their desired state, and the others. The faults of generated jobs appear as problems of the backups.
+/// The services in their desired state, and the others. A generated job is listed only while it runs, because its faults
+/// appear as problems of the backups.
 fn by_desired_state(status: &Status) -> (Vec<&Service>, Vec<&Service>) {
-    status.declared_services().partition(|it| it.is_in_desired_state())
+    let is_listed = |it: &&Service| it.generated_for.is_none() || it.state == ServiceState::Running;
+    status.services.iter().filter(is_listed).partition(|it| it.is_in_desired_state())
 }
 
 fn headline(status: &Status, screen: &Screen) -> String {

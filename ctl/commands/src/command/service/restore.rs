@@ -106,7 +106,7 @@ async fn confirm(run: &mut Run, args: &RestoreArgs, backups: &DataBackups) -> Re
 /// The same command can mean a new restore days later, so its lack of an effect must be visible.
 fn not_repeated(earlier: &DataRestore) -> Option<String> {
     let remedy = match earlier.stage {
-        Stage::Restored => "finish it",
+        Stage::Restored => "check the data and use --rollback or --finish",
         Stage::Finished => "remove the copy",
         _ => return None,
     };
@@ -164,7 +164,9 @@ fn database_serves(status: &pb::ClusterStatus, name: &str, all: Verdict) -> Verd
                 _ if !replica.problem.is_empty() => {
                     Some(format!("{} ({})", replica.instance, replica.problem))
                 }
-                ReplicaState::Copying => Some(format!("{} ({})", replica.instance, replica.message)),
+                ReplicaState::Copying if !replica.message.is_empty() => {
+                    Some(format!("{} ({})", replica.instance, replica.message))
+                }
                 _ => None,
             });
             Verdict::Waiting(notable.chain([format!("a primary of {name}: {}", now.obstacle)]).collect())

@@ -12,9 +12,10 @@ use serde::Deserialize;
 use tokio::process::Command;
 
 pub(super) use self::snapshots::{Snapshot, tags};
-use self::transfer::request;
 pub use self::transfer::{Meter, success, supervise, transfer};
+use self::transfer::{REQUEST_TIME, request};
 use super::memory_file::MemoryFile;
+use super::pgbackrest::{self, PgBackRest};
 use crate::replica::backend::{Error, Progress};
 use crate::replica::{process, say};
 
@@ -31,6 +32,7 @@ const MAX_EXPIRED: usize = 1000;
 
 /// Builds and runs commands. It must outlive them, because it holds the CA file.
 pub struct Restic {
+    access: Access,
     variables: Vec<(&'static str, String)>,
     ca: Option<MemoryFile>,
 }
@@ -60,7 +62,7 @@ impl Restic {
             ]),
         }
         let ca = access.location.ca.as_ref().map(|pem| MemoryFile::new(pem.as_bytes())).transpose()?;
-        Ok(Self { variables, ca })
+        Ok(Self { access: access.clone(), variables, ca })
     }
 
     pub(super) fn command(&self, verb: &str) -> Command {
@@ -97,8 +99,23 @@ impl Restic {
         // After any other failure, version 0.14 could overwrite an existing repository.
         match self.snapshots().await? {
             Some(snapshots) => Ok(snapshots),
-            None => self.run("init", &[]).await.map(|()| Vec::new()),
+            None => self.create().await.map(|()| Vec::new()),
         }
+    }
+
+    /// An interrupted `init` leaves a key that makes the next repository unreadable. Only pgBackRest can delete it.
+    async fn create(&self) -> Result<(), Error> {
+        let files = PgBackRest::new(&self.access)?;
+        let mut list = files.command_without_stanza("repo-ls");
+        if !pgbackrest::success(process::run(list.arg("snapshots"), REQUEST_TIME).await?)?.trim().is_empty() {
+            return Err(Error::Failed(format!(
+                "{}/config is missing from the store; restore that object, or enable backups with another URL",
+                self.access.path
+            )));
+        }
+        let mut remove = files.command_without_stanza("repo-rm");
+        pgbackrest::success(process::run(remove.args(["--recurse", "keys"]), REQUEST_TIME).await?)?;
+        self.run("init", &[]).await
     }
 
     pub(super) async fn run(&self, verb: &str, arguments: &[&str]) -> Result<(), Error> {

@@ -33,9 +33,8 @@ pub(super) async fn check_restic() -> Result<(), Error> {
 }
 
 async fn check(program: &str, oldest: Version, purpose: &str) -> Result<(), Error> {
-    let found = read(process::command(program).arg("version")).await.map_err(|error| {
-        Error::Failed(format!("{error}; install {program}, for example with 'musterctl setup --with backup'"))
-    })?;
+    let found =
+        read(process::command(program).arg("version")).await.map_err(|error| missing(program, &error))?;
     if found >= oldest {
         return Ok(());
     }
@@ -43,6 +42,11 @@ async fn check(program: &str, oldest: Version, purpose: &str) -> Result<(), Erro
     Err(Error::Failed(format!(
         "{program} {found} is too old for {purpose}; install version {oldest} or later"
     )))
+}
+
+/// Adds the remedy to the error of a program that cannot run.
+pub(super) fn missing(program: &str, error: &Error) -> Error {
+    Error::Failed(format!("{error}; install {program}, for example with 'musterctl setup --with backup'"))
 }
 
 /// Runs a command that prints a version.

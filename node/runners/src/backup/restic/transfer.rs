@@ -6,12 +6,13 @@ use std::time::Duration;
 use muster_base::subprocess::{Keep, Leftovers, Process};
 use tokio::process::Command;
 
+use crate::backup::versions;
 use crate::replica::backend::{Error, Progress};
 use crate::replica::process::{self, Output};
 use crate::task_clock;
 
 /// The time limit of a command that transfers no data.
-const REQUEST_TIME: Duration = Duration::from_secs(180);
+pub(super) const REQUEST_TIME: Duration = Duration::from_secs(180);
 /// A transfer ends if it has moved less than [`MIN_BYTES`] in this time.
 const STALL_TIME: Duration = Duration::from_secs(15 * 60);
 /// It exceeds the traffic of retries and lock renewals.
@@ -85,7 +86,8 @@ fn counts(path: &str) -> Option<(u64, u64)> {
 }
 
 pub(super) async fn request(command: &mut Command) -> Result<Output, Error> {
-    finish(process::spawn(command)?, task_clock::sleep(REQUEST_TIME)).await
+    let process = process::spawn(command).map_err(|error| versions::missing(super::PROGRAM, &error))?;
+    finish(process, task_clock::sleep(REQUEST_TIME)).await
 }
 
 async fn finish(process: Process, expiry: impl Future<Output = ()>) -> Result<Output, Error> {
@@ -108,7 +110,9 @@ pub fn success(output: Output) -> Result<String, Error> {
     if output.status.success() {
         return Ok(output.stdout);
     }
-    let fatal = output.stderr.lines().find_map(|line| Some(line.split_once("Fatal: ")?.1));
+    // Newer versions write the error of a command with `--json` as a JSON string.
+    let fatal = output.stderr.lines().find_map(|line| line.split_once("Fatal: ")?.1.split("\\n").next());
+    let fatal = fatal.map(|cause| cause.trim_end_matches("\"}"));
     let first = output.stderr.lines().find(|line| !line.is_empty()).filter(|line| !line.contains("Fatal: "));
     let causes: Vec<&str> = fatal.into_iter().chain(first).collect();
     Err(Error::Failed(format!("restic failed ({}): {}", output.status, causes.join("; "))))

@@ -100,6 +100,10 @@ bench-site *ARGS:
     {{ if ARGS =~ "--only-released|--help" { "" } else { "just _dist" } }}
     MUSTER_BIN_DIR="{{programs}}" tests/blackbox/run website {{ARGS}}
 
+# A restore of PostgreSQL beside plain pgBackRest, and the recovery point; needs root and the programs of .ci/install.
+bench-restore *ARGS: _dist
+    MUSTER_BIN_DIR="{{programs}}" tests/blackbox/run exec python tests/blackbox/bench_restore.py {{ARGS}}
+
 # The load balancer beside HAProxy; needs root, haproxy, nginx and wrk.
 bench-balancer *ARGS: _dist
     MUSTER_BIN_DIR="{{programs}}" tests/blackbox/run exec python tests/blackbox/bench_balancer.py {{ARGS}}

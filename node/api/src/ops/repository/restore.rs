@@ -167,6 +167,10 @@ fn plan(
     };
     let to = start.to_ms.map(Timestamp);
     let lineage = backups.lineage_at(name, to)?;
+    if copy.is_none() && !state.services.contains_key(name) {
+        return Err("it was removed; restore a copy with --as NAME, or apply its file and restore with --to"
+            .to_owned());
+    }
     let copy = copy.map(|copy| state.spec_of_copy(&lineage.spec, copy)).transpose()?;
     copy.iter().try_for_each(|copy| foreign::check_secrets(state, copy))?;
     let source = RestoreSource { location, path: lineage.path.clone(), is_foreign: foreign.is_some() };

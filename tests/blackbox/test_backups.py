@@ -164,7 +164,8 @@ def test_a_copy_ends_at_a_gap_only_with_consent_and_does_not_act(site):
 
     for name in ("fast", "local"):
         make_directory(site.mounts / f"{name}-copy")
-    [service] = tomllib.loads(site.restore("--as", "copy", "--accept-loss")["file"])["service"]
+    restored = site.restore("--as", "copy", "--to", site.primary().sql(NOW), "--accept-loss")
+    [service] = tomllib.loads(restored["file"])["service"]
     site.store.write(segment, content)
     [host], port = site.running_on("copy"), service["task"][0]["postgres"]["port"]
     found = host.sql(rf"\connect - - - {port}", ROWS, "SELECT subenabled, subslotname FROM pg_subscription")
@@ -191,3 +192,19 @@ def test_a_dropped_database_returns_after_a_crash_has_interrupted_the_first_rest
     site.settle()
     assert crashed.sql(r"\connect shop", ROWS) == "7"
     wait_for(lambda: not site.parked(), "the previous data and the first restore to be deleted")
+
+
+def test_a_replay_never_writes_to_a_tablespace_of_the_running_database(site):
+    site.wait_tested()
+    primary = site.primary()
+    time = primary.sql(
+        f"CREATE TABLESPACE later LOCATION '{site.mounts}/local'",
+        "CREATE TABLE recent TABLESPACE later AS SELECT 1 id",
+        NOW,
+        "INSERT INTO recent VALUES (2)",
+        "CHECKPOINT",
+    )
+    files = {path: path.read_bytes() for path in primary.disks.glob("local/PG_15_*/*/*")}
+    assert "CREATE TABLESPACE" in site.refusal("--to", time)
+    assert files and files == {path: path.read_bytes() for path in files}
+    assert not site.parked()

@@ -23,6 +23,7 @@ from engines import IMAGE, SOCKETS, engines, private_mounts
 from hosts import CLIENT_IP, Hosts
 from leaks import Reader, body_schema, expand, new_mark, query_parameters, search
 from routes import Authority, require_haproxy
+from s3_store import Key, S3Store
 from support import REPOSITORY, TIMEOUT, arguments_of, binary, require_tool, wait_for
 from webhook_receiver import Receiver
 
@@ -43,6 +44,7 @@ PROGRAMS = {
     "refuse-silently": '{dir}/refuse "$@" 2>/dev/null',
     "refuse-later": "mkdir {dir}/has-run || exec {dir}/refuse",
     "refuse-arguments": 'TOKEN="$*" exec {dir}/refuse',
+    "refuse-environment": 'TOKEN=$(env | tr "\\n" " ") exec {dir}/refuse',
     "provider": "exec {dir}/refuse",
     "fence": "grep password | {dir}/refuse -",
     # The built-in providers find these instead of the real clients, and so reach no network.
@@ -69,8 +71,9 @@ ALLOWED = {
 class World:
     """A cluster in which everything that has a secret fails. The leader is n1, and most tasks run on n2."""
 
-    def __init__(self, hosts, receiver):
-        self.hosts, self.receiver = hosts, receiver
+    def __init__(self, hosts, receiver, s3):
+        self.hosts, self.receiver, self.s3 = hosts, receiver, s3
+        self.kit = hosts.dir / "site.kit"
         self.dir = hosts.dir / "programs"
         self.control = new_mark()
         # By the name of their secret, or by their purpose.
@@ -85,9 +88,9 @@ class World:
         self.failures = {}
         self.texts = {}
 
-    def ctl(self, *arguments, input="", succeeds=True):
+    def ctl(self, *arguments, succeeds=True, **options):
         """Runs `musterctl`, and keeps its output. With `succeeds=None`, any exit status is accepted."""
-        done = self.hosts.run("--yes", *arguments, input=input, check=succeeds is True)
+        done = self.hosts.run("--yes", *arguments, check=succeeds is True, **options)
         assert succeeds is not False or done.returncode != 0, (arguments, done.stdout)
         source = f"musterctl {' '.join(map(str, arguments))}"
         self.texts[source] = self.texts.get(source, "") + done.stdout + done.stderr
@@ -237,6 +240,48 @@ class World:
         failure = "password authentication failed"
         self.service("postgres", failure, {"postgres": postgres}, mode="promotable", count=2, placement={})
 
+    def enable_backups(self):
+        """PostgreSQL gets a tested backup, and the dumps of Redis fail."""
+        wrong, arguments = Key(), [*self.s3.enable_arguments(self.kit), "--detach"]
+        self.ctl(*arguments, variables=wrong.environment, succeeds=False)
+        self.ctl(*arguments, variables=self.s3.key.environment)
+        self.marks |= {"backup: wrong ID": wrong.id, "backup: wrong key": wrong.secret}
+        kit = dict(re.findall(r"^(\w+) = (.*)$", self.kit.read_text(), re.MULTILINE))
+        for name in ("access_key", "secret_key", "state_password", "private_key"):
+            self.marks[f"backup: {name}"] = kit[name][-20:]
+        data, script = f"{self.hosts.dir}/databases/${{MUSTER_NODE}}", str(REPOSITORY / "deploy/roles/redis")
+        postgres = {"bin": self.program("postgres"), "data": f"{data}-saved", "port": 5440}
+        postgres |= {"password": self.secret("saved", delivered=False), "parameters": {"shared_buffers": "16MB"}}
+        self.service("saved", RUNNING, {"postgres": postgres}, mode="promotable", count=1)
+        role = {verb: [script, verb] for verb in ("status", "position", "promote", "follow", "load")}
+        role |= {"data": f"{data}-dumped", "dump": [self.program("refuse-environment")]}
+        server = {"command": [script, "server"], "env": {"REDIS_PASSWORD": self.secret("dumped")}}
+        self.service("dumped", RUNNING, {"exec": server, "role": role}, mode="promotable", count=1)
+
+    def fail_backups(self):
+        def has_results():
+            rows = {row["service"]: row for row in self.hosts.ctl("backup", "status", check=False)["services"]}
+            assert rows["saved"]["last_test"] and "role.dump" in rows["dumped"]["reason"], rows
+            return True
+
+        wait_for(has_results, "the first backups", 3 * TIMEOUT)
+        # Only the runner's configuration in memory has the password of the lineage.
+        for pid in self.hosts.nodes[1].namespace.pids():
+            with contextlib.suppress(OSError):
+                for path in Path(f"/proc/{pid}/fd").iterdir():
+                    with contextlib.suppress(OSError):
+                        content = path.read_bytes() if str(path.readlink()).startswith("/memfd:") else b""
+                        if found := re.search(rb"cipher-pass=(\w{20})", content):
+                            self.marks["backup: lineage password"] = found[1].decode()
+        assert "backup: lineage password" in self.marks
+        self.s3.revoke(self.s3.key)
+        self.ctl("job", "run", "muster-backup-saved", "--wait", succeeds=False)
+        self.ctl("service", "restore", "saved", succeeds=False)
+        self.ctl("service", "restore", "saved", "--as", "copy", "--kit", self.kit, succeeds=False)
+        damaged = self.hosts.dir / "damaged.kit"
+        damaged.write_text(self.kit.read_text().replace("_key = ", "_key "))
+        self.ctl("service", "restore", "saved", "--as", "copy", "--kit", damaged, succeeds=False)
+
     def add_route(self):
         def issue(purpose, host):
             pem = Authority().issue(host)
@@ -349,6 +394,8 @@ class World:
 
     def read_api_and_commands(self):
         names = {"service": list(self.failures), "job": ["job"], "secret": self.secrets[:1], "user": ["reader"]}
+        for kind in ("service", "job"):
+            names[kind] += ["muster-backup-dumped", "muster-restore-saved"]
         names |= {"node": ["n1", "n2"], "hook": ["webhook", "command"]}
         for method, template, operation in operations():
             if method != "GET" or template in ("wait", "watch"):
@@ -389,6 +436,7 @@ class World:
 @pytest.fixture(scope="module")
 def world():
     require_tool(str(POSTGRES / "postgres"))
+    require_tool("redis-server")
     require_haproxy()
     with contextlib.ExitStack() as stack:
         stack.enter_context(private_mounts())
@@ -398,7 +446,7 @@ def world():
         (hosts.dir / "engines").mkdir()
         stack.enter_context(engines(hosts.nodes[1].namespace, hosts.dir / "engines"))
         stack.enter_context(Ca(hosts, hosts.nodes[0]))
-        world = World(hosts, receiver)
+        world = World(hosts, receiver, stack.enter_context(S3Store.of(hosts)))
         for step in (
             world.write_programs,
             world.create_tokens,
@@ -409,10 +457,12 @@ def world():
             world.add_containers,
             world.add_claims,
             world.add_databases,
+            world.enable_backups,
             world.add_route,
             world.start_services,
             world.await_failed_order,
             world.change_passwords,
+            world.fail_backups,
             world.fail_commands,
             world.read_api_and_commands,
             world.read_hosts,
@@ -490,6 +540,13 @@ def test_the_search_finds_the_control_in_every_kind_of_source(world):
     assert "session" in world.texts["file n2/data/logs/guard.log"]
     for program in ("curl", "aws", "nsupdate", "initdb", "pg_basebackup"):
         assert f"/{program} " in world.texts["file programs/arguments"]
+
+
+def test_no_secret_of_the_backups_reaches_a_disk_the_store_or_a_role_command(world):
+    places = [world.dir, world.hosts.dir / "databases", *(host.data_dir for host in world.hosts.nodes)]
+    marks = "\n".join(mark for name, mark in world.marks.items() if name.startswith("backup: "))
+    found = run("grep", "-rlsF", "-f", "-", world.kit, world.s3.data_dir, *places, input=marks, check=False)
+    assert found.stdout.split() == [str(world.kit)]
 
 
 def test_no_secret_is_shown(world):

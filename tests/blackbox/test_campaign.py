@@ -14,6 +14,7 @@ from campaign.schedule import OPERATIONS, plans
 from campaign.story import Story, Violation
 from campaign.writer import Writer
 from hosts import require_namespaces
+from s3_store import WEED
 from support import TIMEOUT, missing, require_tool
 
 SHORT_FORM = [
@@ -21,16 +22,19 @@ SHORT_FORM = [
     "switchover:postgres+partition",
     "batch+power-cut",
     "move:postgres+restore",
+    "store-hung:postgres+switchover",
 ]
+# Its first rounds have each pair once and one host loss, and the final restore replays the WAL of several timelines.
+SEED = 215
 
 
 def test_the_short_form_finds_no_violation():
     require_namespaces()
-    for tool in (PSQL, "mariadbd", "redis-server", "dig", "mkfs.ext4", "fsfreeze", "pgbackrest"):
+    for tool in (PSQL, WEED, "mariadbd", "redis-server", "dig", "mkfs.ext4", "fsfreeze", "pgbackrest", "restic"):
         require_tool(tool)
     if not Path("/dev/loop-control").exists():
         missing("loop devices are not available")
-    options = ["--seed=1", f"--rounds={len(SHORT_FORM)}", "--story", *(f"--only={each}" for each in SHORT_FORM)]
+    options = [f"--seed={SEED}", f"--rounds={len(SHORT_FORM)}", "--story", *(f"--only={each}" for each in SHORT_FORM)]
     # The campaign needs a process of its own for its mount namespace. Every wait in it has a limit.
     campaign = subprocess.Popen([sys.executable, "-m", "campaign", *options], cwd=Path(__file__).parent)
     try:

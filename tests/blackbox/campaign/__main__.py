@@ -13,7 +13,7 @@ import time
 import traceback
 from pathlib import Path
 
-from campaign import evidence
+from campaign import backups, evidence
 from campaign.assertions import CheckMonitor
 from campaign.latent.faults import select
 from campaign.latent.trial import try_all
@@ -22,6 +22,7 @@ from campaign.rounds import play
 from campaign.schedule import ROUNDS_PER_SEED, plans
 from campaign.story import KINDS, Story, Violation
 from campaign.world import World
+from s3_store import S3Store
 from support import BIN_DIR, REPOSITORY, TARGET_DIR
 
 
@@ -35,6 +36,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--only", action="append", default=[], metavar="WORD[:ENGINE][+WORD]", help="select operations; repeatable")
     add("--latent", action="store_true", help="instead of rounds, try each latent fault once; --only selects faults")
     add("--ignore", action="append", default=[], choices=KINDS, help="continue after such a violation; repeatable")
+    add("--no-backups", action="store_true", help="for versions without 'backup enable'")
     add("--story", action="store_true", help="print every step")
     add("--list", action="store_true", help="print the rounds of the seed, and exit")
     add("--evidence", type=Path, default=TARGET_DIR / "campaign", help="output directory (default: %(default)s)")
@@ -55,7 +57,22 @@ def reproduction(options: argparse.Namespace, seed: int, rounds: int) -> str:
     words = [f"MUSTER_BIN_DIR={BIN_DIR}", "tests/blackbox/run", "campaign", f"--seed={seed}", f"--rounds={rounds}"]
     words += [f"--only={pattern}" for pattern in options.only] + [f"--ignore={kind}" for kind in options.ignore]
     words += [f"--deploy={options.deploy}"] if options.deploy != REPOSITORY / "deploy" else []
+    words += ["--no-backups"] if options.no_backups else []
     return shlex.join([*words, "--story"])
+
+
+def create_world(options: argparse.Namespace, seed: int, story: Story, stack: contextlib.ExitStack) -> World:
+    """Starts a cluster and its store, and chooses the kind of PostgreSQL that the rounds of the seed need."""
+    rounds, site = plans(seed, options.only), stack.enter_context(Site(options.deploy))
+    store = None if options.no_backups else stack.enter_context(S3Store.of(site))
+    # Debian's pgBackRest refuses PostgreSQL 18.
+    needs_pgbackrest = any(plan.takes_backup or plan.needs_store for plan in rounds)
+    logical_bin = os.environ.get("MUSTER_TEST_PG18") if seed % 2 == 0 and not needs_pgbackrest else None
+    old_bin = os.environ.get("MUSTER_TEST_PG15") if any(plan.upgrades for plan in rounds) else None
+    has_own_archive = bool(logical_bin) or any(plan.needs_own_archive for plan in rounds)
+    world = World(site, story, store, logical_bin, old_bin, has_own_archive)
+    world.postgres.has_stanza = any(plan.takes_backup for plan in rounds)
+    return stack.enter_context(contextlib.closing(world))
 
 
 def run_seed(options: argparse.Namespace, seed: int, deadline: float, story: Story) -> str | None:
@@ -66,12 +83,7 @@ def run_seed(options: argparse.Namespace, seed: int, deadline: float, story: Sto
     with contextlib.ExitStack() as stack:
         stack.callback(lambda: (directory / "story.txt").write_text("".join(f"{line}\n" for line in story.lines)))
         try:
-            site = stack.enter_context(Site(options.deploy))
-            takes_backup = any(plan.takes_backup for plan in plans(seed, options.only))
-            logical_bin = os.environ.get("MUSTER_TEST_PG18") if seed % 2 == 0 and not takes_backup else None
-            upgrades = any(plan.upgrades for plan in plans(seed, options.only))
-            old_bin = os.environ.get("MUSTER_TEST_PG15") if upgrades else None
-            world = stack.enter_context(contextlib.closing(World(site, story, logical_bin, old_bin)))
+            world = create_world(options, seed, story, stack)
             healing = stack.enter_context(contextlib.ExitStack())
             world.start()
             world.repeat(CheckMonitor(world).step, 2)
@@ -79,10 +91,16 @@ def run_seed(options: argparse.Namespace, seed: int, deadline: float, story: Sto
                 started, name = time.monotonic(), str(plan)
                 if started > deadline:
                     break
+                if plan.needs_store and not world.store:
+                    continue
                 story.tell(f"=== seed {seed}, round {number}: {name}")
                 play(world, plan, healing)
                 story.counts["rounds passed"] += 1
                 print(f"seed {seed}, round {number}: {name}: passed in {time.monotonic() - started:.0f} s", flush=True)
+            if world.store:
+                name = "final restore"
+                story.tell(f"=== seed {seed}: {name}")
+                backups.restore_all(world)
         except Exception as error:
             cause = f"VIOLATION {error}" if isinstance(error, Violation) else f"ERROR {traceback.format_exc()}"
             command = reproduction(options, seed, number)

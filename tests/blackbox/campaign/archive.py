@@ -1,6 +1,7 @@
 """Changes of PostgreSQL's primary while the WAL archive does not respond."""
 
 import contextlib
+import re
 import time
 
 from campaign.assertions import RECOVERY_BOUND
@@ -27,6 +28,8 @@ def crash_with_hung_archive(step: Step) -> float:
     _hang_archive(step, primary)
     step.tell(f"{primary.name} loses its power")
     primary.kill()
+    if step.world.store:
+        step.round.afterwards.append(["backup", "dismiss-gap", step.database.name])
     return _require_successor(step, primary, FAILOVER_BOUND)
 
 
@@ -42,7 +45,9 @@ def _hang_archive(step: Step, primary: Machine) -> None:
     with contextlib.closing(database.connect(primary.ip, database.port, admin=True)) as session:
         # PostgreSQL does not switch from an empty segment.
         session.ask("SELECT pg_create_restore_point('campaign')", "SELECT pg_switch_wal()")
-    assert step.world.wait(database.hung_segments.read_text, RECOVERY_BOUND), "no command has used the archive"
+    # The probes ask for history files, which have shorter names.
+    is_affected = step.world.wait(lambda: re.search("[0-9A-F]{24}", database.hung_segments.read_text()), RECOVERY_BOUND)
+    assert is_affected, "no command has used the archive"
 
 
 def _require_successor(step: Step, old: Machine, bound: float) -> float:

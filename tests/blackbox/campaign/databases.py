@@ -28,8 +28,10 @@ class Database(abc.ABC):
     # Without a published port, clients find the primary by DNS.
     published_port: int | None = None
 
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: Site, is_backed_up: bool) -> None:
         self.site = site
+        # Whether the backup repository covers it.
+        self.is_backed_up = is_backed_up
         # While this is set, clients use it instead of DNS.
         self.cached_primary: Machine | None = None
 
@@ -90,6 +92,9 @@ class Database(abc.ABC):
         script = f"{self.site.dir}/deploy/{self.name}"
         names = ("status", "position", "promote", "follow", "probe")
         verbs = "".join(f'{verb} = ["{script}", "{verb}"]\n' for verb in names)
+        if self.is_backed_up:
+            load = [script, "load", *(options.split() if self.name == "mariadb" else [])]
+            verbs += f'dump = ["{script}", "dump"]\nload = {json.dumps(load)}\n'
         return (
             f'[service.task.exec]\ncommand = {json.dumps([script, "server", *options.split()])}\nuser = "{user}"\n'
             f'env = {{ {variable} = {{ secret = "password" }} }}\n'
@@ -98,12 +103,12 @@ class Database(abc.ABC):
 
 
 class Postgres(Database):
-    """PostgreSQL with a WAL disk, a tablespace, and an archive and a pgBackRest repository that all hosts share."""
+    """PostgreSQL with a WAL disk and a tablespace. Unless it is backed up, it has its own archive."""
 
     name, port, published_port = "postgres", 5432, 15432
 
-    def __init__(self, site: Site, logical_bin: str | None, old_bin: str | None) -> None:
-        super().__init__(site)
+    def __init__(self, site: Site, is_backed_up: bool, logical_bin: str | None, old_bin: str | None) -> None:
+        super().__init__(site, is_backed_up)
         self.wal_level = "logical" if logical_bin else "replica"
         self.old_bin = old_bin
         # A major upgrade changes these.
@@ -116,6 +121,8 @@ class Postgres(Database):
         self.hang_marker, self.hung_segments = site.dir / "archive-hangs", site.dir / "hung-segments"
         self.hung_segments.touch()
         shutil.chown(self.hung_segments, "postgres")
+        # `check` fails while a declared stanza has no backup, which excuses the cluster from host losses.
+        self.has_stanza = False
         self.backup_config = site.dir / "pgbackrest.conf"
         self.backup_config.write_text(
             f"[global]\nrepo1-path={self.repository}\nlock-path={self.repository}/lock\n"
@@ -129,13 +136,17 @@ class Postgres(Database):
         archive, level = self.archive, self.wal_level
         hang = f"while [ -e {self.hang_marker} ]; do echo %f >>{self.hung_segments}; sleep 1; done"
         programs = f'bin = "{directory}"' if (directory := self.bin or self.old_bin) else "version = 15"
+        own_archive = (
+            f'archive_command = "{hang}; cp --sparse=always %p {archive}/%f.$$ && mv {archive}/%f.$$ {archive}/%f"\n'
+            f'restore_command = "{hang}; cp {archive}/%f %p"\n'
+        )
+        if self.has_stanza:
+            own_archive += f'pgbackrest = {{ stanza = "db", config = "{self.backup_config}" }}\n'
         return (
             f'[service.task.postgres]\n{programs}\ndata = "{self.data()}"\npassword = {{ secret = "replication" }}\n'
             f'hba = ["host all app,postgres 10.0.0.0/24 trust"]\nkeep_old_data = 1\n'
             f'wal = "{self.site.dir}/wal"\ntablespaces = ["{self.site.dir}/tablespace"]\ncopy_rate = "20M"\n'
-            f'pgbackrest = {{ stanza = "db", config = "{self.backup_config}" }}\n'
-            f'archive_command = "{hang}; cp --sparse=always %p {archive}/%f.$$ && mv {archive}/%f.$$ {archive}/%f"\n'
-            f'restore_command = "{hang}; cp {archive}/%f %p"\n'
+            f"{'' if self.is_backed_up else own_archive}"
             f'parameters = {{ shared_buffers = "16MB", max_connections = {CONNECTION_LIMIT}, wal_keep_size = "64MB", '
             f'min_wal_size = "32MB", max_wal_size = "64MB", wal_level = "{level}" }}\n'
         )

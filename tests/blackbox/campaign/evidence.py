@@ -14,6 +14,7 @@ def save(world: World, directory: Path) -> None:
         "status.json": ["status", "-o", "json"],
         "check.txt": ["check"],
         "events.txt": ["events", "--limit", "10000", "-o", "wide"],
+        "backups.json": ["backup", "status", "-o", "json"],
         "fences.txt": ["fence", "history"],
         "job-history.txt": ["job", "history", "job"],
     }

@@ -8,6 +8,7 @@ from enum import Enum, auto
 from campaign import (
     agents,
     archive,
+    backups,
     blackout,
     claims,
     deployments,
@@ -104,6 +105,8 @@ OPERATIONS = [
     Operation("major-upgrade", upgrade.major_upgrade, Use.ALONE, ["postgres"]),
     Operation("switchover-with-hung-archive", archive.switchover_with_hung_archive, Use.ALONE, ["postgres"]),
     Operation("crash-with-hung-archive", archive.crash_with_hung_archive, Use.ALONE, ["postgres"]),
+    Operation("store-down", backups.store_down, Use.FIRST),
+    Operation("store-hung", backups.store_hung, Use.FIRST),
     Operation("lost-client", locks.lose_client_with_locks, Use.ALONE, SQL),
     Operation("full-connections", statements.fill_connections, Use.FIRST, ENGINES),
     Operation("waiting-commits", statements.fill_with_waiting_commits, Use.FIRST, SQL),
@@ -125,6 +128,8 @@ PAIRS = [
     "route-keys+crash",
     "stuck-replay+crash",
     "kill-agents+crash",
+    "store-down:postgres+crash",
+    "store-hung:postgres+switchover",
     "crash+restore",
     "pg-promote+crash",
     "maintain-standby:mariadb+crash",
@@ -149,6 +154,17 @@ class Plan:
     def upgrades(self) -> bool:
         """Whether the round is a major upgrade of PostgreSQL."""
         return self.operations[0].run is upgrade.major_upgrade
+
+    @property
+    def needs_own_archive(self) -> bool:
+        """Whether PostgreSQL must have its own `archive_command` instead of the backup repository."""
+        hangs = (archive.switchover_with_hung_archive, archive.crash_with_hung_archive)
+        return self.takes_backup or self.upgrades or self.operations[0].run in hangs
+
+    @property
+    def needs_store(self) -> bool:
+        """Whether the round is an outage of the backup store."""
+        return self.operations[0].run in (backups.store_down, backups.store_hung)
 
     def __str__(self) -> str:
         first, *others = (operation.name for operation in self.operations)

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 KINDS = (
     *("loss", "delay", "overlap", "token", "duplicate", "outage", "redundancy", "failover", "silent"),
     *("pinned", "min-ready", "near", "failback", "claim", "certificate", "prune"),
-    *("restart", "interruption", "route", "hang", "archive", "lock"),
+    *("restart", "interruption", "route", "hang", "archive", "lock", "backup"),
 )
 
 

@@ -18,6 +18,7 @@ from campaign.sessions import SessionError
 from campaign.story import Story
 from campaign.visitor import Visitor
 from campaign.writer import Writer
+from s3_store import S3Store
 
 POLL_INTERVAL = 1.0
 # Seconds for the first start of the workload, which creates and copies three databases at once.
@@ -29,15 +30,26 @@ OUTPUT_LIMIT = 600
 class World:
     """The state that the operations, the runbooks and the assertions share."""
 
-    def __init__(self, site: Site, story: Story, logical_bin: str | None, old_bin: str | None) -> None:
+    def __init__(
+        self,
+        site: Site,
+        story: Story,
+        store: S3Store | None,
+        logical_bin: str | None,
+        old_bin: str | None,
+        has_own_archive: bool,
+    ) -> None:
         """With `logical_bin`, PostgreSQL runs these programs and has a consumer of a failover slot.
 
-        Otherwise it runs version 15: the programs in `old_bin`, or else Debian's.
+        Otherwise it runs version 15: the programs in `old_bin`, or else Debian's. `store` receives the backups,
+        except those of PostgreSQL with `has_own_archive`.
         """
         self.site = site
         self.story = story
         self.fences = FenceDevices(site, story)
-        databases = (Postgres(site, logical_bin, old_bin), MariaDb(site), Redis(site))
+        self.store = store
+        self.postgres = Postgres(site, bool(store) and not has_own_archive, logical_bin, old_bin)
+        databases = (self.postgres, MariaDb(site, bool(store)), Redis(site, bool(store)))
         self.databases: dict[str, Database] = {each.name: each for each in databases}
         self.writers = {name: Writer(database, story) for name, database in self.databases.items()}
         self.consumer = Consumer(databases[0], self.writers["postgres"], story) if logical_bin else None
@@ -55,6 +67,8 @@ class World:
         """Starts the workload and its clients, and takes the first backup."""
         self.site.run("secret", "create", "password", input=PASSWORD)
         self.site.run("secret", "create", "replication", input=PASSWORD)
+        if self.store:
+            self.store.enable(self.site, self.site.dir / "site.kit", "--detach")
         self.fences.register()
         self.repeat(self.fences.serve, 0.2)
         self.visitor.prepare()

@@ -2,6 +2,7 @@
 
 import contextlib
 import itertools
+import math
 import time
 
 from campaign.databases import Database
@@ -30,6 +31,8 @@ class Writer:
         self.attempted = self.admitted = 0
         # Cleared while the driver's manual page gives no guarantee. Such writes are not recorded.
         self.is_protected = True
+        # The wall-clock time of each acknowledgement.
+        self._times: dict[int, float] = {}
         self._database = database
         self._story = story
         self._entries = itertools.cycle(database.site.nodes)
@@ -53,6 +56,7 @@ class Writer:
             self.close()
             return RETRY_INTERVAL
         if was_protected and self.is_protected:
+            self._times[number] = time.time()
             self.acknowledged.append(number)
         if self.failures:
             gap = time.monotonic() - self.last_success
@@ -74,9 +78,13 @@ class Writer:
         self._may_lose_up_to = max(self.acknowledged, default=0)
         self.admitted = self.attempted
 
-    def verify(self) -> bool:
+    def acknowledged_by(self, until: float) -> list[int]:
+        """Returns the numbers that were acknowledged up to a wall-clock time."""
+        return [number for number in list(self.acknowledged) if self._times[number] <= until]
+
+    def verify(self, until: float = math.inf) -> bool:
         """Compares the primary's data with the acknowledged writes. Returns false if the data cannot be read."""
-        expected = list(self.acknowledged)
+        expected = self.acknowledged_by(until)
         for entry in self._database.site.nodes:
             if entry.is_on and not entry.is_cut:
                 with (

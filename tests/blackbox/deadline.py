@@ -18,7 +18,10 @@ MARGIN = 1.5
 OMITTED = "omitted for the deadline"
 # These start many large programs, whose health checks time out if two such files compete for the CPU. With
 # `--dist loadgroup`, one worker runs them in sequence.
-CPU_BOUND = {f"test_{name}.py" for name in ("browser", "campaign", "clustered_systems", "secret_leaks", "shop")}
+CPU_BOUND = {
+    f"test_{name}.py"
+    for name in ("backup_roles", "backups", "browser", "campaign", "clustered_systems", "secret_leaks", "shop")
+}
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

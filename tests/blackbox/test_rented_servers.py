@@ -11,6 +11,7 @@ import re
 import shlex
 import shutil
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
 
 import pytest
 
@@ -18,14 +19,16 @@ from acme_ca import Ca
 from cluster import Cluster, run
 from package_hosts import PackageHosts
 from routes import fetch
+from s3_store import S3Store
 from ssh_hosts import MIRRORED, build_package, debian_hosts, mirror
 from support import REPOSITORY, background, require_tool, wait_for
 from systemd_host import DIRECTORY, TAG, hosts, shell
 
 PAGE = (REPOSITORY / "docs/tutorials/rented-servers.md").read_text()
 BLOCKS = re.findall(r"^```(\w*)\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
-assert [kind for kind, _ in BLOCKS] == ["", "sh", "sh", "toml", "sh", "console"], "a block would not be counted"
-RECORDS, FORM, SETTINGS, FILE, APPLY, CONSOLE = (text for _, text in BLOCKS)
+KINDS = ["", "sh", "sh", "toml", "sh", "console", "sh", "sh", "sh"]
+assert [kind for kind, _ in BLOCKS] == KINDS, "a block would not be counted"
+RECORDS, FORM, SETTINGS, FILE, APPLY, CONSOLE, ENABLE, RESTORE, FINISH = (text for _, text in BLOCKS)
 SHOW, *SHOWN = CONSOLE.removeprefix("$ ").splitlines()
 IMAGE = re.search(r'image = "(.*)"', FILE)[1]
 UFW = re.search(r"```sh\n(.*?)```", (REPOSITORY / "docs/how-to/hosts.md").read_text(), re.DOTALL)[1]
@@ -64,9 +67,22 @@ def is_ready(shown):
     return set(SHOWN) - {"..."} <= set(shown.splitlines())
 
 
-def test_the_page_has_at_most_eight_commands_and_forty_lines_of_a_valid_file():
+def enable(store, ca_file):
+    """The page's command for this store. The key is in variables, because there is no terminal."""
+    key = " ".join(f"{name}={value}" for name, value in store.key.environment.items())
+    return key + " command " + re.sub(r"https://\S+", f"{store.url} --ca-file {ca_file} --yes", ENABLE)
+
+
+def restore_to_now():
+    """The page's commands that return to this moment, with their confirmations."""
+    commands = re.sub(r"'.*'", f"'{datetime.now(UTC):%F %T.%f}"[:-3] + "+00'", RESTORE) + FINISH
+    return commands.replace("musterctl", "command musterctl --yes")
+
+
+def test_the_page_has_eight_commands_and_three_for_backups_and_forty_lines_of_a_valid_file():
     commands = [*(FORM + SETTINGS + APPLY).splitlines(), SHOW, *(line for line in SHOWN if line.startswith("$"))]
     assert len(commands) <= 8
+    assert len((ENABLE + RESTORE + FINISH).splitlines()) == 3
     assert not re.search(r";|&&|\|\|", "".join(commands))
     assert len(FILE.splitlines()) <= 40
     assert (REPOSITORY / "deploy/examples/container-site.toml").read_text().split("\n", 1)[1] == FILE
@@ -74,20 +90,32 @@ def test_the_page_has_at_most_eight_commands_and_forty_lines_of_a_valid_file():
         cluster.run("service", "validate", "-f", "-", input=FILE)
 
 
-def test_the_site_gets_a_certificate_and_reaches_its_database():
+def test_the_site_gets_a_certificate_and_reaches_its_database_also_after_a_restore():
     program = f"[service.task.exec]\ncommand = {json.dumps(['/usr/bin/python3', '-c', STAND_IN])}\n"
     file = re.sub(r"\[service.task.container]\nimage.*\nports.*\n", lambda _: program, for_debian_12(FILE))
     file = file.replace("10.74.20.0", "10.0.0.0").replace("host.muster.internal", "127.0.0.1")
-    programs = ["/usr/lib/postgresql/15/bin/postgres", "/usr/bin/python3"]
-    with PackageHosts(3, programs) as cluster, Ca(cluster, cluster.nodes[0]) as ca:
+    programs = ["/usr/lib/postgresql/15/bin/postgres", "/usr/bin/python3", "pgbackrest", "restic"]
+    with PackageHosts(3, programs) as cluster, Ca(cluster, cluster.nodes[0]) as ca, S3Store.of(cluster) as store:
 
         def role(host):
             return fetch(cluster, host.ip, "www.example.com", tls=ca.tls).body
 
         first = cluster.nodes[0]
-        first.shell(TYPED_SETTINGS + save(file) + APPLY)
+        settings = re.sub("(?=musterctl secret create db-password)", "tee password | ", TYPED_SETTINGS)
+        first.shell(settings + save(file) + APPLY)
         wait_for(lambda: all(role(host) == b"site\n" for host in cluster.nodes), "all servers to serve the site")
         wait_for(lambda: is_ready(first.shell(SHOW)), "the database to be ready for a failover")
+
+        def sql(statement):
+            return first.shell(f"PGPASSWORD=$(cat password) psql -XAtc '{statement}' -h 127.0.0.1 -p 15432 site site")
+
+        sql("CREATE TABLE categories AS SELECT 1")
+        first.shell(enable(store, store.ca_file))
+        restore = restore_to_now()
+        sql("DROP TABLE categories")
+        first.shell(restore)
+        assert wait_for(lambda: sql("TABLE categories"), "the restored table") == "1\n"
+        wait_for(lambda: role(first) == b"site\n", "the site to reach the restored database")
 
 
 def outside(host, *command):
@@ -106,6 +134,15 @@ def build_image(directory):
     run("sh", "-ec", f"cd {DIRECTORY}/base-trixie; cp -a --parents {libraries} {root}")
     run("tar", "-C", root, "-cf", directory / "image.tar", ".")
     return directory / "image.tar"
+
+
+def import_image(image):
+    """Replaces the registry, as soon as the servers have Docker."""
+    settings = "-c 'USER 65534' -c 'ENV LISTEN_ADDR=0.0.0.0:8080' -c 'CMD [\"/usr/bin/miniflux\"]'"
+    for host in SERVERS:
+        wait_for(lambda host=host: shell("docker version", host), "Docker", timeout=600, interval=3)
+        shutil.copy(image, DIRECTORY / host / "root")
+        shell(f"docker import {settings} image.tar {IMAGE}; docker tag {IMAGE} {IMAGE}-next", host)
 
 
 def rent_servers(operator, package):
@@ -213,9 +250,44 @@ def maintain(package):
     shell("systemctl unmask haproxy; systemctl start haproxy; systemctl is-active haproxy; systemctl stop haproxy")
 
 
+def back_up_and_undo_a_mistake(store):
+    """Returns the kit, once the restored database has a backup."""
+    shutil.copy(store.ca_file, DIRECTORY / CLIENT / "srv/store.crt")
+    follow(enable(store, "/srv/store.crt"))
+    wait_until_whole("before")
+    restore = restore_to_now()
+    categories(options="""-d '{"title": "mistake"}'""")
+    follow(restore)
+    wait_until_whole("before")
+    assert "mistake" not in categories()
+    status = "musterctl -o json backup status"
+    wait_for(lambda: json.loads(follow(status))["services"][0]["condition"] == "ok", "a backup", 240, interval=5)
+    return (DIRECTORY / CLIENT / "home/admin/site.kit").read_text()
+
+
+def rebuild(store, kit, image):
+    """Restores the site on new servers. The CA is gone, so the certificate must come from the backup."""
+    store.move(f"/run/netns/{TAG}-{CLIENT}")
+    (DIRECTORY / CLIENT / "home/admin/site.kit").write_text(kit)
+    with ThreadPoolExecutor() as pool:
+        pool.submit(import_image, image)
+        follow(re.sub(r"--with \S+", "--restore site.kit --yes", FORM))
+    for server in SERVERS:
+        listed = wait_for(lambda server=server: categories(server, "-k -w '%{certs}'"), f"{server} to serve the site")
+        assert ['"before"' in listed, "mistake" in listed, "Pebble" in listed] == [True, False, True]
+    assert_only_the_site_is_public()
+
+
+@pytest.fixture
+def kept():
+    """Holds resources that outlive the hosts."""
+    with contextlib.ExitStack() as stack:
+        yield stack
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("suite", ["bookworm", "trixie"])
-def test_the_page_leads_to_a_site_that_survives_a_power_cut_and_a_reboot(suite, tmp_path, monkeypatch):
+def test_the_page_leads_to_a_site_that_survives_a_power_cut_a_reboot_and_its_loss(suite, tmp_path, monkeypatch, kept):
     monkeypatch.setenv("HOSTS_SUITE", suite)
     monkeypatch.setenv("HOSTS_ENGINE", "1")
     package, image = build_package(tmp_path), build_image(tmp_path)
@@ -224,10 +296,7 @@ def test_the_page_leads_to_a_site_that_survives_a_power_cut_and_a_reboot(suite, 
         rent_servers(operator, package)
         follow(FORM)
         stack.enter_context(certificate_authority(tmp_path))
-        settings = "-c 'USER 65534' -c 'ENV LISTEN_ADDR=0.0.0.0:8080' -c 'CMD [\"/usr/bin/miniflux\"]'"
-        for host in SERVERS:
-            shutil.copy(image, DIRECTORY / host / "root")
-            shell(f"docker import {settings} image.tar {IMAGE}; docker tag {IMAGE} {IMAGE}-next", host)
+        import_image(image)
         follow(TYPED_SETTINGS + save(file) + APPLY)
         wait_until_whole()
         categories(options="""-d '{"title": "before"}'""")
@@ -252,3 +321,10 @@ def test_the_page_leads_to_a_site_that_survives_a_power_cut_and_a_reboot(suite, 
             finally:
                 shell("touch stop", CLIENT)
             assert "OK" in requests.result()
+
+        store = kept.enter_context(S3Store(CLIENT_IP, f"/run/netns/{TAG}-{CLIENT}"))
+        kit = back_up_and_undo_a_mistake(store)
+
+    with debian_hosts([*SERVERS, CLIENT], f"{MIRRORED} {docker} ufw") as operator:
+        rent_servers(operator, package)
+        rebuild(store, kit, image)

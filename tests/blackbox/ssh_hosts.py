@@ -17,7 +17,10 @@ from systemd_host import DIRECTORY, LIMIT, TAG, booted, hosts, shell
 LIGHT_HOST = """set -e
 hostname "$1"
 mount -t tmpfs tmpfs /run
-mount -t tmpfs -o size=4G tmpfs /var/lib
+cp /var/lib/dpkg/status /run/status
+mount -t tmpfs -o size=4G,mode=755 tmpfs /var/lib
+install -D /run/status /var/lib/dpkg/status
+! id postgres || install -d -o postgres /var/lib/postgresql
 mount -t tmpfs tmpfs /usr/local/sbin
 mkdir -p /run/sshd /run/systemd/system /run/etc /run/etc.work
 mount -t overlay -o lowerdir=/etc,upperdir=/run/etc,workdir=/run/etc.work overlay /etc
@@ -31,13 +34,14 @@ until [ -e /run/enabled ]; do sleep 0.1; done
 SYSTEMCTL = """#!/bin/sh
 case $* in
 --version) echo systemd 252 ;;
-list-unit-files*) [ ! -e /run/enabled ] || echo muster.service enabled ;;
+list-unit-files*) [ ! -e /run/enabled ] || echo muster.service enabled; cat /run/masked ;;
+"--quiet mask "*) echo "$3 masked" >>/run/masked ;;
 enable*muster.service*) : >/run/enabled ;;
 *) exit 1 ;;
 esac
 """
 # The packages that the mirror of the hosts with systemd has, with their dependencies.
-MIRRORED = "haproxy ca-certificates postgresql wireguard-tools wireguard-go"
+MIRRORED = "haproxy ca-certificates postgresql pgbackrest restic wireguard-tools wireguard-go"
 
 
 class Operator:
@@ -45,6 +49,7 @@ class Operator:
 
     def __init__(self, home: Path, namespace: str, user: str) -> None:
         self.home, self.namespace = home, namespace
+        self.variables: dict[str, str] = {}
         self.key, self.known_hosts, self.commands = home / "key", home / "known_hosts", home / "ssh.commands"
         run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", self.key)
         settings = f"User {user}\nIdentityFile {self.key}\nUserKnownHostsFile {self.known_hosts}\n"
@@ -71,17 +76,17 @@ class Operator:
 
     def run(self, *arguments: str | Path, input: str = "", status: int = 0) -> subprocess.CompletedProcess[str]:
         """Runs musterctl, which must exit with this status."""
-        command = self.command(*arguments)
-        done = subprocess.run(command, input=input, capture_output=True, text=True, env=environment(), timeout=LIMIT)
+        command, variables = self.command(*arguments), {**environment(), **self.variables}
+        done = subprocess.run(command, input=input, capture_output=True, text=True, env=variables, timeout=LIMIT)
         assert done.returncode == status, f"{arguments} exited with {done.returncode}:\n{done.stdout}{done.stderr}"
         return done
 
 
 @contextmanager
-def light_hosts() -> Iterator[Operator]:
-    """Runs h1 and h2 at 10.0.0.1 and 10.0.0.2, with Muster installed and a script in place of systemd.
+def light_hosts(names: tuple[str, str] = ("h1", "h2")) -> Iterator[Operator]:
+    """Runs two hosts at 10.0.0.1 and 10.0.0.2, with Muster, this machine's packages and a script in place of systemd.
 
-    The operator is on the network of h1, and has yet to trust the key of both hosts, `host_key.pub`.
+    The operator is on the network of the first, and has yet to trust the key of both hosts, `host_key.pub`.
     """
     if os.geteuid() != 0:
         missing("the hosts need root")
@@ -100,14 +105,14 @@ def light_hosts() -> Iterator[Operator]:
             run("ip", "netns", "add", namespace)
             stack.callback(run, "ip", "netns", "delete", namespace)
         run("ip", "-n", first, "link", "add", "eth0", "type", "veth", "peer", "name", "eth0", "netns", second)
-        for number, namespace in enumerate((first, second), 1):
+        for number, name, namespace in zip((1, 2), names, (first, second), strict=True):
             setting = f"address add 10.0.0.{number}/24 dev eth0\nlink set eth0 up\nlink set lo up\n"
             run("ip", "-n", namespace, "-batch", "-", input=setting)
-            unshare = ["unshare", "--uts", "--pid", "--mount-proc", "--kill-child"]
-            boot = ["sh", "-c", LIGHT_HOST, "init", f"h{number}", str(home), str(BIN_DIR)]
+            unshare = ["unshare", "--uts", "--ipc", "--pid", "--mount-proc", "--kill-child"]
+            boot = ["sh", "-c", LIGHT_HOST, "init", name, str(home), str(BIN_DIR)]
             command = ["ip", "netns", "exec", namespace, *unshare, *boot]
-            stack.enter_context(background(command, home / f"h{number}.log", env=environment()))
-        logs = [home / "h1.log", home / "h2.log"]
+            stack.enter_context(background(command, home / f"{name}.log", env=environment()))
+        logs = [home / f"{name}.log" for name in names]
         wait_for(lambda: all("Server listening" in log.read_text() for log in logs), "sshd")
         try:
             yield operator

@@ -98,7 +98,8 @@ def light_hosts(names: tuple[str, str] = ("h1", "h2")) -> Iterator[Operator]:
         operator = Operator(home, first, "root")
         run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", home / "host_key")
         settings = f"HostKey {home}/host_key\nAuthorizedKeysFile {operator.key}.pub\nStrictModes no\n"
-        (home / "sshd_config").write_text(settings)
+        # The login scripts of this machine must not run.
+        (home / "sshd_config").write_text(f"{settings}SetEnv HOME=/run\n")
         (home / "systemctl").write_text(SYSTEMCTL)
         (home / "systemctl").chmod(0o755)
         for namespace in (first, second):

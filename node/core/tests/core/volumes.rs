@@ -1,5 +1,7 @@
 //! Replicated volumes in `apply` and the scheduler: creation, failover and recovery.
 
+#[path = "volumes/backups.rs"]
+mod backups;
 #[path = "volumes/operations.rs"]
 mod operations;
 #[path = "volumes/probes.rs"]

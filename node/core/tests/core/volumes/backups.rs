@@ -14,7 +14,7 @@ use muster_core::volume::report::{Disk, Pool};
 use muster_core::volume::{CopyId, HostCommand, OperatorCommand, VolumeCommand, staging};
 
 use super::scene::{A, B, C, GIB, alone, assert_refused, data, degraded, git, in_sync, pool, running};
-use crate::world::{World, name, slot};
+use crate::world::{GUARD, World, name, slot};
 
 fn location() -> Location {
     Location { url: "/mnt/backups".to_owned(), ..Location::default() }
@@ -40,7 +40,14 @@ fn stage_files(world: &mut World) -> NodeId {
     let report = RepositoryCommand::Report { node, job: job.service.clone(), generation, report };
     world.must(Command::Repository(Box::new(report)));
     let why = StopCause::Finished(RunResult::new(RunOutcome::Succeeded, ""));
-    world.must(Command::Stopped(Stopped { slot: job, node, session, generation, guard_boot: None, why }));
+    world.must(Command::Stopped(Stopped {
+        slot: job,
+        node,
+        session,
+        generation,
+        guard_boot: Some(GUARD),
+        why,
+    }));
     node
 }
 

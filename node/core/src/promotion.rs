@@ -217,6 +217,8 @@ pub struct Context {
     pub resync_after_restart: bool,
     /// The member whose existing data is to be adopted.
     pub adopt: Option<MemberId>,
+    /// Whether that data is the result of a restore. Like a new database, it then opens only with its standbys.
+    pub adopts_restored: bool,
     /// The nodes of the declared read-only standbys, each with its delay.
     pub read_only: BTreeMap<NodeId, Duration>,
     /// Whether the service should run.

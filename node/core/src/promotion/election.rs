@@ -264,7 +264,7 @@ impl ReplicaSet {
         (member.synced, member.is_retiring, member.reinit) = (Some((member.report.copy, run)), false, 0);
         if !self.is_initialized() {
             // An adopted database must keep committing while its first standby is copied.
-            self.quorum = if context.adopt.is_some() {
+            self.quorum = if context.adopt.is_some() && !context.adopts_restored {
                 Quorum::alone(id)
             } else {
                 let members: BTreeSet<_> = context.hosts.keys().copied().collect();

@@ -68,6 +68,7 @@ impl State {
             replace_after: service.spec.replace_after,
             resync_after_restart: role.is_some_and(|role| role.resync_after_restart),
             adopt: adopted.and_then(|node| set.member_on(node)),
+            adopts_restored: self.restored_node(name, set).is_some(),
             read_only: read_only
                 .filter_map(|(name, delay)| Some((self.node_named(name.as_str())?.id, *delay)))
                 .collect(),

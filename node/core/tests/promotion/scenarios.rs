@@ -17,6 +17,8 @@ pub struct Scenario {
     /// Whether standbys sometimes receive records but cannot replay them.
     pub has_stuck_replays: bool,
     pub adopts: bool,
+    /// Whether the adopted data is the result of a restore.
+    pub adopts_restored: bool,
     /// Whether the faults begin before the first primary is open.
     pub disturbs_bootstrap: bool,
     /// Each is equally likely.
@@ -57,6 +59,7 @@ pub const FAILOVERS: Scenario = Scenario {
     is_volatile: false,
     has_stuck_replays: false,
     adopts: false,
+    adopts_restored: false,
     disturbs_bootstrap: false,
     faults: &[KillPrimary],
 };
@@ -203,6 +206,7 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario { name: "mixed-go-on", when_alone: WhenAlone::GoOn, ..MIXED },
     Scenario { name: "mixed-volatile", is_volatile: true, ..MIXED },
     Scenario { name: "mixed-adopted", adopts: true, ..MIXED },
+    Scenario { name: "mixed-restored", adopts: true, adopts_restored: true, ..MIXED },
     READ_ONLY,
     KINDS,
     REGIONS,

@@ -185,6 +185,7 @@ impl World {
             policy: self.policy,
             replace_after: REPLACE_AFTER,
             resync_after_restart: self.scenario.is_volatile && !self.has(Flaw::UndeclaredVolatility),
+            adopts_restored: self.scenario.adopts_restored,
             adopt: (self.scenario.adopts && !self.set.is_initialized()).then_some(0),
             read_only: self
                 .read_only

@@ -79,7 +79,14 @@ impl Operations {
         };
         plan(state)?;
         let access = given.state_access(&location, &probe::cluster_id(state)?);
+        let fetch = Request::FetchState { access: access.clone() };
         self.probe_all_hosts(context, state, access, request.store).await?;
+        // A new state would hide the earlier one, which alone knows the lineages there and their key.
+        let is_replaced =
+            state.data_backups.repository.as_ref().is_some_and(|it| !it.is_same(&location, &recipient));
+        if is_replaced && self.use_store(context, &fetch).await.is_ok() {
+            return Err(cannot_enable("that path has earlier backups of this cluster; use another path"));
+        }
         let url = location.url.clone();
         if request.check_only {
             let message = format!("every host can use {url}");

@@ -227,7 +227,7 @@ problem_kinds! {
         Step("correct the cause and repeat 'musterctl service restore', or remove the service");
     /// The data that a restore or its rollback has replaced still takes space.
     RESTORE_KEEPS_DATA = "restore_keeps_data": Host, Advice, None,
-        Step("delete it with 'musterctl service restore SERVICE --finish'");
+        Step("check the data in use, and then delete the other with 'musterctl service restore SERVICE --finish'");
     /// A disaster recovery is not finished, so nothing is placed.
     RESTORE_PENDING = "restore_pending": Host, Critical, Some(LostQuorum), InMessage;
     /// During a recovery, a host runs an instance that the recovered state does not place there.

@@ -202,35 +202,32 @@ impl State {
 
     fn judge_lineage(&self, lineage: &Lineage, now: Timestamp) -> Verdict {
         let name = &lineage.spec.name;
-        let [backup_job, test_job] = [JobKind::Backup, JobKind::Test].map(|kind| kind.job_name(name));
-        // The data of a stopped service does not change.
+        let backup_job = JobKind::Backup.job_name(name);
+        // A stopped PostgreSQL has archived its WAL. Other data may have changed between its last backup and its stop.
+        let is_continuous = lineage.spec.backup_method() == Some(Method::Postgres);
         let is_running = self.services.get(name).is_some_and(|service| service.wanted);
-        let is_overdue = |job: &ServiceName, due: Timestamp| {
-            let has_begun = self.job(job).and_then(|job| job.current()?.open_attempt()).is_some();
-            now.since(due) > if has_begun { RUN_TIME } else { START_TIME }
-        };
         let explain = |job: &ServiceName| format!("see 'musterctl job history {job}'");
         if let Some(cause) = self.job_failure(lineage, JobKind::Backup, lineage.backup_failure.as_ref()) {
             return because(Condition::Failing, format!("the latest backup has failed: {cause}"));
         }
         let Some((backup, (_, until))) = lineage.backup.as_ref().zip(lineage.window) else {
-            return match is_running && is_overdue(&backup_job, lineage.since) {
+            return match self.is_overdue(&backup_job, lineage.since, now) {
                 true => because(
                     Condition::Stale,
-                    format!("it still has no backup; check that it runs, and {}", explain(&backup_job)),
+                    format!(
+                        "it still has no backup; check that it runs, restart it, and {}",
+                        explain(&backup_job)
+                    ),
                 ),
-                false => because(Condition::Pending, "waiting for the first backup"),
+                false => because(Condition::Pending, "waiting for the first backup of its present data"),
             };
         };
-        if let Some(obstacle) = lineage.test_obstacle.as_ref().filter(|_| lineage.test_failure.is_none()) {
-            return because(Condition::Untested, format!("the restore test cannot run: {obstacle}"));
-        } else if let Some(cause) = self.job_failure(lineage, JobKind::Test, lineage.test_failure.as_ref()) {
+        let obstacle = lineage.test_obstacle.as_ref().filter(|_| lineage.test_failure.is_none());
+        let failure = self.job_failure(lineage, JobKind::Test, lineage.test_failure.as_ref());
+        if let Some(cause) = failure.filter(|_| obstacle.is_none()) {
             return because(Condition::Failing, format!("the latest restore test has failed: {cause}"));
         }
-        if is_running
-            && lineage.spec.backup_method() == Some(Method::Postgres)
-            && now.since(until) > ARCHIVE_AGE
-        {
+        if is_running && is_continuous && now.since(until) > ARCHIVE_AGE {
             return because(
                 Condition::Stale,
                 format!(
@@ -238,8 +235,10 @@ impl State {
                     UtcTime(until.0)
                 ),
             );
-        } else if is_running
-            && self.first_tick_after(&backup_job, backup.time).is_some_and(|due| is_overdue(&backup_job, due))
+        } else if (is_running || !is_continuous)
+            && self
+                .first_tick_after(&backup_job, backup.time)
+                .is_some_and(|due| self.is_overdue(&backup_job, due, now))
         {
             return because(
                 Condition::Stale,
@@ -250,12 +249,31 @@ impl State {
                 ),
             );
         }
+        match obstacle {
+            Some(obstacle) => {
+                because(Condition::Untested, format!("the restore test cannot run: {obstacle}"))
+            }
+            None => self.judge_test(lineage, now),
+        }
+    }
+
+    fn is_overdue(&self, job: &ServiceName, due: Timestamp, now: Timestamp) -> bool {
+        let has_begun = self.job(job).and_then(|job| job.current()?.open_attempt()).is_some();
+        now.since(due) > if has_begun { RUN_TIME } else { START_TIME }
+    }
+
+    /// The condition of a lineage with a recent backup.
+    fn judge_test(&self, lineage: &Lineage, now: Timestamp) -> Verdict {
+        let test_job = JobKind::Test.job_name(&lineage.spec.name);
         let saved = self.data_backups.enabled().and_then(|it| it.state_saved);
         let untested_since =
             lineage.gaps.last().map(|(_, end)| *end).or(lineage.window.map(|(from, _)| from));
         let due = lineage.current_test().map(|test| test.time.plus(TEST_INTERVAL)).or(untested_since);
-        if due.is_some_and(|due| is_overdue(&test_job, due)) {
-            because(Condition::Untested, format!("its restore test is overdue; {}", explain(&test_job)))
+        if due.is_some_and(|due| self.is_overdue(&test_job, due, now)) {
+            because(
+                Condition::Untested,
+                format!("its restore test is overdue; see 'musterctl job history {test_job}'"),
+            )
         } else if lineage.current_test().is_none() {
             because(Condition::Pending, "waiting for the restore test")
         } else if !saved.is_some_and(|(revision, _)| lineage.is_in_state(revision)) {

@@ -154,6 +154,11 @@ impl DataBackups {
     pub fn lineage_at(&self, service: &ServiceName, to: Option<Timestamp>) -> Result<&Lineage, String> {
         let backed_up = || self.lineages_of(service).filter_map(|it| Some((it.as_ref(), it.window?.0)));
         let (_, oldest) = backed_up().next().ok_or("it has no backup; see 'musterctl backup status'")?;
+        // After a rollback, the latest lineage with a backup can be that of the abandoned data.
+        let present = self.lineages_of(service).next_back().filter(|_| to.is_none()).map(|it| &it.data);
+        if let Some((lineage, _)) = backed_up().rfind(|(it, _)| Some(&it.data) == present) {
+            return Ok(lineage);
+        }
         let time = to.unwrap_or(Timestamp(u64::MAX));
         let (lineage, _) = backed_up().rfind(|(_, from)| *from <= time).ok_or_else(|| {
             format!("its backups begin at {}; choose a later time", UtcTime(oldest.0.next_multiple_of(1000)))

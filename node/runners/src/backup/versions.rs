@@ -12,7 +12,7 @@ type Version = [u32; 3];
 
 const OLDEST_RESTIC: Version = [0, 14, 0];
 /// The time limit of a program that prints its version.
-const VERSION_TIME: Duration = Duration::from_secs(15);
+const VERSION_TIME: Duration = Duration::from_secs(40);
 
 /// Checks that this host's pgBackRest supports a major version of PostgreSQL. For versions after 18, only a backup shows that.
 ///

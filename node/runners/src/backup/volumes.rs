@@ -17,7 +17,8 @@ pub(crate) async fn run(order: &JobOrder, progress: &Progress) -> Result<JobOutc
         return Err(Error::Failed(format!("the service {} has no volumes", order.service)));
     };
     let restic = Restic::new(&order.access)?;
-    let restorer = |id| Restorer { restic: &restic, staging: Staging::new(data, &order.service, id), progress };
+    let restorer =
+        |id| Restorer { restic: &restic, staging: Staging::new(data, &order.service, id), progress };
     match &order.work {
         Work::Backup { keep, tested, .. } => {
             // The snapshots were taken just before this program started.
@@ -84,9 +85,13 @@ impl Restorer<'_> {
     }
 
     /// Runs a step on another thread, because it may visit every file.
-    async fn on_disk(&self, step: impl FnOnce(&Staging) -> Result<(), VolumeError> + Send + 'static) -> Result<(), Error> {
+    async fn on_disk(
+        &self,
+        step: impl FnOnce(&Staging) -> Result<(), VolumeError> + Send + 'static,
+    ) -> Result<(), Error> {
         let staging = self.staging.clone();
-        let ended = tokio::task::spawn_blocking(move || step(&staging).map_err(|error| error.to_string())).await;
+        let ended =
+            tokio::task::spawn_blocking(move || step(&staging).map_err(|error| error.to_string())).await;
         ended.unwrap_or_else(|error| Err(error.to_string())).map_err(Error::Failed)
     }
 }

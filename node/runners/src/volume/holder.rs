@@ -90,7 +90,8 @@ impl Order {
         let service = &self.volume.service;
         if let Some(job) = &self.snapshot_for {
             let intact = |(_, resource): (Record, Resource)| {
-                let is_restoring = self.volume_in(&resource).is_ok_and(|it| it.is_restoring || !it.is_formatted);
+                let is_restoring =
+                    self.volume_in(&resource).is_ok_and(|it| it.is_restoring || !it.is_formatted);
                 if is_restoring { Err("the volume is being restored".to_owned()) } else { Ok(resource) }
             };
             let resource = repeat(said, || Ok(find_copy(service)?.and_then(intact)))?;

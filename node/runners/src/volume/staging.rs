@@ -34,7 +34,10 @@ pub(crate) struct Staging {
 
 impl Staging {
     pub fn new(data: &VolumeData, service: &str, id: &str) -> Self {
-        Self { path: Path::new(&staging::root(&data.pool)).join(staging::entry(service, id)), data: data.clone() }
+        Self {
+            path: Path::new(&staging::root(&data.pool)).join(staging::entry(service, id)),
+            data: data.clone(),
+        }
     }
 
     /// Creates the directory, which only root can enter.
@@ -92,7 +95,9 @@ impl Staging {
     pub fn complete(&self, time: Timestamp) -> Result<(), VolumeError> {
         let flush = || disk::write_out(File::open(&self.path)?);
         let recorded = flush().and_then(|()| fs::write(self.path.join(COMPLETE), time.0.to_string()));
-        recorded.and_then(|()| flush()).map_err(VolumeError::io(format_args!("cannot write {}", self.path.display())))
+        recorded
+            .and_then(|()| flush())
+            .map_err(VolumeError::io(format_args!("cannot write {}", self.path.display())))
     }
 
     /// The time that [`Self::complete`] has recorded.
@@ -103,7 +108,8 @@ impl Staging {
 
 /// Turns the zeros in the files below a directory into holes. It skips programs, which would lose their capabilities.
 fn make_sparse(directory: &Path) -> io::Result<()> {
-    let (mut pending, mut block, zeros) = (vec![directory.to_owned()], vec![0; HOLE_BYTES], vec![0; HOLE_BYTES]);
+    let (mut pending, mut block, zeros) =
+        (vec![directory.to_owned()], vec![0; HOLE_BYTES], vec![0; HOLE_BYTES]);
     let unit = u64::try_from(HOLE_BYTES).unwrap_or(u64::MAX);
     while let Some(directory) = pending.pop() {
         for entry in fs::read_dir(directory)? {
@@ -116,7 +122,12 @@ fn make_sparse(directory: &Path) -> io::Result<()> {
                 for offset in (0..=found.len() - unit).step_by(HOLE_BYTES) {
                     file.read_exact_at(&mut block, offset)?;
                     if block == zeros {
-                        rustix::fs::fallocate(&file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, unit)?;
+                        rustix::fs::fallocate(
+                            &file,
+                            FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,
+                            offset,
+                            unit,
+                        )?;
                     }
                 }
                 file.set_modified(found.modified()?)?;

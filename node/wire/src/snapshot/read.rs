@@ -15,6 +15,7 @@ use super::{STATE_VERSION, SnapshotError, control};
 use crate::audit::audit_from_proto;
 use crate::error::{DecodeError, required};
 use crate::node::{cluster_id_from_bytes, timing_from_proto, token_from_proto};
+use crate::repository;
 use crate::secret::{secret_from_proto, secret_key_from_proto};
 use crate::trust::{authority_from_proto, user_from_proto};
 
@@ -187,6 +188,7 @@ impl StateReader {
     }
 
     /// Inserts a record into its table. Returns false if it was already present.
+    #[expect(clippy::too_many_lines, reason = "one arm for each kind of record")]
     fn insert(&mut self, record: Record) -> Result<bool, DecodeError> {
         let state = &mut self.state;
         Ok(match record {
@@ -257,7 +259,7 @@ impl StateReader {
             Record::Hook(hook) => control::read_hook(state, hook)?,
             Record::Volume(record) => crate::volume::stored::read(&mut state.volumes, record)?,
             Record::Ingress(record) => crate::ingress::read(&mut state.ingress, record)?,
-            Record::Repository(record) => crate::repository::stored::read(&mut state.data_backups, record)?,
+            Record::Repository(record) => repository::stored::read(&mut state.data_backups, record)?,
         })
     }
 }

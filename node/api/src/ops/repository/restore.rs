@@ -156,6 +156,12 @@ fn plan(
     copy: Option<&ServiceName>,
     start: &v1::StartServiceRestore,
 ) -> Result<RestoreRequest, String> {
+    // A rehearsal copy of a cluster has no repository, so it repeats a failed restore from the same source.
+    let last = state.data_backups.restores.get(name).filter(|it| it.lacks_data && !it.source.is_foreign);
+    if let (Some(last), None, None) = (last, copy, &state.data_backups.repository) {
+        let (source, to) = (last.source.clone(), start.to_ms.map(Timestamp));
+        return Ok(RestoreRequest::Start { source, to, accept_loss: start.accept_loss, copy: None });
+    }
     let (backups, location) = match (foreign, &state.data_backups.repository) {
         (Some(foreign), _) => (&foreign.backups, foreign.location.clone()),
         (None, Some(own)) => (&state.data_backups, own.location.clone()),

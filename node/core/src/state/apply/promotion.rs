@@ -115,6 +115,13 @@ impl State {
         }
     }
 
+    /// A report without the fields of feature levels from 16 on that are not active.
+    fn storable_report(&self, report: &Report) -> Report {
+        let log_bound = report.log_bound.filter(|_| self.has_features(features::LEVEL_16_LOG_BOUNDS));
+        let archive = report.archive.clone().filter(|_| self.has_features(features::LEVEL_17_REPOSITORY));
+        Report { log_bound, archive, ..report.clone() }
+    }
+
     pub(super) fn change_promotion(
         &mut self,
         name: &ServiceName,
@@ -136,16 +143,7 @@ impl State {
                     if member_on(node)? != member || !set.accepts_reports(context, member, generation) {
                         return Err(format!("the report of instance {member} is from an earlier placement"));
                     }
-                    let log_bound =
-                        report.log_bound.filter(|_| state.has_features(features::LEVEL_16_LOG_BOUNDS));
-                    let archive =
-                        report.archive.clone().filter(|_| state.has_features(features::LEVEL_17_REPOSITORY));
-                    set.record(
-                        context,
-                        member,
-                        generation,
-                        Report { log_bound, archive, ..(**report).clone() },
-                    );
+                    set.record(context, member, generation, state.storable_report(report));
                 }
                 PromotionCommand::PrimaryExited { node, timeline, guard_boot } => {
                     let session = set.primary().and_then(|primary| state.sessions.get(&primary.session));

@@ -380,7 +380,7 @@ impl State {
 
     /// V10. A rehearsal copy has none of the hosts, so its volumes start empty.
     pub(super) fn distrust_volumes(&mut self, is_copy: bool) {
-        let Volumes { sets, parked, .. } = std::mem::take(&mut self.volumes);
+        let Volumes { sets, parked, imports, .. } = std::mem::take(&mut self.volumes);
         if is_copy {
             for service in self.services.clone().values() {
                 self.declare_volumes(&service.spec);
@@ -391,6 +391,12 @@ impl State {
             Arc::make_mut(&mut set).distrust::<Sound>(self.now);
             (service, set)
         };
+        // Restored volumes that have no copies yet would be created empty without their imports.
+        let is_awaited = |service: &ServiceName| {
+            self.data_backups.restores.contains_key(service)
+                && sets.get(service).is_some_and(|set| set.copies.is_empty())
+        };
+        self.volumes.imports = imports.into_iter().filter(|(id, _)| is_awaited(&id.service)).collect();
         self.volumes.sets = sets.into_iter().map(distrusted).collect();
         self.volumes.parked = parked.into_iter().map(distrusted).collect();
     }

@@ -76,7 +76,13 @@ impl Host {
             mark: 0,
             kept: None,
         };
-        Provision { pool, copies: vec![resource], retired: Vec::new(), discarded: Vec::new(), discarded_staging: Vec::new() }
+        Provision {
+            pool,
+            copies: vec![resource],
+            retired: Vec::new(),
+            discarded: Vec::new(),
+            discarded_staging: Vec::new(),
+        }
     }
 
     /// Returns the numbers of sectors written to the disk and of flushes that it has completed.

@@ -47,10 +47,11 @@ impl State {
             if is_new && !self.begin_lineage(&spec, data) {
                 continue;
             }
-            // PostgreSQL reads `archive_mode` only at its start.
+            // PostgreSQL reads `archive_mode` only at its start. A restart would resume an update that has failed.
             let runs =
                 || self.slots_of(name).flat_map(|(_, slot)| &slot.placements).any(|it| it.session.is_some());
-            if known.is_none() && spec.postgres().is_some() && runs() {
+            let is_paused = self.services.get(name).is_some_and(|service| service.is_paused());
+            if known.is_none() && spec.postgres().is_some() && runs() && !is_paused {
                 let _is_no_job = self.restart_service(name, events);
             }
             let has_changed = self.data_backups.open_lineage(name).is_some_and(|it| it.spec != spec);

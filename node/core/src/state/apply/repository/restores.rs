@@ -106,6 +106,7 @@ impl State {
         if let Some(last) = last {
             restore.discarded.clone_from(&last.discarded);
             restore.lacks_data |= last.lacks_data;
+            restore.is_copy |= last.lacks_data && last.is_copy;
             restore.starts_service |= last.lacks_data && last.starts_service;
         }
         self.data_backups.restores.insert(name.clone(), Arc::new(restore));
@@ -139,7 +140,11 @@ impl State {
             Some(stage) if stage.is_running() => Err(format!(
                 "a restore is in progress; wait for it, or cancel it with 'musterctl service restore {name} --rollback'"
             )),
-            Some(stage) if stage.keeps_data() => Err(format!(
+            Some(RestoreStage::Restored) => Err(format!(
+                "it keeps its data from before its last restore; if that restore was wrong, run 'musterctl service restore \
+                 {name} --rollback' first; then delete the unused data with --finish"
+            )),
+            Some(RestoreStage::RolledBack) => Err(format!(
                 "it keeps unused data of its last restore; delete that with 'musterctl service restore {name} --finish'"
             )),
             Some(_) | None => Ok(()),
@@ -189,9 +194,9 @@ impl State {
             return Err(format!("{} is in the future; check the time zone, or omit --to", UtcTime(to.0)));
         }
         // A gap at the end of the archive is not visible in its listing.
-        let lineage = self
-            .written_lineage(&source.path)
-            .filter(|it| !accept_loss && self.open_gap(&it.spec.name).is_some());
+        let has_gap = self.data_backups.gaps.values().any(|gap| gap.archive == source.path && !gap.is_closed);
+        let lineage =
+            self.data_backups.lineages.values().find(|it| it.path == source.path && has_gap && !accept_loss);
         match lineage.and_then(|it| it.window).filter(|_| to.is_none()) {
             Some((_, until)) => Err(format!(
                 "its WAL archive has a gap after {}; wait for the next backup, or add --accept-loss",

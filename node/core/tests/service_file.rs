@@ -176,15 +176,16 @@ fn every_key_is_read() {
         failback: Failback::Auto,
         rto: Some(Duration::from_secs(5)),
         rpo: None,
+        backup: Default::default(),
         placement: PlacementSpec {
             require: vec![one_of("disk", &["ssd"]), one_of("zone", &["a", "b"])],
             prefer: vec![Preference { label: one_of("zone", &["a"]), weight: 50 }],
             spread: Some("zone".to_owned()),
-            max_per_node: None,
-            portable_data: Vec::new(),
+
             with: vec![service("orders-cache")],
             apart: vec![service("reports-db")],
             after: vec![service("storage")],
+            ..PlacementSpec::default()
         },
         resources: Resources { cpu_millis: 500, memory_mib: 512 },
         ports: [6379].into(),

@@ -1,6 +1,8 @@
 //! Promotable services in the whole state: placement, sessions, drains, rollouts and records. The election rules themselves
 //! are simulated in the `promotion` test.
 
+#[path = "promotable/backups.rs"]
+mod backups;
 #[path = "promotable/deferred_close.rs"]
 mod deferred_close;
 #[path = "promotable/failback.rs"]
@@ -9,6 +11,8 @@ mod failback;
 mod probes;
 #[path = "promotable/read_only.rs"]
 mod read_only;
+#[path = "promotable/restores.rs"]
+mod restores;
 #[path = "promotable/slots.rs"]
 mod slots;
 #[path = "promotable/zones.rs"]
@@ -95,6 +99,7 @@ fn obey(world: &World, member: u64) -> Option<Command> {
         copy: member + 1,
         data,
         position: old.position,
+        archive: old.archive.clone(),
         ..Report::default()
     };
     let with = |activity, position| Report {

@@ -106,7 +106,7 @@ fn read_only_standbys_name_distinct_nodes_and_restart_nothing() {
 }
 
 #[test]
-fn an_rpo_needs_a_read_only_standby_without_a_delay() {
+fn an_rpo_for_the_archive_alone_needs_a_later_feature_level() {
     let with = |rpo: &str, delay: &str| {
         let keys =
             format!("rpo = '{rpo}'\nread_only_standby = [{{ node = 'db4', delay = '{delay}' }}]\nmode =");
@@ -115,11 +115,9 @@ fn an_rpo_needs_a_read_only_standby_without_a_delay() {
     let specs = with("5s", "0s").unwrap();
     assert_eq!(specs[0].features(), features::LEVEL_15_REGIONS);
     assert_eq!(read(&toml::to_string(&specs.iter().collect::<ServiceFile>()).unwrap()), Ok(specs));
-    for (rpo, delay, message) in [("5s", "1h", "rpo: applies only to"), ("500ms", "0s", "rpo: is too short")]
-    {
-        let error = with(rpo, delay).unwrap_err().to_string();
-        assert!(error.contains(message), "{error}");
-    }
+    assert_eq!(with("5s", "1h").unwrap()[0].features(), features::LEVEL_17_REPOSITORY);
+    let error = with("500ms", "0s").unwrap_err().to_string();
+    assert!(error.contains("rpo: is too short"), "{error}");
 }
 
 #[test]
@@ -144,4 +142,19 @@ fn an_unusable_promotable_service_is_refused_with_the_key() {
         let error = read(&file.replace(from, to)).unwrap_err().to_string();
         assert!(error.contains(message), "{to}: {error}");
     }
+}
+
+#[test]
+fn the_backup_key_round_trips_and_has_limits() {
+    let without_archive = POSTGRES.lines().filter(|line| !line.contains("_command")).collect::<Vec<_>>();
+    let with =
+        |value| read(&without_archive.join("\n").replace("mode =", &format!("backup = {value}\nmode =")));
+    for value in ["false", "{ schedule = '0 */6 * * *', keep = '30d' }"] {
+        let specs = with(value).unwrap();
+        assert_eq!(specs[0].features(), features::LEVEL_17_REPOSITORY);
+        assert_eq!(read(&toml::to_string(&specs.iter().collect::<ServiceFile>()).unwrap()), Ok(specs));
+    }
+    assert_eq!(with("true").unwrap()[0].backup, Default::default());
+    let error = with("{ keep = '6m' }").unwrap_err().to_string();
+    assert!(error.contains("backup.keep: is out of range"), "{error}");
 }

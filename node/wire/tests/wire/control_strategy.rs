@@ -325,6 +325,7 @@ pub fn control_command() -> BoxedStrategy<Command> {
         crate::job_strategy::command(),
         crate::volume_strategy::command(),
         crate::ingress_strategy::command(),
+        prop::sample::select(crate::golden::repository::commands()).boxed(),
     ]
     .boxed()
 }

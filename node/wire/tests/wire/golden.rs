@@ -6,6 +6,7 @@ mod control;
 mod endpoints;
 mod ingress;
 mod jobs;
+pub mod repository;
 mod volumes;
 
 use std::fmt::Write as _;
@@ -444,6 +445,7 @@ fn kind(command: &Command) -> &'static str {
         Command::Ingress(_) => "ingress",
         Command::PutIngressSecret(_) => "put_ingress_secret",
         Command::Volume(_) => "volume",
+        Command::Repository(_) => "repository",
         Command::IfUnchanged { .. } => "if_unchanged",
     }
 }
@@ -488,6 +490,7 @@ fn the_bytes_of_every_kind_of_command_stay_as_recorded() {
         .chain(volumes::commands())
         .chain(ingress::commands())
         .chain(access::scoped_commands())
+        .chain(repository::commands())
     {
         record(&mut actual, kind(&command), &proposed(command));
     }

@@ -48,6 +48,8 @@ pub fn role() -> BoxedStrategy<RoleSpec> {
                 (resync_after_restart, keep_old_data),
             )| {
                 RoleSpec {
+                    dump: status.clone(),
+                    load: follow.clone(),
                     data,
                     adopt,
                     status,
@@ -169,6 +171,7 @@ fn report() -> BoxedStrategy<Report> {
                     is_source,
                     time_lags: standbys.clone().filter(|_| is_source).unwrap_or_default(),
                     last_commit: delayed_since.filter(|_| is_source),
+                    archive: is_unverified.then(crate::golden::repository::archive_report),
                     log_bound: position.filter(|_| is_unverified).map(|position| (run, position)),
                     standbys,
                     reinit,

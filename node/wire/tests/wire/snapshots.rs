@@ -111,6 +111,12 @@ fn full_state() -> State {
 }
 
 #[test]
+fn the_tables_of_the_backup_repository_round_trip() {
+    let state = State { data_backups: golden::repository::tables(), ..full_state() };
+    assert_eq!(read(records(&state, SessionKeys::Include)).unwrap(), state);
+}
+
+#[test]
 fn a_snapshot_begins_with_its_header() {
     assert!(matches!(read([]), Err(SnapshotError::NoHeader)));
     let records = records(&full_state(), SessionKeys::Include);
@@ -121,7 +127,7 @@ fn a_snapshot_begins_with_its_header() {
 fn a_newer_version_is_refused() {
     let header = v1::StateHeader { version: STATE_VERSION + 1, ..Default::default() };
     let read = read([StateRecord { record: Some(Record::Header(header)) }]);
-    assert!(matches!(read, Err(SnapshotError::NewerVersion { found: 15, known: 14 })));
+    assert!(matches!(read, Err(SnapshotError::NewerVersion { found: 16, known: 15 })));
 }
 
 #[test]
@@ -146,10 +152,11 @@ fn an_older_agent_refuses_a_state_whose_rules_it_does_not_know() {
         features::LEVEL_13_JOBS,
         features::LEVEL_14_VOLUMES,
         features::LEVEL_15_SUSPENSION,
+        features::LEVEL_16_DEFERRED_CLOSE,
         features::HIGHEST,
     ]
     .map(version);
-    assert_eq!(versions, [1, 2, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14]);
+    assert_eq!(versions, [1, 2, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15]);
 }
 
 #[test]

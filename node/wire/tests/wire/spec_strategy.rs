@@ -80,7 +80,17 @@ fn placement() -> impl Strategy<Value = PlacementSpec> {
         prop::collection::vec(text(), 0..2),
     )
         .prop_map(|(require, prefer, spread, max_per_node, with, apart, after, portable_data)| {
-            PlacementSpec { portable_data, require, prefer, spread, max_per_node, with, apart, after }
+            PlacementSpec {
+                only_primary: with.len() == 1,
+                portable_data,
+                require,
+                prefer,
+                spread,
+                max_per_node,
+                with,
+                apart,
+                after,
+            }
         })
 }
 
@@ -471,6 +481,11 @@ pub fn spec() -> BoxedStrategy<ServiceSpec> {
                 rto,
                 suspend_for: rto.map(|_| stop_timeout),
                 rpo: rto.map(|_| replace_after),
+                backup: muster_core::spec::backup::BackupPolicy {
+                    is_disabled: replace_after.as_millis() % 2 == 1,
+                    schedule: rto.map(|_| "@daily".to_owned()),
+                    keep: rto,
+                },
                 placement,
                 resources,
                 ports,

@@ -109,7 +109,8 @@ async fn request(host: &Host, state: &State, endpoint: Endpoint) -> (Provision, 
     let retired =
         sets.flat_map(|(service, set)| set.retired.iter().filter_map(move |copy| own(service, copy)));
     let parked = state.volumes.parked.iter();
-    let parked = parked.flat_map(|(service, set)| set.all_copies().filter_map(move |copy| own(service, copy)));
+    let parked =
+        parked.flat_map(|(service, set)| set.all_copies().filter_map(move |copy| own(service, copy)));
     let mut retired: Vec<_> = retired.chain(parked).collect();
     let mut discarded: Vec<_> =
         state.volumes.discarded.iter().filter_map(|(service, copy)| own(service, copy)).collect();
@@ -124,7 +125,10 @@ async fn request(host: &Host, state: &State, endpoint: Endpoint) -> (Provision, 
     let copies = view::resources(state, &host.settings, endpoint).into_values().collect();
     let mut discarded_staging = host.provisioned.borrow().staged.clone();
     discarded_staging.retain(|name| !state.needs_staged_files(name));
-    (Provision { pool: host.settings.pool.clone(), copies, retired, discarded, discarded_staging }, is_complete)
+    (
+        Provision { pool: host.settings.pool.clone(), copies, retired, discarded, discarded_staging },
+        is_complete,
+    )
 }
 
 /// Removes the fields that do not concern the pool, so that a failover does not start a program.

@@ -1,0 +1,192 @@
+//! The stages of `service restore`, and the restores of a rebuilt cluster (BACKUPS.md B14 to B17).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_core::command::Command;
+use muster_core::id::NodeId;
+use muster_core::promotion::Order;
+use muster_core::refusal::Refusal;
+use muster_core::repository::{
+    DataRestore, JobKind, JobOutcome, RepositoryCommand, RestoreRequest, RestoreSource, RestoreStage,
+};
+use muster_core::state::restore::RestoreCommand;
+use muster_core::time::Timestamp;
+
+use super::backups::{attempt, back_up_lineage, backed_up, end_job, lineage, location, pass_time, send};
+use super::{lose, node, obey, primary, set};
+use crate::world::{World, name, slot};
+
+fn request(world: &mut World, request: RestoreRequest) -> Result<bool, Refusal> {
+    send(world, RepositoryCommand::Restore { service: name("db"), request })
+}
+
+fn source(world: &World) -> RestoreSource {
+    let path = world.state.data_backups.lineage_at(&name("db"), None).unwrap().path.clone();
+    RestoreSource { location: location("/mnt/b"), path, is_foreign: false }
+}
+
+fn start(world: &mut World, to: Option<Timestamp>) -> Result<bool, Refusal> {
+    let result =
+        request(world, RestoreRequest::Start { source: source(world), to, accept_loss: false, copy: None });
+    pass_time(world);
+    result
+}
+
+fn prepare(world: &mut World) -> NodeId {
+    end_job(world, JobKind::Restore, JobOutcome::Restored { point: Timestamp(1) })
+}
+
+fn restore(world: &World) -> &DataRestore {
+    &world.state.data_backups.restores[&name("db")]
+}
+
+#[test]
+fn a_restore_switches_after_the_primary_has_stopped_and_keeps_both_copies_until_it_is_finished() {
+    let mut world = backed_up();
+    let (old, path) = (set(&world).clone(), lineage(&world).path.clone());
+    assert_eq!([start(&mut world, None), start(&mut world, None)], [Ok(true), Ok(false)]);
+    let host = prepare(&mut world);
+    assert_eq!((restore(&world).stage, &set(&world).id), (RestoreStage::Stopping, &old.id));
+    assert!(world.apply(Command::SetServiceWanted { service: name("db"), wanted: true }).reply.is_err());
+    pass_time(&mut world);
+    assert_eq!(
+        (restore(&world).stage, node(&world, primary(&world).unwrap())),
+        (RestoreStage::Restored, host)
+    );
+    assert!(set(&world).members.keys().all(|id| *id >= old.next_member));
+    assert_eq!(set(&world).quorum.members.len(), 3);
+    assert_ne!(lineage(&world).path, path);
+    assert!(start(&mut world, Some(Timestamp(2))).is_err(), "the previous data would be lost");
+
+    let restored = set(&world).clone();
+    request(&mut world, RestoreRequest::RollBack).unwrap();
+    pass_time(&mut world);
+    assert_eq!((&set(&world).id, primary(&world)), (&old.id, old.last_primary));
+    assert!(set(&world).timeline > restored.timeline && restore(&world).discarded.is_empty());
+    request(&mut world, RestoreRequest::Finish).unwrap();
+    assert_eq!(restore(&world).discarded, [restored.id]);
+}
+
+#[test]
+fn a_failed_cancelled_or_lost_restore_leaves_the_service_on_its_data() {
+    let interruptions: [fn(&mut World); 4] = [
+        |world| {
+            end_job(world, JobKind::Restore, JobOutcome::Failed("full".to_owned()));
+        },
+        |world| {
+            lose(world, primary(world).unwrap());
+        },
+        |world| {
+            prepare(world);
+            lose(world, primary(world).unwrap());
+        },
+        |world| {
+            prepare(world);
+            request(world, RestoreRequest::RollBack).unwrap();
+        },
+    ];
+    for interrupt in interruptions {
+        let mut world = backed_up();
+        let old = set(&world).id.clone();
+        start(&mut world, None).unwrap();
+        interrupt(&mut world);
+        pass_time(&mut world);
+        assert_eq!((restore(&world).stage, &set(&world).id), (RestoreStage::Failed, &old));
+        assert!(primary(&world).is_some() && !restore(&world).discarded.contains(&old));
+        start(&mut world, None).unwrap();
+        prepare(&mut world);
+        pass_time(&mut world);
+        assert_eq!((restore(&world).stage, primary(&world).is_some()), (RestoreStage::Restored, true));
+    }
+}
+
+#[test]
+fn restored_data_accepts_no_commit_before_it_has_a_standby() {
+    let mut world = backed_up();
+    start(&mut world, None).unwrap();
+    prepare(&mut world);
+    world.come_to_rest();
+    let seed = set(&world).seed.unwrap();
+    while let Some(report) = obey(&world, seed) {
+        world.must(report);
+    }
+    assert!(set(&world).primary_report().is_some());
+    assert_eq!((primary(&world), set(&world).quorum.confirmed_by), (None, 1));
+}
+
+#[test]
+fn a_time_outside_the_backups_is_refused() {
+    let mut world = backed_up();
+    assert!(world.state.data_backups.lineage_at(&name("db"), Some(Timestamp(1))).is_err());
+    assert!(start(&mut world, Some(Timestamp(1 << 40))).is_err());
+    assert!(world.state.data_backups.restores.is_empty());
+}
+
+#[test]
+fn the_previous_lineage_expires_only_after_its_successor_has_passed_a_test() {
+    let mut world = backed_up();
+    start(&mut world, None).unwrap();
+    prepare(&mut world);
+    pass_time(&mut world);
+    world.wait(Duration::from_secs(100 * 24 * 3600));
+    assert_eq!(world.state.expired_lineages(world.now).count(), 0);
+    back_up_lineage(&mut world);
+    assert_eq!(world.state.expired_lineages(world.now).count(), 1);
+
+    let first = world.state.data_backups.lineages_of(&name("db")).next().unwrap().path.clone();
+    request(&mut world, RestoreRequest::RollBack).unwrap();
+    pass_time(&mut world);
+    assert_eq!(source(&world).path, first, "the latest data is not the abandoned data");
+}
+
+#[test]
+fn a_copy_starts_only_on_restored_data_and_has_no_lineage() {
+    let mut world = backed_up();
+    let (service, original) = (name("copy"), set(&world).clone());
+    let spec = world.state.spec_of_copy(&lineage(&world).spec, &service).unwrap();
+    assert_eq!(spec.postgres().map(|it| (it.data.as_str(), it.port)), Some(("/var/lib/db-copy", 25432)));
+    let request = RestoreRequest::Start {
+        source: source(&world),
+        to: None,
+        accept_loss: false,
+        copy: Some(Arc::new(spec)),
+    };
+    send(&mut world, RepositoryCommand::Restore { service: service.clone(), request }).unwrap();
+    pass_time(&mut world);
+    assert_eq!(world.state.slots_of(&service).count(), 0);
+    let host = prepare(&mut world);
+    pass_time(&mut world);
+    let (id, placed) = world.state.slots_of(&service).next().unwrap();
+    let directive = world.state.directive(id).unwrap();
+    assert_eq!(
+        (placed.placements[0].node, directive.order, directive.lineage),
+        (host, Order::Seed { adopt: true }, None)
+    );
+    assert!(directive.directories.unwrap().adopts_restored);
+    assert_eq!(*set(&world), original);
+}
+
+#[test]
+fn a_rebuilt_cluster_never_starts_a_database_empty_or_writes_to_an_old_lineage() {
+    let mut world = backed_up();
+    let (tables, path) = (world.state.data_backups.clone(), lineage(&world).path.clone());
+    let (state, host) = world.state.recovered(crate::restore::inputs("new", 1 << 32)).unwrap();
+    world = World { now: state.now, state };
+    world.state.confirm_all_off().unwrap();
+    world.state.restore_all_data(&tables);
+    world.open(host, Vec::new());
+    pass_time(&mut world);
+    assert!(attempt(&world, JobKind::Restore).is_none(), "the recovery is not finished");
+    world.must(Command::Restore(RestoreCommand::Finish { waited: false }));
+    pass_time(&mut world);
+    end_job(&mut world, JobKind::Restore, JobOutcome::Failed("down".to_owned()));
+    assert!(world.apply(Command::SetServiceWanted { service: name("db"), wanted: true }).reply.is_err());
+    assert!(world.state.backup_problems(world.now).iter().any(|problem| problem.kind == "restore_failed"));
+    start(&mut world, None).unwrap();
+    assert!(set(&world).members.keys().all(|id| !world.state.wants(&slot("db", *id))));
+    prepare(&mut world);
+    pass_time(&mut world);
+    assert_eq!((restore(&world).stage, primary(&world).is_some()), (RestoreStage::Finished, true));
+    assert_ne!(lineage(&world).path, path);
+}

@@ -101,19 +101,8 @@ fn agent(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
 
 fn operator(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
     let mut refused = query.fit.operator(site);
-    // A restart in place adds no instance to the node, and the data on a cordoned node still needs its backups.
-    let is_backup = || {
-        query
-            .context
-            .state
-            .data_backups
-            .jobs
-            .get(&query.slot.service)
-            .is_some_and(|(service, _)| query.context.state.data_hosts(service).1.contains(&site.node.id))
-    };
-    refused.retain(|why| {
-        *why != Refused::Cordoned || (query.purpose != Purpose::Stay(site.node.id) && !is_backup())
-    });
+    // A restart in place adds no instance to the node.
+    refused.retain(|why| *why != Refused::Cordoned || query.purpose != Purpose::Stay(site.node.id));
     refused
 }
 

@@ -139,11 +139,14 @@ impl<'a> Fit<'a> {
         preferences.into_iter().filter_map(|(refuses, why)| refuses.then_some(why)).collect()
     }
 
-    /// A database that returns to its data is not a new placement on a cordoned node, and can run nowhere else.
+    /// A database that returns to its data is not a new placement on a cordoned node, and can run nowhere else. Neither is a
+    /// backup or a restore of that data.
     fn has_data_on(&self, node: NodeId) -> bool {
         let name = &self.spec().name;
+        let served = self.state.data_backups.jobs.get(name);
         self.state.replica_sets.get(name).is_some_and(|set| set.member_on(node).is_some())
             || self.state.members(name).any(|(_, own)| own.id == node)
+            || served.is_some_and(|(service, _)| self.state.data_hosts(service).1.contains(&node))
     }
 
     /// Whether a node meets the spec's requirements.

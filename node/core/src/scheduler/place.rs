@@ -83,6 +83,7 @@ pub(super) fn is_like_others(context: &PlanContext<'_>, service: &Service, slot:
     };
     !matches!(service.spec.mode, Mode::Everywhere | Mode::Promotable(_))
         && !service.spec.pinned
+        && !context.state.data_backups.jobs.contains_key(&slot.service)
         && !context.state.fencing.holds.contains_key(slot)
         && context.slot(slot).is_none_or(is_blank)
 }

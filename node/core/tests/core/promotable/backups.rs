@@ -260,6 +260,22 @@ fn a_hung_backup_delays_no_drain_and_is_repeated_on_the_next_primary() {
 }
 
 #[test]
+fn a_backup_that_waits_for_its_database_keeps_no_other_service_from_starting() {
+    let mut database = super::database(3);
+    let role = database.tasks[0].role.as_mut().unwrap();
+    (role.dump, role.load) = (role.status.clone(), role.status.clone());
+    let mut world = with_database(database);
+    enable(&mut world);
+    world.must(Command::SetServiceWanted { service: name("db"), wanted: false });
+    pass_time(&mut world);
+    world.must(Command::Job { service: JobKind::Backup.job_name(&name("db")), command: JobCommand::Run });
+    world.put(spec("web", Mode::Exclusive)).reply.unwrap();
+    pass_time(&mut world);
+    assert!(attempt(&world, JobKind::Backup).is_none());
+    assert!(world.state.slots[&slot("web", 0)].placements[0].is_running());
+}
+
+#[test]
 fn a_job_with_only_primary_follows_the_primary() {
     let mut world = super::running(3);
     world.must(promotion(PromotionCommand::Switchover { to: Some(node(&world, 2)) }));

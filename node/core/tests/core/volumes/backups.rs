@@ -170,7 +170,7 @@ fn full_pools_change_nothing() {
     world.come_to_rest();
     assert_eq!((stage(&world), in_use(&world)), (RestoreStage::Failed, old));
     assert!(world.primary().is_some() && !needs_files(&world));
-    assert_refused(start(&mut world), "n4 has 512MiB free");
+    assert_refused(start(&mut world), "n4 has 512M free");
 }
 
 #[test]

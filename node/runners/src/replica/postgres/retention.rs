@@ -114,14 +114,14 @@ impl Postgres {
         let has_stalled = self.retention.note_oldest(oldest, now);
         if self.lineage.path.is_some() {
             let failure = (has_stalled && !row.is_true("is_off")).then(|| {
-let seconds = STALL_TIME.as_secs();
-format!("the backup repository has accepted no WAL for {seconds} s; check the store, and see the task's log")
-});
+                let seconds = STALL_TIME.as_secs();
+                format!("the backup repository has accepted no WAL for {seconds} s; check the store, and see the task's log")
+            });
             self.outcomes.record(Test::RepositoryArchiver, failure);
         } else if self.layout.spec.archive.is_some() {
             self.retention.failing_command = oldest.and(Some(row.text("unarchived"))).filter(|file| !file.is_empty()).map(|file| {
-    format!("archive_command fails for {file}, so WAL accumulates on the primary; see the task's log")
-});
+                format!("archive_command fails for {file}, so WAL accumulates on the primary; see the task's log")
+            });
             let failure = if row.is_true("is_off") {
                 Some("archive_mode is off, so nothing is archived; remove that setting and restart the service".to_owned())
             } else {

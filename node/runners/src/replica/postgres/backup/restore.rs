@@ -49,12 +49,7 @@ fn directory_for<'a>(tablespace: &Tablespace, declared: &'a [PathBuf]) -> Option
 }
 
 fn move_if_present(name: &str, from: &Path, to: &Path) -> Result<(), Error> {
-    let source = from.join(name);
-    if source.exists() {
-        fs::rename(&source, to.join(name)).map_err(Error::io("move", &source))
-    } else {
-        Ok(())
-    }
+    if from.join(name).exists() { external::move_entry(name.as_ref(), from, to) } else { Ok(()) }
 }
 
 impl<'a> Restore<'a> {

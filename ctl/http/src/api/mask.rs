@@ -65,7 +65,7 @@ mod tests {
     use crate::api::table;
 
     /// The parameters with text that is no credential. Mask a new parameter, or add it here.
-    const PUBLIC: &str = "after agent allow annotations bin confirm_off data description device directory event for from \
+    const PUBLIC: &str = "after agent allow annotations as bin confirm_off data description device directory event for from \
         host image kind labels lose lose_zone name node object port reason selector service settings signal since task \
         ticks to user volume";
     /// The parts of a path that are no credentials.

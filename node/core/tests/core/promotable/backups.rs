@@ -266,6 +266,7 @@ fn a_backup_that_waits_for_its_database_keeps_no_other_service_from_starting() {
     (role.dump, role.load) = (role.status.clone(), role.status.clone());
     let mut world = with_database(database);
     enable(&mut world);
+    take_backup(&mut world);
     world.must(Command::SetServiceWanted { service: name("db"), wanted: false });
     pass_time(&mut world);
     world.must(Command::Job { service: JobKind::Backup.job_name(&name("db")), command: JobCommand::Run });

@@ -15,8 +15,8 @@ const SHORT_OUTAGE: Duration = Duration::from_millis(1500);
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
     vec![
-        stage.own("pause::no_service_stops_while_the_whole_network_is_down", 3, network_maintenance),
-        stage.own("pause::new_timing_applies_to_open_sessions", 3, new_timing),
+        stage.own_serial("pause::no_service_stops_while_the_whole_network_is_down", 3, network_maintenance),
+        stage.own_serial("pause::new_timing_applies_to_open_sessions", 3, new_timing),
         stage.own("pause::services_return_after_a_power_cut", 3, power_cut),
     ]
 }

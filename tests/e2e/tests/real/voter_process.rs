@@ -26,7 +26,7 @@ const AWAY: Duration = Duration::from_millis(2500);
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
     vec![
-        stage.needing(&[REDIS]).own(
+        stage.needing(&[REDIS]).own_serial(
             "voter_process::clients_do_not_notice_the_loss_of_all_agents",
             3,
             no_agents,

@@ -11,7 +11,7 @@ use crate::scene::Scene;
 use crate::stage::{Played, Stage};
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
-    vec![stage.own("voters::five_survive_two_crashes_and_no_change_stops_a_service", 5, five_voters)]
+    vec![stage.own_serial("voters::five_survive_two_crashes_and_no_change_stops_a_service", 5, five_voters)]
 }
 
 fn voters(cluster: &Cluster) -> Result<Vec<String>, HarnessError> {

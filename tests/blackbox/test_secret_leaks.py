@@ -62,7 +62,7 @@ ALLOWED = {
     # The resource agent writes its exit reason to its own log.
     "ocf": "musterctl service logs .*|GET /(v1|ui)/services/ocf/logs|file n2/data/logs/ocf/.*",
     # Only administrators can read the schedule, whose arguments are not stored as secrets.
-    "backup argument": "musterctl snapshot status .*|GET /v1/snapshots|GET /ui/backups|n1 processes",
+    "backup argument": "musterctl (snapshot|backup) status .*|GET /v1/snapshots|GET /ui/backups|n1 processes",
     # The operator has put this into a command line, which exists for a moment at each attempt.
     "hook argument": "n1 processes",
 }
@@ -547,6 +547,15 @@ def test_no_secret_of_the_backups_reaches_a_disk_the_store_or_a_role_command(wor
     marks = "\n".join(mark for name, mark in world.marks.items() if name.startswith("backup: "))
     found = run("grep", "-rlsF", "-f", "-", world.kit, world.s3.data_dir, *places, input=marks, check=False)
     assert found.stdout.split() == [str(world.kit)]
+
+
+@pytest.mark.parametrize("role", ["viewer", "operator"])
+def test_only_an_administrator_sees_the_arguments_of_the_snapshot_schedule(world, role):
+    mark, context = world.marks["backup argument"], world.hosts.create_user(f"plain-{role}", role)
+    for output in FORMATS:
+        assert mark in world.texts[f"musterctl backup status -o {output}"]
+        done = world.hosts.run("backup", "status", "-o", output, context=context)
+        assert "saved" in done.stdout and mark not in done.stdout + done.stderr
 
 
 def test_no_secret_is_shown(world):

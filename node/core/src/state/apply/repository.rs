@@ -2,6 +2,7 @@
 
 mod lineages;
 mod recovery;
+mod restore_requests;
 mod restores;
 
 use std::sync::Arc;

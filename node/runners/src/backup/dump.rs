@@ -85,9 +85,6 @@ impl Job<'_> {
     }
 
     async fn restore(&self, set: &str, to: Option<Timestamp>) -> Result<JobOutcome, Error> {
-        if let Some(point) = parked::restored_point(self.data, set) {
-            return Ok(JobOutcome::Restored { point });
-        }
         let backup = self.restic.select(to).await?;
         self.stage(set, &backup).await?.complete(backup.time).await?;
         Ok(JobOutcome::Restored { point: backup.time })

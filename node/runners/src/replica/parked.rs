@@ -60,8 +60,8 @@ impl Receipt {
     }
 }
 
-/// The time of the data, if an earlier attempt has completed the restore for this set.
-pub(crate) fn restored_point(data: &Path, set: &str) -> Option<Timestamp> {
+/// The time of the data, if the restore for this set is complete.
+fn restored_point(data: &Path, set: &str) -> Option<Timestamp> {
     let parked = Parked::of(data, set);
     Receipt::read(&parked.0, &parked.data()).map(|receipt| receipt.point)
 }

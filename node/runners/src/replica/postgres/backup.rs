@@ -120,9 +120,7 @@ impl Job<'_> {
         is_copy: bool,
         primary: Option<Layout>,
     ) -> Result<JobOutcome, Error> {
-        if let Some(point) = parked::restored_point(&self.layout.data, set) {
-            return Ok(JobOutcome::Restored { point });
-        } else if let Some(to) = request.to.filter(|to| *to > clock::wall_now()) {
+        if let Some(to) = request.to.filter(|to| *to > clock::wall_now()) {
             let remedy = "choose an earlier time, or omit --to";
             return Err(Error::Failed(format!("{} is in the future; {remedy}", UtcTime(to.0))));
         }

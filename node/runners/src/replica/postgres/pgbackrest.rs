@@ -24,7 +24,7 @@ use crate::replica::process;
 use crate::replica::{external, say};
 use crate::task_clock;
 use catalog::Backup;
-pub(super) use catalog::{Choice, Primary};
+pub(super) use catalog::{Choice, Primary, Tablespace, share};
 
 const NAME: &str = "pgbackrest";
 /// The time limit of a request to the repository, other than the restore.
@@ -219,7 +219,7 @@ impl Restore<'_> {
         let (mut job, mut errors) = (process::spawn(&mut command)?, String::new());
         report("0%");
         copy::read_lines(job.0.stdout.take(), NAME, |line| {
-            if let Some(share) = catalog::share(line) {
+            if let Some(share) = share(line) {
                 report(&format!("{share}%"));
             } else if let Some((_, error)) =
                 line.split_once("ERROR: ").filter(|_| errors.len() < MAX_LINE_BYTES)

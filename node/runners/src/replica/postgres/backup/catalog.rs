@@ -1,6 +1,5 @@
 //! The backups of a lineage, as `pgbackrest info` lists them, and the rules for their kinds and their expiry (B7, B9, B11).
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use muster_core::promotion::Position;
@@ -8,6 +7,7 @@ use muster_core::time::Timestamp;
 use serde::Deserialize;
 
 use crate::replica::postgres::history::segment_name;
+use crate::replica::postgres::pgbackrest::Tablespace;
 use crate::replica::postgres::sql::parse_lsn;
 
 /// The age at which a full backup is repeated. Half a day less than a week, so that a nightly schedule keeps its weekday.
@@ -88,12 +88,6 @@ pub(super) struct Range<T> {
 #[derive(Clone, Debug, Deserialize)]
 struct Size {
     size: u64,
-}
-
-#[derive(Clone, Debug, Deserialize)]
-pub(super) struct Tablespace {
-    pub oid: u32,
-    pub destination: PathBuf,
 }
 
 impl Backup {

@@ -14,6 +14,7 @@ use tokio::process::Command;
 use super::catalog::{Backup, Catalog, Kind};
 use crate::backup::pgbackrest::{self, PROGRAM, PgBackRest, STANZA};
 use crate::replica::backend::Error;
+use crate::replica::postgres::pgbackrest::share;
 use crate::replica::postgres::tools::MAX_LINE_BYTES;
 use crate::replica::postgres::{Layout, copy, history};
 use crate::replica::process::{self, Output};
@@ -39,11 +40,6 @@ fn processes() -> usize {
 
 fn path_option(name: &str, path: &Path) -> String {
     format!("--{name}={}", path.display())
-}
-
-/// The whole percentage in a line such as `DETAIL: backup file /db/base/1/2 (bundle 1/0, 8KB, 12.34%) checksum 1a`.
-fn share(line: &str) -> Option<u8> {
-    line.rsplit_once("%)")?.0.rsplit_once(' ')?.1.split('.').next()?.parse().ok()
 }
 
 async fn request(command: &mut Command) -> Result<String, Error> {

@@ -9,11 +9,11 @@ use muster_core::time::Timestamp;
 use postgres_protocol::escape::escape_literal;
 
 use super::Job;
-use super::catalog::Tablespace;
 use super::plan::{Plan, Target};
 use super::private_server::PrivateServer;
 use crate::replica::backend::Error;
 use crate::replica::parked::Staging;
+use crate::replica::postgres::pgbackrest::Tablespace;
 use crate::replica::postgres::sql::Row;
 use crate::replica::postgres::{
     Layout, config, databases, history, passwords, remove_file, tablespaces, tools,

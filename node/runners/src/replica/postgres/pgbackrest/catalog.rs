@@ -87,7 +87,7 @@ struct Segments {
 }
 
 #[derive(Clone, Debug, Deserialize)]
-pub(super) struct Tablespace {
+pub(in super::super) struct Tablespace {
     pub oid: u32,
     pub destination: PathBuf,
 }
@@ -162,8 +162,8 @@ pub(super) fn tablespaces(json: &str) -> Result<Vec<Tablespace>, String> {
 }
 
 /// The whole percentage in a line such as `DETAIL: restore file /db/base/1/2 (8KB, 12.34%) checksum 1a`.
-pub(super) fn share(line: &str) -> Option<u8> {
-    let number = line.split_once("restore file ")?.1.rsplit_once("%)")?.0.rsplit_once(' ')?.1;
+pub(in super::super) fn share(line: &str) -> Option<u8> {
+    let number = line.split_once(" file ")?.1.rsplit_once("%)")?.0.rsplit_once(' ')?.1;
     number.split('.').next()?.parse().ok()
 }
 

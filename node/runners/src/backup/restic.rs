@@ -17,7 +17,7 @@ use self::transfer::{REQUEST_TIME, request};
 use super::memory_file::MemoryFile;
 use super::pgbackrest::{self, PgBackRest};
 use crate::replica::backend::{Error, Progress};
-use crate::replica::{process, say};
+use crate::replica::process;
 
 /// The name of the program.
 pub const PROGRAM: &str = "restic";
@@ -153,7 +153,7 @@ impl Restic {
     /// Marks a snapshot as a complete backup of the data at `time`, and then expires old and incomplete ones.
     ///
     /// # Errors
-    /// If it cannot be marked. A failed expiry is only logged, because the next backup repeats it.
+    /// If it cannot be marked, or the expiry fails. The backup can then still be restored.
     pub async fn complete(
         &self,
         uploaded: Uploaded,
@@ -169,9 +169,11 @@ impl Restic {
             Error::Failed("the store does not list the new backup; check the store".to_owned())
         })?;
         let cutoff = time.minus(keep);
-        if let Err(error) = self.forget(&snapshots::expired(&all, cutoff, tested)).await {
-            say(format_args!("cannot expire old backups: {error}"));
-        }
+        self.forget(&snapshots::expired(&all, cutoff, tested)).await.map_err(|error| {
+            Error::Failed(format!(
+                "cannot delete expired backups: {error}; check that the store's key may delete"
+            ))
+        })?;
         Ok(JobOutcome::BackedUp { backup, oldest: snapshots::window_start(&all, cutoff).unwrap_or(time) })
     }
 

@@ -228,4 +228,6 @@ fn a_restore_and_its_rollback_begin_lineages_and_a_move_does_not() {
     let second = open(&world).unwrap();
     roll_back(&mut world);
     assert!(first < second && Some(second) < open(&world));
+    let data: Vec<_> = world.state.data_backups.lineages.values().map(|it| &it.data).collect();
+    assert!(data[2] == data[0] && data[2] != data[1], "the latest backup is not one of the abandoned data");
 }

@@ -127,7 +127,7 @@ impl State {
             let id = VolumeId { service: service.clone(), volume: volume.name.clone() };
             self.volumes.imports.insert(id, Import { node, source: format!("{staged}/{}", volume.name) });
         }
-        self.exchange_sets(service, set);
+        self.exchange_sets(service, self.with_new_history(set));
         let (first, second) = (self.name_of(node), self.name_of(partner));
         let message = format!("the restored volumes of {service} are being created on {first} and {second}");
         events.push(self.service_event(EventKind::VolumeChanged, service, message));
@@ -205,7 +205,7 @@ impl State {
 
     /// Makes `set` the one in use, and parks the present one. For its copies, that is like a reboot of both hosts.
     fn exchange_sets(&mut self, service: &ServiceName, set: VolumeSet) {
-        let present = self.volumes.sets.insert(service.clone(), Arc::new(self.with_new_history(set)));
+        let present = self.volumes.sets.insert(service.clone(), Arc::new(set));
         if let Some(mut parked) = present.map(Arc::unwrap_or_clone).filter(|set| !set.copies.is_empty()) {
             parked.copies.iter_mut().for_each(|copy| copy.report = None);
             (parked.moving, parked.verifying) = (None, None);

@@ -365,7 +365,7 @@ impl ReplicaSet {
 
 impl Context {
     /// Whether the member has a placement with a session that is not being stopped.
-    fn is_live(&self, id: MemberId) -> bool {
+    pub(crate) fn is_live(&self, id: MemberId) -> bool {
         self.hosts.get(&id).is_some_and(|host| host.placement.is_some() && !host.is_stopping)
     }
 

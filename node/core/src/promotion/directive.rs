@@ -70,6 +70,8 @@ pub struct Directive {
     pub rpo: Option<Duration>,
     /// The directories of the service's latest restore.
     pub directories: Option<DirectoryOrder>,
+    /// The standbys whose copies precede that of this member, each with its progress (B15).
+    pub preceding_copies: BTreeMap<MemberId, Option<String>>,
 }
 
 /// The settings of a `postgres` task that are reloaded.

@@ -6,14 +6,16 @@
 //!       └─▶ Failed ◀┘
 //! ```
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use super::{DataBackups, Lineage, Location};
 use crate::calendar::UtcTime;
-use crate::id::{NodeId, Revision, ServiceName};
-use crate::promotion::ReplicaSet;
+use crate::control_plane::choice::zone_of;
+use crate::id::{NodeId, Revision, ServiceName, SlotId};
+use crate::promotion::{MemberId, ReplicaSet};
 use crate::spec::ServiceSpec;
 use crate::state::State;
 use crate::time::Timestamp;
@@ -193,6 +195,28 @@ impl State {
         let declared = || Some(self.node_named(spec.adopted_node()?.as_str())?.id);
         let node = self.restored_node(&spec.name, set).or_else(declared)?;
         (!set.is_initialized() && self.nodes.contains_key(&node)).then_some(node)
+    }
+
+    /// B15: restored data opens once enough standbys have copied it. Until then, further copies would only compete with theirs for
+    /// the primary's disk and link. Nobody waits for a standby in another zone, whose link may be slow.
+    pub(crate) fn preceding_copies(
+        &self,
+        slot: &SlotId,
+        set: &ReplicaSet,
+    ) -> Option<BTreeMap<MemberId, Option<String>>> {
+        let primary =
+            set.primary().filter(|it| !it.is_open && it.member != slot.index && set.forks.len() == 1)?;
+        let zone = zone_of(self.nodes.get(&self.restored_node(&slot.service, set)?)?);
+        let (_, context) = self.replica_set(&slot.service, self.now)?;
+        let progress = |id: &MemberId| {
+            let member = set.members.get(id).filter(|_| *id != primary.member && context.is_live(*id))?;
+            let is_fit = member.report.problem.is_none() && zone_of(self.nodes.get(&member.node?)?) == zone;
+            is_fit.then(|| (*id, member.report.message.clone()))
+        };
+        let quorum = set.active_quorum();
+        let needed = quorum.confirmed_by as usize;
+        let first: BTreeMap<_, _> = quorum.members.iter().filter_map(progress).take(needed).collect();
+        (first.len() == needed && !first.contains_key(&slot.index)).then_some(first)
     }
 
     pub(crate) fn directory_order(

@@ -1,5 +1,6 @@
 //! The runner's loop: performs the steps that the core decides, and measures the server in between.
 
+mod copy_order;
 #[cfg(test)]
 mod tests;
 mod upgrade;
@@ -402,8 +403,14 @@ impl<B: Backend> Supervisor<B> {
         let is_long = matches!(step, Step::Copy | Step::Rewind | Step::Follow);
         let superseded = later
             .wait_for(|new| is_long && new.as_ref().is_some_and(|new| new.timeline > directive.timeline));
+        let work = async {
+            if step == Step::Copy {
+                copy_order::await_turn(directives.clone(), &self.progress).await;
+            }
+            self.perform(step, &directive).await
+        };
         let result = tokio::select! {
-            result = self.perform(step, &directive) => result,
+            result = work => result,
             _ = superseded => Err(Error::Pending("the primary has changed".to_owned())),
         };
         self.progress.send_replace(None);

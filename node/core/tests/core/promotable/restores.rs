@@ -101,8 +101,8 @@ fn a_failed_cancelled_or_lost_restore_leaves_the_service_on_its_data() {
     }
 }
 
-#[test]
-fn restored_data_accepts_no_commit_before_it_has_a_standby() {
+/// The restored data is promoted, and no standby has copied it.
+fn promoted() -> World {
     let mut world = backed_up();
     start(&mut world, None).unwrap();
     prepare(&mut world);
@@ -111,6 +111,42 @@ fn restored_data_accepts_no_commit_before_it_has_a_standby() {
     while let Some(report) = obey(&world, seed) {
         world.must(report);
     }
+    world
+}
+
+#[test]
+fn a_standby_waits_only_for_a_copy_that_can_open_the_restored_data() {
+    let awaited = |world: &World, id| {
+        Vec::from_iter(world.state.directive(&slot("db", id)).unwrap().preceding_copies.into_keys())
+    };
+    let ends: [fn(&mut World); 4] = [
+        pass_time,
+        |world| {
+            lose(world, 4);
+        },
+        |world| {
+            let set = Arc::make_mut(world.state.replica_sets.get_mut(&name("db")).unwrap());
+            set.members.get_mut(&4).unwrap().report.problem = Some("full".to_owned());
+        },
+        |world| {
+            let id = node(world, 4);
+            Arc::make_mut(world.state.nodes.get_mut(&id).unwrap())
+                .description
+                .labels
+                .insert("zone".to_owned(), "far".to_owned());
+        },
+    ];
+    for end in ends {
+        let mut world = promoted();
+        assert_eq!([3, 4, 5].map(|id| awaited(&world, id)), [vec![], vec![], vec![4]]);
+        end(&mut world);
+        assert!(awaited(&world, 5).is_empty());
+    }
+}
+
+#[test]
+fn restored_data_accepts_no_commit_before_it_has_a_standby() {
+    let world = promoted();
     assert!(set(&world).primary_report().is_some());
     assert_eq!((primary(&world), set(&world).quorum.confirmed_by), (None, 1));
 }

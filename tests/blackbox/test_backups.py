@@ -194,6 +194,31 @@ def test_a_dropped_database_returns_after_a_crash_has_interrupted_the_first_rest
     wait_for(lambda: not site.parked(), "the previous data and the first restore to be deleted")
 
 
+def test_without_a_primary_a_restore_reaches_the_recovery_point_and_notices_a_missing_end(site):
+    site.wait_tested()
+    primary, *_ = site.settle()
+    segment = site.archive("CREATE TABLE last AS SELECT 8 id")
+    idle = primary.sql(NOW.replace("now()", "(now() + '3 s')"))
+    wait_for(lambda: site.backups()["restorable"]["until"] > idle, "an idle period", 2 * TIMEOUT)
+
+    def last_segments():
+        return [path for path in site.store.objects(segment.rpartition("/")[0]) if path >= segment]
+
+    # As after a crash, the segment of the shutdown stays missing.
+    tail = {path: site.store.read(path) for path in last_segments()}
+    site.ctl("service", "stop", "db", *PATIENCE)
+    for path in last_segments():
+        site.store.delete(path)
+    assert re.search("gap.*--accept-loss", site.refusal())
+    for path, content in tail.items():
+        site.store.write(path, content)
+    site.restore("--to", idle)
+    site.ctl("service", "start", "db", *PATIENCE)
+    assert site.settle()[0].sql("TABLE last") == "8"
+    site.restore("--finish")
+    wait_for(lambda: not site.parked(), "the previous data to be deleted")
+
+
 def test_a_replay_never_writes_to_a_tablespace_of_the_running_database(site):
     site.wait_tested()
     primary = site.primary()

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 pub use self::access::{Access, Keys, Location, Redacted, Store};
-pub use self::archive::{ArchiveGap, ArchiveReport, Gap};
+pub use self::archive::{ArchiveGap, ArchiveReport, Gap, WalEnd};
 pub use self::assessment::{Assessment, Condition};
 pub use self::grant::Grant;
 pub use self::jobs::{JOB_COMMAND, JobKind, SNAPSHOT_DIRECTORY};
@@ -87,6 +87,8 @@ pub struct Lineage {
     pub window: Option<(Timestamp, Timestamp)>,
     /// The periods within the window to which it cannot be restored, oldest first.
     pub gaps: Vec<(Timestamp, Timestamp)>,
+    /// PostgreSQL: the point that a restore of the latest data must reach (B14).
+    pub wal_end: Option<WalEnd>,
     /// The latest backup.
     pub backup: Option<TakenBackup>,
     /// The latest restore test that has passed (B12).

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use muster_core::id::{Generation, NodeId, Revision};
 use muster_core::repository::{
     ArchiveReport, Gap, JobOutcome, JobReport, Location, Marker, RepositoryCommand, RestoreRequest,
-    RestoreSource, TakenBackup,
+    RestoreSource, TakenBackup, WalEnd,
 };
 use muster_core::time::Timestamp;
 use muster_proto::v1;
@@ -132,8 +132,23 @@ fn location_from_proto(wire: Option<v1::StoredLocation>) -> Result<Location, Dec
     Ok(Location { url, region, ca })
 }
 
-fn source_to_proto(RestoreSource { location, path, is_foreign }: RestoreSource) -> v1::StoredRestoreSource {
-    v1::StoredRestoreSource { location: Some(location_to_proto(location)), path, foreign: is_foreign }
+fn wal_end_to_proto(WalEnd { segment, until, missing }: WalEnd) -> v1::StoredWalEnd {
+    v1::StoredWalEnd { segment, until_ms: until.0, missing }
+}
+
+fn wal_end_from_proto(wire: v1::StoredWalEnd) -> WalEnd {
+    WalEnd { segment: wire.segment, until: Timestamp(wire.until_ms), missing: wire.missing }
+}
+
+fn source_to_proto(
+    RestoreSource { location, path, is_foreign, wal_end }: RestoreSource,
+) -> v1::StoredRestoreSource {
+    v1::StoredRestoreSource {
+        location: Some(location_to_proto(location)),
+        path,
+        foreign: is_foreign,
+        wal_end: wal_end.map(wal_end_to_proto),
+    }
 }
 
 fn source_from_proto(wire: Option<v1::StoredRestoreSource>) -> Result<RestoreSource, DecodeError> {
@@ -142,6 +157,7 @@ fn source_from_proto(wire: Option<v1::StoredRestoreSource>) -> Result<RestoreSou
         location: location_from_proto(wire.location)?,
         path: wire.path,
         is_foreign: wire.foreign,
+        wal_end: wire.wal_end.map(wal_end_from_proto),
     })
 }
 
@@ -170,23 +186,25 @@ fn gap_from_proto(wire: v1::ReplicaArchiveGap) -> Gap {
 }
 
 pub(crate) fn archive_to_proto(report: &ArchiveReport) -> v1::ReplicaArchiveReport {
-    let ArchiveReport { lineage, until, gap, backup_start, needs_backup } = report.clone();
+    let ArchiveReport { lineage, until, gap, backup_start, needs_backup, until_segment } = report.clone();
     v1::ReplicaArchiveReport {
         lineage,
         until_ms: until.map(|time| time.0),
         gap: gap.map(gap_to_proto),
         backup_start,
         needs_backup,
+        until_segment,
     }
 }
 
 pub(crate) fn archive_from_proto(wire: v1::ReplicaArchiveReport) -> ArchiveReport {
-    let v1::ReplicaArchiveReport { lineage, until_ms, gap, backup_start, needs_backup } = wire;
+    let v1::ReplicaArchiveReport { lineage, until_ms, gap, backup_start, needs_backup, until_segment } = wire;
     ArchiveReport {
         lineage,
         until: until_ms.map(Timestamp),
         gap: gap.map(gap_from_proto),
         backup_start,
         needs_backup,
+        until_segment,
     }
 }

@@ -133,6 +133,7 @@ impl Report {
             it.lineage
                 .iter_mut()
                 .chain(&mut it.backup_start)
+                .chain(&mut it.until_segment)
                 .chain(it.gap.as_mut().map(|gap| &mut gap.segment))
         }));
         for text in texts.chain(self.upgrade.as_mut().map(|upgrade| &mut upgrade.text)) {

@@ -17,12 +17,25 @@ pub struct ArchiveReport {
     pub lineage: Option<String>,
     /// Every commit up to this time is archived, apart from `gap`. It is `None` until this primary has searched for gaps.
     pub until: Option<Timestamp>,
+    /// The segment with the last of those commits, if it archives to a lineage.
+    pub until_segment: Option<String>,
     /// The latest gap that it knows.
     pub gap: Option<Gap>,
     /// The first segment of the latest usable base backup, if it can list the backups.
     pub backup_start: Option<String>,
     /// Whether so many segments follow that backup that another one is due, or the repository has none.
     pub needs_backup: bool,
+}
+
+/// The known end of a lineage's WAL. A listing shows neither that its last segments are missing, nor how long no commit has followed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WalEnd {
+    /// The last segment that was archived.
+    pub segment: String,
+    /// No commit up to this time is in a later segment.
+    pub until: Timestamp,
+    /// The last segment of a gap that was reported since.
+    pub missing: Option<String>,
 }
 
 /// WAL that is missing from an archive.

@@ -136,6 +136,7 @@ impl State {
             accept_loss: restore.accept_loss,
             is_copy: restore.is_copy,
             primary,
+            wal_end: source.wal_end,
         };
         Some(Grant {
             secret: if source.is_foreign {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Access, TakenBackup};
+use super::{Access, TakenBackup, WalEnd};
 use crate::spec::{PostgresSpec, RoleSpec};
 use crate::time::Timestamp;
 
@@ -72,6 +72,8 @@ pub enum Work {
         is_copy: bool,
         /// The PostgreSQL primary that writes this lineage, if it runs on this host. Its current segment is archived first.
         primary: Option<Box<PostgresSpec>>,
+        /// The point up to which the archive should be complete.
+        wal_end: Option<WalEnd>,
     },
 }
 

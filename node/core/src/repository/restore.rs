@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{DataBackups, Lineage, Location};
+use super::{DataBackups, Lineage, Location, WalEnd};
 use crate::calendar::UtcTime;
-use crate::control_plane::choice::zone_of;
+use crate::control_plane::zone_of;
 use crate::id::{NodeId, Revision, ServiceName, SlotId};
 use crate::promotion::{MemberId, ReplicaSet};
 use crate::spec::ServiceSpec;
@@ -47,6 +47,8 @@ pub struct RestoreSource {
     pub path: String,
     /// Whether its keys are in `SecretName::foreign_repository`, because it belongs to another cluster.
     pub is_foreign: bool,
+    /// [`Lineage::wal_end`] at the time of the request.
+    pub wal_end: Option<WalEnd>,
 }
 
 /// The latest restore of a service.

@@ -12,7 +12,7 @@ use v1::stored_repository_record::Record;
 
 use super::{
     backup_from_proto, backup_to_proto, gap_from_proto, gap_to_proto, location_from_proto, location_to_proto,
-    source_from_proto, source_to_proto,
+    source_from_proto, source_to_proto, wal_end_from_proto, wal_end_to_proto,
 };
 use crate::error::{DecodeError, at_position, known, node_name, required, service_name};
 use crate::promotion::{same_variants, set_from_proto, set_to_proto};
@@ -123,6 +123,7 @@ fn lineage_to_proto(it: Lineage) -> v1::StoredLineage {
         backup_failure: it.backup_failure,
         test_failure: it.test_failure,
         test_obstacle: it.test_obstacle,
+        wal_end: it.wal_end.map(wal_end_to_proto),
     }
 }
 
@@ -151,6 +152,7 @@ fn lineage_from_proto(it: v1::StoredLineage) -> Result<Lineage, DecodeError> {
         backup_failure: it.backup_failure,
         test_failure: it.test_failure,
         test_obstacle: it.test_obstacle,
+        wal_end: it.wal_end.map(wal_end_from_proto),
     })
 }
 

@@ -75,6 +75,7 @@ fn report_archive(world: &mut World, gap: Option<u64>, backup_start: Option<u64>
     let archive = Some(ArchiveReport {
         lineage: world.state.data_backups.open_lineage(&name("db")).map(|it| it.path.clone()),
         until: Some(world.now),
+        until_segment: backup_start.map(segment),
         gap: gap.map(|number| Gap { segment: segment(number), intact_until: None }),
         backup_start: backup_start.map(segment),
         needs_backup: false,
@@ -227,6 +228,18 @@ fn a_gap_survives_a_failover_until_a_later_backup_and_is_followed_by_a_test() {
     assert_eq!((condition(&world), lineage(&world).gaps.len()), (Condition::Pending, 1));
     pass_test(&mut world);
     assert_eq!(condition(&world), Condition::Ok);
+}
+
+#[test]
+fn a_rebuilt_cluster_knows_the_last_archived_or_dropped_segment() {
+    for (gap, expected) in [(None, 3), (Some(7), 7)] {
+        let mut world = backed_up();
+        report_archive(&mut world, gap, Some(3));
+        let (mut state, _) = world.state.clone().recovered(crate::restore::inputs("new", 1 << 32)).unwrap();
+        state.restore_all_data(&world.state.data_backups);
+        let end = state.data_backups.restores[&name("db")].source.wal_end.clone().unwrap();
+        assert_eq!(end.missing.unwrap_or(end.segment), format!("00000001{expected:016X}"));
+    }
 }
 
 #[test]

@@ -23,7 +23,7 @@ fn request(world: &mut World, request: RestoreRequest) -> Result<bool, Refusal> 
 
 fn source(world: &World) -> RestoreSource {
     let path = world.state.data_backups.lineage_at(&name("db"), None).unwrap().path.clone();
-    RestoreSource { location: location("/mnt/b"), path, is_foreign: false }
+    RestoreSource { location: location("/mnt/b"), path, is_foreign: false, wal_end: None }
 }
 
 fn start(world: &mut World, to: Option<Timestamp>) -> Result<bool, Refusal> {
@@ -114,6 +114,11 @@ fn promoted() -> World {
     world
 }
 
+fn set_zone(world: &mut World, member: u64, zone: &str) {
+    let id = node(world, member);
+    world.state.nodes.get_mut(&id).unwrap().labels.insert("zone".to_owned(), zone.to_owned());
+}
+
 #[test]
 fn a_standby_waits_only_for_a_copy_that_can_open_the_restored_data() {
     let awaited = |world: &World, id| {
@@ -128,16 +133,11 @@ fn a_standby_waits_only_for_a_copy_that_can_open_the_restored_data() {
             let set = Arc::make_mut(world.state.replica_sets.get_mut(&name("db")).unwrap());
             set.members.get_mut(&4).unwrap().report.problem = Some("full".to_owned());
         },
-        |world| {
-            let id = node(world, 4);
-            Arc::make_mut(world.state.nodes.get_mut(&id).unwrap())
-                .description
-                .labels
-                .insert("zone".to_owned(), "far".to_owned());
-        },
+        |world| set_zone(world, 4, "far"),
     ];
     for end in ends {
         let mut world = promoted();
+        (3..6).for_each(|member| set_zone(&mut world, member, "near"));
         assert_eq!([3, 4, 5].map(|id| awaited(&world, id)), [vec![], vec![], vec![4]]);
         end(&mut world);
         assert!(awaited(&world, 5).is_empty());

@@ -26,7 +26,12 @@ fn request(world: &mut World, request: RestoreRequest) -> Outcome {
 
 /// Restores the service in place, or as a copy if it does not exist.
 fn start(world: &mut World) -> Outcome {
-    let source = RestoreSource { location: location(), path: "cluster/git/1".to_owned(), is_foreign: false };
+    let source = RestoreSource {
+        location: location(),
+        path: "cluster/git/1".to_owned(),
+        is_foreign: false,
+        wal_end: None,
+    };
     let copy = (!world.state.services.contains_key(&name("git"))).then(|| Arc::new(git(GIB)));
     request(world, RestoreRequest::Start { source, to: None, accept_loss: false, copy })
 }

@@ -33,9 +33,14 @@ pub(crate) async fn run(order: &JobOrder, progress: &Progress) -> Result<JobOutc
     match &order.work {
         Work::Backup { keep, tested, is_regular } => job.back_up(*keep, tested.as_deref(), *is_regular).await,
         Work::Test(backup) => job.test(backup).await,
-        Work::Restore { data, to, accept_loss, is_copy, primary } => {
+        Work::Restore { data, to, accept_loss, is_copy, primary, wal_end } => {
             let primary = primary.as_deref().map(layout_of).transpose()?;
-            let request = Request { to: *to, accept_loss: *accept_loss, ..Request::default() };
+            let request = Request {
+                to: *to,
+                accept_loss: *accept_loss,
+                wal_end: wal_end.clone(),
+                ..Request::default()
+            };
             job.restore(data, request, *is_copy, primary).await
         }
     }

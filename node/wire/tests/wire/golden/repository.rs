@@ -9,7 +9,7 @@ use muster_core::promotion::ReplicaSet;
 use muster_core::repository::{
     ArchiveGap, ArchiveReport, DataBackups, DataRestore, Gap, JobKind, JobOutcome, JobReport, Lineage,
     Location, Marker, PassedTest, Repository, RepositoryCommand, RestoreRequest, RestoreSource, RestoreStage,
-    TakenBackup,
+    TakenBackup, WalEnd,
 };
 use muster_core::spec::ServiceSpec;
 use muster_core::spec::backup::BackupPolicy;
@@ -21,8 +21,12 @@ fn location() -> Location {
     Location { url: "https://s3.example.com/b".into(), region: "eu".into(), ca: Some("pem".into()) }
 }
 
+fn wal_end() -> WalEnd {
+    WalEnd { segment: "05".into(), until: Timestamp(4), missing: Some("06".into()) }
+}
+
 fn source() -> RestoreSource {
-    RestoreSource { location: location(), path: "c/db/1".into(), is_foreign: true }
+    RestoreSource { location: location(), path: "c/db/1".into(), is_foreign: true, wal_end: Some(wal_end()) }
 }
 
 fn backup() -> TakenBackup {
@@ -41,6 +45,7 @@ pub fn archive_report() -> ArchiveReport {
         gap: Some(gap()),
         backup_start: Some("04".into()),
         needs_backup: true,
+        until_segment: Some("05".into()),
     }
 }
 
@@ -101,6 +106,7 @@ pub fn tables() -> DataBackups {
         backup_failure: Some("a".into()),
         test_failure: Some("b".into()),
         test_obstacle: Some("c".into()),
+        wal_end: Some(wal_end()),
     };
     let restore = DataRestore {
         request: Revision(23),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::event::{Event, EventKind};
 use crate::id::ServiceName;
 use crate::refusal::Refusal;
-use crate::repository::{ArchiveGap, JobKind, Lineage, MAX_LINEAGES, RestoreStage};
+use crate::repository::{ArchiveGap, JobKind, Lineage, MAX_LINEAGES, RestoreStage, WalEnd};
 use crate::spec::ServiceSpec;
 use crate::state::State;
 use crate::state::apply::{Applied, Effect, MAX_SERVICES};
@@ -82,6 +82,7 @@ impl State {
             first_backup: None,
             window: None,
             gaps: Vec::new(),
+            wal_end: None,
             backup: None,
             test: None,
             backup_failure: None,
@@ -186,12 +187,13 @@ impl State {
                         .with("segment", &gap.segment),
                 );
             }
-            if let Some(Lineage { window: Some((from, until)), backup, .. }) =
+            if let Some(Lineage { window: Some((from, until)), backup, wal_end, .. }) =
                 self.data_backups.open_lineage_mut(name)
             {
                 // Without a time from the primary, only a backup that precedes the gap is known to be complete.
                 let before = backup.as_ref().filter(|_| !is_followed(&gap)).map(|backup| backup.time);
                 *until = intact.or(before).unwrap_or(*from).min(*until).max(*from);
+                wal_end.get_or_insert_default().missing = Some(gap.segment.clone());
             }
             let noticed = open.unwrap_or(self.now);
             self.data_backups
@@ -203,9 +205,13 @@ impl State {
         }
         if self.open_gap(name).is_none()
             && let Some(reported) = report.until
-            && let Some(Lineage { window: Some((_, until)), .. }) = self.data_backups.open_lineage_mut(name)
+            && let Some(Lineage { window: Some((_, until)), wal_end, .. }) =
+                self.data_backups.open_lineage_mut(name)
         {
             *until = reported.min(self.now).max(*until);
+            if let Some(segment) = report.until_segment {
+                *wal_end = Some(WalEnd { segment, until: reported.min(self.now), missing: None });
+            }
         }
     }
 

@@ -58,6 +58,7 @@ impl State {
                 location: repository.location.clone(),
                 path: lineage.path.clone(),
                 is_foreign: false,
+                wal_end: lineage.wal_end.clone(),
             };
             let restore = DataRestore {
                 is_copy,

@@ -48,7 +48,7 @@ impl State {
             };
         };
         let is_repeated = |last: &DataRestore| match copy {
-            Some(_) => last.is_copy && last.source == *source && last.stage != RestoreStage::Failed,
+            Some(_) => last.is_copy && last.source.path == source.path && last.stage != RestoreStage::Failed,
             None => matches!(
                 last.stage,
                 RestoreStage::Preparing | RestoreStage::Stopping | RestoreStage::Restored
@@ -176,7 +176,6 @@ impl State {
         if let Some(to) = to.filter(|to| *to > self.now) {
             return Err(format!("{} is in the future; check the time zone, or omit --to", UtcTime(to.0)));
         }
-        // A gap at the end of the archive is not visible in its listing.
         let has_gap = self.data_backups.gaps.values().any(|gap| gap.archive == source.path && !gap.is_closed);
         let lineage =
             self.data_backups.lineages.values().find(|it| it.path == source.path && has_gap && !accept_loss);

@@ -29,6 +29,8 @@ pub(super) struct RecoveryPoint {
     snapshot: String,
     waiting: VecDeque<Waiting>,
     pub until: Option<Timestamp>,
+    /// The last offset of the segment with the last commit up to that time.
+    pub last_offset: Option<u64>,
 }
 
 impl RecoveryPoint {
@@ -56,7 +58,8 @@ impl RecoveryPoint {
     /// Records that no WAL before this offset waits for the archiver.
     pub fn note_archived(&mut self, offset: u64) {
         while self.waiting.front().is_some_and(|first| first.end <= offset) {
-            self.until = self.waiting.pop_front().map(|first| first.time);
+            (self.until, self.last_offset) =
+                self.waiting.pop_front().map(|first| (first.time, first.end.saturating_sub(1))).unzip();
         }
     }
 
@@ -88,5 +91,6 @@ mod tests {
             point.note_archived(archived);
             assert_eq!(point.until.map(|until| until.0 / 1000), expected, "{second}");
         }
+        assert_eq!(point.last_offset, Some(2999));
     }
 }

@@ -90,6 +90,12 @@ impl Postgres {
         (*has_stanza || gap.is_some()).then(|| ArchiveReport {
             lineage: self.lineage.path.clone(),
             until: self.archive.point.until.filter(|_| is_restorable),
+            until_segment: self.archive.point.last_offset.map(|offset| {
+                history::segment_name(
+                    Position { timeline: self.archive.timeline, offset },
+                    self.running.segment_bytes,
+                )
+            }),
             gap: gap.clone(),
             backup_start,
             needs_backup: *is_listed

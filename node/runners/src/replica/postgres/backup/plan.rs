@@ -4,7 +4,7 @@ use std::path::Path;
 
 use muster_core::calendar::UtcTime;
 use muster_core::promotion::Position;
-use muster_core::repository::Marker;
+use muster_core::repository::{Marker, WalEnd};
 use muster_core::time::Timestamp;
 
 use super::catalog::{Backup, Catalog};
@@ -20,6 +20,8 @@ pub(super) struct Request {
     pub label: Option<String>,
     /// A restore point up to which the archive should be complete. Later WAL is not used.
     pub marker: Option<Marker>,
+    /// Without a marker, the archive should reach at least this point.
+    pub wal_end: Option<WalEnd>,
     pub to: Option<Timestamp>,
     pub accept_loss: bool,
 }
@@ -95,8 +97,16 @@ impl Request {
         }))
     }
 
+    /// The last segment that the state knows, and that may have a commit before the target.
+    fn last_needed_segment(&self) -> Option<&String> {
+        let end = self.wal_end.as_ref()?;
+        Some(&end.segment).max(end.missing.as_ref().filter(|_| self.to.is_none_or(|to| to > end.until)))
+    }
+
     /// Checks that a chain whose last segment was archived at `end` reaches the target. Returns [`Plan::gap_error`].
     fn check_end(&self, missing: Option<&str>, end: Timestamp) -> Result<Option<String>, String> {
+        let known = self.wal_end.as_ref().filter(|_| missing.is_none());
+        let end = known.map_or(end, |known| known.until.max(end));
         let shown = UtcTime(end.0);
         let gap = missing.map(|name| {
             let remedy = match self.label {
@@ -129,7 +139,8 @@ impl Plan {
             |backup: &Backup| segment_start(&backup.archive.start, bytes).unwrap_or_default().timeline;
         let listing = Listing::read(&mut repository.0.command("repo-ls"), bytes).await?;
         let marked = request.marker.as_ref().and_then(|marker| segment_start(&marker.segment, bytes));
-        let (mut last, mut lost_history) = (marked.or(listing.newest()).unwrap_or_default(), None);
+        let known = request.last_needed_segment().and_then(|name| segment_start(name, bytes));
+        let (mut last, mut lost_history) = (marked.or(listing.newest().max(known)).unwrap_or_default(), None);
         let own = candidates.first().map_or(0, |backup| timeline_of(backup));
         if last.timeline > own && !listing.histories.contains(&last.timeline) {
             lost_history = Some(history::file_name(last.timeline));
@@ -198,6 +209,15 @@ mod tests {
     }
 
     #[test]
+    fn dropped_segments_are_needed_only_after_the_recovery_point() {
+        let end = WalEnd { segment: "05".to_owned(), until: day(7), missing: Some("09".to_owned()) };
+        for (to, expected) in [(Some(7), "05"), (Some(8), "09"), (None, "09")] {
+            let request = Request { to: to.map(day), wal_end: Some(end.clone()), ..Request::default() };
+            assert_eq!(request.last_needed_segment().unwrap(), expected);
+        }
+    }
+
+    #[test]
     fn a_time_must_lie_between_a_backup_and_the_end_of_its_chain() {
         let to = |number| Request { to: Some(day(number)), ..Request::default() };
         let all = catalog(&[("full", 1, 2), ("diff", 1, 4), ("diff", 1, 6)]);
@@ -209,5 +229,10 @@ mod tests {
         assert!(to(8).check_end(Some("a"), day(7)).is_err());
         assert!(Request::default().check_end(Some("a"), day(7)).is_err());
         assert_eq!(Request::default().check_end(None, day(7)), Ok(None));
+
+        let idle =
+            |number| Request { wal_end: Some(WalEnd { until: day(9), ..WalEnd::default() }), ..to(number) };
+        assert_eq!(idle(9).check_end(None, day(7)), Ok(None));
+        assert!(idle(9).check_end(Some("a"), day(7)).is_err() && idle(10).check_end(None, day(7)).is_err());
     }
 }

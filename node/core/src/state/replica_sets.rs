@@ -162,7 +162,7 @@ impl State {
             lineage: postgres.and(self.data_backups.open_lineage(&slot.service)).map(|it| it.path.clone()),
             rpo: service.spec.rpo,
             directories: self.directory_order(&slot.service, set, slot.index),
-            preceding_copies: self.preceding_copies(slot, set).unwrap_or_default(),
+            preceding_copies: postgres.and_then(|_| self.preceding_copies(slot, set)).unwrap_or_default(),
             ..directive
         })
     }

@@ -208,7 +208,7 @@ impl State {
         let is_running = self.services.get(name).is_some_and(|service| service.wanted);
         let explain = |job: &ServiceName| format!("see 'musterctl job history {job}'");
         if let Some(cause) = self.job_failure(lineage, JobKind::Backup, lineage.backup_failure.as_ref()) {
-            return because(Condition::Failing, format!("the latest backup has failed: {cause}"));
+            return because(Condition::Failing, format!("the latest backup job has failed: {cause}"));
         }
         let Some((backup, (_, until))) = lineage.backup.as_ref().zip(lineage.window) else {
             return match self.is_overdue(&backup_job, lineage.since, now) {

@@ -91,8 +91,8 @@ pub enum JobReport {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum JobOutcome {
-    /// `oldest` is the earliest time that can be restored after the expiry.
-    BackedUp { backup: TakenBackup, oldest: Timestamp },
+    /// `oldest` is the earliest time that can be restored after the expiry. The backup counts even if that has failed.
+    BackedUp { backup: TakenBackup, oldest: Timestamp, expiry_failure: Option<String> },
     /// The backup with this label was restored and verified.
     Tested { label: String, duration_ms: u64 },
     /// A test could not be attempted on this host, for example because of too little space.

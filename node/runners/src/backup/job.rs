@@ -79,7 +79,10 @@ async fn attempt(order: &JobOrder, listener: UnixListener, agent_user: u32) -> R
     let result = tokio::select! { result = work(order, &progress) => result, never = forward => never };
     let mut outcome = result.unwrap_or_else(|error| JobOutcome::Failed(error.to_string()));
     let summary = match &mut outcome {
-        JobOutcome::BackedUp { backup, .. } => Ok(format!("backup {} is complete", backup.label)),
+        JobOutcome::BackedUp { backup, expiry_failure, .. } => {
+            *expiry_failure = expiry_failure.as_deref().map(clean);
+            Ok(format!("backup {} is complete", backup.label))
+        }
         JobOutcome::Tested { label, .. } => Ok(format!("backup {label} has passed the restore test")),
         JobOutcome::Restored { point } => Ok(format!("restored the data of {}", UtcTime(point.0))),
         JobOutcome::Untested(cause) | JobOutcome::Failed(cause) => {

@@ -153,7 +153,7 @@ impl Restic {
     /// Marks a snapshot as a complete backup of the data at `time`, and then expires old and incomplete ones.
     ///
     /// # Errors
-    /// If it cannot be marked, or the expiry fails. The backup can then still be restored.
+    /// If it cannot be marked.
     pub async fn complete(
         &self,
         uploaded: Uploaded,
@@ -169,12 +169,12 @@ impl Restic {
             Error::Failed("the store does not list the new backup; check the store".to_owned())
         })?;
         let cutoff = time.minus(keep);
-        self.forget(&snapshots::expired(&all, cutoff, tested)).await.map_err(|error| {
-            Error::Failed(format!(
-                "cannot delete expired backups: {error}; check that the store's key may delete"
-            ))
-        })?;
-        Ok(JobOutcome::BackedUp { backup, oldest: snapshots::window_start(&all, cutoff).unwrap_or(time) })
+        let expiry = self.forget(&snapshots::expired(&all, cutoff, tested)).await;
+        Ok(JobOutcome::BackedUp {
+            backup,
+            oldest: snapshots::window_start(&all, cutoff).unwrap_or(time),
+            expiry_failure: expiry.err().map(|error| error.to_string()),
+        })
     }
 
     pub(super) async fn forget(&self, ids: &[&str]) -> Result<(), Error> {

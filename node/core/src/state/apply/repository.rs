@@ -201,7 +201,7 @@ impl State {
             return;
         };
         match (kind, outcome) {
-            (JobKind::Backup, JobOutcome::BackedUp { backup, oldest })
+            (JobKind::Backup, JobOutcome::BackedUp { backup, oldest, expiry_failure })
                 if backup.text_bytes() <= MAX_RESULT_BYTES =>
             {
                 // Only the primary can tell whether the backup follows an open gap.
@@ -211,7 +211,8 @@ impl State {
                 lineage.window = Some((*oldest, until.max(*oldest)));
                 lineage.gaps.retain(|(_, end)| end > oldest);
                 lineage.first_backup.get_or_insert(revision);
-                (lineage.backup, lineage.backup_failure) = (Some(backup.clone()), None);
+                lineage.backup = Some(backup.clone());
+                lineage.backup_failure = expiry_failure.as_ref().map(|cause| stored(&format!("it has stored the data, but cannot delete expired backups; check that the store's key may delete: {cause}")));
             }
             (JobKind::Backup, JobOutcome::Failed(cause)) => lineage.backup_failure = Some(stored(cause)),
             (JobKind::Test, JobOutcome::Tested { label, duration_ms }) => {

@@ -118,7 +118,7 @@ fn take_backup(world: &mut World) -> NodeId {
     pass_time(world);
     let backup = TakenBackup { label: "F".to_owned(), time: world.now, ..TakenBackup::default() };
     let oldest = lineage(world).window.map_or(world.now, |(from, _)| from);
-    end_job(world, JobKind::Backup, JobOutcome::BackedUp { backup, oldest })
+    end_job(world, JobKind::Backup, JobOutcome::BackedUp { backup, oldest, expiry_failure: None })
 }
 
 fn pass_test(world: &mut World) -> NodeId {
@@ -239,6 +239,21 @@ fn a_rebuilt_cluster_knows_the_last_archived_or_dropped_segment() {
         state.restore_all_data(&world.state.data_backups);
         let end = state.data_backups.restores[&name("db")].source.wal_end.clone().unwrap();
         assert_eq!(end.missing.unwrap_or(end.segment), format!("00000001{expected:016X}"));
+    }
+}
+
+#[test]
+fn a_failed_expiry_is_reported_and_its_backup_counts() {
+    let mut world = backed_up();
+    for (failure, expected) in [(Some("denied"), Condition::Failing), (None, Condition::Ok)] {
+        world.must(Command::Job { service: JobKind::Backup.job_name(&name("db")), command: JobCommand::Run });
+        pass_time(&mut world);
+        let (oldest, expiry_failure) = (world.now, failure.map(str::to_owned));
+        let backup = TakenBackup { time: oldest, ..TakenBackup::default() };
+        end_job(&mut world, JobKind::Backup, JobOutcome::BackedUp { backup, oldest, expiry_failure });
+        pass_time(&mut world);
+        assert_eq!((condition(&world), lineage(&world).window), (expected, Some((oldest, oldest))));
+        assert!(attempt(&world, JobKind::Backup).is_none(), "the backup is not repeated");
     }
 }
 

@@ -86,12 +86,13 @@ impl Job<'_> {
             )));
         }
         let kept = catalog.retained(clock::wall_now().minus(keep), tested);
+        let mut expiry_failure = None;
         if kept.len() < catalog.backups.len() {
             self.report("deleting expired backups");
-            repository.expire(layout, kept).await?;
+            expiry_failure = repository.expire(layout, kept).await.err().map(|error| error.to_string());
         }
         let backup = TakenBackup { label, time: latest.time(), bytes: latest.bytes(), marker };
-        Ok(JobOutcome::BackedUp { backup, oldest: kept.first().unwrap_or(latest).time() })
+        Ok(JobOutcome::BackedUp { backup, oldest: kept.first().unwrap_or(latest).time(), expiry_failure })
     }
 
     async fn test(&self, backup: &TakenBackup) -> Result<JobOutcome, Error> {

@@ -119,11 +119,7 @@ impl Repository {
         say(format_args!("deleting all but the last {} backups", kept.len()));
         let mut command = self.0.command("expire");
         command.args([path_option("lock-path", &primary.state), format!("--repo1-retention-full={count}")]);
-        transfer(&mut command, drop).await.map_err(|error| {
-            Error::Failed(format!(
-                "cannot delete expired backups: {error}; check that the store's key may delete"
-            ))
-        })
+        transfer(&mut command, drop).await
     }
 
     /// Restores the files of a backup. Links other than those of `tablespaces` become directories, also `pg_wal`.

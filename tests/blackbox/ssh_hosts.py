@@ -21,6 +21,7 @@ cp /var/lib/dpkg/status /run/status
 mount -t tmpfs -o size=4G,mode=755 tmpfs /var/lib
 install -D /run/status /var/lib/dpkg/status
 ! id postgres || install -d -o postgres /var/lib/postgresql
+for user in redis mysql; do ! id $user || install -d -o $user /var/lib/$user; done
 mount -t tmpfs tmpfs /usr/local/sbin
 mkdir -p /run/sshd /run/systemd/system /run/etc /run/etc.work
 mount -t overlay -o lowerdir=/etc,upperdir=/run/etc,workdir=/run/etc.work overlay /etc

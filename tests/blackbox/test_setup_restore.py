@@ -1,4 +1,4 @@
-"""Destroys a cluster with PostgreSQL, and rebuilds it on new hosts with `musterctl setup --restore`."""
+"""Destroys a cluster with PostgreSQL, MariaDB and Redis, and rebuilds it with `musterctl setup --restore`."""
 
 import contextlib
 import json
@@ -11,7 +11,7 @@ import pytest
 
 from s3_store import S3Store
 from ssh_hosts import light_hosts
-from support import background, free_port, require_tool, wait_for
+from support import REPOSITORY, background, free_port, require_tool, wait_for
 
 BOTH = FIRST, SECOND = "10.0.0.1", "10.0.0.2"
 # Seconds for a backup and its restore test.
@@ -39,6 +39,27 @@ count = 1
 pinned = true
 task = [{ name = "main", exec.command = ["/bin/sleep", "100000"] }]
 """
+
+
+def role_service(name, user, variable, *options):
+    script = f"/run/roles/{name}"
+    role = {verb: [script, verb] for verb in ("status", "position", "promote", "follow", "dump", "load")}
+    process = {"command": [script, "server", *options], "user": user, "env": {variable: {"secret": "replication"}}}
+    task = {"name": "server", "exec": process, "role": {**role, "data": f"/var/lib/{user}/data"}}
+    return {"name": name, "mode": "promotable", "count": 1, "task": [task]}
+
+
+def prepare(operator):
+    for address in BOTH:
+        operator.trust(address, operator.home / "host_key.pub")
+        operator.ssh(address, f"cp -r {REPOSITORY}/deploy/roles /run")
+
+
+def ask_roles(operator, redis, mariadb):
+    """Returns the replies of Redis and MariaDB, wherever they run."""
+    script = f"""[ ! -d /var/lib/redis/data ] || redis-cli -e -a replication-password {redis}
+        [ ! -d /var/lib/mysql/data ] || mariadb -NB -S /var/lib/mysql/data/muster.sock -e '{mariadb}'"""
+    return sorted(word for address in BOTH for word in operator.ssh(address, script).split())
 
 
 def ctl(operator, *arguments):
@@ -76,8 +97,7 @@ def await_backup(operator):
 def hosts(store, *names):
     """New hosts. The store has another port for each pair, so only the URL in an edited kit works."""
     with light_hosts(names) as operator:
-        for address in BOTH:
-            operator.trust(address, operator.home / "host_key.pub")
+        prepare(operator)
         store.url = store.url.replace(str(store.port), str(port := free_port()))
         store.port = port
         store.move(f"/run/netns/{operator.namespace}")
@@ -96,17 +116,23 @@ def edited(kit, store, key, **settings):
 @pytest.fixture(scope="module")
 def lost(tmp_path_factory):
     """The store, the kit and the database's path of a cluster whose hosts h1 and h2 no longer exist."""
-    for program in ("/usr/lib/postgresql/15/bin/postgres", "pgbackrest", "restic"):
+    for program in ("/usr/lib/postgresql/15/bin/postgres", "pgbackrest", "restic", "redis-server", "mariadbd"):
         require_tool(program)
     kit = tmp_path_factory.mktemp("operator") / "site.kit"
     with contextlib.ExitStack() as stack:
         with light_hosts() as operator:
-            for address in BOTH:
-                operator.trust(address, operator.home / "host_key.pub")
+            prepare(operator)
             store = stack.enter_context(S3Store(FIRST, f"/run/netns/{operator.namespace}"))
             operator.variables = store.key.environment
             operator.run("setup", FIRST, "--name", "site", "--with", "backup")
             operator.run("--yes", "cluster", "set", "timing.profile=cloud")
+            operator.run("secret", "create", "replication", input="replication-password")
+            roles = [
+                role_service("redis", "redis", "REDIS_PASSWORD"),
+                role_service("mariadb", "mysql", "MARIADB_REPLICATION_PASSWORD", "--no-defaults"),
+            ]
+            operator.run("service", "apply", "-f", "-", input=json.dumps({"service": roles}))
+            ask_roles(operator, "SET item 1", "CREATE DATABASE shop; CREATE TABLE shop.item AS SELECT 2 id")
             operator.run("--yes", *store.enable_arguments(kit))
 
             # A cluster that works is neither replaced nor duplicated.
@@ -116,7 +142,6 @@ def lost(tmp_path_factory):
 
             operator.run("setup", *BOTH)
             operator.run("node", "label", "h1", "disk=ssd")
-            operator.run("secret", "create", "replication", input="replication-password")
             operator.run("--timeout", f"{PATIENCE}s", "service", "apply", "-f", "-", input=SERVICES)
             sql(operator, "CREATE TABLE rows AS SELECT generate_series(1, 1000)")
             path = await_backup(operator)
@@ -161,7 +186,9 @@ def test_one_command_rebuilds_the_cluster_and_continues_after_interruptions(lost
         done = operator.run(*setup)
         shown = log.read_text() + done.stderr + done.stdout
         print(shown)
-        assert re.search(r"nodes +h1, new\n.*\ndb +20[^\n]* started\nqueue +no backup +stays stopped", shown, re.DOTALL)
+        assert re.search(r"nodes +h1, new\n.*\nqueue +no backup +stays stopped", shown, re.DOTALL)
+        assert re.findall(r"(?m)^(\w+) +20.* started$", done.stdout) == ["db", "mariadb", "redis"]
+        assert ask_roles(operator, "GET item", "SELECT id FROM shop.item") == ["1", "2"]
         assert sql(operator, "SELECT count(*) FROM rows") == "1000"
         # The node h1 has kept its label.
         assert states(operator)["app"] == "running"

@@ -170,6 +170,8 @@ class World:
         self.service("vip", "could not be started", holder, {"vip": {"address": CLIENT_IP, "conflict_check": True}})
         control = ["/bin/sh", "-c", "echo $0; sleep 86400; :", self.control]
         self.service(self.control, RUNNING, {"exec": {"command": control}})
+        # An agent reliably logs only the instances of its own host.
+        self.service(f"{self.control}-n1", RUNNING, {"exec": {"command": SLEEP}}, placement={"require": ["node == n1"]})
 
     def add_unit_and_resource_agent(self):
         variables, unit = self.hosts.dir / "unit.env", self.hosts.dir / "failing.service"

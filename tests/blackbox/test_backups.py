@@ -59,6 +59,10 @@ class Site(DiskHosts):
         return "\n\n".join([super().logs(), *outputs])
 
 
+def task_lines(host):
+    return [line for path in host.data_dir.glob("logs/db/*/*.log") for line in path.read_text().splitlines()]
+
+
 @pytest.fixture(scope="module")
 def site():
     for tool in (str(BIN / "postgres"), "pgbackrest", "restic"):
@@ -118,6 +122,9 @@ def test_a_dropped_table_returns_across_a_failover_and_the_restore_is_rolled_bac
     assert restore["stage"] == "restored" and before <= restore["point"] <= after
     assert site.primary().sql(ROWS) == "1 2 3"
     site.settle()
+    log = sorted(line for host in site.nodes for line in task_lines(host) if line >= after)
+    steps = re.findall("muster: (copying|following) ", "".join(log))
+    assert steps == ["copying", "following"] * 2, "one standby opens the data before the other is copied"
     assert len(site.parked()) == 9, "each host keeps its data directory, its WAL and its tablespace"
     assert site.backups()["path"] != lineage
 

@@ -200,7 +200,7 @@ impl State {
     }
 
     /// B15: restored data opens once enough standbys have copied it. Until then, further copies would only compete with theirs for
-    /// the primary's disk and link. Nobody waits for a standby in another zone, whose link may be slow.
+    /// the primary's disk and link. Those in its zone come first, because other links may be slow.
     pub(crate) fn preceding_copies(
         &self,
         slot: &SlotId,
@@ -210,14 +210,15 @@ impl State {
             set.primary().filter(|it| !it.is_open && it.member != slot.index && set.forks.len() == 1)?;
         let zone = zone_of(self.nodes.get(&self.restored_node(&slot.service, set)?)?);
         let (_, context) = self.replica_set(&slot.service, self.now)?;
-        let progress = |id: &MemberId| {
+        let candidate = |id: &MemberId| {
             let member = set.members.get(id).filter(|_| *id != primary.member && context.is_live(*id))?;
-            let is_fit = member.report.problem.is_none() && zone_of(self.nodes.get(&member.node?)?) == zone;
-            is_fit.then(|| (*id, member.report.message.clone()))
+            let is_distant = zone_of(self.nodes.get(&member.node?)?) != zone;
+            member.report.problem.is_none().then(|| ((is_distant, *id), (*id, member.report.message.clone())))
         };
         let quorum = set.active_quorum();
         let needed = quorum.confirmed_by as usize;
-        let first: BTreeMap<_, _> = quorum.members.iter().filter_map(progress).take(needed).collect();
+        let ranked: BTreeMap<_, _> = quorum.members.iter().filter_map(candidate).collect();
+        let first: BTreeMap<_, _> = ranked.into_values().take(needed).collect();
         (first.len() == needed && !first.contains_key(&slot.index)).then_some(first)
     }
 

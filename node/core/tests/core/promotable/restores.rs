@@ -133,11 +133,11 @@ fn a_standby_waits_only_for_a_copy_that_can_open_the_restored_data() {
             let set = Arc::make_mut(world.state.replica_sets.get_mut(&name("db")).unwrap());
             set.members.get_mut(&4).unwrap().report.problem = Some("full".to_owned());
         },
-        |world| set_zone(world, 4, "far"),
+        |world| [3, 5].into_iter().for_each(|member| set_zone(world, member, "near")),
     ];
     for end in ends {
         let mut world = promoted();
-        (3..6).for_each(|member| set_zone(&mut world, member, "near"));
+
         assert_eq!([3, 4, 5].map(|id| awaited(&world, id)), [vec![], vec![], vec![4]]);
         end(&mut world);
         assert!(awaited(&world, 5).is_empty());

@@ -52,14 +52,15 @@ class Voter:
         self.socket = self.dir / "run/api.sock"
         self.log = self.dir / "agent.log"
 
-    def create(self, profile: str) -> None:
-        """Creates the cluster."""
+    def create(self, profile: str, kit: Path | None = None) -> None:
+        """Creates the cluster, or recovers it with a recovery kit."""
         self.dir.mkdir(parents=True)
         self.config.write_text(
             f'[node]\nname = "v"\nlisten = ["{HARNESS_IP}:{PORT}"]\ndata_dir = "{self.dir}/data"\n'
             f'run_dir = "{self.socket.parent}"\n[timing]\nprofile = "{profile}"\n'
         )
-        command = [binary("muster"), "init", "--config", str(self.config)]
+        verb = ["recover", "--kit", str(kit), "--confirm-all-off", "--confirm", "muster"] if kit else ["init"]
+        command = [binary("muster"), *verb, "--config", str(self.config)]
         subprocess.run(command, env=environment(), stdout=subprocess.DEVNULL, check=True)
 
     def start(self) -> None:
@@ -113,8 +114,12 @@ class Lab:
     def up(self) -> None:
         """Boots new guests, installs Muster and joins them."""
         self.boot()
+        self.form()
+
+    def form(self, kit: Path | None = None) -> None:
+        """Installs Muster on new guests, and joins them to a new or recovered cluster."""
         archive = _product_archive()
-        self.voter.create(self.layout.profile)
+        self.voter.create(self.layout.profile, kit)
         self.voter.start()
         wait_for(lambda: self.run("cordon", "v"), "the voter")
         role = [] if self.layout.guests_vote else ["--role", "worker"]

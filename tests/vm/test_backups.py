@@ -1,4 +1,4 @@
-"""Volumes in the backup repository: `backup enable` and `service restore`."""
+"""Volumes in the backup repository: `backup enable`, `service restore`, and a rebuild on new hosts."""
 
 import subprocess
 
@@ -75,6 +75,14 @@ def test_volumes_are_backed_up_tested_and_restored(lab, tmp_path):
         wait_tested()
         restore("--as", "copy")
         assert inside(DESCRIBE, "copy", "/run/muster-copy") == changed
-        lab.ctl("backup", "disable")
+
+        # All hosts are replaced.
+        lab.boot()
+        store.move(f"/run/netns/{NAMESPACE}")
+        lab.form(tmp_path / "kit")
+        lab.ctl("recover", "finish", "--detach")
+        wait_for(lambda: lab.running_on("files"), "the rebuilt service")
+        assert inside(DESCRIBE) == changed
+        wait_tested()
     # The repository would remain for the next case.
     lab.down()

@@ -391,14 +391,13 @@ impl<B: Backend> Supervisor<B> {
         }
     }
 
-    async fn attempt(&mut self, step: Step, directives: &Directives) -> Result<(), Error> {
-        let directive = self.instance.directive().clone();
-        self.instance.begin(step);
-        self.publish();
-        if step == Step::Upgrade {
-            self.stop_for_upgrade(&directive).await;
-            return Ok(());
-        }
+    /// A long step ends when another primary is elected.
+    async fn perform_unless_superseded(
+        &mut self,
+        step: Step,
+        directive: &Directive,
+        directives: &Directives,
+    ) -> Result<Option<Position>, Error> {
         let mut later = directives.clone();
         let is_long = matches!(step, Step::Copy | Step::Rewind | Step::Follow);
         let superseded = later
@@ -407,12 +406,23 @@ impl<B: Backend> Supervisor<B> {
             if step == Step::Copy {
                 copy_order::await_turn(directives.clone(), &self.progress).await;
             }
-            self.perform(step, &directive).await
+            self.perform(step, directive).await
         };
-        let result = tokio::select! {
+        tokio::select! {
             result = work => result,
             _ = superseded => Err(Error::Pending("the primary has changed".to_owned())),
-        };
+        }
+    }
+
+    async fn attempt(&mut self, step: Step, directives: &Directives) -> Result<(), Error> {
+        let directive = self.instance.directive().clone();
+        self.instance.begin(step);
+        self.publish();
+        if step == Step::Upgrade {
+            self.stop_for_upgrade(&directive).await;
+            return Ok(());
+        }
+        let result = self.perform_unless_superseded(step, &directive, directives).await;
         self.progress.send_replace(None);
         self.take_record();
         if step == Step::Detach {

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
 use muster_core::id::NodeId;
-use nix::sys::socket::{setsockopt, sockopt};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint, Uri};
@@ -29,6 +29,7 @@ const LONGEST: Duration = Duration::from_secs(5);
 /// A connection to a specific node is closed when sent data stays unacknowledged or unread for this long. After an outage of a
 /// few seconds, TCP alone would wait as long again before it retransmits, whereas a new connection is established almost
 /// immediately.
+#[cfg(target_os = "linux")]
 const UNACKNOWLEDGED_MAX_MS: u32 = 2000;
 
 /// The peer that is expected at an address.
@@ -82,7 +83,10 @@ impl SecureConnector {
                 .unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()))
                 .map_err(ConnectError::Network)?;
             tcp.set_nodelay(true).map_err(ConnectError::Network)?;
+            // Only agents connect to a specific node, and they run only on Linux.
+            #[cfg(target_os = "linux")]
             if matches!(self.expected, Expected::Node(_)) {
+                use nix::sys::socket::{setsockopt, sockopt};
                 setsockopt(&tcp, sockopt::TcpUserTimeout, &UNACKNOWLEDGED_MAX_MS)
                     .map_err(|errno| ConnectError::Network(errno.into()))?;
             }
@@ -91,14 +95,24 @@ impl SecureConnector {
         tokio::time::timeout(LONGEST, connecting).await.map_err(|_| ConnectError::TooSlow)?
     }
 
-    async fn secure(&self, tcp: TcpStream) -> Result<ClientStream<TcpStream>, ConnectError> {
+    /// Performs only the handshake, on a stream that already leads to the agent.
+    pub(crate) async fn connect_over<T>(&self, stream: T) -> Result<ClientStream<T>, ConnectError>
+    where
+        T: AsyncRead + AsyncWrite + Unpin,
+    {
+        tokio::time::timeout(LONGEST, self.secure(stream)).await.map_err(|_| ConnectError::TooSlow)?
+    }
+
+    async fn secure<T>(&self, stream: T) -> Result<ClientStream<T>, ConnectError>
+    where
+        T: AsyncRead + AsyncWrite + Unpin,
+    {
         let config = match &self.source {
             Source::Reloadable(live) => live.client(),
             Source::Fixed(config) => Arc::clone(config),
         };
         let name = server_name(&self.address)?;
-        let tcp = read_ahead(tcp);
-        let connected = TlsConnector::from(config).connect(name, tcp).await;
+        let connected = TlsConnector::from(config).connect(name, read_ahead(stream)).await;
         let stream = connected.map_err(|error| tls_error(&error))?;
         if let Expected::Node(expected) = self.expected {
             let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);

@@ -113,7 +113,24 @@ impl WatchedConnector {
     /// # Errors
     /// [`ConnectError`].
     pub async fn connect(&self) -> Result<WatchedStream, ConnectError> {
-        let connected = self.inner.connect().await;
+        self.watched(self.inner.connect().await)
+    }
+
+    /// Performs only the handshake, on a stream that already leads to the agent, such as a tunnel.
+    ///
+    /// # Errors
+    /// [`ConnectError`].
+    pub async fn connect_over<T>(&self, stream: T) -> Result<WatchedStream<T>, ConnectError>
+    where
+        T: AsyncRead + AsyncWrite + Unpin,
+    {
+        self.watched(self.inner.connect_over(stream).await)
+    }
+
+    fn watched<T>(
+        &self,
+        connected: Result<ClientStream<T>, ConnectError>,
+    ) -> Result<WatchedStream<T>, ConnectError> {
         let inner = connected.inspect_err(|error| self.watch.record(Disconnect::from_connect(error)))?;
         Ok(WatchedStream { inner, watch: self.watch.clone() })
     }
@@ -136,12 +153,12 @@ impl tower::Service<Uri> for WatchedConnector {
 
 /// A client connection that reports to a [`DisconnectWatch`].
 #[derive(Debug)]
-pub struct WatchedStream {
-    inner: ClientStream<TcpStream>,
+pub struct WatchedStream<S = TcpStream> {
+    inner: ClientStream<S>,
     watch: DisconnectWatch,
 }
 
-impl WatchedStream {
+impl<S: AsyncRead + AsyncWrite + Unpin> WatchedStream<S> {
     /// Returns the result of a write. A server closes the connection right after its alert, so a write can fail while the alert
     /// is still unread; it is read first. The wait is short, because a closed socket is always readable.
     fn written<T>(
@@ -158,7 +175,7 @@ impl WatchedStream {
     }
 }
 
-impl AsyncRead for WatchedStream {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for WatchedStream<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let Self { inner, watch } = self.get_mut();
         let space = buf.remaining();
@@ -171,7 +188,7 @@ impl AsyncRead for WatchedStream {
     }
 }
 
-impl AsyncWrite for WatchedStream {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for WatchedStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let result = ready!(Pin::new(&mut self.inner).poll_write(cx, buf));
         self.written(cx, result)

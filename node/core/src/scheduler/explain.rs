@@ -19,7 +19,7 @@ use crate::plan::{ActionKind, Plan};
 use crate::refusal::Refusal;
 use crate::spec::{Enforcement, ServiceSpec};
 use crate::state::State;
-use crate::state::slot::Phase;
+use crate::state::slot::{InstanceState, Phase, Placement};
 use crate::time::Timestamp;
 use crate::volume::VolumeCopy;
 
@@ -168,7 +168,7 @@ pub(super) fn candidates(context: &PlanContext<'_>, slot: &SlotId) -> Vec<Candid
     PlacementQuery::new(context, slot, purpose).map_or_else(Vec::new, |q| q.candidates())
 }
 
-fn why_kept(context: &PlanContext<'_>, slot: &SlotId, placement: &crate::state::slot::Placement) -> String {
+fn why_kept(context: &PlanContext<'_>, slot: &SlotId, placement: &Placement) -> String {
     let drained = context.is_draining(placement.node);
     let is_bound = context.state.stays_with_data(&slot.service);
     match placement.phase {
@@ -314,6 +314,15 @@ pub fn drain_blocked(state: &State, node: NodeId, now: Timestamp) -> Vec<(SlotId
         }
         // Neither needs another node: the drain waits for the end of a run, and stops a pinned instance.
         if state.job(&slot.service).is_some() || state.is_pinned(&slot.service) {
+            return None;
+        }
+        let is_replacement = |current: &Placement| {
+            current.node != node
+                && current.phase == Phase::Active
+                && current.observed.state != InstanceState::Failed
+        };
+        // The instance serves until its replacement is ready, and needs no further node.
+        if state.slots.get(slot).and_then(|slot| slot.current()).is_some_and(is_replacement) {
             return None;
         }
         let query = PlacementQuery::new(&context, slot, Purpose::Leave(node))?;

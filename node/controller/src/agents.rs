@@ -256,6 +256,7 @@ pub(super) mod tests {
                 cordoned: false,
                 maintenance: false,
                 drain: None,
+                reboot: None,
                 session: absent_s.map(|_| session),
                 lost: absent_s.is_none().then_some(lost),
                 boot: None,

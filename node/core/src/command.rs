@@ -406,7 +406,9 @@ pub enum NodeChange {
     Maintenance(bool),
     /// Moves all instances off the node.
     Drain(DrainOptions),
-    /// Ends the drain.
+    /// Drains the node if it is its turn to reboot, and otherwise records that it waits ([`crate::state::reboot`]).
+    DrainForReboot(DrainOptions),
+    /// Ends the drain, and the node's reboot.
     Undrain,
     /// Sets or (`None`) removes a label. Labels set by an operator override configured ones.
     Label { key: String, value: Option<String> },

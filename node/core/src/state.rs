@@ -22,6 +22,7 @@ pub mod modified_revision;
 pub mod node;
 pub mod pause;
 pub mod pinning;
+pub mod reboot;
 pub mod replica_sets;
 mod restart_holds;
 pub mod restore;

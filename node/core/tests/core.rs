@@ -48,6 +48,8 @@ mod pinned;
 mod promotable;
 #[path = "core/quorum.rs"]
 mod quorum;
+#[path = "core/reboots.rs"]
+mod reboots;
 #[path = "core/restore.rs"]
 mod restore;
 #[path = "core/scaling.rs"]

@@ -171,6 +171,7 @@ pub fn node_change_to_proto(change: &NodeChange) -> v1::change_node::Change {
         NodeChange::Cordon(on) => Change::Cordon(*on),
         NodeChange::Maintenance(on) => Change::Maintenance(*on),
         NodeChange::Drain(options) => Change::Drain(drain_options_to_proto(*options)),
+        NodeChange::DrainForReboot(options) => Change::DrainForReboot(drain_options_to_proto(*options)),
         NodeChange::Undrain => Change::Undrain(v1::Undrain {}),
         NodeChange::Label { key, value } => {
             Change::Label(v1::LabelChange { key: key.clone(), value: value.clone() })
@@ -185,6 +186,7 @@ pub fn node_change_from_proto(change: v1::change_node::Change) -> NodeChange {
         Change::Cordon(on) => NodeChange::Cordon(on),
         Change::Maintenance(on) => NodeChange::Maintenance(on),
         Change::Drain(options) => NodeChange::Drain(drain_options_from_proto(options)),
+        Change::DrainForReboot(options) => NodeChange::DrainForReboot(drain_options_from_proto(options)),
         Change::Undrain(v1::Undrain {}) => NodeChange::Undrain,
         Change::Label(label) => NodeChange::Label { key: label.key, value: label.value },
     }

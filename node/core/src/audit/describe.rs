@@ -138,7 +138,7 @@ fn of_node(node: String, change: &NodeChange) -> Act {
         NodeChange::Maintenance(on) => {
             Act::new("node maintenance", format!("{node} {}", if *on { "on" } else { "off" }))
         }
-        NodeChange::Drain(options) => {
+        NodeChange::Drain(options) | NodeChange::DrainForReboot(options) => {
             let deadline =
                 options.deadline.map(|d| format!(" deadline={}s", d.as_secs())).unwrap_or_default();
             let most = if options.max_parallel > 0 {
@@ -147,7 +147,8 @@ fn of_node(node: String, change: &NodeChange) -> Act {
                 String::new()
             };
             let force = if options.force { " force" } else { "" };
-            Act::new("drain", format!("{node}{deadline}{most}{force}"))
+            let reboot = if matches!(change, NodeChange::DrainForReboot(_)) { " reboot" } else { "" };
+            Act::new("drain", format!("{node}{deadline}{most}{force}{reboot}"))
         }
         NodeChange::Undrain => Act::new("undrain", node),
         NodeChange::Label { key, value: Some(value) } => {

@@ -28,6 +28,7 @@ mod nodes;
 mod pinning;
 mod placements;
 mod promotion;
+mod reboots;
 mod recovered;
 pub use recovered::RecoveryInputs;
 mod repository;

@@ -23,11 +23,12 @@
 //! | 15 | [`LEVEL_15_PINNED_MIN_READY`], [`LEVEL_15_ALLOWED_SETTINGS`], [`LEVEL_15_DISK_MARKS`], [`LEVEL_15_CONFIRMED_FORKS`], [`LEVEL_15_CONTAINER_KEYS`], [`LEVEL_15_DATABASES`], [`LEVEL_15_PUBLIC_PORTS`], [`LEVEL_15_LOST_COPIES`], [`LEVEL_15_VOLUME_CHECKS`], [`LEVEL_15_VOTER_PROCESS`], [`LEVEL_15_SUSPENSION`], [`LEVEL_15_ROUTE_RULES`], [`LEVEL_15_PROBES`], [`LEVEL_15_ROLE_PROBE`], [`LEVEL_15_REGIONS`], [`LEVEL_15_CERTIFICATES`] |
 //! | 16 | [`LEVEL_16_IMAGE_FALLBACK`], [`LEVEL_16_DEFERRED_CLOSE`], [`LEVEL_16_SOCKET_NAMES`], [`LEVEL_16_LEASE_REPORTS`], [`LEVEL_16_HEALTH_KEYS`], [`LEVEL_16_FAILING_INSTANCES`], [`LEVEL_16_LOG_BOUNDS`] |
 //! | 17 | [`LEVEL_17_REPOSITORY`] |
+//! | 18 | [`LEVEL_18_REBOOT_TURNS`], [`LEVEL_18_REVOCATION`], [`LEVEL_18_HOST_UPDATES`] |
 
 use super::State;
 use super::bearer::BearerCommand;
 use super::replica_sets::PromotionCommand;
-use crate::command::Command;
+use crate::command::{Command, NodeChange};
 use crate::refusal::Refusal;
 use crate::state::pause::LeaseCommand;
 use crate::volume::{OperatorCommand, VolumeCommand};
@@ -35,7 +36,7 @@ use crate::volume::{OperatorCommand, VolumeCommand};
 /// The lowest level that this version supports.
 pub const LOWEST: u32 = 1;
 /// The highest level that this version supports.
-pub const HIGHEST: u32 = 17;
+pub const HIGHEST: u32 = 18;
 /// Agents support [`Command::NoteAgent`]; an older agent would stop at it.
 pub const LEVEL_2_AGENT_NOTES: u32 = 2;
 /// `Stopped` is accepted only from the guard that holds the session. An assignment must respect `apart`, `with` and the node's
@@ -189,6 +190,12 @@ pub const LEVEL_16_FAILING_INSTANCES: u32 = 16;
 pub const LEVEL_16_LOG_BOUNDS: u32 = 16;
 /// The backup repository, restores, gaps in WAL archives, and their keys in service files (BACKUPS.md).
 pub const LEVEL_17_REPOSITORY: u32 = 17;
+/// Hosts take turns to reboot.
+pub const LEVEL_18_REBOOT_TURNS: u32 = 18;
+/// A certificate is revoked with its own key, also at a CA that is no longer `acme.directory`.
+pub const LEVEL_18_REVOCATION: u32 = 18;
+/// Hosts report tasks that run with replaced files. An older agent would show this advice as a warning.
+pub const LEVEL_18_HOST_UPDATES: u32 = 18;
 
 impl Command {
     /// The level that must be active before this command is proposed, because older agents stop at a command that they do not
@@ -209,6 +216,7 @@ impl Command {
             Self::Lease(_) => Some(LEVEL_9_LEASE_EPOCHS),
             Self::Backup(_) | Self::Restore(_) => Some(LEVEL_9_BACKUPS),
             Self::Repository(_) => Some(LEVEL_17_REPOSITORY),
+            Self::ChangeNode { change: NodeChange::DrainForReboot(_), .. } => Some(LEVEL_18_REBOOT_TURNS),
             Self::Drill(_) => Some(LEVEL_9_FAILOVER_RECORDS),
             Self::Fence(_) => Some(LEVEL_9_FENCING),
             Self::Promotion { command: PromotionCommand::Upgrade(_), .. } => Some(LEVEL_14_MAJOR_UPGRADES),
@@ -219,8 +227,10 @@ impl Command {
             Self::Image { .. } => Some(LEVEL_14_SCOPED_TOKENS),
             Self::Bearer(_) => Some(LEVEL_11_BEARER_TOKENS),
             Self::Hook(_) => Some(LEVEL_11_HOOKS),
-            Self::IfUnchanged { command, .. } if matches!(**command, Self::Image { .. }) => {
-                command.required_level()
+            Self::IfUnchanged { command, .. }
+                if matches!(**command, Self::Image { .. } | Self::ChangeNode { .. }) =>
+            {
+                command.required_level().or(Some(LEVEL_11_CONDITIONS))
             }
             Self::IfUnchanged { .. } => Some(LEVEL_11_CONDITIONS),
             Self::Scaling { .. } => Some(LEVEL_12_AUTOSCALING),

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::command::{DrainOptions, NodeDescription, Role};
 use crate::id::{BootId, NodeId, NodeName, SessionId};
@@ -9,8 +10,12 @@ use crate::lease::message::MAX_ADDRESSES;
 use crate::problem::HostReport;
 use crate::spec::selector::NODE_LABEL;
 use crate::spec::{Labels, Resources};
+use crate::state::reboot::{Reboot, RebootStage};
 use crate::state::trust::Certificates;
 use crate::time::Timestamp;
+
+/// A node whose drain has its deadline within this time counts as shutting down, as in `deploy/systemd/handoff`.
+const SHUTDOWN_TIME: Duration = Duration::from_secs(90);
 
 /// A host with an agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,6 +34,8 @@ pub struct Node {
     pub maintenance: bool,
     /// All instances are moved off the node.
     pub drain: Option<Drain>,
+    /// Its latest request for a turn to reboot.
+    pub reboot: Option<Reboot>,
     /// Its open session, if any.
     pub session: Option<SessionId>,
     /// The start and the cause of its time without a session; `None` while it has one.
@@ -73,6 +80,32 @@ pub enum LostCause {
 }
 
 impl Node {
+    /// Starts a drain, or changes the options of the current one.
+    pub(crate) fn start_drain(&mut self, options: DrainOptions, now: Timestamp) {
+        self.drain = Some(Drain { since: self.drain.map_or(now, |drain| drain.since), options });
+    }
+
+    /// Ends the drain. This marks the return from a reboot, and withdraws a request that still waits.
+    pub(crate) fn end_drain(&mut self, now: Timestamp) {
+        self.drain = None;
+        self.reboot = self.reboot.and_then(|reboot| match reboot.stage {
+            RebootStage::Waiting => None,
+            RebootStage::Rebooting => Some(Reboot { stage: RebootStage::Returned, since: now, ..reboot }),
+            RebootStage::Returned => Some(reboot),
+        });
+    }
+
+    /// Whether its drain has a deadline that has passed or is near.
+    pub(crate) fn is_shutting_down(&self, now: Timestamp) -> bool {
+        let deadline = self.drain.and_then(|drain| Some(drain.since.plus(drain.options.deadline?)));
+        deadline.is_some_and(|deadline| deadline <= now.plus(SHUTDOWN_TIME))
+    }
+
+    /// Whether it has ever had a session.
+    pub(crate) fn has_been_alive(&self) -> bool {
+        self.lost.is_none_or(|lost| lost.cause != LostCause::Joining)
+    }
+
     /// Its labels: the configuration's, overlaid with the operators'.
     #[must_use]
     pub fn all_labels(&self) -> Labels {

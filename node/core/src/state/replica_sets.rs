@@ -1,7 +1,6 @@
 //! The commands of promotable services, and their view of the rest of the state.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use super::node::Node;
 use super::service::Service;
@@ -18,9 +17,6 @@ use crate::time::Timestamp;
 
 /// The most promotable services in a cluster. Every change of a node or placement is evaluated for each of them.
 pub const MAX_REPLICA_SETS: usize = 256;
-
-/// A node whose drain has its deadline within this time counts as shutting down, as in `deploy/systemd/handoff`.
-const SHUTDOWN_TIME: Duration = Duration::from_secs(90);
 
 /// A write that concerns one promotable service.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -219,9 +215,8 @@ impl State {
         let confirms = set.is_streaming(&context, standby.index) && !set.is_read_only(standby.index);
         let primary = set.primary().filter(|_| confirms)?;
         let node = self.nodes.get(&set.members.get(&primary.member)?.node?)?;
-        let deadline = node.drain.and_then(|drain| Some(drain.since.plus(drain.options.deadline?)))?;
         let is_reachable = self.session_of(node.id).is_some_and(|session| session.agent_gone.is_none());
-        (is_reachable && !node.maintenance && deadline <= now.plus(SHUTDOWN_TIME))
+        (is_reachable && !node.maintenance && node.is_shutting_down(now))
             .then(|| (SlotId { service: standby.service.clone(), index: primary.member }, primary.generation))
     }
 
@@ -245,6 +240,9 @@ impl State {
                 let cause = probe.map(|probe| format!(": {probe}")).unwrap_or_default();
                 format!("it is the primary, and no standby can take over{cause}")
             }),
+            Some(primary) if primary.switchover.is_some_and(|(target, _)| target == slot.index) => {
+                Some("it is the target of a switchover that is in progress".to_owned())
+            }
             Some(_) if context.policy.when_alone == crate::spec::WhenAlone::GoOn => None,
             Some(primary) => {
                 let confirms = set.active_quorum().members.contains(&slot.index)

@@ -11,6 +11,8 @@ mod failback;
 mod probes;
 #[path = "promotable/read_only.rs"]
 mod read_only;
+#[path = "promotable/reboots.rs"]
+mod reboots;
 #[path = "promotable/restores.rs"]
 mod restores;
 #[path = "promotable/slots.rs"]

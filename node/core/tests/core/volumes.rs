@@ -31,6 +31,15 @@ use crate::world::{World, name, slot};
 const PROMOTE_B: &str = "if n1 is lost for good, see 'musterctl volume promote git --node n3'";
 
 #[test]
+fn a_reboot_waits_for_the_stale_copy_of_another_host() {
+    let mut world = degraded();
+    assert!(crate::reboots::gets_turn(&mut world.clone(), B), "its own copy is the stale one");
+    assert!(!crate::reboots::gets_turn(&mut world, A));
+    assert!(crate::reboots::obstacle(&world, A).unwrap().starts_with("the volumes of git are not redundant"));
+    assert!(crate::reboots::gets_turn(&mut running(), A));
+}
+
+#[test]
 fn a_volume_is_created_formatted_once_and_fails_over_and_back() {
     let mut world = World::new(3, 3);
     world.put(git(GIB)).reply.unwrap();

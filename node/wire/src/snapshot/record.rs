@@ -9,6 +9,7 @@ use muster_core::state::client::ClientRecord;
 use muster_core::state::crash_loop::Crashes;
 use muster_core::state::node::{Drain, Lost, LostCause, Node};
 use muster_core::state::pinning::Pinning;
+use muster_core::state::reboot::{Reboot, RebootStage};
 use muster_core::state::service::{Former, Halt, Progress, Service};
 use muster_core::state::session::{Contact, DeferredClose, Session, Suspension};
 use muster_core::state::slot::{Failure, Observed, Phase, Placement, Slot};
@@ -42,6 +43,7 @@ pub(super) fn node_to_proto(node: &Node, modified: Option<&Revision>) -> v1::Sto
             since_ms: drain.since.0,
             wish: Some(drain_options_to_proto(drain.options)),
         }),
+        reboot: node.reboot.map(reboot_to_proto),
         session: node.session.map(|id| id.0),
         lost: node.lost.map(lost_to_proto),
         boot: node.boot.map(|boot| boot.0),
@@ -66,6 +68,7 @@ pub(super) fn node_from_proto(node: v1::StoredNode) -> Result<Node, DecodeError>
         cordoned: node.cordoned,
         maintenance: node.maintenance,
         drain: node.drain.map(drain).transpose()?,
+        reboot: node.reboot.map(reboot_from_proto).transpose()?,
         session: node.session.map(SessionId),
         lost: node.lost.map(lost_from_proto).transpose()?,
         boot: node.boot.map(BootId),
@@ -73,6 +76,27 @@ pub(super) fn node_from_proto(node: v1::StoredNode) -> Result<Node, DecodeError>
         report: crate::host_report::from_proto(node.report)?,
         certificates: certificates_from_proto(node.certificates),
     })
+}
+
+fn reboot_to_proto(reboot: Reboot) -> v1::StoredReboot {
+    use v1::stored_reboot::Stage;
+    let stage = match reboot.stage {
+        RebootStage::Waiting => Stage::Waiting,
+        RebootStage::Rebooting => Stage::Rebooting,
+        RebootStage::Returned => Stage::Returned,
+    };
+    let guard_boot = reboot.guard_boot.map(|boot| boot.0);
+    v1::StoredReboot { stage: stage.into(), since_ms: reboot.since.0, guard_boot }
+}
+
+fn reboot_from_proto(reboot: v1::StoredReboot) -> Result<Reboot, DecodeError> {
+    use v1::stored_reboot::Stage;
+    let stage = match known::<Stage>(reboot.stage, "node.reboot.stage")? {
+        Stage::Waiting => RebootStage::Waiting,
+        Stage::Rebooting => RebootStage::Rebooting,
+        Stage::Returned => RebootStage::Returned,
+    };
+    Ok(Reboot { stage, since: Timestamp(reboot.since_ms), guard_boot: reboot.guard_boot.map(BootId) })
 }
 
 fn lost_to_proto(lost: Lost) -> v1::StoredLost {

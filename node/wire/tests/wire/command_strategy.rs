@@ -135,6 +135,7 @@ fn node_change() -> impl Strategy<Value = NodeChange> {
         any::<bool>().prop_map(NodeChange::Cordon),
         any::<bool>().prop_map(NodeChange::Maintenance),
         drain_options().prop_map(NodeChange::Drain),
+        drain_options().prop_map(NodeChange::DrainForReboot),
         Just(NodeChange::Undrain),
         (text(), option::of(text())).prop_map(|(key, value)| NodeChange::Label { key, value }),
     ]

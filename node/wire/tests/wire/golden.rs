@@ -491,6 +491,10 @@ fn the_bytes_of_every_kind_of_command_stay_as_recorded() {
         .chain(ingress::commands())
         .chain(access::scoped_commands())
         .chain(repository::commands())
+        .chain([Command::ChangeNode {
+            node: NodeId(2),
+            change: NodeChange::DrainForReboot(DrainOptions { deadline: None, max_parallel: 3, force: true }),
+        }])
     {
         record(&mut actual, kind(&command), &proposed(command));
     }

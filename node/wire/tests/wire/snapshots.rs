@@ -153,10 +153,11 @@ fn an_older_agent_refuses_a_state_whose_rules_it_does_not_know() {
         features::LEVEL_14_VOLUMES,
         features::LEVEL_15_SUSPENSION,
         features::LEVEL_16_DEFERRED_CLOSE,
+        features::LEVEL_17_REPOSITORY,
         features::HIGHEST,
     ]
     .map(version);
-    assert_eq!(versions, [1, 2, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15]);
+    assert_eq!(versions, [1, 2, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16]);
 }
 
 #[test]

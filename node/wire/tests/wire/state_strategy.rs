@@ -15,6 +15,7 @@ use muster_core::state::client::ClientRecord;
 use muster_core::state::crash_loop::Crashes;
 use muster_core::state::modified_revision::ModifiedRevisions;
 use muster_core::state::node::{Drain, Lost, LostCause, Node};
+use muster_core::state::reboot::{Reboot, RebootStage};
 use muster_core::state::secret::{Secret, SecretKey};
 use muster_core::state::service::{Former, Halt, Progress, Service};
 use muster_core::state::session::{Contact, DeferredClose, Session, Suspension};
@@ -90,7 +91,10 @@ fn node() -> impl Strategy<Value = Node> {
     )
         .prop_map(|(since, cause)| Lost { since, cause });
     let drain = (stamp(), drain_options()).prop_map(|(since, options)| Drain { since, options });
-    let flags = any::<(bool, bool)>();
+    let stage = select(vec![RebootStage::Waiting, RebootStage::Rebooting, RebootStage::Returned]);
+    let reboot = (stage, stamp(), option::of(number().prop_map(BootId)))
+        .prop_map(|(stage, since, guard_boot)| Reboot { stage, since, guard_boot });
+    let flags = (any::<bool>(), any::<bool>(), option::of(reboot)).boxed();
     let fate =
         (option::of(drain), option::of(lost), option::of(number().prop_map(BootId)), stamp(), certificates());
     (node_id(), node_name(), role(), description(), text_map(), flags, fate).prop_map(
@@ -104,6 +108,7 @@ fn node() -> impl Strategy<Value = Node> {
             cordoned: flags.0,
             maintenance: flags.1,
             drain,
+            reboot: flags.2,
             session: None,
             lost,
             boot,

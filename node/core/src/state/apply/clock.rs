@@ -50,6 +50,7 @@ impl State {
         update_all(&mut self.nodes, |node| {
             node.lost.iter_mut().for_each(|lost| clamp(&mut lost.since));
             node.drain.iter_mut().for_each(|drain| clamp(&mut drain.since));
+            node.reboot.iter_mut().for_each(|reboot| clamp(&mut reboot.since));
         });
         update_all(&mut self.sessions, |session| {
             clamp(&mut session.opened);

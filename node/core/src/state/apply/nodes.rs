@@ -7,7 +7,7 @@ use crate::id::{CertificateId, NodeId, NodeName};
 use crate::refusal::Refusal;
 use crate::state::features;
 use crate::state::labels::check_labels;
-use crate::state::node::{Drain, Lost, LostCause, Node};
+use crate::state::node::{Lost, LostCause, Node};
 use crate::state::restore::OldHostStatus;
 use crate::state::trust::Certificates;
 use crate::state::{Cluster, State};
@@ -87,6 +87,7 @@ impl State {
             cordoned: false,
             maintenance: false,
             drain: None,
+            reboot: None,
             session: None,
             lost: Some(Lost { since: self.now, cause: LostCause::Joining }),
             boot: None,
@@ -168,12 +169,16 @@ impl State {
                 (EventKind::NodeChanged, format!("maintenance {}", if *on { "on" } else { "off" }))
             }
             NodeChange::Drain(options) => {
-                let since = node.drain.map_or(self.now, |d| d.since);
-                node.drain = Some(Drain { since, options: *options });
+                node.start_drain(*options, self.now);
                 (EventKind::DrainStarted, "is being drained".to_owned())
             }
+            NodeChange::DrainForReboot(options) => return self.drain_for_reboot(id, *options, events),
+            NodeChange::Undrain if node.drain.is_none() => {
+                node.end_drain(self.now);
+                (EventKind::NodeChanged, "no longer waits for its turn to reboot".to_owned())
+            }
             NodeChange::Undrain => {
-                node.drain = None;
+                node.end_drain(self.now);
                 (EventKind::DrainEnded, "is no longer being drained".to_owned())
             }
             NodeChange::Label { key, value } => {

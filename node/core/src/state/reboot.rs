@@ -1,0 +1,194 @@
+//! Hosts take turns to reboot.
+//!
+//! A host asks for its turn with [`NodeChange::DrainForReboot`](crate::command::NodeChange::DrainForReboot), and repeats the
+//! request once it has no obstacle. `apply` grants the turn together with the drain, so two hosts never get it at once.
+//!
+//! No state blocks a reboot for ever: a turn expires, and so does a wait.
+
+use std::time::Duration;
+
+use super::State;
+use super::node::Node;
+use super::slot::{InstanceState, Phase};
+use crate::id::{BootId, NodeId, ServiceName, SlotId};
+use crate::problem::replication::Assessment;
+use crate::time::Timestamp;
+
+/// How long a host may take to return from its reboot, and then to recover, before it counts as any other absent host.
+pub const TURN_LIMIT: Duration = Duration::from_secs(600);
+/// After this wait, only a host that has the turn is an obstacle. A dead host or a broken standby may stay for days, and the
+/// waiting hosts must still reboot one at a time.
+pub const REPAIR_WAIT: Duration = Duration::from_secs(600);
+/// After this wait, nothing is an obstacle. systemd forces a reboot after 30 minutes, and the drain needs time too.
+pub const MAX_WAIT: Duration = Duration::from_secs(1200);
+/// A request that is not repeated within this time after [`MAX_WAIT`] has been abandoned.
+const ABANDONED_AFTER: Duration = Duration::from_secs(60);
+/// The time for a host that has returned to receive its instances, and to start its proxies.
+const SETTLING_TIME: Duration = Duration::from_secs(5);
+
+/// The latest reboot of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Reboot {
+    /// The recorded stage. It may have expired; see [`State::reboot_stage`].
+    pub stage: RebootStage,
+    /// When the stage began.
+    pub since: Timestamp,
+    /// The guard that held the node's session at the request. Another guard shows that the host has booted.
+    pub guard_boot: Option<BootId>,
+}
+
+/// The progress of a reboot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RebootStage {
+    /// The host waits for its turn.
+    Waiting,
+    /// It has the turn, and is being drained or is off.
+    Rebooting,
+    /// It is back, and keeps the turn until its instances and copies have recovered.
+    Returned,
+}
+
+/// A reason why the hosts other than `node` should not reboot now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RebootObstacle {
+    pub(super) node: NodeId,
+    pub(super) cause: String,
+}
+
+impl State {
+    /// The stage of a node's reboot; `None` if it has none, or if the stage has expired.
+    #[must_use]
+    pub fn reboot_stage(&self, node: &Node, now: Timestamp) -> Option<RebootStage> {
+        let reboot = node.reboot?;
+        let (age, guard_boot) = (now.since(reboot.since), self.guard_boot_of(node.id));
+        match reboot.stage {
+            RebootStage::Waiting => (age < MAX_WAIT + ABANDONED_AFTER && guard_boot == reboot.guard_boot)
+                .then_some(RebootStage::Waiting),
+            RebootStage::Rebooting | RebootStage::Returned if age >= TURN_LIMIT => None,
+            // The end of the drain usually marks the return, but an operator's earlier drain stays in effect.
+            RebootStage::Rebooting
+                if self.has_booted_since(node.id, &reboot)
+                    && node.drain.is_some_and(|drain| drain.since < reboot.since) =>
+            {
+                Some(RebootStage::Returned)
+            }
+            RebootStage::Rebooting | RebootStage::Returned => Some(reboot.stage),
+        }
+    }
+
+    pub(super) fn guard_boot_of(&self, node: NodeId) -> Option<BootId> {
+        self.session_of(node).map(|session| session.guard_boot)
+    }
+
+    pub(super) fn has_booted_since(&self, node: NodeId, reboot: &Reboot) -> bool {
+        self.guard_boot_of(node).is_some_and(|boot| Some(boot) != reboot.guard_boot)
+    }
+
+    /// All obstacles to reboots, absent hosts first.
+    #[must_use]
+    pub fn reboot_obstacles(&self, now: Timestamp) -> Vec<RebootObstacle> {
+        let hosts = self.nodes.values().filter_map(|node| {
+            let cause = format!("{} {}", node.name, self.absence(node, now)?);
+            Some((node.id, cause))
+        });
+        let databases = self.replica_sets.keys().flat_map(|name| self.unsynced_members(name, now));
+        let volumes = self.volumes.sets.iter().filter_map(|(service, set)| {
+            let (node, cause) = self.missing_redundancy(set)?;
+            Some((node, format!("the volumes of {service} are not redundant: {cause}")))
+        });
+        let all = hosts.chain(databases).chain(volumes).chain(self.unready_instances(now));
+        all.map(|(node, cause)| RebootObstacle { node, cause }).collect()
+    }
+
+    /// The first of these obstacles for which a node must wait. Its own instances and copies go down with it in any case.
+    #[must_use]
+    pub fn reboot_obstacle<'a>(
+        &self,
+        obstacles: &'a [RebootObstacle],
+        node: &Node,
+        now: Timestamp,
+    ) -> Option<&'a str> {
+        let request = node.reboot.filter(|_| self.reboot_stage(node, now) == Some(RebootStage::Waiting));
+        let waited = request.map_or(Duration::ZERO, |request| now.since(request.since));
+        let has_turn = |other: NodeId| {
+            let stage = self.nodes.get(&other).and_then(|other| self.reboot_stage(other, now));
+            matches!(stage, Some(RebootStage::Rebooting | RebootStage::Returned))
+        };
+        let counts =
+            |other| other != node.id && waited < MAX_WAIT && (waited < REPAIR_WAIT || has_turn(other));
+        obstacles.iter().find(|obstacle| counts(obstacle.node)).map(|obstacle| obstacle.cause.as_str())
+    }
+
+    /// Why a host counts as away.
+    fn absence(&self, node: &Node, now: Timestamp) -> Option<&'static str> {
+        let stage = self.reboot_stage(node, now);
+        if stage == Some(RebootStage::Rebooting) {
+            return Some("is rebooting");
+        }
+        let Some(session) = self.session_of(node.id) else {
+            return node.has_been_alive().then_some("is lost");
+        };
+        let returned = node.reboot.filter(|_| stage == Some(RebootStage::Returned));
+        // A drain outlasts the boot that follows it.
+        let is_leaving =
+            node.is_shutting_down(now) && node.drain.is_some_and(|it| session.opened <= it.since);
+        if !session.is_responsive() || session.deferred_close.is_some() {
+            Some("is not responding")
+        } else if session.agent_not_replicating {
+            Some("does not replicate the Raft log")
+        } else if returned.is_some_and(|it| now.since(it.since.max(session.opened)) < SETTLING_TIME) {
+            Some("has just returned from its reboot")
+        } else {
+            (is_leaving && stage != Some(RebootStage::Waiting)).then_some("is shutting down")
+        }
+    }
+
+    /// The members of a running database that could not take over. Read-only standbys never do.
+    fn unsynced_members(&self, name: &ServiceName, now: Timestamp) -> Vec<(NodeId, String)> {
+        let assessment = Assessment::of(self, name, now);
+        let Some(it) = assessment.filter(|it| it.context.is_wanted && it.set.is_initialized()) else {
+            return Vec::new();
+        };
+        let is_ready = |id| {
+            it.open_primary() == Some(id)
+                || (it.is_streaming(id) && it.is_in_sync(id) && it.set.can_take_over(&it.context, id))
+        };
+        let members = it
+            .set
+            .members
+            .iter()
+            .filter(|(id, member)| !member.is_retiring && !it.set.is_read_only(**id) && !is_ready(**id));
+        let describe = |id, node| (node, format!("{name}/{id} on {} is not in sync", self.name_of(node)));
+        members.filter_map(|(id, member)| Some(describe(id, member.node?))).collect()
+    }
+
+    /// The pinned instances that are not ready, and the instances that are starting on a host that has just rebooted.
+    fn unready_instances(&self, now: Timestamp) -> Vec<(NodeId, String)> {
+        let has_returned = |node: NodeId| {
+            self.nodes.get(&node).and_then(|node| self.reboot_stage(node, now)) == Some(RebootStage::Returned)
+        };
+        let mut found = Vec::new();
+        for service in self.services.values().filter(|service| service.wanted && service.spec.pinned) {
+            for index in self.pinned_indexes(&service.spec.name) {
+                let id = SlotId { service: service.spec.name.clone(), index };
+                let placement = self.slots.get(&id).and_then(|slot| slot.current());
+                if !placement.is_some_and(|it| it.has_run_for(service.spec.update.min_healthy, now)) {
+                    found.extend(self.node_with_data(&id).map(|node| (node, id)));
+                }
+            }
+        }
+        for (id, slot) in &self.slots {
+            let starting = slot.current().filter(|it| {
+                matches!(it.observed.state, InstanceState::Placed | InstanceState::Starting)
+                    && it.phase == Phase::Active
+                    && it.observed.restarts == 0
+                    && has_returned(it.node)
+            });
+            found.extend(starting.map(|it| (it.node, id.clone())));
+        }
+        found
+            .into_iter()
+            .map(|(node, id)| (node, format!("{id} on {} is not ready", self.name_of(node))))
+            .collect()
+    }
+}

@@ -7,9 +7,10 @@ use crate::event::{Event, EventKind};
 use crate::id::{Revision, SecretName};
 use crate::refusal::Refusal;
 use crate::spec::route::{CertificateSource, Host};
-use crate::state::State;
 use crate::state::apply::{Applied, Effect};
+use crate::state::ingress::settings::is_staging;
 use crate::state::ingress::{CaAction, CaRequest, Issued, MAX_TEXT_BYTES};
+use crate::state::{State, features};
 use crate::time::Timestamp;
 
 fn refuse(why: String) -> Refusal {
@@ -60,12 +61,18 @@ impl State {
             .hosts
             .get(host)
             .filter(|_| self.certificate_of(host, &CertificateSource::Acme).is_some());
+        let directory = self.ingress.settings.directory();
+        let reaches_any_ca = self.has_features(features::LEVEL_18_REVOCATION);
         match managed.and_then(|managed| managed.certificate.as_ref()) {
             None => {
                 Err(format!("{host} has no ordered certificate; ask the issuer to revoke a supplied one"))
             }
-            Some(issued) if issued.directory != self.ingress.settings.directory() => Err(format!(
+            Some(issued) if issued.directory != directory && !reaches_any_ca => Err(format!(
                 "the certificate of {host} comes from {}, which is not acme.directory; ask that CA to revoke it",
+                issued.directory
+            )),
+            Some(issued) if issued.directory != directory && is_staging(directory) => Err(format!(
+                "the certificate of {host} would be replaced by one of the staging CA; set acme.directory to {}, and repeat the command",
                 issued.directory
             )),
             Some(issued) => Ok(issued),

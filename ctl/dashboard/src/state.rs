@@ -153,6 +153,7 @@ pub fn node(node: &Node) -> (Tone, &str) {
             _ if node.lease_is_short() => (Tone::Warn, "lease low"),
             Some(drain) if !drain.blocked.is_empty() => (Tone::Warn, "drain blocked"),
             Some(drain) => (Tone::Info, if drain.remaining == 0 { "drained" } else { "draining" }),
+            None if node.reboot_wait.is_some() => (Tone::Info, "waits to reboot"),
             None if node.maintenance => (Tone::Info, "maintenance"),
             None if node.cordoned => (Tone::Info, "cordoned"),
             None => (Tone::Ok, label),

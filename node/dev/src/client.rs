@@ -174,6 +174,7 @@ impl Client {
             deadline_ms: None,
             max_parallel: 0,
             force: false,
+            reboot: false,
             dry_run: false,
             if_revision: None,
         };

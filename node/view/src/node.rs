@@ -33,6 +33,8 @@ pub struct Node {
     pub maintenance: bool,
     /// Drain progress; null if the node is not being drained.
     pub drain: Option<Drain>,
+    /// Its wait for a turn to reboot; null if it does not wait.
+    pub reboot_wait: Option<RebootWait>,
     /// State of the agent: up, down or unknown.
     pub agent: AgentState,
     /// Labels, by name.
@@ -140,6 +142,17 @@ pub struct Drain {
     pub blocked: Vec<Blocked>,
 }
 
+/// The wait of a node for its turn to reboot.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub struct RebootWait {
+    /// Start time.
+    pub since: Option<String>,
+    /// Time after which the node reboots in any case.
+    pub until: Option<String>,
+    /// The reason for the wait; null if the node is about to get its turn.
+    pub obstacle: Option<String>,
+}
+
 /// An instance that cannot be moved off a draining node.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct Blocked {
@@ -161,6 +174,11 @@ impl From<pb::NodeStatus> for Node {
             cordoned: wire.cordoned,
             maintenance: wire.maintenance,
             drain: wire.drain.map(Drain::from),
+            reboot_wait: wire.reboot_wait.map(|wait| RebootWait {
+                since: time(wait.since_ms),
+                until: time(wait.until_ms),
+                obstacle: some(&wait.obstacle),
+            }),
             agent: wire.agent.as_str().into(),
             labels: wire.labels.into_iter().collect(),
             addresses: wire.addresses,

@@ -120,6 +120,7 @@ pub(super) fn seeds() -> Vec<(String, Vec<u8>)> {
         deadline_ms: Some(u64::try_from(Duration::from_secs(9).as_millis()).unwrap_or(0)),
         max_parallel: 1,
         force: false,
+        reboot: false,
         dry_run: true,
         if_revision: None,
     };

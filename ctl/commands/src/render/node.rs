@@ -18,6 +18,9 @@ fn flags(node: &Node) -> String {
         let left = drain.remaining;
         flags.push(if left == 0 { "drained".to_owned() } else { format!("draining {left}") });
     }
+    if node.reboot_wait.is_some() {
+        flags.push("waits to reboot".to_owned());
+    }
     if node.cordoned {
         flags.push("cordoned".to_owned());
     }
@@ -235,6 +238,9 @@ impl View for NodeDetail {
         let flags = flags(node);
         if !flags.is_empty() {
             table.row(["flags".into(), Cell::painted(flags, Paint::Warn)]);
+        }
+        if let Some(obstacle) = node.reboot_wait.as_ref().and_then(|wait| wait.obstacle.clone()) {
+            table.row(["reboot waits because".into(), obstacle.into()]);
         }
         for blocked in node.drain.iter().flat_map(|drain| &drain.blocked) {
             table.row(["blocked".into(), format!("{}: {}", blocked.instance, blocked.reason).into()]);

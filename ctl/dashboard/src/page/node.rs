@@ -62,9 +62,11 @@ pub fn render(
 fn remarks(context: &Context<'_>, node: &Node) -> Markup {
     let problems = context.status.cluster.problems.iter().filter(|problem| problem.node == node.name);
     let blocked = node.drain.iter().flat_map(|drain| &drain.blocked);
+    let obstacle = node.reboot_wait.as_ref().and_then(|wait| wait.obstacle.as_ref());
     let all: Vec<String> = problems
         .map(|problem| problem.message.clone())
         .chain(blocked.map(|blocked| format!("{} blocks the drain: {}", blocked.instance, blocked.reason)))
+        .chain(obstacle.map(|obstacle| format!("The reboot waits because {obstacle}.")))
         .collect();
     html! {
         @for remark in all.iter().take(MAX_REMARKS) { p.callout { (widget::tone_icon(Tone::Warn)) span { (remark) } } }

@@ -7,6 +7,7 @@ use muster_core::command::{Command, DrainOptions, NodeChange};
 use muster_core::control_plane;
 use muster_core::id::NodeId;
 use muster_core::scheduler::Budget;
+use muster_core::state::reboot::RebootStage;
 use muster_core::state::{State, features};
 use muster_proto::v1;
 use muster_proto::v1::act_on_node_request::Act;
@@ -130,8 +131,16 @@ impl Operations {
             // Older agents would not store it, and no service of theirs has `min_ready`.
             force: request.force && state.has_features(features::LEVEL_14_MIN_READY),
         };
-        let command = Command::ChangeNode { node, change: NodeChange::Drain(options) };
+        let takes_turn = request.reboot && state.has_features(features::LEVEL_18_REBOOT_TURNS);
+        let change =
+            if takes_turn { NodeChange::DrainForReboot(options) } else { NodeChange::Drain(options) };
+        let command = Command::ChangeNode { node, change };
         let reply = self.submit(context, convert::request_id(request.request), command).await?;
+        if takes_turn && is_waiting_to_reboot(&self.state(), node) {
+            let summary = format!("{} waits for its turn to reboot", request.node);
+            let (revision, changes) = (reply.revision.0, reply.changed);
+            return Ok(v1::PlanReply { revision, changes, summary, ..Default::default() });
+        }
         // The drain does not depend on the forecast, which is computed from the previous state while instances are already
         // moving.
         let name = request.node.clone();
@@ -220,6 +229,10 @@ fn successor(state: &State, ready: &[u64], wanted: Option<NodeId>) -> Result<Nod
     }
     let best = control_plane::successor(state, ready);
     best.ok_or_else(|| ApiError::NoSuccessor("no other voter is up and not being drained".to_owned()))
+}
+
+fn is_waiting_to_reboot(state: &State, node: NodeId) -> bool {
+    state.nodes.get(&node).and_then(|node| state.reboot_stage(node, state.now)) == Some(RebootStage::Waiting)
 }
 
 fn without_forecast(node: &str, why: &ApiError) -> v1::PlanReply {

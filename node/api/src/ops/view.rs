@@ -19,6 +19,7 @@ mod token;
 mod volumes;
 mod voting;
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -28,6 +29,7 @@ use muster_core::id::{NodeId, SessionId};
 use muster_core::problem::HostReport;
 use muster_core::spec::{Labels, Resources};
 use muster_core::state::State;
+use muster_core::state::reboot::RebootObstacle;
 use muster_core::time::Timestamp;
 use muster_guard::protocol::LeaseStatus;
 use muster_proto::v1;
@@ -95,6 +97,8 @@ pub(super) struct View<'a> {
     labels: BTreeMap<NodeId, Labels>,
     /// There is no leader, and too few voters respond to elect one.
     lacks_quorum: bool,
+    /// Needed only while a node waits for its turn to reboot.
+    reboot_obstacles: OnceCell<Vec<RebootObstacle>>,
 }
 
 impl<'a> View<'a> {
@@ -113,7 +117,7 @@ impl<'a> View<'a> {
         let labels = state.nodes.values().map(|node| (node.id, node.all_labels())).collect();
         let lacks_quorum =
             live_status.leader.is_none() && margin(state, |id| live_status.voters_alive.contains(&id)) < 0;
-        Self { state, live_status, load, labels, lacks_quorum }
+        Self { state, live_status, load, labels, lacks_quorum, reboot_obstacles: OnceCell::new() }
     }
 
     /// A page of `status`. The first page has everything except the services that do not fit.

@@ -8,6 +8,7 @@ use muster_core::id::NodeId;
 use muster_core::lease::voter::AgentHeard;
 use muster_core::scheduler;
 use muster_core::state::node::{LostCause, Node};
+use muster_core::state::reboot::{self, RebootStage};
 use muster_core::state::session::{Contact, Session};
 use muster_proto::v1;
 use muster_view::state::{AgentState, NodeRole, NodeState};
@@ -38,6 +39,7 @@ impl View<'_> {
             cordoned: node.cordoned,
             maintenance: node.maintenance,
             drain: self.drain(node),
+            reboot_wait: self.reboot_wait(node),
             agent: session.map_or(AgentState::Undetermined, |s| agent_of(s, health)).to_string(),
             labels: self.labels.get(&node.id).cloned().unwrap_or_default().into_iter().collect(),
             addresses: node.description.addresses.clone(),
@@ -100,6 +102,17 @@ impl View<'_> {
             Role::Auto | Role::Worker if self.state.standbys.contains(&node.id) => NodeRole::Standby,
             Role::Auto | Role::Worker => NodeRole::Worker,
         }
+    }
+
+    fn reboot_wait(&self, node: &Node) -> Option<v1::RebootWait> {
+        let (state, now) = (self.state, self.live_status.now);
+        let request = node.reboot.filter(|_| state.reboot_stage(node, now) == Some(RebootStage::Waiting))?;
+        let obstacles = self.reboot_obstacles.get_or_init(|| state.reboot_obstacles(now));
+        Some(v1::RebootWait {
+            since_ms: request.since.0,
+            until_ms: request.since.plus(reboot::MAX_WAIT).0,
+            obstacle: state.reboot_obstacle(obstacles, node, now).unwrap_or_default().to_owned(),
+        })
     }
 
     fn drain(&self, node: &Node) -> Option<v1::DrainStatus> {

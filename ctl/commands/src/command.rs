@@ -26,6 +26,7 @@ mod check;
 mod cluster;
 mod completion;
 mod contexts;
+mod drain;
 mod drill;
 pub mod events;
 mod exec;
@@ -112,8 +113,8 @@ fn run_verb(run: &mut Run, verb: Verb) -> Running<'_> {
         Verb::Status { check } => Box::pin(status::status(run, check)),
         Verb::Cluster { verb } => Box::pin(cluster::cluster(run, verb)),
         Verb::Node { verb } => Box::pin(node::node(run, verb)),
-        Verb::Drain(args) => Box::pin(node::drain(run, args)),
-        Verb::Undrain(args) => Box::pin(async move { node::undrain(run, &args.args.nodes).await }),
+        Verb::Drain(args) => Box::pin(drain::drain(run, args)),
+        Verb::Undrain(args) => Box::pin(async move { drain::undrain(run, &args.args.nodes).await }),
         Verb::Cordon(args) => Box::pin(node::node(run, NodeVerb::Cordon(args))),
         Verb::Uncordon(args) => Box::pin(node::node(run, NodeVerb::Uncordon(args))),
         Verb::Switchover(args) => Box::pin(async move { service::promotion::switchover(run, &args).await }),
@@ -145,7 +146,7 @@ fn run_verb(run: &mut Run, verb: Verb) -> Running<'_> {
         Verb::Completion { .. }
         | Verb::Context { .. }
         | Verb::Man { .. }
-        | Verb::Relay
+        | Verb::Relay { .. }
         | Verb::Setup(_)
         | Verb::Ui(_)
         | Verb::Version => Box::pin(ready(Err(only_in_program()))),

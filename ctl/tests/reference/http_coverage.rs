@@ -44,11 +44,13 @@ pub const COMMANDS_WITHOUT_ROUTE: &[(&str, &str)] = &[
 /// The flags that no route offers: the subcommand, the flag, and why.
 pub const FLAGS_WITHOUT_PARAMETER: &[(&str, &str, &str)] = &[
     ("audit", "follow", "Poll with `since` set to the last revision."),
+    ("drain", "reboot", "A host requests its own turn when it reboots."),
     ("service plan", "fail-on-drift", "It sets the exit status. Read `drift` in the plan."),
     ("service remove", "file", "It names a local file."),
     ("service restore", "kit", "It names a local file."),
     ("snapshot save", "recipients-file", "It names a local file. Use `recipient`."),
     ("snapshot schedule", "recipients-file", "It names a local file. Use `recipient`."),
+    ("user create", "ssh-user", "It copies the SSH hosts of the local context."),
 ];
 
 /// The flags that the body of a request replaces. None of them may be a parameter.

@@ -124,7 +124,9 @@ Examples:
   musterctl drain n1 --deadline 1h --max-parallel 2
   musterctl drain n1 --detach
   musterctl drain n1 --force                      stop instances even if that breaks min_ready
-  musterctl drain n1 --deadline 60s --while-moving      drain during a host shutdown"
+  musterctl drain n1 --deadline 60s --while-moving      drain during a host shutdown
+  musterctl drain n1 --reboot                     first wait until no other host is away
+  musterctl drain n1 --reboot --force --detach    let a host reboot that waits for its turn"
 )]
 #[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub struct DrainArgs {
@@ -149,6 +151,9 @@ pub struct DrainArgs {
     /// Return early if the remaining instances cannot be moved (no eligible node, or no quorum)
     #[arg(long, conflicts_with = "detach")]
     pub while_moving: bool,
+    /// First wait for the node's turn to reboot, for at most 20m; with --force, take the turn at once
+    #[arg(long, conflicts_with_all = ["dry_run", "if_revision"])]
+    pub reboot: bool,
     /// Refuse if the node or the placement of its instances has changed after this revision
     #[arg(long, value_name = "REVISION", conflicts_with = "dry_run")]
     pub if_revision: Option<u64>,

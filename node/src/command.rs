@@ -178,6 +178,18 @@ pub enum Command {
         #[arg(last = true, required = true)]
         command: Vec<String>,
     },
+    /// Find the processes that use replaced libraries (internal; used by the agent's monitor)
+    #[command(hide = true, name = muster_runners::replaced_files::SUBCOMMAND)]
+    FindReplacedFiles {
+        /// Socket of the agent
+        socket: PathBuf,
+    },
+    /// Test a container engine with a container (internal; used by the container probe)
+    #[command(hide = true, name = container::probe::SUBCOMMAND)]
+    ProbeContainer {
+        /// Socket of the agent
+        socket: PathBuf,
+    },
     /// Read Docker's credentials for a registry (internal; used for image pulls)
     #[command(hide = true, name = muster_runners::registry::SUBCOMMAND)]
     RegistryLogin {

@@ -130,6 +130,10 @@ fn run_own(command: Command) -> Result<(), CommandError> {
         Command::TakeBackMounts { folder } => Ok(container::release::run(&folder)?),
         Command::WriteFiles { socket } => muster_runners::files::run(&socket)
             .map_err(|source| CommandError::Io { what: socket.display().to_string(), source }),
+        Command::FindReplacedFiles { socket } => muster_runners::replaced_files::run(&socket)
+            .map_err(|source| CommandError::Io { what: socket.display().to_string(), source }),
+        Command::ProbeContainer { socket } => container::probe::run(&socket)
+            .map_err(|source| CommandError::Io { what: socket.display().to_string(), source }),
         Command::RegistryLogin { socket } => muster_runners::registry::run(&socket)
             .map_err(|source| CommandError::Io { what: socket.display().to_string(), source }),
         Command::Stamp { directory } => demo_service::run(&directory)

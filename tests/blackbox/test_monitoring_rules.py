@@ -109,6 +109,8 @@ CASES = [
     problem("MusterSecondCopy", "second_copy", "node", "service"),
     problem("MusterHostProblem", "clock_skew", "node", "kind", "service"),
     problem(None, "hook_failing"),
+    problem(None, "library_replaced"),
+    problem(None, "containers_isolated"),
     problem(None, "restart_loop"),
     Case("MusterCrashLoop", {'muster_health{kind="restart_loop",service="db"}': 1}, {"service": "db"}),
     Case(

@@ -64,6 +64,8 @@ impl Problem {
             kind::NO_FAILOVER_TARGET,
             kind::PUBLIC_PORT,
             kind::NOT_SUSPENDABLE,
+            kind::LIBRARY_REPLACED,
+            kind::CONTAINERS_ISOLATED,
             kind::NO_BACKUP,
             kind::RESTORE_KEEPS_DATA,
         ]

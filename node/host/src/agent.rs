@@ -11,6 +11,7 @@ mod backup_jobs;
 pub mod backup_store;
 mod calls;
 mod claims;
+mod container_probe;
 pub mod daemons;
 mod draining;
 pub mod files;
@@ -22,6 +23,7 @@ pub mod networks;
 mod outages;
 mod paths;
 mod reconcile;
+pub mod replaced_files;
 mod replica;
 mod report;
 mod resumes;
@@ -172,6 +174,7 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
         local,
         unknown,
         watchdog,
+        outdated: watch::Sender::default(),
         data_dir: options.data_dir,
         run_dir: options.guard.run_dir().map(PathBuf::from),
         files: files.store(),
@@ -221,6 +224,7 @@ pub struct AgentHandle {
     local: watch::Receiver<Arc<Vec<LocalInstance>>>,
     unknown: watch::Receiver<Vec<SlotId>>,
     watchdog: watch::Sender<WatchdogState>,
+    outdated: watch::Sender<Arc<Vec<replaced_files::Outdated>>>,
     data_dir: PathBuf,
     run_dir: Option<PathBuf>,
     files: Option<Arc<TaskFiles>>,

@@ -26,6 +26,7 @@ pub mod mount;
 pub mod ocf;
 pub mod registry;
 pub mod reload_socket;
+pub mod replaced_files;
 pub mod replica;
 pub mod sandbox;
 pub mod signal;

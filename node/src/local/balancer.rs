@@ -169,6 +169,7 @@ impl Supervisor {
                 Err(error) => tracing::debug!(%error, "cannot list the load balancer's processes"),
             }
         }
+        self.processes.outdated = self.handles.agent.outdated_daemons(Daemon::Balancer).into_keys().collect();
         if !self.processes.all.is_empty() {
             let mut processes = std::mem::take(&mut self.processes);
             let goal = self.has_caught_up.then(|| goal.clone());

@@ -21,6 +21,7 @@ use muster_core::backoff::Backoff;
 use muster_core::id::{BootId, Revision, SecretName, ServiceName};
 use muster_core::problem::{Problem, kind};
 use muster_core::state::State;
+use muster_host::agent::daemons::Daemon;
 use muster_runners::ingress::protocol::{Configuration, Report, Request};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -42,11 +43,14 @@ const BUILD_PAUSE_FACTOR: u32 = 4;
 const PROBLEM_AFTER: Duration = Duration::from_secs(5);
 /// The most failing ports that are named in problems, so that they leave room in the host's report.
 const MAX_FAILING_PORTS: usize = 8;
+/// In a digest, this character precedes [`Supervisor::update`].
+const UPDATE_SEPARATOR: char = '+';
 
 /// The configuration that a state requires.
 struct Goal {
     state: Arc<State>,
     guard: BootId,
+    update: Option<i64>,
     /// Without the certificates' contents.
     configuration: Configuration,
 }
@@ -57,6 +61,8 @@ struct Supervisor {
     runner: Runner,
     certificates: Certificates,
     goal: Option<Goal>,
+    /// Identifies the latest update of HAProxy's libraries. It is part of the digest, so each update causes one reload (I27).
+    update: Option<i64>,
     /// Whether the local state has been current at some time since this agent started.
     has_caught_up: bool,
     failing_since: Option<Instant>,
@@ -94,6 +100,7 @@ async fn supervise(
         handles,
         certificates: Certificates::default(),
         goal: None,
+        update: None,
         has_caught_up: false,
         failing_since: None,
         probe_fault,
@@ -193,11 +200,16 @@ impl Supervisor {
                     .into(),
             );
         }
+        // A restarted agent learns the previous update from the runner.
+        let sent =
+            report.as_ref().and_then(|it| it.wanted.as_ref()?.split_once(UPDATE_SEPARATOR)?.1.parse().ok());
+        let found = self.handles.agent.outdated_daemons(Daemon::Ingress).into_values().max();
+        self.update = found.or(self.update).or(sent);
+        let is_current = |goal: &Goal| {
+            goal.guard == guard && goal.update == self.update && has_same_routes(&goal.state, state)
+        };
         if self.certificates.is_outdated(self.handles.proposer.now(state))
-            || !self
-                .goal
-                .as_ref()
-                .is_some_and(|goal| goal.guard == guard && has_same_routes(&goal.state, state))
+            || !self.goal.as_ref().is_some_and(is_current)
         {
             self.goal = Some(self.goal_of(state, guard).await?);
         }
@@ -241,9 +253,10 @@ impl Supervisor {
             ));
         }
         self.certificates.describe(&mut configuration);
+        configuration.digest.extend(self.update.map(|update| format!("{UPDATE_SEPARATOR}{update}")));
         configuration.revision = revision_of(state, &names).0;
         sleep((clock::monotonic() - started) * BUILD_PAUSE_FACTOR).await;
-        Ok(Goal { state: Arc::clone(state), guard, configuration })
+        Ok(Goal { state: Arc::clone(state), guard, update: self.update, configuration })
     }
 
     fn publish(&mut self, report: Option<&Report>, error: Option<String>) {

@@ -10,6 +10,7 @@ mod components;
 mod dashboard;
 mod disk;
 mod guard;
+mod libraries;
 mod links;
 mod programs;
 mod public_ports;
@@ -97,6 +98,7 @@ enum Inspection {
     Components,
     PublicPorts,
     Suspension,
+    Libraries,
 }
 
 type Findings = watch::Sender<BTreeMap<Inspection, Vec<Problem>>>;
@@ -124,6 +126,7 @@ impl Monitor {
                 self.watch_failover_targets(&findings),
                 self.watch_restarts(&findings),
                 self.watch_services(&findings),
+                self.watch_libraries(&findings),
                 self.watch_paths(&findings),
                 self.probe_starts(),
                 self.watch_timing(&findings),
@@ -228,6 +231,11 @@ fn storable(state: &State, mut report: Arc<HostReport>) -> Arc<HostReport> {
 
 /// Truncates the problems to the size of a report, and says so.
 fn limited(name: &NodeName, mut problems: Vec<Problem>) -> BTreeSet<Problem> {
+    // This advice is last, and must not cause the warning below.
+    while problems.len() > MAX_PROBLEMS && problems.last().is_some_and(|it| it.kind == kind::LIBRARY_REPLACED)
+    {
+        problems.pop();
+    }
     if problems.len() > MAX_PROBLEMS {
         problems.truncate(MAX_PROBLEMS - 1);
         let message =

@@ -33,7 +33,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(20);
 const CHECK_GUARD_EVERY: Duration = Duration::from_millis(200);
 /// A process that has not responded for this long is killed.
 const HUNG_AFTER: Duration = Duration::from_secs(1);
-/// The process of another executable is replaced only after this agent has run for this long, so that a release that crashes at
+/// The process of another executable or library is replaced only after this agent has run for this long, so that a release that crashes at
 /// its start ends no lease.
 const UPGRADE_AFTER: Duration = Duration::from_secs(30);
 /// The time that a new process may take until it listens. It may have to be read from a slow disk.
@@ -173,8 +173,10 @@ impl Supervisor {
                 let (voter, own) = (self.voter.clone(), self.setup.clone());
                 let agent_age = clock::monotonic() - self.started;
                 let can_upgrade = agent.can_run_voter() && !voter.standing().borrow().is_inherited;
-                let may_stay =
-                    move |found: Setup| is_wanted && !must_be_replaced(&found, &own, agent_age, can_upgrade);
+                let is_outdated = uses_replaced_library(agent).await;
+                let may_stay = move |found: Setup| {
+                    is_wanted && !must_be_replaced(&found, &own, is_outdated, agent_age, can_upgrade)
+                };
                 let checking = blocking::run(move || {
                     let stays = voter.process_setup().is_some_and(may_stay);
                     if !stays {
@@ -300,9 +302,25 @@ fn wants_process(state: &State, handles: &Handles) -> bool {
 }
 
 /// Whether the process with the setup `found` must make way for one with the agent's `own`.
-fn must_be_replaced(found: &Setup, own: &Setup, agent_age: Duration, can_upgrade: bool) -> bool {
+fn must_be_replaced(
+    found: &Setup,
+    own: &Setup,
+    is_outdated: bool,
+    agent_age: Duration,
+    can_upgrade: bool,
+) -> bool {
     found.addresses != own.addresses
-        || (found.label != own.label && can_upgrade && agent_age >= UPGRADE_AFTER)
+        || ((found.label != own.label || is_outdated) && can_upgrade && agent_age >= UPGRADE_AFTER)
+}
+
+/// The latest inspection may have seen a predecessor of the running process.
+async fn uses_replaced_library(agent: &AgentHandle) -> bool {
+    let outdated = agent.outdated_daemons(Daemon::Voter);
+    if outdated.is_empty() {
+        return false;
+    }
+    let tasks = agent.daemon_tasks(Daemon::Voter).await;
+    tasks.is_ok_and(|tasks| tasks.alive.values().any(|pid| outdated.contains_key(pid)))
 }
 
 /// Kills the guard's voter processes, and returns whether there was none.
@@ -328,14 +346,21 @@ mod tests {
     #[test]
     fn the_process_of_another_release_stays_until_the_agent_has_run_for_30_seconds() {
         let (old, own) = (setup("old", 7420), setup("new", 7420));
-        assert!(!must_be_replaced(&old, &own, Duration::from_secs(29), true));
-        assert!(must_be_replaced(&old, &own, Duration::from_secs(30), true));
-        assert!(!must_be_replaced(&old, &own, Duration::MAX, false));
-        assert!(!must_be_replaced(&own, &own, Duration::MAX, true));
+        assert!(!must_be_replaced(&old, &own, false, Duration::from_secs(29), true));
+        assert!(must_be_replaced(&old, &own, false, Duration::from_secs(30), true));
+        assert!(!must_be_replaced(&old, &own, false, Duration::MAX, false));
+        assert!(!must_be_replaced(&own, &own, false, Duration::MAX, true));
+    }
+
+    #[test]
+    fn a_process_with_a_replaced_library_is_replaced_like_that_of_another_release() {
+        let own = setup("own", 7420);
+        assert!(!must_be_replaced(&own, &own, true, Duration::from_secs(29), true));
+        assert!(must_be_replaced(&own, &own, true, Duration::from_secs(30), true));
     }
 
     #[test]
     fn a_process_with_other_addresses_is_replaced_at_once() {
-        assert!(must_be_replaced(&setup("new", 7000), &setup("new", 7420), Duration::ZERO, false));
+        assert!(must_be_replaced(&setup("new", 7000), &setup("new", 7420), false, Duration::ZERO, false));
     }
 }

@@ -167,6 +167,15 @@ problem_kinds! {
     HIDDEN_DATA = "hidden_data": Host, Warning, None, InMessage;
     /// A task runs an executable that was replaced on disk.
     PROGRAM_REPLACED = "program_replaced": Host, Warning, None, InMessage;
+    /// A task, the guard or the agent uses a shared library or an interpreter that was [replaced on
+    /// disk](../how-to/install.md#needrestart). Usually found within 10 s after the update. Muster replaces its proxies and its
+    /// voter process by itself.
+    LIBRARY_REPLACED = "library_replaced": Host, Advice, None, InMessage;
+    /// The host's engine cannot start the [test container](drivers/container.md#the-container-probe), or a connection into it or out
+    /// of it fails, and a service that may run on the host needs that.
+    CONTAINER_PROBE = "container_probe": Host, Warning, None, InMessage;
+    /// The host's containers reach no published port at `host.muster.internal`. No spec shows that a service needs one.
+    CONTAINERS_ISOLATED = "containers_isolated": Host, Advice, None, InMessage;
     /// An instance runs on a host that cannot serve its virtual IP. It normally fails over by itself.
     VIP_UNREACHABLE = "vip_unreachable": Host, Critical, None, InMessage;
     /// The provider of a [`claim` task](drivers/claim.md) fails, or an eligible node has no entry in its `hosts`.

@@ -58,6 +58,22 @@ impl OneShot<'_> {
         &self,
         request: &(impl Serialize + Sync),
     ) -> Result<io::Result<T>, NotStarted> {
+        self.run_with(None, request).await
+    }
+
+    /// Like [`Self::run`], for a program that must see the host's processes. A task with a release signal has no namespaces.
+    pub async fn run_in_host_namespaces<T: DeserializeOwned>(
+        &self,
+        request: &(impl Serialize + Sync),
+    ) -> Result<io::Result<T>, NotStarted> {
+        self.run_with(Some(nix::libc::SIGKILL), request).await
+    }
+
+    async fn run_with<T: DeserializeOwned>(
+        &self,
+        release_signal: Option<i32>,
+        request: &(impl Serialize + Sync),
+    ) -> Result<io::Result<T>, NotStarted> {
         let door = Door::open(self.run_dir)
             .map_err(|source| NotStarted::Socket { directory: self.run_dir.display().to_string(), source })?;
         let name = format!("{}-{:.16}", self.kind, blake3::hash(self.subject.as_bytes()).to_hex().as_str());
@@ -73,7 +89,7 @@ impl OneShot<'_> {
             session: SessionId(0),
             binding: guard::Binding::Free,
             stop_on_quorum_loss: false,
-            spec: guard::TaskSpec { argv, among_held, ..guard::TaskSpec::default() },
+            spec: guard::TaskSpec { argv, among_held, release_signal, ..guard::TaskSpec::default() },
         };
         self.start(order).await?;
         let result = tokio::time::timeout(self.limit, exchange(door, request)).await;

@@ -277,6 +277,11 @@ fn rejection(name: &str, output: &str) -> String {
             "cannot use {name}, because version {version} is too old; install HAProxy 2.6 or later, or set ingress.program in \
              agent.toml"
         ),
+        // The message is the dynamic loader's, or the program has crashed.
+        None if !output.contains("[ALERT]") => format!(
+            "cannot start a new {name}; complete or repair the installation of that program and its libraries: {}",
+            haproxy::first_alert(output)
+        ),
         None => format!(
             "has a configuration that {name} rejects; it needs HAProxy 2.6 or later with TLS: {}",
             haproxy::first_alert(output)

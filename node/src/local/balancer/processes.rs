@@ -1,9 +1,9 @@
-//! The agent's connections to the load balancer's processes. Usually there is one; after an upgrade, its predecessors run
-//! until their connections have ended.
+//! The agent's connections to the load balancer's processes. Usually there is one; after an upgrade of Muster or of a
+//! library, its predecessors run until their connections have ended.
 //!
 //! Each step follows from the processes' reports and can be repeated, so a restarted agent completes an interrupted hand-over.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,6 +85,10 @@ impl Process {
         self.report.as_ref().is_some_and(|report| !report.is_retiring)
     }
 
+    fn is_active_with(&self, label: &str) -> bool {
+        self.is_active() && self.report.as_ref().is_some_and(|report| report.label == label)
+    }
+
     fn has(&self, table: &Arc<Table>) -> bool {
         self.table.as_ref().is_some_and(|own| Arc::ptr_eq(own, table))
     }
@@ -161,6 +165,8 @@ impl Process {
 pub(super) struct Processes {
     /// The label of the processes that this agent starts.
     pub label: String,
+    /// The IDs of the processes that use a replaced library.
+    pub outdated: BTreeSet<i32>,
     pub all: BTreeMap<TaskName, Process>,
 }
 
@@ -180,10 +186,9 @@ impl Processes {
             self.all.insert(task, own);
         }
         self.all.values_mut().for_each(|process| process.send(goal));
-        // A predecessor may not know the request, and accepts no connections.
-        if let Some(own) = self.own().cloned().and_then(|task| self.all.get_mut(&task)) {
-            own.confirm(goal);
-        }
+        // Another program may not know the request. An outdated process serves until its successor has started.
+        let current = self.all.values_mut().filter(|process| process.is_active_with(&self.label));
+        current.for_each(|process| process.confirm(goal));
     }
 
     /// Whether a process has a table that is newer than this agent's state.
@@ -191,10 +196,10 @@ impl Processes {
         self.reports().any(|report| report.version > Some(goal.version))
     }
 
-    /// The active process that runs this agent's program.
+    /// The active process that runs this agent's program with the installed libraries.
     fn own(&self) -> Option<&TaskName> {
-        let is_own = |report: &Report| !report.is_retiring && report.label == self.label;
-        self.all.iter().find(|(_, process)| process.report.as_ref().is_some_and(is_own)).map(|(task, _)| task)
+        let is_own = |it: &Process| it.is_active_with(&self.label) && !self.outdated.contains(&it.pid);
+        self.all.iter().find(|(_, process)| is_own(process)).map(|(task, _)| task)
     }
 
     /// Whether a process must be started. That is known only if all respond.

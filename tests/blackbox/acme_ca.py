@@ -228,6 +228,11 @@ class Ca:
         """Returns the number of certificates that were issued for a host."""
         return sum(request.status == 200 for request in self.seen("finalize", host))
 
+    def is_revoked(self, certificate: x509.Certificate) -> bool:
+        """Asks Pebble whether a certificate is revoked."""
+        status = self._call(_MANAGEMENT_PORT, "GET", f"/cert-status-by-serial/{certificate.serial_number:x}")
+        return bool(json.loads(status.body)["Status"] == "Revoked")
+
     def served(self, node: Host, host: str) -> x509.Certificate:
         """Returns the valid certificate that a node serves for a host."""
         with self.tls.wrap_socket(self._cluster.client.connect(node.ip, 443), server_hostname=host) as connection:

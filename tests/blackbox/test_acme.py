@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from acme_ca import PROXIED_NAME, PROXY, Ca, identifier, problem
+from acme_ca import DIRECTORY, PROXIED_NAME, PROXY, Ca, identifier, problem
 from clouds import TSIG_KEY, TSIG_SECRET, knot
 from cluster import run
 from hosts import CLIENT_IP, Host, Hosts, Namespace
@@ -289,6 +289,29 @@ def test_a_revoked_certificate_is_replaced_with_a_rotated_account_key(site):
     assert [(it.status, it.payload["reason"]) for it in site.ca.seen("revoke")] == [(200, 1)]
     site.served(SHOP, instead_of=old)
     assert len(site.ca.seen("new-account")) == accounts
+
+
+def test_a_certificate_is_revoked_after_a_trial_with_another_ca(site):
+    """Pebble's second name stands for the other CA: an order there replaces the account."""
+    trial, other = "trial.example.com", f"https://{PROXIED_NAME}/dir"
+    old = site.served(SHOP)
+    site.run("cluster", "set", f"acme.directory={other}")
+    tried = site.issue(trial)
+    site.run("cluster", "set", f"acme.directory={DIRECTORY}")
+
+    site.ca.respond("revoke", "", problem(403, "unauthorized", "not today"))
+    assert "not today" in site.run("--yes", "route", "revoke", SHOP, check=False).stderr
+    assert not site.ca.is_revoked(old)
+    site.ca.respond("revoke", "", problem(400, "badNonce", "stale", {"Replay-Nonce": "unknown"}))
+    site.run("--yes", "route", "revoke", SHOP, "--key-compromise")
+    assert site.ca.is_revoked(old) and not site.ca.is_revoked(site.served(SHOP, instead_of=old))
+
+    earlier = len(site.ca.seen("directory"))
+    site.run("--yes", "route", "revoke", trial)
+    assert site.ca.is_revoked(tried) and "reason" not in site.ca.seen("revoke")[-1].payload
+    # Only the issuer's directory is reached through the proxy, which connects from the CA's own address.
+    assert CLIENT_IP in [it.client for it in site.ca.seen("directory")[earlier:]]
+    site.unroute(trial)
 
 
 def test_an_account_is_replaced_after_a_lost_key_or_a_deactivation(site):

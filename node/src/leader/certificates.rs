@@ -14,6 +14,7 @@ mod failure;
 mod order;
 mod renewal_info;
 mod requests;
+mod revocation;
 mod store;
 mod transport;
 

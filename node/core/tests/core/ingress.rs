@@ -287,6 +287,19 @@ fn only_a_compromised_certificate_is_revoked_while_orders_fail() {
 }
 
 #[test]
+fn a_certificate_of_a_former_ca_is_revoked_unless_the_staging_ca_would_replace_it() {
+    let mut world = world();
+    issue(&mut world);
+    let revoke =
+        || Command::Ingress(IngressCommand::Request(CaAction::Revoke { host: shop(), is_compromised: true }));
+    world.must(configure("acme.directory", "https://acme-staging-v02.api.letsencrypt.org/directory"));
+    let refusal = world.apply(revoke()).reply.unwrap_err().to_string();
+    assert!(refusal.contains("set acme.directory to https://acme-v02."), "{refusal}");
+    world.must(configure("acme.directory", "https://ca.internal/directory"));
+    assert!(world.must(revoke()).reply.unwrap().changed);
+}
+
+#[test]
 fn nothing_is_ordered_without_the_terms_during_a_recovery_or_in_a_copy() {
     let mut world = world();
     let (recovered, _) = world.state.clone().recovered(super::restore::inputs("n1", 2_000_000_000)).unwrap();

@@ -3,17 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use instant_acme::{RevocationReason, RevocationRequest};
-use muster_api::handles::Handles;
 use muster_core::command::Command;
-use muster_core::id::Revision;
-use muster_core::spec::route::Host;
 use muster_core::state::ingress::{CaAction, CaRequest, IngressCommand};
 use tokio::time::sleep;
 
-use super::account::{self, Session};
-use super::failure::{Failure, FailureKind};
-use super::{Context, store};
+use super::failure::Failure;
+use super::{Context, account, revocation, store};
 
 /// The pause before a request whose result could not be recorded is attempted again.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -29,35 +24,20 @@ pub(super) async fn run(context: Arc<Context>, request: Arc<CaRequest>) {
 }
 
 async fn attempt(context: &Context, request: &CaRequest) -> Result<(), Failure> {
-    let handles = &context.handles;
-    let now = handles.proposer.now(&store::state(handles));
-    let session = context.sessions.get(handles, now).await?;
-    let result = match &request.action {
-        CaAction::RotateKey => account::rotate_key(handles, &session).await,
+    match &request.action {
+        CaAction::RotateKey => rotate_key(context).await,
         CaAction::Revoke { host, is_compromised } => {
-            revoke(handles, &session, host, request.order, *is_compromised).await
+            revocation::revoke(&context.handles, host, request.order, *is_compromised).await
         }
-    };
-    match result {
-        Ok(()) => Ok(()),
-        Err(failure) => Err(account::verify(handles, &session, failure).await),
     }
 }
 
-async fn revoke(
-    handles: &Handles,
-    session: &Session,
-    host: &Host,
-    order: Revision,
-    is_compromised: bool,
-) -> Result<(), Failure> {
-    let leaf = store::leaf(handles, host).filter(|(issued, _)| issued.order == order);
-    let (_, leaf) =
-        leaf.ok_or_else(|| Failure::other("it was replaced meanwhile, or cannot be decrypted"))?;
-    let reason = is_compromised.then_some(RevocationReason::KeyCompromise);
-    let request = RevocationRequest { certificate: leaf.der(), reason };
-    match session.account.revoke(&request).await.map_err(Failure::from) {
-        Err(failure) if failure.kind == FailureKind::AlreadyRevoked => Ok(()),
-        result => result,
+async fn rotate_key(context: &Context) -> Result<(), Failure> {
+    let handles = &context.handles;
+    let now = handles.proposer.now(&store::state(handles));
+    let session = context.sessions.get(handles, now).await?;
+    match account::rotate_key(handles, &session).await {
+        Ok(()) => Ok(()),
+        Err(failure) => Err(account::verify(handles, &session, failure).await),
     }
 }

@@ -1,4 +1,4 @@
-//! Sends the requests of `instant-acme` with the bounded client of `muster-outbound`.
+//! Sends the requests of `instant-acme`, and revocations, with the bounded client of `muster-outbound`.
 //!
 //! Error responses become a [`Failure`] here, because the library discards their status and `Retry-After`.
 
@@ -32,21 +32,23 @@ impl Transport {
         client.map(Self).map_err(|error| Failure::other(error).during("cannot use acme.ca"))
     }
 
-    async fn send(self, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, Failure> {
-        let (head, body) = request.into_parts();
-        let origin = muster_outbound::origin(&head.uri);
-        if head.uri.scheme_str() != Some("https") {
+    /// Sends one request. Of the error responses, only a rejected nonce is returned as a response.
+    pub(super) async fn exchange(&self, request: Request<Bytes>) -> Result<Response<Bytes>, Failure> {
+        let origin = muster_outbound::origin(request.uri());
+        if request.uri().scheme_str() != Some("https") {
             return Err(Failure::other(format!("the CA refers to {origin}, but ACME requires HTTPS")));
         }
+        let response = self.0.send(request, REQUEST_TIMEOUT).await;
+        let response = response.map_err(|error| Failure::new(FailureKind::Unavailable, error))?;
+        failure_of(&response, &origin).map_or(Ok(response), Err)
+    }
+
+    async fn send(self, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, Failure> {
+        let (head, body) = request.into_parts();
         // The library rejects renewal information without this header.
         let default_interval = (head.method == Method::GET).then_some(DEFAULT_INTERVAL);
         let Ok(body) = body.collect().await;
-        let response = self.0.send(Request::from_parts(head, body.to_bytes()), REQUEST_TIMEOUT).await;
-        let response = response.map_err(|error| Failure::new(FailureKind::Unavailable, error))?;
-        if let Some(failure) = failure_of(&response, &origin) {
-            return Err(failure);
-        }
-        let (mut parts, body) = response.into_parts();
+        let (mut parts, body) = self.exchange(Request::from_parts(head, body.to_bytes())).await?.into_parts();
         // The library panics if the delay overflows a date.
         match retry_after(&parts.headers).or(default_interval) {
             Some(delay) => parts.headers.insert(RETRY_AFTER, delay.as_secs().into()),
@@ -68,7 +70,7 @@ impl HttpClient for Transport {
     }
 }
 
-/// A rejected nonce is not a failure: the library repeats the request.
+/// A rejected nonce is not a failure: the caller repeats the request.
 fn failure_of(response: &Response<Bytes>, origin: &str) -> Option<Failure> {
     let status = response.status();
     if status.is_success() {

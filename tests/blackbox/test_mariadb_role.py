@@ -67,6 +67,18 @@ def test_the_timeouts_of_the_user_override_the_defaults(pair):
     assert pair.sql(STANDBY, "SHOW STATUS LIKE 'Slave_heartbeat_period'")[1] == "2.000"
 
 
+def test_only_a_wrong_read_only_is_a_problem(pair):
+    # MariaDB 12 has two more levels, which both refuse writes.
+    query = "SELECT enum_value_list FROM information_schema.system_variables WHERE variable_name = 'read_only'"
+    levels = pair.sql(PRIMARY, query)[0].split(",")
+    assert levels[:2] == ["OFF", "ON"]
+    for number, normal in ((PRIMARY, "OFF"), (STANDBY, "ON")):
+        for level in (*levels, normal):
+            pair.sql(number, f"SET GLOBAL read_only = {level}")
+            is_wrong = (level == "OFF") != (normal == "OFF")
+            assert ("problem read_only" in pair.position(number)) == is_wrong, (number, level)
+
+
 def test_only_a_complete_dump_of_the_primary_is_loaded(pair):
     def load(number, text, *options):
         (pair.dir / str(number)).mkdir(exist_ok=True)

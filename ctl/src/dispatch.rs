@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use muster_commands::cli::service::ServiceVerb;
 use muster_commands::cli::{Cli, Verb};
-use muster_commands::client::WriteState;
+use muster_commands::client::{WriteState, refused_logins};
 use muster_commands::command;
 use muster_commands::exit::Exit;
 use muster_commands::failure::Failure;
@@ -32,6 +32,12 @@ pub async fn run(cli: Cli) -> Exit {
             }
         }
     };
+    // Another host has served the command, but this one may block the client after a few more commands.
+    if !matches!(result, Err(Failure::LoginRefused { .. } | Failure::NoAgent { .. })) {
+        for (endpoint, why) in refused_logins() {
+            out.warn(&format!("the login at {endpoint} was not accepted ({why})"));
+        }
+    }
     result.unwrap_or_else(|failure| {
         out.error(&failure);
         failure.exit()
@@ -57,8 +63,8 @@ async fn dispatch(cli: Cli, out: Printer, writes: Rc<Cell<WriteState>>) -> Resul
     if let Some(result) = command::without_cluster(&cli, out) {
         return result;
     }
-    if matches!(cli.verb, Verb::Relay) {
-        return relay::relay(&cli.global.endpoint);
+    if let Verb::Relay { tls } = cli.verb {
+        return relay::relay(&cli.global.endpoint, tls);
     }
     let yes = cli.global.yes;
     let connect = || command::connect(cli.global, out, writes);

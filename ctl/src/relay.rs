@@ -1,33 +1,63 @@
-//! `relay`: connects stdin and stdout to the socket of this host's agent. It is the remote end of an `ssh://` endpoint.
+//! `relay`: connects stdin and stdout to this host's agent. It is the remote end of an `ssh://` or `ssh+tls://` endpoint.
 
 use std::io::{self, Read, Write};
-use std::net::Shutdown;
+use std::net::{Shutdown, TcpStream};
 use std::os::unix::net::UnixStream;
+use std::sync::Arc;
 
 use muster_commands::client::RELAY_GREETING;
-use muster_commands::context::{Endpoint, LOCAL_SOCKET};
+use muster_commands::context::{Endpoint, LOCAL_SOCKET, local_agent};
 use muster_commands::exit::Exit;
 use muster_commands::failure::Failure;
+use muster_commands::output;
 
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Relays until the agent closes the connection, which it does once stdin has ended.
-pub fn relay(endpoints: &[Endpoint]) -> Result<Exit, Failure> {
-    let path = match endpoints {
-        [] => std::path::Path::new(LOCAL_SOCKET),
-        [Endpoint::Unix(path)] => path.as_path(),
-        _ => return Err(Failure::Usage("'relay' accepts only one endpoint, unix:PATH".to_owned())),
+/// Relays until the agent closes the connection, which it does once stdin has ended. With `tls`, it connects to the port on
+/// which the agent authenticates users, and otherwise to the socket.
+pub fn relay(endpoints: &[Endpoint], tls: bool) -> Result<Exit, Failure> {
+    let endpoint = match endpoints {
+        [] if tls => Endpoint::Tcp(local_agent::user_address()?.to_string()),
+        [] => Endpoint::Unix(LOCAL_SOCKET.into()),
+        [only] => only.clone(),
+        _ => return Err(usage()),
     };
-    let agent = UnixStream::connect(path)
-        .map_err(|source| Failure::Io { doing: "connecting to the agent", source })?;
-    let failed = |source| Failure::Io { doing: "relaying to the agent", source };
-    let requests = agent.try_clone().map_err(failed)?;
+    let relayed = match &endpoint {
+        Endpoint::Unix(path) if !tls => {
+            UnixStream::connect(path).map(|agent| carry(agent, UnixStream::shutdown))
+        }
+        Endpoint::Tcp(address) if tls => TcpStream::connect(address)
+            .and_then(|agent| agent.set_nodelay(true).map(|()| agent))
+            .map(|agent| carry(agent, TcpStream::shutdown)),
+        _ => return Err(usage()),
+    };
+    match relayed {
+        Ok(Ok(())) => Ok(Exit::Done),
+        Ok(Err(source)) => Err(Failure::Io { doing: "relaying to the agent", source }),
+        Err(error) => {
+            // The client quotes this line in its own error, and retries only after the status for an unreachable agent.
+            output::tell(&format!("cannot connect to the agent at {endpoint}: {error}\n"));
+            Ok(if error.kind() == io::ErrorKind::PermissionDenied { Exit::Denied } else { Exit::NoAgent })
+        }
+    }
+}
+
+fn usage() -> Failure {
+    Failure::Usage("'relay' accepts only one endpoint: unix:PATH, or HOST:PORT with --tls".to_owned())
+}
+
+fn carry<S>(agent: S, shutdown: fn(&S, Shutdown) -> io::Result<()>) -> io::Result<()>
+where
+    S: Send + Sync + 'static,
+    for<'a> &'a S: Read + Write,
+{
+    let agent = Arc::new(agent);
+    let requests = Arc::clone(&agent);
     std::thread::spawn(move || {
-        let copied = copy(io::stdin(), &requests);
-        requests.shutdown(Shutdown::Both).and(copied)
+        // If the agent has rejected the certificate, its alert is still to be read.
+        copy(io::stdin(), &*requests).and_then(|()| shutdown(&requests, Shutdown::Both))
     });
-    copy(RELAY_GREETING.as_bytes().chain(&agent), io::stdout()).map_err(failed)?;
-    Ok(Exit::Done)
+    copy(RELAY_GREETING.as_bytes().chain(&*agent), io::stdout())
 }
 
 /// Unlike `io::copy`, this passes every piece on at once.

@@ -38,7 +38,7 @@ pub async fn ui(run: &mut Run, args: UiArgs) -> Result<Exit, Failure> {
     }
     // Report a wrong context here instead of in the browser. A stale read also works without a quorum.
     run.client.get_raft(pb::GetRaftRequest { stale: true }).await?;
-    let has_one_agent = credentials.is_none() && endpoints.len() == 1;
+    let has_one_agent = credentials.is_none() && matches!(endpoints[..], [Endpoint::Unix(_)]);
     let options =
         LocalOptions { listen: args.listen, endpoints, credentials, read_only: args.read_only, demo: None };
     let dashboard = LocalDashboard::start(options).await?;
@@ -87,7 +87,7 @@ async fn agent_link(
         Err(failure) if failure.code() == NO_DASHBOARD => failure,
         result => return result,
     };
-    if credentials.is_some() {
+    if agents::can_use_addresses(&endpoints, credentials.as_ref()) {
         let members =
             agents::member_addresses(&run.client.get_raft(pb::GetRaftRequest { stale: true }).await?);
         endpoints.retain(|endpoint| !members.contains(endpoint));

@@ -1,5 +1,6 @@
 # A GitHub Actions workflow that plans on a pull request and applies on a merge. See docs/how-to/deploy-from-git.md.
-# The runner needs musterctl and a route to the agents. The secret MUSTER_CONTEXT_FILE holds an operator's context file.
+# The runner needs musterctl and a route or an SSH login to the agents.
+# The secret MUSTER_CONTEXT_FILE holds an operator's context file.
 name: deploy
 
 "on":

@@ -81,7 +81,7 @@ pub struct Cli {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Global options")]
 pub struct Global {
-    /// Agent to contact: HOST:PORT, ssh://HOST or unix:PATH; may be repeated
+    /// Agent to contact: HOST:PORT, ssh://HOST, ssh+tls://HOST or unix:PATH; may be repeated
     #[arg(long, global = true, value_name = "HOST:PORT", value_parser = Endpoint::parse)]
     pub endpoint: Vec<Endpoint>,
     /// Context name in ~/.config/muster/config.toml, or a file with endpoints (or set MUSTER_CONTEXT)
@@ -290,9 +290,13 @@ Example:\n  musterctl completion bash > /etc/bash_completion.d/musterctl")]
     },
     /// Print the version
     Version,
-    /// Connect stdin and stdout to the agent's socket (for ssh:// endpoints)
-    #[command(hide = true)]
-    Relay,
+    /// Connect stdin and stdout to this host's agent (for ssh:// and ssh+tls:// endpoints)
+    #[command(hide = true, after_help = "Example:\n  musterctl relay --tls")]
+    Relay {
+        /// Connect to the agent's TLS port instead of its socket, which needs no privileges
+        #[arg(long)]
+        tls: bool,
+    },
     /// Write the man pages to a directory (for packaging)
     #[command(hide = true, after_help = "Example:\n  musterctl man /usr/share/man/man1")]
     Man {

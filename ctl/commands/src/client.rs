@@ -26,8 +26,10 @@ mod connection;
 mod credentials;
 mod exec;
 mod idempotency;
+mod login;
 mod over_ssh;
 mod rejection;
+mod relay_session;
 mod retry;
 mod snapshot;
 mod stream;
@@ -35,7 +37,8 @@ mod target;
 
 pub use connection::{Connection, Transport};
 pub use idempotency::Idempotency;
-pub use over_ssh::RELAY_GREETING;
+pub use login::refused_logins;
+pub use relay_session::{RELAY_GREETING, TLS_RELAY};
 use retry::{Again, RetryRound};
 pub use stream::{EventStream, LogStream};
 
@@ -49,10 +52,10 @@ type Attempt<'a> = dyn Fn(Grpc, Duration) -> LocalBoxFuture<'a, Result<(), Statu
 /// The first round through the endpoints skips an agent that is slow to accept; later rounds allow more time.
 const CONNECT_FIRST: Duration = Duration::from_millis(300);
 const CONNECT_LATER: Duration = Duration::from_secs(2);
-/// A login with ssh and sudo takes this many times longer than a TLS connection.
-const SSH_SLOWDOWN: u32 = 8;
 /// The reason given for an agent that has not accepted the connection within these limits.
 const CONNECT_TIMED_OUT: &str = "connection timed out";
+/// The reason given for an endpoint that needs credentials, if the client has none.
+const NO_CERTIFICATE: &str = "no client certificate is configured";
 /// The delay between two rounds doubles from the first value up to the longest.
 const PAUSE_FIRST: Duration = Duration::from_millis(25);
 const PAUSE_LONGEST: Duration = Duration::from_millis(400);
@@ -292,7 +295,7 @@ impl Client {
                 Err(_) if Instant::now() >= self.deadline && round.was_told() => {
                     return Err(round.told_last().unwrap_or_else(|| self.no_answer()));
                 }
-                Err(why) => self.unreachable(why),
+                Err(why) => why,
             };
             let endpoint = self.endpoints[self.next].to_string();
             self.connected = None;
@@ -304,6 +307,7 @@ impl Client {
                 let may_answer = round.worth_waiting() || round.has_skipped_slow_agent();
                 if round.is_unsupported_everywhere()
                     || round.is_rejected()
+                    || round.is_refused_everywhere()
                     || round.has_no_quorum()
                     || (!may_answer && !self.is_worth_waiting() && !needs_result)
                 {
@@ -330,22 +334,25 @@ impl Client {
         }
     }
 
-    async fn connect(&mut self, round: &RetryRound) -> Result<Grpc, String> {
+    async fn connect(&mut self, round: &RetryRound) -> Result<Grpc, Again> {
         if let Some(grpc) = &self.connected {
             return Ok(grpc.clone());
         }
         if let Some(transport) = self.in_process.clone() {
             return Ok(self.adopt(transport));
         }
+        let uri = match &self.endpoints[self.next] {
+            Endpoint::Tcp(address) => format!("http://{address}"),
+            Endpoint::Unix(path) => format!("unix:{}", path.display()),
+            Endpoint::Ssh(_) | Endpoint::SshTls(_) => return self.connect_over_ssh(round).await,
+        };
         let limit = if round.skips_slow_agents() { CONNECT_FIRST } else { CONNECT_LATER };
-        let is_ssh = matches!(self.endpoints[self.next], Endpoint::Ssh(_));
-        let limit = if is_ssh { limit * SSH_SLOWDOWN } else { limit };
         let left = self.deadline.saturating_duration_since(Instant::now());
         self.disconnect = DisconnectWatch::default();
-        let connecting = connect_to(&self.endpoints[self.next], self.live.as_ref(), &self.disconnect)?;
+        let connecting = connect_to(uri, &self.endpoints[self.next], self.live.as_ref(), &self.disconnect);
         match timeout(limit.min(left), connecting).await {
-            Err(_) => Err(CONNECT_TIMED_OUT.to_owned()),
-            Ok(Err(error)) => Err(innermost(&error)),
+            Err(_) => Err(self.unreachable(CONNECT_TIMED_OUT.to_owned())),
+            Ok(Err(why)) => Err(self.unreachable(why)),
             Ok(Ok(channel)) => Ok(self.adopt(Transport::new(channel))),
         }
     }
@@ -428,38 +435,29 @@ fn random_client() -> u64 {
     getrandom::u64().unwrap_or(1).max(1)
 }
 
-/// Connects with mutual TLS or ssh to other hosts, and without encryption to the local socket.
-fn connect_to<'a>(
-    endpoint: &'a Endpoint,
+/// Connects with mutual TLS to other hosts, and without encryption to the local socket.
+async fn connect_to(
+    uri: String,
+    endpoint: &Endpoint,
     live: Option<&ReloadableCredentials>,
     disconnect: &DisconnectWatch,
-) -> Result<impl Future<Output = Result<Channel, tonic::transport::Error>> + use<'a>, String> {
-    let (uri, connector) = match endpoint {
-        Endpoint::Tcp(address) => {
-            let live = live.ok_or_else(|| "no client certificate is configured".to_owned())?;
-            let connector = SecureConnector::new(live.clone(), address, Expected::AnyNode);
-            (format!("http://{address}"), Some(disconnect.connector(connector)))
-        }
-        Endpoint::Unix(path) => (format!("unix:{}", path.display()), None),
-        Endpoint::Ssh(_) => ("http://localhost".to_owned(), None),
+) -> Result<Channel, String> {
+    let settings = tonic::transport::Endpoint::from_shared(uri).map_err(|error| innermost(&error))?;
+    let settings = with_keepalive(settings).tcp_nodelay(true);
+    let connected = if let Endpoint::Tcp(address) = endpoint {
+        let connector = SecureConnector::new(live.ok_or(NO_CERTIFICATE)?.clone(), address, Expected::AnyNode);
+        settings.connect_with_connector(disconnect.connector(connector)).await
+    } else {
+        settings.connect().await
     };
-    let ssh = if let Endpoint::Ssh(destination) = endpoint { Some(destination.clone()) } else { None };
-    let endpoint = tonic::transport::Endpoint::from_shared(uri).map_err(|error| innermost(&error))?;
-    let endpoint = endpoint
-        .tcp_nodelay(true)
+    connected.map_err(|error| innermost(&error))
+}
+
+fn with_keepalive(settings: tonic::transport::Endpoint) -> tonic::transport::Endpoint {
+    settings
         .http2_keep_alive_interval(PING_EVERY)
         .keep_alive_timeout(PING_TIMEOUT)
-        .keep_alive_while_idle(true);
-    Ok(async move {
-        match (connector, ssh) {
-            (Some(connector), _) => endpoint.connect_with_connector(connector).await,
-            (None, Some(destination)) => {
-                let connect = move |_: tonic::transport::Uri| over_ssh::connect(destination.clone());
-                endpoint.connect_with_connector(tower::service_fn(connect)).await
-            }
-            (None, None) => endpoint.connect().await,
-        }
-    })
+        .keep_alive_while_idle(true)
 }
 
 /// The root cause of an error: 'connection refused', not 'transport error'.

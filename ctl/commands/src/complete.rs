@@ -19,6 +19,8 @@ use crate::local;
 pub const VARIABLE: &str = "MUSTERCTL_COMPLETE";
 /// The timeout for a completion.
 const PATIENCE: Duration = Duration::from_millis(700);
+/// The timeout over SSH. It allows for two dead hosts and a slow login, which the next completion reuses.
+const SSH_PATIENCE: Duration = Duration::from_secs(6);
 
 /// If a shell requests completions, prints them and exits. Otherwise returns.
 pub fn answer_a_shell() {
@@ -99,6 +101,9 @@ fn status() -> Option<pb::ClusterStatus> {
     runtime.block_on(async {
         let writes = Rc::new(Cell::new(WriteState::None));
         let mut client = Client::new(target.endpoints, live, PATIENCE, writes);
+        if client.uses_ssh() {
+            client.set_limit(SSH_PATIENCE);
+        }
         client.get_status(true).await.ok()
     })
 }

@@ -7,6 +7,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use futures::future::join_all;
 use muster_core::spec::file::nearest_known_key;
 use muster_tls::Credentials;
 use serde::Deserialize;
@@ -17,6 +18,7 @@ use crate::local;
 use crate::ssh::Destination;
 
 pub mod configured;
+pub mod local_agent;
 
 /// How long [`nobody_listens`] waits for an agent to accept a connection.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -28,7 +30,7 @@ pub const LOCAL_SOCKET: &str = "/run/muster/api.sock";
 const CONFIG_PATH: &str = ".config/muster/config.toml";
 
 /// One agent's address.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Endpoint {
     /// HOST:PORT.
     Tcp(String),
@@ -36,6 +38,8 @@ pub enum Endpoint {
     Unix(PathBuf),
     /// The socket of the agent on another host, reached with ssh and sudo.
     Ssh(Destination),
+    /// The TLS port of the agent on another host, reached with ssh and no privileges. The certificate identifies the user.
+    SshTls(Destination),
 }
 
 impl fmt::Display for Endpoint {
@@ -44,23 +48,42 @@ impl fmt::Display for Endpoint {
             Self::Tcp(address) => f.write_str(address),
             Self::Unix(path) => write!(f, "{}", path.display()),
             Self::Ssh(destination) => write!(f, "ssh://{destination}"),
+            Self::SshTls(destination) => write!(f, "ssh+tls://{destination}"),
         }
     }
 }
 
 impl Endpoint {
-    /// Parses `HOST`, `HOST:PORT`, `[IPV6]:PORT`, `ssh://DESTINATION`, `unix:PATH` or an absolute path.
+    /// Whether the agent identifies the caller by a certificate.
+    #[must_use]
+    pub fn needs_certificate(&self) -> bool {
+        matches!(self, Self::Tcp(_) | Self::SshTls(_))
+    }
+
+    /// The host at which ssh logs in, if any.
+    #[must_use]
+    pub fn ssh_destination(&self) -> Option<&Destination> {
+        match self {
+            Self::Ssh(destination) | Self::SshTls(destination) => Some(destination),
+            Self::Tcp(_) | Self::Unix(_) => None,
+        }
+    }
+
+    /// Parses `HOST`, `HOST:PORT`, `[IPV6]:PORT`, `ssh://DESTINATION`, `ssh+tls://DESTINATION`, `unix:PATH` or an absolute path.
     ///
     /// # Errors
     /// A message that lists the accepted forms.
     pub fn parse(text: &str) -> Result<Self, String> {
         let wrong = || {
             format!(
-                "'{text}' is not an endpoint; write HOST, HOST:PORT, [IPV6]:PORT, ssh://HOST or unix:PATH"
+                "'{text}' is not an endpoint; write HOST, HOST:PORT, [IPV6]:PORT, ssh://HOST, ssh+tls://HOST or unix:PATH"
             )
         };
         if let Some(destination) = text.strip_prefix("ssh://") {
             return Destination::parse(destination).map(Self::Ssh);
+        }
+        if let Some(destination) = text.strip_prefix("ssh+tls://") {
+            return Destination::parse(destination).map(Self::SshTls);
         }
         if let Some(path) = text.strip_prefix("unix:") {
             return if path.is_empty() { Err(wrong()) } else { Ok(Self::Unix(PathBuf::from(path))) };
@@ -199,24 +222,26 @@ impl Target {
 
     /// Returns an endpoint that requires a certificate, if the context has none.
     pub fn lacks_credentials(&self) -> Option<&Endpoint> {
-        let is_remote = |endpoint: &&Endpoint| matches!(endpoint, Endpoint::Tcp(_));
-        self.endpoints.iter().find(is_remote).filter(|_| self.credentials.is_none())
+        self.endpoints
+            .iter()
+            .find(|endpoint| endpoint.needs_certificate())
+            .filter(|_| self.credentials.is_none())
     }
 }
 
 /// Returns an error if no endpoint accepts a connection, which is a different mistake from a missing certificate.
 pub async fn nobody_listens(endpoints: &[Endpoint]) -> Option<Failure> {
-    let mut tried = Vec::new();
-    for endpoint in endpoints {
-        // A local socket needs no certificate, so it is not the reason why one is required.
+    let failures = endpoints.iter().map(|endpoint| async move {
+        // Only an address can be tested without a login.
         let Endpoint::Tcp(address) = endpoint else { return None };
         let why = match tokio::time::timeout(LOOK_TIMEOUT, TcpStream::connect(address)).await {
             Ok(Ok(_)) => return None,
             Ok(Err(error)) => error.to_string(),
             Err(_) => "connection timed out".to_owned(),
         };
-        tried.push((endpoint.to_string(), why));
-    }
+        Some((endpoint.to_string(), why))
+    });
+    let tried = join_all(failures).await.into_iter().collect::<Option<_>>()?;
     Some(Failure::NoAgent { tried })
 }
 
@@ -247,8 +272,7 @@ pub fn target(
     context: Option<&str>,
     environment: &Environment,
 ) -> Result<Target, ContextError> {
-    let sockets_only =
-        !given.is_empty() && !given.iter().any(|endpoint| matches!(endpoint, Endpoint::Tcp(_)));
+    let sockets_only = !given.is_empty() && !given.iter().any(Endpoint::needs_certificate);
     if sockets_only {
         return Ok(Target::without_credentials(given.to_vec()));
     }

@@ -49,6 +49,12 @@ pub enum Failure {
         /// Each endpoint and why it failed.
         tried: Vec<(String, String)>,
     },
+    /// Every host has refused the SSH login or the relay.
+    #[error("no SSH login was accepted; tried {}", tried_list(.tried))]
+    LoginRefused {
+        /// Each endpoint, with the output of ssh and the host.
+        tried: Vec<(String, String)>,
+    },
     /// An agent on another host requires a certificate.
     #[error("{endpoint} requires a client certificate, but none is configured")]
     NoCertificate { endpoint: String },
@@ -187,7 +193,7 @@ impl Failure {
         match self {
             Self::Remote { exit, .. } | Self::Backup { exit, .. } | Self::Setup { exit, .. } => *exit,
             Self::NoAgent { .. } => Exit::NoAgent,
-            Self::NoCertificate { .. } | Self::Rejected { .. } => Exit::Denied,
+            Self::NoCertificate { .. } | Self::Rejected { .. } | Self::LoginRefused { .. } => Exit::Denied,
             Self::TimedOut { .. } => Exit::TimedOut,
             Self::Ended { .. } | Self::Unreadable(_) | Self::Editor(_) | Self::Io { .. } | Self::Declined => {
                 Exit::Failed
@@ -231,6 +237,7 @@ impl Failure {
             Self::Rejected { .. } => "MU9014",
             Self::Backup { .. } => "MU9015",
             Self::Setup { .. } => "MU9016",
+            Self::LoginRefused { .. } => "MU9017",
         }
     }
 
@@ -248,6 +255,7 @@ impl Failure {
                 Some(format!("{before}before you repeat the command, look for the change in 'musterctl audit'"))
             }
             Self::NoAgent { tried } => Some(no_agent::hint(tried).to_owned()),
+            Self::LoginRefused { .. } => Some(no_agent::LOGIN_REFUSED.to_owned()),
             Self::NoCertificate { .. } => Some(
                 "specify a context that contains a certificate (--context FILE or MUSTER_CONTEXT), which an \
                  admin can create with 'musterctl user create NAME --role ROLE'; or run this as root on an \
@@ -313,7 +321,7 @@ mod tests {
     fn every_code_of_this_command_is_documented() {
         let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/errors/README.md");
         let page = std::fs::read_to_string(path).unwrap();
-        for code in 9000..=9016 {
+        for code in 9000..=9017 {
             assert!(page.contains(&format!("\n## MU{code}\n")), "docs/errors/README.md lacks MU{code}");
         }
         let known = |failure: Failure| (9000..=9015).any(|code| failure.code() == format!("MU{code}"));

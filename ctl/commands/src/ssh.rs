@@ -1,4 +1,4 @@
-//! Builds the command line of the user's own `ssh`, for `setup` and for `ssh://` endpoints.
+//! Builds the command line of the user's own `ssh`, for `setup` and for `ssh://` and `ssh+tls://` endpoints.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -53,6 +53,16 @@ impl Destination {
         Ok(Self { text: text.to_owned(), host, port })
     }
 
+    /// Returns the same host and port with another user.
+    ///
+    /// # Errors
+    /// A message, if `user` is not a valid name.
+    pub fn with_user(&self, user: &str) -> Result<Self, String> {
+        let host = self.text.rsplit_once('@').map_or(self.text.as_str(), |(_, host)| host);
+        let parsed = Self::parse(&format!("{user}@{host}")).ok().filter(|_| !user.contains([':', '[', ']']));
+        parsed.ok_or_else(|| format!("'{user}' is not the name of an account"))
+    }
+
     /// Returns ssh with `options` and this destination; the caller appends the remote command. The host key is verified
     /// whatever the ssh configuration says. Commands that follow each other share one connection.
     #[expect(
@@ -100,6 +110,10 @@ mod tests {
             assert_eq!((parsed.host.as_str(), parsed.port), (host, port));
             assert_eq!(parsed.to_string(), text);
         }
+        let other = |text, user| Destination::parse(text)?.with_user(user).map(|it| it.to_string());
+        assert_eq!(other("root@[::1]:22", "ci").as_deref(), Ok("ci@[::1]:22"));
+        assert_eq!(other("h1", "ci").as_deref(), Ok("ci@h1"));
+        assert!(["", "-v", "a b", "a:b"].iter().all(|user| other("h1", user).is_err()));
         for text in ["", "root@", "-v", "root@-v", "h1:ssh", "h1 h2", "h1/a"] {
             assert!(Destination::parse(text).is_err(), "{text}");
         }

@@ -138,7 +138,7 @@ fn identity(
     endpoints: &[Endpoint],
     credentials: Option<&ReloadableCredentials>,
 ) -> (String, UserRole, Option<Timestamp>) {
-    let uses_certificate = endpoints.iter().any(|endpoint| matches!(endpoint, Endpoint::Tcp(_)));
+    let uses_certificate = endpoints.iter().any(Endpoint::needs_certificate);
     match credentials.filter(|_| uses_certificate).map(|live| live.credentials().identity().clone()) {
         Some(identity) => match identity.subject {
             Subject::User { name, role } => (name.to_string(), role, Some(identity.ends)),

@@ -24,7 +24,8 @@ pub fn browser() -> Option<String> {
     let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     let chosen = variable("BROWSER").and_then(|list| list.split(':').next().map(str::to_owned));
     let has_display = variable("DISPLAY").or_else(|| variable("WAYLAND_DISPLAY")).is_some();
-    chosen.or_else(|| has_display.then(|| "xdg-open".to_owned()))
+    let default = if cfg!(target_os = "macos") { Some("open") } else { has_display.then_some("xdg-open") };
+    chosen.or_else(|| default.map(str::to_owned))
 }
 
 /// Starts the command `browser` on a file that redirects to `url`.

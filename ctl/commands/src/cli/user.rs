@@ -14,6 +14,7 @@ pub enum UserVerb {
     /// Create a user or issue another certificate to one, and write a context file with the private key
     #[command(after_help = "Examples:
   musterctl user create alice --role operator
+  musterctl user create bob --role viewer --ssh-user muster-relay
   musterctl user create prometheus --role viewer --ttl 365d --out /etc/muster/viewer.toml
   musterctl --context alice.toml status
   TOKEN=$(musterctl user create ci --role operator --token)")]
@@ -29,6 +30,9 @@ pub enum UserVerb {
         /// Output file for the context, or '-' for stdout [default: NAME.toml]
         #[arg(long, value_name = "FILE")]
         out: Option<std::path::PathBuf>,
+        /// Make the context reach the SSH hosts of your own context through this account, which needs no privileges
+        #[arg(long, value_name = "ACCOUNT", conflicts_with = "token")]
+        ssh_user: Option<String>,
         /// Print a bearer token for the HTTP API instead of issuing a certificate
         #[arg(long, conflicts_with = "out")]
         token: bool,

@@ -1,47 +1,86 @@
-//! Connects to an agent's socket through ssh and `musterctl relay`, for hosts whose agents listen only on a private network.
+//! Chooses among endpoints that are reached over SSH.
+//!
+//! For seconds, a dead host cannot be told from a slow login. A login is therefore never cancelled: another starts beside it,
+//! and the client uses the first that completes.
 
-use std::io;
-use std::os::fd::OwnedFd;
-use std::process::Stdio;
+use std::time::Duration;
 
-use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
-use tokio::net::UnixStream;
+use muster_proto::v1 as pb;
+use tokio::time::{Instant, sleep};
 
-use crate::ssh::{Destination, Prompts};
+use super::login::{Login, LoginState};
+use super::relay_session::LoginError;
+use super::retry::{Again, RetryRound};
+use super::{CONNECT_TIMED_OUT, Client, Grpc, Transport};
+use crate::context::Endpoint;
+use crate::failure::Failure;
 
-/// The line that `musterctl relay` prints once it has reached the agent.
-pub const RELAY_GREETING: &str = "muster relay 1\n";
-const REMOTE_COMMAND: &str = r#"sh -c '[ "$(id -u)" = 0 ] || sudo="sudo -n"; exec $sudo musterctl relay'"#;
-/// The most text that is read before the greeting, such as the output of a login script, and from the error output.
-const MAX_TEXT_BYTES: u64 = 64 << 10;
+/// The time for which a login runs alone. Most logins take less, so that a command usually needs only one.
+const HEAD_START: Duration = Duration::from_secs(1);
+/// Once another agent has been asked, a login gets this multiple of the duration of that agent's login, and its head start.
+const SLOW_FACTOR: u32 = 2;
+/// The interval at which the logins are compared.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Starts ssh, which exits when the stream is closed.
-pub(super) async fn connect(destination: Destination) -> io::Result<TokioIo<BufReader<UnixStream>>> {
-    let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
-    ours.set_nonblocking(true)?;
-    let mut stream = BufReader::new(UnixStream::from_std(ours)?);
-    // The command is dropped at once, because its copies of the socket would hide the exit of ssh.
-    let mut ssh = destination
-        .command(Prompts::Forbidden, &[])
-        .arg(REMOTE_COMMAND)
-        .stdin(OwnedFd::from(theirs.try_clone()?))
-        .stdout(OwnedFd::from(theirs))
-        .stderr(Stdio::piped())
-        .spawn()
-        .map_err(|error| io::Error::other(format!("cannot run ssh: {}", error.kind())))?;
-    let (mut text, mut start) = (Vec::new(), (&mut stream).take(MAX_TEXT_BYTES));
-    while start.read_until(b'\n', &mut text).await? > 0 {
-        if text.ends_with(RELAY_GREETING.as_bytes()) {
-            tokio::spawn(async move { ssh.wait().await });
-            return Ok(TokioIo::new(stream));
+impl Client {
+    /// Whether an endpoint needs an SSH login.
+    #[must_use]
+    pub fn uses_ssh(&self) -> bool {
+        self.endpoints.iter().any(|endpoint| endpoint.ssh_destination().is_some())
+    }
+
+    /// Completes the first SSH login, if one is needed. Call this before setting a limit that allows only for the response.
+    ///
+    /// # Errors
+    /// As for any call.
+    pub async fn log_in(&mut self) -> Result<(), Failure> {
+        if self.uses_ssh() && !self.answered {
+            // The relay also reaches a frozen agent. This request needs no quorum.
+            self.get_raft(pb::GetRaftRequest { stale: true }).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits for the login at the current endpoint, until it ends or another endpoint is more promising.
+    pub(super) async fn connect_over_ssh(&mut self, round: &RetryRound) -> Result<Grpc, Again> {
+        let login = Login::start(&self.endpoints[self.next], self.live.as_ref())
+            .ok_or_else(|| Again::Unreachable(super::NO_CERTIFICATE.to_owned()))?;
+        self.disconnect = login.disconnect.clone();
+        let mut others = self.endpoints.clone();
+        others.rotate_left(self.next);
+        let (untried, tried) = others[1..].split_at(round.untried_after_this());
+        loop {
+            match login.state() {
+                LoginState::Open { channel, .. } => return Ok(self.adopt(Transport::new(channel))),
+                LoginState::Failed(LoginError::Refused(why)) => return Err(Again::LoginRefused(why)),
+                LoginState::Failed(LoginError::Unreachable(why)) => return Err(self.unreachable(why)),
+                LoginState::Pending => {}
+            }
+            let waited = login.started.elapsed();
+            let is_overtaken = self.is_other_ready(untried, waited, round);
+            let is_overdue =
+                tried.iter().filter_map(login_duration).any(|took| waited >= HEAD_START + took * SLOW_FACTOR);
+            if is_overtaken || is_overdue || Instant::now() >= self.deadline {
+                return Err(Again::Unreachable(CONNECT_TIMED_OUT.to_owned()));
+            }
+            sleep(POLL_INTERVAL).await;
         }
     }
-    let mut errors = Vec::new();
-    if let Some(stderr) = ssh.stderr.take() {
-        stderr.take(MAX_TEXT_BYTES).read_to_end(&mut errors).await?;
+
+    /// Starts one further login for each head start that has passed. Returns whether one of those endpoints can be used now.
+    fn is_other_ready(&self, untried: &[Endpoint], waited: Duration, round: &RetryRound) -> bool {
+        let mut due = untried.iter().zip(1..).take_while(|(_, turn)| waited >= HEAD_START * *turn);
+        due.any(|(endpoint, _)| match Login::start(endpoint, self.live.as_ref()) {
+            Some(login) => matches!(login.state(), LoginState::Open { .. }),
+            None => round.skips_slow_agents(),
+        })
     }
-    let errors = String::from_utf8_lossy(&errors);
-    let cause = errors.lines().find(|line| line.contains(char::is_alphabetic));
-    Err(io::Error::other(cause.unwrap_or("ssh has exited").trim().to_owned()))
+}
+
+/// The duration of the login at an endpoint, if its connection is open.
+fn login_duration(endpoint: &Endpoint) -> Option<Duration> {
+    match Login::find(endpoint)?.state() {
+        LoginState::Open { took, .. } => Some(took),
+        LoginState::Pending | LoginState::Failed(_) => None,
+    }
 }

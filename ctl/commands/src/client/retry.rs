@@ -11,6 +11,8 @@ use crate::failure::Failure;
 pub(super) enum Again {
     /// The agent is unreachable.
     Unreachable(String),
+    /// The SSH login was refused, and is not repeated.
+    LoginRefused(String),
     /// The agent returned a temporary error.
     Told(Failure),
     /// This agent will never serve the request, but another one may.
@@ -27,6 +29,8 @@ pub(super) struct RetryRound {
     pub(super) pause: Duration,
     endpoints: usize,
     unreachable: Vec<(String, String)>,
+    /// The number of entries of `unreachable` that are refused logins.
+    refused: usize,
     told: Option<Failure>,
     /// The last temporary error of the previous rounds.
     told_before: Option<Failure>,
@@ -43,6 +47,7 @@ impl RetryRound {
             pause: PAUSE_FIRST,
             endpoints,
             unreachable: Vec::new(),
+            refused: 0,
             told: None,
             told_before: None,
             elsewhere: None,
@@ -67,12 +72,31 @@ impl RetryRound {
         self.tries += 1;
         match why {
             Again::Unreachable(reason) => self.unreachable.push((endpoint, reason)),
+            Again::LoginRefused(reason) => {
+                self.refused += 1;
+                self.unreachable.push((endpoint, reason));
+            }
             Again::Told(failure) => self.told = Some(failure),
             Again::Elsewhere(failure) => self.elsewhere = Some(failure),
             Again::CutOff(failure) => self.cut_off = Some(failure),
             Again::Rejected(failure) => self.rejected = Some(failure),
         }
         self.tries >= self.endpoints
+    }
+
+    /// The number of endpoints that follow the current one in this round.
+    pub(super) fn untried_after_this(&self) -> usize {
+        self.endpoints.saturating_sub(self.tries + 1)
+    }
+
+    /// Whether every host has refused the SSH login.
+    pub(super) fn is_refused_everywhere(&self) -> bool {
+        self.refused == self.endpoints
+    }
+
+    /// Whether an endpoint that was unreachable may respond later.
+    fn has_outage(&self) -> bool {
+        self.unreachable.len() > self.refused
     }
 
     /// Whether an agent returned a temporary error in this round.
@@ -92,7 +116,7 @@ impl RetryRound {
 
     /// Whether all agents were reached and none of them will ever serve the request.
     pub(super) fn is_unsupported_everywhere(&self) -> bool {
-        self.elsewhere.is_some() && self.told.is_none() && self.unreachable.is_empty()
+        self.elsewhere.is_some() && self.told.is_none() && !self.has_outage()
     }
 
     /// Whether no responding agent can reach a majority or expects to do so soon.
@@ -102,16 +126,14 @@ impl RetryRound {
 
     /// Whether the only agents that responded reject this user, so that waiting is pointless.
     pub(super) fn is_rejected(&self) -> bool {
-        self.rejected.is_some()
-            && self.told.is_none()
-            && self.cut_off.is_none()
-            && self.unreachable.is_empty()
+        self.rejected.is_some() && self.told.is_none() && self.cut_off.is_none() && !self.has_outage()
     }
 
     pub(super) fn start_next(&mut self) {
         self.number += 1;
         self.pause = Backoff::new(PAUSE_FIRST, PAUSE_LONGEST).after(self.pause);
         self.unreachable.clear();
+        self.refused = 0;
         self.told_before = self.told.take();
         self.elsewhere = None;
         self.cut_off = None;
@@ -120,6 +142,9 @@ impl RetryRound {
     }
 
     pub(super) fn into_failure(self) -> Failure {
+        if self.is_refused_everywhere() {
+            return Failure::LoginRefused { tried: self.unreachable };
+        }
         let told = self.told.or(self.cut_off).or(self.elsewhere).or(self.rejected);
         told.unwrap_or(Failure::NoAgent { tried: self.unreachable })
     }
@@ -154,6 +179,22 @@ mod tests {
         let mut alone = RetryRound::new(1);
         alone.add("a".to_owned(), timed_out());
         assert!(!alone.has_skipped_slow_agent(), "it had the long limit");
+    }
+
+    #[test]
+    fn a_refused_login_is_final_only_if_no_other_host_can_return() {
+        let refused = || Again::LoginRefused("denied".to_owned());
+        for (second, exit) in
+            [(refused(), Exit::Denied), (Again::Unreachable("off".to_owned()), Exit::NoAgent)]
+        {
+            let mut round = RetryRound::new(2);
+            round.add("a".to_owned(), refused());
+            round.add("b".to_owned(), second);
+            assert_eq!(round.is_refused_everywhere(), exit == Exit::Denied);
+            let failure = round.into_failure();
+            assert_eq!(failure.exit(), exit);
+            assert!(failure.to_string().contains("a (denied), b ("), "{failure}");
+        }
     }
 
     fn told(exit: Exit) -> Failure {

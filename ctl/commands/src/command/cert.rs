@@ -11,6 +11,7 @@ use muster_view::cert::Certificates;
 use muster_view::outcome::Outcome;
 use pb::revoke_certificates_request::Holder;
 
+use super::user::ContextEndpoints;
 use super::{Run, each_once, listed, user};
 use crate::cli::cert::CertVerb;
 use crate::exit::Exit;
@@ -49,7 +50,7 @@ async fn renew(run: &mut Run, out: Option<PathBuf>) -> Result<(), Failure> {
     if crate::console::is_captured() {
         // An HTTP client has no context here. The agent knows its certificate.
         let (key, issued) = request_renewal(run).await?;
-        return run.out.put(&user::context_text(key, &issued)?);
+        return run.out.put(&user::context_text(key, &issued, &ContextEndpoints::of_renewal(run))?);
     }
     let own = run.own.as_ref().ok_or_else(|| {
         Failure::Usage("there is no certificate to renew: specify a context that contains one".to_owned())
@@ -67,7 +68,8 @@ async fn renew(run: &mut Run, out: Option<PathBuf>) -> Result<(), Failure> {
     })?;
     let (key, issued) = request_renewal(run).await?;
     let replaces = own_file.as_ref() == Some(&out);
-    user::keep(run, key, issued, name.as_str(), role.as_str(), &out, replaces)
+    let text = user::context_text(key, &issued, &ContextEndpoints::of_renewal(run))?;
+    user::keep(run, &text, issued, name.as_str(), role.as_str(), &out, replaces)
 }
 
 async fn request_renewal(run: &mut Run) -> Result<(KeyPair, pb::IssuedUser), Failure> {

@@ -41,10 +41,11 @@ pub async fn status(run: &mut Run, check: bool) -> Result<Exit, Failure> {
 /// Returns the status of the cluster, or else the contacted agent's own copy and the error that caused the fallback.
 pub(super) async fn look(run: &mut Run) -> Result<(pb::ClusterStatus, Option<Failure>), Failure> {
     let all = run.timeout.unwrap_or(super::TIMEOUT);
+    run.client.set_limit(all);
     if run.stale {
-        run.client.set_limit(all);
         return Ok((run.status().await?, None));
     }
+    run.client.log_in().await?;
     run.client.set_limit(all.min(PATIENCE));
     match run.status().await {
         Ok(status) => Ok((status, None)),

@@ -1,8 +1,10 @@
 //! `user …`: manages users. The private key is generated locally and leaves this host only in the context file.
 
+mod endpoints;
 mod token;
 
 use std::path::Path;
+use std::time::Duration;
 
 use muster_proto::v1 as pb;
 use muster_tls::{Certificate, CertificateError, Credentials, KeyPair, Trust};
@@ -10,6 +12,7 @@ use muster_view::bearer::{Caller, user_role_name};
 use muster_view::cert::{Certificates, NewContext};
 use muster_view::outcome::Outcome;
 
+pub(super) use self::endpoints::ContextEndpoints;
 use super::{Run, each_once};
 use crate::cli::user::{Role, UserVerb};
 use crate::exit::Exit;
@@ -40,21 +43,9 @@ pub async fn user(run: &mut Run, verb: UserVerb) -> Result<Exit, Failure> {
             let caller = run.client.get_caller(pb::GetCallerRequest {}).await?;
             run.out.show(&Caller::from(caller))?;
         }
-        UserVerb::Create { name, role, ttl, out, .. } => {
+        UserVerb::Create { name, role, ttl, out, ssh_user, .. } => {
             let out = out.unwrap_or_else(|| format!("{name}.toml").into());
-            if let OutputPath::File { exists: true, .. } = OutputPath::of(&out) {
-                run.confirm(format!("{} exists and will be replaced", out.display()))?;
-            }
-            let key = KeyPair::generate().map_err(unusable)?;
-            let request = pb::IssueUserRequest {
-                name: name.clone(),
-                role: wire_role(role).into(),
-                life_ms: time_format::as_ms(ttl),
-                certificate_request: key.request().map_err(unusable)?.into(),
-                ..Default::default()
-            };
-            let issued = run.client.issue_user(request).await?;
-            keep(run, key, issued, &name, user_role_name(wire_role(role)), &out, true)?;
+            create(run, &name, role, ttl, &out, ssh_user.as_deref()).await?;
         }
         UserVerb::List => {
             let users = list(run).await?;
@@ -83,6 +74,40 @@ pub async fn user(run: &mut Run, verb: UserVerb) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
+/// Issues a certificate, and writes its context.
+async fn create(
+    run: &mut Run,
+    name: &str,
+    role: Role,
+    ttl: Duration,
+    out: &Path,
+    ssh_user: Option<&str>,
+) -> Result<(), Failure> {
+    let chosen = ssh_user.map(|account| ContextEndpoints::of_account(&run.client, account)).transpose()?;
+    if let OutputPath::File { exists: true, .. } = OutputPath::of(out) {
+        run.confirm(format!("{} exists and will be replaced", out.display()))?;
+    }
+    let key = KeyPair::generate().map_err(unusable)?;
+    let request = pb::IssueUserRequest {
+        name: name.to_owned(),
+        role: wire_role(role).into(),
+        life_ms: time_format::as_ms(ttl),
+        certificate_request: key.request().map_err(unusable)?.into(),
+        ..Default::default()
+    };
+    let issued = run.client.issue_user(request).await?;
+    let endpoints = match chosen {
+        Some(endpoints) => endpoints,
+        None => ContextEndpoints::like_caller(&run.client, &issued.addresses).await,
+    };
+    let text = context_text(key, &issued, &endpoints)?;
+    keep(run, &text, issued, name, user_role_name(wire_role(role)), out, true)?;
+    if let Some(instructions) = endpoints.instructions(name) {
+        run.out.note(&instructions);
+    }
+    Ok(())
+}
+
 async fn list(run: &mut Run) -> Result<Certificates, Failure> {
     let all = run.client.list_certificates(pb::ListCertificatesRequest { stale: run.stale }).await?;
     Ok(Certificates::from(all).of_users())
@@ -100,24 +125,23 @@ pub(super) fn unusable(error: CertificateError) -> Failure {
     Failure::Unreadable(format!("invalid certificate: {error}"))
 }
 
-/// Writes a context with the issued certificate to the destination `out`.
+/// Writes the text of a context with the issued certificate to the destination `out`.
 pub(super) fn keep(
     run: &Run,
-    key: KeyPair,
+    text: &str,
     issued: pb::IssuedUser,
     name: &str,
     role: &'static str,
     out: &Path,
     replaces: bool,
 ) -> Result<(), Failure> {
-    let text = context_text(key, &issued)?;
     let ends = time_format::iso(issued.ends_ms);
     let end = OutputPath::of(out);
     if end == OutputPath::Stdout {
-        return run.out.put(&text);
+        return run.out.put(text);
     }
     let failed = |source| Failure::Io { doing: "writing the context file", source };
-    end.write_secret(&text, replaces).map_err(failed)?;
+    end.write_secret(text, replaces).map_err(failed)?;
     let context = Some(out.display().to_string());
     let (name, certificate) = (name.to_owned(), issued.id);
     run.out.show(&NewContext { name, role, certificate, ends: Some(ends.clone()), context })?;
@@ -132,8 +156,13 @@ pub(super) fn keep(
 }
 
 /// Returns the text of a context file for a new certificate.
-pub(super) fn context_text(key: KeyPair, issued: &pb::IssuedUser) -> Result<String, Failure> {
-    Ok(credentials(key, &issued.certificates.clone().unwrap_or_default())?.to_context(&issued.addresses))
+pub(super) fn context_text(
+    key: KeyPair,
+    issued: &pb::IssuedUser,
+    endpoints: &ContextEndpoints,
+) -> Result<String, Failure> {
+    let credentials = credentials(key, &issued.certificates.clone().unwrap_or_default())?;
+    Ok(credentials.to_context(&endpoints.list(&issued.addresses)))
 }
 
 fn credentials(key: KeyPair, issued: &pb::IssuedCertificate) -> Result<Credentials, Failure> {

@@ -3,19 +3,22 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use crate::context::LOCAL_SOCKET;
+use crate::context::local_agent::{AGENT_CONFIG, AgentConfig};
+use crate::context::{Endpoint, LOCAL_SOCKET};
 use crate::local;
 
-/// The agent's default configuration file and data directory.
-const AGENT_CONFIG: &str = "/etc/muster/agent.toml";
-const DATA_DIR: &str = "/var/lib/muster";
 /// The files of which a data directory has one if its host is a member, or is following a disaster recovery.
 const IDENTITY_FILES: [&str; 2] = ["identity.json", "identity.retired.json"];
 
 const DENIED: &str = "only root and the agent's user can open the socket: run the command with sudo, or use a context \
                       (--context NAME|FILE)";
-const NO_CLUSTER: &str = "this host is in no cluster: run 'muster init' or 'muster join', or specify the agent of another \
-                          host with --endpoint HOST:PORT or --context NAME|FILE";
+const NO_CLUSTER: &str = "no context is selected, and this host is in no cluster: run 'musterctl setup HOST...' to form a \
+                          cluster over SSH or to get the context of an existing one, or select a context with \
+                          --context NAME|FILE; 'muster init' and 'muster join' make this host itself a node";
+const OVER_SSH: &str = "services may still be running; check that 'ssh HOST' logs in without a prompt, and that the agent \
+                        runs there (systemctl status muster)";
+pub(super) const LOGIN_REFUSED: &str = "run 'ssh HOST' to verify the host's key and your own, because musterctl cannot \
+                                        prompt; ssh:// also needs root, or sudo without a password";
 const NOT_RUNNING: &str = "services may still be running, but nothing can fail over unless most voters have a running agent; \
                            start the agent (systemctl start muster), or specify one with --endpoint HOST:PORT or \
                            --context NAME|FILE; if the agent does not start, see 'journalctl -u muster'";
@@ -25,22 +28,20 @@ pub(super) fn hint(tried: &[(String, String)]) -> &'static str {
     match tried {
         [(socket, cause)] if socket.contains('/') && cause == "permission denied" => DENIED,
         [(socket, _)] if socket == LOCAL_SOCKET && is_in_no_cluster(Path::new(AGENT_CONFIG)) => NO_CLUSTER,
+        _ if tried.iter().any(|(endpoint, _)| uses_ssh(endpoint)) => OVER_SSH,
         _ => NOT_RUNNING,
     }
 }
 
+fn uses_ssh(endpoint: &str) -> bool {
+    Endpoint::parse(endpoint).is_ok_and(|endpoint| endpoint.ssh_destination().is_some())
+}
+
 /// Whether the data directory is known to have no identity. A file that cannot be read leaves that unknown.
 fn is_in_no_cluster(config: &Path) -> bool {
-    let text = match local::read(config) {
-        Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
-        Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
-        Err(_) => return false,
-    };
-    let Ok(config) = toml::from_str::<toml::Table>(&text) else { return false };
-    let data_dir = config.get("node").and_then(|node| node.get("data_dir")?.as_str()).unwrap_or(DATA_DIR);
+    let Ok(config) = AgentConfig::read(config) else { return false };
     let is_missing = |file: &&str| {
-        local::metadata(&Path::new(data_dir).join(file))
-            .is_err_and(|error| error.kind() == ErrorKind::NotFound)
+        local::metadata(&config.data_dir().join(file)).is_err_and(|error| error.kind() == ErrorKind::NotFound)
     };
     IDENTITY_FILES.iter().all(is_missing)
 }
@@ -57,6 +58,7 @@ mod tests {
         assert_eq!(hint(LOCAL_SOCKET, "permission denied"), DENIED);
         assert_eq!(hint("n1:7420", "permission denied"), NOT_RUNNING);
         assert_eq!(hint("/tmp/api.sock", "connection refused"), NOT_RUNNING);
+        assert_eq!(hint("ssh://h1", "ssh failed"), OVER_SSH);
     }
 
     #[test]

@@ -41,6 +41,12 @@ pub fn member_addresses(raft: &pb::RaftView) -> Vec<Endpoint> {
     endpoints.filter(|endpoint| matches!(endpoint, Endpoint::Tcp(_))).take(MAX_LEARNED_ADDRESSES).collect()
 }
 
+/// Whether a context can use the addresses of the members. That needs a certificate, and a route that SSH does not provide.
+#[must_use]
+pub fn can_use_addresses(configured: &[Endpoint], credentials: Option<&ReloadableCredentials>) -> bool {
+    credentials.is_some() && configured.iter().any(|endpoint| endpoint.ssh_destination().is_none())
+}
+
 impl Agents {
     pub(super) fn new(configured: Vec<Endpoint>, credentials: Option<ReloadableCredentials>) -> Self {
         Self { current: watch::Sender::new(configured.clone()), configured, credentials, refused: Vec::new() }
@@ -80,10 +86,9 @@ impl Agents {
         let Some(members) = views.max_by_key(|view| view.applied_index).map(member_addresses) else { return };
         probed.retain(|(endpoint, _)| self.configured.contains(endpoint) || members.contains(endpoint));
         self.refused.retain(|endpoint| members.contains(endpoint));
-        // Without a certificate, only Unix sockets can be used.
-        let is_new = |member: &Endpoint| {
-            self.credentials.is_some() && !known.contains(member) && !self.refused.contains(member)
-        };
+        let is_direct = can_use_addresses(&self.configured, self.credentials.as_ref());
+        let is_new =
+            |member: &Endpoint| is_direct && !known.contains(member) && !self.refused.contains(member);
         let new = members.into_iter().filter(is_new).collect();
         for (endpoint, view) in self.probe(new).await {
             match view {

@@ -73,5 +73,11 @@ pub(super) async fn create(run: &mut Run, request: pb::CreateBearerTokenRequest)
          curl --cacert ca.pem -H \"Authorization: Bearer $TOKEN\" https://ADDRESS:7420/v1/services",
         new.properties.id
     ));
+    if run.client.uses_ssh() {
+        run.out.note(
+            "if ADDRESS is on a private network, forward the port through an account without privileges:\n  \
+             ssh -fN -L 7420:ADDRESS:7420 ACCOUNT@HOST\nand add '--connect-to ::127.0.0.1:' to curl",
+        );
+    }
     Ok(())
 }

@@ -51,7 +51,7 @@ fn headline(status: &Status, screen: &Screen) -> String {
         }
         ..0 => (format!("quorum LOST ({alive}/{voters} voters)"), Paint::Bad),
         0 if voters > 1 => (format!("quorum {alive}/{voters}, tolerates no failure"), Paint::Warn),
-        0 => ("1 voter, no redundancy".to_owned(), Paint::Warn),
+        0 => (format!("quorum {alive}/{voters}, no redundancy"), Paint::Warn),
         1 => (format!("quorum {alive}/{voters}, 1 may fail"), Paint::Good),
         more => (format!("quorum {alive}/{voters}, {more} may fail"), Paint::Good),
     };

@@ -7,6 +7,7 @@ import shutil
 import signal
 import subprocess
 import threading
+import time
 import uuid
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -24,11 +25,21 @@ DISK_SIZE = "6G"
 DISK_OWNERS = {"postgres": "postgres", "tablespace": "postgres", "mariadb": "mysql", "redis": "redis"}
 # Seconds that systemd gives the guard to stop.
 STOP_TIMEOUT = 45
+# Seconds for the script `handoff`: enough for the reboots of all other hosts, and less than its own limits.
+HANDOFF_TIMEOUT = 480
+# `RestartSec` of muster-handoff.service.
+HANDOFF_RESTART = 10
 
 _CLONE_NEWNS = 0x20000
 _BOOT = 'mount --bind "$0" /proc/sys/kernel/random/boot_id && mount -t tmpfs none /dev/shm && {mounts} && exec "$@"'
 # The hosts have no systemd. These are its responses to the script `handoff` during a shutdown.
-_SYSTEMCTL = '#!/bin/sh\ncase $1 in list-jobs) echo stop ;; show) cat "{pid_file}" 2>/dev/null || echo 0 ;; esac\n'
+_SYSTEMCTL = """#!/bin/sh
+case $* in
+list-jobs*muster-guard.service) echo stop ;;
+list-jobs*{target}.target*) echo start ;;
+show*) cat "{pid_file}" 2>/dev/null || echo 0 ;;
+esac
+"""
 
 
 def make_mounts_private() -> None:
@@ -132,12 +143,26 @@ class Machine(Host):
         """Does the work of `systemctl stop muster`."""
         _terminate(self.agent_pid())
 
-    def shut_down(self) -> str:
+    def shut_down(self, target: str = "poweroff") -> str:
         """Stops the units in the order of systemd, and switches the host off. Returns the output of `handoff`."""
-        output = self.handoff("leave")
+        output = self.handoff("leave", target)
         self.stop_agent()
         _terminate(self.guard_pid())
         self.kill()
+        return output
+
+    def reboot(self, boot_time: float) -> str:
+        """Shuts down, stays off for so many seconds, and starts. `handoff return` is repeated until it succeeds."""
+        output = self.shut_down("reboot")
+        time.sleep(boot_time)
+        self.start(wait=False)
+
+        def has_returned() -> bool:
+            self.handoff("return")
+            return not self.is_drained_by_shutdown
+
+        wait_for(self.socket.exists, f"the agent of {self.name}")
+        wait_for(has_returned, f"the end of the drain of {self.name}", 180, HANDOFF_RESTART)
         return output
 
     @property
@@ -145,14 +170,15 @@ class Machine(Host):
         """Whether `handoff return` has a drain to end."""
         return (self.data_dir / "handoff-drain").exists()
 
-    def handoff(self, action: str) -> str:
-        """Runs the script of `muster-handoff.service`, and returns its output."""
+    def handoff(self, action: str, target: str = "poweroff") -> str:
+        """Runs the script of `muster-handoff.service` while systemd starts `target`, and returns its output."""
         tools = self.dir / "bin"
-        write_script(tools / "systemctl", _SYSTEMCTL.format(pid_file=self.socket.parent / "guard.pid"))
+        write_script(tools / "systemctl", _SYSTEMCTL.format(target=target, pid_file=self.socket.parent / "guard.pid"))
         musterctl = self.cluster.binary("musterctl")
         write_script(tools / "musterctl", f'#!/bin/sh\nexec "{musterctl}" --endpoint unix:{self.socket} "$@"\n')
         variables = [f"PATH={tools}:{os.environ['PATH']}", f"MUSTER_NODE__DATA_DIR={self.data_dir}"]
-        done = run("env", *variables, "sh", self.cluster.dir / "deploy/handoff", action, check=False)
+        command = ["env", *variables, "sh", str(self.cluster.dir / "deploy/handoff"), action]
+        done = subprocess.run(command, capture_output=True, text=True, env=environment(), timeout=HANDOFF_TIMEOUT)
         return done.stdout + done.stderr
 
     @contextlib.contextmanager

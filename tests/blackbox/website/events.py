@@ -88,12 +88,12 @@ def drain(trial: Trial) -> None:
 
 def reboot(trial: Trial) -> None:
     with trial.measured():
-        trial.target.reboot()
+        trial.target.reboot_and_log()
 
 
 def reboot_all(trial: Trial) -> None:
     with trial.measured(), ThreadPoolExecutor() as threads:
-        list(threads.map(Server.reboot, trial.servers.nodes))
+        list(threads.map(Server.reboot_and_log, trial.servers.nodes))
 
 
 def host_fault(kind: str, is_archive_silent: bool, trial: Trial) -> None:

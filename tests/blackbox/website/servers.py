@@ -4,20 +4,16 @@ import contextlib
 import os
 import shutil
 import socket
-import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from campaign.machines import Machine, Site
 from cluster import run
 from hosts import CLIENT_IP
-from support import wait_for
 from website.software import VENV, Version
 
 # Seconds for which a rebooting host is off.
 BOOT_TIME = 10
-# `RestartSec` of muster-handoff.service.
-HANDOFF_RESTART = 10
 
 _ARCHIVE = """[db]
 pg1-path=/var/lib/postgresql/site
@@ -62,18 +58,9 @@ class Server(Machine):
         enter = ["nsenter", f"--target={self.guard_pid()}", "--mount", "--net"]
         return run(*enter, "runuser", "-u", "postgres", "--", *command).stdout
 
-    def reboot(self) -> None:
-        """Shuts down and starts with the shipped hand-over script, whose unit is restarted until it succeeds."""
-        (self.cluster.dir / f"handoff-{self.name}.log").write_text(self.shut_down())
-        time.sleep(BOOT_TIME)
-        self.start(wait=False)
-
-        def has_returned() -> bool:
-            self.handoff("return")
-            return not self.is_drained_by_shutdown
-
-        wait_for(self.socket.exists, f"the agent of {self.name}")
-        wait_for(has_returned, f"the end of the drain of {self.name}", 180, HANDOFF_RESTART)
+    def reboot_and_log(self) -> None:
+        """Reboots, and keeps the output of the hand-over script."""
+        (self.cluster.dir / f"handoff-{self.name}.log").write_text(self.reboot(BOOT_TIME))
 
     @contextlib.contextmanager
     def separated_from(self, *peers: "Server") -> Iterator[None]:

@@ -6,6 +6,7 @@ import os
 import re
 import signal
 import socket
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -65,6 +66,28 @@ class Site:
     def leftovers(self, engine):
         label = ("--quiet", "--filter", "label=muster.group")
         return self.cli(engine, "network", "ls", *label).stdout + self.cli(engine, "ps", "--all", *label).stdout
+
+    def probes(self):
+        """Returns the outcomes of the engines' probes by engine, and those of the probe `start` by service."""
+        probes = self.hosts.ctl("node", "show", self.host.name)["probes"] or []
+        own = [it for it in probes if it["kind"] in ("start", *self.clients)]
+        return {it["service"] or it["kind"]: it["cause"] or it["result"] for it in own}
+
+    def problems(self, kind):
+        health = self.hosts.ctl("check", check=False)["health"]
+        return sorted((it["severity"], it["message"]) for it in health if it["kind"] == kind)
+
+    def probe_containers(self, engine):
+        return self.cli(engine, "ps", "--all", "--quiet", "--filter=label=muster.probe").stdout
+
+    @contextlib.contextmanager
+    def firewall(self, hook, *rules):
+        table = f"table inet test {{ chain test {{ type filter hook {hook} priority 0; {'; '.join(rules)}; }}; }}"
+        self.host.run(require_tool("nft"), table)
+        try:
+            yield
+        finally:
+            self.host.run("nft", "delete table inet test")
 
     @contextlib.contextmanager
     def applied(self, text, *arguments):
@@ -393,3 +416,77 @@ def test_conflicting_network_settings_are_refused(first, second, expected):
     done = run(binary("musterctl"), "service", "validate", "-f", "-", input=text, check=False)
     assert done.returncode != 0
     assert expected in (done.stdout + done.stderr)
+
+
+def yearly_job(engine, name, keys):
+    """A job has the prerequisites of a service, but the probe's container is the only one that runs."""
+    head = 'mode = "job"\nschedule = "0 0 29 2 *"'
+    return service(f"{engine}-{name}", task(engine, "main", "true", keys), keys=head)
+
+
+def publisher(*ports):
+    named = "".join(f'[[service.port]]\nname = "p{port}"\nport = {port - 10000}\npublish = {port}\n' for port in ports)
+    return service("db", named, '[[service.task]]\nname = "main"\n[service.task.exec]\ncommand = ["sleep", "1000"]\n')
+
+
+def test_the_probe_fails_only_services_that_need_a_blocked_connection_and_leaves_nothing(site):
+    url = 'env = {{ URL = "host.muster.internal:{}" }}\n'.format
+    keys = {"open": url(15432) + 'ports = ["8080:80"]', "blocked": url(13306), "host": url(13306) + 'network = "host"'}
+    jobs = "".join(yearly_job(engine, name, keys[name]) for engine in site.clients for name in keys)
+    with site.firewall("input", 'iifname != "lo" tcp dport 13306 reject'), site.applied(publisher(13306, 15432) + jobs):
+        wait_for(lambda: set(site.probes()) == {"docker", "docker-blocked", "podman", "podman-blocked"}, "the failures")
+        for engine in site.clients:
+            cause = site.probes()[f"{engine}-blocked"]
+            assert "host.muster.internal:13306" in cause and f"ufw allow in on {engine}0" in cause
+        assert [severity for severity, _ in site.problems("container_probe")] == ["warning", "warning"]
+        for engine in site.clients:
+            site.hosts.ctl("service", "remove", f"{engine}-blocked")
+        wait_for(lambda: site.probes() == {"docker": "passed", "podman": "passed"}, "the probes to pass")
+        assert site.problems("container_probe") == site.problems("containers_isolated") == []
+    for engine in site.clients:
+        wait_for(lambda name=engine: "muster-probe" not in site.cli(name, "images").stdout, "the image to be removed")
+        assert site.probe_containers(engine) == ""
+
+
+@pytest.mark.long
+@BOTH
+def test_the_probe_connects_into_its_container_and_advises_on_an_isolated_bridge(site, engine):
+    jobs = yearly_job(engine, "server", 'ports = ["8080:80"]') + yearly_job(engine, "worker", "")
+    with site.firewall("input", 'iifname { "docker0", "podman0" } drop'), site.applied(publisher(15432) + jobs):
+        wait_for(lambda: set(site.probes()) == {engine, f"{engine}-server"}, "the failure")
+        assert "the host cannot connect to the published port" in site.probes()[engine]
+        site.hosts.ctl("service", "remove", f"{engine}-server")
+        [(severity, message)] = wait_for(lambda: site.problems("containers_isolated"), "the advice")
+        assert severity == "advice" and f"ufw allow in on {engine}0" in message
+        wait_for(lambda: site.probes() == {engine: "passed"}, "the probe to pass")
+
+
+@pytest.mark.long
+@BOTH
+def test_a_killed_probe_leaves_no_container_and_no_failure(site, engine):
+    def kill_probe():
+        assert site.cli(engine, "inspect", "--format={{.State.Running}}", "muster.probe").stdout == "true\n"
+        [probe] = [pid for pid in site.host.pids() if arguments_of(pid)[1:2] == ["probe-container"]]
+        send_signal([probe], signal.SIGKILL)
+        return True
+
+    # The probe waits for this port.
+    with site.firewall("input", "tcp dport 15432 drop"), site.applied(publisher(15432) + yearly_job(engine, "job", "")):
+        wait_for(kill_probe, "the probe's container")
+        wait_for(lambda: site.probe_containers(engine) == "", "its removal")
+        assert set(site.probes().values()) <= {"passed"}
+
+
+@BOTH
+def test_a_new_volume_gets_the_files_of_an_image_whose_location_the_engine_does_not_report(site, engine, tmp_path):
+    """Neither the driver `vfs` nor containerd's image store does. A directory takes the place of the DRBD device."""
+    loan = {"host": f"/proc/{threading.get_native_id()}/ns/mnt", "folder": f"/run/{engine}-volumes"}
+    loan |= {"parts": [[str(tmp_path), ""]], "volumes": [[0, "/etc"]]}
+    container = {"Image": IMAGE, "Cmd": ["cat", "/etc/group"], "User": "1000:1000", "Env": []}
+    container["HostConfig"] = {"Binds": [f"{loan['folder']}/1:/etc"], "NetworkMode": "none", "AutoRemove": True}
+    order = {"name": "filled", "engine": engine, "leftovers": ["none"], "secrets": {}}
+    variable = "MUSTER_CONTAINER=" + json.dumps(order | {"loan": loan, "container": container})
+    task = ["unshare", "--pid", "--fork", "--mount-proc", "env", variable, "sh", "-c", '"$@"; exit', "init"]
+    done = site.host.run(*task, binary("muster"), "hold-container", check=False)
+    assert (done.stdout, done.returncode) == ("root:x:0:\napp:x:1000:\n", 0), done.stderr
+    assert ((tmp_path / "group").read_text(), tmp_path.stat().st_uid) == (done.stdout, 1000)

@@ -74,4 +74,4 @@ def test_a_container_ends_with_the_status_of_its_program() -> None:
             limits = 'timeout = "5s"\nstop_timeout = "3s"'
             run, _ = run_job(hosts, f"{engine}-slow", table + 'command = ["sleep", "999"]', limits)
             assert run["state"] == "timed_out"
-            assert hosts.nodes[0].namespace.run(*client, "ps", "--quiet").stdout == ""
+            assert hosts.nodes[0].namespace.run(*client, "ps", "--quiet", "--filter=label=muster.task").stdout == ""

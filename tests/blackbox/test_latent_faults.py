@@ -24,6 +24,20 @@ def test_check_finds_a_closed_port(name, text):
     assert result.verdict == "found" and text in result.text, f"{result.text}\n{result.evidence}"
 
 
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("bridge:firewall-reloaded", "systemctl restart docker"),
+        ("docker:runtime-not-registered", "daemon.json"),
+        ("podman:runtime-missing", "cannot start a container"),
+    ],
+)
+def test_check_finds_an_engine_that_cannot_start_a_container(name, text):
+    result = try_fault(*select([name]))
+    assert result.verdict == "found" and text in result.text, f"{result.text}\n{result.evidence}"
+
+
 def test_ingress_nodes_reach_the_ports_that_are_in_use():
     site = LatentSite()
     workload = Ingress(site)

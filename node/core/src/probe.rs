@@ -31,6 +31,12 @@ pub mod kind {
     pub const INGRESS_PORTS: [&str; 2] = ["http-port", "https-port"];
     /// The prerequisites for starting a service on this host. Every host tests every service, so only failures are reported.
     pub const START: &str = "start";
+    /// Docker starts a test container, and its connections work. A failure also fails [`START`] for the services that it concerns.
+    pub const DOCKER: &str = "docker";
+    /// The same for Podman.
+    pub const PODMAN: &str = "podman";
+    /// The programs that a database instance needs for an election and a restart can be loaded. Only failures are reported.
+    pub const PROGRAMS: &str = "programs";
     /// The write to a volume finds a free block and a free inode. Only failures are reported.
     pub const SPACE: &str = "space";
     /// A volume has a reserve of inodes. Only failures are reported.

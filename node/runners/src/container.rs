@@ -3,6 +3,7 @@
 
 pub mod bind_mount;
 mod group;
+mod idle;
 mod init_system;
 mod inside;
 pub mod launcher;
@@ -14,6 +15,7 @@ pub mod order;
 mod output;
 mod populate;
 mod prepare;
+pub mod probe;
 mod processes;
 pub mod release;
 mod resolver;
@@ -53,6 +55,8 @@ use running::{Begun, Place};
 use secret_files::SecretFiles;
 use signals::Signals;
 
+/// The name by which a container reaches its node's service address, and there the published ports of all services.
+pub const HOST_NAME: &str = "host.muster.internal";
 /// The timeout of each step. A busy engine needs seconds.
 const STEP_TIME: Duration = Duration::from_secs(60);
 /// Between attempts to reach an engine that is being restarted.

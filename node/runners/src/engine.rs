@@ -149,25 +149,6 @@ impl Engine {
         Err(EngineError::Absent)
     }
 
-    /// Whether Docker would run a container with this setting, and is known to lack Muster's runtime. Podman is not asked, because a request
-    /// may start it.
-    pub async fn lacks_runtime(wanted: container::Engine) -> bool {
-        let is_docker = match wanted {
-            container::Engine::Auto => {
-                matches!(tokio::fs::try_exists(Sockets::USUAL.podman).await, Ok(false))
-            }
-            container::Engine::Podman => false,
-            container::Engine::Docker => true,
-        };
-        let found = if is_docker { Self::find(container::Engine::Docker).await.ok() } else { None };
-        let Some(docker) = found.filter(|engine| engine.kind == Kind::Docker) else { return false };
-        let step = "listing the runtimes";
-        let request =
-            EngineRequest { step, method: Method::GET, path: "/info", body: None, limit: PING_TIME };
-        let info = docker.ask(request).await.unwrap_or_default();
-        info["Runtimes"].as_object().is_some_and(|all| !all.contains_key(crate::container::runtime::NAME))
-    }
-
     /// Sends a request, and returns the whole response, or null if it is empty.
     ///
     /// # Errors
@@ -216,6 +197,12 @@ impl Engine {
             }
         };
         task_clock::timeout(limit, asking).await.map_err(silent)?
+    }
+
+    /// Whether a container can be created with several networks, as Docker's API 1.44 allows.
+    #[must_use]
+    pub fn accepts_several_networks(&self) -> bool {
+        self.kind == Kind::Docker && self.version >= Some((1, 44))
     }
 
     /// The same engine, addressed with another API version. Podman's own endpoints have their own versions.

@@ -28,7 +28,8 @@ const REMOVAL_PATIENCE: Duration = Duration::from_secs(3);
 #[derive(Default)]
 pub(super) struct Membership {
     _user: Option<User>,
-    /// The networks to connect to between the creation and the start: engines accept only one at the creation.
+    /// The networks to connect to between the creation and the start: Podman and older versions of Docker accept only one at
+    /// the creation.
     further: Vec<Endpoint>,
     /// The ID of the container whose network namespace it uses.
     pub holder: Option<String>,
@@ -79,7 +80,13 @@ pub(super) async fn join(engine: &Engine, order: &mut Order) -> Result<Membershi
     if let Some(id) = &holder {
         container["HostConfig"]["NetworkMode"] = json!(format!("container:{id}"));
     }
-    let further = networks::provide(engine, &instance, &networks, container).await?;
+    let mut further = networks::provide(engine, &instance, &networks, container).await?;
+    if engine.accepts_several_networks() {
+        // Docker 28 replaces the MAC address of a network that is connected later with a random one.
+        for Endpoint { network, settings } in further.drain(..) {
+            container["NetworkingConfig"]["EndpointsConfig"][&network] = settings;
+        }
+    }
     Ok(Membership { _user: Some(user), further, holder })
 }
 

@@ -1,10 +1,12 @@
 //! The probe `start`: tests whether this host could start each service that may be placed on it.
 
+mod demand;
+mod engines;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::net::IpAddr;
-use std::time::Duration;
 
 use muster_base::probes::{INTERVAL, Recorder};
 use muster_base::{blocking, clock};
@@ -13,22 +15,21 @@ use muster_core::backoff::Backoff;
 use muster_core::id::{NodeId, ServiceName};
 use muster_core::probe::{Outcome, Probe, kind};
 use muster_core::problem::{self, Problem};
-use muster_core::spec::driver::container::{self, PidNamespace};
 use muster_core::spec::prerequisite::Prerequisite;
 use muster_core::state::State;
 use muster_host::agent::Unmet;
-use muster_runners::engine::Engine;
+use muster_runners::engine::Kind;
+use tokio::sync::watch;
 
 use super::services::eligible;
 use super::{Monitor, TICK};
+use demand::Demand;
+use engines::Unfit;
 
 /// The state of a listening socket in `/proc/net/tcp`.
 const LISTEN: &str = "0A";
 /// After a round, the next one waits at least this many times as long, which limits its share of a core.
 const PAUSE_FACTOR: u32 = 10;
-/// The longest wait for a container engine. The checks of images report one that does not respond.
-const ENGINE_TIME: Duration = Duration::from_secs(3);
-const NO_RUNTIME: &str = "Docker has no runtime named 'muster'; add it to /etc/docker/daemon.json";
 
 /// The needs of one service on this host.
 #[derive(PartialEq, Eq)]
@@ -36,14 +37,23 @@ struct Needs {
     prerequisites: BTreeSet<Prerequisite>,
     /// The declared ports that no instance on this host may be using.
     ports: BTreeSet<u16>,
-    /// The engine of each container that needs Muster's runtime under Docker.
-    engines: Vec<container::Engine>,
 }
 
 type AllNeeds = BTreeMap<ServiceName, Needs>;
 
 impl Monitor {
     pub(super) async fn probe_starts(&self) {
+        let (demand, unfit) = (watch::Sender::default(), <[watch::Sender<Unfit>; 2]>::default());
+        let [podman, docker] = &unfit;
+        tokio::join!(
+            self.probe_engine(Kind::Podman, demand.subscribe(), podman),
+            self.probe_engine(Kind::Docker, demand.subscribe(), docker),
+            self.probe_services(&demand, &unfit),
+        );
+    }
+
+    async fn probe_services(&self, demand: &watch::Sender<Demand>, of_engines: &[watch::Sender<Unfit>]) {
+        let mut unfit = Unfit::new();
         let (mut seen, mut needs, mut was_late) = (None, AllNeeds::new(), false);
         let (mut previous, mut pause, mut due) = (BTreeMap::new(), TICK, clock::monotonic());
         let mut recorder = Recorder::new(&self.components.probes);
@@ -54,6 +64,12 @@ impl Monitor {
                 if current != needs {
                     (needs, due) = (current, begun);
                 }
+                let current = Demand::of(&state, self.me);
+                demand.send_if_modified(|known| std::mem::replace(known, current) != *known);
+            }
+            let current: Unfit = of_engines.iter().flat_map(|unfit| unfit.borrow().clone()).collect();
+            if current != unfit {
+                (unfit, due) = (current, begun);
             }
             if begun >= due {
                 let prerequisites = needs.values().flat_map(|needs| &needs.prerequisites).cloned().collect();
@@ -61,7 +77,7 @@ impl Monitor {
                 let is_late = matches!(unmet, Unmet::TimedOut);
                 self.report_timeout(std::mem::replace(&mut was_late, is_late) && is_late);
                 let failures = match unmet {
-                    Unmet::Known(unmet) => self.start_failures(&state, &needs, &unmet).await,
+                    Unmet::Known(unmet) => self.start_failures(&state, &needs, &unmet, &unfit).await,
                     Unmet::TimedOut | Unmet::NoGuard => None,
                 };
                 // Without a result, the previous outcomes remain until they are too old.
@@ -100,6 +116,7 @@ impl Monitor {
         state: &State,
         needs: &AllNeeds,
         unmet: &BTreeSet<Prerequisite>,
+        unfit: &Unfit,
     ) -> Option<BTreeMap<ServiceName, String>> {
         let ports: BTreeSet<u16> = needs.values().flat_map(|needs| &needs.ports).copied().collect();
         let others: Vec<IpAddr> = state
@@ -109,31 +126,14 @@ impl Monitor {
             .flat_map(|node| node.service_addresses())
             .collect();
         let taken = blocking::run(move || taken_ports(ports, &others)).await.ok()?;
-        let unfit = without_runtime(needs).await;
         let failure = |(service, needs): (&ServiceName, &Needs)| {
             let prerequisite = needs.prerequisites.intersection(unmet).next().map(ToString::to_string);
             let port = needs.ports.intersection(&taken).next();
             let port = port.map(|port| format!("another program listens on port {port}; stop it"));
-            let runtime =
-                needs.engines.iter().any(|engine| unfit.contains(engine)).then(|| NO_RUNTIME.to_owned());
-            Some((service.clone(), prerequisite.or(port).or(runtime)?))
+            Some((service.clone(), prerequisite.or(port).or_else(|| unfit.get(service).cloned())?))
         };
         Some(needs.iter().filter_map(failure).collect())
     }
-}
-
-/// The needed engines that lack Muster's runtime.
-async fn without_runtime(needs: &AllNeeds) -> Vec<container::Engine> {
-    let mut unfit = Vec::new();
-    for engine in [container::Engine::Auto, container::Engine::Docker] {
-        let is_needed = needs.values().any(|needs| needs.engines.contains(&engine));
-        if is_needed
-            && tokio::time::timeout(ENGINE_TIME, Engine::lacks_runtime(engine)).await.unwrap_or(false)
-        {
-            unfit.push(engine);
-        }
-    }
-    unfit
 }
 
 /// The failures that two consecutive rounds have found.
@@ -157,9 +157,7 @@ fn needs_of(state: &State, me: NodeId) -> AllNeeds {
         let spec = service.next_version().spec;
         let is_free = |port: &u16| !here.contains(&spec.name) && !in_use.contains(port);
         let ports = spec.ports.iter().copied().filter(is_free).collect();
-        let enclosed = spec.containers().filter(|it| it.options.pid_namespace != PidNamespace::Engine);
-        let engines = enclosed.map(|it| it.engine).collect();
-        all.insert(spec.name.clone(), Needs { prerequisites: spec.prerequisites(), ports, engines });
+        all.insert(spec.name.clone(), Needs { prerequisites: spec.prerequisites(), ports });
     }
     all
 }

@@ -132,6 +132,7 @@ class Podman(Workload):
     """The same server in a container. No registry has its image. `bin/engine` is the engine's client."""
 
     engine = "podman"
+    network = 'network = "host"'
 
     def surroundings(self) -> contextlib.AbstractContextManager[None]:
         return private_mounts()
@@ -157,7 +158,7 @@ class Podman(Workload):
 
     def _server(self) -> str:
         return (
-            f'{_TASK}[service.task.container]\nimage = "{IMAGE}"\nengine = "{self.engine}"\nnetwork = "host"\n'
+            f'{_TASK}[service.task.container]\nimage = "{IMAGE}"\nengine = "{self.engine}"\n{self.network}\n'
             f'command = ["httpd", "-f", "-p", "{HTTP_PORT}", "-h", "/srv"]\n'
             f'volumes = ["{self.site.local}/work:/srv:ro"]\n'
         )
@@ -167,6 +168,7 @@ class Docker(Podman):
     """The same container under Docker."""
 
     engine = "docker"
+    options = "--iptables=false --bridge=none"
 
     def _start_engine(self) -> str:
         runtimes = {"muster": {"path": binary("muster"), "runtimeArgs": ["container-runtime"]}}
@@ -174,8 +176,15 @@ class Docker(Podman):
             f"cat >bin/engine <<END\n#!/bin/sh\nexec docker --config=$LOCAL --host unix://{SOCKETS['docker']} "
             f"\"\\$@\"\nEND\necho '{json.dumps({'runtimes': runtimes})}' >etc/daemon.json\n"
             f'{require_tool("dockerd")} --config-file="$LOCAL/etc/daemon.json" --data-root="$LOCAL/engine" '
-            "--storage-driver=vfs --iptables=false --bridge=none --default-ulimit=nofile=16384:16384"
+            f"--storage-driver=vfs {self.options} --default-ulimit=nofile=16384:16384"
         )
+
+
+class Bridge(Docker):
+    """The same container on Docker's default bridge, with a published port."""
+
+    network = f'ports = ["service:{HTTP_PORT}:{HTTP_PORT}"]'
+    options = ""
 
 
 class Vip(Workload):
@@ -300,6 +309,7 @@ WORKLOADS: dict[str, type[Workload]] = {
     "ocf": Ocf,
     "podman": Podman,
     "docker": Docker,
+    "bridge": Bridge,
     "vip": Vip,
     "ingress": Ingress,
     "postgres": Postgres,

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use muster_core::id::TaskName;
 use muster_core::spec::driver::container::{PublishedPort, networks};
 use muster_core::spec::{ContainerSpec, Restart, ServiceSpec, TaskSpec};
+use muster_runners::container::HOST_NAME;
 use muster_runners::container::order::{Group, Holder, Member, Network};
 use serde_json::{Map, Value, json};
 
@@ -13,8 +14,6 @@ use super::name_of;
 use crate::driver::StartOrder;
 
 const LOCALHOST: &str = "127.0.0.1";
-/// The name by which a container reaches its node's service address, and there the published ports of all services.
-const HOST_NAME: &str = "host.muster.internal";
 const DNS_PORT: u16 = 53;
 
 /// The network namespace that a container uses.

@@ -8,15 +8,16 @@ use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::{MetadataExt, fchown};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use muster_guard::disk;
 use nix::sched::{CloneFlags, setns, unshare};
 use rustix::fs::{
-    AtFlags, Dir, FileType, FlockOperation, Gid, Mode, OFlags, ResolveFlags, Uid, chownat, flock, mkdirat,
-    openat, openat2, readlinkat, statat, symlinkat,
+    AtFlags, CWD, Dir, FileType, FlockOperation, Gid, Mode, OFlags, ResolveFlags, Uid, chownat, flock,
+    mkdirat, openat, openat2, readlinkat, statat, symlinkat,
 };
 use rustix::io::Errno;
+use rustix::mount::{OpenTreeFlags, open_tree};
 
 /// An unused volume has at most this many entries: the mount points that runtimes have created on it.
 const MOUNT_POINTS_MAX: usize = 64;
@@ -35,7 +36,8 @@ pub(super) struct Volumes {
 
 impl Volumes {
     /// Populates those that are unused. `pid` is the container's process, which has not yet run its program, and `root` is the
-    /// host's path of its root file system. The calling thread no longer shares its root and working directory afterwards.
+    /// host's path of its root file system, if the engine reports one. The calling thread no longer shares its root and working
+    /// directory afterwards.
     pub fn populate(&self, pid: i64, root: Option<&str>) {
         for (volume, path) in &self.directories {
             let populated = directory(volume, c".").and_then(|volume| {
@@ -46,7 +48,7 @@ impl Volumes {
                 flock(&volume, FlockOperation::LockExclusive)?;
                 if is_unused(&volume)? {
                     let user = user_of(&fs::read_to_string(format!("/proc/{pid}/status"))?);
-                    fill(&volume, self.open_on_host(root), path, user)?;
+                    fill(&volume, self.open_image(pid, root), path, user)?;
                 }
                 Ok(())
             });
@@ -56,17 +58,29 @@ impl Volumes {
         }
     }
 
-    /// On the host, a container's root has no mounts on it, and needs no `CAP_SYS_PTRACE`, which an older guard lacks.
-    fn open_on_host(&self, root: Option<&str>) -> io::Result<File> {
-        let root = root
-            .ok_or_else(|| io::Error::other("the engine's storage driver does not report their location"))?;
-        let (host, own) = (File::open(&self.host)?, File::open("/proc/self/ns/mnt")?);
-        unshare(CloneFlags::CLONE_FS)?;
-        setns(host, CloneFlags::CLONE_NEWNS)?;
-        let opened = File::open(root);
-        setns(own, CloneFlags::CLONE_NEWNS)?;
-        opened
+    /// Opens the container's root file system, without the mounts that cover parts of it.
+    fn open_image(&self, pid: i64, root: Option<&str>) -> io::Result<File> {
+        match root {
+            // This needs no `CAP_SYS_PTRACE`, which an older guard lacks.
+            Some(root) => among_mounts(&self.host, || File::open(root)),
+            // Only some storage drivers report a path, and Docker's containerd image store never does. The copy of a mount
+            // has no mounts on it.
+            None => among_mounts(Path::new(&format!("/proc/{pid}/ns/mnt")), || {
+                let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
+                Ok(open_tree(CWD, "/", flags)?.into())
+            }),
+        }
     }
+}
+
+/// Opens a file in another mount namespace.
+fn among_mounts(namespace: &Path, open: impl FnOnce() -> io::Result<File>) -> io::Result<File> {
+    let (other, own) = (File::open(namespace)?, File::open("/proc/self/ns/mnt")?);
+    unshare(CloneFlags::CLONE_FS)?;
+    setns(other, CloneFlags::CLONE_NEWNS)?;
+    let opened = open();
+    setns(own, CloneFlags::CLONE_NEWNS)?;
+    opened
 }
 
 /// The user and group in the text of `/proc/PID/status`, unless the user is root.

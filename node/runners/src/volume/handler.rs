@@ -26,6 +26,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const AGENT_ATTEMPTS: u32 = 2;
 /// Names the program through which the kernel starts the handler.
 const HELPER_PARAMETER: &str = "/sys/module/drbd/parameters/usermode_helper";
+/// The environment of that program.
+const KERNEL_ENVIRONMENT: [&str; 3] = ["HOME=/", "TERM=linux", "PATH=/sbin:/usr/sbin:/bin:/usr/bin"];
 /// The packaged `drbd.conf` includes this file.
 const INCLUDE_FILE: &str = "/etc/drbd.d/muster.res";
 /// `drbdadm` takes this section for its own host, whatever the host's name is or becomes.
@@ -98,8 +100,12 @@ pub(super) fn inspect(name: &CopyName) -> Result<(), VolumeError> {
     let Some(record) = Record::read(service)?.filter(|record| record.name == *name) else { return Ok(()) };
     remove_host_name(service)?;
     check(service)?;
-    check_programs(service)?;
+    // A promotion must not wait for the programs.
     drop(lock);
+    if let Err(error) = check_programs(service) {
+        // The copy may have been detached meanwhile, together with its configuration.
+        return if record::path(service, "res").exists() { Err(error) } else { Ok(()) };
+    }
     let question = Question::Resource(service.clone());
     if (0..AGENT_ATTEMPTS).all(|_| matches!(agent::ask(&record, &question, || true), Answer::Wait(_))) {
         let socket = record.agent.display();
@@ -112,23 +118,56 @@ pub(super) fn inspect(name: &CopyName) -> Result<(), VolumeError> {
 
 /// Checks that the kernel can start `drbdadm`, and `drbdadm` the handler.
 fn check_programs(service: &ServiceName) -> Result<(), VolumeError> {
-    let is_executable =
-        |path: &str| std::fs::metadata(path).is_ok_and(|file| file.is_file() && file.mode() & 0o111 != 0);
-    if let Ok(helper) = std::fs::read_to_string(HELPER_PARAMETER)
-        && !is_executable(helper.trim())
-    {
-        return Err(VolumeError(format!(
-            "no failover is possible, because the kernel cannot run '{}'; write the path of drbdadm to {HELPER_PARAMETER}",
-            helper.trim()
-        )));
+    if let Ok(helper) = std::fs::read_to_string(HELPER_PARAMETER) {
+        check_helper(helper.trim(), service).map_err(|why| {
+            VolumeError(format!(
+                "no failover is possible, because the kernel's helper '{}' does not start the handler; write the path of \
+                 drbdadm to {HELPER_PARAMETER} ({why})",
+                helper.trim()
+            ))
+        })?;
     }
     let text = std::fs::read_to_string(record::path(service, "res")).unwrap_or_default();
     let program = text.split_once("fence-peer \"").and_then(|(_, command)| command.split(' ').next());
-    program.filter(|program| !is_executable(program)).map_or(Ok(()), |program| {
-        Err(VolumeError(format!(
-            "no failover is possible, because DRBD cannot run {program}; install it again"
-        )))
+    program.map_or(Ok(()), |program| {
+        check_handler(program).map_err(|why| {
+            VolumeError(format!(
+                "no failover is possible, because DRBD cannot run {program}; install it again ({why})"
+            ))
+        })
     })
+}
+
+/// Calls the helper as the kernel does, but with an option that makes `drbdadm` print the handler's command. The handler itself
+/// must not run, because it would ask the cluster to exclude the peer.
+fn check_helper(helper: &str, service: &ServiceName) -> Result<(), VolumeError> {
+    let printed = run_as_kernel(helper, &["--dry-run", "fence-peer", &drbd::resource_name(service)])?;
+    // It escapes the spaces.
+    if printed.replace('\\', "").contains(&format!(" volume fence-peer {service}")) {
+        return Ok(());
+    }
+    Err(VolumeError("it would run another command, or none".to_owned()))
+}
+
+/// The handler's program is usually the one that is running, which needs no test.
+fn check_handler(program: &str) -> Result<(), VolumeError> {
+    let identity = |path: &str| {
+        let file = std::fs::metadata(path).ok().filter(|file| file.mode() & 0o111 != 0)?;
+        Some((file.dev(), file.ino()))
+    };
+    if identity(program).is_some_and(|file| Some(file) == identity("/proc/self/exe")) {
+        return Ok(());
+    }
+    run_as_kernel(program, &["volume", "fence-peer", "--help"]).map(drop)
+}
+
+/// Returns the output of a program that has only the environment which the kernel gives to its helper.
+fn run_as_kernel(program: &str, arguments: &[&str]) -> Result<String, VolumeError> {
+    // The kernel does not search the path.
+    if !program.starts_with('/') {
+        return Err(VolumeError("its path is not absolute".to_owned()));
+    }
+    tool::run("env", [&["-i"][..], &KERNEL_ENVIRONMENT, &[program], arguments].concat())
 }
 
 /// Checks that `drbdadm` can start the handler.
@@ -179,4 +218,46 @@ fn configuration(resource: &Resource, disks: &[pool::Disks], program: &Path) -> 
         program = program.display(),
         address = std::net::SocketAddr::new(resource.endpoint.address, resource.port),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    /// Executes the commands in the file that has its name and the extension `.sh`.
+    const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/replica/postgres/tests/program");
+
+    #[test]
+    fn only_a_helper_that_would_start_the_handler_passes() {
+        let Some(drbdadm) = tool::find("drbdadm-84") else {
+            return muster_test_support::skip_or_panic("needs drbd-utils");
+        };
+        let directory = tempfile::tempdir().unwrap();
+        let [helper, file, trace] = ["helper", "drbd.conf", "trace"].map(|name| directory.path().join(name));
+        let text = format!(
+            "resource muster-git {{\n  handlers {{ fence-peer \"touch {}; true volume fence-peer git\"; }}\n{HOST_SECTION}\n\
+             address ipv4 127.0.0.1:7800; device minor 1000; disk /dev/data; meta-disk /dev/meta;\n}}\n}}\n",
+            trace.display()
+        );
+        fs::write(&file, text).unwrap();
+        let commands = format!("exec {} --config-file {} \"$@\"", drbdadm.display(), file.display());
+        fs::write(helper.with_extension("sh"), commands).unwrap();
+        std::os::unix::fs::symlink(SCRIPT, &helper).unwrap();
+        let check = |helper: &str, service| check_helper(helper, &ServiceName::new(service).unwrap());
+        assert_eq!(check(helper.to_str().unwrap(), "git"), Ok(()));
+        assert!(!trace.exists(), "the handler has run");
+        assert!(check(helper.to_str().unwrap(), "other").is_err());
+        for helper in ["/bin/true", "/bin/echo", "/etc/passwd", "/no/drbdadm", "disabled", ""] {
+            assert!(check(helper, "git").is_err(), "{helper}");
+        }
+    }
+
+    #[test]
+    fn a_handler_other_than_this_program_must_run() {
+        assert_eq!(check_handler(std::env::current_exe().unwrap().to_str().unwrap()), Ok(()));
+        let programs = ["/bin/true", "/bin/false", "/no/muster"];
+        assert_eq!(programs.map(|program| check_handler(program).is_ok()), [true, false, false]);
+    }
 }

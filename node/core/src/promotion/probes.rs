@@ -107,6 +107,10 @@ impl State {
         let primary_lacks = set.primary().and_then(|primary| {
             self.probe(*steady.get(&primary.member)?, &Probe::of(kind::START, name))?.failure()
         });
+        let primary_runs_programs = set
+            .primary()
+            .and_then(|primary| self.probe(*steady.get(&primary.member)?, &Probe::of(kind::PROGRAMS, name)))
+            .is_none();
         // If only the primary cannot reach a standby, the remaining members can still confirm that standby's commits.
         let is_reached_by_enough = |probe: &Probe| {
             let passed = steady.iter().filter(|(id, node)| {
@@ -125,6 +129,9 @@ impl State {
                 kind::WRITE => Some(member),
                 // Older agents store this probe and ignore it, and all must break ties alike.
                 kind::REPLAY if self.has_features(features::LEVEL_16_LOG_BOUNDS) => Some(member),
+                kind::PROGRAMS if self.has_features(features::LEVEL_18_HOST_UPDATES) => {
+                    primary_runs_programs.then_some(member)
+                }
                 kind::SLOTS => None,
                 _ => return None,
             };

@@ -11,7 +11,7 @@ use super::driver::postgres::DEFAULT_USER;
 use super::{Check, Driver, ExecSpec, PostgresSpec, SandboxSpec, ServiceSpec, TaskSpec};
 
 /// The programs of PostgreSQL without which a standby can be neither started nor elected.
-const POSTGRES_PROGRAMS: [&str; 4] = ["postgres", "pg_controldata", "pg_ctl", "pg_waldump"];
+pub const POSTGRES_PROGRAMS: [&str; 4] = ["postgres", "pg_controldata", "pg_ctl", "pg_waldump"];
 /// The parent of the resource agents' state directories.
 pub const OCF_STATE: &str = "/run/resource-agents";
 

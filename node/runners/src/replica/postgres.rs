@@ -223,6 +223,7 @@ impl Backend for Postgres {
         let layout = self.layout.clone();
         let connect = move |host: String| probes::connect(layout.clone(), host);
         tokio::spawn(outcomes.clone().test_connections(directives.clone(), connect));
+        tokio::spawn(probes::test_programs(self.layout.clone(), outcomes.clone()));
         tokio::spawn(probes::test_archive_program(self.layout.clone(), outcomes.clone()));
     }
 

@@ -29,6 +29,8 @@ type Peer = (u64, String);
 pub(super) enum Test {
     /// A replication connection to this member.
     Connection(MemberId),
+    /// The database's own programs.
+    Programs,
     /// The program in `archive_command`.
     ArchiveProgram,
     /// The server's archiver.
@@ -91,6 +93,7 @@ impl Outcomes {
         let outcome = |(test, failure): (&Test, &Option<String>)| {
             let (kind, peer) = match *test {
                 Test::Connection(member) => (kind::REPLICATION, Some(member)),
+                Test::Programs => (kind::PROGRAMS, None),
                 Test::ArchiveProgram | Test::Archiver => (kind::ARCHIVE, None),
                 Test::RepositoryArchiver
                 | Test::Credentials
@@ -103,7 +106,9 @@ impl Outcomes {
             };
             TestOutcome { kind: kind.to_owned(), peer, failure: failure.clone() }
         };
-        self.0.borrow().iter().map(outcome).collect()
+        let is_reported =
+            |(test, failure): &(&Test, &Option<String>)| **test != Test::Programs || failure.is_some();
+        self.0.borrow().iter().filter(is_reported).map(outcome).collect()
     }
 
     /// Runs a test at once, again after `offset`, and from then on after each `interval`. A failed test is repeated sooner.

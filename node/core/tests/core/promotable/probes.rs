@@ -54,6 +54,21 @@ fn a_standby_is_unfit_if_it_lacks_a_program_that_the_primary_has() {
 }
 
 #[test]
+fn a_standby_is_unfit_if_its_programs_fail_and_all_agents_know_that_probe() {
+    for (level, is_known) in [(features::LEVEL_16_LOG_BOUNDS, false), (features::LEVEL_18_HOST_UPDATES, true)]
+    {
+        let mut world = World::with_features(3, 3, level);
+        world.put(database(3)).reply.unwrap();
+        settle(&mut world);
+        let programs = [Probe::of(kind::PROGRAMS, &name("db"))];
+        fail(&mut world, 1, &programs);
+        assert_eq!(can_fail_over(&world), !is_known, "at level {level}");
+        fail(&mut world, 0, &programs);
+        assert!(can_fail_over(&world), "those of the primary fail too");
+    }
+}
+
+#[test]
 fn a_drain_waits_for_a_standby_whose_probes_pass() {
     let mut world = running(3);
     let closed = [connection(&world, 1), connection(&world, 2)];

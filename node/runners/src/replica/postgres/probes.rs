@@ -1,11 +1,17 @@
-//! The probes that run beside the server: the connections that a promotion would need, and the program that would archive.
+//! The probes that run beside the server: the connections and programs that a promotion would need, and the program that would
+//! archive.
+
+use std::time::Duration;
 
 use muster_base::probes::INTERVAL;
+use muster_core::spec::prerequisite::POSTGRES_PROGRAMS;
 
 use super::{Layout, config, tools};
 use crate::replica::probes::{Outcomes, Test, TestResult};
 use crate::replica::process;
 
+/// The interval at which the programs are run. `check` must show a new fault within a minute.
+const PROGRAMS_INTERVAL: Duration = Duration::from_secs(45);
 /// Succeeds if the shell can run `$0`.
 const FIND_PROGRAM: &str = r#"found=$(command -v "$0") && case $found in */*) test -x "$found";; esac"#;
 
@@ -17,6 +23,28 @@ pub(super) async fn connect(layout: Layout, host: String) -> TestResult {
     output.and_then(|output| output.success("psql")).map(drop).map_err(|error| {
         Some(format!("{error}; check the firewall, listen_addresses, hba and the TLS certificates"))
     })
+}
+
+/// Tests that the programs can be loaded with their libraries, until the runner exits. The running server does not show that.
+pub(super) async fn test_programs(layout: Layout, outcomes: Outcomes) {
+    // The server's start tests them now.
+    tokio::time::sleep(PROGRAMS_INTERVAL).await;
+    outcomes
+        .repeat(Test::Programs, (PROGRAMS_INTERVAL, PROGRAMS_INTERVAL), move || run_programs(layout.clone()))
+        .await;
+}
+
+/// The probe `start` reports a program that cannot be executed, and a timeout shows only a slow host.
+pub(super) async fn run_programs(layout: Layout) -> TestResult {
+    for name in POSTGRES_PROGRAMS {
+        if let Ok(output) = process::run(tools::tool(&layout, name).arg("--version"), tools::QUICK_TIME).await
+        {
+            output
+                .success(name)
+                .map_err(|error| Some(format!("{error}; reinstall PostgreSQL and its libraries")))?;
+        }
+    }
+    Ok(())
 }
 
 /// Tests that the program in `archive_command` exists, until the runner exits. A standby cannot run the command itself, because

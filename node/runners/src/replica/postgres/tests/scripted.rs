@@ -268,3 +268,14 @@ async fn the_probe_notices_an_unreadable_archive_and_a_second_writer() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_program_that_lacks_a_library_fails_its_probe() {
+    let fixture = Fixture::new("postgres");
+    let run = || super::super::probes::run_programs(fixture.postgres.layout.clone());
+    fixture.script("postgres", "echo 'postgres (PostgreSQL) 15.4'");
+    assert_eq!(run().await, Ok(()), "the probe 'start' reports the missing programs");
+    fixture.script("pg_waldump", "echo 'error while loading shared libraries: libzstd.so.1' >&2; exit 127");
+    let cause = run().await.unwrap_err().unwrap();
+    assert!(cause.starts_with("pg_waldump failed") && cause.contains("libzstd.so.1"), "{cause}");
+}

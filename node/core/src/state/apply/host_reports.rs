@@ -46,8 +46,9 @@ impl State {
                 .node_event(kind, id, format!("{prefix}{}: {}", problem.kind, problem.message))
                 .with("problem", &problem.kind)
         };
-        // Hooks would notify operators of this advice whenever an instance moves.
-        let is_event = |problem: &&Problem| problem.kind != crate::problem::kind::PUBLIC_PORT;
+        // Hooks would notify operators of this advice whenever an instance moves, or a package is updated.
+        let advice = [crate::problem::kind::PUBLIC_PORT, crate::problem::kind::LIBRARY_REPLACED];
+        let is_event = |problem: &&Problem| !advice.contains(&problem.kind.as_str());
         let resolved = before.problems.difference(&report.problems).filter(is_event);
         events.extend(resolved.map(|problem| event(EventKind::ProblemResolved, "resolved: ", problem)));
         let found = report.problems.difference(&before.problems).filter(is_event);

@@ -4,6 +4,7 @@ import contextlib
 import ctypes
 import json
 import os
+import re
 import shutil
 import threading
 from collections.abc import Iterator
@@ -92,6 +93,12 @@ def root_file_system(directory: Path) -> Path:
     return directory / "image.tar"
 
 
+def _image_store() -> dict[str, object]:
+    """Returns the settings for containerd's image store, the default of Docker 29, unless Docker is older than 28."""
+    major = int(re.findall(r"\d+", run("dockerd", "--version").stdout)[0])
+    return {"features": {"containerd-snapshotter": True}} if major >= 28 else {"storage-driver": "vfs"}
+
+
 @contextlib.contextmanager
 def engines(namespace: Namespace, directory: Path) -> Iterator[dict[str, list[str]]]:
     """Runs both engines with `IMAGE`, inside `private_mounts`. Yields the command line of each engine's client."""
@@ -100,14 +107,14 @@ def engines(namespace: Namespace, directory: Path) -> Iterator[dict[str, list[st
     (directory / "containers.conf").write_text(CONTAINERS_CONF)
     (directory / "registries.conf").write_text(f'[[registry]]\nlocation = "{REGISTRY}"\ninsecure = true\n')
     runtimes = {"muster": {"path": binary("muster"), "runtimeArgs": ["container-runtime"]}}
-    (directory / "daemon.json").write_text(json.dumps({"runtimes": runtimes}))
+    (directory / "daemon.json").write_text(json.dumps({"runtimes": runtimes} | _image_store()))
     podman = ["env", f"CONTAINERS_CONF={directory}/containers.conf", f"XDG_CONFIG_HOME={directory}/config"]
     podman += [f"CONTAINERS_REGISTRIES_CONF={directory}/registries.conf", f"HOME={directory}", "podman"]
     podman += ["--root", "/run/podman/root", "--runroot", "/run/podman/run", "--storage-driver", "vfs"]
     docker = ["docker", f"--config={directory}/docker", "--host", f"unix://{SOCKETS['docker']}"]
     clients = {"podman": podman, "docker": docker}
     dockerd = ["dockerd", f"--config-file={directory}/daemon.json", "--data-root=/run/docker-root", "--iptables=false"]
-    dockerd += ["--storage-driver=vfs", "--default-ulimit=nofile=16384:16384"]
+    dockerd += ["--default-ulimit=nofile=16384:16384"]
     image = root_file_system(directory)
     with namespace.background(dockerd, directory / "docker.log"):
         namespace.run(*podman, "import", image, IMAGE)

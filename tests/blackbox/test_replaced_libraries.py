@@ -90,7 +90,8 @@ def libc() -> Path:
 @pytest.fixture(scope="module")
 def hosts(tmp_path_factory, libssl, libc):
     require_namespaces()
-    with overlays({libssl.parent, libc.parent}, tmp_path_factory.mktemp("layers")), Hosts(nodes=1) as hosts:
+    directories = {it.parent for it in (libssl, libc, library(binary("muster"), "libgcc_s"))}
+    with overlays(directories, tmp_path_factory.mktemp("layers")), Hosts(nodes=1) as hosts:
         hosts.ctl("secret", "create", "tls", input=CA.issue(WEB))
         hosts.apply(routed_service("web", WEB, certificate=secret("tls"), port_extra=f"publish = {PUBLISHED}"))
         wait_for(lambda: fetch(hosts, hosts.nodes[0].ip, WEB, tls=CA.context()).json(), "the route")
@@ -166,21 +167,29 @@ def test_a_task_with_a_replaced_library_is_reported_and_other_deleted_files_are_
     assert own_processes(hosts) == before
 
 
-def test_haproxy_keeps_serving_while_its_new_library_is_broken(hosts, libssl):
-    (haproxy, *others), content = own_processes(hosts), libssl.read_bytes()
+def test_the_proxies_keep_serving_while_their_new_libraries_are_unusable(hosts, libssl):
+    def remaining() -> list[bool]:
+        return [old[0] in new for old, new in zip(proxies, own_processes(hosts), strict=False)]
+
+    proxies, content, libgcc = own_processes(hosts)[:2], libssl.read_bytes(), library(binary("muster"), "libgcc_s")
     with traffic(hosts) as loads:
         install(libssl, b"damaged")
+        install(libgcc)
+        # The load balancer does not run as root.
+        libgcc.chmod(0o600)
         try:
-            [finding] = wait_for(lambda: findings(hosts, "ingress"), "the failure to be reported")
+            [finding] = wait_for(lambda: findings(hosts, "ingress"), "the failure of HAProxy to be reported")
             assert re.search("cannot start a new .*haproxy.*libssl", finding["message"]), finding
-            loads[0].wait_for_successes(4)
+            wait_for(lambda: findings(hosts, "balancer"), "the failure of the load balancer to be reported")
+            for load in loads:
+                load.wait_for_successes(4)
             assert hosts.ctl("route", "list")["routes"][0]["state"] != "down"
-            assert haproxy[0] in haproxies(hosts.nodes[0])
+            assert remaining() == [True, True]
         finally:
+            libgcc.chmod(0o644)
             install(libssl, content)
-        wait_for(lambda: haproxy[0] not in haproxies(hosts.nodes[0]), "the old HAProxy to exit")
+        wait_for(lambda: remaining() == [False, False], "the old proxies to exit")
     wait_for(lambda: not findings(hosts, "ingress"), "the end of the problem")
-    assert own_processes(hosts)[1:] == others
 
 
 def test_an_update_of_the_c_library_replaces_musters_processes_without_a_failed_request(hosts, libc):

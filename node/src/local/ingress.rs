@@ -204,7 +204,11 @@ impl Supervisor {
         let sent =
             report.as_ref().and_then(|it| it.wanted.as_ref()?.split_once(UPDATE_SEPARATOR)?.1.parse().ok());
         let found = self.handles.agent.outdated_daemons(Daemon::Ingress).into_values().max();
-        self.update = found.or(self.update).or(sent);
+        let known = self.update.or(sent);
+        self.update = found.or(known);
+        if self.update != known {
+            tracing::info!("reloading HAProxy, because one of its libraries has been replaced");
+        }
         let is_current = |goal: &Goal| {
             goal.guard == guard && goal.update == self.update && has_same_routes(&goal.state, state)
         };

@@ -1,13 +1,15 @@
 //! `setup`: forms or changes a cluster over the user's own ssh and sudo.
 //!
 //! `survey` collects facts, `plan` derives the obstacles and the missing steps from them, and `steps` carries those out with
-//! the functions of `host.sh`. No state is kept between runs.
+//! the functions of `host.sh`. `upgrade` plans and carries out the upgrade of the members. No state is kept between runs.
 
 mod confirmation;
 mod context;
 mod facts;
+mod firewall;
 mod network;
 mod obstacles;
+mod package;
 mod plan;
 mod profile;
 mod programs;
@@ -18,6 +20,7 @@ mod sequence;
 mod steps;
 mod survey;
 mod tunnel;
+mod upgrade;
 
 use std::path::{Path, PathBuf};
 
@@ -81,6 +84,7 @@ fn request(args: &SetupArgs) -> Result<Request, String> {
     Ok(Request {
         packages: args.package.iter().map(|path| package(path)).collect::<Result<_, _>>()?,
         programs: args.with.iter().map(|name| Program::parse(name)).collect::<Result<_, _>>()?,
+        upgrade: args.upgrade,
         wireguard: args.wireguard,
         network: network.transpose()?,
         rebuild: None,

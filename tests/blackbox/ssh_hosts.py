@@ -9,11 +9,12 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from cluster import environment, run
-from support import BIN_DIR, REPOSITORY, background, binary, missing, require_tool, wait_for
+from support import BIN_DIR, RELEASE, REPOSITORY, background, binary, missing, released_program, require_tool, wait_for
 from systemd_host import DIRECTORY, LIMIT, TAG, booted, hosts, shell
 
 # PID 1 of a light host. It has private copies of the directories that `setup` changes. strace records every
-# command line that arrives through sshd. The agent starts once its unit is enabled.
+# command line that arrives through sshd. The agent starts once its unit is enabled. Without a directory of programs,
+# the host has no package and no apt source, and `setup` can install Muster.
 LIGHT_HOST = """set -e
 hostname "$1"
 mount -t tmpfs tmpfs /run
@@ -22,22 +23,52 @@ mount -t tmpfs -o size=4G,mode=755 tmpfs /var/lib
 install -D /run/status /var/lib/dpkg/status
 ! id postgres || install -d -o postgres /var/lib/postgresql
 for user in redis mysql; do ! id $user || install -d -o $user /var/lib/$user; done
-mount -t tmpfs tmpfs /usr/local/sbin
-mkdir -p /run/sshd /run/systemd/system /run/etc /run/etc.work
-mount -t overlay -o lowerdir=/etc,upperdir=/run/etc,workdir=/run/etc.work overlay /etc
+overlay() {
+    mkdir /run/$1 /run/$1.work
+    mount -t overlay -o lowerdir=/$1,upperdir=/run/$1,workdir=/run/$1.work overlay /$1
+}
+mkdir -p /run/sshd /run/systemd/system
+overlay etc
 rm -rf /etc/muster
-ln -s "$3/muster" "$3/musterctl" "$2/systemctl" /usr/local/sbin
+if [ -z "$3" ]; then
+    overlay usr
+    for directory in /var/cache /var/log /etc/apt /etc/dpkg; do mount -t tmpfs tmpfs $directory; done
+    mkdir -p /var/lib/dpkg/updates /var/lib/dpkg/info /var/lib/apt/lists /var/cache/apt/archives /var/log/apt
+    : >/var/lib/dpkg/status
+    rm -f /usr/sbin/policy-rc.d
+fi
+mount -t tmpfs tmpfs /usr/local/sbin
+ln -s ${3:+"$3/muster" "$3/musterctl"} "$2/systemctl" /usr/local/sbin
 strace -f --seccomp-bpf -qq -e trace=execve -e signal=none -s 9999 -o "$2/$1.commands" \
     /usr/sbin/sshd -D -e -f "$2/sshd_config" &
-until [ -e /run/enabled ]; do sleep 0.1; done
-/usr/local/sbin/muster agent
+while :; do
+    until [ -e /run/start ]; do sleep 0.1; done
+    PATH=/usr/local/sbin:$PATH muster agent &
+    echo $! >/run/agent.pid
+    rm /run/start
+    wait $! || true
+    rm /run/agent.pid
+done
 """
 SYSTEMCTL = """#!/bin/sh
 case $* in
 --version) echo systemd 252 ;;
 list-unit-files*) [ ! -e /run/enabled ] || echo muster.service enabled; cat /run/masked ;;
 "--quiet mask "*) echo "$3 masked" >>/run/masked ;;
-enable*muster.service*) : >/run/enabled ;;
+enable*muster.service*) [ -e /run/enabled ] || touch /run/enabled /run/start ;;
+daemon-reload) ;;
+list-units*) [ ! -e /run/agent.pid ] || echo muster.service ;;
+*"is-active muster.service") [ -e /run/agent.pid ] && echo active ;;
+*"is-active muster-guard.service") [ -e /run/muster/guard.pid ] && echo active ;;
+*"MainPID muster.service") cat /run/agent.pid ;;
+*"MainPID muster-guard.service") cat /run/muster/guard.pid ;;
+"reload muster-guard.service") muster guard --upgrade --run-dir /run/muster ;;
+"restart muster.service")
+    [ ! -e /run/agent.pid ] || kill "$(cat /run/agent.pid)"
+    while [ -e /run/agent.pid ]; do sleep 0.1; done
+    touch /run/start
+    while [ -e /run/start ]; do sleep 0.1; done
+    until musterctl --stale --timeout 1s node list >/dev/null 2>&1; do [ -e /run/agent.pid ] || exit; sleep 0.1; done ;;
 *) exit 1 ;;
 esac
 """
@@ -84,10 +115,11 @@ class Operator:
 
 
 @contextmanager
-def light_hosts(names: tuple[str, str] = ("h1", "h2")) -> Iterator[Operator]:
+def light_hosts(names: tuple[str, str] = ("h1", "h2"), bare: bool = False) -> Iterator[Operator]:
     """Runs two hosts at 10.0.0.1 and 10.0.0.2, with Muster, this machine's packages and a script in place of systemd.
 
     The operator is on the network of the first, and has yet to trust the key of both hosts, `host_key.pub`.
+    `bare` hosts lack Muster, and accept a `light_package`.
     """
     if os.geteuid() != 0:
         missing("the hosts need root")
@@ -111,7 +143,7 @@ def light_hosts(names: tuple[str, str] = ("h1", "h2")) -> Iterator[Operator]:
             setting = f"address add 10.0.0.{number}/24 dev eth0\nlink set eth0 up\nlink set lo up\n"
             run("ip", "-n", namespace, "-batch", "-", input=setting)
             unshare = ["unshare", "--uts", "--ipc", "--pid", "--mount-proc", "--kill-child"]
-            boot = ["sh", "-c", LIGHT_HOST, "init", name, str(home), str(BIN_DIR)]
+            boot = ["sh", "-c", LIGHT_HOST, "init", name, str(home), "" if bare else str(BIN_DIR)]
             command = ["ip", "netns", "exec", namespace, *unshare, *boot]
             stack.enter_context(background(command, home / f"{name}.log", env=environment()))
         logs = [home / f"{name}.log" for name in names]
@@ -122,13 +154,39 @@ def light_hosts(names: tuple[str, str] = ("h1", "h2")) -> Iterator[Operator]:
             print(*(log.read_text() for log in logs), sep="\n")
 
 
-def build_package(directory: Path) -> Path:
-    """Packs the programs under test as a .deb."""
-    root = directory / "package"
-    run("env", f"BINARIES={BIN_DIR}", f"DESTDIR={root}", REPOSITORY / "deploy/install.sh")
+def light_package(directory: Path, programs: Path, feature_level: int | None = None) -> Path:
+    """Packs links to these programs, and the script that restarts them, as version 0.4.0-1."""
+    root, architecture = directory / "package", run("dpkg", "--print-architecture").stdout.strip()
+    for name in ("DEBIAN", "usr/bin", "usr/lib/muster"):
+        (root / name).mkdir(mode=0o755, parents=True)
+    for name in ("muster", "musterctl"):
+        (root / "usr/bin" / name).symlink_to(binary(name, programs))
+    (root / "usr/lib/muster/build").write_text(str(programs))
     shutil.copy(REPOSITORY / "deploy/packages/host", root / "usr/lib/muster/package")
+    fields = f"Package: muster\nVersion: 0.4.0-1\nArchitecture: {architecture}\nMaintainer: test\nDescription: test\n"
+    (root / "DEBIAN/control").write_text(fields + (f"Muster-Feature-Level: {feature_level}\n" if feature_level else ""))
+    (root / "DEBIAN/postinst").write_text("#!/bin/sh\n/usr/lib/muster/package installed\n")
+    run("sh", "-ec", 'cd "$0"; chmod 755 DEBIAN/postinst; md5sum usr/lib/muster/* >DEBIAN/md5sums', root)
+    run("dpkg-deb", "--build", root, directory)
+    return next(directory.glob("muster_*.deb"))
+
+
+def build_released_package(directory: Path) -> Path:
+    """Packs the newest release as a .deb, with its own units and scripts."""
+    source = directory / "source"
+    source.mkdir(parents=True)
+    run("git", "-C", REPOSITORY, "archive", "--output", directory / "source.tar", RELEASE)
+    run("tar", "-C", source, "-xf", directory / "source.tar")
+    return build_package(directory, source, released_program("muster").parent)
+
+
+def build_package(directory: Path, source: Path = REPOSITORY, programs: Path = BIN_DIR) -> Path:
+    """Packs programs as a .deb, by default those under test."""
+    root = directory / "package"
+    run("env", f"BINARIES={programs}", f"DESTDIR={root}", source / "deploy/install.sh")
+    shutil.copy(source / "deploy/packages/host", root / "usr/lib/muster/package")
     run("strip", *(root / "usr/bin").iterdir())
-    run("env", "DPKG_DEB_COMPRESSOR_LEVEL=0", REPOSITORY / "deploy/packages/build-deb", root, directory)
+    run("env", "DPKG_DEB_COMPRESSOR_LEVEL=0", source / "deploy/packages/build-deb", root, directory)
     return next(directory.glob("muster_*.deb"))
 
 

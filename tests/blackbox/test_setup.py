@@ -42,6 +42,18 @@ def test_setup_checks_the_hosts_and_forms_a_cluster_without_showing_a_token():
     with light_hosts() as operator:
         context, key = operator.home / ".config", operator.home / "host_key.pub"
         operator.trust(both[0], key)
+        # Cloud images answer root's login like this.
+        operator.commands.touch()
+        authorized = operator.home / "key.pub"
+        plain = authorized.read_text()
+        for status in (142, 0):
+            authorized.write_text(f'command="echo Log in as cloudadmin.; exit {status}" {plain}')
+            before = operator.commands.read_text()
+            assert "Log in as cloudadmin." in operator.run("setup", both[0], status=107).stderr
+            assert operator.commands.read_text().removeprefix(before).count("\n") == 1
+            run(operator.home / "ssh", "-O", "exit", "-S", *operator.home.glob(".ssh/muster-*"), both[0])
+        authorized.write_text(plain)
+
         refused = operator.run("setup", *both, f"root@{both[0]}", "--network", "192.0.2.0/24", status=107).stderr
         assert re.search(r"10\.0\.0\.2: ssh failed .*Host key verification failed", refused)
         assert "10.0.0.1: it has no address in 192.0.2.0/24" in refused
@@ -92,7 +104,7 @@ def test_setup_installs_continues_and_adds_and_removes_a_host(tmp_path):
         block("h3", "tcp dport 7420")
         before = shell(FINGERPRINT)
         refused = operator.run("setup", *THREE, *options, "--with", "postgresql-9", status=107).stderr
-        for obstacle in ["10.0.0.2: sudo is missing", "cannot reach 10.0.0.3", "no package postgresql-9"]:
+        for obstacle in ["10.0.0.2: sudo is missing", "10.0.0.3: no other host can connect", "no package postgresql-9"]:
             assert obstacle in refused
         shell("mv /root/admin /etc/sudoers.d", "h2")
         firewall("h3", "flush ruleset")
@@ -114,7 +126,8 @@ def test_setup_installs_continues_and_adds_and_removes_a_host(tmp_path):
             assert TOKEN not in shell("journalctl", name)
         assert_a_repetition_changes_nothing(operator, *THREE, *options)
 
-        assert ctl(operator, "setup", THREE[0], FOURTH, *options)["nodes"] == NAMES
+        assert ctl(operator, "setup", THREE[0], FOURTH, *options[:2], "--name", "prod")["nodes"] == NAMES
+        shell("test -x /usr/sbin/haproxy -a -x /usr/lib/postgresql/*/bin/postgres; ! pgrep 'haproxy|postgres'", "h4")
         assert ctl(operator, "setup", *THREE, "--remove", FOURTH)["nodes"] == NAMES[:3]
         assert_a_repetition_changes_nothing(operator, *THREE, "--remove", FOURTH)
 
@@ -139,7 +152,10 @@ def test_setup_connects_the_hosts_with_wireguard(tmp_path):
             shell("command -v wireguard-go || ln -s wireguard /usr/bin/wireguard-go", name)
         routes = shell("ip route; ip rule")
         block("h3", "meta l4proto udp")
-        assert "allow UDP port 51820" in operator.run("setup", *THREE, *options, status=107).stderr
+        refused = operator.run("setup", *THREE, *options, status=107).stderr
+        assert re.findall(r"(\S+): no other host can connect .* UDP port 51820", refused) == ["10.0.0.3"]
+        assert "cannot reach" not in refused
+        shell("test ! -e /usr/bin/muster")
         firewall("h3", "flush ruleset")
         assert ctl(operator, "setup", *THREE, *options)["profile"] == "cloud"
         assert nodes(operator) == {f"h{number}": f"10.74.20.{number}:7420" for number in (1, 2, 3)}

@@ -3,7 +3,8 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use muster_commands::ssh::Destination;
-use muster_view::state::{NodeState, RestoreHostState, RestoreState};
+use muster_view::health::Severity;
+use muster_view::state::{AgentState, NodeRole, NodeState, RestoreHostState, RestoreState};
 use serde_json::Value;
 
 /// Lines of the form `KEY=VALUE`. A key may be repeated. Other lines, such as those of a login script, are ignored.
@@ -75,13 +76,30 @@ impl Facts {
             name: text(&node["name"]),
             agent: text(&node["addresses"][0]),
             is_alive: node["state"].as_str().map(NodeState::from) == Some(NodeState::Alive),
+            has_agent: node["agent"].as_str().map(AgentState::from) == Some(AgentState::Up),
+            is_voter: matches!(
+                node["role"].as_str().map(NodeRole::from),
+                Some(NodeRole::Voter | NodeRole::Witness)
+            ),
+            version: text(&node["version"]),
         };
+        let problem = |finding: &Value| Problem {
+            kind: text(&finding["kind"]),
+            node: text(&finding["node"]),
+            service: text(&finding["service"]),
+            message: text(&finding["message"]),
+            is_critical: finding["severity"] == Severity::Critical.as_str(),
+        };
+        let faults =
+            items(&cluster["health"]).filter(|finding| finding["severity"] != Severity::Advice.as_str());
         Some(Cluster {
             name: text(&cluster["name"]),
             profile: text(&cluster["timing"]["profile"]),
             voters: cluster["quorum"]["voters"].as_u64()?,
             wanted_voters: cluster["voting"]["target"].as_u64().unwrap_or(0),
             nodes: status["nodes"].as_array()?.iter().map(node).collect(),
+            leader: text(&cluster["leader"]),
+            problems: faults.map(problem).collect(),
             recovery: self.recovery(),
         })
     }
@@ -153,7 +171,20 @@ pub struct Cluster {
     pub voters: u64,
     pub wanted_voters: u64,
     pub nodes: Vec<Node>,
+    pub leader: String,
+    /// The problems other than advice.
+    pub problems: Vec<Problem>,
     pub recovery: Recovery,
+}
+
+/// An entry of the cluster's health. `node` and `service` are empty if it concerns none.
+#[derive(Clone, Debug)]
+pub struct Problem {
+    pub kind: String,
+    pub node: String,
+    pub service: String,
+    pub message: String,
+    pub is_critical: bool,
 }
 
 /// The parts of `musterctl recover status` that `setup` needs. Only a survey reports them.
@@ -178,9 +209,18 @@ pub struct Node {
     /// The first advertised HOST:PORT.
     pub agent: String,
     pub is_alive: bool,
+    /// Whether its agent responds. The guard alone keeps a node alive.
+    pub has_agent: bool,
+    pub is_voter: bool,
+    /// The agent's version and commit.
+    pub version: String,
 }
 
 impl Node {
+    pub fn is_up(&self) -> bool {
+        self.is_alive && self.has_agent
+    }
+
     /// Its address, unless it advertises a host name or IPv6.
     pub fn address(&self) -> Option<Ipv4Addr> {
         match self.agent.parse::<SocketAddr>().ok()? {

@@ -27,6 +27,20 @@ query() {
 
 cluster_status() { query status 10s status || true; }
 
+# runs_installed UNIT
+# Prints the unit's process ID if it is active and runs the installed program.
+runs_installed() {
+    systemctl --quiet is-active "$1" && pid=$(systemctl show --value -p MainPID "$1") &&
+        [ "$(stat -Lc %d:%i "/proc/$pid/exe")" = "$(stat -Lc %d:%i /usr/bin/muster)" ] && echo "current=$1 $pid"
+} 2>/dev/null
+
+muster_processes() {
+    muster --version | cut -d' ' -f2 | each muster_version
+    for unit in muster.service muster-guard.service; do runs_installed $unit || true; done
+}
+
+upgrade_status() { muster_processes; cluster_status; }
+
 # survey [PACKAGE]...
 survey() {
     exec 2>/dev/null
@@ -55,7 +69,9 @@ survey() {
     done
     if [ -e /etc/docker/daemon.json ]; then
         if grep -q container-runtime /etc/docker/daemon.json; then echo docker=muster; else echo docker=other; fi
+        ! grep -Eq '"live-restore" *: *true' /etc/docker/daemon.json || echo docker=live-restore
     fi
+    ufw status verbose | each ufw
     grep -v '^PrivateKey' $wireguard.conf | each tunnel
     [ ! -r $wireguard.key ] || wg pubkey <$wireguard.key | each key
     if [ -r /var/lib/muster/identity.json ]; then
@@ -66,6 +82,36 @@ survey() {
     # shellcheck disable=SC2016
     dpkg-query -W -f '${db:Status-Status}=${Package} ${Version}\n' muster "$@"
     return 0
+}
+
+# compare_package, with the beginning of a package on stdin
+# Documentation is not compared, because some systems do not install it.
+compare_package() (
+    set -e
+    head=$(mktemp)
+    trap 'rm -f "$head"' EXIT
+    cat >"$head"
+    name=$(dpkg-deb --field "$head" Package)
+    offered=$(dpkg-deb --field "$head" Version)
+    echo "package_name=$name"
+    echo "package_version=$offered"
+    dpkg-deb --field "$head" Muster-Feature-Level | each package_level
+    command -v muster | each muster_path
+    muster_processes
+    # shellcheck disable=SC2016
+    dpkg-query -W -f 'host_level=${Muster-Feature-Level}\n' muster 2>/dev/null || true
+    installed=$(packaged_version)
+    [ -n "$installed" ] || installed=$(muster --version | sed 's/.* //; s/+.*//; s/-/~/g')
+    echo "host_version=$installed"
+    for order in lt eq gt; do ! dpkg --compare-versions "$offered" $order "$installed" || echo "package_order=$order"; done
+    cd /
+    ! dpkg-deb --info "$head" md5sums | grep -v ' usr/share/' | md5sum --check --status || echo package_files=same
+)
+
+# Prints nothing if Muster was installed without a package.
+packaged_version() {
+    # shellcheck disable=SC2016
+    dpkg-query -W -f '${db:Status-Status} ${Version}\n' muster 2>/dev/null | awk '$1 != "config-files" { print $2 }'
 }
 
 # Prints the versions that apt would install. It updates a copy of the package lists, so that the host does not change.
@@ -85,13 +131,16 @@ candidates() {
 
 # measure ADDRESS...
 # Times TCP connections to the agent's port, in microseconds. A refusal takes one round trip too. Firewalls often drop pings.
+# Reading the error needs a fork, which can take longer than the round trip, so a second connection is timed.
 measure() {
     for peer; do
         # shellcheck disable=SC2016
         timeout 15 bash -c 'for _ in 1 2 3 4 5; do
-            start=${EPOCHREALTIME/./}
             error=$({ exec 3<>"/dev/tcp/$1/7420"; } 2>&1)
-            case $error in "" | *refused*) echo "round_trip=$1 $((${EPOCHREALTIME/./} - start))" ;; *) sleep 1 ;; esac
+            case $error in "" | *refused*) ;; *) sleep 1; continue ;; esac
+            start=${EPOCHREALTIME/./}
+            true 2>/dev/null 3<>"/dev/tcp/$1/7420"
+            echo "round_trip=$1 $((${EPOCHREALTIME/./} - start))"
         done' measure "$peer" &
     done
     wait
@@ -125,15 +174,40 @@ refresh_apt() {
     for _ in 1 2 3; do apt-get update -qq </dev/null && break; sleep 5; done
 }
 
-# install_muster BYTES, with the package on stdin
+# install_muster BYTES [OPTION]..., with the package on stdin
 install_muster() {
     directory=$(mktemp -d /var/tmp/muster-setup.XXXXXX)
     trap 'rm -rf "$directory"' EXIT
     chmod 755 "$directory"
     cat >"$directory/muster.deb"
     [ "$(wc -c <"$directory/muster.deb")" = "$1" ] || { echo "the package arrived incomplete"; exit 1; }
+    shift
     refresh_apt
-    apt_install --reinstall --no-install-recommends "$directory/muster.deb"
+    apt_install --reinstall --no-install-recommends "$@" "$directory/muster.deb"
+}
+
+# upgrade_muster BYTES, with the package on stdin
+# apt can take another build of the same version for a downgrade. The files of install.sh are not the operator's changes.
+upgrade_muster() {
+    [ -n "$(packaged_version)" ] || set -- "$1" -o Dpkg::Options::=--force-confnew
+    install_muster "$@" --allow-downgrades
+}
+
+# unit_failed UNIT MESSAGE
+unit_failed() {
+    journalctl --quiet --no-pager -o cat -n 8 -u "$1" || true
+    echo "$2; see 'journalctl -u $1' there"
+    exit 1
+}
+
+# The package normally does this, but does not fail if it cannot, and may have been interrupted or forbidden by policy-rc.d.
+finish_upgrade() {
+    systemctl daemon-reload
+    runs_installed muster.service >/dev/null || systemctl restart muster.service || unit_failed muster "the agent does not start"
+    ctl -q --timeout 60s wait cluster --for quorum || unit_failed muster "the agent follows no leader"
+    runs_installed muster-guard.service >/dev/null || systemctl reload muster-guard.service ||
+        unit_failed muster-guard "the guard keeps running its previous program"
+    ! systemctl --quiet is-enabled muster-handoff.service || systemctl start muster-handoff.service
 }
 
 # install_program UNIT [PACKAGE]...
@@ -155,8 +229,10 @@ install_engine() {
     shift
     if [ "$unit" = docker.service ] && [ ! -e /etc/docker/daemon.json ]; then
         mkdir -p /etc/docker
-        echo '{ "runtimes": { "muster": { "path": "/usr/bin/muster", "runtimeArgs": ["container-runtime"] } } }' \
-            >/etc/docker/daemon.json
+        # A member of a swarm does not start with live-restore.
+        if [ -e /var/lib/docker/swarm/state.json ]; then live=false; else live=true; fi
+        printf '{\n  "live-restore": %s,\n  "runtimes": { "muster": %s }\n}\n' $live \
+            '{ "path": "/usr/bin/muster", "runtimeArgs": ["container-runtime"] }' >/etc/docker/daemon.json
         ! systemctl --quiet is-active docker || systemctl reload docker
     fi
     [ $# = 0 ] || { refresh_apt; apt_install "$@"; }

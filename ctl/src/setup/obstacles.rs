@@ -13,7 +13,8 @@ const OLDEST: [(&str, &str, &str); 3] =
 /// The packages, and the room that the agent keeps free for its log.
 const MIN_FREE_KIB: u64 = 1 << 20;
 
-fn numbers(version: &str) -> Vec<u32> {
+/// The leading numbers of a version.
+pub fn numbers(version: &str) -> Vec<u32> {
     version.split(|c: char| !c.is_ascii_digit()).map_while(|part| part.parse().ok()).collect()
 }
 

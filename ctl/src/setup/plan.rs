@@ -1,6 +1,8 @@
 //! Derives the steps and the obstacles from the facts. Only missing steps are planned, so a repeated run continues an
 //! interrupted one, and changes nothing after a complete one.
 
+mod action;
+mod installation;
 #[cfg(test)]
 mod tests;
 
@@ -9,14 +11,14 @@ use std::path::PathBuf;
 
 use muster_view::state::RestoreState;
 
+pub use self::action::Action;
 use super::facts::{Cluster, Host, Node};
-use super::network;
-use super::obstacles;
 use super::programs::{self, Program};
 use super::rebuild::Rebuild;
 use super::tunnel::{self, Peer};
+use super::{network, obstacles, upgrade};
 
-const AGENT_UNIT: &str = "muster.service";
+pub const AGENT_UNIT: &str = "muster.service";
 
 /// The cluster that the operator asks for.
 #[derive(Clone, Debug, Default)]
@@ -24,67 +26,23 @@ pub struct Request {
     /// Muster's packages, with their architectures.
     pub packages: Vec<(String, PathBuf)>,
     pub programs: Vec<Program>,
+    /// Whether hosts that have Muster get the package too.
+    pub upgrade: bool,
     pub wireguard: bool,
     pub network: Option<ipnet::Ipv4Net>,
     pub rebuild: Option<Rebuild>,
 }
 
-/// A change to a host.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Action {
-    /// Starts a member whose units were never enabled. The other steps are planned once it responds.
-    Start,
-    InstallMuster(PathBuf),
-    Install(Program),
-    CreateKey,
-    Leave,
-    RemoveTunnel,
-    ConfigureTunnel(Peer),
-    Init(Ipv4Addr),
-    /// Replaces `Init` in a rebuild.
-    Recover(Ipv4Addr),
-    RemoveOldNode(String),
-    Join(Ipv4Addr),
-    /// Follows the joins, so that services are spread over all hosts.
-    FinishRecovery,
-}
-
-impl Action {
-    /// Whether it depends on no other host.
-    pub fn is_preparation(&self) -> bool {
-        matches!(self, Self::Start | Self::InstallMuster(_) | Self::Install(_) | Self::CreateKey)
+impl Request {
+    /// The package for a host's architecture.
+    pub fn package(&self, host: &Host) -> Option<&PathBuf> {
+        let architecture = host.facts.one("architecture")?;
+        self.packages.iter().find(|(built_for, _)| built_for == architecture).map(|(_, path)| path)
     }
 
-    pub fn adds_node(&self) -> bool {
-        matches!(self, Self::Init(_) | Self::Recover(_) | Self::Join(_))
-    }
-
-    /// Whether it must precede the measurement of a tunnel.
-    pub fn changes_network(&self) -> bool {
-        matches!(self, Self::Leave | Self::RemoveTunnel | Self::ConfigureTunnel(_))
-    }
-
-    pub fn forms_cluster(&self) -> bool {
-        self.adds_node() || matches!(self, Self::RemoveOldNode(_))
-    }
-
-    pub fn describe(&self, host: &Host) -> String {
-        host.about(&match self {
-            Self::Start => "start Muster".to_owned(),
-            Self::InstallMuster(package) => format!("install {}", package.display()),
-            Self::Install(program) => format!("install {}", program.describe(&host.facts)),
-            Self::CreateKey => "create a WireGuard key".to_owned(),
-            Self::Leave => "leave the cluster".to_owned(),
-            Self::RemoveTunnel => "remove the tunnel and its key".to_owned(),
-            Self::ConfigureTunnel(peer) => format!("configure the tunnel with the address {}", peer.address),
-            Self::Init(address) => format!("create the cluster as node {} at {address}", host.node_name()),
-            Self::Recover(address) => {
-                format!("restore the cluster as node {} at {address}", host.node_name())
-            }
-            Self::RemoveOldNode(name) => format!("remove the old node {name}"),
-            Self::FinishRecovery => "finish the recovery".to_owned(),
-            Self::Join(address) => format!("join as node {} at {address}", host.node_name()),
-        })
+    /// The programs of the members that a further host gets. A rebuilt cluster gets those of its services instead.
+    pub fn inherited(&self, hosts: &[Host], host: &Host) -> Vec<Program> {
+        if self.rebuild.is_some() { Vec::new() } else { programs::inherited(&self.programs, hosts, host) }
     }
 }
 
@@ -92,6 +50,7 @@ impl Action {
 #[derive(Debug, Default)]
 pub struct Plan {
     pub obstacles: Vec<String>,
+    pub warnings: Vec<String>,
     /// Each action with the index of its host.
     pub steps: Vec<(usize, Action)>,
     /// The cluster, if it exists, and the index of a host that responds for it.
@@ -116,7 +75,20 @@ impl Plan {
         self.steps.iter().any(|(_, action)| *action == Action::Start)
     }
 
-    fn refuse(&mut self, host: &Host, obstacles: &[String]) {
+    pub fn upgrades_nodes(&self) -> bool {
+        self.steps.iter().any(|(_, action)| action.is_upgrade())
+    }
+
+    /// Whether the links are measured in a tunnel, which must be configured first.
+    pub fn measures_tunnel(&self) -> bool {
+        self.adds_nodes() && !self.peers.is_empty()
+    }
+
+    fn warn(&mut self, host: &Host, warnings: impl IntoIterator<Item = String>) {
+        self.warnings.extend(warnings.into_iter().map(|warning| host.about(&warning)));
+    }
+
+    pub fn refuse(&mut self, host: &Host, obstacles: &[String]) {
         for obstacle in obstacles.iter().map(|obstacle| host.about(obstacle)) {
             if !self.obstacles.contains(&obstacle) {
                 self.obstacles.push(obstacle);
@@ -164,13 +136,18 @@ pub fn plan(request: &Request, hosts: &[Host]) -> Plan {
     if plan.starts_nodes() {
         return plan;
     }
+    if request.upgrade {
+        upgrade::plan(&mut plan, request, hosts);
+    }
     if cluster.is_none() && hosts.iter().any(Host::is_member) {
-        plan.obstacles.push(
-            "the cluster does not respond, or has no quorum; run 'musterctl status' on a member".into(),
-        );
+        if !plan.upgrades_nodes() {
+            plan.obstacles.push(
+                "the cluster does not respond, or has no quorum; run 'musterctl status' on a member".into(),
+            );
+        }
         return plan;
     }
-    plan_installation(&mut plan, request, hosts);
+    installation::plan(&mut plan, request, hosts);
     for (index, host) in hosts.iter().enumerate().filter(|(_, host)| host.is_leaving) {
         if host.is_member() || host.facts.has("enabled", AGENT_UNIT) {
             plan.steps.push((index, Action::Leave));
@@ -185,6 +162,10 @@ pub fn plan(request: &Request, hosts: &[Host]) -> Plan {
         choose_addresses(&mut plan, request, hosts, cluster);
     }
     plan_nodes(&mut plan, request, hosts, old_nodes.as_deref());
+    if plan.measures_tunnel() {
+        // A firewall is found before anything else is installed.
+        plan.steps.sort_by_key(|(_, it)| !(it.is_upgrade() || it.prepares_tunnel() || it.changes_network()));
+    }
     plan
 }
 
@@ -218,28 +199,12 @@ fn plan_nodes(plan: &mut Plan, request: &Request, hosts: &[Host], old_nodes: Opt
     plan.steps.extend(old_nodes.map(|_| (member, Action::FinishRecovery)));
 }
 
-fn plan_installation(plan: &mut Plan, request: &Request, hosts: &[Host]) {
-    let programs = needed_programs(request, hosts);
-    plan.obstacles.extend(programs::version_obstacle(&programs, hosts));
-    for (index, host) in staying(hosts).filter(|(_, host)| host.facts.is_debian()) {
-        if !host.facts.has_muster() {
-            let architecture = host.facts.one("architecture").unwrap_or_default();
-            match request.packages.iter().find(|(built_for, _)| built_for == architecture) {
-                Some((_, package)) => plan.steps.push((index, Action::InstallMuster(package.clone()))),
-                None => plan.refuse(
-                    host,
-                    &[format!("it lacks Muster; add --package with the .deb for {architecture}")],
-                ),
-            }
-        }
-        for program in programs.iter().filter(|program| !program.is_ready(&host.facts)) {
-            plan.refuse(host, &program.obstacles(host));
-            plan.steps.push((index, Action::Install(program.clone())));
-        }
-    }
-}
-
 fn plan_tunnel(plan: &mut Plan, request: &Request, hosts: &[Host], cluster: Option<&Cluster>) {
+    // An upgrade may omit a host, such as a dead one. The tunnels then stay as they are.
+    let omits_nodes = cluster.is_some_and(|cluster| cluster.nodes.len() > hosts.len());
+    if request.upgrade && omits_nodes && hosts.iter().all(Host::is_member) {
+        return;
+    }
     let peers = match tunnel::lay_out(hosts, cluster, request.network) {
         Ok(peers) => peers,
         Err(obstacles) => return plan.obstacles.extend(obstacles),

@@ -3,12 +3,21 @@
 use std::collections::BTreeSet;
 
 use super::facts::{Facts, Host};
+use super::obstacles::numbers;
 
 /// Docker's own package, which replaces the distribution's.
-pub const DOCKER_CE: &str = "docker-ce";
+const DOCKER_CE: &str = "docker-ce";
 const DOCKER: &str = "docker.io";
 const POSTGRESQL: &str = "postgresql";
 const WIREGUARD: &str = "wireguard-tools";
+const HAPROXY: &str = "haproxy";
+const PUBLIC_CAS: &str = "ca-certificates";
+/// The requirement of docs/how-to/install.md.
+const OLDEST_HAPROXY: &str = "2.6";
+/// The values of `--with` other than PostgreSQL's.
+const NAMES: [&str; 8] = ["docker", "podman", HAPROXY, "pgbouncer", "mariadb", "redis", "drbd", "backup"];
+/// Matches the package of each major version, as a pattern of `dpkg-query`.
+const POSTGRESQL_SERVERS: &str = "postgresql-[0-9][0-9]";
 
 /// The treatment of the unit that a program brings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +49,7 @@ impl Program {
             "docker" => Self::new(&[DOCKER], Unit::Enabled("docker.service")),
             "podman" => Self::new(&["podman"], Unit::Enabled("podman.socket")),
             // The agent needs the public CAs to order certificates.
-            "haproxy" => Self::new(&["haproxy", "ca-certificates"], Unit::Masked("haproxy.service")),
+            HAPROXY => Self::new(&[HAPROXY, PUBLIC_CAS], Unit::Masked("haproxy.service")),
             "pgbouncer" => Self::new(&["pgbouncer"], Unit::Masked("pgbouncer.service")),
             "mariadb" => Self::new(&["mariadb-server"], Unit::Masked("mariadb.service")),
             "redis" => Self::new(&["redis-server"], Unit::Masked("redis-server.service")),
@@ -62,7 +71,7 @@ impl Program {
 
     /// Both programs need the public CAs to verify a store.
     pub fn backup() -> Self {
-        Self::new(&["pgbackrest", "restic", "ca-certificates"], Unit::Absent)
+        Self::new(&["pgbackrest", "restic", PUBLIC_CAS], Unit::Absent)
     }
 
     pub fn is(&self, package: &str) -> bool {
@@ -84,6 +93,39 @@ impl Program {
             Unit::Absent => true,
         };
         is_unit_ready && self.missing(facts).is_empty() && (!self.is(DOCKER) || facts.has("docker", "muster"))
+    }
+
+    pub fn is_docker(&self) -> bool {
+        self.is(DOCKER)
+    }
+
+    /// Whether a member has it. An engine counts only if Muster can use it.
+    fn is_on(&self, facts: &Facts) -> bool {
+        match self.unit {
+            Unit::Enabled(_) => self.is_ready(facts),
+            Unit::Masked(_) | Unit::Absent => self.missing(facts).iter().all(|it| it == PUBLIC_CAS),
+        }
+    }
+
+    /// The cause and the remedy, if the version that the host has or would get is too old.
+    pub fn outdated(&self, facts: &Facts) -> Option<String> {
+        let version = facts.version("installed", HAPROXY).or_else(|| facts.version("available", HAPROXY))?;
+        let without_epoch = version.split_once(':').map_or(version, |(_, rest)| rest);
+        (self.is(HAPROXY) && numbers(without_epoch) < numbers(OLDEST_HAPROXY)).then(|| {
+            format!(
+                "its package haproxy has version {version}, and routes need {OLDEST_HAPROXY}; upgrade the system, or install a \
+                 newer HAProxy from another apt source"
+            )
+        })
+    }
+
+    /// The warning for a Docker whose `daemon.json` exists, and is thus not changed.
+    pub fn restart_warning(&self, facts: &Facts) -> Option<String> {
+        (self.is(DOCKER) && facts.has("docker", "muster") && !facts.has("docker", "live-restore")).then(|| {
+            "a restart of Docker stops its containers; add '\"live-restore\": true' to /etc/docker/daemon.json, and run \
+             'systemctl reload docker'"
+                .to_owned()
+        })
     }
 
     /// The package with the version that the host has or would get, for messages.
@@ -114,7 +156,7 @@ impl Program {
                 ));
             }
         }
-        if self.is("haproxy")
+        if self.is(HAPROXY)
             && !host.is_member()
             && (facts.has("port", "tcp 80") || facts.has("port", "tcp 443"))
         {
@@ -136,6 +178,36 @@ impl Program {
         }
         found
     }
+}
+
+fn known() -> impl Iterator<Item = Program> {
+    NAMES.into_iter().filter_map(|name| Program::parse(name).ok())
+}
+
+/// The packages whose versions a survey reports.
+pub fn surveyed(requested: &[Program]) -> BTreeSet<String> {
+    let programs = known().chain([Program::wireguard()]).chain(requested.iter().cloned());
+    programs.flat_map(|it| it.packages).chain([DOCKER_CE, POSTGRESQL_SERVERS].map(str::to_owned)).collect()
+}
+
+/// The programs that a member has and a further host lacks, other than the requested ones.
+pub fn inherited(requested: &[Program], hosts: &[Host], host: &Host) -> Vec<Program> {
+    if host.is_member() || host.is_leaving {
+        return Vec::new();
+    }
+    let members = || hosts.iter().filter(|it| it.is_member() && !it.is_leaving).map(|it| &it.facts);
+    // The major version must be the members', whichever the host's release prefers.
+    let default = postgresql_major(&host.facts).filter(|_| requested.iter().any(|it| it.is(POSTGRESQL)));
+    let installed = members().flat_map(|facts| facts.pairs("installed")).map(|(name, _)| name);
+    let servers: BTreeSet<&str> = installed
+        .filter(|name| name.strip_prefix("postgresql-").is_some_and(|it| Some(it) != default))
+        .collect();
+    known()
+        .chain(servers.into_iter().filter_map(|name| Program::parse(name).ok()))
+        .filter(|it| {
+            !requested.contains(it) && !it.is_on(&host.facts) && members().any(|facts| it.is_on(facts))
+        })
+        .collect()
 }
 
 fn postgresql_major(facts: &Facts) -> Option<&str> {

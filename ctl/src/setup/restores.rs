@@ -71,20 +71,21 @@ async fn await_restores(
     loop {
         let next = async {
             loop {
-                let progress = look(remote, member).await;
+                let progress = look(remote, member).await?;
                 if progress.running.is_empty() || progress.running != shown {
-                    return progress;
+                    return Ok::<_, Failure>(progress);
                 }
                 tokio::time::sleep(LOOK_EVERY).await;
             }
         };
-        let Ok(Progress { running, ended }) = tokio::time::timeout(STALL_TIMEOUT, next).await else {
+        let Ok(progress) = tokio::time::timeout(STALL_TIMEOUT, next).await else {
             shown.push(format!(
                 "no progress for {} minutes; see 'musterctl status'",
                 STALL_TIMEOUT.as_secs() / 60
             ));
             return Err(failed(shown));
         };
+        let Progress { running, ended } = progress?;
         if running.is_empty() {
             return Ok(ended);
         }
@@ -95,12 +96,16 @@ async fn await_restores(
 }
 
 /// A lost connection or an election does not end the wait.
-async fn look(remote: Remote, member: &Host) -> Progress {
-    let progress = remote.call(member, &["restore_status"]).await.ok().and_then(|facts| progress(&facts));
-    progress.unwrap_or_else(|| Progress {
+async fn look(remote: Remote, member: &Host) -> Result<Progress, Failure> {
+    let progress = match remote.try_call(member, &["restore_status"], &[]).await {
+        Ok(facts) => progress(&facts),
+        Err(error) if error.is_transient => None,
+        Err(error) => return Err(failed(vec![member.about(&error.message)])),
+    };
+    Ok(progress.unwrap_or_else(|| Progress {
         running: vec![member.about("it does not report the restores; trying again")],
         ended: Vec::new(),
-    })
+    }))
 }
 
 fn progress(facts: &Facts) -> Option<Progress> {

@@ -12,7 +12,7 @@ use super::plan::{self, Action, Plan, Request};
 use super::programs::Program;
 use super::remote::Remote;
 use super::steps::Executor;
-use super::{confirmation, context, failed, is_valid_name, profile, refused, restores, survey};
+use super::{confirmation, context, failed, is_valid_name, profile, refused, restores, survey, upgrade};
 
 const DEFAULT_NAME: &str = "muster";
 
@@ -48,10 +48,21 @@ pub struct Setup<'a> {
 
 impl Setup<'_> {
     pub async fn run(mut self) -> Result<Exit, Failure> {
-        let (mut checked, mut steps) = (self.check().await?, Vec::new());
+        let (mut checked, mut steps, mut warnings) = (self.check().await?, Vec::new(), Vec::new());
         if checked.plan.starts_nodes() && !self.args.dry_run {
             steps.extend(self.prepare(&mut checked).await?);
             checked = self.check().await?;
+        }
+        if checked.plan.upgrades_nodes() && !self.args.dry_run {
+            // Without a quorum, only the stopped agents are upgraded at first.
+            if checked.plan.cluster.is_none() {
+                steps.extend(self.upgrade(&checked, &mut warnings).await?);
+                checked = self.check().await?;
+            }
+            steps.extend(self.upgrade(&checked, &mut warnings).await?);
+            checked = self.check().await?;
+            upgrade::require_finished(&checked.plan, &checked.hosts)?;
+            self.out.note("the hosts are upgraded");
         }
         if self.request.rebuild.is_some() && checked.plan.adds_nodes() {
             if !self.args.dry_run {
@@ -60,6 +71,7 @@ impl Setup<'_> {
             checked = self.check_with_saved(checked).await?;
         }
         steps.extend(checked.steps());
+        self.warn(&mut warnings, &checked.plan.warnings);
         let mut report = SetupReport {
             dry_run: self.args.dry_run,
             steps,
@@ -68,6 +80,7 @@ impl Setup<'_> {
             nodes: Vec::new(),
             context: checked.name.clone(),
             restores: Vec::new(),
+            warnings,
         };
         if !self.args.dry_run {
             self.confirm(&checked).await?;
@@ -86,9 +99,40 @@ impl Setup<'_> {
         self.out.show_outcome(&report).map(|()| Exit::Done)
     }
 
+    /// Prints the warnings that are not among those `shown`, and adds them.
+    fn warn(&self, shown: &mut Vec<String>, warnings: &[String]) {
+        for warning in warnings {
+            if !shown.contains(warning) {
+                self.out.warn(warning);
+                shown.push(warning.clone());
+            }
+        }
+    }
+
+    /// Upgrades the members in turn, and returns those steps.
+    async fn upgrade(
+        &self,
+        Checked { hosts, plan, .. }: &Checked,
+        warnings: &mut Vec<String>,
+    ) -> Result<Vec<String>, Failure> {
+        self.warn(warnings, &plan.warnings);
+        if let Some(risk) = upgrade::quorum_risk(plan, hosts).filter(|_| !self.yes) {
+            confirmation::confirm(self.out, risk).await?;
+        }
+        let (executor, mut done) = (self.executor(plan, "", ""), Vec::new());
+        for (index, action) in plan.steps.iter().filter(|(_, action)| action.is_upgrade()) {
+            executor.step(hosts, *index, action).await.map_err(|error| failed(vec![error]))?;
+            self.out.note(&hosts[*index].about("check the cluster"));
+            let before = plan.cluster.as_ref().map(|(_, cluster)| cluster);
+            self.warn(warnings, &upgrade::verify(self.remote, &hosts[*index], before).await?);
+            done.push(action.describe(&hosts[*index]));
+        }
+        Ok(done)
+    }
+
     /// Carries out the steps that depend on no other host, and returns them.
     async fn prepare(&self, Checked { hosts, plan, .. }: &mut Checked) -> Result<Vec<String>, Failure> {
-        self.executor(plan, "", "").prepare(hosts).await.map_err(failed)?;
+        self.executor(plan, "", "").at_once(hosts, Action::is_preparation).await.map_err(failed)?;
         let done = plan.steps.iter().filter(|(_, action)| action.is_preparation());
         Ok(done.map(|(index, action)| action.describe(&hosts[*index])).collect())
     }
@@ -136,11 +180,17 @@ impl Setup<'_> {
     }
 
     async fn carry_out(&self, checked: &mut Checked) -> Result<Cluster, Failure> {
-        self.prepare(checked).await?;
         let Checked { hosts, plan, name, endpoints, profile, .. } = checked;
-        self.executor(plan, "", "").in_order(hosts, Action::changes_network).await.map_err(failed)?;
-        if plan.adds_nodes() && !plan.peers.is_empty() {
+        let executor = self.executor(plan, "", "");
+        let first = if plan.measures_tunnel() { Action::prepares_tunnel } else { Action::is_preparation };
+        executor.at_once(hosts, first).await.map_err(failed)?;
+        executor.in_order(hosts, Action::changes_network).await.map_err(failed)?;
+        if plan.measures_tunnel() {
             *profile = self.measure(hosts, plan).await.map_err(refused)?;
+            executor
+                .at_once(hosts, |it| it.is_preparation() && !it.prepares_tunnel())
+                .await
+                .map_err(failed)?;
         }
         let executor = self.executor(plan, name, profile.as_deref().unwrap_or_default());
         executor.in_order(hosts, Action::forms_cluster).await.map_err(failed)?;
@@ -177,7 +227,8 @@ impl Setup<'_> {
         let name = self.args.name.clone().or(existing.filter(|name| is_valid_name(name)));
         let name = name.unwrap_or_else(|| DEFAULT_NAME.to_owned());
         let (mut endpoints, mut replaces_context) = (None, false);
-        if !hosts.is_empty() && !plan.starts_nodes() && is_named {
+        let awaits_cluster = plan.starts_nodes() || (plan.upgrades_nodes() && cluster.is_none());
+        if !hosts.is_empty() && !awaits_cluster && is_named {
             let mut context = contexts.iter().find(|it| it.name == name);
             replaces_context =
                 context.take_if(|it| rebuild.is_some() && !context::has_any(it, &hosts)).is_some();

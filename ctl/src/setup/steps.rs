@@ -1,5 +1,6 @@
 //! Carries out the steps of a plan, and waits for their effect.
 
+use std::path::Path;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -10,7 +11,7 @@ use super::facts::{Cluster, Facts, Host};
 use super::plan::{Action, Plan};
 use super::programs::Unit;
 use super::rebuild::Rebuild;
-use super::remote::Remote;
+use super::remote::{CallError, Remote};
 use super::tunnel;
 
 /// How long the nodes may take to become alive and to get their votes.
@@ -29,10 +30,14 @@ pub struct Executor<'a> {
 }
 
 impl Executor<'_> {
-    /// Prepares all hosts at once, and adds their new public keys to their facts.
-    pub async fn prepare(&self, hosts: &mut [Host]) -> Result<(), Vec<String>> {
+    /// Carries out the selected steps on all hosts at once, and adds their new public keys to their facts.
+    pub async fn at_once(
+        &self,
+        hosts: &mut [Host],
+        is_selected: fn(&Action) -> bool,
+    ) -> Result<(), Vec<String>> {
         let all: &[Host] = hosts;
-        let results = join_all((0..all.len()).map(|index| self.prepare_host(all, index))).await;
+        let results = join_all((0..all.len()).map(|index| self.on_host(all, index, is_selected))).await;
         let mut errors = Vec::new();
         for (host, result) in hosts.iter_mut().zip(results) {
             match result {
@@ -43,11 +48,14 @@ impl Executor<'_> {
         if errors.is_empty() { Ok(()) } else { Err(errors) }
     }
 
-    async fn prepare_host(&self, hosts: &[Host], index: usize) -> Result<Facts, String> {
+    async fn on_host(
+        &self,
+        hosts: &[Host],
+        index: usize,
+        is_selected: fn(&Action) -> bool,
+    ) -> Result<Facts, String> {
         let mut facts = Facts::default();
-        for (_, action) in
-            self.plan.steps.iter().filter(|(at, action)| *at == index && action.is_preparation())
-        {
+        for (_, action) in self.plan.steps.iter().filter(|(at, action)| *at == index && is_selected(action)) {
             facts.extend(self.step(hosts, index, action).await?);
         }
         Ok(facts)
@@ -65,7 +73,7 @@ impl Executor<'_> {
         Ok(())
     }
 
-    async fn step(&self, hosts: &[Host], index: usize, action: &Action) -> Result<Facts, String> {
+    pub async fn step(&self, hosts: &[Host], index: usize, action: &Action) -> Result<Facts, String> {
         let step = action.describe(&hosts[index]);
         self.out.note(&step);
         self.act(hosts, &hosts[index], action).await.map_err(|cause| format!("{step}: {cause}"))
@@ -75,15 +83,24 @@ impl Executor<'_> {
         self.remote.call(host, &[["change"].as_slice(), words].concat()).await
     }
 
+    async fn send_package(&self, host: &Host, function: &str, path: &Path) -> Result<Facts, String> {
+        let package = std::fs::read(path).map_err(|error| format!("cannot read the package: {error}"))?;
+        self.remote.call_with(host, &["change", function, &package.len().to_string()], &package).await
+    }
+
     async fn act(&self, hosts: &[Host], host: &Host, action: &Action) -> Result<Facts, String> {
         match action {
             Action::Start => self.change(host, &["start_node"]).await,
-            Action::InstallMuster(path) => {
-                let package =
-                    std::fs::read(path).map_err(|error| format!("cannot read the package: {error}"))?;
-                let size = package.len().to_string();
-                self.remote.call_with(host, &["change", "install_muster", size.as_str()], &package).await
+            Action::Upgrade(package) => {
+                if let Some(path) = package {
+                    self.send_package(host, "upgrade_muster", path).await?;
+                }
+                self.change(host, &["finish_upgrade"]).await
             }
+            Action::InstallMuster(path) if host.facts.has_muster() => {
+                self.send_package(host, "upgrade_muster", path).await
+            }
+            Action::InstallMuster(path) => self.send_package(host, "install_muster", path).await,
             Action::Install(program) => {
                 let mut words = match program.unit {
                     Unit::Masked(unit) => vec!["install_program", unit],
@@ -121,7 +138,7 @@ impl Executor<'_> {
             Action::FinishRecovery => self.change(host, &["finish_recovery"]).await,
             Action::Join(address) => {
                 let member = &hosts[self.plan.member()];
-                let cluster = self.status(hosts).await?;
+                let cluster = self.status(hosts).await.map_err(|error| error.message)?;
                 let agent =
                     &cluster.node(&member.node_name()).ok_or("the member has left the cluster")?.agent;
                 let created = self.remote.call(member, &["create_token"]).await?;
@@ -132,11 +149,14 @@ impl Executor<'_> {
         }
     }
 
-    async fn status(&self, hosts: &[Host]) -> Result<Cluster, String> {
+    async fn status(&self, hosts: &[Host]) -> Result<Cluster, CallError> {
         let member = &hosts[self.plan.member()];
-        let facts =
-            self.remote.call(member, &["cluster_status"]).await.map_err(|cause| member.about(&cause))?;
-        facts.cluster().ok_or_else(|| member.about("the cluster has no quorum; run 'musterctl status' there"))
+        let facts = self.remote.try_call(member, &["cluster_status"], &[]).await;
+        let facts = facts.map_err(|error| CallError { message: member.about(&error.message), ..error })?;
+        facts.cluster().ok_or_else(|| CallError {
+            message: member.about("the cluster has no quorum; run 'musterctl status' there"),
+            is_transient: true,
+        })
     }
 
     /// Waits until the nodes of all hosts are alive and, after a join, until the cluster has its voters.
@@ -148,16 +168,17 @@ impl Executor<'_> {
                     Ok(cluster) => {
                         missing = unsettled(&cluster, hosts, self.plan.adds_nodes());
                         if missing.is_empty() {
-                            return cluster;
+                            return Ok(cluster);
                         }
                     }
-                    Err(cause) => missing = vec![cause],
+                    Err(error) if error.is_transient => missing = vec![error.message],
+                    Err(error) => return Err(vec![error.message]),
                 }
                 tokio::time::sleep(LOOK_EVERY).await;
             }
         };
         let settled = tokio::time::timeout(SETTLE_TIMEOUT, waiting).await;
-        settled.map_err(|_| missing)
+        settled.unwrap_or(Err(missing))
     }
 }
 

@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use muster_commands::context::DEFAULT_PORT;
 use muster_commands::ssh::{Destination, Prompts};
 use muster_core::problem::public_ports::is_public;
 
 use super::facts::{Facts, Host};
 use super::plan::{self, Plan, Request};
-use super::programs::{DOCKER_CE, Program};
+use super::programs::{self, Program};
 use super::remote::Remote;
-use super::{profile, tunnel};
+use super::{firewall, package, profile};
 
 /// Returns the hosts that have responded, and an obstacle for each of the others.
 pub async fn hosts(
@@ -36,8 +35,13 @@ pub async fn hosts(
             Err(cause) => obstacles.push(format!("{destination}: {cause}")),
         }
     }
-    let programs = plan::needed_programs(request, &hosts);
-    let results = join_all(hosts.iter_mut().map(|host| add_candidates(remote, host, &programs))).await;
+    let needed = plan::needed_programs(request, &hosts);
+    let programs: Vec<_> =
+        hosts.iter().map(|host| [needed.clone(), request.inherited(&hosts, host)].concat()).collect();
+    let results = join_all(
+        hosts.iter_mut().zip(&programs).map(|(host, programs)| add_candidates(remote, host, programs)),
+    )
+    .await;
     obstacles.extend(results.into_iter().filter_map(Result::err));
     (hosts, obstacles)
 }
@@ -50,11 +54,22 @@ async fn survey(
     is_leaving: bool,
 ) -> Result<Host, String> {
     let mut host = Host { destination: destination.clone(), facts: login?, resolved: None, is_leaving };
-    let wireguard = Program::wireguard();
-    let packages = request.programs.iter().chain([&wireguard]).flat_map(|program| &program.packages);
-    let words: Vec<&str> = ["survey", DOCKER_CE].into_iter().chain(packages.map(String::as_str)).collect();
+    let packages = programs::surveyed(&request.programs);
+    let words: Vec<&str> = ["survey"].into_iter().chain(packages.iter().map(String::as_str)).collect();
     let facts = remote.call(&host, &words).await?;
     host.facts.extend(facts);
+    let is_comparable =
+        host.facts.is_debian() && (host.is_member() || host.facts.has_muster()) && !is_leaving;
+    if let Some(path) = request.package(&host).filter(|_| is_comparable) {
+        match package::compare(remote, &host, path).await {
+            Ok(facts) => host.facts.extend(facts),
+            Err(cause) if request.upgrade => {
+                return Err(format!("cannot read the package {}: {cause}", path.display()));
+            }
+            // This host does not need the package.
+            Err(_) => {}
+        }
+    }
     if !host.is_member() && host.facts.reached().is_some_and(|it| !is_public(it)) {
         host.resolved = remote.resolve(destination).await;
     }
@@ -73,19 +88,12 @@ async fn add_candidates(remote: Remote, host: &mut Host, programs: &[Program]) -
     Ok(())
 }
 
-/// Returns the slowest round trip between the hosts' cluster addresses, or an obstacle for each host that misses another.
+/// Returns the slowest round trip between the hosts' cluster addresses, or the obstacles if a connection fails.
 pub async fn slowest_link(remote: Remote, hosts: &[Host], plan: &Plan) -> Result<Duration, Vec<String>> {
     let addresses: Vec<String> = plan.addresses.iter().map(|(_, address)| address.to_string()).collect();
     let words: Vec<&str> = ["measure"].into_iter().chain(addresses.iter().map(String::as_str)).collect();
     let results = join_all(plan.addresses.iter().map(|(index, _)| remote.call(&hosts[*index], &words))).await;
-    let mut remedy = format!("allow TCP and UDP port {DEFAULT_PORT} between the hosts");
-    if !plan.peers.is_empty() {
-        remedy = format!(
-            "allow UDP port {} between the hosts, and all traffic on the interface wg-muster",
-            tunnel::PORT
-        );
-    }
-    let (mut slowest, mut obstacles) = (Duration::ZERO, Vec::new());
+    let (mut slowest, mut missed, mut obstacles) = (Duration::ZERO, Vec::new(), Vec::new());
     for (&(index, own), result) in plan.addresses.iter().zip(results) {
         let measured = match result {
             Ok(measured) => measured,
@@ -94,16 +102,13 @@ pub async fn slowest_link(remote: Remote, hosts: &[Host], plan: &Plan) -> Result
                 continue;
             }
         };
-        let mut missed = Vec::new();
         for &(_, peer) in plan.addresses.iter().filter(|(_, peer)| *peer != own) {
             match profile::round_trip(&measured, peer) {
                 Some(round_trip) => slowest = slowest.max(round_trip),
-                None => missed.push(peer.to_string()),
+                None => missed.push((own, peer)),
             }
         }
-        if !missed.is_empty() {
-            obstacles.push(hosts[index].about(&format!("it cannot reach {}; {remedy}", missed.join(", "))));
-        }
     }
+    obstacles.extend(firewall::obstacles(hosts, plan, &missed));
     if obstacles.is_empty() { Ok(slowest) } else { Err(obstacles) }
 }

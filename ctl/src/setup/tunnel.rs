@@ -10,6 +10,7 @@ use super::network;
 
 /// The UDP port of WireGuard.
 pub const PORT: u16 = 51820;
+pub const INTERFACE: &str = "wg-muster";
 const DEFAULT_NETWORK: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 74, 20, 0), 24);
 const UNIT: &str = "wg-quick@wg-muster.service";
 const FILE: &str = "/etc/wireguard/wg-muster.conf";

@@ -11,12 +11,16 @@ use crate::ssh::Destination;
 #[command(
     after_help = "The hosts need Debian or Ubuntu, and a login as root or with sudo that asks for no password. The
 command checks all hosts before it changes any, and writes a context that reaches the cluster over SSH. Repeat it to continue
-after an interruption, or with a further host to add that host. It changes no firewall, and upgrades nothing.
+after an interruption, or with a further host to add that host. It changes no firewall.
+
+With --upgrade, it installs the package on one host at a time while services keep running, checks the cluster after each host,
+and stops at the first failure.
 
 Examples:
   musterctl setup h1 h2 h3 --package muster_1.0.0-1_amd64.deb --dry-run
   musterctl setup h1 h2 h3 --package muster_1.0.0-1_amd64.deb --with docker,haproxy,postgresql
   musterctl setup root@h1 root@h2 root@h3 --package muster_1.0.0-1_amd64.deb --wireguard
+  musterctl setup h1 h2 h3 --package muster_1.1.0-1_amd64.deb --upgrade
   musterctl setup h1 h2 h3 --remove h4
   musterctl setup n1 n2 n3 --package muster_1.0.0-1_amd64.deb --restore site.kit"
 )]
@@ -24,11 +28,14 @@ pub struct SetupArgs {
     /// Hosts of the cluster, as for ssh
     #[arg(required = true, value_name = "[USER@]HOST[:PORT]", value_parser = Destination::parse)]
     pub hosts: Vec<Destination>,
-    /// Muster's .deb, for the hosts that lack Muster; may be repeated, once for each architecture
+    /// Muster's .deb, for the hosts that lack Muster and for --upgrade; may be repeated, once for each architecture
     #[arg(long, value_name = "FILE")]
     pub package: Vec<PathBuf>,
+    /// Upgrade the hosts to --package, one at a time
+    #[arg(long, requires = "package", conflicts_with_all = ["remove", "restore"])]
+    pub upgrade: bool,
     /// Also install these programs: docker, podman, haproxy, postgresql, postgresql-VERSION, pgbouncer, mariadb, redis, drbd,
-    /// backup (pgBackRest and restic)
+    /// backup (pgBackRest and restic). A further host also gets those that the members have
     #[arg(long, value_name = "PROGRAM", value_delimiter = ',')]
     pub with: Vec<String>,
     /// Connect the hosts with WireGuard, over UDP port 51820

@@ -21,6 +21,8 @@ pub struct SetupReport {
     pub context: String,
     /// With `--restore`: the services that have data.
     pub restores: Vec<RestoredService>,
+    /// Warnings about the hosts, such as a version that differs from the package's, and the problems around an upgrade.
+    pub warnings: Vec<String>,
 }
 
 /// The result of `setup --restore` for a service with data.

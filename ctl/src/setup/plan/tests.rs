@@ -5,6 +5,7 @@ use serde_json::json;
 
 use super::*;
 use crate::setup::facts::Facts;
+use crate::setup::firewall;
 use crate::setup::rebuild::Saved;
 
 /// A new Debian host `hN`. The lines of `first` take precedence.
@@ -20,9 +21,13 @@ fn host(n: u8, first: &str) -> Host {
 
 /// A running member of the cluster of `nodes`, whose addresses start with `network`.
 fn member(n: u8, network: &str, nodes: &[u8]) -> Host {
-    let node = |n: &u8| json!({ "name": format!("h{n}"), "addresses": [format!("{network}.{n}:7420")], "state": "alive" });
+    let node = |n: &u8| {
+        let addresses = [format!("{network}.{n}:7420")];
+        json!({ "name": format!("h{n}"), "addresses": addresses, "state": "alive", "agent": "up", "role": "voter" })
+    };
     let nodes: Vec<_> = nodes.iter().map(node).collect();
-    let status = json!({ "cluster": { "name": "prod", "quorum": { "voters": 1 } }, "nodes": nodes });
+    let status =
+        json!({ "cluster": { "name": "prod", "leader": "h1", "quorum": { "voters": 1 } }, "nodes": nodes });
     let identity = json!({ "cluster_id": "1", "node_name": format!("h{n}") });
     host(n, &format!("identity={identity}\nstatus={status}\nprogram=muster\nenabled=muster.service"))
 }
@@ -48,6 +53,7 @@ fn request(programs: &[&str], wireguard: bool) -> Request {
     Request {
         packages: vec![("amd64".into(), "m.deb".into())],
         programs,
+        upgrade: false,
         wireguard,
         network: None,
         rebuild: None,
@@ -148,6 +154,10 @@ fn a_tunnel_changes_only_with_its_hosts() {
     assert_eq!(added[2..6], [1, 2, 3, 4].map(configure));
     assert_eq!(added[6..], ["h4: join as node h4 at 10.74.20.4"]);
 
+    let bare = steps(&request, &[hosts.clone(), vec![host(4, "")]].concat());
+    assert_eq!(bare[..6], added[..6]);
+    assert_eq!(bare[6], "h4: install m.deb");
+
     hosts[2].is_leaving = true;
     let removed = steps(&request, &hosts);
     assert_eq!(removed[..2], ["h3: leave the cluster", "h3: remove the tunnel and its key"]);
@@ -212,4 +222,150 @@ fn a_rebuild_continues_and_removes_only_nodes_that_its_recovery_has_confirmed_of
     assert_obstacles(&rebuild(false), &[member(1, "10.0.0", &[1])], &["the hosts belong to cluster"]);
     assert_obstacles(&rebuild(false), &[recovered("copy", "")], &["the hosts belong to cluster"]);
     assert_obstacles(&rebuild(true), &[recovered("held", "")], &["the hosts belong to cluster"]);
+}
+
+fn with(mut host: Host, first: &str) -> Host {
+    let mut facts = Facts::parse(first);
+    facts.extend(host.facts);
+    host.facts = facts;
+    host
+}
+
+#[test]
+fn a_further_host_gets_the_programs_of_the_members() {
+    let has = "installed=haproxy 2.6.12-1\ninstalled=postgresql-15 15.9\ninstalled=drbd-utils 9\ninstalled=podman 4";
+    let offers = "available=haproxy 2.6.12-1\navailable=ca-certificates 1\navailable=postgresql-15 15.9\navailable=drbd-utils 9";
+    let hosts = [
+        with(member(1, "10.0.0", &[1, 2]), has),
+        member(2, "10.0.0", &[1, 2]),
+        with(host(3, offers), "program=muster"),
+    ];
+    let join = "h3: join as node h3 at 10.0.0.3";
+    assert_eq!(
+        steps(&request(&[], false), &hosts),
+        ["h3: install haproxy", "h3: install postgresql-15", join]
+    );
+    let warnings = plan(&request(&[], false), &hosts).warnings;
+    assert!(
+        matches!(&warnings[..], [only] if only.starts_with("h3: it does not get drbd-utils")),
+        "{warnings:?}"
+    );
+    assert!(!steps(&request(&["postgresql"], false), &hosts).concat().contains("postgresql-15"));
+}
+
+#[test]
+fn an_old_haproxy_is_refused_unless_it_is_in_use() {
+    let request = request(&["haproxy"], false);
+    let offered =
+        |version: &str| host(1, &format!("available=haproxy {version}\navailable=ca-certificates 1"));
+    assert_obstacles(
+        &request,
+        &[offered("2.4.24-0ubuntu0.22.04.1")],
+        &["h1: its package haproxy has version 2.4.24"],
+    );
+    for version in ["2.6.12-1+deb12u1", "2.10.0-1", "1:3.0.11-1"] {
+        assert_obstacles(&request, &[offered(version)], &[]);
+    }
+    let in_use = "installed=haproxy 2.4.24-1\ninstalled=ca-certificates 1\nmasked=haproxy.service";
+    let plan = plan(&request, &[with(member(1, "10.0.0", &[1]), in_use)]);
+    assert_eq!((plan.obstacles.len(), plan.warnings.len()), (0, 1));
+}
+
+#[test]
+fn the_host_with_the_firewall_is_named() {
+    let hosts = [1, 2, 3].map(|n| host(n, ""));
+    let plan = plan(&request(&[], false), &hosts);
+    let found = |missed: &[(u8, u8)]| {
+        let address = |n| Ipv4Addr::new(10, 0, 0, n);
+        let missed: Vec<_> = missed.iter().map(|(from, to)| (address(*from), address(*to))).collect();
+        firewall::obstacles(&hosts, &plan, &missed).iter().map(|it| it[..12].to_owned()).collect::<Vec<_>>()
+    };
+    assert!(found(&[]).is_empty());
+    assert_eq!(found(&[(1, 3), (2, 3)]), ["h3: no other"]);
+    assert_eq!(found(&[(1, 3), (2, 3), (3, 1), (3, 2)]), ["h3: no other"]);
+    assert_eq!(found(&[(1, 3)]), ["h1: it canno"]);
+
+    let warning = |status: &str| firewall::ufw_warning(&Facts::parse(status), true, true);
+    let partly = warning("ufw=Status: active\nufw=Anywhere on wg-muster  ALLOW IN  Anywhere").unwrap();
+    assert!(partly.ends_with("run 'ufw allow in on docker0' there"), "{partly}");
+    assert_eq!([warning("ufw=Status: inactive"), warning("")], [None, None]);
+}
+
+const UPGRADED: &str = "host_version=0.5.0-1\npackage_order=eq\npackage_files=same";
+
+/// Running members that have 0.4.0, and are offered 0.5.0.
+fn outdated(hosts: Vec<Host>) -> Vec<Host> {
+    let facts = "package_name=muster\npackage_version=0.5.0-1\nhost_version=0.4.0-1\npackage_order=gt";
+    let running = "current=muster.service 7\ncurrent=muster-guard.service 8\nactive=muster.service";
+    hosts.into_iter().map(|host| with(host, &format!("{facts}\n{running}"))).collect()
+}
+
+#[test]
+fn an_upgrade_begins_with_an_unfinished_host_and_ends_with_the_leader() {
+    let (plain, mut hosts) = (request(&[], false), outdated(tunnelled(&[1, 2, 3])));
+    let request = Request { upgrade: true, ..plain.clone() };
+    let step = |n: u8| format!("h{n}: upgrade Muster from 0.4.0-1 to 0.5.0-1");
+    assert!(steps(&plain, &hosts).is_empty());
+    assert!(plan(&plain, &hosts).warnings.iter().all(|it| it.ends_with("add --upgrade to install it")));
+    assert_eq!(steps(&request, &hosts), [2, 3, 1].map(step));
+    assert_eq!(steps(&request, &hosts[..2]), [2, 1].map(step));
+
+    hosts[1] = with(hosts[1].clone(), UPGRADED);
+    assert_eq!(steps(&request, &hosts), [3, 1].map(step));
+    hosts[0] = with(hosts[0].clone(), &format!("{UPGRADED}\nhalf-configured=muster 0.5.0-1"));
+    assert_eq!(
+        steps(&request, &hosts),
+        ["h1: complete the installation of Muster 0.5.0-1".to_owned(), step(3)]
+    );
+}
+
+#[test]
+fn a_downgrade_and_a_skipped_version_are_refused() {
+    let request = Request { upgrade: true, ..request(&[], false) };
+    let having = |facts: &str| [with(outdated(vec![member(1, "10.0.0", &[1])]).remove(0), facts)];
+    for (facts, start) in [
+        (
+            "host_version=0.6.0-1\npackage_order=lt",
+            "h1: it has Muster 0.6.0-1, and the package has the older 0.5.0-1",
+        ),
+        (
+            "host_version=0.5.0-1\npackage_order=eq\nhost_level=18",
+            "h1: it has Muster 0.5.0-1, and the package has an older build",
+        ),
+        ("host_version=0.3.0-1", "h1: it has Muster 0.3.0-1, and the package has 0.5.0-1; only consecutive"),
+        ("muster_path=/usr/local/bin/muster", "h1: it has /usr/local/bin/muster"),
+        ("architecture=arm64", "h1: no package has its architecture"),
+    ] {
+        assert_obstacles(&request, &having(facts), &[start]);
+    }
+    let rebuilt = having("host_version=0.5.0-1\npackage_order=eq\nhost_level=18\npackage_level=18");
+    assert_eq!(steps(&request, &rebuilt), ["h1: upgrade Muster 0.5.0-1 to another build of that version"]);
+}
+
+#[test]
+fn an_upgrade_without_a_spare_voter_needs_a_confirmation() {
+    let request = Request { upgrade: true, ..request(&[], false) };
+    let is_risky = |nodes: &[u8], named: usize| {
+        let hosts = outdated(nodes[..named].iter().map(|n| member(*n, "10.0.0", nodes)).collect());
+        let mut plan = plan(&request, &hosts);
+        plan.cluster.as_mut().unwrap().1.nodes.last_mut().unwrap().has_agent = false;
+        upgrade::quorum_risk(&plan, &hosts).is_some()
+    };
+    assert_eq!(
+        [is_risky(&[1, 2, 3], 2), is_risky(&[1, 2, 3], 3), is_risky(&[1, 2, 3, 4, 5], 4)],
+        [true, false, false]
+    );
+}
+
+#[test]
+fn without_a_quorum_only_a_stopped_agent_is_upgraded() {
+    let request = Request { upgrade: true, ..request(&[], false) };
+    let silent = |n: u8| with(member(n, "10.0.0", &[1, 2]), "status=none");
+    let mut hosts = outdated(vec![silent(1), silent(2)]);
+    assert_obstacles(&request, &hosts, &["the cluster does not respond"]);
+    hosts[1] = with(
+        silent(2),
+        "package_name=muster\npackage_version=0.5.0-2\nhost_version=0.5.0-1\npackage_order=gt",
+    );
+    assert_eq!(steps(&request, &hosts), ["h2: upgrade Muster from 0.5.0-1 to 0.5.0-2"]);
 }

@@ -98,6 +98,7 @@ if [ -z "$dest" ] && command -v drbdmeta >/dev/null; then
 fi
 cat <<'NEXT'
 installed. Next:
+  over SSH:      musterctl setup HOST...                          (forms a cluster from Debian or Ubuntu hosts)
   a new host:    muster init --now --listen ADDRESS               (the first host; ADDRESS is its IP address)
                  muster join --now --listen ADDRESS FIRST:7420    (the other hosts)
   an upgrade:    systemctl restart muster          (no service is touched)

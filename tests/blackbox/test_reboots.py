@@ -144,4 +144,4 @@ def test_unattended_upgrades_reboots_the_hosts_in_turn(tmp_path):
         assert events.count("is being drained for its reboot") == 3 and "although" not in events, events
         assert "waits for its turn to reboot" in events
         # Each change of the primary was a switchover.
-        assert '"cause": "host-lost"' not in operator.run("-o", "json", "recoveries").stdout
+        assert "host-lost" not in operator.run("-o", "json", "recoveries").stdout

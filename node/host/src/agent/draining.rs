@@ -27,6 +27,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(200);
 /// The longest pause between two counts. On an overloaded host, a read is slow because it waits for a CPU, and a longer pause
 /// would only delay the stop.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The shortest pause between two counts for virtual IPs, which are idle only between two requests.
+const ADDRESS_PAUSE: Duration = Duration::from_millis(10);
 /// The pause after a count that failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// After reading a table, the pause is this multiple of the time that it took: a large table must not occupy a core.
@@ -42,6 +44,8 @@ pub(super) struct Subject {
     /// The host ports that drain.
     pub ports: BTreeSet<u16>,
     pub loopback_address: Option<IpAddr>,
+    /// The virtual IPs whose connections are awaited instead.
+    pub addresses: Vec<IpAddr>,
 }
 
 /// An observation of a drain.
@@ -51,6 +55,8 @@ pub(super) enum Progress {
     Routed,
     /// The number of connections has changed, or cannot be determined.
     Counted(Result<Counts, String>),
+    /// The virtual IPs have no connection, or their connections cannot be counted.
+    AddressesIdle,
 }
 
 type Observation = (SlotId, Generation, Progress);
@@ -127,6 +133,12 @@ impl Shared {
     }
 
     async fn observe(self: Arc<Self>, slot: SlotId, subject: Subject) {
+        if !subject.addresses.is_empty() {
+            until_idle(&subject.addresses).await;
+            let _has_stopped =
+                self.observations.send((slot, subject.generation, Progress::AddressesIdle)).await;
+            return;
+        }
         if let Some(revision) = self.revision_to_await(&slot, &subject) {
             self.routers.await_revision(revision).await;
         }
@@ -146,6 +158,18 @@ impl Shared {
                 }
             };
         }
+    }
+}
+
+/// Returns at a moment when the host has no connection at these addresses, or when it cannot tell.
+async fn until_idle(addresses: &[IpAddr]) {
+    loop {
+        let started = clock::monotonic();
+        let Ok(Ok(table)) = blocking::run(|| Table::read(Namespace::Host)).await else { return };
+        if !table.has_any_at(addresses) {
+            return;
+        }
+        sleep((started.elapsed() * PAUSE_FACTOR).max(ADDRESS_PAUSE)).await;
     }
 }
 

@@ -60,6 +60,11 @@ impl Table {
         by_address.filter(|(address, _)| filter(**address)).map(|(_, count)| count).sum()
     }
 
+    /// Whether a connection has one of these local addresses.
+    pub fn has_any_at(&self, addresses: &[IpAddr]) -> bool {
+        self.0.values().any(|by_address| addresses.iter().any(|address| by_address.contains_key(address)))
+    }
+
     /// A line that cannot be parsed is an error, because skipping it could end a drain early.
     fn add(&mut self, file: impl BufRead) -> io::Result<()> {
         for line in file.lines().skip(1) {

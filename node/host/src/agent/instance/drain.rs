@@ -7,9 +7,13 @@
 //!
 //! A primary with a task of its own, such as the gate of connection poolers, takes the first step even if no port drains.
 //!
+//! A service that consists of virtual IPs serves through the ingress or the load balancer. It waits for a moment without connections
+//! to its addresses, because a client whose address moves gets no response and no reset.
+//!
 //! Nothing is stored. A restarted agent begins again, and deducts the time since the revocation from `drain`.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use muster_base::routing::ROUTING_TIME;
@@ -28,6 +32,9 @@ use crate::connections::Counts;
 /// The time for clients to drop an endpoint: the TTL of DNS answers (1 s), HAProxy's interval between queries (1 s) and a
 /// margin. Rendering a file and reloading its task fit into it too.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
+/// The longest wait for such a moment. It covers a request that is held during a switchover, which the same drain may cause. New
+/// connections are served meanwhile.
+const ADDRESS_WAIT: Duration = Duration::from_secs(2);
 /// The status message of a draining instance. It is constant, because each change is a log entry.
 const DRAINING: &str = "draining connections";
 
@@ -54,6 +61,8 @@ pub(super) struct Wait {
     elapsed: Duration,
     /// The latest count, or the reason why there is none.
     counts: Result<Counts, String>,
+    /// Until when the connections to the virtual IPs are awaited; `None` once there were none.
+    addresses_until: Option<Instant>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -82,13 +91,14 @@ impl Drain {
 impl Wait {
     fn new(now: Instant, elapsed: Duration) -> Self {
         let counts = Err("the first count has not finished".to_owned());
-        Self { routed_at: now + ROUTING_TIME, elapsed, counts }
+        Self { routed_at: now + ROUTING_TIME, elapsed, counts, addresses_until: Some(now + ADDRESS_WAIT) }
     }
 
     fn take(&mut self, progress: Progress, now: Instant) {
         match progress {
             Progress::Routed => self.routed_at = self.routed_at.min(now),
             Progress::Counted(counts) => self.counts = counts,
+            Progress::AddressesIdle => self.addresses_until = None,
         }
     }
 
@@ -137,6 +147,13 @@ fn awaits_routing(placed: &Placed) -> bool {
     placed.primary.is_some() && placed.spec.is_balanced() && placed.spec.tasks.iter().any(is_program)
 }
 
+/// The virtual IPs of a service that has no other task and no port.
+fn front_addresses(placed: &Placed) -> Vec<IpAddr> {
+    let addresses: Vec<IpAddr> = placed.spec.vips().map(|vip| vip.address).collect();
+    let is_front = addresses.len() == placed.spec.tasks.len() && placed.spec.named_ports.is_empty();
+    if is_front { addresses } else { Vec::new() }
+}
+
 /// Whether some task is running, and none has been signalled.
 fn can_serve(life: &Life) -> bool {
     let tasks = life.cycle.tasks();
@@ -151,9 +168,10 @@ impl Instance {
     pub(super) fn drain(&mut self, now: Instant, view: &GuardView) -> Option<Instant> {
         let planned = self.planned_stop(view);
         let (limits, waits) = (planned.map(limits).unwrap_or_default(), planned.is_some_and(awaits_routing));
+        let is_front = planned.is_some_and(|placed| !front_addresses(placed).is_empty());
         let is_ready = self.was_ready();
         let life = self.life.as_mut()?;
-        if matches!(life.drain, Drain::NotStarted) && is_ready && (waits || !limits.is_empty()) {
+        if matches!(life.drain, Drain::NotStarted) && is_ready && (waits || is_front || !limits.is_empty()) {
             life.drain = Drain::Waiting(Wait::new(now, self.wanted.revoked_for));
             if !limits.is_empty() {
                 let (restarts, message) = (life.cycle.restart_count(), Some(DRAINING.to_owned()));
@@ -164,6 +182,9 @@ impl Instance {
             Drain::Ended(_) => return None,
             Drain::Waiting(wait) if !limits.is_empty() => wait.decide(&limits, now),
             Drain::Waiting(wait) if waits && now < wait.routed_at => Decision::WaitUntil(wait.routed_at),
+            Drain::Waiting(Wait { addresses_until: Some(until), .. }) if is_front && now < *until => {
+                Decision::WaitUntil(*until)
+            }
             Drain::NotStarted | Drain::Waiting(_) => Decision::Stop(None),
         };
         match decision {
@@ -214,6 +235,7 @@ impl Instance {
             spec: placed.spec.clone(),
             ports: limits(placed).into_keys().collect(),
             loopback_address: self.wanted.loopback_address,
+            addresses: front_addresses(placed),
         })
     }
 

@@ -1,6 +1,7 @@
 """The role commands for MariaDB, run directly against a primary and a standby."""
 
 import contextlib
+import os
 
 import pytest
 
@@ -94,6 +95,24 @@ def test_only_a_complete_dump_of_the_primary_is_loaded(pair):
     done = load(4, dump)
     assert done.returncode == 0, done.stderr
     assert (pair.dir / "4/shop/item.ibd").exists() and not (pair.dir / "4/muster/timeline.ibd").exists()
+
+
+def test_an_election_disconnects_a_client_that_blocks_the_replay(pair, tmp_path):
+    # The list of sessions is read late, so that it includes every client that the script has started by then.
+    late = f'[ "$7" != --skip-column-names ] || sleep 0.5\nexec {require_tool("mariadb")} "$@"'
+    (tmp_path / "mariadb").write_text(f"#!/bin/sh\n{late}\n")
+    (tmp_path / "mariadb").chmod(0o755)
+    status = ["env", f"PATH={tmp_path}:{os.environ['PATH']}", *pair.role(STANDBY, "status")]
+    wait_for(lambda: pair.sql(STANDBY, "SHOW TABLES IN shop"), "the table")
+    lock = pair.client(STANDBY, "LOCK TABLES shop.item READ; DO SLEEP(600)")
+    with pair.network.background(lock, pair.dir / "log") as client:
+        wait_for(lambda: pair.sql(STANDBY, "SHOW OPEN TABLES IN shop WHERE In_use > 0"), "the lock")
+        pair.sql(PRIMARY, "INSERT INTO shop.item VALUES (0)")
+        assert "replaying the relay log" in pair.network.run(*status, check=False).stderr
+        assert client.wait(TIMEOUT) == 1
+    assert wait_for(lambda: pair.network.run(*status).stdout, "the replay") == pair.position(PRIMARY)
+    pair.network.run(*pair.role(STANDBY, "follow"))
+    wait_for(lambda: "streaming" in pair.position(STANDBY), "the standby to reconnect")
 
 
 def test_a_commit_whose_confirmation_was_lost_ends_after_a_reconnection(pair):

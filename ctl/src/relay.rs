@@ -54,8 +54,8 @@ where
     let agent = Arc::new(agent);
     let requests = Arc::clone(&agent);
     std::thread::spawn(move || {
-        // If the agent has rejected the certificate, its alert is still to be read.
-        copy(io::stdin(), &*requests).and_then(|()| shutdown(&requests, Shutdown::Both))
+        let copied = copy(io::stdin(), &*requests);
+        shutdown(&requests, Shutdown::Both).and(copied)
     });
     copy(RELAY_GREETING.as_bytes().chain(&*agent), io::stdout())
 }

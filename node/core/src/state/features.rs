@@ -23,7 +23,7 @@
 //! | 15 | [`LEVEL_15_PINNED_MIN_READY`], [`LEVEL_15_ALLOWED_SETTINGS`], [`LEVEL_15_DISK_MARKS`], [`LEVEL_15_CONFIRMED_FORKS`], [`LEVEL_15_CONTAINER_KEYS`], [`LEVEL_15_DATABASES`], [`LEVEL_15_PUBLIC_PORTS`], [`LEVEL_15_LOST_COPIES`], [`LEVEL_15_VOLUME_CHECKS`], [`LEVEL_15_VOTER_PROCESS`], [`LEVEL_15_SUSPENSION`], [`LEVEL_15_ROUTE_RULES`], [`LEVEL_15_PROBES`], [`LEVEL_15_ROLE_PROBE`], [`LEVEL_15_REGIONS`], [`LEVEL_15_CERTIFICATES`] |
 //! | 16 | [`LEVEL_16_IMAGE_FALLBACK`], [`LEVEL_16_DEFERRED_CLOSE`], [`LEVEL_16_SOCKET_NAMES`], [`LEVEL_16_LEASE_REPORTS`], [`LEVEL_16_HEALTH_KEYS`], [`LEVEL_16_FAILING_INSTANCES`], [`LEVEL_16_LOG_BOUNDS`] |
 //! | 17 | [`LEVEL_17_REPOSITORY`] |
-//! | 18 | [`LEVEL_18_REBOOT_TURNS`], [`LEVEL_18_REVOCATION`], [`LEVEL_18_HOST_UPDATES`] |
+//! | 18 | [`LEVEL_18_REBOOT_TURNS`], [`LEVEL_18_REVOCATION`], [`LEVEL_18_HOST_UPDATES`], [`LEVEL_18_RELEASES`], [`LEVEL_18_AUTOMATIC_PORTS`], [`LEVEL_18_DATABASE_WATCH`], [`LEVEL_18_ROUTE_OPTIONS`] |
 
 use super::State;
 use super::bearer::BearerCommand;
@@ -196,6 +196,14 @@ pub const LEVEL_18_REBOOT_TURNS: u32 = 18;
 pub const LEVEL_18_REVOCATION: u32 = 18;
 /// Hosts report tasks that run with replaced files. An older agent would show this advice as a warning.
 pub const LEVEL_18_HOST_UPDATES: u32 = 18;
+/// A release command runs once before the instances of each new version.
+pub const LEVEL_18_RELEASES: u32 = 18;
+/// `apply` assigns host ports to placements.
+pub const LEVEL_18_AUTOMATIC_PORTS: u32 = 18;
+/// PostgreSQL: declared databases are compared with the real ones, and can have a second login role.
+pub const LEVEL_18_DATABASE_WATCH: u32 = 18;
+/// Routes can withhold the password of basic authentication, and keep the query in a redirect.
+pub const LEVEL_18_ROUTE_OPTIONS: u32 = 18;
 
 impl Command {
     /// The level that must be active before this command is proposed, because older agents stop at a command that they do not

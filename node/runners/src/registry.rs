@@ -77,8 +77,11 @@ impl Credentials {
     #[must_use]
     pub fn redact(&self, message: &str) -> String {
         let basic = STANDARD.encode(format!("{}:{}", self.username.as_str(), self.password.as_str()));
+        // containerd also tries an identity token as the password of an empty user name.
+        let basic_token = STANDARD.encode(format!(":{}", self.identitytoken.as_str()));
         let header = self.header();
-        let forms = [header.as_str(), basic.as_str()].into_iter().chain(self.secrets());
+        let token = (!self.identitytoken.as_str().is_empty()).then_some(basic_token.as_str());
+        let forms = [header.as_str(), basic.as_str()].into_iter().chain(token).chain(self.secrets());
         forms.fold(message.to_owned(), |message, secret| message.replace(secret, "***"))
     }
 }
@@ -158,5 +161,11 @@ mod tests {
         let quoted = format!("s3cret, Basic {}", STANDARD.encode("ann:s3cret"));
         assert_eq!(found.redact(&quoted), "***, Basic ***");
         assert!(!format!("{found:?}").contains("s3cret"));
+    }
+
+    #[test]
+    fn an_identity_token_is_redacted_from_basic_authentication() {
+        let credentials = Credentials { identitytoken: "t0ken".into(), ..Credentials::default() };
+        assert_eq!(credentials.redact(&format!("Basic {}", STANDARD.encode(":t0ken"))), "Basic ***");
     }
 }

@@ -55,6 +55,10 @@ impl PgBackRest {
     pub(super) fn command_without_stanza(&self, verb: &str) -> Command {
         let mut command = process::command(PROGRAM);
         self.configure(command.current_dir("/").args(["--no-config", verb]));
+        if nix::unistd::geteuid().is_root() {
+            // pgBackRest 2.60 refuses root without this option. Older versions only warn about an unknown variable.
+            command.env(format!("{VARIABLE_PREFIX}ALLOW_ROOT"), "y");
+        }
         command
     }
 

@@ -115,11 +115,7 @@ impl HoldError {
             Self::Engine(EngineError::Absent) => NO_ENGINE,
             Self::Engine(EngineError::Silent { engine: Kind::Podman, .. }) => PODMAN_SILENT,
             Self::Engine(EngineError::Silent { engine: Kind::Docker, .. }) => DOCKER_SILENT,
-            Self::Engine(EngineError::Refused { message, .. })
-                if message.contains("unknown or invalid runtime") =>
-            {
-                NO_RUNTIME
-            }
+            Self::Engine(EngineError::Refused { message, .. }) if runtime::is_missing(message) => NO_RUNTIME,
             Self::NoImage(_) => NO_IMAGE,
             // A 404 may also refer to a missing network.
             Self::Engine(EngineError::Refused { status: 404, message, .. })

@@ -17,6 +17,12 @@ pub const NAME: &str = "muster";
 pub const VARIABLE: &str = "MUSTER_PID_NAMESPACE";
 const RUNC: &str = "runc";
 
+/// Whether an error of Docker says that this runtime is not registered. The text depends on Docker's version.
+#[must_use]
+pub fn is_missing(error: &str) -> bool {
+    ["unknown or invalid runtime", "Unknown runtime specified"].iter().any(|text| error.contains(text))
+}
+
 /// Runs runc with these arguments, and exits with its status. Returns only if that fails.
 ///
 /// # Errors

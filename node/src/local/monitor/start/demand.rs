@@ -7,8 +7,8 @@ use muster_core::id::{NodeId, ServiceName};
 use muster_core::spec::driver::container::{Engine as Wanted, PidNamespace, Protocol};
 use muster_core::spec::{ContainerSpec, TaskSpec};
 use muster_core::state::State;
-use muster_runners::container::HOST_NAME;
 use muster_runners::container::probe::{Findings, Request, Step};
+use muster_runners::container::{HOST_NAME, runtime};
 use muster_runners::engine::Kind;
 
 use crate::local::monitor::services::eligible;
@@ -155,16 +155,16 @@ pub(super) fn blocked(engine: Kind, port: u16) -> String {
 /// The error comes last, because the end of a long message is cut off.
 fn describe(engine: Kind, step: Step, error: &str) -> String {
     let name = engine.name();
-    let restore = match engine {
+    let restart = match engine {
         Kind::Podman => "run 'podman network reload --all'",
         Kind::Docker => "run 'systemctl restart docker'",
     };
-    let restore = format!("if a reload of the firewall has removed the engine's rules, {restore}");
+    let restore = format!("if a reload of the firewall has removed the engine's rules, {restart}");
     match step {
-        Step::Start if error.contains("unknown or invalid runtime") => NO_RUNTIME.to_owned(),
+        Step::Start if runtime::is_missing(error) => NO_RUNTIME.to_owned(),
         Step::Start => format!("{name} cannot start a container; repair or restart the engine ({error})"),
         Step::Bridge => {
-            format!("{name} cannot start a container on its default network; {restore} ({error})")
+            format!("{name} cannot start a container on its default network; {restart} ({error})")
         }
         Step::Publish => {
             format!("{name} cannot start a container with a published port; {restore} ({error})")

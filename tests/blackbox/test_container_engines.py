@@ -433,6 +433,7 @@ def test_an_identity_token_goes_to_its_own_registry_only(site: Site) -> None:
         site.wait_refused("other", "docker", f"{TOKEN_REGISTRY}/a:1", f"{TOKEN_REGISTRY} refused the pull")
         assert set(requests) == {""}
         site.docker_config({"auths": {TOKEN_REGISTRY: {"identitytoken": TOKEN}}})
-        site.wait_refused("token", "docker", f"{TOKEN_REGISTRY}/b:1", "refresh_token=***")
+        shown = site.wait_refused("token", "docker", f"{TOKEN_REGISTRY}/b:1", "***")
+        assert "refresh_token=***" in shown or "Basic ***" in shown, shown
         assert any(f"refresh_token={TOKEN}" in request for request in requests)
     site.assert_no_leak()

@@ -90,9 +90,12 @@ fn the_data_of_a_project_moves_to_replicated_volumes() {
 #[test]
 fn a_replicated_project_has_published_ports_or_a_virtual_ip() {
     let published = shop().import(&["n3=compose.yaml", "--replicate=1G"]);
-    let ports = json!([{"name": "tcp-80", "port": 20081, "publish": 80}, {"name": "tcp-20080", "port": 20082, "publish": 20080}]);
+    let ports = json!([
+        {"name": "tcp-80", "port": "auto", "container_port": 8080, "task": "web", "publish": 80},
+        {"name": "tcp-20080", "port": "auto", "container_port": 1, "task": "web", "publish": 20080},
+    ]);
     assert_eq!(published.service("shop")["port"], ports);
-    assert!(published.text.contains("service:20081:8080"));
+    assert!(!published.text.contains("80:8080"));
     published.assert_comments(&[
         "port 53:53/udp does not fail over",
         "port 127.0.0.1:9000:9000 does not fail over",

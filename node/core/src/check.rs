@@ -33,6 +33,7 @@ pub fn violations(state: &State) -> Vec<Violation> {
     check.membership();
     check.services();
     check.trust();
+    check.automatic_ports();
     for (id, slot) in &state.slots {
         check.slot(id, slot);
     }
@@ -133,6 +134,16 @@ impl Checker<'_> {
             // The first node's certificate is issued before the log exists.
             let past = certificates.newest.0 <= now.max(first) && certificates.oldest.0 <= now.max(first);
             self.demand(past, format!("the certificate of {name}"), "is newer than the state");
+        }
+    }
+
+    fn automatic_ports(&mut self) {
+        let mut taken = BTreeSet::new();
+        for (id, slot) in &self.state.slots {
+            for placement in &slot.placements {
+                let is_unique = placement.ports.values().all(|port| taken.insert((placement.node, *port)));
+                self.demand(is_unique, id, "shares an automatic port with another placement on its node");
+            }
         }
     }
 

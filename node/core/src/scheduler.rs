@@ -15,6 +15,7 @@ mod budget;
 mod deferral;
 mod drain;
 mod explain;
+mod extra;
 mod filter;
 mod fit;
 mod group;

@@ -124,7 +124,6 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
     let (local_sender, local) = watch::channel(Arc::default());
     let keeper = session_keeper(&options, &guard, &state, &view, &submit);
     let (reporter, watchdog) = (Reporter::default(), watch::Sender::new(WatchdogState::Off));
-    let arming = WatchdogKeeper::new(&keeper, watchdog.clone()).run();
     let (unclean_sender, unclean) = mpsc::channel(1);
     let paths = HostPaths::new(guard.clone(), &options);
     let (links, replica_reports) = replica::Links::new(&keeper, &options, &health_sender);
@@ -162,8 +161,8 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
     run(Box::pin(task_logs::removed::tidy(options.data_dir.clone(), keeper.state.clone())));
     run(Box::pin(paths::watch(options.node, paths.clone(), keeper.state.clone(), Arc::clone(&submit))));
     run(Box::pin(resumes::ResumeReporter::new(&keeper).run()));
+    run(Box::pin(WatchdogKeeper::new(&keeper, watchdog.clone()).run()));
     run(Box::pin(keeper.run()));
-    run(Box::pin(arming));
     run(Box::pin(reporter.run(submit)));
     run(Box::pin(link.run()));
     let handle = AgentHandle {
@@ -244,6 +243,12 @@ impl AgentHandle {
     #[must_use]
     pub fn has_processes(&self) -> bool {
         self.run_dir.is_some()
+    }
+
+    /// The run directory; `None` if the tasks are simulated.
+    #[must_use]
+    pub fn run_dir(&self) -> Option<&std::path::Path> {
+        self.run_dir.as_deref()
     }
 
     /// The status of the agent and its guard. Waits at most one second for the guard.

@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use crate::TemplateError;
 
 /// The names of the top-level values.
-pub(crate) const NAMES: [&str; 8] =
-    ["secrets", "endpoints", "members", "node", "service", "instance", "index", "files_dir"];
+pub(crate) const NAMES: [&str; 9] =
+    ["secrets", "endpoints", "members", "node", "service", "instance", "index", "files_dir", "ports"];
 
 /// Everything except secrets that the templates of one task can use. Equal inputs produce equal files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +33,9 @@ pub struct Inputs {
     /// The instances, ready or not, of the pinned services that the files declare.
     #[serde(default)]
     pub members: BTreeMap<ServiceName, Vec<Endpoint>>,
+    /// The automatic host ports of the instance itself.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub ports: BTreeMap<String, u16>,
 }
 
 /// A ready instance, or a member of a pinned service.
@@ -65,6 +68,7 @@ impl Inputs {
             address: known.and_then(|node| node.service_addresses().first().copied()),
             labels: known.map(|node| node.all_labels()).unwrap_or_default(),
             files_dir,
+            ports: automatic_ports(state, node, slot).unwrap_or_default(),
             members: pinned.into_iter().map(|name| (name.clone(), members(state, name))).collect(),
             endpoints: services
                 .into_iter()
@@ -94,6 +98,7 @@ impl Inputs {
             self.slot.to_string().into(),
             self.slot.index.into(),
             self.files_dir.as_str().into(),
+            Value::from_pairs(self.ports.iter().map(|(name, port)| (name, *port))),
         ];
         Ok(Value::from_pairs(NAMES.into_iter().zip(values)))
     }
@@ -121,6 +126,13 @@ fn lists(declared: &BTreeSet<ServiceName>, all: &BTreeMap<ServiceName, Vec<Endpo
     let list =
         |name: &ServiceName| all.get(name).into_iter().flatten().map(Endpoint::value).collect::<Value>();
     Value::from_pairs(declared.iter().map(|name| (name.as_str(), list(name))))
+}
+
+fn automatic_ports(state: &State, node: NodeId, slot: &SlotId) -> Option<BTreeMap<String, u16>> {
+    let placement = state.slots.get(slot)?.placements.iter().find(|placement| placement.node == node)?;
+    let ports = state.services.get(&slot.service)?.declaration_of(placement).named_ports.iter();
+    let automatic = ports.filter(|port| port.automatic.is_some());
+    automatic.map(|port| Some((port.name.clone(), port.number(&placement.ports)?))).collect()
 }
 
 fn members(state: &State, service: &ServiceName) -> Vec<Endpoint> {
@@ -157,8 +169,7 @@ fn ready_endpoints(state: &State, service: &ServiceName) -> Vec<Endpoint> {
         } else {
             format!("{service}-{index}")
         };
-        let ports = endpoint.ports.iter().filter(|port| endpoint.serves(port.served_by));
-        let ports = ports.map(|port| (port.name.clone(), port.port)).collect();
+        let ports = endpoint.served_ports().map(|(name, number)| (name.to_owned(), number)).collect();
         let node = endpoint.node.name.to_string();
         let role = match endpoint.role {
             Some(ServedBy::Primary) => "primary",

@@ -48,6 +48,7 @@ fn inputs(count: u64) -> Inputs {
         role: if index == 1 { "replica" } else { "" }.to_owned(),
     };
     Inputs {
+        ports: [("http".to_owned(), 20_417)].into(),
         slot: SlotId { service: service("proxy"), index: 2 },
         node: "n7".to_owned(),
         address: "fd00::7".parse().ok(),
@@ -65,13 +66,13 @@ fn rendered(content: &str) -> Result<String, TemplateError> {
 
 #[test]
 fn every_value_is_rendered_without_escaping() {
-    let template = "{{ service }} {{ instance }} {{ index }} {{ files_dir }} {{ secrets['db-password'] }}\n\
+    let template = "{{ service }} {{ instance }} {{ index }} {{ files_dir }} {{ ports.http }} {{ secrets['db-password'] }}\n\
                     {{ node.name }} {{ node.address }} {{ node.host }} {{ node.labels.zone }}\n  \
                     {% for e in endpoints.web %}\n\
                     {{ e.name }} {{ e.index }} {{ e.node }} {{ e.address }} {{ e.ports.http }} {{ e.address_port.http }} {{ e.role }}.\n  \
                     {% endfor %}\n\
                     {{ endpoints.idle | length }}\n";
-    let expected = "proxy proxy/2 2 /run/files hunter2<&>Xyzzy\nn7 fd00::7 [fd00::7] a\n\
+    let expected = "proxy proxy/2 2 /run/files 20417 hunter2<&>Xyzzy\nn7 fd00::7 [fd00::7] a\n\
                     web-0 0 n0 10.0.0.1 8080 10.0.0.1:8080 .\nweb-1 1 n1 fd00::1 8080 [fd00::1]:8080 replica.\n0\n";
     assert_eq!(check(&file(template)), Ok(()));
     assert_eq!(rendered(template).unwrap(), expected);

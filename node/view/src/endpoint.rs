@@ -36,8 +36,12 @@ pub struct ServiceEndpoints {
 pub struct Port {
     /// Port name.
     pub name: String,
-    /// The port that each instance opens.
+    /// The port that each instance opens; 0 if it is automatic.
     pub port: u32,
+    /// Whether Muster assigns each instance a port of its own. The endpoints have the numbers.
+    pub automatic: bool,
+    /// The port in the container to which an automatic port is forwarded; otherwise null.
+    pub container_port: Option<u32>,
     /// The port of the load balancers; null if the port is not published.
     pub publish: Option<u32>,
     /// The longest wait for open connections before a planned stop; 0 if connections are not drained.
@@ -78,12 +82,20 @@ pub struct Endpoint {
 }
 
 impl Port {
+    /// The host port for display: its number, or `auto`.
+    #[must_use]
+    pub fn host_port(&self) -> String {
+        if self.automatic { "auto".to_owned() } else { self.port.to_string() }
+    }
+
     /// Converts the ports of a service that has this mode.
     pub(crate) fn all(wire: Vec<pb::NamedPort>, mode: &str) -> Vec<Self> {
         let convert = |port: pb::NamedPort| Self {
             role: (mode == "promotable").then(|| if port.replica { "replica" } else { "primary" }.to_owned()),
             name: port.name,
             port: port.port,
+            automatic: port.automatic.is_some(),
+            container_port: port.automatic.and_then(|automatic| automatic.container_port),
             publish: port.publish,
             drain_ms: port.drain_ms.unwrap_or_default(),
             proxy_protocol: port.proxy_protocol,

@@ -19,7 +19,8 @@ pub fn urls_text(port: &Port) -> Option<String> {
 /// Describes a named port on one line.
 pub fn port_text(port: &Port) -> String {
     let parts = [
-        Some(format!("{} {}", port.name, port.port)),
+        Some(format!("{} {}", port.name, port.host_port())),
+        port.container_port.map(|inside| format!("container port {inside}")),
         port.role.as_ref().map(|role| format!("role {role}")),
         port.publish.map(|publish| format!("published on {publish}")),
         port.near.as_ref().map(|label| format!("prefers the same {label}")),

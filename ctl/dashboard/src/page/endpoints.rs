@@ -37,7 +37,8 @@ pub fn card(context: &Context<'_>, service: &Service, endpoints: Loaded<'_, [End
 
 fn port_property(port: &Port) -> Markup {
     let value = html! {
-        (port.port)
+        (port.host_port())
+        @if let Some(inside) = port.container_port { ", container port " (inside) }
         @if let Some(role) = &port.role { ", role " (role) }
         @if let Some(publish) = port.publish { ", published on " (publish) }
         @if let Some(label) = &port.near { ", prefers the same " (label) }

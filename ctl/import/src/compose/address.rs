@@ -4,16 +4,11 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use muster_core::id::TaskName;
-use muster_core::spec::driver::container::{HostAddress, Protocol, PublishedPort};
+use muster_core::spec::driver::container::{Protocol, PublishedPort};
 use muster_core::spec::file::{Choice, ModeName, PortEntry, TaskEntry, VipEntry};
-use muster_core::spec::port::MAX_NAMED_PORTS;
+use muster_core::spec::port::{HostPort, MAX_NAMED_PORTS};
 
 use super::super::Part;
-
-/// The load balancer needs a published port on every node, so the container moves to a port in the range that starts here. It
-/// ends below Linux's ephemeral ports.
-const FIRST_INNER_PORT: u16 = 20_000;
-const INNER_PORTS: u16 = 10_000;
 
 /// Adds the virtual IP to the exclusive service, and publishes the ports of all services that have none.
 pub fn provide(parts: &mut [Part], vip: Option<IpAddr>) -> Result<(), String> {
@@ -21,15 +16,14 @@ pub fn provide(parts: &mut [Part], vip: Option<IpAddr>) -> Result<(), String> {
     if vip.is_some() && !parts.iter().any(is_exclusive) {
         return Err("--vip needs a container with one instance; see 'musterctl service init vip'".to_owned());
     }
-    let mut used: BTreeSet<u16> = parts.iter().flat_map(|part| part.entry.resources.ports.clone()).collect();
     for part in parts {
         match vip.filter(|_| is_exclusive(part)) {
             Some(address) => add_vip(part, address),
-            None => publish(part, &mut used),
+            None => publish(part),
         }
         for port in ports(part) {
             let is_for_all = port.is_on_all_addresses();
-            if !(is_inner(part, port) || (is_for_all && vip.is_some() && is_exclusive(part))) {
+            if !(is_for_all && vip.is_some() && is_exclusive(part)) {
                 let remedy =
                     if is_for_all { "use --vip" } else { "remove its address from the Compose file" };
                 part.notes.push(format!("port {port} does not fail over: clients must know its current host; to change that, {remedy}"));
@@ -42,12 +36,6 @@ pub fn provide(parts: &mut [Part], vip: Option<IpAddr>) -> Result<(), String> {
 fn ports(part: &Part) -> Vec<PublishedPort> {
     let containers = part.entry.task.iter().flat_map(|task| &task.container);
     containers.flat_map(|container| &container.ports).filter_map(|port| port.parse().ok()).collect()
-}
-
-/// Whether the load balancer forwards to this port.
-fn is_inner(part: &Part, port: PublishedPort) -> bool {
-    port.address == Some(HostAddress::Service)
-        && part.entry.port.iter().any(|named| named.port == Some(port.outside))
 }
 
 fn add_vip(part: &mut Part, address: IpAddr) {
@@ -67,36 +55,23 @@ fn add_vip(part: &mut Part, address: IpAddr) {
     ));
 }
 
-fn publish(part: &mut Part, used: &mut BTreeSet<u16>) {
+/// Replaces the containers' mappings with automatic ports, because the load balancer needs the published port on every node.
+fn publish(part: &mut Part) {
     let entry = &mut part.entry;
-    let containers = entry.task.iter_mut().flat_map(|task| &mut task.container);
-    for text in containers.flat_map(|container| &mut container.ports) {
-        let Ok(port) = text.parse::<PublishedPort>() else { continue };
-        if !port.is_on_all_addresses() || port.protocol != Protocol::Tcp {
-            continue;
+    let has_several = entry.task.iter().filter(|task| task.container.is_some()).count() > 1;
+    for task in &mut entry.task {
+        let owner = task.name.as_ref().filter(|_| has_several);
+        if let Some(container) = &mut task.container {
+            container
+                .ports
+                .retain(|text| !text.parse().is_ok_and(|port| add_port(&mut entry.port, port, owner)));
         }
-        // A project may list a port once for IPv4 and once for IPv6.
-        let known =
-            entry.port.iter().find(|named| named.publish == Some(port.outside)).and_then(|named| named.port);
-        let candidates =
-            (0..INNER_PORTS).map(|step| FIRST_INNER_PORT + (port.outside % INNER_PORTS + step) % INNER_PORTS);
-        let mut free = candidates.filter(|inner| !used.contains(inner) && entry.port.len() < MAX_NAMED_PORTS);
-        let Some(inner) = known.or_else(|| free.next()) else { continue };
-        *text = PublishedPort { address: Some(HostAddress::Service), outside: inner, ..port }.to_string();
-        if used.insert(inner) {
-            let (name, publish) = (Some(format!("tcp-{}", port.outside)), Some(port.outside));
-            entry.port.push(PortEntry { name, port: Some(inner), publish, ..PortEntry::default() });
-        }
-    }
-    for container in entry.task.iter_mut().flat_map(|task| &mut task.container) {
-        let mut seen = BTreeSet::new();
-        container.ports.retain(|port| seen.insert(port.clone()));
     }
     let published: Vec<u16> = entry.port.iter().filter_map(|port| port.publish).collect();
     if published.is_empty() {
         return;
     }
-    // The named ports reserve themselves.
+    // The load balancers reserve them.
     entry.resources.ports.retain(|port| !published.contains(port));
     let list: Vec<String> = published.iter().map(u16::to_string).collect();
     part.notes.push(format!(
@@ -104,4 +79,30 @@ fn publish(part: &mut Part, used: &mut BTreeSet<u16>) {
          to keep client addresses, use --vip",
         list.join(", ")
     ));
+}
+
+/// Returns whether the load balancer can take over this mapping.
+fn add_port(named: &mut Vec<PortEntry>, port: PublishedPort, task: Option<&TaskName>) -> bool {
+    if !port.is_on_all_addresses() || port.protocol != Protocol::Tcp {
+        return false;
+    }
+    // A project may list a port once for IPv4 and once for IPv6.
+    if named.iter().any(|known| known.publish == Some(port.outside)) {
+        return true;
+    }
+    if named.len() >= MAX_NAMED_PORTS {
+        return false;
+    }
+    let (container_port, task) = (Some(port.inside), task.cloned());
+    let same = named.iter().find(|known| known.container_port == container_port && known.task == task);
+    let target = match same.and_then(|known| known.name.clone()) {
+        Some(name) => PortEntry { port: Some(HostPort::SharedWith(name)), ..PortEntry::default() },
+        None => PortEntry { port: Some(HostPort::Automatic), container_port, task, ..PortEntry::default() },
+    };
+    named.push(PortEntry {
+        name: Some(format!("tcp-{}", port.outside)),
+        publish: Some(port.outside),
+        ..target
+    });
+    true
 }

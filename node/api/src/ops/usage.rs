@@ -83,16 +83,16 @@ impl Handles {
     }
 }
 
-fn spec_of<'a>(state: &'a State, instance: &LocalInstance) -> Result<&'a Arc<ServiceSpec>, String> {
+fn spec_of(state: &State, instance: &LocalInstance) -> Result<Arc<ServiceSpec>, String> {
     let placement = state.slots.get(&instance.slot).and_then(|slot| slot.placement(instance.generation));
     let found = state.services.get(&instance.slot.service).zip(placement);
     let (service, placement) = found.ok_or("it is no longer placed on this node")?;
-    Ok(service.declaration_of(placement))
+    Ok(service.running_spec(placement))
 }
 
 async fn measure_resources(state: &State, instance: &LocalInstance, limit: Duration) -> v1::MeasuredUsage {
     let resources = match spec_of(state, instance) {
-        Ok(spec) => Resources::of_instance(instance, spec, limit).await,
+        Ok(spec) => Resources::of_instance(instance, &spec, limit).await,
         Err(reason) => Resources::unknown(reason),
     };
     v1::MeasuredUsage {
@@ -119,7 +119,7 @@ async fn measure(
     host: &HostTable,
 ) -> v1::InstanceUsage {
     let value = match spec_of(state, instance) {
-        Ok(spec) => usage::measure(instance, spec, metric, host).await,
+        Ok(spec) => usage::measure(instance, &spec, metric, host).await,
         Err(reason) => Err(reason),
     };
     let value_of = |wanted| value.as_ref().ok().copied().filter(|_| metric == wanted);

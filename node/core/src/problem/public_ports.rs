@@ -77,12 +77,12 @@ impl HostNetwork {
         let mut found: BTreeSet<(&ServiceName, u16, IpAddr, &str)> = BTreeSet::new();
         for (slot, placement) in state.placements_on(node) {
             let Some(service) = state.services.get(&slot.service) else { continue };
-            let spec = service.declaration_of(placement);
+            let spec = &service.running_spec(placement);
             let private =
                 spec.named_ports.iter().filter(|it| it.route.is_some() || spec.mode.is_promotable());
             for port in private.map(|it| it.port).chain(postgres_port(spec)) {
                 let exposure = self.exposure(spec, port, &own);
-                found.extend(exposure.map(|(address, remedy)| (&spec.name, port, address, remedy)));
+                found.extend(exposure.map(|(address, remedy)| (&slot.service, port, address, remedy)));
             }
         }
         for spec in state.services.values().map(|service| &service.spec).filter(|it| it.mode.is_promotable())

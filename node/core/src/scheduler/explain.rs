@@ -270,6 +270,10 @@ pub(super) fn why_unplaced(context: &PlanContext<'_>, slot: &SlotId) -> String {
     if context.state.is_held() {
         return "waits for 'musterctl recover finish'".to_owned();
     }
+    let held = context.service(&slot.service).filter(|service| service.is_held_for_release());
+    if let Some(why) = held.and_then(|service| service.describe_release_wait()) {
+        return why;
+    }
     let candidates = candidates(context, slot);
     let is_pending = |c: &Candidate| !c.refusals.is_empty() && c.refusals.iter().all(Refused::is_pending);
     if candidates.iter().any(is_pending) {

@@ -25,7 +25,7 @@ use crate::state::labels::suits;
 use crate::state::node::{Lost, LostCause, Node};
 use crate::state::service::Service;
 use crate::state::session::Session;
-use crate::state::slot::{Placement, Slot};
+use crate::state::slot::Slot;
 use crate::state::{State, min_ready};
 use crate::time::Timestamp;
 
@@ -335,24 +335,14 @@ impl<'a> PlanContext<'a> {
         (0..count).chain(nodes)
     }
 
-    /// Whether a service in `after` is not running.
+    /// Whether a service in `after` is not running, or a release command has yet to succeed.
     pub(super) fn waits(&self, service: &Service) -> bool {
-        service.spec.placement.after.iter().any(|name| !self.is_running(name))
+        service.is_held_for_release()
+            || service.spec.placement.after.iter().any(|name| !self.is_running(name))
     }
 
-    /// Whether an instance of the service is running and healthy. A job counts from its first success on, so that a later failure
-    /// cannot hold up the failover of another service.
     pub(super) fn is_running(&self, service: &ServiceName) -> bool {
-        if let Some(job) = self.state.job(service) {
-            return job.last_success.is_some();
-        }
-        match self.state.replica_sets.get(service) {
-            Some(set) => set.primary().is_some_and(|primary| primary.is_open),
-            None => self
-                .state
-                .slots_of(service)
-                .any(|(_, slot)| slot.placements.iter().any(Placement::is_running)),
-        }
+        self.state.is_running(service)
     }
 }
 

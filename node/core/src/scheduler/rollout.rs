@@ -1,6 +1,7 @@
 //! Rollouts: restarts the instances that were placed before the last change to the tasks, a few at a time. Each step waits
 //! until the new instances have been healthy for a while; `apply` ends a rollout when one of them fails.
 
+use super::extra;
 use super::fit::Fit;
 use super::moves::{ask, has_looked, relocate, restartable};
 use super::placement_query::{Choice, PlacementQuery, Purpose};
@@ -42,6 +43,9 @@ fn roll_out_service(context: &mut PlanContext<'_>, service: &Service, slots: &[S
         // It would come back with the previous version.
         if context.state.fallback_for(service, slot).is_some() {
             continue;
+        }
+        if from.is_running() && extra::is_awaited(context, service) {
+            return;
         }
         let choice = less_crowded(context, service, slot, from)
             .or_else(|| replacement_first(context, service, slot, from))
@@ -99,6 +103,10 @@ fn replacement_first(
     if service.spec.pinned || !service.spec.drains_connections() || !from.is_running() {
         return None;
     }
+    // Without a fixed port, nothing would keep the replacements from gathering on a few nodes.
+    if service.spec.updates_with_extra_instance() {
+        return None;
+    }
     // If the new version fails its probe everywhere, a replacement that fails is better than a restart in place.
     let query = PlacementQuery {
         is_planned: false,
@@ -122,12 +130,13 @@ fn may_go_on(context: &PlanContext<'_>, service: &Service, slots: &[SlotId]) -> 
         let returns = |p: &Placement| matches!(p.phase, Phase::Revoking { target: Some(_), .. });
         current.is_some_and(|p| !service.is_outdated(p) || returns(p))
     };
-    under_way < most && !service.is_paused() && !service.waits_after(slots.iter().filter(is_new).count())
+    let new = slots.iter().filter(is_new).count() + extra::updated(context, service);
+    under_way < most && !service.is_paused() && !service.waits_after(new)
 }
 
 /// Whether an instance is being stopped, or has not yet been healthy for long enough. Such instances count against
 /// `max_parallel`.
-fn is_under_way(context: &PlanContext<'_>, service: &Service, slot: &SlotId) -> bool {
+pub(super) fn is_under_way(context: &PlanContext<'_>, service: &Service, slot: &SlotId) -> bool {
     let Some(entry) = context.slot(slot) else { return false };
     let Some((last, older)) = entry.placements.split_last() else {
         // An instance that is bound to a host which cannot take it now waits for that host, and does not block the rollout.
@@ -154,7 +163,7 @@ fn has_place(context: &PlanContext<'_>, slot: &SlotId) -> bool {
 }
 
 /// The time from which an instance counts as started.
-fn healthy_since(service: &Service, placement: &Placement) -> Option<Timestamp> {
+pub(super) fn healthy_since(service: &Service, placement: &Placement) -> Option<Timestamp> {
     // An instance that ran before this rollout needs no observation period.
     let patience =
         if placement.on_trial { service.spec.update.min_healthy } else { std::time::Duration::ZERO };
@@ -172,7 +181,8 @@ pub(super) fn next_steps(state: &State) -> impl Iterator<Item = Timestamp> {
     let services = services.filter(|service| service.wanted && !service.is_paused());
     services.flat_map(|service| {
         let current = || state.slots_of(&service.spec.name).filter_map(|(_, slot)| slot.current());
-        let is_waited_for = current().any(|p| p.on_trial) && current().any(|p| service.is_outdated(p));
+        let is_waited_for =
+            current().any(|p| p.on_trial) && current().any(|p| p.is_extra || service.is_outdated(p));
         let trials = current().filter(|p| p.on_trial).filter(move |_| is_waited_for);
         trials.filter_map(|p| healthy_since(service, p)).collect::<Vec<_>>()
     })

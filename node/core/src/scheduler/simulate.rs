@@ -17,6 +17,7 @@ use crate::refusal::Refusal;
 use crate::spec::{Mode, OnQuorumLoss, ServiceSpec};
 use crate::state::State;
 use crate::state::apply::Outcome;
+use crate::state::job::{RunOutcome, RunResult};
 use crate::state::slot::{InstanceState, Phase, Placement, Slot};
 use crate::time::Timestamp;
 
@@ -354,6 +355,12 @@ pub(super) fn reports_of(state: &State, slot: &SlotId, entry: &Slot) -> Vec<Comm
                     message,
                     restarted_for,
                 }))
+            }
+            // The rest of an update follows only if its release command succeeds.
+            Phase::Active if state.services.get(&slot.service)?.spec.release_of().is_some() => {
+                let guard_boot = state.session_of(node).map(|session| session.guard_boot);
+                let why = StopCause::Finished(RunResult::new(RunOutcome::Succeeded, ""));
+                Some(Command::Stopped(Stopped { slot, node, session, generation, guard_boot, why }))
             }
             Phase::Active | Phase::Orphaned { .. } => None,
         }

@@ -1,6 +1,7 @@
 //! Removes unneeded instances: those of stopped services and surplus slots, superseded ones, and the replacements of instances
 //! that have returned.
 
+use super::extra;
 use super::plan_context::PlanContext;
 use crate::id::SlotId;
 use crate::plan::ActionKind;
@@ -26,8 +27,10 @@ fn end_all(context: &mut PlanContext<'_>, id: &SlotId, slot: &Slot) {
     let why = why_unwanted(context, id);
     for placement in &slot.placements {
         let ends = matches!(placement.phase, Phase::Revoking { target: None, .. });
-        if !ends && context.is_touchable(placement.node) {
-            context.revoke(id, placement.generation, &why);
+        if !ends && context.is_touchable(placement.node) && !extra::is_needed(context, id, placement) {
+            let is_extra = placement.is_extra && context.service(&id.service).is_some_and(|it| it.wanted);
+            let why = if is_extra { "the update no longer needs this extra instance" } else { &why };
+            context.revoke(id, placement.generation, why);
         }
     }
 }

@@ -1,5 +1,8 @@
 //! Named ports: `[[service.port]]`.
 
+mod automatic;
+mod binding;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -11,6 +14,8 @@ use super::labels::MAX_LABEL_BYTES;
 use super::route::{self, BasicAuthEntry, CertificateEntry, CertificateSource, HostsEntry, RouteSpec};
 use super::validate::{SpecError, wrong};
 use super::{Mode, ServiceSpec, selector};
+use crate::id::TaskName;
+pub use automatic::{AUTOMATIC_PORTS, AssignedPorts, AutomaticPort, HostPort};
 
 /// The maximum number of named ports of a service.
 pub const MAX_NAMED_PORTS: usize = 16;
@@ -28,8 +33,11 @@ const MAX_NAME_BYTES: usize = 62;
 pub struct PortSpec {
     /// Unique in its service.
     pub name: String,
-    /// The port on the instance's host. It is also in [`ServiceSpec::ports`].
+    /// The port on the instance's host. It is also in [`ServiceSpec::ports`]. If it is automatic, it is 0 until
+    /// [`ServiceSpec::with_ports`] has filled it in.
     pub port: u16,
+    /// Set if Muster assigns the port.
+    pub automatic: Option<AutomaticPort>,
     /// The port on which the load balancer of every node accepts connections for it.
     pub publish: Option<u16>,
     /// The longest wait for open connections before a planned stop; see [`Self::drain_time`].
@@ -68,6 +76,7 @@ impl PortSpec {
         Self {
             name,
             port,
+            automatic: None,
             publish: None,
             drain: None,
             proxy_protocol: false,
@@ -96,6 +105,13 @@ impl ServiceSpec {
         self.named_ports.iter().any(|port| !port.drain_time(self.mode).is_zero())
     }
 
+    /// The host ports that it names by number.
+    pub fn fixed_ports(&self) -> impl Iterator<Item = u16> {
+        let mapped = self.containers().flat_map(|container| &container.ports).map(|port| port.outside);
+        let of_database = self.postgres().map(|postgres| postgres.port);
+        self.ports.iter().copied().chain(self.published_ports()).chain(mapped).chain(of_database)
+    }
+
     /// The ports on which the load balancers accept connections for this service.
     pub fn published_ports(&self) -> impl Iterator<Item = u16> {
         self.named_ports.iter().filter_map(|port| port.publish)
@@ -107,8 +123,12 @@ table!(
     PortEntry, "port" {
         /// The name: up to 62 of the characters `a` to `z`, `0` to `9` and `-`. Required.
         name: Option<String>,
-        /// The port that each instance opens on its host. Required.
-        port: Option<u16>,
+        /// The port that each instance opens on its host: a number, `auto`, or the name of an earlier automatic port. Required.
+        port: Option<HostPort>,
+        /// The port in the container to which an automatic port is forwarded. Default: the task opens the port in `PORT` itself.
+        container_port: Option<u16>,
+        /// The task that has `container_port`. Default: the only container.
+        task: Option<TaskName>,
         /// The port on which the load balancer of every node accepts connections. Default: none.
         publish: Option<u16>,
         /// The longest wait for open connections before a planned stop. Default: `10s`; if exclusive or promotable, `5s` with `host` and otherwise `0s`.
@@ -127,6 +147,8 @@ table!(
         certificate: Option<CertificateEntry>,
         /// Permanent redirects of the route: from one of its hosts to another host, or from one path to a path or URL.
         redirect: BTreeMap<String, String>,
+        /// Whether the redirects of paths append the request's query to their target.
+        keep_query: bool,
         /// Headers that are set on the route's responses. An empty value removes the header.
         headers: BTreeMap<String, String>,
         /// Whether the route's `path` is removed from the requests.
@@ -147,11 +169,28 @@ table!(
 impl PortEntry {
     pub(super) fn read(self) -> Result<PortSpec, SpecError> {
         let name = self.name.clone().ok_or_else(|| missing("port.name", "add name = \"http\""))?;
-        let port = self.port.ok_or_else(|| missing("port.port", "add port = 8080"))?;
+        let automatic = |shared_with| {
+            Some(AutomaticPort { shared_with, container_port: self.container_port, task: self.task.clone() })
+        };
+        let (port, automatic) = match self.port.clone() {
+            None => return Err(missing("port.port", "add port = 8080, or port = \"auto\"")),
+            Some(HostPort::Fixed(_)) if self.container_port.is_some() || self.task.is_some() => {
+                let problem = "is a number, but container_port and task apply only to an automatic port";
+                return Err(wrong(
+                    format!("port.{name}.port"),
+                    problem,
+                    "write port = \"auto\", or remove them",
+                ));
+            }
+            Some(HostPort::Fixed(number)) => (number, None),
+            Some(HostPort::Automatic) => (0, automatic(None)),
+            Some(HostPort::SharedWith(other)) => (0, automatic(Some(other))),
+        };
         Ok(PortSpec {
             route: route::read(&name, &self)?,
             name,
             port,
+            automatic,
             publish: self.publish,
             drain: self.drain.map(|time| time.0),
             proxy_protocol: self.proxy_protocol,
@@ -167,7 +206,9 @@ impl From<&PortSpec> for PortEntry {
         let rules = route.map(|route| route.rules.clone()).unwrap_or_default();
         Self {
             name: Some(port.name.clone()),
-            port: Some(port.port),
+            port: Some(port.host_port()),
+            container_port: port.automatic.as_ref().and_then(|automatic| automatic.container_port),
+            task: port.automatic.as_ref().and_then(|automatic| automatic.task.clone()),
             publish: port.publish,
             drain: port.drain.map(Time),
             proxy_protocol: port.proxy_protocol,
@@ -179,11 +220,14 @@ impl From<&PortSpec> for PortEntry {
                 .filter(|route| route.certificate != CertificateSource::Acme)
                 .map(|route| CertificateEntry(route.certificate.clone())),
             redirect: rules.redirects.table(),
+            keep_query: rules.keep_query,
             headers: rules.headers.table().clone(),
             strip_path: rules.strip_path,
             compress: rules.compress,
             allow: (!rules.allow.is_empty()).then(|| rules.allow.iter().map(ToString::to_string).collect()),
-            basic_auth: rules.basic_auth.map(|name| BasicAuthEntry { secret: Some(name) }),
+            basic_auth: rules
+                .basic_auth
+                .map(|name| BasicAuthEntry { secret: Some(name), strip_header: rules.strip_authorization }),
             sticky: rules.sticky,
             access_log: rules.access_log,
         }
@@ -220,10 +264,11 @@ fn check_port(spec: &ServiceSpec, port: &PortSpec, earlier: &[PortSpec]) -> Resu
         return Err(wrong("port.name", format!("'{name}' appears twice"), "give each port a unique name"));
     }
     let fail = |key: &str, problem: &str, remedy| Err(wrong(format!("port.{name}.{key}"), problem, remedy));
-    if port.port == 0 {
+    automatic::check(spec, port, earlier)?;
+    if port.fixed() == Some(0) {
         return fail("port", "is 0", "use 1 to 65535");
     }
-    if !spec.ports.contains(&port.port) {
+    if port.fixed().is_some_and(|number| !spec.ports.contains(&number)) {
         return fail("port", "is not reserved", "add it to resources.ports");
     }
     if port.drain.is_some_and(|drain| drain > MAX_DRAIN) {

@@ -3,13 +3,16 @@
 //! The API, DNS, the load balancer, file templates and autoscaling all use [`State::endpoints`], so they agree on readiness.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use super::State;
 use super::node::Node;
+use super::service::Service;
 use super::slot::{InstanceState, Phase, Placement};
 use crate::id::{Generation, ServiceName, SlotId};
 use crate::promotion::{Activity, ReplicaSet};
-use crate::spec::{PortSpec, ServedBy};
+use crate::spec::port::AssignedPorts;
+use crate::spec::{Mode, PortSpec, ServedBy, ServiceSpec};
 
 /// One placement, as its clients see it. While a replacement starts, a slot has two.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,6 +27,8 @@ pub struct Endpoint<'a> {
     pub addresses: Vec<IpAddr>,
     /// The named ports of the version that it runs.
     pub ports: &'a [PortSpec],
+    /// The numbers of its automatic ports.
+    pub assigned: &'a AssignedPorts,
     /// Its role, if the service is promotable.
     pub role: Option<ServedBy>,
     /// Whether it is ready, or why not.
@@ -83,7 +88,29 @@ impl Endpoint<'_> {
     /// The number of the named port, if this instance has it and serves its role.
     #[must_use]
     pub fn port(&self, name: &str) -> Option<u16> {
-        self.ports.iter().find(|port| port.name == name && self.serves(port.served_by)).map(|port| port.port)
+        self.served_ports().find_map(|(own, number)| (own == name).then_some(number))
+    }
+
+    /// The names and numbers of the ports whose role it serves.
+    pub fn served_ports(&self) -> impl Iterator<Item = (&str, u16)> {
+        let served = self.ports.iter().filter(|port| self.serves(port.served_by));
+        served.filter_map(|port| Some((port.name.as_str(), port.number(self.assigned)?)))
+    }
+}
+
+impl Service {
+    /// The spec that an instance runs, with its pinned images and the numbers of its automatic ports.
+    #[must_use]
+    pub fn running_spec(&self, placement: &Placement) -> Arc<ServiceSpec> {
+        let spec = self.version_of(placement).resolved();
+        if placement.ports.is_empty() { spec } else { Arc::new(spec.with_ports(&placement.ports)) }
+    }
+
+    /// Whether this is the extra instance of an update. It becomes an ordinary one if the count is raised.
+    #[must_use]
+    pub fn is_extra(&self, slot: &SlotId, placement: &Placement) -> bool {
+        placement.is_extra
+            && matches!(self.spec.mode, Mode::Replicated { count } if slot.index >= u64::from(count))
     }
 }
 
@@ -122,8 +149,18 @@ impl State {
                 _ => false,
             };
             let is_last_resort = fails_check && !service?.spec.mode.needs_lease();
-            let generation = placement.generation;
-            Some(Endpoint { slot, generation, node, addresses, ports, role, readiness, is_last_resort })
+            let (generation, assigned) = (placement.generation, &placement.ports);
+            Some(Endpoint {
+                slot,
+                generation,
+                node,
+                addresses,
+                ports,
+                assigned,
+                role,
+                readiness,
+                is_last_resort,
+            })
         })
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::crash_loop::Crashes;
 use crate::id::{Generation, NodeId, Revision, SessionId};
 use crate::plan::Target;
+use crate::spec::port::AssignedPorts;
 use crate::time::Timestamp;
 
 /// One slot of a service. It holds at most one placement if the service is exclusive; otherwise the newest one
@@ -46,6 +47,10 @@ pub struct Placement {
     /// The revision that created the spec which it runs ([`Service::made`](super::service::Service::made)); 0 if placed by older
     /// agents, which do not record it.
     pub made: Revision,
+    /// The numbers of its automatic ports.
+    pub ports: AssignedPorts,
+    /// An update has placed it beyond the service's count, and stops it when the other instances have been restarted.
+    pub is_extra: bool,
 }
 
 /// The desired state of a placement.

@@ -1,7 +1,7 @@
 //! Named ports, autoscaling and files in a service file.
 
 use muster_core::spec::file::ServiceFile;
-use muster_core::spec::{Mode, ServiceSpec};
+use muster_core::spec::{Check, Mode, ServiceSpec, lint};
 use proptest::prelude::*;
 
 use super::read;
@@ -109,4 +109,76 @@ proptest! {
         specs[0].tasks[0].files[0].content = content.into();
         prop_assert_eq!(read(&printed(&specs)).unwrap(), specs);
     }
+}
+
+const PROCESS: &str = r#"
+[[service]]
+name = "web"
+mode = "replicated"
+count = 2
+port = [{ name = "http", port = "auto" }, { name = "admin-page", port = "http" }]
+
+[[service.task]]
+name = "main"
+exec = { command = ["/usr/bin/server", "${PORT}"], env = { ADMIN = "${MUSTER_PORT_ADMIN_PAGE}" } }
+health = { tcp = "127.0.0.1:${PORT}" }
+"#;
+const CONTAINER: &str = r#"
+[[service]]
+name = "web"
+mode = "exclusive"
+port = [{ name = "http", port = "auto", container_port = 8080, task = "main" }]
+task = [{ name = "helper", container = { image = "helper" } }, { name = "main", container = { image = "web" } }]
+"#;
+
+#[test]
+fn automatic_ports_reach_the_tasks() {
+    let bound = |file| {
+        let specs = read(file).unwrap();
+        assert_eq!(read(&printed(&specs)).unwrap(), specs);
+        assert_eq!((lint::errors(&specs[0]), lint::warnings(&specs[0])), (Ok(()), Vec::new()));
+        specs[0].with_ports(&[("http".to_owned(), 20_417)].into())
+    };
+    let process = bound(PROCESS);
+    let exec = process.tasks[0].driver.as_exec().unwrap();
+    assert_eq!(
+        [&exec.command[1], &exec.env["PORT"], &exec.env["ADMIN"], &exec.env["MUSTER_PORT_HTTP"]],
+        ["20417"; 4]
+    );
+    assert_eq!(process.tasks[0].health.as_ref().unwrap().check, Check::Tcp("127.0.0.1:20417".to_owned()));
+    assert!(process.named_ports.iter().all(|port| port.port == 20_417));
+
+    let group = bound(CONTAINER);
+    let mappings: Vec<_> = group.containers().map(|container| container.ports.clone()).collect();
+    assert_eq!(mappings, [Vec::new(), vec!["service:20417:8080".parse().unwrap()]]);
+    assert!(group.containers().all(|container| !container.env.contains_key("PORT")));
+}
+
+#[test]
+fn automatic_ports_are_refused_where_they_cannot_work() {
+    for (file, right, wrong, expected) in [
+        (PROCESS, "count = 2", "count = 2\npinned = true", "port.http.port: cannot be automatic"),
+        (PROCESS, "port = \"http\"", "port = \"8080\"", "is not the name of an earlier port"),
+        (PROCESS, "port = \"http\"", "port = 70000", "a number from 1 to 65535"),
+        (PROCESS, "\"auto\"", "\"auto\", container_port = 80", "applies only to a container"),
+        (PROCESS, "ADMIN =", "PORT = \"80\", ADMIN =", "env.PORT is a fixed number"),
+        (PROCESS, "port = \"http\"", "port = \"auto\"", "'127.0.0.1:${PORT}' is not HOST:PORT"),
+        (CONTAINER, "\"auto\"", "80", "apply only to an automatic port"),
+        (CONTAINER, ", task = \"main\"", "", "is ambiguous"),
+        (CONTAINER, "task = \"main\"", "task = \"other\"", "names no container task"),
+        (CONTAINER, ", container_port = 8080, task = \"main\"", "", "no task can open it"),
+        (
+            CONTAINER,
+            "image = \"web\"",
+            "image = \"web\", network = \"host\"",
+            "has no effect in this network mode",
+        ),
+    ] {
+        let error = read(&file.replace(right, wrong)).unwrap_err();
+        assert!(error.contains(expected), "{wrong}: {error}");
+    }
+    let stale = read(&PROCESS.replace("127.0.0.1:${PORT}", "127.0.0.1:8080")).unwrap();
+    assert!(
+        lint::warnings(&stale[0])[0].contains("checks local port 8080, but the service's port is automatic")
+    );
 }

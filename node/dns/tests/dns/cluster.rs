@@ -121,6 +121,8 @@ impl Cluster {
             since,
             on_trial: false,
             made: Revision(0),
+            ports: [].into(),
+            is_extra: false,
         };
         self.placements(service, index).push(placement);
         self.placements(service, index).last_mut().unwrap()

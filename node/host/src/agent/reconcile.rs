@@ -271,8 +271,8 @@ impl Reconciler {
     fn ports_free_at(&self, slot: &SlotId, generation: Generation) -> Option<Instant> {
         let state = self.state.borrow();
         let placement = state.slots.get(slot)?.placement(generation)?;
-        let spec = state.services.get(&slot.service)?.declaration_of(placement);
-        self.drainer.released_ports.reusable_at(spec, clock::monotonic())
+        let spec = state.services.get(&slot.service)?.running_spec(placement);
+        self.drainer.released_ports.reusable_at(&spec, clock::monotonic())
     }
 
     fn begin(&mut self, slot: SlotId, generation: Generation, step: Step) {

@@ -11,7 +11,7 @@ use crate::driver::{StartOrder, TaskId};
 /// An order for fetching the task's secrets and for the environment of validation commands. It must not be used to start the task.
 pub(super) fn of(state: &State, id: &TaskId, generation: Generation, node: &NodeName) -> Option<StartOrder> {
     let placement = state.slots.get(&id.slot)?.placement(generation)?;
-    let service = state.services.get(&id.slot.service)?.version_of(placement).resolved();
+    let service = state.services.get(&id.slot.service)?.running_spec(placement);
     let service = muster_core::spec::mount::with_holders(&service);
     Some(StartOrder {
         id: id.clone(),

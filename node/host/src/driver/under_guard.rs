@@ -2,6 +2,7 @@
 //! provides the task spec for the guard.
 
 pub mod reason;
+pub mod secret_revisions;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -116,6 +117,7 @@ impl UnderGuard {
         if !self.speaks(needed_version(&order.spec)).await {
             return Err(cannot(Cause::GuardTooOld { node }));
         }
+        self.record_secret_revision(&order).await;
         let secrets = self.secrets_of(&order).await?;
         let spec = match &self.files {
             _ if order.spec.files.is_empty() => self.task_spec(&order, &secrets).map_err(cannot)?,

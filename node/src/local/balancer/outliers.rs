@@ -37,7 +37,10 @@ impl Findings {
     fn add(&mut self, port: &PortReport, instance: &InstanceReport, state: &State, me: &str) -> Option<()> {
         let name = ServiceName::new(&port.service).ok()?;
         let endpoint = state.endpoints(&name).find(|it| {
-            it.generation.0 == instance.generation && it.addresses.first() == Some(&instance.address.ip())
+            // With automatic ports, the instances that one plan has placed on a node differ only in their ports.
+            it.generation.0 == instance.generation
+                && it.addresses.first() == Some(&instance.address.ip())
+                && it.ports.iter().any(|own| own.number(it.assigned) == Some(instance.address.port()))
         })?;
         let (slot, generation, node) = (endpoint.slot, endpoint.generation, &endpoint.node.name);
         let is_confirmed = instance.fault == Some(Fault::Errors);

@@ -208,6 +208,7 @@ fn backend(
     let own = find(&|own| own.publish.is_some() && own.publish == published.publish)
         .or_else(|| find(&|own| own.name == published.name))
         .or_else(|| find(&|own| own.route.is_some() && own.route == published.route))?;
+    let number = own.number(endpoint.assigned)?;
     let admission = match endpoint.readiness {
         _ if !endpoint.serves(published.served_by) => match published.served_by {
             ServedBy::Primary => Admission::Demoted,
@@ -215,12 +216,12 @@ fn backend(
         },
         Readiness::Ready => Admission::Ready,
         // If the instance's own port is now published, its node's balancer may have taken it over, which would form a loop.
-        Readiness::Lost if !mode.needs_lease() && Some(own.port) != published.publish => Admission::Fallback,
+        Readiness::Lost if !mode.needs_lease() && Some(number) != published.publish => Admission::Fallback,
         Readiness::Unhealthy if endpoint.is_last_resort && none_is_ready => Admission::Fallback,
         _ => Admission::Closed,
     };
     Some(Backend {
-        address: SocketAddr::new(*endpoint.addresses.first()?, own.port),
+        address: SocketAddr::new(*endpoint.addresses.first()?, number),
         generation: endpoint.generation.0,
         session: endpoint.node.session.filter(|_| endpoint.readiness != Readiness::Lost).map(|id| id.0),
         is_exclusive: mode.is_exclusive() || endpoint.role == Some(ServedBy::Primary),

@@ -10,6 +10,7 @@ use muster_core::state::crash_loop::Crashes;
 use muster_core::state::node::{Drain, Lost, LostCause, Node};
 use muster_core::state::pinning::Pinning;
 use muster_core::state::reboot::{Reboot, RebootStage};
+use muster_core::state::release::ReleaseWait;
 use muster_core::state::service::{Former, Halt, Progress, Service};
 use muster_core::state::session::{Contact, DeferredClose, Session, Suspension};
 use muster_core::state::slot::{Failure, Observed, Phase, Placement, Slot};
@@ -17,7 +18,7 @@ use muster_core::time::Timestamp;
 use muster_proto::v1;
 
 use super::SessionKeys;
-use crate::error::{DecodeError, known, node_name, required, to_ms};
+use crate::error::{DecodeError, known, node_name, required, service_name, to_ms};
 use crate::node::{
     description_from_proto, description_to_proto, drain_options_from_proto, drain_options_to_proto,
     role_from_proto, role_to_proto, timing_from_proto, timing_to_proto,
@@ -235,13 +236,27 @@ fn progress_to_proto(progress: &Progress) -> Option<v1::StoredRollout> {
         }),
         approved: progress.approved,
         awaits_images: progress.awaits_images,
+        release: progress.release.as_ref().map(|wait| v1::StoredReleaseWait {
+            since: wait.since.0,
+            services: wait.services.iter().map(ToString::to_string).collect(),
+            run: wait.run.map(|run| run.0),
+        }),
         fallback: progress.fallback.map(|revision| revision.0),
     })
 }
 
-fn progress_from_proto(rollout: v1::StoredRollout) -> Progress {
+fn release_wait_from_proto(wait: &v1::StoredReleaseWait) -> Result<ReleaseWait, DecodeError> {
+    let services = wait.services.iter().map(|name| service_name(name, "rollout.release.services"));
+    Ok(ReleaseWait {
+        since: Revision(wait.since),
+        services: services.collect::<Result<_, _>>()?,
+        run: wait.run.map(Revision),
+    })
+}
+
+fn progress_from_proto(rollout: v1::StoredRollout) -> Result<Progress, DecodeError> {
     use v1::stored_rollout::Halt as Wire;
-    Progress {
+    Ok(Progress {
         leaves: rollout.leaves.map(Revision),
         halt: rollout.halt.map(|halt| match halt {
             Wire::Paused(why) => Halt::Paused(why.into()),
@@ -250,7 +265,8 @@ fn progress_from_proto(rollout: v1::StoredRollout) -> Progress {
         approved: rollout.approved,
         awaits_images: rollout.awaits_images,
         fallback: rollout.fallback.map(Revision),
-    }
+        release: rollout.release.as_ref().map(release_wait_from_proto).transpose()?,
+    })
 }
 
 /// Empty if no version is marked, so that the snapshot equals that of agents that do not know marks.
@@ -277,7 +293,7 @@ pub(super) fn service_from_proto(service: v1::StoredService) -> Result<Service, 
         resolved: service.resolved.map(Revision),
         declared: Revision(service.declared),
         rollout: Revision(service.rollout),
-        progress: service.rollout_state.map(progress_from_proto).unwrap_or_default(),
+        progress: service.rollout_state.map(progress_from_proto).transpose()?.unwrap_or_default(),
         wanted: service.wanted,
         removing: service.removing,
         is_scaling_paused: service.scaling_paused,
@@ -372,6 +388,8 @@ fn placement_to_proto(placement: &Placement) -> v1::StoredPlacement {
         since_ms: placement.since.0,
         on_trial: placement.on_trial,
         made: placement.made.0,
+        ports: placement.ports.iter().map(|(name, number)| (name.clone(), u32::from(*number))).collect(),
+        extra: placement.is_extra,
     }
 }
 
@@ -400,6 +418,8 @@ fn placement_from_proto(placement: v1::StoredPlacement) -> Result<Placement, Dec
         since: Timestamp(placement.since_ms),
         on_trial: placement.on_trial,
         made: Revision(placement.made),
+        ports: crate::spec::port::assigned_ports_from_proto(placement.ports)?,
+        is_extra: placement.extra,
     })
 }
 

@@ -1,7 +1,8 @@
 //! Arbitrary named ports, autoscaling settings and files, and their commands.
 
 use muster_core::command::Command;
-use muster_core::id::{Generation, NodeId, SlotId};
+use muster_core::id::{Generation, NodeId, SlotId, TaskName};
+use muster_core::spec::port::AutomaticPort;
 use muster_core::spec::{FileSpec, OnFileChange, PortSpec, ScaleMetric, ScaleSpec, ServedBy};
 use muster_core::state::scaling::ScalingCommand;
 use proptest::collection::{btree_set, vec};
@@ -14,18 +15,22 @@ use crate::spec_strategy::{secret_name, service_name, text, texts, time};
 pub fn named_ports() -> BoxedStrategy<Vec<PortSpec>> {
     let role = select(vec![ServedBy::Primary, ServedBy::Replica]);
     let route = option::of(crate::ingress_strategy::route());
-    let port =
-        (text(), any::<(u16, Option<u16>, bool)>(), option::of(time()), role, route, option::of(text()))
-            .prop_map(|(name, (port, publish, proxy_protocol), drain, served_by, route, near)| PortSpec {
-                name,
-                port,
-                publish,
-                drain,
-                proxy_protocol,
-                served_by,
-                route,
-                near,
-            });
+    let automatic =
+        (option::of(text()), any::<Option<u16>>(), option::of(Just(TaskName::new("web").unwrap()))).prop_map(
+            |(shared_with, container_port, task)| AutomaticPort { shared_with, container_port, task },
+        );
+    let port = (
+        text(),
+        any::<(u16, Option<u16>, bool)>(),
+        option::of(time()),
+        role,
+        route,
+        option::of(text()),
+        option::of(automatic),
+    )
+        .prop_map(|(name, (port, publish, proxy_protocol), drain, served_by, route, near, automatic)| {
+            PortSpec { name, port, automatic, publish, drain, proxy_protocol, served_by, route, near }
+        });
     vec(port, 0..2).boxed()
 }
 

@@ -176,6 +176,11 @@ fn service() -> impl Strategy<Value = Service> {
             approved,
             fallback,
             awaits_images,
+            release: leaves.map(|since| muster_core::state::release::ReleaseWait {
+                since,
+                services: muster_core::id::ServiceName::new("web").into_iter().collect(),
+                run: fallback,
+            }),
         },
     );
     let marks = (any::<(bool, bool, bool)>(), progress, crate::job_strategy::job());
@@ -224,19 +229,23 @@ fn placement() -> impl Strategy<Value = Placement> {
     ];
     let observed = (instance_state(), stamp(), any::<u32>(), option::of(text()))
         .prop_map(|(state, since, restarts, message)| Observed { state, since, restarts, message });
-    (node_id(), generation(), phase, observed, text(), stamp(), any::<bool>(), number()).prop_map(
-        |(node, generation, phase, observed, reason, since, on_trial, made)| Placement {
-            node,
-            session: None,
-            generation,
-            phase,
-            observed,
-            reason,
-            since,
-            on_trial,
-            made: Revision(made),
-        },
-    )
+    let ports = proptest::collection::btree_map(text(), any::<u16>(), 0..2);
+    (node_id(), generation(), phase, observed, text(), stamp(), any::<(bool, bool)>(), number(), ports)
+        .prop_map(|(node, generation, phase, observed, reason, since, (on_trial, is_extra), made, ports)| {
+            Placement {
+                node,
+                session: None,
+                generation,
+                phase,
+                observed,
+                reason,
+                since,
+                on_trial,
+                made: Revision(made),
+                ports,
+                is_extra,
+            }
+        })
 }
 
 fn slot() -> impl Strategy<Value = Slot> {

@@ -23,7 +23,6 @@ pub(super) fn ports(spec: &ServiceSpec) -> Vec<v1::NamedPort> {
 }
 
 fn endpoint(endpoint: &Endpoint<'_>) -> v1::Endpoint {
-    let served = endpoint.ports.iter().filter(|port| endpoint.serves(port.served_by));
     let role = match endpoint.role {
         Some(ServedBy::Primary) => "primary",
         Some(ServedBy::Replica) => "replica",
@@ -34,7 +33,7 @@ fn endpoint(endpoint: &Endpoint<'_>) -> v1::Endpoint {
         node: endpoint.node.name.to_string(),
         generation: endpoint.generation.0,
         addresses: endpoint.addresses.iter().map(ToString::to_string).collect(),
-        ports: served.map(|port| (port.name.clone(), port.port.into())).collect(),
+        ports: endpoint.served_ports().map(|(name, number)| (name.to_owned(), number.into())).collect(),
         role: role.to_owned(),
         ready: endpoint.is_ready(),
         state: EndpointState::from(endpoint.readiness).to_string(),

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::id::ServiceName;
 use crate::refusal::Refusal;
+use crate::spec::port::AUTOMATIC_PORTS;
 use crate::spec::{Mode, ServiceSpec};
 use crate::state::State;
 
@@ -19,7 +20,10 @@ impl State {
     pub(super) fn check_conflicts(&self, new: &[ServiceSpec]) -> Result<(), Refusal> {
         self.check_colocation_with_jobs(new)?;
         self.check_routes(new)?;
-        let matters = |spec: &&ServiceSpec| !spec.ports.is_empty() || spec.files().next().is_some();
+        self.check_automatic_ports(new)?;
+        let matters = |spec: &&ServiceSpec| {
+            !spec.ports.is_empty() || !spec.named_ports.is_empty() || spec.files().next().is_some()
+        };
         if !new.iter().any(|spec| matters(&spec)) {
             return Ok(());
         }
@@ -35,6 +39,22 @@ impl State {
         check_published_ports(&all, new)?;
         self.check_ports_of_former_versions(new)?;
         check_restart_cycles(&all, new)
+    }
+
+    /// An instance keeps its automatic port, so no service can name that number meanwhile.
+    fn check_automatic_ports(&self, new: &[ServiceSpec]) -> Result<(), Refusal> {
+        for spec in new {
+            if let Some((id, port)) = self.holder_of_fixed_port(spec) {
+                let (first, last) = AUTOMATIC_PORTS.into_inner();
+                let why = format!(
+                    "port {port} is an automatic port of instance {id}; use a port outside {first} to {last}, or restart \
+                     service {} first",
+                    id.service
+                );
+                return Err(Refusal::InvalidService { service: spec.name.clone(), why });
+            }
+        }
+        Ok(())
     }
 
     /// A job has a node only during a run, so a service that must be with it could not be placed or fail over.

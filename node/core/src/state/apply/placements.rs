@@ -1,6 +1,7 @@
 //! Applies placement commands and validates them against R10.
 
 mod late;
+mod ports;
 mod reports;
 
 use std::borrow::Cow;
@@ -136,6 +137,9 @@ impl State {
         if !service.wanted {
             return Err("the service is stopped".into());
         }
+        if service.is_held_for_release() {
+            return Err("the service waits for a release command".into());
+        }
         let session = target.session.and_then(|e| self.sessions.get(&e)).ok_or("the session is not open")?;
         if session.node != target.node {
             return Err("the session belongs to another node".into());
@@ -151,6 +155,7 @@ impl State {
             _ if !self.has_current_copy(service, target.node) => {
                 "the node has no current copy of the volumes"
             }
+            _ if self.free_ports(slot, target.node).is_none() => "the node has no free automatic port",
             _ if self.fencing.holds.contains_key(slot) => "the slot waits for the fence of its previous host",
             Mode::Exclusive | Mode::Job
                 if service.spec.fence == Some(Fence::Watchdog) && session.watchdog.is_none() =>
@@ -167,7 +172,10 @@ impl State {
             Mode::Promotable(_) => {
                 return self.member_objection(slot, target.node).map_or(Ok(()), |why| Err(why.into()));
             }
-            Mode::Replicated { count } if slot.index >= u64::from(count) => {
+            Mode::Replicated { count }
+                if slot.index > u64::from(count)
+                    || (slot.index == u64::from(count) && !service.spec.updates_with_extra_instance()) =>
+            {
                 "the slot exceeds the service's instance count"
             }
             Mode::Replicated { .. } if service.spec.pinned => {
@@ -198,6 +206,8 @@ impl State {
         let observed = Observed { state: InstanceState::Placed, since: self.now, restarts: 0, message: None };
         let service = self.services.get(&slot.service);
         let fallback = service.and_then(|s| self.fallback_for(s, slot).and(s.progress.fallback));
+        let is_extra = service.is_some_and(|s| s.spec.updates_with_extra_instance()) && !self.wants(slot);
+        let ports = self.free_ports(slot, target.node).unwrap_or_default();
         if fallback.is_none() {
             self.limit_fallback(&slot.service);
         }
@@ -212,6 +222,8 @@ impl State {
             on_trial: fallback.is_none()
                 && self.is_trial(&slot.service, self.slots.get(slot).and_then(Slot::current)),
             made: fallback.unwrap_or_else(|| self.made_now(&slot.service)),
+            ports,
+            is_extra,
         };
         let entry = self.slots.entry(slot.clone()).or_default();
         entry.placements.push(placement);

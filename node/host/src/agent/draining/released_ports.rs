@@ -26,8 +26,10 @@ impl ReleasedPorts {
     pub fn take_state(&mut self, state: &State, node: NodeId, now: Instant) {
         let placed = state.placements_on(node).filter_map(|(slot, placement)| {
             let service = state.services.get(&slot.service)?;
-            Some((service.spec.is_balanced(), &**service.declaration_of(placement)))
+            Some((service.spec.is_balanced(), service.running_spec(placement)))
         });
+        let specs: Vec<_> = placed.collect();
+        let placed = specs.iter().map(|(is_balanced, spec)| (*is_balanced, &**spec));
         let lease = state.cluster.as_ref().map_or(Timing::LAN, |cluster| cluster.timing).ttl();
         self.update(placed, now, now + port_reuse_delay(lease));
     }

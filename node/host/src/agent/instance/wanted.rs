@@ -85,7 +85,7 @@ impl Wanted {
             is_revoked: placement.is_revoking(),
             on_trial: placement.on_trial,
             keeps_restarting: state.must_keep_restarting(slot, placement),
-            spec: mount::with_holders(&service.version_of(placement).resolved()),
+            spec: mount::with_holders(&service.running_spec(placement)),
             recorded: placement.session.map(|_| placement.observed.clone()),
             run: service.job.as_ref().and_then(|job| job.current()).map(|run| RunContext {
                 id: run.id,

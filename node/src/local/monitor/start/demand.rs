@@ -84,7 +84,7 @@ impl Demand {
         let published = services.flat_map(|service| service.spec.published_ports()).collect();
         let mut containers = Vec::new();
         for service in eligible(state, me).into_iter().filter_map(|spec| state.services.get(&spec.name)) {
-            let spec = service.next_version().spec;
+            let spec = service.next_version().spec.with_example_ports();
             let needs =
                 |task: &TaskSpec| Some(Needs::of(&spec.name, task, task.driver.as_container()?, &published));
             containers.extend(spec.tasks.iter().filter_map(needs).filter(|needs| !needs.steps.is_empty()));

@@ -1,0 +1,79 @@
+//! The extra instance of an update. A host runs one placement of a slot at a time, so a service with automatic ports starts its new
+//! version in the first unused slot. That instance takes the load while the others restart in place, and is stopped afterwards.
+
+use super::moves::has_looked;
+use super::placement_query::{PlacementQuery, Purpose};
+use super::plan_context::PlanContext;
+use super::rollout::{healthy_since, is_under_way};
+use crate::id::SlotId;
+use crate::plan::ActionKind;
+use crate::spec::Mode;
+use crate::state::service::Service;
+use crate::state::slot::{Phase, Placement};
+
+/// Starts the extra instance if there is none, and returns whether restarts must wait for it. They do not if no node can take it.
+pub(super) fn is_awaited(context: &mut PlanContext<'_>, service: &Service) -> bool {
+    let Mode::Replicated { count } = service.spec.mode else { return false };
+    if !service.spec.updates_with_extra_instance() {
+        return false;
+    }
+    let slot = SlotId { service: service.spec.name.clone(), index: count.into() };
+    let present = context.state.slots_of(&slot.service).find_map(|(id, entry)| {
+        entry
+            .placements
+            .iter()
+            .rfind(|p| p.session.is_some() && (*id == slot || service.is_extra(id, p)))
+            .cloned()
+    });
+    match present {
+        None => start(context, service, &slot),
+        Some(other) if other.is_revoking() || !other.is_extra => context.is_touchable(other.node),
+        Some(extra) => {
+            !service.is_outdated(&extra)
+                && healthy_since(service, &extra).is_none_or(|since| since > context.now)
+        }
+    }
+}
+
+/// Returns whether it was started, or can be once a node has reported.
+fn start(context: &mut PlanContext<'_>, service: &Service, slot: &SlotId) -> bool {
+    if context.state.fallback_for(service, slot).is_some() {
+        return true;
+    }
+    let Some(query) = PlacementQuery::new(context, slot, Purpose::Place) else { return false };
+    let Some(choice) = query.choose() else {
+        return query.sites().any(|site| query.refusals(&site).all(|refusal| refusal.is_pending()));
+    };
+    drop(query);
+    let reason = format!("an extra instance for the duration of the update; {}", choice.why);
+    !has_looked(context, choice.target.node, service)
+        || context.step(slot, ActionKind::Assign(choice.target), reason)
+}
+
+/// Whether this placement of an unwanted slot is an extra instance that the update still needs.
+pub(super) fn is_needed(context: &PlanContext<'_>, id: &SlotId, placement: &Placement) -> bool {
+    if !placement.is_extra || placement.phase != Phase::Active || context.is_draining(placement.node) {
+        return false;
+    }
+    let Some(service) = context.service(&id.service) else { return false };
+    let is_outdated = service.is_outdated(placement);
+    if is_outdated && !placement.is_running() {
+        return false;
+    }
+    context.wanted_slots(&service).iter().any(|slot| {
+        let current = context.slot(slot).and_then(|entry| entry.current()).filter(|p| p.session.is_some());
+        // After a rollback, an outdated extra instance may be the only one that serves.
+        let awaits_restart = |p: &Placement| service.is_outdated(p) && !(is_outdated && p.is_running());
+        is_under_way(context, &service, slot) || current.is_some_and(awaits_restart)
+    })
+}
+
+/// The number of extra instances with the current version. They count as canaries.
+pub(super) fn updated(context: &PlanContext<'_>, service: &Service) -> usize {
+    if !service.spec.updates_with_extra_instance() {
+        return 0;
+    }
+    let slots = context.state.slots_of(&service.spec.name);
+    let extra = slots.filter_map(|(id, slot)| slot.current().filter(|p| service.is_extra(id, p)));
+    extra.filter(|p| p.phase == Phase::Active && !service.is_outdated(p)).count()
+}

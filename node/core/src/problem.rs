@@ -65,6 +65,8 @@ impl Problem {
             kind::PUBLIC_PORT,
             kind::NOT_SUSPENDABLE,
             kind::LIBRARY_REPLACED,
+            kind::SECRET_OUTDATED,
+            kind::DATABASE_REPAIRED,
             kind::CONTAINERS_ISOLATED,
             kind::NO_BACKUP,
             kind::RESTORE_KEEPS_DATA,

@@ -15,6 +15,7 @@ mod links;
 mod programs;
 mod public_ports;
 mod restarts;
+mod secrets;
 mod services;
 mod start;
 mod timing;
@@ -98,6 +99,7 @@ enum Inspection {
     Components,
     PublicPorts,
     Suspension,
+    Secrets,
     Libraries,
 }
 
@@ -126,6 +128,7 @@ impl Monitor {
                 self.watch_failover_targets(&findings),
                 self.watch_restarts(&findings),
                 self.watch_services(&findings),
+                self.watch_secrets(&findings),
                 self.watch_libraries(&findings),
                 self.watch_paths(&findings),
                 self.probe_starts(),
@@ -232,8 +235,9 @@ fn storable(state: &State, mut report: Arc<HostReport>) -> Arc<HostReport> {
 /// Truncates the problems to the size of a report, and says so.
 fn limited(name: &NodeName, mut problems: Vec<Problem>) -> BTreeSet<Problem> {
     // This advice is last, and must not cause the warning below.
-    while problems.len() > MAX_PROBLEMS && problems.last().is_some_and(|it| it.kind == kind::LIBRARY_REPLACED)
-    {
+    let is_optional =
+        |it: &Problem| [kind::LIBRARY_REPLACED, kind::SECRET_OUTDATED].contains(&it.kind.as_str());
+    while problems.len() > MAX_PROBLEMS && problems.last().is_some_and(is_optional) {
         problems.pop();
     }
     if problems.len() > MAX_PROBLEMS {

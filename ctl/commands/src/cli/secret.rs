@@ -21,10 +21,15 @@ Examples:
         from_file: Option<PathBuf>,
     },
     /// Change a secret's value; tasks receive it at their next start, or at once in files and PostgreSQL roles
-    #[command(after_help = "Examples:
+    #[command(
+        after_help = "A declared PostgreSQL database rejects its previous password at once. To avoid errors, first
+move its clients to its other role; see alternate_password in the service file.
+
+Examples:
   musterctl secret set db-password --from-file password.txt
   musterctl secret set db-password --from-file password.txt --create
-  pwgen 32 1 | musterctl secret set db-password --restart")]
+  pwgen 32 1 | musterctl secret set api-token --restart"
+    )]
     Set {
         /// Secret name
         name: String,

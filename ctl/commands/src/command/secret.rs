@@ -42,6 +42,13 @@ pub async fn secret(run: &mut Run, verb: SecretVerb) -> Result<Exit, Failure> {
                     "the database of service {service} changes its password without a restart"
                 ));
             }
+            if !put.locked_out.is_empty() {
+                run.out.warn(&format!(
+                    "the database now refuses new connections of {} until their instances restart; to rotate a password without \
+                     errors, declare alternate_password, move the services to the other role, and then set the unused secret",
+                    listed(&put.locked_out)
+                ));
+            }
             if !restart && !put.used_by.is_empty() {
                 let restart = |service: &String| format!("\n  musterctl service restart {service}");
                 let restarts: String = put.used_by.iter().map(restart).collect();

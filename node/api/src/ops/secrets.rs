@@ -116,6 +116,7 @@ impl Operations {
             used_by: services.map(ToString::to_string).collect(),
             rotated_by: rotating.map(|service| service.spec.name.to_string()).collect(),
             unchanged: false,
+            locked_out: passwords::locked_out(&state, &name),
         })
     }
 

@@ -171,6 +171,11 @@ problem_kinds! {
     /// disk](../how-to/install.md#needrestart). Usually found within 10 s after the update. Muster replaces its proxies and its
     /// voter process by itself.
     LIBRARY_REPLACED = "library_replaced": Host, Advice, None, InMessage;
+    /// A task was started with a [previous value of a secret](../how-to/secrets.md#change-and-remove-secrets).
+    SECRET_OUTDATED = "secret_outdated": Host, Advice, None, InMessage;
+    /// A task was started with a previous [password of a declared database](../how-to/databases.md#rotate-a-password), so its new
+    /// connections are refused.
+    PASSWORD_OUTDATED = "password_outdated": Host, Warning, None, InMessage;
     /// The host's engine cannot start the [test container](drivers/container.md#the-container-probe), or a connection into it or out
     /// of it fails, and a service that may run on the host needs that.
     CONTAINER_PROBE = "container_probe": Host, Warning, None, InMessage;
@@ -323,6 +328,12 @@ problem_kinds! {
     SLOT_LOST = "slot_lost": Promotable, Warning, None, InMessage;
     /// A changed parameter needs a restart.
     PENDING_RESTART = "pending_restart": Promotable, Advice, None, InMessage;
+    /// A [declared database](drivers/postgres.md#differences-from-the-declaration) was dropped or renamed.
+    DATABASE_MISSING = "database_missing": Promotable, Critical, None, InMessage;
+    /// A declared database has another owner, one of its roles cannot log in, or a repair has failed.
+    DATABASE_DIFFERS = "database_differs": Promotable, Warning, None, InMessage;
+    /// The primary has repaired a role of a declared database within the last hour.
+    DATABASE_REPAIRED = "database_repaired": Promotable, Advice, None, InMessage;
 
     /// The service waits, because no copy is known to be current and usable.
     VOLUME_UNAVAILABLE = "volume_unavailable": Volumes, Critical, Some(Volumes),

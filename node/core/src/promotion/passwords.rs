@@ -16,6 +16,9 @@ pub struct Passwords {
     /// The declared databases, with the passwords of their owners. `None`: the secret is not one line of text.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub databases: BTreeMap<String, Option<Password>>,
+    /// The passwords of their alternate roles, by the names of the databases.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub alternates: BTreeMap<String, Option<Password>>,
 }
 
 /// The value of a secret. It is redacted in debug output.

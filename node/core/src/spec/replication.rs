@@ -181,6 +181,12 @@ impl TaskSpec {
         self.role.is_some() || self.driver.as_postgres().is_some()
     }
 
+    /// The secrets whose values stay as they were at its start. Those of files and of the `postgres` driver follow a change.
+    #[must_use]
+    pub fn secrets_read_at_start(&self) -> Vec<&crate::id::SecretName> {
+        if self.driver.as_postgres().is_some() { Vec::new() } else { self.driver.secrets() }
+    }
+
     /// The task without the settings that reach it while it runs.
     #[must_use]
     pub fn without_live_settings(&self) -> std::borrow::Cow<'_, Self> {
@@ -192,9 +198,11 @@ impl TaskSpec {
         task.role.iter_mut().for_each(|role| (role.adopt, role.dump, role.load) = Default::default());
         if let Driver::Postgres(postgres) = &mut task.driver {
             (postgres.settings, postgres.adopt) = Default::default();
-            // Only the presence of the key counts, because a runner of release 0.3.0 would ignore it.
-            if !postgres.databases.is_empty() {
-                postgres.databases = [(String::new(), postgres.password.clone())].into();
+            // Only the presence of these keys counts, because a runner of an earlier release would ignore them.
+            for passwords in [&mut postgres.databases, &mut postgres.alternate_passwords] {
+                if !passwords.is_empty() {
+                    *passwords = [(String::new(), postgres.password.clone())].into();
+                }
             }
         }
         std::borrow::Cow::Owned(task)

@@ -70,7 +70,18 @@ impl State {
         let users = self.services.iter().filter(move |(_, service)| {
             uses(&service.spec) || service.fallback().is_some_and(|fallback| uses(fallback.spec))
         });
-        users.map(|(name, _)| name)
+        // The job of a release command is generated again for each run.
+        users.filter(|(_, service)| service.spec.release_of().is_none()).map(|(name, _)| name)
+    }
+
+    /// Whether a secret is the password of a declared database's role, so that its previous values are rejected.
+    #[must_use]
+    pub fn is_database_password(&self, name: &SecretName) -> bool {
+        let tasks =
+            self.replica_sets.keys().filter_map(|name| self.services.get(name)?.spec.replicated_task());
+        tasks
+            .filter_map(|task| task.driver.as_postgres())
+            .any(|it| it.database_passwords().any(|used| used == name))
     }
 
     /// Checks that all secrets that a spec references exist.

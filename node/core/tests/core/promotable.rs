@@ -63,6 +63,7 @@ fn postgres(version: u32, port: u16) -> ServiceSpec {
         password: crate::secrets::password(),
         superuser_password: None,
         databases: Default::default(),
+        alternate_passwords: Default::default(),
         adopt: None,
         settings: Default::default(),
         tls: None,

@@ -68,6 +68,34 @@ fn the_probe_command_is_printed_and_needs_a_feature_level() {
 }
 
 #[test]
+fn an_alternate_role_needs_its_own_secret_and_name_and_a_line_of_hba() {
+    let file = |name: &str, secret: &str, more: &str| {
+        let entry =
+            format!("{{ password = {{ secret = 'a' }}, alternate_password = {{ secret = '{secret}' }} }}");
+        POSTGRES.replace("adopt =", &format!("databases.{name} = {entry}\n{more}\nadopt ="))
+    };
+    let specs = read(&file("shop", "b", "")).unwrap();
+    assert_eq!(specs[0].features(), features::LEVEL_18_DATABASE_WATCH);
+    assert!(!specs[0].needs_rollout(&read(&file("shop", "c", "")).unwrap()[0]));
+    assert_eq!(read(&toml::to_string(&specs.iter().collect::<ServiceFile>()).unwrap()), Ok(specs));
+    for (text, expected) in [
+        (file("shop", "a", ""), "must differ from password"),
+        (file(&"x".repeat(60), "b", ""), "name is too long"),
+        (file("pg", "b", ""), "needs the role pg_alt"),
+        (file("shop", "b", "databases.shop_alt.password = { secret = 'c' }"), "needs the role shop_alt"),
+    ] {
+        let error = format!("{:?}", read(&text).unwrap_err());
+        assert!(error.contains(expected), "{error}");
+    }
+    let warns = |line| {
+        let specs = read(&file("shop", "b", "").replace("all all", line)).unwrap();
+        specs[0].tasks[0].driver.warning("postgres").is_some()
+    };
+    assert_eq!(["all all", "shop +shop", "samerole shop,shop_alt"].map(warns), [false; 3]);
+    assert_eq!(["shop shop", "sameuser all", "other +shop"].map(warns), [true; 3]);
+}
+
+#[test]
 fn only_settings_that_cannot_be_reloaded_restart_the_instances() {
     let restarts =
         |from, to| read(POSTGRES).unwrap()[0].needs_rollout(&read(&POSTGRES.replace(from, to)).unwrap()[0]);

@@ -1,5 +1,6 @@
 //! Connects the runners of replicated tasks to the replicated state: sends each its directive, and records its reports.
 
+mod findings;
 mod passwords;
 mod probes;
 mod reports;
@@ -30,6 +31,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
+use self::findings::Findings;
 use self::passwords::PasswordFetcher;
 use self::probes::outcomes_of;
 use self::reports::Reports;
@@ -75,6 +77,7 @@ struct Shared {
     reports: mpsc::Sender<(Runner, Report)>,
     health: mpsc::Sender<HealthReport>,
     probes: Probes,
+    findings: Findings,
 }
 
 /// The links to all runners of this host.
@@ -102,6 +105,7 @@ impl Links {
             reports,
             health: health.clone(),
             probes: options.problems.probes.clone(),
+            findings: Findings::new(&options.problems),
         };
         (Self { shared, links: BTreeMap::new() }, receiver)
     }
@@ -160,7 +164,8 @@ impl Link {
         let (mut reports, mut sent) = (Reports::new(clock::monotonic()), None::<Directive>);
         let mut recording: Fuse<BoxFuture<'static, ()>> = Fuse::terminated();
         let (mut passwords, mut access) = (PasswordFetcher::new(), AccessFetcher::new());
-        let mut probes = Recorder::new(&self.shared.probes);
+        let (mut probes, findings) =
+            (Recorder::new(&self.shared.probes), self.shared.findings.recorder(&self.runner));
         let deferred_until = clock::monotonic() + DEFER_TIME;
         loop {
             let (state, now) = (Arc::clone(&self.shared.state.borrow_and_update()), clock::monotonic());
@@ -197,17 +202,10 @@ impl Link {
             tokio::select! {
                 biased;
                 received = connection.receive_report() => {
-                    let (mut report, outcomes) = received?;
-                    probes.replace(outcomes_of(&state, &self.runner.id.slot.service, outcomes));
-                    // The state would drop them, so the report would be submitted again and again.
-                    if !state.has_features(features::LEVEL_14_VERIFIED_POSITIONS) {
-                        report.remove_level_14_fields();
-                    }
-                    if !state.has_features(features::LEVEL_15_REGIONS) {
-                        report.remove_level_15_times();
-                    }
-                    report.log_bound.take_if(|_| !state.has_features(features::LEVEL_16_LOG_BOUNDS));
-                    report.archive.take_if(|_| !state.has_features(features::LEVEL_17_REPOSITORY));
+                    let (mut report, diagnostics) = received?;
+                    probes.replace(outcomes_of(&state, &self.runner.id.slot.service, diagnostics.probes));
+                    findings.replace(&state, diagnostics.findings);
+                    remove_unsupported_fields(&state, &mut report);
                     let reported = report.disk_mark.filter(|_| state.has_features(features::LEVEL_15_DISK_MARKS));
                     report.disk_mark = DiskMark::later(self.recorded(&state).and_then(|it| it.disk_mark), reported);
                     reports.receive(report, clock::monotonic());
@@ -297,4 +295,16 @@ impl Link {
         let result = self.shared.guard.order(request, ORDER_TIME).await;
         result.inspect_err(|error| tracing::debug!(instance = %slot, "not promoted yet: {error}")).is_ok()
     }
+}
+
+/// The state would drop these fields, so the report would be submitted again and again.
+fn remove_unsupported_fields(state: &State, report: &mut Report) {
+    if !state.has_features(features::LEVEL_14_VERIFIED_POSITIONS) {
+        report.remove_level_14_fields();
+    }
+    if !state.has_features(features::LEVEL_15_REGIONS) {
+        report.remove_level_15_times();
+    }
+    report.log_bound.take_if(|_| !state.has_features(features::LEVEL_16_LOG_BOUNDS));
+    report.archive.take_if(|_| !state.has_features(features::LEVEL_17_REPOSITORY));
 }

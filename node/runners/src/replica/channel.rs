@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio_util::codec::{Framed, LinesCodec};
 
 use super::disk::Disk;
-use super::probes::{Outcomes, TestOutcome};
+use super::probes::{Finding, Outcomes, TestOutcome};
 
 /// The runner repeats its report this often, so that the agent notices a runner that hangs.
 const HEARTBEAT: Duration = Duration::from_secs(1);
@@ -31,13 +31,17 @@ struct Status {
     #[serde(flatten)]
     report: Report,
     probes: Vec<TestOutcome>,
+    findings: Vec<Finding>,
 }
 
-/// The probes in such a line. It is parsed separately, because serde cannot read numeric keys in a flattened field.
-#[derive(Deserialize)]
-struct StatusProbes {
-    #[serde(default)]
-    probes: Vec<TestOutcome>,
+/// The rest of such a line. It is parsed separately, because serde cannot read numeric keys in a flattened field.
+#[derive(Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub struct Diagnostics {
+    /// The outcomes of the runner's probes.
+    pub probes: Vec<TestOutcome>,
+    /// Its other findings.
+    pub findings: Vec<Finding>,
 }
 
 /// One end of a connection.
@@ -77,13 +81,13 @@ impl Connection {
         Ok(serde_json::from_str(&self.line().await?)?)
     }
 
-    /// Receives a runner's report and the outcomes of its probes. Can be cancelled.
+    /// Receives a runner's report and its diagnostics. Can be cancelled.
     ///
     /// # Errors
     /// If the runner is gone or sends something else.
-    pub async fn receive_report(&mut self) -> io::Result<(Report, Vec<TestOutcome>)> {
+    pub async fn receive_report(&mut self) -> io::Result<(Report, Diagnostics)> {
         let line = self.line().await?;
-        Ok((serde_json::from_str(&line)?, serde_json::from_str::<StatusProbes>(&line)?.probes))
+        Ok((serde_json::from_str(&line)?, serde_json::from_str(&line)?))
     }
 
     async fn line(&mut self) -> io::Result<String> {
@@ -139,7 +143,7 @@ impl Endpoint {
             report.message = self.progress.borrow().clone().or(report.message);
             self.disk.borrow().amend(&mut report);
             report.truncate();
-            let status = Status { report, probes: self.outcomes.list() };
+            let status = Status { report, probes: self.outcomes.list(), findings: self.outcomes.findings() };
             if let Some(connection) = &mut agent
                 && connection.send(&status).await.is_err()
             {
@@ -166,12 +170,13 @@ mod tests {
         let (mut runner, mut agent) = (Connection::new(runner), Connection::new(agent));
         let report = Report { run: 7, standbys: Some([(1, 0)].into()), ..Report::default() };
         let probes = vec![TestOutcome { kind: "replication".to_owned(), peer: Some(1), failure: None }];
-        let status = Status { report: report.clone(), probes: probes.clone() };
+        let findings = vec![Finding::new("database_missing", "it is gone".to_owned())];
+        let status = Status { report: report.clone(), probes: probes.clone(), findings: findings.clone() };
         runner.send(&status).await.unwrap();
         assert_eq!(agent.receive::<Report>().await.unwrap(), report);
         runner.send(&status).await.unwrap();
-        assert_eq!(agent.receive_report().await.unwrap(), (report.clone(), probes));
+        assert_eq!(agent.receive_report().await.unwrap(), (report.clone(), Diagnostics { probes, findings }));
         runner.send(&report).await.unwrap();
-        assert_eq!(agent.receive_report().await.unwrap(), (report, Vec::new()));
+        assert_eq!(agent.receive_report().await.unwrap(), (report, Diagnostics::default()));
     }
 }

@@ -354,6 +354,7 @@ impl Backend for Postgres {
     async fn stop(&mut self) {
         (self.hold, self.archiver.probe) = (None, None);
         self.outcomes.forget(Test::ArchiveRead);
+        self.outcomes.set_findings(Vec::new());
         if self.role == Role::Primary {
             self.checkpoint_before_shutdown().await;
         }

@@ -1,4 +1,4 @@
-//! The outcomes of a runner's probes. They travel to the agent with every report.
+//! The outcomes of a runner's probes, and its other findings. They travel to the agent with every report.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -67,26 +67,52 @@ pub struct TestOutcome {
     pub failure: Option<String>,
 }
 
-/// The current outcomes. Clones share them.
+/// A problem that makes the instance neither unhealthy nor unfit for a promotion.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Finding {
+    /// One of [`muster_core::problem::kind`].
+    pub kind: String,
+    /// The object, the cause and the remedy.
+    pub message: String,
+}
+
+impl Finding {
+    pub(super) fn new(kind: &str, message: String) -> Self {
+        Self { kind: kind.to_owned(), message }
+    }
+}
+
+/// The current outcomes and findings. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct Outcomes(watch::Sender<BTreeMap<Test, Option<String>>>);
+pub struct Outcomes {
+    tests: watch::Sender<BTreeMap<Test, Option<String>>>,
+    findings: watch::Sender<Vec<Finding>>,
+}
 
 impl Outcomes {
     /// `failure` is `None` if the test has passed.
     pub(super) fn record(&self, test: Test, failure: Option<String>) {
-        self.0.send_if_modified(|all| all.insert(test, failure.clone()) != Some(failure));
+        self.tests.send_if_modified(|all| all.insert(test, failure.clone()) != Some(failure));
     }
 
     pub(super) fn forget(&self, test: Test) {
-        self.0.send_if_modified(|all| all.remove(&test).is_some());
+        self.tests.send_if_modified(|all| all.remove(&test).is_some());
+    }
+
+    pub(super) fn set_findings(&self, findings: Vec<Finding>) {
+        self.findings.send_replace(findings);
+    }
+
+    pub(super) fn findings(&self) -> Vec<Finding> {
+        self.findings.borrow().clone()
     }
 
     pub(super) fn has_failed(&self, test: Test) -> bool {
-        self.0.borrow().get(&test).is_some_and(Option::is_some)
+        self.tests.borrow().get(&test).is_some_and(Option::is_some)
     }
 
     pub(super) fn subscribe(&self) -> watch::Receiver<BTreeMap<Test, Option<String>>> {
-        self.0.subscribe()
+        self.tests.subscribe()
     }
 
     pub(super) fn list(&self) -> Vec<TestOutcome> {
@@ -108,7 +134,7 @@ impl Outcomes {
         };
         let is_reported =
             |(test, failure): &(&Test, &Option<String>)| **test != Test::Programs || failure.is_some();
-        self.0.borrow().iter().filter(is_reported).map(outcome).collect()
+        self.tests.borrow().iter().filter(is_reported).map(outcome).collect()
     }
 
     /// Runs a test at once, again after `offset`, and from then on after each `interval`. A failed test is repeated sooner.

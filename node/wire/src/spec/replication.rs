@@ -2,7 +2,7 @@
 
 use muster_core::id::{NodeName, SecretName};
 use muster_core::promotion::Settings;
-use muster_core::spec::driver::postgres::{CopySettings, Directories, PgBackRest, Programs, Tls};
+use muster_core::spec::driver::postgres::{CopySettings, Databases, Directories, PgBackRest, Programs, Tls};
 use muster_core::spec::{PostgresSpec, RoleSpec};
 use muster_proto::v1;
 
@@ -46,6 +46,8 @@ pub(super) fn role_from_proto(role: v1::RoleSpec) -> Result<Box<RoleSpec>, Decod
 
 pub(super) fn postgres_to_proto(spec: &PostgresSpec) -> v1::PostgresSpec {
     let programs = &spec.programs;
+    let names =
+        |all: &Databases| all.iter().map(|(name, secret)| (name.clone(), secret.to_string())).collect();
     v1::PostgresSpec {
         version: programs.version,
         bin: if programs.version.is_some() { String::new() } else { programs.directory().to_owned() },
@@ -57,7 +59,8 @@ pub(super) fn postgres_to_proto(spec: &PostgresSpec) -> v1::PostgresSpec {
         adopt: spec.adopt.as_ref().map(NodeName::to_string),
         parameters: spec.settings.parameters.clone(),
         hba: spec.settings.hba.clone(),
-        databases: spec.databases.iter().map(|(name, secret)| (name.clone(), secret.to_string())).collect(),
+        databases: names(&spec.databases),
+        alternate_passwords: names(&spec.alternate_passwords),
         tls: spec.tls.clone().map(|Tls { certificate, key, ca }| v1::PostgresTls { certificate, key, ca }),
         archive: spec.archive.clone().map(|(archive_command, restore_command)| v1::PostgresArchive {
             archive_command,
@@ -81,9 +84,10 @@ pub(super) fn postgres_from_proto(spec: v1::PostgresSpec) -> Result<Box<Postgres
     let pgbackrest =
         spec.pgbackrest.map(|v1::PostgresBackups { stanza, config }| PgBackRest { stanza, config });
     let copy = CopySettings { rate: spec.copy_rate, pgbackrest };
-    let databases = spec.databases.into_iter().map(|(name, password)| secret(password).map(|it| (name, it)));
+    let entry = |(name, password): (String, String)| secret(password).map(|it| (name, it));
     Ok(Box::new(PostgresSpec {
-        databases: databases.collect::<Result<_, DecodeError>>()?,
+        databases: spec.databases.into_iter().map(entry).collect::<Result<_, _>>()?,
+        alternate_passwords: spec.alternate_passwords.into_iter().map(entry).collect::<Result<_, _>>()?,
         programs: Programs::new(spec.version, spec.bin),
         data: spec.data,
         directories: Directories { wal: spec.wal, tablespaces: spec.tablespaces },

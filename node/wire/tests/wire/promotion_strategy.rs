@@ -98,6 +98,7 @@ pub fn postgres() -> BoxedStrategy<PostgresSpec> {
             )| {
                 PostgresSpec {
                     databases: user.iter().cloned().zip(superuser_password.clone()).collect(),
+                    alternate_passwords: user.iter().cloned().zip([password.clone()]).collect(),
                     programs,
                     data,
                     directories,

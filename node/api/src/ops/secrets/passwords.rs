@@ -1,5 +1,7 @@
 //! Secrets that are passwords of a `postgres` task, which applies them without a restart.
 
+use std::collections::BTreeSet;
+
 use muster_auth::api_error::ApiError;
 use muster_core::id::SecretName;
 use muster_core::promotion::{Activity, Password, Report};
@@ -11,7 +13,7 @@ use muster_core::state::{State, features};
 pub(super) fn uses(spec: &ServiceSpec, name: &SecretName) -> usize {
     let postgres = spec.replicated_task().and_then(|task| task.driver.as_postgres());
     let passwords = postgres.into_iter().flat_map(|it| {
-        std::iter::once(&it.password).chain(&it.superuser_password).chain(it.databases.values())
+        std::iter::once(&it.password).chain(&it.superuser_password).chain(it.database_passwords())
     });
     passwords.filter(|used| *used == name).count()
 }
@@ -26,6 +28,23 @@ pub(super) fn is_reloaded(state: &State, service: &Service, name: &SecretName) -
         && state.replica_set(&service.spec.name, state.now).is_some_and(|(set, context)| {
             !set.members.keys().filter_map(|id| set.live_report(&context, *id)).any(is_old)
         })
+}
+
+/// The services whose instances were started with a previous value of this secret, if a declared database now rejects that.
+pub(super) fn locked_out(state: &State, name: &SecretName) -> Vec<String> {
+    if !state.is_database_password(name) {
+        return Vec::new();
+    }
+    let mut services = BTreeSet::new();
+    for (id, slot) in &state.slots {
+        let Some(service) = state.services.get(&id.service).filter(|it| it.job.is_none()) else { continue };
+        let placements = slot.placements.iter().filter(|placement| !placement.is_revoking());
+        let mut tasks = placements.flat_map(|placement| &service.declaration_of(placement).tasks);
+        if tasks.any(|task| task.secrets_read_at_start().contains(&name)) {
+            services.insert(id.service.to_string());
+        }
+    }
+    services.into_iter().collect()
 }
 
 /// Rejects a value with which a database could not start.

@@ -6,7 +6,7 @@ mod storage;
 
 use serde::{Deserialize, Serialize};
 
-pub use databases::{DatabaseEntry, Databases};
+pub use databases::{DatabaseEntry, Databases, alternate_role};
 pub use file::{PgBackRestEntry, PostgresEntry, TlsEntry};
 pub use storage::{CopySettings, Directories, PgBackRest};
 
@@ -82,6 +82,9 @@ pub struct PostgresSpec {
     /// The databases that the primary creates.
     #[serde(default, skip_serializing_if = "Databases::is_empty")]
     pub databases: Databases,
+    /// The passwords of their [alternate roles](alternate_role), for those that have one.
+    #[serde(default, skip_serializing_if = "Databases::is_empty")]
+    pub alternate_passwords: Databases,
     /// The node whose existing data is the first copy.
     pub adopt: Option<NodeName>,
     /// Parameters and `pg_hba.conf`.
@@ -134,6 +137,11 @@ fn is_one_line(text: &str) -> bool {
 }
 
 impl PostgresSpec {
+    /// The secrets with the passwords of the roles of the declared databases.
+    pub fn database_passwords(&self) -> impl Iterator<Item = &SecretName> {
+        self.databases.values().chain(self.alternate_passwords.values())
+    }
+
     fn check_settings(&self, at: &str) -> Result<(), SpecError> {
         let Settings { parameters, hba, .. } = &self.settings;
         if parameters.len() > MAX_SETTINGS || hba.len() > MAX_SETTINGS {
@@ -188,6 +196,9 @@ impl DriverTable for PostgresSpec {
     }
 
     fn features(&self) -> u32 {
+        if !self.alternate_passwords.is_empty() {
+            return features::LEVEL_18_DATABASE_WATCH;
+        }
         if !self.databases.is_empty() {
             return features::LEVEL_15_DATABASES;
         }
@@ -264,7 +275,7 @@ impl DriverTable for PostgresSpec {
         }
         self.settings.hba.is_empty().then(|| {
             format!("{at}.hba: is empty, so clients can connect only through the Unix socket; add a line such as \"host all all 10.0.0.0/24 scram-sha-256\"")
-        })
+        }).or_else(|| databases::hba_warning(self, at))
     }
 
     fn needs(&self) -> &[HostPath] {
@@ -274,7 +285,7 @@ impl DriverTable for PostgresSpec {
     fn secrets(&self) -> Vec<&SecretName> {
         std::iter::once(&self.password)
             .chain(&self.superuser_password)
-            .chain(self.databases.values())
+            .chain(self.database_passwords())
             .collect()
     }
 }

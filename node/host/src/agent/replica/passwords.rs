@@ -8,6 +8,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, Fuse, FusedFuture};
 use muster_core::id::{Revision, SecretName};
 use muster_core::promotion::{Password, Passwords};
+use muster_core::spec::driver::postgres::Databases;
 use muster_core::state::{State, features};
 
 use super::{Runner, Shared};
@@ -18,8 +19,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 type Secret = (SecretName, Revision);
 
-/// The secrets of the replication role, of the superuser, and of the owner of each database.
-type Wanted = (Secret, Option<Secret>, BTreeMap<String, Secret>);
+/// The secrets of the replication role, of the superuser, of the owner of each database, and of its alternate role.
+type Wanted = (Secret, Option<Secret>, BTreeMap<String, Secret>, BTreeMap<String, Secret>);
 
 /// The passwords are `None` if the secret of the replication role is not one line of text.
 type Fetched = (Wanted, Option<Passwords>);
@@ -36,12 +37,15 @@ fn wanted(state: &State, runner: &Runner) -> Option<Wanted> {
     let spec = service.declaration_of(placement).replicated_task()?.driver.as_postgres()?;
     // An instance that waits for a rollout must not restore a password that the service has replaced.
     let newest = service.spec.replicated_task().and_then(|task| task.driver.as_postgres()).unwrap_or(spec);
-    let declared =
-        spec.databases.iter().filter(|(name, secret)| newest.databases.get(*name) == Some(*secret));
     let current = |name: &SecretName| Some((name.clone(), state.secrets.get(name)?.revision));
     let superuser = spec.superuser_password.as_ref().map_or(Some(None), |name| current(name).map(Some))?;
-    let databases = declared.filter_map(|(name, secret)| Some((name.clone(), current(secret)?))).collect();
-    Some((current(&spec.password)?, superuser, databases))
+    let declared = |own: &Databases, newest: &Databases| -> BTreeMap<String, Secret> {
+        let unchanged = own.iter().filter(|(name, secret)| newest.get(*name) == Some(*secret));
+        unchanged.filter_map(|(name, secret)| Some((name.clone(), current(secret)?))).collect()
+    };
+    let databases = declared(&spec.databases, &newest.databases);
+    let alternates = declared(&spec.alternate_passwords, &newest.alternate_passwords);
+    Some((current(&spec.password)?, superuser, databases, alternates))
         .filter(|_| state.has_features(features::LEVEL_14_POSTGRES_ROTATION))
 }
 
@@ -74,10 +78,14 @@ impl PasswordFetcher {
                     Some(Password { revision: *revision, value })
                 };
                 let superuser = wanted.1.as_ref().and_then(password);
-                let databases =
-                    wanted.2.iter().map(|(name, secret)| (name.clone(), password(secret))).collect();
-                let passwords =
-                    password(&wanted.0).map(|replication| Passwords { replication, superuser, databases });
+                let [databases, alternates] = [&wanted.2, &wanted.3]
+                    .map(|all| all.iter().map(|(name, secret)| (name.clone(), password(secret))).collect());
+                let passwords = password(&wanted.0).map(|replication| Passwords {
+                    replication,
+                    superuser,
+                    databases,
+                    alternates,
+                });
                 Some((wanted, passwords))
             };
             self.fetching = fetch.boxed().fuse();

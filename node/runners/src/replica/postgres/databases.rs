@@ -1,116 +1,138 @@
-//! Creates the declared databases and their owners on the primary, and keeps the owners' passwords equal to their secrets.
-//! Nothing is ever dropped, and an existing database is not changed.
+//! Creates the declared databases and their roles on the primary, and regularly compares them with their declaration.
 //!
-//! The comment on a role records the revision of its secret. It is replicated together with the password, so a new primary
-//! repeats only a change that it has not received.
+//! Nothing is ever dropped, and an existing database is not changed. A comparison that finds the catalogs unchanged costs one
+//! query. All records are in the catalogs, so they are replicated, backed up and restored together with the databases.
+
+mod catalog;
+mod repair;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use muster_core::promotion::{Directive, Order, Password};
-use postgres_protocol::escape::{escape_identifier, escape_literal};
+use muster_core::problem::kind;
+use muster_core::promotion::{Directive, Password, Passwords};
+use muster_core::spec::driver::postgres::alternate_role;
 
-use super::passwords::verifier;
-use super::sql::{CHECKPOINT_TIME, Session};
+use self::catalog::Catalog;
+use self::repair::Round;
+use super::sql::Session;
 use super::{Background, Layout};
-use crate::replica::backend::Error;
-use crate::replica::say;
-use crate::task_clock::sleep;
+use crate::replica::probes::Finding;
+use crate::task_clock::{self, Instant};
 
-/// The start of the comment.
+/// The start of the comment on a role, which ends with the revision of its secret.
 pub(super) const COMMENT: &str = "Muster has set the password from the secret of revision ";
+/// The interval between two comparisons.
+const INTERVAL: Duration = Duration::from_secs(5);
 /// The pause after a failure.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// A repair is reported for this long.
+const REPAIR_REPORT_TIME: Duration = Duration::from_secs(3600);
+/// The most findings, because they share a host's report with its other problems.
+const MAX_FINDINGS: usize = 8;
 
-type Declared = BTreeMap<String, Option<Password>>;
+/// A declared login role.
+#[derive(Clone, PartialEq)]
+struct Role {
+    name: String,
+    /// Its database, and therefore also the name of the owner.
+    database: String,
+    /// `None`: its secret is not one line of text.
+    password: Option<Password>,
+}
+
+/// The declared roles. Each owner precedes its alternate role.
+fn declared_roles(passwords: &Passwords) -> Vec<Role> {
+    let mut roles = Vec::new();
+    for (database, password) in &passwords.databases {
+        let role = |name, password: &Option<Password>| Role {
+            name,
+            database: database.clone(),
+            password: password.clone(),
+        };
+        roles.push(role(database.clone(), password));
+        roles.extend(passwords.alternates.get(database).map(|it| role(alternate_role(database), it)));
+    }
+    roles
+}
 
 #[derive(Default)]
 pub(super) struct State {
-    /// The declaration that is known to be in effect.
-    applied: Declared,
+    /// The declaration that was last applied without a failure.
+    applied: Vec<Role>,
+    /// The latest finished round.
+    last: Round,
+    /// When the next comparison is due; `None`: at once.
+    due: Option<Instant>,
     /// `CREATE DATABASE` can wait for a checkpoint, and must not delay the directives.
-    work: Option<Background<Declared>>,
-    problem: Option<String>,
+    work: Option<Background<Round>>,
+    /// The descriptions of recent repairs, with the time at which each report ends.
+    repairs: BTreeMap<String, Instant>,
+    /// Whether the first declaration has been applied, or that has failed.
+    pub has_attempted: bool,
 }
 
 impl State {
-    /// Begins to apply the directive's databases if they have changed. Returns the last failure as a problem.
-    pub async fn follow(&mut self, layout: &Layout, directive: &Directive) -> Option<String> {
-        match Background::take(&mut self.work).await {
-            Some(Ok(applied)) => (self.applied, self.problem) = (applied, None),
-            Some(Err(error)) => self.problem = Some(error.to_string()),
-            None => {}
+    /// Begins a round if the directive's databases or the catalogs have changed. Returns a problem if the declaration could not be
+    /// applied.
+    pub async fn follow(
+        &mut self,
+        layout: &Layout,
+        session: &mut Session,
+        directive: &Directive,
+    ) -> Option<String> {
+        if let Some(result) = Background::take(&mut self.work).await {
+            let failed = |error| Round::failed(self.last.declared.clone(), &error);
+            let round = result.unwrap_or_else(failed);
+            self.finish(round);
         }
-        if let Some(passwords) = &directive.passwords
-            && self.work.is_none()
-            && (passwords.databases != self.applied || self.problem.is_some())
-        {
-            let (session, declared) = (layout.session(), passwords.databases.clone());
-            let pause = if self.problem.is_some() { RETRY_PAUSE } else { Duration::ZERO };
-            // The comments in restored data may come from another cluster.
-            let is_new = matches!(directive.order, Order::Lead { is_first: true, .. })
-                && self.applied.is_empty()
-                && self.problem.is_none();
-            self.work = Some(Background::spawn(provide_all(session, declared, pause, is_new)));
+        if let Some(passwords) = directive.passwords.as_ref().filter(|_| self.work.is_none()) {
+            let declared = declared_roles(passwords);
+            self.has_attempted |= declared == self.last.declared;
+            if declared != self.last.declared || self.needs_round(session).await {
+                let (session, applied) = (layout.session(), self.applied.clone());
+                let round = async move { Ok(Round::run(session, declared, &applied).await) };
+                self.work = Some(Background::spawn(round));
+            }
         }
-        self.problem.clone()
+        self.last.failure.clone().filter(|_| self.last.declared != self.applied)
     }
-}
 
-/// A failure with one database does not withhold the others.
-async fn provide_all(
-    mut session: Session,
-    declared: Declared,
-    pause: Duration,
-    is_new: bool,
-) -> Result<Declared, Error> {
-    sleep(pause).await;
-    let mut failure = None;
-    for (name, password) in &declared {
-        if let Err(error) = provide(&mut session, name, password.as_ref(), is_new).await {
-            failure.get_or_insert(Error::Failed(format!(
-                "cannot set up the database {name} and its role: {error}"
-            )));
+    fn finish(&mut self, mut round: Round) {
+        let now = task_clock::now();
+        self.due = Some(now + if round.failure.is_some() { RETRY_PAUSE } else { INTERVAL });
+        self.repairs.retain(|_, until| now < *until);
+        self.repairs.extend(round.repairs.drain(..).map(|repair| (repair, now + REPAIR_REPORT_TIME)));
+        if round.failure.is_none() {
+            self.applied.clone_from(&round.declared);
         }
+        self.last = round;
     }
-    failure.map_or(Ok(declared), Err)
-}
 
-async fn provide(
-    session: &mut Session,
-    name: &str,
-    password: Option<&Password>,
-    is_new: bool,
-) -> Result<(), Error> {
-    let Some(Password { revision, value }) = password else {
-        return Err(Error::Failed("its secret is not a password; store one line of text in it".to_owned()));
-    };
-    let (literal, identifier) = (escape_literal(name), escape_identifier(name));
-    let query = format!(
-        "SELECT role.oid IS NOT NULL AS has_role, rolsuper, shobj_description(role.oid, 'pg_authid') AS comment, \
-         EXISTS (SELECT FROM pg_database WHERE datname = {literal}) AS has_database \
-         FROM (SELECT) AS one LEFT JOIN pg_authid AS role ON rolname = {literal}"
-    );
-    let found = session.row(&query).await?;
-    if found.is_true("rolsuper") {
-        return Err(Error::Failed("the role is a superuser; use another name in databases".to_owned()));
+    async fn needs_round(&mut self, session: &mut Session) -> bool {
+        let now = task_clock::now();
+        if self.due.is_some_and(|due| now < due) {
+            return false;
+        }
+        self.due = Some(now + INTERVAL);
+        if self.last.failure.is_some() {
+            return true;
+        }
+        let found = Catalog::read(session, &self.last.declared).await;
+        !found.is_ok_and(|found| found == self.last.settled)
     }
-    let comment = format!("{COMMENT}{}", revision.0);
-    if is_new || found.text("comment") != comment {
-        let verb = if found.is_true("has_role") { "ALTER" } else { "CREATE" };
-        let transaction = format!(
-            "SET LOCAL lock_timeout = '500ms'; {verb} ROLE {identifier} LOGIN PASSWORD {}; \
-             COMMENT ON ROLE {identifier} IS '{comment}'",
-            verifier(value)
-        );
-        session.rows(&transaction).await?;
-        say(format_args!("set the password of the role {name}"));
+
+    /// The differences that need an operator, and the recent repairs.
+    pub fn findings(&self) -> Vec<Finding> {
+        // A database that is serving its clients does not become unhealthy because a repair has failed.
+        let failure = self.last.failure.iter().filter(|_| self.last.declared == self.applied);
+        let failure = failure.map(|cause| Finding::new(kind::DATABASE_DIFFERS, cause.clone()));
+        let repairs = self.repairs.iter().filter(|(_, until)| task_clock::now() < **until);
+        let repairs = repairs.map(|(repair, _)| Finding::new(kind::DATABASE_REPAIRED, repair.clone()));
+        let mut findings: Vec<Finding> =
+            self.last.findings.iter().cloned().chain(failure).chain(repairs).collect();
+        findings.sort_by_key(|finding| finding.kind != kind::DATABASE_MISSING);
+        findings.truncate(MAX_FINDINGS);
+        findings
     }
-    if !found.is_true("has_database") {
-        // Any session in the default template would make this fail.
-        let statement = format!("CREATE DATABASE {identifier} OWNER {identifier} TEMPLATE template0");
-        session.rows_within(&statement, CHECKPOINT_TIME).await?;
-        say(format_args!("created the database {name}"));
-    }
-    Ok(())
 }

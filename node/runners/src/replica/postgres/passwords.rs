@@ -6,10 +6,14 @@
 
 use std::time::Duration;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use muster_core::promotion::{Directive, Order, Password, Passwords};
 use muster_guard::atomic_file::{self, Durability, Readers};
+use postgres_protocol::authentication::sasl::{ChannelBinding, ScramSha256};
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 use postgres_protocol::password::scram_sha_256;
+use ring::hmac;
 
 use super::{Layout, Postgres, REPLICATION_ROLE};
 use crate::replica::backend::Error;
@@ -32,6 +36,25 @@ pub(super) struct State {
 /// The SQL literal that stands for a password, so that the server never sees the password itself.
 pub(super) fn verifier(password: &str) -> String {
     escape_literal(&scram_sha_256(password.as_bytes()))
+}
+
+/// Whether a value of `pg_authid.rolpassword` is a SCRAM verifier of this password.
+///
+/// This plays the server's part of an exchange (RFC 5802), so that the client's own code normalises and hashes the password.
+pub(super) fn is_verifier_of(verifier: &str, password: &str) -> bool {
+    let exchange = || {
+        let (parameters, keys) = verifier.strip_prefix("SCRAM-SHA-256$")?.split_once('$')?;
+        let (iterations, salt) = parameters.split_once(':')?;
+        let server_key = hmac::Key::new(hmac::HMAC_SHA256, &STANDARD.decode(keys.split_once(':')?.1).ok()?);
+        let mut client = ScramSha256::new(password.as_bytes(), ChannelBinding::unsupported());
+        let nonce = std::str::from_utf8(client.message()).ok()?.split_once(",r=")?.1.to_owned();
+        let challenge = format!("r={nonce},s={salt},i={iterations}");
+        client.update(challenge.as_bytes()).ok()?;
+        let response = std::str::from_utf8(client.message()).ok()?.rsplit_once(",p=")?.0;
+        let signature = hmac::sign(&server_key, format!("n=,r={nonce},{challenge},{response}").as_bytes());
+        client.finish(format!("v={}", STANDARD.encode(signature)).as_bytes()).ok()
+    };
+    exchange().is_some()
 }
 
 /// A password in the server's environment would reach `archive_command`, `COPY PROGRAM` and foreign data wrappers.
@@ -113,5 +136,22 @@ impl Postgres {
         }
         self.passwords.applied = Some(revisions(passwords));
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_verifier_matches_only_its_password() {
+        for password in ["pencil", "it's, p=r", "I\u{ad}X \u{2168}", "\u{7}"] {
+            let stored = scram_sha_256(password.as_bytes());
+            assert!(is_verifier_of(&stored, password), "{password:?}");
+            assert!(!is_verifier_of(&stored, "other"), "{password:?}");
+        }
+        for stored in ["", "md5d41d8cd98f00b204e9800998ecf8427e", "SCRAM-SHA-256$4294967295:AAAA$AAAA:AAAA"] {
+            assert!(!is_verifier_of(stored, "pencil"), "{stored}");
+        }
     }
 }

@@ -242,17 +242,22 @@ impl Postgres {
         let passwords = self.apply_passwords(directive, self.primary.is_source).await;
         // This waits for the first checkpoint, which the standbys need.
         let databases = if self.primary.is_source {
-            self.primary.databases.follow(&self.layout, directive).await
+            self.primary.databases.follow(&self.layout, &mut self.session, directive).await
         } else {
             None
         };
+        self.outcomes.set_findings(self.primary.databases.findings());
         let problem = self.try_configure(directive).await?.or(passwords).or(databases);
         let problem = problem.or_else(|| self.primary.preparation_problem.clone());
         let mut observation = Observation { problem, ..Observation::default() };
         let position = self.flushed(directive).await?;
         observation.sample.position = Some(position);
         observation.sample.standbys = Some(self.standbys(directive, position).await?);
-        observation.sample.is_source = self.primary.is_source;
+        // A release command waits for this, and needs the databases of a new server.
+        let awaits_databases = matches!(directive.order, Order::Lead { is_first: true, .. })
+            && !self.layout.spec.databases.is_empty()
+            && !self.primary.databases.has_attempted;
+        observation.sample.is_source = self.primary.is_source && !awaits_databases;
         Ok(observation)
     }
 

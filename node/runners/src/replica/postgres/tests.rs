@@ -42,6 +42,7 @@ impl Fixture {
             password: SecretName::new("replication").unwrap(),
             superuser_password: None,
             databases: Default::default(),
+            alternate_passwords: Default::default(),
             adopt: None,
             settings: Settings::default(),
             tls: None,

@@ -25,24 +25,93 @@ table!(
     DatabaseEntry, "database" {
         /// The secret with the password of the role. Required.
         password: Option<SecretEntry>,
+        /// The secret with the password of a second login role, `NAME_alt`, which acts as the owner. Default: no such role.
+        alternate_password: Option<SecretEntry>,
     }
 );
 
-pub(super) fn read(entries: BTreeMap<String, DatabaseEntry>, at: &str) -> Result<Databases, SpecError> {
-    let one = |(name, entry): (String, DatabaseEntry)| match entry.password.and_then(|it| it.secret) {
-        Some(secret) => Ok((name, secret)),
-        None => Err(missing(
-            format!("{at}.databases.{}.password", name.escape_debug()),
-            "create a secret with 'musterctl secret create', and write { secret = \"NAME\" }",
-        )),
-    };
-    entries.into_iter().map(one).collect()
+/// The second login role of a database. Clients use one role while the password of the other changes.
+#[must_use]
+pub fn alternate_role(database: &str) -> String {
+    format!("{database}_alt")
 }
 
-pub(super) fn print(databases: &Databases) -> BTreeMap<String, DatabaseEntry> {
-    let entry =
-        |secret: &SecretName| DatabaseEntry { password: Some(SecretEntry { secret: Some(secret.clone()) }) };
-    databases.iter().map(|(name, secret)| (name.clone(), entry(secret))).collect()
+/// Returns the passwords of the owners, and those of the alternate roles.
+pub(super) fn read(
+    entries: BTreeMap<String, DatabaseEntry>,
+    at: &str,
+) -> Result<(Databases, Databases), SpecError> {
+    let (mut owners, mut alternates) = (Databases::new(), Databases::new());
+    for (name, entry) in entries {
+        let secret = |key: &str, entry: Option<SecretEntry>| {
+            let remedy = "create a secret with 'musterctl secret create', and write { secret = \"NAME\" }";
+            let absent = || missing(format!("{at}.databases.{}.{key}", name.escape_debug()), remedy);
+            entry.and_then(|entry| entry.secret).ok_or_else(absent)
+        };
+        owners.insert(name.clone(), secret("password", entry.password)?);
+        if entry.alternate_password.is_some() {
+            alternates.insert(name.clone(), secret("alternate_password", entry.alternate_password)?);
+        }
+    }
+    Ok((owners, alternates))
+}
+
+pub(super) fn print(spec: &PostgresSpec) -> BTreeMap<String, DatabaseEntry> {
+    let secret = |name: &SecretName| SecretEntry { secret: Some(name.clone()) };
+    let entry = |(name, password): (&String, &SecretName)| {
+        let alternate_password = spec.alternate_passwords.get(name).map(secret);
+        (name.clone(), DatabaseEntry { password: Some(secret(password)), alternate_password })
+    };
+    spec.databases.iter().map(entry).collect()
+}
+
+/// Warns about an alternate role that no line of `hba` admits. Files, patterns and other groups may admit any name.
+pub(super) fn hba_warning(spec: &PostgresSpec, at: &str) -> Option<String> {
+    let admits = |line: &String, database: &str| {
+        let mut fields = line.split_whitespace().skip(1);
+        let mut has = |names: &[&str]| {
+            let is_match = |name: &str| names.contains(&name) || name.starts_with(['@', '/', '+']);
+            fields.next().is_some_and(|field| field.split(',').any(is_match))
+        };
+        // A quoted name can contain spaces, and is not analysed.
+        line.contains('"')
+            || (has(&["all", "samerole", database]) && has(&["all", &alternate_role(database)]))
+    };
+    let is_refused = |database: &&String| !spec.settings.hba.iter().any(|line| admits(line, database));
+    let database = spec.alternate_passwords.keys().find(is_refused)?;
+    Some(format!(
+        "{at}.hba: no line admits the role {} to the database {database}; write +{database} as the user, which admits both of \
+         its roles",
+        alternate_role(database)
+    ))
+}
+
+fn check_alternates(spec: &PostgresSpec, at: &str) -> Result<(), SpecError> {
+    for (name, secret) in &spec.alternate_passwords {
+        let (path, role) =
+            (format!("{at}.databases.{}.alternate_password", name.escape_debug()), alternate_role(name));
+        if spec.databases.get(name).is_none_or(|own| own == secret) {
+            return Err(wrong(path, "must differ from password", "name a second secret"));
+        }
+        if role.len() > MAX_NAME_BYTES {
+            return Err(wrong(
+                path,
+                "needs a role whose name is too long",
+                "use a database name of at most 59 bytes",
+            ));
+        }
+        if spec.databases.contains_key(&role) || is_reserved(spec, &role) {
+            let problem = format!("needs the role {role}, which has another purpose");
+            return Err(wrong(path, problem, "use another database name"));
+        }
+    }
+    Ok(())
+}
+
+fn is_reserved(spec: &PostgresSpec, name: &str) -> bool {
+    RESERVED_NAMES.contains(&name)
+        || RESERVED_PREFIXES.iter().any(|prefix| name.starts_with(*prefix))
+        || name == spec.user.as_deref().unwrap_or(DEFAULT_USER)
 }
 
 pub(super) fn check(spec: &PostgresSpec, at: &str) -> Result<(), SpecError> {
@@ -59,12 +128,9 @@ pub(super) fn check(spec: &PostgresSpec, at: &str) -> Result<(), SpecError> {
                 "use 1 to 63 bytes without control characters",
             ));
         }
-        if RESERVED_NAMES.contains(&name)
-            || RESERVED_PREFIXES.iter().any(|prefix| name.starts_with(*prefix))
-            || name == spec.user.as_deref().unwrap_or(DEFAULT_USER)
-        {
+        if is_reserved(spec, name) {
             return Err(wrong(path, "is a name that PostgreSQL or Muster uses", "use another name"));
         }
     }
-    Ok(())
+    check_alternates(spec, at)
 }

@@ -123,6 +123,7 @@ impl PostgresEntry {
         let parameters = self.parameters.into_iter().map(|(name, value)| (name, value.0)).collect();
         let pgbackrest = self.pgbackrest.map(|entry| entry.read(at)).transpose()?;
         let copy = CopySettings { rate: self.copy_rate.map(|size| size.0), pgbackrest };
+        let (databases, alternate_passwords) = databases::read(self.databases, at)?;
         Ok(PostgresSpec {
             programs,
             data: self
@@ -136,7 +137,8 @@ impl PostgresEntry {
                 .superuser_password
                 .map(|entry| secret("superuser_password", Some(entry)))
                 .transpose()?,
-            databases: databases::read(self.databases, at)?,
+            databases,
+            alternate_passwords,
             adopt: self.adopt,
             settings: Settings { parameters, hba: self.hba, copy },
             tls: tls.transpose()?,
@@ -161,7 +163,7 @@ impl From<&PostgresSpec> for PostgresEntry {
             user: spec.user.clone(),
             password: Some(secret(&spec.password)),
             superuser_password: spec.superuser_password.as_ref().map(secret),
-            databases: databases::print(&spec.databases),
+            databases: databases::print(spec),
             adopt: spec.adopt.clone(),
             hba: spec.settings.hba.clone(),
             archive_command,

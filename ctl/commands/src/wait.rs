@@ -5,11 +5,11 @@ use std::time::Duration;
 use muster_proto::v1 as pb;
 use tokio::time::{Instant, sleep};
 
-use self::service::output::with_output;
+use self::service::output::with_output_of;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::progress::Progress;
-use crate::run::Run;
+use crate::run::{Run, find_service};
 
 pub mod backups;
 mod draining;
@@ -63,6 +63,17 @@ fn is_progress(fewest: &mut usize, missing: usize) -> bool {
 /// A request that times out sooner than this is no evidence that the cluster does not respond.
 const SLOW_RESPONSE: Duration = Duration::from_secs(1);
 
+/// How long release commands extend the default time limit. It covers the migration of a large table.
+const RELEASE_TIME: Duration = Duration::from_secs(3600);
+
+/// Whether a release command is running, for which one of these services waits.
+fn is_releasing(status: &pb::ClusterStatus, subjects: &[String]) -> bool {
+    let release = |name: &String| find_service(status, name).ok()?.release.as_ref();
+    let awaited = subjects.iter().filter_map(release).flat_map(|release| &release.awaited);
+    let mut jobs = awaited.filter_map(|name| find_service(status, &release(name)?.job).ok());
+    jobs.any(|job| job.running > 0)
+}
+
 /// Polls until `evaluate` is satisfied.
 ///
 /// # Errors
@@ -70,6 +81,18 @@ const SLOW_RESPONSE: Duration = Duration::from_secs(1);
 /// does not run properly, it includes that service's last output.
 pub async fn until(
     run: &mut Run,
+    evaluate: impl FnMut(&pb::ClusterStatus, Instant) -> Verdict,
+) -> Result<pb::ClusterStatus, Failure> {
+    until_for(run, &[], evaluate).await
+}
+
+/// [`until`] for a command about these services, which shows the output of no other.
+///
+/// # Errors
+/// As [`until`].
+pub async fn until_for(
+    run: &mut Run,
+    subjects: &[String],
     mut evaluate: impl FnMut(&pb::ClusterStatus, Instant) -> Verdict,
 ) -> Result<pb::ClusterStatus, Failure> {
     let progress = Progress::new(run.out.draws_progress());
@@ -77,20 +100,23 @@ pub async fn until(
     let (mut fewest, mut copies) = (usize::MAX, Vec::new());
     let mut draining = draining::Draining::default();
     let mut volumes = volume::Copying::default();
-    let mut services = Vec::new();
+    let (mut services, start) = (Vec::new(), Instant::now());
     for look in 0.. {
         let began = Instant::now();
         match run.client.get_status(false).await {
             Ok(status) => match evaluate(&status, Instant::now()) {
                 Verdict::Done => return Ok(status),
-                Verdict::Over(failure) => return Err(with_output(run, failure, status.services).await),
+                Verdict::Over(failure) => {
+                    return Err(with_output_of(run, failure, status.services, subjects).await);
+                }
                 Verdict::Waiting(what) => {
                     lacked_last = what.first().cloned();
                     let earlier = std::mem::replace(&mut copies, replication::copy_progress(&status, &what));
                     let is_copying = volumes.is_awaited(&status, &what, Instant::now())
                         || (!copies.is_empty() && copies != earlier);
                     let is_draining = draining.is_awaited(&status, &what, Instant::now());
-                    if is_progress(&mut fewest, what.len()) || is_copying || is_draining {
+                    let is_releasing = start.elapsed() < RELEASE_TIME && is_releasing(&status, subjects);
+                    if is_progress(&mut fewest, what.len()) || is_copying || is_draining || is_releasing {
                         run.has_progressed();
                     }
                     (missing, services) = (what, status.services);
@@ -119,7 +145,8 @@ pub async fn until(
         sleep(pause).await;
     }
     let (limit, goes_on) = (run.client.limit(), run.client.has_acted());
-    Err(with_output(run, Failure::TimedOut { limit, waiting_for: missing, goes_on }, services).await)
+    Err(with_output_of(run, Failure::TimedOut { limit, waiting_for: missing, goes_on }, services, subjects)
+        .await)
 }
 
 #[cfg(test)]

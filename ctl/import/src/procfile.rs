@@ -44,7 +44,8 @@ pub fn import(source: &str, text: &str, folder: &Path) -> Result<Imported, Strin
         let command = command.trim();
         if name == RELEASE {
             let note = format!(
-                "{line}: runs once per release, before the other processes; run it yourself before 'apply'"
+                "{line}: runs once per release, before the other processes; set it as release in a task, and name that \
+                 service in placement.after of the others"
             );
             imported.notes.push(note);
             continue;

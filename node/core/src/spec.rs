@@ -18,6 +18,7 @@ pub mod pinned;
 pub mod port;
 pub mod prerequisite;
 pub mod read_only;
+pub mod release;
 pub mod reload;
 pub mod replication;
 pub mod route;
@@ -402,6 +403,8 @@ impl ServiceSpec {
             || self.placement.max_per_node.is_some()
             || !self.ports.is_empty();
         let own = match self.fenced_by_operator {
+            _ if self.automatic_ports().next().is_some() => features::LEVEL_18_AUTOMATIC_PORTS,
+            _ if self.has_route_options() => features::LEVEL_18_ROUTE_OPTIONS,
             _ if self.has_backup_keys() => features::LEVEL_17_REPOSITORY,
             _ if self.routes().any(|route| route.orders_wildcard()) => features::LEVEL_15_CERTIFICATES,
             _ if self.suspend_for.is_some() => features::LEVEL_15_SUSPENSION,
@@ -444,6 +447,7 @@ impl ServiceSpec {
             .map(TaskSpec::without_live_settings)
             .eq(new.tasks.iter().map(TaskSpec::without_live_settings))
             || self.mode.is_exclusive() != new.mode.is_exclusive()
+            || !self.has_same_automatic_ports(new)
             || has_watchdog(self) != has_watchdog(new)
             || self.suspend_for_or_default() != new.suspend_for_or_default()
     }

@@ -23,6 +23,7 @@ pub mod node;
 pub mod pause;
 pub mod pinning;
 pub mod reboot;
+pub mod release;
 pub mod replica_sets;
 mod restart_holds;
 pub mod restore;

@@ -8,6 +8,8 @@ mod agents;
 mod apply;
 #[path = "core/audit.rs"]
 mod audit;
+#[path = "core/automatic_ports.rs"]
+mod automatic_ports;
 #[path = "core/bearers.rs"]
 mod bearers;
 #[path = "core/claims.rs"]
@@ -50,6 +52,8 @@ mod promotable;
 mod quorum;
 #[path = "core/reboots.rs"]
 mod reboots;
+#[path = "core/releases.rs"]
+mod releases;
 #[path = "core/restore.rs"]
 mod restore;
 #[path = "core/scaling.rs"]

@@ -350,7 +350,11 @@ fn of_service(service: &Service) -> Vec<Finding> {
     let severity = if is_outage { Severity::Critical } else { Severity::Warning };
     let of = |kind, message| Finding { severity, ..Finding::new(kind, None, Some(name.as_str()), message) };
     if let Some(paused) = service.paused() {
-        return vec![of(kind::ROLLOUT_PAUSED, format!("service {name}: {paused}"))];
+        let finding = of(kind::ROLLOUT_PAUSED, format!("service {name}: {paused}"));
+        return vec![match &service.release {
+            Some(release) => finding.with_remedy(crate::rollout::release_remedy(name, &release.awaited)),
+            None => finding,
+        }];
     }
     let run = service.job.as_ref().and_then(|job| job.current.as_ref());
     if let Some(run) = run.filter(|_| *state == ServiceState::Unplaced) {

@@ -14,6 +14,19 @@ pub fn remedy(service: &str) -> String {
     health::remedy(kind::ROLLOUT_PAUSED, None, Some(service)).unwrap_or_default()
 }
 
+/// The advice for a rollout that is paused while it waits for the release commands of `awaited`.
+pub fn release_remedy(service: &str, awaited: &[String]) -> String {
+    let owner = awaited.iter().find(|name| *name != service).map_or(service, String::as_str);
+    let resume = if owner == service {
+        format!("run the command again with 'musterctl service rollout resume {service}'")
+    } else {
+        format!(
+            "resume the rollout of {owner}; if that was reverted, 'musterctl service rollout resume {service}' stops waiting"
+        )
+    };
+    format!("apply a correction, give up with 'musterctl service rollout revert {service}', or {resume}")
+}
+
 /// `service rollout status`.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Progress {

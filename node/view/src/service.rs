@@ -64,9 +64,25 @@ pub struct Service {
     /// The schedule and the latest runs; present only for jobs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub job: Option<Box<JobStatus>>,
-    /// The service that it backs up, tests or restores; present only for jobs that Muster generates.
+    /// The service that it backs up, tests, restores or releases; present only for jobs that Muster generates.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub generated_for: Option<String>,
+    /// Present while a new version waits for a release command, and after a failed one has reverted the service.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub release: Option<Box<Release>>,
+}
+
+/// The release commands that a new version waits for.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub struct Release {
+    /// The services whose release commands have yet to succeed.
+    pub awaited: Vec<String>,
+    /// The job that runs the service's own release command.
+    pub job: Option<String>,
+    /// The ID of that job's latest run for this version.
+    pub run: Option<u64>,
+    /// Whether that run did not succeed, and has halted the rollout.
+    pub failed: bool,
 }
 
 /// The progress of a rolling update or restart.
@@ -74,7 +90,7 @@ pub struct Service {
 pub struct Rollout {
     /// done, running, canary, paused or reverted.
     pub state: RolloutState,
-    /// The cause of the failure, if any.
+    /// The cause of the failure, or the release command that it waits for.
     pub message: Option<String>,
     /// Number of updated instances.
     pub updated: u32,
@@ -151,6 +167,9 @@ impl From<pb::ServiceStatus> for Service {
             autoscaling: wire.autoscaling.map(Autoscaling::from),
             job: wire.job.map(|job| Box::new(JobStatus::from(*job))),
             generated_for: some(&wire.generated_for),
+            release: wire.release.map(|pb::ReleaseStatus { awaited, job, run, failed }| {
+                Box::new(Release { awaited, job: some(&job), run, failed })
+            }),
         }
     }
 }

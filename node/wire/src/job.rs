@@ -37,6 +37,7 @@ pub fn job_spec_to_proto(job: &JobSpec) -> v1::JobSpec {
         overlap: position_of(Overlap::VALUES, &job.overlap),
         retry_when_lost: job.on_lost == OnLost::Retry,
         retries: job.retries,
+        release_of: job.release_of.as_ref().map(ToString::to_string),
     }
 }
 
@@ -51,6 +52,7 @@ pub(crate) fn job_spec_from_proto(job: v1::JobSpec) -> Result<JobSpec, DecodeErr
         overlap: at_position(Overlap::VALUES, job.overlap, "job.overlap")?,
         on_lost: if job.retry_when_lost { OnLost::Retry } else { OnLost::GiveUp },
         retries: job.retries,
+        release_of: job.release_of.map(|name| service_name(&name, "job.release_of")).transpose()?,
     })
 }
 

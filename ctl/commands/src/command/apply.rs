@@ -75,6 +75,15 @@ pub async fn apply(run: &mut Run, files: &[String], mut options: ApplyOptions) -
     declare(run, &services, survey, &options).await
 }
 
+/// The longest `stop_timeout` of the existing services, if the default timeout would not outlast it.
+fn long_stop(services: &[Declared], applied: &Applied) -> Duration {
+    let is_new = |name: &ServiceName| {
+        applied.services.iter().any(|it| it.name == name.as_str() && it.result == ApplyResult::Created)
+    };
+    let timeouts = services.iter().filter(|it| !is_new(&it.spec.name)).map(|it| it.spec.stop_timeout);
+    timeouts.filter(|timeout| *timeout > super::TIMEOUT).max().unwrap_or_default()
+}
+
 async fn load(files: &[String]) -> Result<Vec<Declared>, Failure> {
     let files = files.to_vec();
     Ok(console::offload(move || file::load(&files)).await??)
@@ -241,11 +250,12 @@ async fn declare(
     let limit = if has_database { 2 * super::TIMEOUT } else { super::TIMEOUT };
     let has_volumes = services.iter().any(|declared| !declared.spec.volumes.is_empty());
     let limit = if has_volumes { limit.max(wait::volume::STEP_TIME) } else { limit };
-    run.wait_at_most(limit + min_healthy.unwrap_or_default());
+    run.wait_at_most(limit + min_healthy.unwrap_or_default() + long_stop(services, &applied));
     // The default `min_healthy` applies only to rollouts, so that a first `apply` stays quick.
     let awaited = services.iter().filter(|it| it.sets_min_healthy).map(|it| it.spec.name.to_string());
-    let mut running = Running::new(names).or_stopped().for_min_healthy(awaited).declared(applied.revision);
-    let result = wait::until(run, |status, now| {
+    let mut running =
+        Running::new(names.clone()).or_stopped().for_min_healthy(awaited).declared(applied.revision);
+    let result = wait::until_for(run, &names, |status, now| {
         for service in &mut applied.services {
             let found = status.services.iter().find(|found| found.name == service.name);
             service.status = found.cloned().map(Service::from);

@@ -50,7 +50,7 @@ async fn until_service_is_current(run: &mut Run, spec: &ServiceSpec, revision: u
         sleep(pause).await;
     }
     let failure = Failure::TimedOut { limit: run.client.limit(), waiting_for: missing, goes_on: true };
-    Err(with_current_output(run, failure, &[]).await)
+    Err(with_current_output(run, failure, &[request.service]).await)
 }
 
 /// Ignores the files whose changes restart the task; the rollout accounts for those.

@@ -1,12 +1,12 @@
 //! Wait conditions for services.
 
+mod dependencies;
 pub mod output;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use muster_core::problem::kind;
-use muster_core::scheduler::WAITING_FOR_HOSTS;
 use muster_proto::v1 as pb;
 use muster_view::state::{HasState, InstanceState, ServiceState};
 use tokio::time::Instant;
@@ -106,6 +106,12 @@ impl Running {
     pub fn evaluate(&mut self, status: &pb::ClusterStatus, now: Instant) -> Verdict {
         let mut missing = Vec::new();
         let mut unplaced = None;
+        // A failed release command also halts the services that wait for it, but is the cause.
+        let services = self.names.iter().filter_map(|name| find_service(status, name).ok());
+        let mut failed = services.filter(|service| !self.patient && rollout::has_failed_release(service));
+        if let Some(failure) = failed.find_map(|service| rollout::ended(service, self.declared)) {
+            return Verdict::Over(failure);
+        }
         for name in &self.names {
             let service = match find_service(status, name) {
                 Ok(service) => service,
@@ -127,13 +133,14 @@ impl Running {
                 missing.extend(blocked_stop(status, name));
             }
             missing.extend(own);
-            let is_pending = service.reason.starts_with(WAITING_FOR_HOSTS);
             let is_given_up = service.state() == ServiceState::Crashing
                 && service.instances.iter().all(|i| i.node.is_empty());
-            if is_given_up
-                || (service.state() == ServiceState::Unplaced && !service.reason.is_empty() && !is_pending)
-            {
-                unplaced = Some(service);
+            let stuck = is_given_up
+                .then_some(service)
+                .or_else(|| dependencies::unplaceable(status, service, &self.names));
+            // The cause is a service that waits for no other.
+            if stuck.is_some_and(|stuck| unplaced.is_none() || stuck.waits_for.is_empty()) {
+                unplaced = stuck;
             }
         }
         if missing.is_empty() {
@@ -172,6 +179,9 @@ impl Running {
         let is_ending = service.wanted == 0 && !instances.is_empty() && instances.iter().all(|i| i.unwanted);
         if self.may_be_stopped && (service.state() == ServiceState::Stopped || is_ending) {
             return Vec::new();
+        }
+        if let Some(release) = rollout::awaited_release(service).filter(|_| !self.patient) {
+            return vec![release];
         }
         let since = self.since.max(service.rollout);
         let (mut missing, mut ended) = (self.draining_predecessors(service), 0);

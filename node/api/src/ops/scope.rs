@@ -4,6 +4,7 @@
 //! table implements [`Scoped`]. The agent that authenticated the token applies both checks, before it forwards the request or
 //! looks up an earlier attempt, so the scope does not travel between agents.
 
+use muster_core::id::ServiceName;
 use muster_core::refusal::Refusal;
 use muster_core::spec::Mode;
 use muster_core::state::State;
@@ -26,8 +27,8 @@ pub(crate) trait Scoped {
 macro_rules! about_one_service {
     ($($request:ident.$field:ident: $action:ident;)*) => { $(
         impl Scoped for v1::$request {
-            fn restrict(&mut self, scope: &TokenScope, _: &State) -> Result<(), Refusal> {
-                scope.check(ScopeAction::$action, &self.$field)
+            fn restrict(&mut self, scope: &TokenScope, state: &State) -> Result<(), Refusal> {
+                scope.check(ScopeAction::$action, owner(state, &self.$field))
             }
         }
     )* };
@@ -113,6 +114,12 @@ impl Scoped for v1::ActOnServiceRequest {
     }
 }
 
+/// The job of a release command is read with the rights for its service.
+fn owner<'a>(state: &'a State, name: &'a str) -> &'a str {
+    let job = ServiceName::new(name).ok().and_then(|name| state.services.get(&name));
+    job.and_then(|job| job.spec.release_of()).map_or(name, ServiceName::as_str)
+}
+
 fn other_operation() -> Refusal {
     Refusal::OutOfScope("this operation".to_owned())
 }
@@ -148,7 +155,10 @@ impl Operations {
     ) -> OpResult<v1::ClusterStatus> {
         let page = |after| self.status_page(context, v1::GetStatusRequest { stale, paged: true, after });
         let first = page(String::new()).await?;
-        let is_included = |service: &v1::ServiceStatus| scope.includes(&service.name);
+        let state = self.state();
+        let is_included = |service: &v1::ServiceStatus| {
+            scope.includes(&service.name) || scope.includes(owner(&state, &service.name))
+        };
         let mut status = v1::ClusterStatus {
             id: first.id,
             name: first.name,

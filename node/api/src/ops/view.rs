@@ -10,6 +10,7 @@ mod node;
 mod page;
 mod problems;
 mod raft;
+mod release;
 mod replication;
 mod routes;
 mod service;

@@ -7,7 +7,7 @@ use crate::backoff::Backoff;
 use crate::id::{NodeId, ServiceName, TaskName};
 use crate::spec::backup::Method;
 use crate::spec::driver::postgres::DEFAULT_USER;
-use crate::spec::job::{DEFAULT_ZONE, Missed, ScheduleSpec};
+use crate::spec::job::{DEFAULT_ZONE, Missed, ScheduleSpec, generated_name};
 use crate::spec::mount::Device;
 use crate::spec::volume::VolumeId;
 use crate::spec::{Driver, ExecSpec, JobSpec, Limits, Mode, Mount, Restart, ServiceSpec, TaskSpec};
@@ -53,13 +53,10 @@ impl JobKind {
         }
     }
 
-    /// The name of this job of a service. The end of a long name is replaced by a hash.
+    /// The name of this job of a service.
     #[must_use]
     pub fn job_name(self, service: &ServiceName) -> ServiceName {
-        let name = format!("muster-{}-{service}", self.as_str());
-        let hash = || blake3::hash(name.as_bytes()).to_hex();
-        let shortened = |_| ServiceName::new(&format!("{name:.50}-{:.12}", hash().as_str()));
-        ServiceName::new(&name).or_else(shortened).expect("a valid name of at most 63 characters")
+        generated_name(self.as_str(), service)
     }
 
     /// The spec of this job of a service.

@@ -220,7 +220,7 @@ table!(
         only: Option<Choice<Only>>,
         /// Anti-affinity: the service never runs on the same node as these services.
         apart: Vec<ServiceName>,
-        /// Ordering: the service is placed only once these services run.
+        /// Ordering: the service is placed only once these services run. A new version also waits for their release commands.
         after: Vec<ServiceName>,
         /// The volume sources and mount paths whose data does not bind the service to a host.
         portable_data: Vec<String>,
@@ -282,6 +282,9 @@ table!(
         name: Option<TaskName>,
         /// Makes this an init task, which runs to completion before the tasks that depend on it start.
         once: bool,
+        /// A command, such as a migration, that runs once for each new version before any of its instances starts. It replaces
+        /// the `command` of this `exec` or `container` task, and has its other settings.
+        release: Option<CommandEntry>,
         /// The earlier tasks that must be up before this one starts; `[]` starts it at once. Default: all.
         after: Option<BTreeSet<TaskName>>,
         /// The exits after which the task is restarted. Default: `always`.

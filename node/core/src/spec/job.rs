@@ -7,6 +7,7 @@ use super::file::print::unless;
 use super::file::{Choice, Named, ServiceEntry};
 use super::validate::{MAX_DURATION, SpecError, wrong};
 use super::{Driver, Mode, OnTaskFailure, Restart, ServiceSpec, TaskSpec};
+use crate::id::ServiceName;
 
 /// The time zone of a schedule that names none.
 pub const DEFAULT_ZONE: &str = "UTC";
@@ -30,6 +31,8 @@ pub struct JobSpec {
     pub on_lost: OnLost,
     /// The number of further attempts after the first one.
     pub retries: u32,
+    /// The service whose release command it runs. Only Muster generates such a job.
+    pub release_of: Option<ServiceName>,
 }
 
 /// A cron schedule. The core does not interpret it, so that replicas with different time zone databases stay equal.
@@ -146,6 +149,7 @@ impl JobSpec {
             overlap: entry.overlap.map(|choice| choice.0).unwrap_or_default(),
             on_lost,
             retries: attempts.checked_sub(1).ok_or_else(attempts_out_of_range)?,
+            release_of: None,
         }))
     }
 
@@ -163,6 +167,14 @@ impl JobSpec {
         // Every task of a job runs once.
         entry.task.iter_mut().for_each(|task| task.once = false);
     }
+}
+
+/// The name of a job that Muster generates for a service. The end of a long name is replaced by a hash.
+pub(crate) fn generated_name(purpose: &str, service: &ServiceName) -> ServiceName {
+    let name = format!("muster-{purpose}-{service}");
+    let hash = || blake3::hash(name.as_bytes()).to_hex();
+    let shortened = |_| ServiceName::new(&format!("{name:.50}-{:.12}", hash().as_str()));
+    ServiceName::new(&name).or_else(shortened).expect("a valid name of at most 63 characters")
 }
 
 fn first_set(keys: &[(&'static str, bool)]) -> Option<&'static str> {

@@ -11,20 +11,23 @@ use super::{Check, Mode, ServiceSpec, TaskSpec, delegate};
 /// # Errors
 /// The first setting that can never work.
 pub fn errors(spec: &ServiceSpec) -> Result<(), SpecError> {
-    spec.tasks.iter().try_for_each(check_task)?;
+    spec.with_example_ports().tasks.iter().try_for_each(check_task)?;
+    super::release::lint_errors(spec)?;
     super::mount::check_volumes(spec)
 }
 
 /// Warnings about settings that are valid but probably mistakes.
 #[must_use]
 pub fn warnings(spec: &ServiceSpec) -> Vec<String> {
-    let of_drivers = spec
+    let example = spec.with_example_ports();
+    let of_drivers = example
         .tasks
         .iter()
         .filter_map(|task| task.driver.warning(&format!("task.{}.{}", task.name, task.driver.name())));
     let all = of_drivers
         .chain(delegate::warnings(spec))
         .chain(undeclared_port(spec))
+        .chain(fixed_check(spec))
         .chain(unpinned_data(spec))
         .chain(super::read_only::warning(spec));
     all.map(|warning| format!("service {}: {warning}", spec.name)).collect()
@@ -45,12 +48,26 @@ fn undeclared_port(spec: &ServiceSpec) -> Option<String> {
     let may_share_a_host = matches!(spec.mode, Mode::Replicated { .. })
         && !spec.pinned
         && spec.ports.is_empty()
+        && spec.automatic_ports().next().is_none()
         && spec.placement.max_per_node.is_none();
     let checked = |task| Some((task, local_port(task)?));
     let (task, port): (&TaskSpec, _) = spec.tasks.iter().find_map(checked).filter(|_| may_share_a_host)?;
     Some(format!(
         "task.{}.health: checks local port {port}, but two instances may be placed on one host, where the second cannot bind \
          it; add ports = [{port}] to [service.resources], or max_per_node = 1 to [service.placement]",
+        task.name
+    ))
+}
+
+/// A check that was written for a fixed port keeps its number when that port becomes automatic.
+fn fixed_check(spec: &ServiceSpec) -> Option<String> {
+    spec.automatic_ports().next()?;
+    let stale =
+        |task| Some((task, local_port(task).filter(|port| spec.fixed_ports().all(|it| it != *port))?));
+    let (task, port): (&TaskSpec, _) = spec.tasks.iter().find_map(stale)?;
+    Some(format!(
+        "task.{}.health: checks local port {port}, but the service's port is automatic; use health.path, or write ${{PORT}} or \
+         ${{MUSTER_PORT_NAME}} in place of the number",
         task.name
     ))
 }

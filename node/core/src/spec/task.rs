@@ -32,6 +32,8 @@ pub struct TaskSpec {
     pub files: Vec<FileSpec>,
     /// The earlier tasks that must be up before it is started. `None`: all of them.
     pub after: Option<BTreeSet<TaskName>>,
+    /// The command that runs once for each new version of the service, in place of this task's own.
+    pub release: Option<Vec<String>>,
 }
 
 impl TaskSpec {
@@ -50,6 +52,7 @@ impl TaskSpec {
             role: None,
             files: Vec::new(),
             after: None,
+            release: None,
         }
     }
 
@@ -102,6 +105,9 @@ impl TaskSpec {
     /// The feature level that agents need to support this task.
     #[must_use]
     pub fn features(&self) -> u32 {
+        if self.release.is_some() {
+            return self.driver.features().max(features::LEVEL_18_RELEASES);
+        }
         if self
             .health
             .as_ref()

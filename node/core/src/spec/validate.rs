@@ -82,6 +82,7 @@ pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
         check_task(task, spec.mode)?;
         check_health_path(spec, task)?;
     }
+    spec.with_example_ports().tasks.iter().try_for_each(check_health)?;
     super::driver::container::check_service(spec)?;
     super::task_file::check(spec)?;
     super::replication::check(spec)?;
@@ -89,7 +90,8 @@ pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
     super::volume::check(spec)?;
     super::backup::check(spec)?;
     super::suspension::check(spec)?;
-    mount::check(spec)
+    mount::check(spec)?;
+    super::release::check(spec)
 }
 
 fn check_mode(spec: &ServiceSpec) -> Result<(), SpecError> {
@@ -195,8 +197,7 @@ fn check_task(task: &TaskSpec, mode: Mode) -> Result<(), SpecError> {
     task.driver.check(&table)?;
     // A task of the primary never runs twice, like that of an exclusive service.
     task.driver.check_use(&table, task, if task.only_primary { Mode::Exclusive } else { mode })?;
-    start::check(task)?;
-    check_health(task)
+    start::check(task)
 }
 
 fn check_health(task: &TaskSpec) -> Result<(), SpecError> {

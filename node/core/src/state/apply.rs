@@ -31,6 +31,7 @@ mod promotion;
 mod reboots;
 mod recovered;
 pub use recovered::RecoveryInputs;
+mod releases;
 mod repository;
 mod resolved_failures;
 mod restore;
@@ -230,6 +231,10 @@ impl State {
             effect.topology = true;
             self.advance_replica_sets(events);
             self.advance_volumes(events);
+        }
+        let is_promotion = effect.changed && matches!(command.unconditional(), Command::Promotion { .. });
+        if effect.topology || is_promotion {
+            effect.topology |= self.advance_releases(events);
         }
         Ok(effect)
     }

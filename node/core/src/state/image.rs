@@ -181,6 +181,8 @@ impl State {
     pub fn accepts_pin(&self, node: &Node, service: &Service, container: &ContainerSpec) -> bool {
         self.has_features(features::LEVEL_8_SAFE_ROLLOUTS)
             && is_pinnable(container)
+            // The job of a release command has the pins of its service.
+            && service.spec.release_of().is_none()
             && !service.pins.contains_key(&container.image)
             && labels::suits(node, &node.all_labels(), self.guards_secrets(&service.spec), &service.spec)
             && self.runs_here_or_nowhere(node, service)

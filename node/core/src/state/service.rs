@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
+use super::State;
 use super::image::{Pins, Version};
 use super::job::Job;
 use super::pinning::Pinning;
+use super::release::ReleaseWait;
 use super::slot::Placement;
-use crate::id::Revision;
+use crate::id::{Revision, ServiceName};
 use crate::spec::{FileSpec, ServiceSpec};
 use crate::time::Timestamp;
 
@@ -67,6 +69,8 @@ pub struct Progress {
     pub fallback: Option<Revision>,
     /// The new version has other images, and has not been placed yet. While no host has them, `fallback` applies too.
     pub awaits_images: bool,
+    /// The release commands that the new version waits for. Until they have succeeded, `fallback` applies too.
+    pub release: Option<ReleaseWait>,
 }
 
 /// The consequence of a new instance's failure, with its message.
@@ -107,7 +111,7 @@ impl Service {
     /// The previous version, for as long as new placements may have to run it.
     #[must_use]
     pub fn fallback(&self) -> Option<Version<'_>> {
-        let waits = self.is_paused() || self.waits_after(usize::MAX) || self.progress.awaits_images;
+        let waits = self.is_rollout_waiting() || self.progress.awaits_images;
         let made = self.progress.fallback.filter(|_| waits)?;
         let is_same_mode = |version: &Version<'_>| version.spec.mode.as_str() == self.spec.mode.as_str();
         self.former_version(made).filter(is_same_mode)
@@ -116,7 +120,11 @@ impl Service {
     /// The version that new placements run if its images are available.
     #[must_use]
     pub fn next_version(&self) -> Version<'_> {
-        self.fallback().filter(|_| self.is_paused() || self.waits_after(usize::MAX)).unwrap_or(self.current())
+        self.fallback().filter(|_| self.is_rollout_waiting()).unwrap_or(self.current())
+    }
+
+    fn is_rollout_waiting(&self) -> bool {
+        self.is_paused() || self.waits_after(usize::MAX) || self.awaits_release()
     }
 
     /// The spec that an instance runs. It keeps its own until the rollout reaches it.
@@ -171,6 +179,21 @@ impl Service {
     #[must_use]
     pub fn made(&self) -> Revision {
         if self.made.0 == 0 { self.declared } else { self.made }
+    }
+}
+
+impl State {
+    /// Whether a service satisfies `placement.after`: an instance is running and healthy. A job counts from its first success on,
+    /// so that a later failure cannot hold up the failover of another service.
+    #[must_use]
+    pub fn is_running(&self, service: &ServiceName) -> bool {
+        if let Some(job) = self.job(service) {
+            return job.last_success.is_some();
+        }
+        match self.replica_sets.get(service) {
+            Some(set) => set.primary().is_some_and(|primary| primary.is_open),
+            None => self.slots_of(service).any(|(_, slot)| slot.placements.iter().any(Placement::is_running)),
+        }
     }
 }
 

@@ -43,6 +43,7 @@ pub(super) fn task_to_proto(task: &TaskSpec) -> v1::TaskSpec {
         only_primary: task.only_primary,
         role: task.role.as_deref().map(role_to_proto),
         files: task.files.iter().map(file_to_proto).collect(),
+        release: task.release.clone().map(|command| v1::ExecCheck { command }),
         after: task
             .after
             .as_ref()
@@ -192,6 +193,7 @@ pub(super) fn task_from_proto(task: v1::TaskSpec) -> Result<TaskSpec, DecodeErro
             .map(|after| after.names.iter().map(|name| task_name(name, "task.after")).collect())
             .transpose()?,
         files: task.files.into_iter().map(file_from_proto).collect::<Result<_, _>>()?,
+        release: task.release.map(|release| release.command),
     })
 }
 

@@ -37,6 +37,8 @@ pub fn settings() -> BoxedStrategy<Option<JobSpec>> {
             overlap,
             on_lost,
             retries,
+            release_of: (retries % 2 == 0)
+                .then(|| muster_core::id::ServiceName::new("web").expect("a valid name")),
         });
     option::of(job).boxed()
 }

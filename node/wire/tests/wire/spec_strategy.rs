@@ -402,6 +402,7 @@ fn task() -> impl Strategy<Value = TaskSpec> {
                 role,
                 files,
                 after,
+                release: only_primary.then(|| vec![name]),
             }
         },
     )

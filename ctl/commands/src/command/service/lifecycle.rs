@@ -91,7 +91,7 @@ pub async fn act(run: &mut Run, args: &WaitingArgs, act: Act, message: &str) -> 
             running = running.since(first.revision);
         }
     }
-    wait::until(run, |status, now| running.evaluate(status, now)).await?;
+    wait::until_for(run, &asked.names(), |status, now| running.evaluate(status, now)).await?;
     if matches!(act, Act::Rollback(_) | Act::RollbackTo(_) | Act::Rollout(_)) {
         until_files_are_current(run, &asked.names()).await?;
     }

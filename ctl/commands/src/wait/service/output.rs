@@ -42,17 +42,21 @@ fn suspect(service: &Service) -> Option<&Instance> {
     instances().find(|instance| has_failed(instance)).or_else(|| instances().find(is_unready))
 }
 
+/// The lines that explain a failure. While a new version waits for a release command, no instance of it has written any.
+fn logs_request(service: &Service) -> Option<pb::LogsRequest> {
+    let request = pb::LogsRequest { tail: LINES.into(), ..Default::default() };
+    if let Some(release) = &service.release {
+        return Some(pb::LogsRequest { service: release.job.clone()?, run: release.run?, ..request });
+    }
+    let index = suspect(service).and_then(|instance| instance.id.rsplit_once('/')?.1.parse().ok());
+    Some(pb::LogsRequest { service: service.name.clone(), index, all_hosts: true, ..request })
+}
+
 async fn fetch(run: &mut Run, service: &Service) -> Option<String> {
     if service.job.is_some() {
         return None;
     }
-    let request = pb::LogsRequest {
-        service: service.name.clone(),
-        index: suspect(service).and_then(|instance| instance.id.rsplit_once('/')?.1.parse().ok()),
-        tail: LINES.into(),
-        all_hosts: true,
-        ..Default::default()
-    };
+    let request = logs_request(service)?;
     let (mut client, mut lines) = (run.client.another(), Vec::new());
     client.set_limit(FETCH_TIMEOUT);
     let read = async {
@@ -69,8 +73,36 @@ async fn fetch(run: &mut Run, service: &Service) -> Option<String> {
 
 /// Adds to the error that ended a wait the last output of the first service that it names and that does not run properly.
 pub async fn with_output(run: &mut Run, failure: Failure, services: Vec<pb::ServiceStatus>) -> Failure {
-    let text = failure.to_string();
-    add_output(run, failure, services, &text).await
+    with_output_of(run, failure, services, &[]).await
+}
+
+/// The same, but only for one of `subjects`, unless that is empty.
+pub async fn with_output_of(
+    run: &mut Run,
+    failure: Failure,
+    services: Vec<pb::ServiceStatus>,
+    subjects: &[String],
+) -> Failure {
+    let candidates = candidates(&failure, &failure.to_string(), services, subjects);
+    add_output(run, failure, candidates).await
+}
+
+/// The services whose output may be shown, in the order in which `text` names them. An error is about the first subject that it
+/// names; others appear in it as dependencies or as users of a port.
+fn candidates(
+    failure: &Failure,
+    text: &str,
+    mut services: Vec<pb::ServiceStatus>,
+    subjects: &[String],
+) -> Vec<pb::ServiceStatus> {
+    services.retain(|it| {
+        mention(text, &it.name).is_some() && (subjects.is_empty() || subjects.contains(&it.name))
+    });
+    services.sort_by_key(|service| mention(text, &service.name));
+    if !subjects.is_empty() && matches!(failure, Failure::Ended { .. }) {
+        services.truncate(1);
+    }
+    services
 }
 
 /// The same for a wait that does not read the status. The services in `subjects` count as named.
@@ -81,23 +113,18 @@ pub async fn with_current_output(run: &mut Run, failure: Failure, subjects: &[St
         return failure;
     };
     let text = format!("{failure} {}", subjects.join(" "));
-    add_output(run, failure, status.services, &text).await
+    let candidates = candidates(&failure, &text, status.services, subjects);
+    add_output(run, failure, candidates).await
 }
 
-async fn add_output(
-    run: &mut Run,
-    mut failure: Failure,
-    services: Vec<pb::ServiceStatus>,
-    text: &str,
-) -> Failure {
+async fn add_output(run: &mut Run, mut failure: Failure, candidates: Vec<pb::ServiceStatus>) -> Failure {
     let end = match &mut failure {
         Failure::Ended { message, .. } => Some(message),
         Failure::TimedOut { waiting_for, .. } => waiting_for.last_mut(),
         _ => None,
     };
-    let named = services.into_iter().filter(|service| names(text, &service.name));
     if let Some(end) = end
-        && let Some(service) = named.map(Service::from).find(is_in_doubt)
+        && let Some(service) = candidates.into_iter().map(Service::from).find(is_in_doubt)
         && let Some(output) = Box::pin(fetch(run, &service)).await
     {
         // The error code follows the message, and must not read as part of the task's last line.
@@ -106,14 +133,15 @@ async fn add_output(
     failure
 }
 
-/// Whether a text names a service or one of its instances.
-fn names(text: &str, service: &str) -> bool {
-    text.split([' ', '/', ',', ';', ':']).any(|word| word == service)
+/// The position of the first word of a text that names a service or one of its instances.
+fn mention(text: &str, service: &str) -> Option<usize> {
+    text.split([' ', '/', ',', ';', ':']).position(|word| word == service)
 }
 
 /// Whether the output of a service may explain why a wait failed. An instance that runs now may have just been restarted.
 fn is_in_doubt(service: &Service) -> bool {
     is_failing(service)
+        || service.release.is_some()
         || suspect(service).is_some()
         || service.instances.iter().any(|instance| instance.restarts > 0)
         || service.rollout_status.as_ref().is_some_and(|rollout| rollout.state == RolloutState::Reverted)
@@ -142,7 +170,18 @@ mod tests {
     #[test]
     fn a_service_is_named_by_itself_or_by_an_instance() {
         let texts = ["waiting for web/0 on n1", "the rollout of web is paused", "waiting for web-2/0 on n1"];
-        assert_eq!(texts.map(|text| names(text, "web")), [true, true, false]);
+        assert_eq!(texts.map(|text| mention(text, "web").is_some()), [true, true, false]);
+    }
+
+    #[test]
+    fn a_service_that_an_error_only_mentions_is_not_shown() {
+        let message = "service web cannot be placed on any node: port 80 is used by api".to_owned();
+        let failure = Failure::Ended { message: message.clone(), hint: None };
+        let services =
+            ["api", "web"].map(|name| pb::ServiceStatus { name: name.into(), ..Default::default() });
+        for subjects in [vec!["web".to_owned()], vec!["api".to_owned(), "web".to_owned()]] {
+            assert_eq!(candidates(&failure, &message, services.to_vec(), &subjects), services[1..]);
+        }
     }
 
     #[test]

@@ -105,13 +105,11 @@ impl View<'_> {
 
     /// One problem for each started job whose latest run did not succeed, and for each that has stopped completing.
     pub(super) fn job_problems(&self) -> Vec<v1::Problem> {
-        // The problems of backups cover the generated jobs.
+        // The problems of backups and of rollouts cover the generated jobs.
         let generated = &self.state.data_backups.jobs;
-        let started = self
-            .state
-            .services
-            .iter()
-            .filter(|(name, service)| service.wanted && !generated.contains_key(*name));
+        let started = self.state.services.iter().filter(|(name, service)| {
+            service.wanted && !generated.contains_key(*name) && service.spec.release_of().is_none()
+        });
         let mut failed = started.clone().filter_map(|(name, service)| {
             let run = service.job.as_ref()?.last_run.as_deref()?;
             Some((name, run, run.end.as_ref().filter(|end| end.result.outcome != RunOutcome::Succeeded)?))

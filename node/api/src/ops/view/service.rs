@@ -48,7 +48,8 @@ impl View<'_> {
                 .any(|(id, slot)| !was_refused(slot) && self.crash(service, id, slot).is_some()),
             ended: current().filter(|p| has_ended(p)).count(),
         };
-        let generated_for = self.state.data_backups.jobs.get(name);
+        let generated_for = self.state.data_backups.jobs.get(name).map(|(service, _)| service);
+        let waits_for = service.spec.placement.after.iter().filter(|other| !self.state.is_running(other));
         let mut status = v1::ServiceStatus {
             name: name.to_string(),
             labels: service.spec.labels.clone(),
@@ -85,11 +86,17 @@ impl View<'_> {
             ports: endpoints::ports(&service.spec),
             autoscaling: self.live_status.autoscaler.of(self.state, name),
             job: None,
-            generated_for: generated_for.map(|(service, _)| service.to_string()).unwrap_or_default(),
+            generated_for: generated_for
+                .or(service.spec.release_of())
+                .map(ToString::to_string)
+                .unwrap_or_default(),
+            release: None,
+            waits_for: waits_for.map(ToString::to_string).collect(),
         };
         if let Some(job) = &service.job {
             self.consider_job(service, job, &mut status);
         }
+        self.consider_release(service, &mut status);
         if service.wanted && !service.removing && left {
             self.consider_primary(name, &mut status);
         }
@@ -404,7 +411,10 @@ fn rollout(service: &Service, slots: &[(&SlotId, &Slot)], now: Timestamp) -> v1:
         Some(Halt::Paused(why)) => (RolloutState::Paused, why.to_string()),
         Some(Halt::Reverted(why)) => (RolloutState::Reverted, why.to_string()),
         None if outdated.is_empty() && !updated.iter().any(is_on_trial) => {
-            let is_draining = slots.iter().any(|(_, slot)| has_predecessor(service, slot));
+            let is_draining = slots.iter().any(|(id, slot)| {
+                let is_extra = |p: &Placement| p.session.is_some() && service.is_extra(id, p);
+                has_predecessor(service, slot) || slot.placements.iter().any(is_extra)
+            });
             (if is_draining { RolloutState::Running } else { RolloutState::Done }, String::new())
         }
         None if !updated.iter().any(is_on_trial) && service.waits_after(updated.len()) => {

@@ -136,6 +136,7 @@ fn task(spec: &TaskSpec) -> TaskEntry {
         health: spec.health.as_ref().map(health),
         files: spec.files.iter().map(Into::into).collect(),
         after: spec.after.clone(),
+        release: spec.release.clone().map(CommandEntry),
         ..TaskEntry::default()
     };
     spec.driver.print(&mut entry);

@@ -78,7 +78,7 @@ impl TryFrom<ServiceEntry> for ServiceSpec {
                 .resources
                 .ports
                 .into_iter()
-                .chain(named_ports.iter().map(|named| named.port))
+                .chain(named_ports.iter().filter_map(crate::spec::PortSpec::fixed))
                 .collect(),
             named_ports,
             read_only_standbys: crate::spec::read_only::read(entry.read_only_standby)?,
@@ -232,6 +232,7 @@ fn task(at: usize, mut entry: TaskEntry, mode: Mode) -> Result<TaskSpec, SpecErr
         role,
         files,
         after,
+        release: entry.release.map(|command| command.0),
     })
 }
 

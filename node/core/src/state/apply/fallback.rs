@@ -1,5 +1,5 @@
-//! Keeps a rollout that is paused, or waits on its canaries, from spreading: new placements run the previous version. They
-//! also do so while no host has the new images, so that a failover does not wait for a registry.
+//! Keeps a rollout that is paused, or waits on its canaries or a release command, from spreading: new placements run the previous
+//! version. They also do so while no host has the new images, so that a failover does not wait for a registry.
 
 use std::sync::Arc;
 
@@ -14,10 +14,13 @@ impl State {
     /// The previous version, if an instance that is placed in this slot now has to run it.
     pub(crate) fn fallback_for<'a>(&self, service: &'a Service, slot: &SlotId) -> Option<Version<'a>> {
         let fallback = service.fallback()?;
-        let others = self.slots_of(&slot.service).filter(|(id, _)| *id != slot && self.wants(id));
+        let others = self.slots_of(&slot.service).filter(|(id, entry)| {
+            *id != slot && (self.wants(id) || entry.current().is_some_and(|p| p.is_extra && p.is_running()))
+        });
         let updated = others.filter_map(|(_, slot)| slot.current()).filter(|p| !service.runs_former(p));
         let canary = usize::try_from(service.spec.update.canary).unwrap_or(usize::MAX);
         let waits = service.is_paused()
+            || service.awaits_release()
             || service.waits_after(updated.take(canary).count())
             || (service.progress.awaits_images && self.needs_host(slot) && self.all_lack_images(service));
         waits.then_some(fallback)
@@ -61,10 +64,11 @@ impl State {
         service.kept(made).filter(|kept| kept.needs_rollout(spec)).map(|_| made)
     }
 
-    /// The fallback of the service's rollout, if that rollout is paused or has instances left to update.
+    /// The fallback of the service's rollout, if that rollout waits or has instances left to update.
     pub(super) fn unfinished_fallback(&self, service: &Service) -> Option<Revision> {
         let mut placed = self.slots_of(&service.spec.name).filter_map(|(_, slot)| slot.current());
-        service.progress.fallback.filter(|_| service.is_paused() || placed.any(|p| service.runs_former(p)))
+        let waits = service.is_paused() || service.awaits_release();
+        service.progress.fallback.filter(|_| waits || placed.any(|p| service.runs_former(p)))
     }
 
     /// Records the fallback of a rollout that has just begun.

@@ -53,6 +53,7 @@ impl State {
                 service.pins.insert(image.to_owned(), digest.to_owned());
                 service.resolved = resolved;
             }
+            self.pin_release_job(&name);
             let host = self.name_of(node);
             let message = format!("{host} resolved the image {image} of service {name} to {digest}");
             events.push(Event {

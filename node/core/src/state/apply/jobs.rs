@@ -41,10 +41,13 @@ impl State {
                 }
                 Ok(self.fire(name, firing, events))
             }
-            JobCommand::Run => match self.queue_run(name, None, None, events) {
-                Ok(()) => Ok(Effect::TOPOLOGY),
-                Err(reason) => refuse(&self.describe_refused_run(name, reason)),
-            },
+            JobCommand::Run => {
+                self.check_is_no_release_job(name)?;
+                match self.queue_run(name, None, None, events) {
+                    Ok(()) => Ok(Effect::TOPOLOGY),
+                    Err(reason) => refuse(&self.describe_refused_run(name, reason)),
+                }
+            }
             JobCommand::Cancel(Some(id)) if job.runs().all(|run| run.id != id) => {
                 refuse(&format!("it has no run {id}; 'musterctl job history {name}' lists its runs"))
             }

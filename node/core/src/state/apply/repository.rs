@@ -232,6 +232,7 @@ impl State {
 
     /// Refuses a change of a job that Muster has generated.
     pub(super) fn check_not_generated(&self, name: &ServiceName) -> Result<(), Refusal> {
+        self.check_is_no_release_job(name)?;
         self.data_backups.jobs.get(name).map_or(Ok(()), |(service, _)| {
             Err(Refusal::Backup(format!(
                 "Muster generates the job {name}; change the key backup of service {service} instead"

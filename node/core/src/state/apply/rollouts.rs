@@ -165,6 +165,9 @@ impl State {
         if decision == RolloutDecision::Revert {
             return self.take_back(name, None, events);
         }
+        if service.awaits_release() {
+            return self.resume_release(name, events);
+        }
         let waits = service.is_paused() || (service.spec.update.canary > 0 && !service.progress.approved);
         if !waits {
             return Ok(Effect::NONE);
@@ -217,6 +220,8 @@ impl State {
         let bad = std::mem::replace(&mut service.spec, Arc::new(restored));
         service.former.push(Former { spec: Arc::clone(&bad), pins, made, left: false });
         service.former.iter_mut().skip(at).for_each(|former| former.left = true);
+        let unreleased = service.progress.release.take();
+        service.forget_unreleased(unreleased.as_ref());
         service.declared = now;
         service.made = if restored_made.0 > 0 { restored_made } else { now };
         service.rollout = rollout;

@@ -33,8 +33,10 @@ impl State {
         events: &mut Vec<Event>,
     ) -> Applied {
         self.check_declarations(specs, if_revision)?;
+        let versions: Vec<&ServiceSpec> = specs.iter().filter(|spec| self.is_new_version(spec)).collect();
         let results: Vec<_> =
             specs.iter().map(|spec| (spec.name.clone(), self.put_service(spec, events))).collect();
+        self.await_releases(&versions);
         let changed = results.iter().any(|(_, declared)| *declared != Declared::Unchanged);
         let effect = if changed { Effect::TOPOLOGY } else { Effect::NONE };
         // An empty list and no list have the same encoding, and a snapshot must not change a stored reply.
@@ -73,7 +75,7 @@ impl State {
         self.check_stanzas(specs)?;
         self.check_volumes(specs)?;
         let new = names.iter().filter(|n| !self.services.contains_key(**n)).count();
-        if self.services.len() + new > MAX_SERVICES {
+        if self.services.len() + new + self.check_release_jobs(specs)? > MAX_SERVICES {
             return Err(Refusal::Limit { what: "services", limit: MAX_SERVICES });
         }
         Ok(())
@@ -164,11 +166,18 @@ impl State {
         service.made = made;
         service.progress.fallback = unfinished;
         let fallback = if rollout { fallback } else { unfinished };
+        let unreleased = service.progress.release.take_if(|_| rollout);
+        service.forget_unreleased(unreleased.as_ref());
+        // The instances have seen nothing of a version that never started, so the new rollout leaves the one before it.
+        let leaves = unreleased.map(|_| service.progress.leaves.filter(|_| runs_since.is_none()));
         self.forget_former(&name, fallback);
         self.follow_job_spec(&name, Some(&before));
         self.follow_pinned_spec(&name);
         if rollout {
             self.begin_rollout(&name, runs_since, true);
+            if let Some((leaves, service)) = leaves.zip(self.existing_service_mut(&name).ok()) {
+                service.progress.leaves = leaves;
+            }
             self.set_fallback(&name, fallback);
             // The failures belong to the previous spec, so the new one may be tried on every node.
             self.forget_failures(&name);
@@ -279,11 +288,14 @@ impl State {
     pub(super) fn restart_service(&mut self, name: &ServiceName, events: &mut Vec<Event>) -> Applied {
         self.check_is_no_job(name, "restarted")?;
         let service = self.existing_service(name)?;
-        let unfinished = self.unfinished_fallback(service).map(|_| service.progress.clone());
+        let is_unfinished = service.awaits_release() || self.unfinished_fallback(service).is_some();
+        let unfinished = is_unfinished.then(|| service.progress.clone());
         self.begin_rollout(name, None, false);
         // A restart in the middle of an update neither approves the canaries nor removes the fallback version.
-        if let Some(progress) = unfinished {
-            self.existing_service_mut(name)?.progress = Progress { halt: None, ..progress };
+        if let Some(mut progress) = unfinished {
+            // Nor does it repeat a release command that has failed.
+            progress.halt.take_if(|_| progress.release.is_none());
+            self.existing_service_mut(name)?.progress = progress;
         }
         self.forget_failures(name);
         events.push(self.service_event(

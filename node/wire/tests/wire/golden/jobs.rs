@@ -22,6 +22,7 @@ pub fn commands() -> Vec<Command> {
         overlap: Overlap::Replace,
         on_lost: OnLost::Retry,
         retries: 2,
+        release_of: None,
     };
     let mut service = ServiceSpec { mode: Mode::Job, job: Some(job), ..spec() };
     service.tasks[0].after = Some([TaskName::new("setup").expect("a legal name")].into());

@@ -22,7 +22,8 @@ BOB = "bob:$5$abcdefgh$ijtOJ//yvc/9bq1g0llFn9dB688BwBDRD90DlKKSKE1\n"
 POLICY = "default-src 'self'; # \"%[src]\" $HOME \\ " + "x" * 2500
 QUICK = 'drain = "0s"'
 SHOP_KEYS = f"""{QUICK}
-redirect = {{ "{WWW}" = "{SHOP}", "/.well-known/carddav" = "/dav/" }}
+redirect = {{ "{WWW}" = "{SHOP}", "/.well-known/carddav" = "/dav/", "/old" = "/new?a=%[src]#top" }}
+keep_query = true
 headers = {{ Content-Security-Policy = {json.dumps(POLICY)}, Server = "" }}
 compress = true
 access_log = true
@@ -34,7 +35,17 @@ host = "{SHOP}"
 path = "/admin"
 certificate = {secret("tls")}
 allow = ["192.0.2.0/24"]
+basic_auth = {{ secret = "users", strip_header = true }}
+{QUICK}
+
+[[service.port]]
+name = "staff"
+port = 8080
+host = "{SHOP}"
+path = "/staff"
+certificate = {secret("tls")}
 basic_auth = {secret("users")}
+redirect = {{ "/staff/old" = "/staff/new" }}
 {QUICK}
 
 [[service.port]]
@@ -68,16 +79,28 @@ def get(hosts, path="/", name=SHOP, **options):
     return fetch(hosts, hosts.nodes[1].ip, name, path, tls=TLS, **options)
 
 
+def basic(login):
+    return f"Basic {base64.b64encode(login.encode()).decode()}"
+
+
 def admin(hosts, login=None, client="192.0.2.7", path="/admin", method="GET"):
     """Returns the status of a request for the restricted route."""
     headers = {"X-Forwarded-For": client}
     if login:
-        headers["Authorization"] = f"Basic {base64.b64encode(login.encode()).decode()}"
+        headers["Authorization"] = basic(login)
     return get(hosts, path, method=method, headers=headers).status
 
 
 def test_hosts_and_paths_are_redirected(hosts):
-    for name, path, expected in [(WWW, "/a?b=c", f"https://{SHOP}/a?b=c"), (SHOP, "/.well-known/carddav", "/dav/")]:
+    for name, path, expected in [
+        (WWW, "/a?b=c", f"https://{SHOP}/a?b=c"),
+        (SHOP, "/.well-known/carddav", "/dav/"),
+        (SHOP, "/.well-known/carddav?", "/dav/"),
+        (SHOP, "/.well-known/carddav?b=%20&c", "/dav/?b=%20&c"),
+        (SHOP, "/old", "/new?a=%[src]#top"),
+        (SHOP, "/old?b=c", "/new?a=%[src]&b=c#top"),
+        (SHOP, "/staff/old?b=c", "/staff/new"),
+    ]:
         response = get(hosts, path, name)
         assert (response.status, response.headers["Location"]) == (308, expected)
     routes = {route["url"]: route for route in hosts.ctl("route", "list")["routes"]}
@@ -109,6 +132,29 @@ def test_a_restricted_route_needs_an_address_and_a_password(hosts, method):
         assert admin(hosts, login, client, method=method) == expected, (login, client)
 
 
+@pytest.mark.parametrize("method", ["GET", "POST"])
+def test_a_password_is_withheld_only_on_request_and_other_credentials_are_kept(hosts, method):
+    for path, value, is_passed in [
+        ("/admin", basic("ann:pw"), False),
+        ("/", basic("ann:pw"), False),
+        ("/staff", basic("ann:pw"), True),
+        ("/", basic("ann:other"), True),
+        ("/", "Bearer token", True),
+    ]:
+        response = get(hosts, path, method=method, headers={"Authorization": value, "X-Forwarded-For": "192.0.2.7"})
+        assert response.json()["headers"].get("authorization") == ([value] if is_passed else None), (path, value)
+
+
+def test_the_ways_around_a_restriction_are_named(hosts):
+    """`strip_path` leads to /admin. The second host only redirects, unless that key is removed."""
+    assert admin(hosts, path="/api/v1/admin", client="198.51.100.1") == 200
+    for command in (["service", "validate"], ["service", "plan"], ["service", "apply"]):
+        said = hosts.run(*command, "-f", "-", input=SERVICE, check=False).stderr
+        assert f"at {SHOP}/api/v1/admin without a restriction" in said and WWW not in said, command
+    second_host = SERVICE.replace(f'"{WWW}" = "{SHOP}", ', "")
+    assert f"at {WWW}/admin without" in hosts.run("service", "plan", "-f", "-", input=second_host, check=False).stderr
+
+
 def test_no_spelling_of_a_restricted_path_reaches_the_open_route(hosts):
     spellings = r"/ADMIN //admin /%61dmin /%2561dmin /admin%2fx /admin;x /admin./ /\admin /admin%00 //x/admin"
     for path in [*spellings.split(), "/x/..%2fadmin", "/x/..;/admin", "/%61dmin/100%"]:
@@ -121,7 +167,7 @@ def test_users_are_checked_and_a_missing_secret_closes_the_route(hosts):
     for arguments, text, expected in [
         (["secret", "set", "users"], "ann:hunter2", "line 1 has no bcrypt"),
         (["secret", "remove", "users", "--yes"], "", "shop"),
-        (["service", "apply", "-f", "-"], SERVICE.replace(secret("users"), secret("tls")), "secret tls is unusable"),
+        (["service", "apply", "-f", "-"], SERVICE.replace('"users"', '"tls"'), "secret tls is unusable"),
     ]:
         refused = hosts.run(*arguments, input=text, check=False)
         assert refused.returncode != 0

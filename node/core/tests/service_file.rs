@@ -7,6 +7,8 @@ mod drivers;
 mod endpoints;
 #[path = "service_file/jobs.rs"]
 mod jobs;
+#[path = "service_file/open_paths.rs"]
+mod open_paths;
 #[path = "service_file/promotable.rs"]
 mod promotable;
 #[path = "service_file/routes.rs"]
@@ -218,6 +220,7 @@ fn every_key_is_read() {
             role: None,
             files: Vec::new(),
             after: None,
+            release: None,
         }],
         fence: None,
     };

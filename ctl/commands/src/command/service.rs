@@ -4,6 +4,7 @@ use muster_core::id::ServiceName;
 use muster_core::spec::file::schema;
 use muster_core::spec::labels::Selector;
 use muster_core::spec::lint;
+use muster_core::spec::route::exposure::open_paths;
 use muster_proto::v1 as pb;
 use muster_view::outcome::{Outcome, Outcomes, Validated, ValidatedService};
 use muster_view::plan::Plan;
@@ -68,6 +69,9 @@ fn validate(files: &[String], out: Printer) -> Result<Exit, Failure> {
     }
     let remarks = |spec| lint::warnings(spec).into_iter().chain(host_check::remarks(spec));
     found.iter().flat_map(|declared| remarks(&declared.spec)).for_each(|remark| out.warn(&remark));
+    for path in open_paths(&found.iter().map(|declared| &declared.spec).collect::<Vec<_>>()) {
+        out.warn(&path.to_string());
+    }
     let services = found
         .into_iter()
         .map(|declared| ValidatedService { file: declared.file, name: declared.spec.name.to_string() })

@@ -2,6 +2,7 @@
 //!
 //! [`Host`] and [`RoutePath`] contain only characters that have no meaning in a configuration file, a map file or a header.
 
+pub mod exposure;
 mod file;
 pub mod rules;
 mod users;
@@ -259,6 +260,13 @@ impl ServiceSpec {
     pub fn has_route_rules(&self) -> bool {
         let mut routes = self.named_ports.iter().filter_map(|port| port.route.as_ref());
         routes.any(|route| route.rules != RouteRules::default())
+    }
+
+    /// Whether a route has `keep_query` or `basic_auth.strip_header`.
+    #[must_use]
+    pub fn has_route_options(&self) -> bool {
+        let mut routes = self.named_ports.iter().filter_map(|port| port.route.as_ref());
+        routes.any(|route| route.rules.keep_query || route.rules.strip_authorization)
     }
 
     /// Whether clients reach this service through the load balancers, by a published port or a route.

@@ -90,6 +90,19 @@ fn each_rule_is_printed_and_needs_level_15_but_no_restart() {
 }
 
 #[test]
+fn the_options_of_redirects_and_passwords_are_printed_and_need_level_18() {
+    for keys in [
+        "redirect = { '/api/a' = '/b' }\nkeep_query = true",
+        "basic_auth = { secret = 'users', strip_header = true }",
+    ] {
+        let specs = read(&with_keys(keys)).unwrap();
+        let printed = toml::to_string(&specs.iter().collect::<ServiceFile>()).unwrap();
+        assert_eq!(read(&printed).unwrap(), specs);
+        assert_eq!(specs[0].features(), features::LEVEL_18_ROUTE_OPTIONS, "{keys}");
+    }
+}
+
+#[test]
 fn mistakes_in_rules_are_named() {
     let large = format!("headers = {{ a = '{}' }}", "x".repeat(3072));
     for (keys, expected) in [
@@ -97,6 +110,8 @@ fn mistakes_in_rules_are_named() {
         ("allow = ['10.0.0.0/33']", "is not a network"),
         ("allow = ['10.0.0.1']\npublish = 81", "would bypass"),
         ("basic_auth = {}", "names no secret"),
+        ("basic_auth = { strip_header = true }", "names no secret"),
+        ("keep_query = true", "has no effect without the redirect of a path"),
         ("sticky = true\nnear = 'zone'", "near"),
         ("headers = { 'a b' = 'c' }", "not a valid header name"),
         ("headers = { a = \"b\\nc\" }", "one line"),

@@ -10,6 +10,7 @@ use muster_core::calendar::UtcTime;
 use muster_core::id::SecretName;
 use muster_core::refusal::Refusal;
 use muster_core::spec::ServiceSpec;
+use muster_core::spec::route::exposure::{OpenPath, open_paths};
 use muster_core::spec::route::{CertificateSource, Host, Users};
 use muster_core::state::State;
 use muster_core::time::Timestamp;
@@ -125,7 +126,7 @@ pub(in crate::ops) fn other_ca(state: &State, now: Timestamp) -> Option<String> 
     ))
 }
 
-/// Lists the reasons why routes would not work after these specs are applied.
+/// Lists the reasons why routes would not work, or not protect a path, after these specs are applied.
 pub(in crate::ops) fn warnings(state: &State, specs: &[ServiceSpec]) -> Vec<String> {
     let routes = || specs.iter().flat_map(ServiceSpec::routes);
     let ordered = || routes().filter(|route| *route.certificate == CertificateSource::Acme);
@@ -153,7 +154,27 @@ pub(in crate::ops) fn warnings(state: &State, specs: &[ServiceSpec]) -> Vec<Stri
     }
     warnings.extend(routes().next().and_then(|_| no_ingress_node(state)));
     warnings.extend(port_conflicts(state, specs));
+    warnings.extend(unprotected_paths(state, specs));
     warnings
+}
+
+/// All services after these specs are applied.
+fn services_after<'a>(state: &'a State, specs: &'a [ServiceSpec]) -> Vec<&'a ServiceSpec> {
+    let replaced: BTreeSet<_> = specs.iter().map(|spec| &spec.name).collect();
+    let kept =
+        state.services.values().map(|service| &*service.spec).filter(|spec| !replaced.contains(&spec.name));
+    kept.chain(specs).collect()
+}
+
+/// The open paths of these services, and those that their changed routes open in other services.
+fn unprotected_paths(state: &State, specs: &[ServiceSpec]) -> Vec<String> {
+    let is_applied = |path: &OpenPath| specs.iter().any(|spec| spec.name == path.service);
+    let mut paths = open_paths(&services_after(state, specs));
+    if !paths.iter().all(is_applied) {
+        let before = open_paths(&services_after(state, &[]));
+        paths.retain(|path| is_applied(path) || !before.contains(path));
+    }
+    paths.iter().map(ToString::to_string).collect()
 }
 
 fn ingress_port_of(spec: &ServiceSpec) -> Option<u16> {
@@ -162,10 +183,7 @@ fn ingress_port_of(spec: &ServiceSpec) -> Option<u16> {
 
 /// Only new conflicts are reported, because nodes may have other ports. A node reports a port that it cannot open.
 fn port_conflicts(state: &State, specs: &[ServiceSpec]) -> Vec<String> {
-    let replaced: BTreeSet<_> = specs.iter().map(|spec| &spec.name).collect();
-    let kept =
-        state.services.values().map(|service| &*service.spec).filter(|spec| !replaced.contains(&spec.name));
-    let all: Vec<&ServiceSpec> = kept.chain(specs).collect();
+    let all = services_after(state, specs);
     if all.iter().all(|spec| spec.routes().next().is_none()) {
         return Vec::new();
     }

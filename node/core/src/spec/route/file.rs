@@ -108,6 +108,8 @@ table!(
     BasicAuthEntry, "basic_auth" {
         /// A secret with lines of `NAME:HASH`, as `htpasswd -nB NAME` prints them. Required.
         secret: Option<SecretName>,
+        /// Whether the header `Authorization` with a user's password is removed from requests.
+        strip_header: bool,
     }
 );
 
@@ -124,11 +126,13 @@ pub(in crate::spec) fn read(port: &str, entry: &PortEntry) -> Result<Option<Rout
     }
     let rules = RouteRules {
         redirects: Redirects::new(&entry.redirect).map_err(invalid("redirect"))?,
+        keep_query: entry.keep_query,
         headers: Headers::new(&entry.headers).map_err(invalid("headers"))?,
         strip_path: entry.strip_path,
         compress: entry.compress,
         allow: networks(entry.allow.as_deref().unwrap_or_default()).map_err(invalid("allow"))?,
         basic_auth: entry.basic_auth.as_ref().and_then(|users| users.secret.clone()),
+        strip_authorization: entry.basic_auth.as_ref().is_some_and(|users| users.strip_header),
         sticky: entry.sticky,
         access_log: entry.access_log,
     };

@@ -37,6 +37,8 @@ const RESERVED_HEADERS: [&str; 8] = [
 pub struct RouteRules {
     /// The requests that the ingress answers with a redirect.
     pub redirects: Redirects,
+    /// Whether the redirects of paths append the request's query to their targets.
+    pub keep_query: bool,
     /// The headers that it sets on each response.
     pub headers: Headers,
     /// Whether it removes the route's prefix from the path.
@@ -47,6 +49,8 @@ pub struct RouteRules {
     pub allow: Vec<Network>,
     /// The secret with the only [users](super::Users) that are served.
     pub basic_auth: Option<SecretName>,
+    /// Whether the passwords of these users are withheld from the application.
+    pub strip_authorization: bool,
     /// Whether a client keeps its instance.
     pub sticky: bool,
     /// Whether successful requests are logged too.
@@ -64,6 +68,7 @@ impl RouteRules {
     pub fn keys(&self) -> impl Iterator<Item = &'static str> + use<> {
         let keys = [
             ("redirect", self.redirects != Redirects::default()),
+            ("keep_query", self.keep_query),
             ("headers", !self.headers.0.is_empty()),
             ("strip_path", self.strip_path),
             ("compress", self.compress),
@@ -214,6 +219,13 @@ pub(super) fn check(port: &PortSpec, route: &RouteSpec) -> Result<(), SpecError>
             "has no effect without a prefix".to_owned(),
             "add path = \"/api\", or remove it",
         );
+    }
+    if rules.keep_query && rules.redirects.paths.is_empty() {
+        let remedy = "remove it; the redirect of a host always keeps the query";
+        return fail("keep_query", "has no effect without the redirect of a path".to_owned(), remedy);
+    }
+    if rules.strip_authorization && rules.basic_auth.is_none() {
+        return fail("basic_auth", "names no secret".to_owned(), "add secret = \"NAME\"");
     }
     if rules.is_restricted() && port.publish.is_some() {
         return fail("publish", "would bypass allow and basic_auth".to_owned(), "remove it");

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 
 use crate::id::SecretName;
 use crate::spec::route::Host;
@@ -83,6 +84,20 @@ impl Network {
         let longest = if address.is_ipv4() { 32 } else { 128 };
         let prefix_length = length.map_or(Some(longest), |length| length.parse().ok())?;
         (prefix_length <= longest).then_some(Self { address, prefix_length })
+    }
+
+    pub(crate) fn is_ipv6(&self) -> bool {
+        self.address.is_ipv6()
+    }
+
+    /// Its addresses as numbers. An IPv4 address occupies the highest bits, so both families span the same numbers.
+    pub(crate) fn range(&self) -> RangeInclusive<u128> {
+        let bits = match self.address {
+            IpAddr::V4(address) => u128::from(address.to_bits()) << (u128::BITS - u32::BITS),
+            IpAddr::V6(address) => address.to_bits(),
+        };
+        let host_bits = u128::MAX.checked_shr(self.prefix_length.into()).unwrap_or(0);
+        (bits & !host_bits)..=(bits | host_bits)
     }
 }
 

@@ -52,9 +52,14 @@ acl moved var(txn.target) -m found
 http-request redirect location %[req.hdr(x-forwarded-proto,1)]://%[var(txn.target)]:%[req.fhdr(host),field(-1,:)]%[pathq] code 308 if moved { req.fhdr(host) -m reg :[0-9]+$ }
 http-request redirect location %[req.hdr(x-forwarded-proto,1)]://%[var(txn.target)]%[pathq] code 308 if moved"#;
 const REDIRECT_PATH: &str = r#"http-request redirect location %[path,map_str(@BACKEND@.paths)] code 308 if { path,map_str(@BACKEND@.paths) -m found }"#;
+/// It precedes [`REDIRECT_PATH`], which redirects the requests without a query.
+const REDIRECT_QUERY: &str = r#"http-request redirect location %[path,map_str(@BACKEND@.before-query)]%[query]%[path,map_str(@BACKEND@.after-query)] code 308 if { path,map_str(@BACKEND@.paths) -m found } { query -m len gt 0 }"#;
 
 /// The time to compute a hash grows with the password's length.
 const BASIC_AUTH: &str = r#"http-request return status 401 content-type text/plain string "401 Unauthorized\n" hdr www-authenticate 'Basic realm="Restricted", charset="UTF-8"' if { req.fhdr(authorization) -m len gt 256 } || !{ http_auth(@USERS@) }"#;
+const STRIP_AUTHORIZATION: &str = "http-request del-header authorization";
+/// After a login at `/admin`, a browser sends the password to the other paths of the host too. Other credentials are kept.
+const STRIP_PASSWORD: &str = r#"http-request del-header authorization if { req.fhdr(authorization) -m len le 256 } { http_auth(users-@SECRET@) }"#;
 /// Without a condition, HAProxy would warn about the rules that follow.
 const NO_USERS: &str =
     r#"http-request return status 503 content-type text/plain string "503 Service Unavailable\n" if TRUE"#;
@@ -113,6 +118,33 @@ fn guarded_hosts<'a>(inputs: &Inputs<'a>) -> BTreeSet<&'a Host> {
         .collect()
 }
 
+/// Returns the secrets whose passwords each backend must withhold because of another route of one of its hosts.
+fn withheld_secrets<'a>(inputs: &Inputs<'a>) -> BTreeMap<String, BTreeSet<&'a SecretName>> {
+    let mut of_hosts: BTreeMap<&Host, BTreeSet<&SecretName>> = BTreeMap::new();
+    for (route, _) in inputs.routes.iter().filter(|(route, _)| route.rules.strip_authorization) {
+        let usable = route.rules.basic_auth.as_ref().filter(|secret| inputs.users.contains_key(*secret));
+        of_hosts.entry(route.host).or_default().extend(usable);
+    }
+    let mut of_backends: BTreeMap<String, BTreeSet<&SecretName>> = BTreeMap::new();
+    for (route, _) in inputs.routes.iter().filter(|(route, _)| route.rules.basic_auth.is_none()) {
+        if let Some(secrets) = of_hosts.get(route.host) {
+            of_backends.entry(backend_of(&route.service.name, &route.port.name)).or_default().extend(secrets);
+        }
+    }
+    of_backends
+}
+
+/// Splits the target of a redirect where the request's query is inserted: after its own query, and before its fragment.
+fn split_at_query(target: &str) -> (String, &str) {
+    let (base, fragment) = target.split_at(target.find('#').unwrap_or(target.len()));
+    let separator = match base.split_once('?') {
+        None => "?",
+        Some((_, query)) if query.is_empty() || query.ends_with('&') => "",
+        Some(_) => "&",
+    };
+    (format!("{base}{separator}"), fragment)
+}
+
 impl Keys {
     pub fn generate(inputs: &Inputs<'_>) -> Self {
         let (mut keys, hosts, host) = (Self::default(), guarded_hosts(inputs), host_variable(inputs));
@@ -135,10 +167,13 @@ impl Keys {
             // An older HAProxy takes the first prefix that matches.
             keys.files.insert(GUARDED_PATHS.to_owned(), map_file(paths.into_iter().rev()));
         }
+        let withheld = withheld_secrets(inputs);
         for (backend, (route, is_guarded)) in ports {
             let mut rules = keys.identify_client(route.rules, !inputs.trusted_proxies.is_empty());
             rules.extend(is_guarded.then(|| GUARD.to_owned()));
             rules.extend(keys.admit(&backend, route.rules, inputs.users));
+            let secrets = withheld.get(&backend).into_iter().flatten();
+            rules.extend(secrets.map(|secret| STRIP_PASSWORD.replace("@SECRET@", secret.as_str())));
             rules.extend(keys.forward(&backend, route));
             let lines = indented(&rules.join("\n").replace("@BACKEND@", &backend).replace("@HOST@", host));
             keys.backends.insert(backend, lines);
@@ -178,9 +213,17 @@ impl Keys {
         users: &BTreeMap<SecretName, Users>,
     ) -> Vec<String> {
         let mut lines = Vec::new();
+        let with_query = rules.redirects.paths().iter().filter(|_| rules.keep_query);
+        let with_query = with_query.map(|(path, target)| (path, split_at_query(target)));
+        if rules.keep_query {
+            let fragments = with_query.clone().map(|(path, (_, fragment))| (path, fragment));
+            let content = map_file(fragments.filter(|(_, fragment)| !fragment.is_empty()));
+            self.files.insert(format!("{backend}.after-query"), content);
+        }
         for (extension, content, rule) in [
             ("allow", list(&rules.allow), ALLOW),
             ("hosts", map_file(rules.redirects.hosts()), REDIRECT_HOST),
+            ("before-query", map_file(with_query.map(|(path, (base, _))| (path, base))), REDIRECT_QUERY),
             ("paths", map_file(rules.redirects.paths()), REDIRECT_PATH),
         ] {
             if !content.is_empty() {
@@ -195,6 +238,7 @@ impl Keys {
                 NO_USERS.to_owned()
             }
         }));
+        lines.extend(rules.strip_authorization.then(|| STRIP_AUTHORIZATION.to_owned()));
         lines
     }
 

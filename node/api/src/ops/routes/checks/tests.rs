@@ -1,5 +1,6 @@
 use muster_core::command::Command;
 use muster_core::spec::PortSpec;
+use muster_core::spec::route::rules::networks;
 use muster_core::spec::route::{RoutePath, RouteSpec};
 use muster_core::state::ingress::IngressCommand;
 
@@ -65,6 +66,29 @@ fn the_terms_and_local_names_are_warned_about() {
     muster_fixtures::write(&mut state, Timestamp(0), Command::Ingress(configure));
     let found = warnings(&state, &[routed("shop.example.com", CertificateSource::Acme)]);
     assert!(found.len() == 1 && found[0].starts_with("no node satisfies ingress.require"), "{found:?}");
+}
+
+#[test]
+fn an_open_path_is_warned_about_for_its_service_and_for_the_one_that_opens_it() {
+    let admin = |host: &str, service: &str| {
+        let mut spec = ServiceSpec {
+            name: muster_fixtures::service(service).name,
+            ..routed(host, CertificateSource::None)
+        };
+        spec.named_ports[0].name = "admin".to_owned();
+        let route = spec.named_ports[0].route.as_mut().unwrap();
+        route.path = RoutePath::new("/admin").unwrap();
+        route.rules.allow = networks(&["192.0.2.0/24".to_owned()]).unwrap();
+        spec
+    };
+    let mut web = admin("a.example.com", "web");
+    web.named_ports.extend(routed("b.example.com", CertificateSource::None).named_ports);
+    let mut state = muster_fixtures::newest();
+    put(&mut state, web.clone());
+    let count = |state: &State, spec| unprotected_paths(state, &[spec]).len();
+    assert_eq!([count(&state, web.clone()), count(&state, muster_fixtures::service("other"))], [1, 0]);
+    put(&mut state, admin("b.example.com", "other"));
+    assert_eq!([count(&state, web), count(&state, muster_fixtures::service("other"))], [0, 1]);
 }
 
 #[test]

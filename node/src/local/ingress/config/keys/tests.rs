@@ -36,6 +36,8 @@ fn site(seed: usize) -> (ServiceSpec, Users) {
     route.rules = RouteRules {
         redirects: Redirects::new(&redirects).unwrap(),
         headers: Headers::new(&headers).unwrap(),
+        keep_query: true,
+        strip_authorization: true,
         strip_path: true,
         compress: true,
         allow: networks(&["192.0.2.7/24".to_owned(), "2001:db8::1".to_owned()]).unwrap(),
@@ -71,7 +73,7 @@ fn structure(seed: usize) -> Vec<String> {
     let keys = with_inputs(std::slice::from_ref(&spec), Some(users), Keys::generate);
     for (name, content) in &keys.files {
         let expected = match name.rsplit('.').next().unwrap() {
-            "map" => content.lines().count(),
+            "map" | "after-query" => content.lines().count(),
             "allow" => 2,
             _ => 1,
         };

@@ -132,13 +132,51 @@ fn a_command_beside_a_task_has_this_ones_input_output_and_end() {
     assert_eq!(fake.scene().orders, [order]);
 }
 
-#[test]
-fn a_command_that_is_refused_ends_as_any_call() {
+/// Runs `service exec web` after a change of the status, against an agent that demands an index.
+fn exec_without_an_index(change: fn(&mut pb::ClusterStatus)) -> (Ended, Option<u64>) {
     let fake = Fake::start();
     let which =
         refusal(Code::InvalidArgument, "service web has 2 instances: specify one of them", "MU2006", "64");
     fake.scene().refusals.push_back(which);
-    let ended: Ended = fake.ctl(&["service", "exec", "web", "--", "true"]);
-    assert!(ended.expect(64).stderr.contains("specify one of them"));
-    fake.ctl(&["service", "exec", "web"]).expect(64);
+    change(&mut fake.scene().status);
+    let ended = fake.ctl(&["service", "exec", "web", "--", "true"]);
+    let index = fake.scene().orders.last().and_then(|order| order.index);
+    (ended, index)
+}
+
+#[test]
+fn a_command_without_an_index_runs_beside_the_best_instance() {
+    let changes: [fn(&mut pb::ClusterStatus); 5] = [
+        |status| status.services[1].instances[0].state = "unhealthy".into(),
+        |status| status.services[1].instances[0].superseded = true,
+        |status| status.services[1].instances[0].outdated = true,
+        |status| status.services[1].instances[0].settling = true,
+        |status| status.nodes[0].agent = "down".into(),
+    ];
+    for change in changes {
+        let (ended, index) = exec_without_an_index(change);
+        assert!(ended.expect(7).stderr.starts_with("using web/1 on n2\n"));
+        assert_eq!(index, Some(1));
+    }
+    let (ended, index) = exec_without_an_index(|status| {
+        status.services[1].instances[0].outdated = true;
+        status.services[1].instances[1].state = "starting".into();
+    });
+    assert!(ended.expect(7).stderr.starts_with("using web/0 on n1, which runs a previous version\n"));
+    assert_eq!(index, Some(0));
+}
+
+#[test]
+fn neither_an_unhealthy_instance_nor_a_standby_is_chosen() {
+    let (ended, index) = exec_without_an_index(|status| {
+        for instance in &mut status.services[1].instances {
+            instance.state = "unhealthy".into();
+        }
+    });
+    assert!(ended.expect(64).stderr.contains("has no healthy instance") && index.is_none());
+    let (ended, index) = exec_without_an_index(|status| {
+        status.services[1].replication = Some(pb::ReplicationStatus::default())
+    });
+    assert!(ended.expect(64).stderr.contains("has no primary") && index.is_none());
+    Fake::start().ctl(&["service", "exec", "web"]).expect(64);
 }

@@ -24,7 +24,11 @@ environment. For a container task, it runs inside the container unless --on-host
 the command, or 128 or higher if a signal terminated it. All processes that the command started are killed when the
 command, musterctl or the task exits. With -t, all keystrokes go to the command, including Ctrl-C.
 
+Without an index, the command runs beside the primary of a promotable service, and otherwise beside a healthy instance,
+preferably one of the current version. If there are several, the chosen one is named on stderr.
+
 Examples:
+  musterctl service exec web -- python manage.py check
   musterctl service exec orders-db -- psql -c 'select 1'
   musterctl service exec web/2 --task nginx -- nginx -t
   musterctl service exec orders-db -- psql < dump.sql

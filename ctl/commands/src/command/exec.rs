@@ -14,6 +14,7 @@ use crate::failure::Failure;
 use crate::wait::service::Instance;
 use screen::{Change, Screen};
 
+mod choice;
 mod screen;
 
 /// The maximum amount of input in one message, in bytes.
@@ -30,7 +31,13 @@ pub async fn exec(run: &mut Run, args: ExecArgs) -> Result<Exit, Failure> {
     let in_terminal = terminal.is_some();
     let (command, on_host) = (args.command, args.on_host);
     let order = pb::ExecOrder { service, index, task, command, local_only: false, terminal, on_host };
-    let mut session = run.client.exec(order).await?;
+    let mut session = match run.client.exec(order.clone()).await {
+        Err(refusal) if matches!(&refusal, Failure::Remote { code, .. } if code == choice::WHICH_INSTANCE) => {
+            let index = Some(choice::choose(run, &order.service, refusal).await?);
+            run.client.exec(pb::ExecOrder { index, ..order }).await?
+        }
+        session => session?,
+    };
     // Up to here, Ctrl-C interrupts this process.
     let screen = in_terminal.then(Screen::take).transpose();
     let mut screen = screen.map_err(|source| Failure::Io { doing: "configuring the terminal", source })?;

@@ -32,7 +32,8 @@ fn reached(cluster: &mut Cluster) -> Played {
 
     let beside =
         |whom: &str, script: &str| cluster.ctl(&["service", "exec", whom, "--", "/bin/sh", "-c", script]);
-    beside("reached", "true").exits(64, &["specify one of them"])?;
+    beside("reached", "echo beside $MUSTER_SERVICE; exit 3")
+        .exits(3, &["using reached/", "beside reached"])?;
     for index in ["0", "1"] {
         beside(&format!("reached/{index}"), "echo beside $MUSTER_INSTANCE; cat; exit 3")
             .exits(3, &[&format!("beside {index}")])?;

@@ -1,6 +1,7 @@
 """libpq clients of real PostgreSQL, with the connection strings that Muster prints. The tests share one cluster."""
 
 import contextlib
+import json
 import shutil
 import subprocess
 import time
@@ -13,6 +14,7 @@ from support import REPOSITORY, require_tool, wait_for
 BIN = "/usr/lib/postgresql/15/bin"
 PUBLISHED = 15432
 OWNER = "Ann's shop"
+ALTERNATE = f"{OWNER}_alt"
 
 
 def pooler_declarations():
@@ -34,6 +36,7 @@ class Database:
         for name in ("password", "orders-app", "orders-gate"):
             self.hosts.run("secret", "create", name, input="test")
         self.hosts.run("secret", "create", "owner", input="first")
+        self.hosts.run("secret", "create", "alternate", input="second")
         # The command refuses to archive a file twice, and hangs on a node for which a marker exists.
         hang = f"while test -e {self.archive}/hangs-on-$(basename $PWD); do sleep 0.1; done"
         store = f"test ! -e {self.archive}/%f && cp %p {self.archive}/.%f && mv {self.archive}/.%f {self.archive}/%f"
@@ -50,8 +53,9 @@ class Database:
             version = 15
             data = "{self.hosts.dir}/pg/${{MUSTER_NODE}}"
             password = {{ secret = "password" }}
-            hba = ["host all postgres 10.0.0.0/24 trust", "host sameuser all 10.0.0.0/24 scram-sha-256"]
+            hba = ["host all postgres 10.0.0.0/24 trust", "host samerole all 10.0.0.0/24 scram-sha-256"]
             databases."{OWNER}".password = {{ secret = "owner" }}
+            databases."{OWNER}".alternate_password = {{ secret = "alternate" }}
             archive_command = "{hang}; {store}"
             restore_command = "cp {self.archive}/%f %p"
             parameters = {{ shared_buffers = "16MB", wal_keep_size = "96MB", max_wal_size = "32MB" }}
@@ -81,6 +85,17 @@ class Database:
 
     def sql(self, *statements, target=None):
         return self.hosts.client.run(*self.psql(*statements, target=target)).stdout.strip()
+
+    def log_in(self, role, password, *statements):
+        psql = [f"{BIN}/psql", "-XAtq", "-h10.0.0.1", f"-p{PUBLISHED}", f"-U{role}", f"-d{OWNER}"]
+        commands = (f"-c{statement}" for statement in statements)
+        return self.hosts.client.run("env", f"PGPASSWORD={password}", *psql, *commands, check=False)
+
+    def findings(self, *prefixes):
+        """The findings of `check` whose kinds start with one of the prefixes, as sorted lines."""
+        found = json.loads(self.hosts.run("check", "-o", "json", check=False).stdout)["health"]
+        lines = (f"{it['kind']} {it['severity']} {it['node']}: {it['message']}" for it in found)
+        return sorted(line for line in lines if line.startswith(prefixes))
 
     def wait_archived(self):
         query = "SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready'"
@@ -115,13 +130,89 @@ def test_every_node_leads_to_the_primary(db):
 
 def test_a_declared_database_has_an_owner_whose_password_follows_its_secret(db):
     def as_owner(password, statement):
-        psql = [f"{BIN}/psql", "-XAtq", "-h10.0.0.1", f"-p{PUBLISHED}", f"-U{OWNER}", f"-c{statement}"]
-        return db.hosts.client.run("env", f"PGPASSWORD={password}", *psql, check=False)
+        return db.log_in(OWNER, password, statement)
 
     wait_for(lambda: as_owner("first", "CREATE TABLE IF NOT EXISTS t AS SELECT 7").returncode == 0, "the database")
     db.hosts.run("secret", "set", "owner", input="it's new")
     wait_for(lambda: as_owner("it's new", "TABLE t").stdout == "7\n", "the new password")
     assert "password authentication failed" in as_owner("first", "TABLE t").stderr
+
+
+def test_the_alternate_role_acts_as_the_owner(db):
+    # Poolers and frameworks reset a session in this way.
+    create = (
+        "DISCARD ALL",
+        "CREATE TABLE migrated ()",
+        "SELECT tableowner FROM pg_tables WHERE tablename = 'migrated'",
+    )
+    wait_for(lambda: db.log_in(ALTERNATE, "second", *create).stdout == f"{OWNER}\n", "a table of the owner")
+    assert db.findings("database_") == []
+
+
+def test_an_instance_with_a_previous_secret_is_reported_until_it_restarts(db):
+    hosts, stop = db.hosts, db.hosts.dir / "exit-once"
+    hosts.run("secret", "create", "token", input="one")
+    hosts.apply(f"""
+        [[service]]
+        name = "app"
+        mode = "everywhere"
+        placement.require = ["node == n1"]
+        [[service.task]]
+        name = "main"
+        exec.command = ["/bin/sh", "-c", "echo started; until rm {stop} 2>/dev/null; do sleep 0.1; done; exit 1"]
+        exec.env = {{ PGPASSWORD = {{ secret = "alternate" }}, TOKEN = {{ secret = "token" }} }}
+    """)
+
+    def outdated():
+        return db.findings("secret_outdated", "password_outdated")
+
+    assert "warning" not in hosts.run("secret", "set", "token", input="two").stderr
+    (advice,) = wait_for(outdated, "the advice")
+    assert advice.startswith("secret_outdated advice n1: app/") and "musterctl service restart app" in advice
+    assert "refuses new connections of app" in hosts.run("secret", "set", "alternate", input="third").stderr
+    wait_for(lambda: outdated()[0].startswith("password_outdated warning n1: app/"), "the warning")
+    stop.touch()
+    wait_for(lambda: not outdated(), "the end of the report after a local restart")
+    # Neither of these makes the password outdated, which would take precedence over the token.
+    hosts.run("secret", "rotate-key")
+    hosts.node("n1").kill_agent()
+    hosts.node("n1").start()
+    hosts.run("secret", "set", "token", input="three")
+    (advice,) = wait_for(outdated, "the advice")
+    assert advice.startswith("secret_outdated advice n1: app/") and "secret token" in advice
+    hosts.run("--yes", "service", "remove", "app")
+
+
+def test_roles_are_repaired_and_a_missing_database_is_only_reported(db):
+    db.hosts.run("secret", "set", "owner", input="watched")
+    wait_for(lambda: db.log_in(OWNER, "watched", "SELECT 1").returncode == 0, "the password")
+    first, owner, alternate = db.ready(), f'"{OWNER}"', f'"{ALTERNATE}"'
+    roles = "SELECT xmin, rolpassword FROM pg_authid WHERE rolname LIKE 'Ann%' ORDER BY rolname"
+    db.sql(f"ALTER ROLE {owner} PASSWORD 'from a dump'; ALTER ROLE {alternate} RESET role")
+    db.sql(f"ALTER ROLE {alternate} NOLOGIN; ALTER DATABASE {owner} OWNER TO postgres")
+    kinds = 2 * ["database_differs"] + 2 * ["database_repaired"]
+    wait_for(lambda: [line.split()[0] for line in db.findings("database_")] == kinds, "two reports and two repairs")
+    assert db.log_in(OWNER, "watched", "SELECT 1").stdout == "1\n"
+    assert db.sql(f"SELECT rolcanlogin, rolconfig FROM pg_roles WHERE oid = $${alternate}$$::regrole").startswith(
+        'f|{"role='
+    )
+
+    db.sql(
+        f"ALTER ROLE {alternate} LOGIN; ALTER DATABASE {owner} OWNER TO {owner}; ALTER DATABASE {owner} RENAME TO aside"
+    )
+    before = db.sql(roles)
+    db.hosts.ctl("service", "switchover", "db")
+    second = db.ready()
+    assert second != first
+    missing = f"database_missing critical {second}: service db: the database {OWNER} no longer exists"
+    wait_for(lambda: any(line.startswith(missing) for line in db.findings("database_")), "the new primary's report")
+    assert db.sql("SELECT count(*) FROM pg_database WHERE datname LIKE 'Ann%'") == "0"
+    assert db.sql(roles) == before
+    # The record of the database does not depend on its roles.
+    db.sql(f"ALTER ROLE {owner} RENAME TO former; DROP ROLE {alternate}")
+    wait_for(lambda: len(db.sql(roles).splitlines()) == 2, "the roles")
+    db.sql(f"ALTER DATABASE aside RENAME TO {owner}; ALTER DATABASE {owner} OWNER TO {owner}")
+    wait_for(lambda: not db.findings("database_missing", "database_differs"), "the end of the report")
 
 
 def test_behind_pgbouncer_a_switchover_fails_only_a_transaction_that_outlasts_the_limit(db):

@@ -81,6 +81,9 @@ fn whole(text: &str) -> Option<i128> {
     number.map(|number| sign * number)
 }
 
+/// A newtype with this name receives an unquoted integer as a number, and any other scalar as a string.
+const INTEGER_OR_TEXT: &str = "IntegerOrText";
+
 macro_rules! numbers {
     ($($method:ident $visit:ident $type:ty,)*) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
@@ -162,10 +165,15 @@ impl<'de> Deserializer<'de> for Reader<'de> {
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(
         self,
-        _: &'static str,
+        name: &'static str,
         visitor: V,
     ) -> Result<V::Value, DecodeError> {
-        visitor.visit_newtype_struct(self)
+        match &self.0.value {
+            Value::Plain(text) | Value::Unclear(text) if name == INTEGER_OR_TEXT && whole(text).is_some() => {
+                self.deserialize_i64(visitor)
+            }
+            _ => visitor.visit_newtype_struct(self),
+        }
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {

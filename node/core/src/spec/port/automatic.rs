@@ -56,11 +56,15 @@ impl Serialize for HostPort {
 impl<'de> Deserialize<'de> for HostPort {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct NumberOrName;
-        impl de::Visitor<'_> for NumberOrName {
+        impl<'de> de::Visitor<'de> for NumberOrName {
             type Value = HostPort;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("a number from 1 to 65535, \"auto\", or the name of an automatic port")
+            }
+
+            fn visit_newtype_struct<D: Deserializer<'de>>(self, value: D) -> Result<HostPort, D::Error> {
+                value.deserialize_any(self)
             }
 
             fn visit_u64<E: de::Error>(self, number: u64) -> Result<HostPort, E> {
@@ -77,7 +81,8 @@ impl<'de> Deserialize<'de> for HostPort {
                 Ok(if text == AUTO { HostPort::Automatic } else { HostPort::SharedWith(text.to_owned()) })
             }
         }
-        deserializer.deserialize_any(NumberOrName)
+        // The reader of service files passes an integer as text, unless the type has this name.
+        deserializer.deserialize_newtype_struct("IntegerOrText", NumberOrName)
     }
 }
 

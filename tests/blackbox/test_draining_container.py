@@ -43,6 +43,19 @@ pull = "never"
 command = ["/busybox", "httpd", "-f", "-p", "80"]
 ports = ["8080:80"]
 """
+AUTOMATIC = """
+[[service]]
+name = "shop"
+mode = "replicated"
+count = 2
+stop_timeout = "1s"
+port = [{ name = "http", port = "auto", container_port = 80, drain = "2s" }]
+
+[[service.task]]
+name = "main"
+container = { image = "localhost/web:1", pull = "never", command = ["/busybox", "httpd", "-f", "-p", "80"] }
+health = { path = "/busybox", timeout = "5s" }
+"""
 # Podman sees no other hierarchy, so the machine's limits still apply to its containers.
 ONLY_THIS_GROUP = """
 mkdir /run/devices
@@ -111,6 +124,15 @@ def drain_a_container(directory: Path, control_group: Path | None) -> None:
             hosts.run("service", "start", "web")
             hosts.run("service", "stop", "web")
             assert "draining" not in last_stop()
+
+            hosts.apply(AUTOMATIC)
+            [service] = hosts.ctl("service", "endpoints", "shop")["services"]
+            ports = {endpoint["ports"]["http"] for endpoint in service["endpoints"]}
+            assert len(ports) == 2
+            with hosts.client.connect(host.ip, ports.pop()):
+                hosts.run("service", "stop", "shop")
+            stops = [event["message"] for event in hosts.ctl_lines("events", "--service", "shop")]
+            assert sum("with 1 connection still open" in stop for stop in stops) == 1, stops
 
 
 def test_the_connections_of_a_container_are_counted(tmp_path: Path, control_group: Path | None) -> None:

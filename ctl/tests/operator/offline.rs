@@ -143,3 +143,16 @@ fn habits_from_other_tools_get_the_right_key() {
     validates("", "docker]\nimage = 'app:1'", 78, "use [service.task.container]");
     validates("", "systemd]\nname = 'a'", 78, "use [service.task.unit]");
 }
+
+#[test]
+fn a_port_is_an_integer_in_any_notation_or_auto() {
+    let validate = |port: &str, status, words| {
+        let keys = format!("port = [{{ name = 'http', port = {port} }}]");
+        validates(&keys, "exec]\ncommand = ['/bin/true']", status, words);
+    };
+    for port in ["8080", "8_080", "0x1f90", "'auto'"] {
+        validate(port, 0, "");
+    }
+    validate("70000", 78, "a number from 1 to 65535");
+    validate("'8080'", 78, "write a number without quotes");
+}

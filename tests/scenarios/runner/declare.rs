@@ -4,6 +4,7 @@
 //! spread=zone with=db apart=db,web after=db cpu=500 memory=512 priority=80 failback=auto enforcement=user
 //! replace_after=5s window=60s backoff=1s..30s command=/bin/x ports=80,443 max_per_node=1 max_parallel=2 min_healthy=5s
 //! on_failure=revert canary=1 image=app:1 volume=GIBIBYTES when_alone=wait pinned=true vip=192.0.2.1 route=HOST
+//! automatic=PORT_NAME
 //!
 //! `latest=app` is an image with `pull = "always"`. A suffix such as `#2` changes the task, but not its image.
 
@@ -13,6 +14,7 @@ use muster_core::command::Role;
 use muster_core::id::{ServiceName, TaskName, VolumeName};
 use muster_core::spec::driver::container::{ContainerSpec, Pull};
 use muster_core::spec::mount::{Device, Mount};
+use muster_core::spec::port::AutomaticPort;
 use muster_core::spec::route::{CertificateSource, Host, RoutePath};
 use muster_core::spec::selector::Requirement;
 use muster_core::spec::volume::{FileSystem, VolumeSpec};
@@ -84,6 +86,10 @@ fn set(spec: &mut ServiceSpec, key: &str, value: &str) {
         }
         "vip" => spec.tasks[0].driver = Driver::Vip(VipSpec::new(value.parse().expect("an address"))),
         "route" => add_route(spec, value),
+        "automatic" => {
+            let automatic = Some(AutomaticPort::default());
+            spec.named_ports.push(PortSpec { automatic, ..PortSpec::new(value, 0) });
+        }
         "volume" => add_volume(spec, value.parse().expect("a number")),
         "when_alone" if value == "wait" => spec.volumes[0].when_alone = WhenAlone::Wait,
         "cpu" => spec.resources.cpu_millis = value.parse().expect("a number"),

@@ -85,7 +85,7 @@ fn nothing_is_reported_if_no_restricted_path_is_open() {
         &[
             ADMIN,
             "host = 'a.test', path = '/api', strip_path = true",
-            "host = 'a.test', path = '/api/admin', allow = ['192.0.2.0/24']",
+            "port = 8081, host = 'a.test', path = '/api/admin', allow = ['192.0.2.0/24']",
         ],
     ];
     for ports in cases {

@@ -7,6 +7,16 @@ use tokio::process::Command;
 
 /// The path of a Unix socket has at most 103 bytes on every system, and ssh appends 65 to this directory.
 const MAX_SOCKET_DIRECTORY_BYTES: usize = 38;
+/// ssh has the same exit status for a refusal as for a dead host. These are its messages for the key, the number of keys, and the
+/// host key.
+const REFUSALS: [&str; 3] =
+    ["Permission denied (", "Too many authentication failures", "Host key verification failed"];
+
+/// Whether the standard error of ssh shows that the host or the user was not accepted. Such a login must not be repeated.
+#[must_use]
+pub fn is_refusal(stderr: &str) -> bool {
+    REFUSALS.iter().any(|refusal| stderr.contains(refusal))
+}
 
 /// A host as ssh knows it: `[USER@]HOST[:PORT]`, where HOST may be an alias of the ssh configuration.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

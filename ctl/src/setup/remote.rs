@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::process::Stdio;
 use std::time::Duration;
 
-use muster_commands::ssh::{Destination, Prompts};
+use muster_commands::ssh::{Destination, Prompts, is_refusal};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
 
@@ -20,9 +20,6 @@ const MAX_OUTPUT_BYTES: u64 = 64 << 20;
 const SSH_FAILED: i32 = 255;
 const SSH_REMEDY: &str = "make sure that 'ssh' logs in there, and verify the host's key when it asks";
 
-/// Parts of the messages with which ssh reports that the host or the user was not accepted.
-const REFUSALS: [&str; 3] =
-    ["Permission denied (", "Host key verification failed", "Too many authentication failures"];
 /// An error quotes the end of each output stream.
 const QUOTED_LINES: usize = 15;
 const QUOTED_LINE_CHARS: usize = 500;
@@ -110,7 +107,7 @@ impl Remote {
                 let earlier = format!("{}{}", quote(&stdout), quote(&earlier.join("\n")));
                 Err(CallError {
                     message: format!("ssh failed ({}); {SSH_REMEDY}{earlier}", last.join(" ")),
-                    is_transient: !REFUSALS.iter().any(|it| stderr.contains(it)),
+                    is_transient: !is_refusal(&stderr),
                 })
             }
             Some(status) => {

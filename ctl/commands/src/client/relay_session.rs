@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::exit::Exit;
 use crate::output::plain;
-use crate::ssh::{Destination, Prompts};
+use crate::ssh::{Destination, Prompts, is_refusal};
 
 /// The line that `musterctl relay` prints once it has reached the agent.
 pub const RELAY_GREETING: &str = "muster relay 1\n";
@@ -33,10 +33,6 @@ const MAX_LINE_CHARS: usize = 200;
 const SSH_FAILED: i32 = 255;
 /// The exit status of sshd's session while `/etc/nologin` exists, as during a shutdown.
 const NO_LOGINS: i32 = 254;
-/// ssh has the same exit status for a refusal as for a dead host. These are its messages for the key, the number of keys, and the
-/// host key.
-const REFUSALS: [&str; 3] =
-    ["Permission denied (", "Too many authentication failures", "Host key verification failed"];
 /// The relay of version 0.4.0 reports a stopped agent with this code, and with the same exit status as a refusal by sudo.
 const OLD_RELAY_NO_AGENT: &str = "[MU9012]";
 
@@ -141,7 +137,7 @@ fn classify(status: Option<i32>, text: &str) -> LoginError {
     let no_agent = i32::from(Exit::NoAgent.code());
     let (is_refused, summary) = match status {
         None => (false, "ssh was killed".to_owned()),
-        Some(SSH_FAILED) => (REFUSALS.iter().any(|refusal| text.contains(refusal)), "ssh failed".to_owned()),
+        Some(SSH_FAILED) => (is_refusal(text), "ssh failed".to_owned()),
         Some(status) => {
             let is_temporary = [no_agent, NO_LOGINS].contains(&status) || text.contains(OLD_RELAY_NO_AGENT);
             (!is_temporary, format!("the remote command exited with status {status}"))

@@ -44,7 +44,7 @@ def parse_arguments() -> argparse.Namespace:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("events", nargs="*", metavar="EVENT", help="the events to measure (default: all)")
-    # The oldest release lacks keys of site.toml. It serves only as the start of an upgrade.
+    # The oldest release lacks keys of the site. It serves only as the start of an upgrade.
     parser.add_argument("--released", choices=list(RELEASES)[1:], help="also measure this release")
     parser.add_argument("--only-released", action="store_true", help="do not measure the programs under test")
     parser.add_argument("--out", type=Path, default=TARGET_DIR / "bench-site", help="directory for JSON and logs")

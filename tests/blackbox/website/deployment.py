@@ -1,12 +1,15 @@
 """Deploys the site and its releases, and returns it to the same starting position before each event."""
 
+import copy
 import json
+import re
 import secrets
 import shutil
 import subprocess
 import tomllib
 from typing import Any
 
+from hosts import VIRTUAL_IP
 from postgres_disks import BIN
 from routes import Authority
 from support import REPOSITORY, wait_for
@@ -20,15 +23,47 @@ DATABASES = ("db", "redis")
 LIMIT = 170
 # The names in deploy/examples/pgbouncer.toml, and their replacements.
 _POOL_NAMES = {"orders-app": "db-password", "orders-gate": "gate-password", "orders-pool": "pool", "orders": "site"}
+_PGBACKREST = "pgbackrest --config=/srv/pgbackrest.conf --stanza=db"
+# The releases that have no release commands, automatic ports or alternate passwords.
+_OLD_VERSIONS = ("0.3.0", "0.4.0")
+
+
+def _guide_services() -> dict[str, Any]:
+    """Returns the services of the guide, with a certificate, an archive and an address.
+
+    Set no timeout or threshold here: the benchmark measures the defaults.
+    """
+    page = (REPOSITORY / "docs/how-to/deploy-an-application.md").read_text()
+    file = re.findall(r"```toml\n(.*?)```", page, re.DOTALL)[0].replace("/usr/lib/muster/roles", "/srv/deploy")
+    services = {each["name"]: each for each in tomllib.loads(file)["service"]}
+    services["web"]["port"][0] |= {"host": HOST, "certificate": {"secret": "certificate"}}
+    services["db"]["task"][0]["postgres"] |= {
+        "archive_command": f"{_PGBACKREST} archive-push %p",
+        "restore_command": f"{_PGBACKREST} archive-get %f %p",
+    }
+    return services | {"address": {"name": "address", "task": [{"name": "vip", "vip": {"address": VIRTUAL_IP}}]}}
+
+
+def _remove_new_keys(services: dict[str, Any]) -> None:
+    """Declares the site as the old versions need it: with a fixed port, one login role, and a job for migrations."""
+    web, task = services["web"], services["web"]["task"][0]
+    job = {"name": "migrate", "exec": copy.deepcopy(task["exec"]) | {"command": task.pop("release")}}
+    services["migrate"] = {"name": "migrate", "mode": "job", "task": [job]}
+    web["port"][0]["port"] = 8080
+    task["exec"]["command"] = [word.replace("${PORT}", "8080") for word in task["exec"]["command"]]
+    task["health"] = {"http": "http://127.0.0.1:8080/health/"}
+    del services["db"]["task"][0]["postgres"]["databases"]["site"]["alternate_password"]
+    for name in APPLICATION:
+        del services[name]["placement"]
 
 
 class Deployment:
-    """The services of `site.toml` on a running cluster. With `pooled`, they reach PostgreSQL through PgBouncer."""
+    """The services of the guide on a running cluster. With `pooled`, they reach PostgreSQL through PgBouncer."""
 
     def __init__(self, servers: Servers, pooled: bool) -> None:
         self.servers = servers
         self.authority = Authority()
-        self._services = {each["name"]: each for each in tomllib.loads((SOURCE / "site.toml").read_text())["service"]}
+        self._services = _guide_services()
         self._variables = ["DJANGO_SETTINGS_MODULE=blog.settings", f"SECRET_KEY={secrets.token_hex()}"]
         self._variables.append(f"PGPORT={6432 if pooled else 15432}")
         self._password = secrets.token_hex()
@@ -44,9 +79,10 @@ class Deployment:
     def install(self, version: Version) -> None:
         """Starts all services, without the keys that the installed version lacks."""
         declares_databases = version.name != "0.3.0"
-        if version.name in ("0.3.0", "0.4.0"):
-            self._services["web"]["task"][0]["health"] = {"http": "http://127.0.0.1:8080/health/"}
-        values = {name: secrets.token_hex() for name in ("db-replication", "redis-password", "gate-password")}
+        if version.name in _OLD_VERSIONS:
+            _remove_new_keys(self._services)
+        names = ("db-replication", "db-password-alt", "redis-password", "gate-password")
+        values = {name: secrets.token_hex() for name in names}
         values |= {"db-password": self._password, "certificate": self.authority.issue(HOST)}
         for name, value in values.items():
             self.servers.ctl("secret", "create", name, input=value)
@@ -57,16 +93,15 @@ class Deployment:
             del self._services["redis"]["task"][0]["role"]["probe"]
         self.apply(*(name for name in self._services if name not in APPLICATION), wait=False)
         self.make_migrations()
-        pgbackrest = ["pgbackrest", "--config=/srv/pgbackrest.conf", "--stanza=db"]
+        pgbackrest = _PGBACKREST.split()
         wait_for(lambda: [self.primary("db").as_postgres(*pgbackrest, "stanza-create")], "the archive", LIMIT)
         if not declares_databases:
             self.sql(f"CREATE ROLE site LOGIN PASSWORD '{self._password}'", "postgres")
             self.sql("CREATE DATABASE site OWNER site", "postgres")
         wait_for(lambda: self.sql("SELECT 1"), "the site's database", LIMIT)
-        self.migrate()
+        self.deploy()
         self._python("blog.content")
         self.primary("db").as_postgres(*pgbackrest, "--start-fast", "--compress-type=lz4", "backup")
-        self.apply(*APPLICATION)
 
     def operate(self, *arguments: str, input: str = "", check: bool = True) -> subprocess.CompletedProcess[str]:
         """Runs a command of the operator."""
@@ -87,13 +122,29 @@ class Deployment:
         """Has Django write the migrations of the newest release."""
         self._python("django", "makemigrations", "blog", variables=("PGPORT=1",))
 
-    def migrate(self) -> None:
-        """Runs the migrations of the newest release as a job."""
-        self.apply("migrate")
-        self.operate("job", "run", "migrate", "--wait")
+    def deploy(self) -> None:
+        """Applies the newest release. The old versions first run its migrations as a job."""
+        if "migrate" in self._services:
+            self.apply("migrate")
+            self.operate("job", "run", "migrate", "--wait")
+        self.apply(*APPLICATION)
+
+    def rotate_password(self) -> bool:
+        """Rotates the database's password as the version's manual says. Returns whether the last command succeeded."""
+        if "migrate" in self._services:
+            arguments = ["db-password", "--restart"]
+        else:
+            logins = [("site", "db-password"), ("site_alt", "db-password-alt")]
+            variables = [self._services[name]["task"][0]["exec"]["env"] for name in APPLICATION]
+            (_, old), (user, new) = sorted(logins, key=lambda login: login[0] != variables[0]["PGUSER"])
+            for each in variables:
+                each |= {"PGUSER": user, "PGPASSWORD": {"secret": new}}
+            self.apply(*APPLICATION)
+            arguments = [old]
+        return self.operate("secret", "set", *arguments, input=secrets.token_hex(), check=False).returncode == 0
 
     def _python(self, *arguments: str, variables: tuple[str, ...] = ()) -> None:
-        environment = [*self._variables, f"PGPASSWORD={self._password}", *variables]
+        environment = [*self._variables, "PGUSER=site", f"PGPASSWORD={self._password}", *variables]
         server = self.servers.nodes[0]
         command = ["env", "-C", str(self.release.parent), *environment, str(VENV / "bin/python"), "-m", *arguments]
         server.run("nsenter", f"--target={server.guard_pid()}", "--mount", *command)

@@ -1,7 +1,6 @@
 """The events and their budgets."""
 
 import contextlib
-import secrets
 import signal
 import threading
 import time
@@ -57,16 +56,13 @@ def migration(trial: Trial) -> None:
     models.write_text(models.read_text().replace(header, f"{header}    intro = models.TextField(null=True)\n"))
     trial.site.make_migrations()
     with trial.measured():
-        trial.site.migrate()
-        trial.site.apply(*APPLICATION)
+        trial.site.deploy()
     trial.site.sql("SELECT intro FROM blog_contactpage")
 
 
 def password_rotation(trial: Trial) -> None:
     with trial.measured():
-        if trial.site.operate(
-            "secret", "set", "db-password", "--restart", input=secrets.token_hex(), check=False
-        ).returncode:
+        if not trial.site.rotate_password():
             trial.outcome.defects.append("the command failed")
 
 

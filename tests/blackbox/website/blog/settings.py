@@ -36,10 +36,8 @@ MIDDLEWARE = [
 ]
 TEMPLATES = [{"BACKEND": "django.template.backends.django.DjangoTemplates", "APP_DIRS": True}]
 
-# libpq reads the port and the password from PGPORT and PGPASSWORD.
-DATABASES = {
-    "default": {"ENGINE": "django.db.backends.postgresql", "HOST": "127.0.0.1", "NAME": "site", "USER": "site"}
-}
+# libpq reads the port and the login from PGPORT, PGUSER and PGPASSWORD.
+DATABASES = {"default": {"ENGINE": "django.db.backends.postgresql", "HOST": "127.0.0.1", "NAME": "site"}}
 CACHES = {"default": {"BACKEND": "django.core.cache.backends.filebased.FileBasedCache", "LOCATION": "/run/site"}}
 CELERY_BROKER_URL = f"redis://:{os.environ.get('REDIS_PASSWORD', '')}@127.0.0.1:16379/0"
 

@@ -1,3 +1,5 @@
+use muster_core::scheduler::WAITING_FOR_HOSTS;
+
 use super::*;
 
 fn instance(id: &str, node: &str, state: &str, generation: u64) -> pb::InstanceStatus {

@@ -17,8 +17,11 @@ use crate::time::Timestamp;
 /// How long a host may take to return from its reboot, and then to recover, before it counts as any other absent host.
 pub const TURN_LIMIT: Duration = Duration::from_secs(600);
 /// After this wait, only a host that has the turn is an obstacle. A dead host or a broken standby may stay for days, and the
-/// waiting hosts must still reboot one at a time.
+/// waiting hosts must still reboot one at a time. A host that has been lost for this long is no obstacle either.
 pub const REPAIR_WAIT: Duration = Duration::from_secs(600);
+/// How long a host that has returned keeps the turn from those that have used up [`REPAIR_WAIT`]. Its instances may never
+/// recover, and the others must have their turns before [`MAX_WAIT`].
+pub const LATE_RECOVERY: Duration = Duration::from_secs(60);
 /// After this wait, nothing is an obstacle. systemd forces a reboot after 30 minutes, and the drain needs time too.
 pub const MAX_WAIT: Duration = Duration::from_secs(1200);
 /// A request that is not repeated within this time after [`MAX_WAIT`] has been abandoned.
@@ -110,13 +113,23 @@ impl State {
     ) -> Option<&'a str> {
         let request = node.reboot.filter(|_| self.reboot_stage(node, now) == Some(RebootStage::Waiting));
         let waited = request.map_or(Duration::ZERO, |request| now.since(request.since));
-        let has_turn = |other: NodeId| {
-            let stage = self.nodes.get(&other).and_then(|other| self.reboot_stage(other, now));
-            matches!(stage, Some(RebootStage::Rebooting | RebootStage::Returned))
+        let is_awaited = |other: &Node| match self.reboot_stage(other, now) {
+            Some(RebootStage::Rebooting) => true,
+            Some(RebootStage::Returned) => {
+                waited < REPAIR_WAIT || self.time_since_return(other, now) < LATE_RECOVERY
+            }
+            Some(RebootStage::Waiting) | None => {
+                waited < REPAIR_WAIT && other.lost.is_none_or(|lost| now.since(lost.since) < REPAIR_WAIT)
+            }
         };
-        let counts =
-            |other| other != node.id && waited < MAX_WAIT && (waited < REPAIR_WAIT || has_turn(other));
-        obstacles.iter().find(|obstacle| counts(obstacle.node)).map(|obstacle| obstacle.cause.as_str())
+        let mut others = obstacles.iter().filter(|it| it.node != node.id && waited < MAX_WAIT);
+        others.find(|it| self.nodes.get(&it.node).is_some_and(is_awaited)).map(|it| it.cause.as_str())
+    }
+
+    /// For a node in the stage [`RebootStage::Returned`].
+    fn time_since_return(&self, node: &Node, now: Timestamp) -> Duration {
+        let opened = self.session_of(node.id).map(|session| session.opened);
+        now.since(node.reboot.map(|reboot| reboot.since).max(opened).unwrap_or_default())
     }
 
     /// Why a host counts as away.
@@ -128,7 +141,6 @@ impl State {
         let Some(session) = self.session_of(node.id) else {
             return node.has_been_alive().then_some("is lost");
         };
-        let returned = node.reboot.filter(|_| stage == Some(RebootStage::Returned));
         // A drain outlasts the boot that follows it.
         let is_leaving =
             node.is_shutting_down(now) && node.drain.is_some_and(|it| session.opened <= it.since);
@@ -136,7 +148,7 @@ impl State {
             Some("is not responding")
         } else if session.agent_not_replicating {
             Some("does not replicate the Raft log")
-        } else if returned.is_some_and(|it| now.since(it.since.max(session.opened)) < SETTLING_TIME) {
+        } else if stage == Some(RebootStage::Returned) && self.time_since_return(node, now) < SETTLING_TIME {
             Some("has just returned from its reboot")
         } else {
             (is_leaving && stage != Some(RebootStage::Waiting)).then_some("is shutting down")
@@ -162,33 +174,32 @@ impl State {
         members.filter_map(|(id, member)| Some(describe(id, member.node?))).collect()
     }
 
-    /// The pinned instances that are not ready, and the instances that are starting on a host that has just rebooted.
+    /// The pinned instances that are not ready. After a reboot, also the new instances on all hosts: they may replace those that
+    /// its deadline has stopped.
     fn unready_instances(&self, now: Timestamp) -> Vec<(NodeId, String)> {
-        let has_returned = |node: NodeId| {
-            self.nodes.get(&node).and_then(|node| self.reboot_stage(node, now)) == Some(RebootStage::Returned)
-        };
+        let describe = |id: &SlotId, node| format!("{id} on {} is not ready", self.name_of(node));
         let mut found = Vec::new();
         for service in self.services.values().filter(|service| service.wanted && service.spec.pinned) {
             for index in self.pinned_indexes(&service.spec.name) {
                 let id = SlotId { service: service.spec.name.clone(), index };
                 let placement = self.slots.get(&id).and_then(|slot| slot.current());
                 if !placement.is_some_and(|it| it.has_run_for(service.spec.update.min_healthy, now)) {
-                    found.extend(self.node_with_data(&id).map(|node| (node, id)));
+                    found.extend(self.node_with_data(&id).map(|node| (node, describe(&id, node))));
                 }
             }
         }
-        for (id, slot) in &self.slots {
-            let starting = slot.current().filter(|it| {
+        let starting = self.slots.iter().find_map(|(id, slot)| {
+            let placement = slot.current().filter(|it| {
                 matches!(it.observed.state, InstanceState::Placed | InstanceState::Starting)
                     && it.phase == Phase::Active
                     && it.observed.restarts == 0
-                    && has_returned(it.node)
+                    && now.since(it.since) < TURN_LIMIT
             });
-            found.extend(starting.map(|it| (it.node, id.clone())));
-        }
+            placement.map(|it| describe(id, it.node))
+        });
+        let returned =
+            self.nodes.values().filter(|it| self.reboot_stage(it, now) == Some(RebootStage::Returned));
+        found.extend(returned.filter_map(|node| Some((node.id, starting.clone()?))));
         found
-            .into_iter()
-            .map(|(node, id)| (node, format!("{id} on {} is not ready", self.name_of(node))))
-            .collect()
     }
 }

@@ -8,7 +8,7 @@ use muster_core::refusal::Refusal;
 use muster_core::scheduler;
 use muster_core::spec::{Enforcement, Mode, ServiceSpec};
 use muster_core::state::features;
-use muster_core::state::reboot::{MAX_WAIT, REPAIR_WAIT, RebootStage, TURN_LIMIT};
+use muster_core::state::reboot::{LATE_RECOVERY, MAX_WAIT, REPAIR_WAIT, RebootStage, TURN_LIMIT};
 use proptest::prelude::*;
 
 use crate::world::{World, slot, spec};
@@ -121,6 +121,45 @@ fn hosts_that_have_waited_for_a_dead_host_still_take_turns() {
     reboot(&mut world, a);
     world.wait(SETTLED);
     assert!(gets_turn(&mut world, b));
+}
+
+#[test]
+fn a_host_that_has_long_been_lost_delays_no_reboot() {
+    let (mut world, [a, _, _, dead]) = cluster();
+    power_off(&mut world, dead);
+    world.wait(REPAIR_WAIT);
+    assert!(gets_turn(&mut world, a));
+}
+
+#[test]
+fn a_service_that_never_recovers_does_not_make_hosts_reboot_together() {
+    let (mut world, nodes) = cluster::<3>();
+    world.put(ServiceSpec { pinned: true, ..spec("app", Mode::Replicated { count: 3 }) }).reply.unwrap();
+    world.schedule();
+    assert!(nodes.iter().all(|node| !gets_turn(&mut world, *node)));
+    world.wait(REPAIR_WAIT);
+    for (index, node) in nodes.into_iter().enumerate() {
+        assert!(gets_turn(&mut world, node));
+        world.wait(Duration::from_secs(120));
+        reboot(&mut world, node);
+        assert!(nodes[index + 1..].iter().all(|next| !gets_turn(&mut world, *next)));
+        world.wait(LATE_RECOVERY);
+    }
+}
+
+#[test]
+fn the_next_host_waits_for_a_replacement_that_starts_on_a_third_host() {
+    let (mut world, nodes) = cluster::<3>();
+    world.put(spec("site", Mode::Replicated { count: 1 })).reply.unwrap();
+    world.come_to_rest();
+    let home = world.state.slots[&slot("site", 0)].placements[0].node;
+    assert!(gets_turn(&mut world, home));
+    world.schedule();
+    reboot(&mut world, home);
+    world.wait(SETTLED);
+    for other in nodes.into_iter().filter(|node| *node != home) {
+        assert!(obstacle(&world, other).unwrap().starts_with("site/0 on "));
+    }
 }
 
 #[test]

@@ -81,8 +81,13 @@ pub(super) fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
         ("is set in several tasks", "keep it in one task")
     } else if task.release.as_ref().is_some_and(Vec::is_empty) {
         ("is empty", "write it as [\"/path/program\", \"argument\"]")
-    } else if spec.mode.is_exclusive() && !task.mounts.is_empty() {
-        ("would mount file systems that the running instance holds", "use an earlier task with once = true")
+    } else if spec.pinned {
+        ("may run on a host without the data of a pinned service", "use an earlier task with once = true")
+    } else if spec.mode.is_exclusive() && spec.tasks.iter().any(|task| !task.mounts.is_empty()) {
+        (
+            "cannot use the file systems that the running instance holds",
+            "use an earlier task with once = true",
+        )
     } else if is_exec && task.files.iter().any(|file| file.path.starts_with('/')) {
         ("would overwrite a file of the running version", "give the task's files relative paths")
     } else if task.files.iter().any(|file| file.members.contains(&spec.name)) {

@@ -317,3 +317,36 @@ fn a_command_that_would_disturb_the_instances_is_refused() {
         assert_eq!(validate::check(&web).unwrap_err().path, "task.server.release");
     }
 }
+
+#[test]
+fn a_corrected_placement_reaches_a_run_that_has_no_node() {
+    let mut world = released();
+    let mut mistyped = version("web", 2);
+    mistyped.placement.after = vec![name("bd")];
+    put(&mut world, vec![mistyped]);
+    assert_eq!(attempt(&world), None);
+    put(&mut world, vec![version("web", 2)]);
+    finish(&mut world, RunOutcome::Succeeded);
+    assert_eq!(placed(&world, "web"), [2]);
+}
+
+#[test]
+fn a_service_that_is_vacant_at_the_release_starts_its_previous_version_meanwhile() {
+    let mut world = released();
+    for wanted in [false, true] {
+        world.must(Command::SetServiceWanted { service: name("web"), wanted });
+        if !wanted {
+            settle(&mut world);
+        }
+    }
+    put(&mut world, vec![version("web", 2)]);
+    assert_eq!(placed(&world, "web"), [1]);
+    finish(&mut world, RunOutcome::Failed);
+    assert_eq!(placed(&world, "web"), [1]);
+}
+
+#[test]
+fn a_pinned_service_has_no_release_command() {
+    let error = validate::check(&ServiceSpec { pinned: true, ..version("web", 1) }).unwrap_err();
+    assert!(error.to_string().contains("without the data of a pinned service"), "{error}");
+}

@@ -58,7 +58,12 @@ impl State {
     pub(super) fn fallback_before(&self, spec: &ServiceSpec) -> Option<Revision> {
         let service =
             self.services.get(&spec.name).filter(|_| self.has_features(features::LEVEL_8_SAFE_ROLLOUTS))?;
-        self.slots_of(&spec.name).find(|(_, slot)| !slot.placements.is_empty())?;
+        // A service that is vacant at the moment must not stay down for the duration of a release command.
+        let has_release = |name| self.services.get(name).is_some_and(|it| it.spec.release_task().is_some());
+        let may_wait = spec.release_task().is_some() || spec.placement.after.iter().any(has_release);
+        if !may_wait || !service.wanted || service.is_held_for_release() {
+            self.slots_of(&spec.name).find(|(_, slot)| !slot.placements.is_empty())?;
+        }
         // A version whose own rollout never finished is not one to fall back to.
         let made = self.unfinished_fallback(service).unwrap_or(service.made());
         service.kept(made).filter(|kept| kept.needs_rollout(spec)).map(|_| made)

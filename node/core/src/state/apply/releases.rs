@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::{Applied, Effect, MAX_SERVICES};
 use crate::event::{Event, EventKind};
-use crate::id::ServiceName;
+use crate::id::{ServiceName, SlotId};
 use crate::refusal::Refusal;
 use crate::spec::ServiceSpec;
 use crate::spec::release::job_name;
@@ -209,10 +209,17 @@ impl State {
                 || matches!(it.progress.halt, Some(Halt::Reverted(_)))
         });
         let awaited = service.and_then(|service| service.progress.release.as_ref()?.run);
+        let wanted = service.and_then(|service| service.spec.release_job());
+        let is_misplaced = wanted.is_some_and(|wanted| wanted.placement != job.spec.placement);
+        let owner = owner.clone();
         if !is_needed {
             let _exists = self.remove_service(name, &mut Vec::new());
         } else if !is_placed && run.is_some_and(|run| Some(run.id) != awaited) {
             self.cancel_runs(name, None, "its version was replaced or stopped", events);
+        } else if !is_placed && run.is_some() && is_misplaced {
+            // The next step queues another run with the corrected rules.
+            self.edit_release_wait(&owner, |wait| wait.run = None);
+            self.cancel_runs(name, None, "the placement of its service has changed", events);
         }
     }
 
@@ -254,11 +261,14 @@ impl State {
     }
 
     /// A new primary accepts connections before it has created its declared databases. It reports itself as a source afterwards.
+    /// A primary that is about to be updated may lack databases of the new spec.
     fn is_preparing_databases(&self, name: &ServiceName) -> bool {
-        let is_wanted = self.services.get(name).is_some_and(|service| service.wanted);
-        self.replica_sets.get(name).filter(|_| is_wanted).is_some_and(|set| {
-            let primary = set.primary().and_then(|primary| set.members.get(&primary.member));
-            !primary.is_some_and(|member| member.report.is_source)
+        let service = self.services.get(name).filter(|service| service.wanted);
+        service.zip(self.replica_sets.get(name)).is_some_and(|(service, set)| {
+            let Some(index) = set.primary().map(|primary| primary.member) else { return true };
+            let slot = self.slots.get(&SlotId { service: name.clone(), index });
+            let is_old = slot.and_then(|slot| slot.current()).is_some_and(|it| service.runs_former(it));
+            (is_old && !service.is_paused()) || !set.members.get(&index).is_some_and(|it| it.report.is_source)
         })
     }
 

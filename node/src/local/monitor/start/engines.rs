@@ -198,8 +198,9 @@ impl Prober<'_> {
             );
             problems.push(Problem::new(problem::kind::NOT_INSPECTED, message));
         }
-        let outcome =
-            findings.map(|_| unfit.values().next().cloned().map_or(Outcome::Passed, Outcome::failed));
+        // After a failed step that no service needs, the later steps have not been tested.
+        let passed = findings.filter(|findings| findings.failure.is_none()).map(|_| Outcome::Passed);
+        let outcome = unfit.values().next().cloned().map(Outcome::failed).or(passed);
         self.recorder.replace(outcome.map(|outcome| (Probe::of_host(probe), outcome)));
         self.monitor.components.set(component, problems);
         self.unfit.send_if_modified(|known| std::mem::replace(known, unfit) != *known);

@@ -37,7 +37,7 @@ pub fn plan(plan: &mut Plan, request: &Request, hosts: &[Host]) {
         let is_up = match &cluster {
             Some(cluster) => cluster.node(&name).is_some_and(Node::is_up),
             // A failed upgrade may have cost the quorum, which only another package can restore.
-            None if host.facts.has("active", AGENT_UNIT) => continue,
+            None if host.facts.has("active", AGENT_UNIT) && hosts.len() > 1 => continue,
             None => false,
         };
         let is_complete = host.facts.has_muster() && runs_installed(&host.facts);

@@ -127,7 +127,7 @@ fn a_snapshot_begins_with_its_header() {
 fn a_newer_version_is_refused() {
     let header = v1::StateHeader { version: STATE_VERSION + 1, ..Default::default() };
     let read = read([StateRecord { record: Some(Record::Header(header)) }]);
-    assert!(matches!(read, Err(SnapshotError::NewerVersion { found: 16, known: 15 })));
+    assert!(matches!(read, Err(SnapshotError::NewerVersion { found: 17, known: 16 })));
 }
 
 #[test]

@@ -30,6 +30,11 @@ LISTED: list[Listed] = [
         _NEW_ADVICE,
     ),
     Listed(("postgres",), "*[no_backup orders*]: absent -> *", _NEW_ADVICE),
+    Listed(
+        ("schema", "openapi"),
+        "*.PortEntry.properties.port.*: * -> absent",
+        'The key also accepts "auto" and names. The same numbers are now one alternative of its schema.',
+    ),
 ]
 
 

@@ -232,7 +232,12 @@ class World:
             "data": f"{data}-postgres",
             "password": self.secret("replication"),
             "superuser_password": self.secret("superuser", delivered=False),
-            "databases": {"APP": {"password": self.secret("owner", delivered=False)}},
+            "databases": {
+                "APP": {
+                    "password": self.secret("owner", delivered=False),
+                    "alternate_password": self.secret("alternate", delivered=False),
+                }
+            },
             "hba": ["host all postgres 10.0.0.0/24 scram-sha-256"],
             "parameters": {"shared_buffers": "16MB", "log_statement": "all"},
             # Its output goes to the task's log.
@@ -342,7 +347,7 @@ class World:
 
     def change_passwords(self):
         """The server logs all statements meanwhile."""
-        for name in ("replication", "owner", "superuser"):
+        for name in ("replication", "owner", "alternate", "superuser"):
             password = self.mark(f"new {name}", delivered=False) + SUFFIX
             self.ctl("secret", "set", name, input=password)
         login = ("env", f"PGPASSWORD={password}", POSTGRES / "psql", "host=10.0.0.1 user=postgres", "-c", "SELECT")

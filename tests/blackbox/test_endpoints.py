@@ -25,7 +25,7 @@ def cluster():
     with Cluster(distinct_ips=True, node_settings=lambda node: SERVICE_ADDRESSES.get(node.name, "")) as cluster:
         gate = json.dumps(["/bin/sh", "-c", f'test ! -e "{cluster.dir}/hold-$MUSTER_NODE"'])
         ports = port("http", 8080) + port("admin", 9090)
-        health = f'[service.task.health]\nexec = {gate}\ninterval = "200ms"\ntimeout = "10s"\n'
+        health = f'[service.task.health]\nexec = {gate}\ninterval = "200ms"\ntimeout = "10s"\nrestart_after = "1s"\n'
         cluster.apply(service_file("web", mode="replicated", extra=f"count = 3\n{NO_PAUSE}{ports}") + health)
         yield cluster
 

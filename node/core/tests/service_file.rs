@@ -151,16 +151,19 @@ fn redis() -> ExecSpec {
     }
 }
 
-#[test]
-fn every_key_is_read() {
-    let health = HealthSpec {
+fn redis_health() -> HealthSpec {
+    HealthSpec {
         check: Check::Tcp("127.0.0.1:6379".to_owned()),
         interval: Duration::from_secs(1),
         timeout: Duration::from_millis(500),
         failures: 3,
         start_timeout: Some(Duration::from_secs(120)),
         restart_after: None,
-    };
+    }
+}
+
+#[test]
+fn every_key_is_read() {
     let exists = |path: &str| HostPath::Exists(path.to_owned());
     let expected = ServiceSpec {
         name: service("orders-db"),
@@ -211,7 +214,7 @@ fn every_key_is_read() {
         tasks: vec![TaskSpec {
             name: TaskName::new("server").unwrap(),
             driver: Driver::Exec(redis()),
-            health: Some(health),
+            health: Some(redis_health()),
             needs: [exists("/srv/a"), exists("/srv/b"), HostPath::Mounted("/srv".to_owned())].into(),
             mounts: Vec::new(),
             restart: Restart::OnFailure,

@@ -22,7 +22,7 @@ fn process(name: &str, ports: &[&str]) -> String {
 }
 
 fn warnings(file: &str) -> Vec<String> {
-    let specs = read(file).unwrap();
+    let specs = read(file).expect("the file is valid");
     open_paths(&specs.iter().collect::<Vec<_>>()).iter().map(ToString::to_string).collect()
 }
 

@@ -15,10 +15,16 @@ use crate::spec_strategy::{secret_name, service_name, text, texts, time};
 pub fn named_ports() -> BoxedStrategy<Vec<PortSpec>> {
     let role = select(vec![ServedBy::Primary, ServedBy::Replica]);
     let route = option::of(crate::ingress_strategy::route());
-    let automatic =
-        (option::of(text()), any::<Option<u16>>(), option::of(Just(TaskName::new("web").unwrap()))).prop_map(
-            |(shared_with, container_port, task)| AutomaticPort { shared_with, container_port, task },
-        );
+    let automatic = (
+        option::of(text()),
+        any::<Option<u16>>(),
+        option::of(Just(TaskName::new("web").expect("the name is valid"))),
+    )
+        .prop_map(|(shared_with, container_port, task)| AutomaticPort {
+            shared_with,
+            container_port,
+            task,
+        });
     let port = (
         text(),
         any::<(u16, Option<u16>, bool)>(),

@@ -1,5 +1,6 @@
 //! Builds the status of a service and its instances.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use muster_core::calendar::UtcTime;
@@ -48,18 +49,15 @@ impl View<'_> {
                 .any(|(id, slot)| !was_refused(slot) && self.crash(service, id, slot).is_some()),
             ended: current().filter(|p| has_ended(p)).count(),
         };
-        let generated_for = self.state.data_backups.jobs.get(name).map(|(service, _)| service);
+        let backed_up = self.state.data_backups.jobs.get(name).map(|(service, _)| service);
+        let generated_for = backed_up.or(service.spec.release_of());
         let waits_for = service.spec.placement.after.iter().filter(|other| !self.state.is_running(other));
         let mut status = v1::ServiceStatus {
             name: name.to_string(),
             labels: service.spec.labels.clone(),
             mode: service.spec.mode.as_str().to_owned(),
             pinned: service.spec.pinned,
-            pinned_nodes: self
-                .state
-                .members(name)
-                .map(|(index, node)| (format!("{name}/{index}"), node.name.to_string()))
-                .collect(),
+            pinned_nodes: self.pinned_nodes(name),
             wanted: count(wanted),
             running: count(running),
             healthy: count(healthy),
@@ -86,10 +84,7 @@ impl View<'_> {
             ports: endpoints::ports(&service.spec),
             autoscaling: self.live_status.autoscaler.of(self.state, name),
             job: None,
-            generated_for: generated_for
-                .or(service.spec.release_of())
-                .map(ToString::to_string)
-                .unwrap_or_default(),
+            generated_for: generated_for.map(ToString::to_string).unwrap_or_default(),
             release: None,
             waits_for: waits_for.map(ToString::to_string).collect(),
         };
@@ -101,6 +96,12 @@ impl View<'_> {
             self.consider_primary(name, &mut status);
         }
         status
+    }
+
+    /// The node of each instance of a pinned service.
+    fn pinned_nodes(&self, name: &ServiceName) -> BTreeMap<String, String> {
+        let members = self.state.members(name);
+        members.map(|(index, node)| (format!("{name}/{index}"), node.name.to_string())).collect()
     }
 
     /// A promotable service runs only while it has a primary that can commit.

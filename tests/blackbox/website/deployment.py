@@ -24,7 +24,7 @@ LIMIT = 170
 # The names in deploy/examples/pgbouncer.toml, and their replacements.
 _POOL_NAMES = {"orders-app": "db-password", "orders-gate": "gate-password", "orders-pool": "pool", "orders": "site"}
 _PGBACKREST = "pgbackrest --config=/srv/pgbackrest.conf --stanza=db"
-# The releases that have no release commands, automatic ports or alternate passwords.
+# The releases that have no release commands, automatic ports, alternate passwords or dumps.
 _OLD_VERSIONS = ("0.3.0", "0.4.0")
 
 
@@ -53,6 +53,8 @@ def _remove_new_keys(services: dict[str, Any]) -> None:
     task["exec"]["command"] = [word.replace("${PORT}", "8080") for word in task["exec"]["command"]]
     task["health"] = {"http": "http://127.0.0.1:8080/health/"}
     del services["db"]["task"][0]["postgres"]["databases"]["site"]["alternate_password"]
+    for command in ("dump", "load"):
+        del services["redis"]["task"][0]["role"][command]
     for name in APPLICATION:
         del services[name]["placement"]
 

@@ -48,13 +48,20 @@ esac
 
 
 def blocks(heading: str, archive: dict[str, str]) -> Iterator[tuple[str, str]]:
-    """The language and the text of each code block below a heading, with the names and addresses of the lab."""
+    """The language and the text of each code block below a heading, with the names and addresses of the lab.
+
+    A transcript is reduced to its commands.
+    """
     section = GUIDE.read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
     section = re.sub(r"\bdb(\d)\b", r"h\1", section).replace("10.0.0.", NETWORK)
     section = re.sub(r"^hba = .*", f"hba = {json.dumps([CLIENT_HBA])}", section, flags=re.MULTILINE)
     for key, command in archive.items():
         section = re.sub(rf"^{key} = .*", f"{key} = {json.dumps(command)}", section, flags=re.MULTILINE)
-    yield from re.findall(r"^```(\w+)\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
+    for language, text in re.findall(r"^```(\w+)\n(.*?)^```$", section, re.MULTILINE | re.DOTALL):
+        if language == "console":
+            yield "sh", "".join(re.findall(r"^(?:\$ |(?=# on ))(.*\n)", text, re.MULTILINE))
+        else:
+            yield language, text
 
 
 class Migration:

@@ -72,6 +72,9 @@ async fn a_promotable_service_runs_only_with_an_open_primary() {
         replication.connection_string.starts_with(&format!("host=127.0.0.2,127.0.0.3,127.0.0.4 {options}"))
     );
     assert!(replication.vip_connection_string.starts_with(&format!("host=192.0.2.50 {options}")));
+    assert_eq!(replication.vip_uri, "postgresql://192.0.2.50:5433/DATABASE");
+    // Without a published port, no other address always leads to the primary.
+    assert_eq!([&replication.local_uri, &replication.published_uri], [""; 2]);
     assert_eq!(db.problems().await, [""; 0]);
     assert_eq!(db.metric("muster_replica_lag_bytes{service=\"db\",node=\"n4\"}").await.unwrap(), "4096");
     assert_eq!(db.metric("muster_replica_is_primary{service=\"db\",node=\"n2\"}").await.unwrap(), "1");

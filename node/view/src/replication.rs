@@ -48,6 +48,13 @@ pub struct Replication {
     pub failback_obstacle: Option<String>,
     /// The reason why the state is not serving.
     pub obstacle: Option<String>,
+    /// PostgreSQL only: a URI of the published port on `127.0.0.1`, for any driver on a node. Replace `DATABASE` in it.
+    pub local_uri: Option<String>,
+    /// PostgreSQL only: a URI of the virtual IP of the primary, for any driver. Replace `DATABASE` in it.
+    pub vip_uri: Option<String>,
+    /// PostgreSQL only: a URI of the published port on several hosts, which node-postgres does not accept. It has no timeouts.
+    /// Replace `DATABASE` in it.
+    pub published_uri: Option<String>,
     /// PostgreSQL only: a libpq connection string for the published port, which leads to the primary from every node.
     pub published_connection_string: Option<String>,
     /// PostgreSQL only: a libpq connection string that finds the primary among all hosts.
@@ -315,6 +322,9 @@ impl From<pb::ReplicationStatus> for Replication {
             failback_at: time(wire.failback_at_ms),
             failback_obstacle: some(&wire.failback_obstacle),
             obstacle: some(&wire.obstacle),
+            local_uri: some(&wire.local_uri),
+            vip_uri: some(&wire.vip_uri),
+            published_uri: some(&wire.published_uri),
             published_connection_string: some(&wire.published_connection_string),
             connection_string: some(&wire.connection_string),
             vip_connection_string: some(&wire.vip_connection_string),

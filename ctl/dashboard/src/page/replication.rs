@@ -15,6 +15,15 @@ pub fn card(replication: &Replication) -> Markup {
     };
     let rows = html! { @for replica in &replication.instances { (row(replica)) } };
     let copy = |value: &str| html! { code { (value) } button.more type="button" data-copy { "Copy" } };
+    let strings = [
+        ("URI on a node", &replication.local_uri),
+        ("URI of the virtual IP", &replication.vip_uri),
+        ("URI for other machines (not node-postgres)", &replication.published_uri),
+        ("Published port (libpq only)", &replication.published_connection_string),
+        ("Servers' own port (libpq only)", &replication.connection_string),
+        ("Virtual IP (libpq only)", &replication.vip_connection_string),
+        ("JDBC URL (add socketTimeout)", &replication.jdbc_url),
+    ];
     let content = html! {
         (widget::table("Replication", &head, &rows))
         dl.properties {
@@ -31,10 +40,9 @@ pub fn card(replication: &Replication) -> Markup {
             @if let Some(text) = replication.upgrade.as_ref().and_then(MajorUpgrade::text) {
                 (property("Major upgrade", &html! { (text) }))
             }
-            @if let Some(value) = &replication.published_connection_string { (property("Through the published port", &copy(value))) }
-            @if let Some(value) = &replication.connection_string { (property("Connection string", &copy(value))) }
-            @if let Some(value) = &replication.vip_connection_string { (property("Through the virtual IP", &copy(value))) }
-            @if let Some(value) = &replication.jdbc_url { (property("JDBC URL", &copy(value))) }
+            @for (title, string) in strings {
+                @if let Some(value) = string { (property(title, &copy(value))) }
+            }
         }
     };
     let subtitle = format!("{}, timeline {}", replication.state, replication.timeline);

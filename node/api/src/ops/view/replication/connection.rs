@@ -1,6 +1,7 @@
 //! The connection strings of a PostgreSQL service.
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 
 use muster_core::spec::{Driver, ServedBy, ServiceSpec};
 use muster_core::state::State;
@@ -20,6 +21,12 @@ pub(super) struct Strings {
     pub vip: String,
     /// The same hosts and port as the first of `published` and `direct` that applies.
     pub jdbc: String,
+    /// The published port of the client's own host.
+    pub local_uri: String,
+    /// The virtual IP of the primary.
+    pub vip_uri: String,
+    /// The published port of the instances' hosts.
+    pub published_uri: String,
 }
 
 impl Strings {
@@ -36,13 +43,30 @@ impl Strings {
             .iter()
             .filter(|port| port.port == postgres.port && port.served_by == ServedBy::Primary)
             .find_map(|port| port.publish.filter(|_| !port.proxy_protocol));
+        let vip = BTreeSet::from_iter(primary_vip(spec));
+        let loopback = BTreeSet::from([Ipv4Addr::LOCALHOST.to_string()]);
         Self {
             published: published.map(|port| timeouts.libpq(&hosts, port)).unwrap_or_default(),
             direct: timeouts.libpq(&hosts, postgres.port),
-            vip: timeouts.libpq(&primary_vip(spec).into_iter().collect(), postgres.port),
+            vip: timeouts.libpq(&vip, postgres.port),
             jdbc: timeouts.jdbc(&hosts, published.unwrap_or(postgres.port)),
+            local_uri: published.map(|port| uri(&loopback, port)).unwrap_or_default(),
+            vip_uri: uri(&vip, postgres.port),
+            published_uri: published.map(|port| uri(&hosts, port)).unwrap_or_default(),
         }
     }
+}
+
+/// The URI has no options, because the drivers have no timeout in common, and some send an unknown option to the server, which
+/// rejects it. Each address must therefore lead to the primary.
+fn uri(hosts: &BTreeSet<String>, port: u16) -> String {
+    if hosts.is_empty() {
+        return String::new();
+    }
+    let address = |host: &String| {
+        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    };
+    format!("postgresql://{}/DATABASE", Vec::from_iter(hosts.iter().map(address)).join(","))
 }
 
 fn primary_vip(spec: &ServiceSpec) -> Option<String> {
@@ -88,12 +112,9 @@ impl Timeouts {
         if hosts.is_empty() {
             return String::new();
         }
-        let address = |host: &String| {
-            if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
-        };
         format!(
-            "jdbc:postgresql://{}/DATABASE?targetServerType=primary&connectTimeout={}&tcpKeepAlive=true",
-            Vec::from_iter(hosts.iter().map(address)).join(","),
+            "jdbc:{}?targetServerType=primary&connectTimeout={}&tcpKeepAlive=true",
+            uri(hosts, port),
             self.seconds()
         )
     }

@@ -92,7 +92,7 @@ db/2      n3    standby  streaming         2  0/3000148     0 B  yes
 db/0  pending restart: max_connections, shared_buffers
 db/2  problem: disk\\u{1b}[2J full\\nprimary
 
-connection string:
+connection string for the servers' own port (libpq only):
   host=10.0.0.1,10.0.0.2,10.0.0.3 port=5432 target_session_attrs=read-write
 ",
     ];
@@ -107,23 +107,39 @@ connection string:
 }
 
 #[test]
-fn show_recommends_the_published_port() {
+fn show_begins_with_the_primary_and_says_which_drivers_accept_each_string() {
     let fake = cluster();
     change(&fake, |db| {
+        db.local_uri = "postgresql://127.0.0.1:15432/DATABASE".into();
+        db.vip_uri = "postgresql://10.0.0.50:5432/DATABASE".into();
+        db.published_uri = "postgresql://10.0.0.1:15432,10.0.0.2:15432/DATABASE".into();
         db.published_connection_string = "host=10.0.0.1 port=15432".into();
+        db.vip_connection_string = "host=10.0.0.50 port=5432".into();
         db.jdbc_url = "jdbc:postgresql://10.0.0.1:15432/DATABASE".into();
     });
     let shown = fake.ctl(&["service", "show", "db"]).expect(0).stdout;
-    let expected = "(recommended; on a node, use host=127.0.0.1):
-  host=10.0.0.1 port=15432
-
-connection string without the load balancer:
-  host=10.0.0.1,10.0.0.2,10.0.0.3 port=5432 target_session_attrs=read-write
-
-JDBC URL:
-  jdbc:postgresql://10.0.0.1:15432/DATABASE
+    let head = "service    db
+state      running
+primary    n1, timeline 2
+connect    postgresql://127.0.0.1:15432/DATABASE (any driver, on a node)
+           postgresql://10.0.0.50:5432/DATABASE (any driver, virtual IP)
+commits    confirmed by 1 standby
 ";
-    assert!(shown.contains(expected), "{shown}");
+    let strings = "
+URI for other machines (not for node-postgres; set timeouts in the driver):
+  postgresql://10.0.0.1:15432,10.0.0.2:15432/DATABASE
+connection string for the published port (libpq only, as in psql and psycopg):
+  host=10.0.0.1 port=15432
+JDBC URL (add socketTimeout to detect a crash; it also limits statements):
+  jdbc:postgresql://10.0.0.1:15432/DATABASE
+
+";
+    assert!(shown.starts_with(head) && shown.contains(strings), "{shown}");
+    assert!(shown.lines().last().unwrap().starts_with("'-o wide' adds the service file"), "{shown}");
+    let wide = fake.ctl(&["service", "show", "db", "-o", "wide"]).expect(0).stdout;
+    for part in ["10.0.0.3 port=5432 ", "host=10.0.0.50 port=5432"] {
+        assert!(wide.contains(part) && !shown.contains(part), "{part}: {wide}");
+    }
 }
 
 #[test]

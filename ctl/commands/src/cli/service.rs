@@ -45,6 +45,7 @@ pub enum ServiceVerb {
     },
     /// Show service details: state, instances and spec
     #[command(after_help = "The output of -o json and -o yaml is valid input for 'apply -f'.
+For a promotable service, only -o wide includes the spec.
 
 Examples:
   musterctl service show orders-db

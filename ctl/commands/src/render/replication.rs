@@ -24,6 +24,7 @@ pub fn add_summary(head: &mut Table, replication: &Replication) {
         (None, _) => Cell::painted("none", Paint::Bad),
     };
     head.row(["primary".into(), primary]);
+    add_uris(head, replication);
     if replication.state == ReplicationState::Serving {
         let rule = match confirmed_by {
             0 => "not confirmed by a standby".to_owned(),
@@ -90,20 +91,47 @@ pub fn details(replication: &Replication, screen: &Screen) -> String {
         text.push('\n');
         text.push_str(&remarks.draw(screen));
     }
-    let published = &replication.published_connection_string;
-    let direct =
-        if published.is_some() { "connection string without the load balancer" } else { "connection string" };
-    let strings = [
-        ("connection string for the published port (recommended; on a node, use host=127.0.0.1)", published),
-        (direct, &replication.connection_string),
-        ("connection string for the virtual IP", &replication.vip_connection_string),
-        ("JDBC URL", &replication.jdbc_url),
-    ];
-    for (title, string) in strings {
-        // Not in a table: a wrapped line could not be copied.
-        text.extend(string.iter().map(|string| format!("\n{title}:\n  {}\n", one_line(string))));
+    text + &connection_strings(replication, screen)
+}
+
+/// Adds the URIs that have one address, and that every driver therefore accepts.
+fn add_uris(head: &mut Table, replication: &Replication) {
+    let uris = [(&replication.local_uri, "on a node"), (&replication.vip_uri, "virtual IP")];
+    let mut label = "connect";
+    for (uri, path) in uris {
+        if let Some(uri) = uri {
+            head.row([std::mem::take(&mut label).into(), format!("{uri} (any driver, {path})").into()]);
+        }
     }
-    text
+}
+
+/// The strings that only some drivers accept. Without `wide`, libpq has only that for the recommended port.
+fn connection_strings(replication: &Replication, screen: &Screen) -> String {
+    let published = replication.published_connection_string.as_ref();
+    let direct = replication.connection_string.as_ref().filter(|_| screen.wide || published.is_none());
+    let vip = replication.vip_connection_string.as_ref();
+    let strings = [
+        (
+            "URI for other machines (not for node-postgres; set timeouts in the driver)",
+            replication.published_uri.as_ref(),
+        ),
+        ("connection string for the published port (libpq only, as in psql and psycopg)", published),
+        ("connection string for the servers' own port (libpq only)", direct),
+        (
+            "connection string for the virtual IP (libpq only)",
+            vip.filter(|_| screen.wide || replication.vip_uri.is_none()),
+        ),
+        (
+            "JDBC URL (add socketTimeout to detect a crash; it also limits statements)",
+            replication.jdbc_url.as_ref(),
+        ),
+    ];
+    // Not in a table: a wrapped line could not be copied.
+    let lines = strings
+        .into_iter()
+        .filter_map(|(title, string)| Some(format!("{title}:\n  {}\n", one_line(string?))));
+    let text: String = lines.collect();
+    if text.is_empty() { text } else { format!("\n{text}") }
 }
 
 fn paint(replica: &Replica) -> Paint {

@@ -214,6 +214,23 @@ fn add_addresses(head: &mut Table, service: &Service) {
     }
 }
 
+/// The sections below the head of `service show`. Those of a promotable service are abridged, because it has more.
+fn details(detail: &ServiceDetail, screen: &Screen) -> String {
+    let service = &detail.service;
+    let mut sections = Vec::from_iter(service.replication.iter().map(|it| replication::details(it, screen)));
+    if !service.instances.is_empty() {
+        sections.push(instances_table(&service.instances, screen));
+    }
+    if service.replication.is_some() && !screen.wide {
+        sections.push(
+            "'-o wide' adds the service file, all connection strings and the PID of each task.\n".to_owned(),
+        );
+    } else {
+        sections.extend([processes_table(&service.instances, screen), detail.file.clone()]);
+    }
+    sections.iter().filter(|section| !section.is_empty()).flat_map(|section| ["\n", section]).collect()
+}
+
 impl View for ServiceDetail {
     fn table(&self, screen: &Screen) -> String {
         let service = &self.service;
@@ -222,6 +239,9 @@ impl View for ServiceDetail {
         head.row(["state".into(), Cell::state(&service.state)]);
         if let Some(reason) = &service.reason {
             head.row(["reason".into(), reason.as_str().into()]);
+        }
+        if let Some(replicas) = service.replication.as_ref().filter(|_| service.wanted > 0) {
+            replication::add_summary(&mut head, replicas);
         }
         let counts =
             format!("{} desired, {} running, {} healthy", service.wanted, service.running, service.healthy);
@@ -233,9 +253,6 @@ impl View for ServiceDetail {
         add_addresses(&mut head, service);
         if let Some(set) = &self.volume_set {
             super::volume::add_summary(&mut head, set);
-        }
-        if let Some(replicas) = service.replication.as_ref().filter(|_| service.wanted > 0) {
-            replication::add_summary(&mut head, replicas);
         }
         if let Some(rollout) =
             service.rollout_status.as_ref().filter(|rollout| rollout.state != RolloutState::Done)
@@ -265,25 +282,7 @@ impl View for ServiceDetail {
                 head.row([kind.into(), format!("{key} = {value}").into()]);
             }
         }
-        let mut text = head.draw(screen);
-        if let Some(replicas) = &service.replication {
-            text.push('\n');
-            text.push_str(&replication::details(replicas, screen));
-        }
-        if !service.instances.is_empty() {
-            text.push('\n');
-            text.push_str(&instances_table(&service.instances, screen));
-        }
-        let processes = processes_table(&service.instances, screen);
-        if !processes.is_empty() {
-            text.push('\n');
-            text.push_str(&processes);
-        }
-        if !self.file.is_empty() {
-            text.push('\n');
-            text.push_str(&self.file);
-        }
-        text
+        head.draw(screen) + &details(self, screen)
     }
 
     fn names(&self) -> Vec<String> {

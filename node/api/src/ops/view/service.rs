@@ -458,7 +458,7 @@ fn is_in_trouble(placement: &Placement) -> bool {
 /// The state that its agent last reported, unless an operator or a plan has changed the placement since.
 fn shown_state(placement: &Placement) -> ShownState {
     match (placement.phase, placement.observed.state) {
-        (Phase::Orphaned { .. }, _) => ShownState::Lost,
+        (Phase::Orphaned { .. }, _) | (Phase::Revoking { .. }, InstanceState::Lost) => ShownState::Lost,
         (Phase::Revoking { .. }, InstanceState::Failed) => ShownState::Failed,
         (Phase::Revoking { .. }, _) => ShownState::Stopping,
         (Phase::Active, state) => state.into(),

@@ -74,6 +74,18 @@ fn a_replica_on_a_lost_host_still_counts() {
 }
 
 #[test]
+fn a_stopping_instance_is_shown_as_lost_when_its_host_is_lost() {
+    let mut log = Log::of_three();
+    log.declare("web", Mode::Replicated { count: 1 });
+    let session = log.state.slots[&slot("web/0")].current().unwrap().session.unwrap();
+    log.write(Command::SetServiceWanted { service: ServiceName::new("web").unwrap(), wanted: false });
+    log.place();
+    assert_eq!(log.status().services[0].instances[0].state, "stopping");
+    log.write(Command::Fenced { session, plan: Plan::default(), last_heartbeat: None });
+    assert_eq!(log.status().services[0].instances[0].state, "lost");
+}
+
+#[test]
 fn a_service_that_no_node_has_to_run_has_not_ended() {
     let mut log = Log::of_three();
     log.declare("each", Mode::Everywhere);

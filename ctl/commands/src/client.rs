@@ -25,6 +25,7 @@ mod conditions;
 mod connection;
 mod credentials;
 mod exec;
+mod feature_level;
 mod idempotency;
 mod login;
 mod over_ssh;

@@ -1,12 +1,10 @@
 //! Dry runs and revision conditions of the writes of one command.
 
 use muster_core::state::features::LEVEL_11_CONDITIONS;
-use muster_proto::codec::agent_too_old;
 use muster_proto::v1 as pb;
 use tonic::Status;
 
-use super::apply::feature_level;
-use super::{Client, Grpc};
+use super::{Client, Grpc, feature_level};
 use crate::cli::conditions::ConditionArgs;
 
 impl Client {
@@ -46,11 +44,5 @@ impl Client {
 
 /// Refuses an agent that would ignore the conditions, and so carry out a dry run.
 pub(super) async fn check_agent(grpc: &mut Grpc) -> Result<(), Status> {
-    let level = feature_level(grpc).await?;
-    if level >= LEVEL_11_CONDITIONS {
-        return Ok(());
-    }
-    Err(agent_too_old(format!(
-        "--dry-run and --if-revision need feature level {LEVEL_11_CONDITIONS}, but the agent has level {level}; nothing was changed"
-    )))
+    feature_level::require(grpc, LEVEL_11_CONDITIONS, "--dry-run or --if-revision").await
 }

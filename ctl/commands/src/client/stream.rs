@@ -1,14 +1,12 @@
 //! Streaming calls: events, which resume after a disconnect, and task logs.
 
 use muster_core::state::features::LEVEL_15_ROUTE_RULES;
-use muster_proto::codec::agent_too_old;
 use muster_proto::v1 as pb;
 use muster_wire::{LogPositions, TAIL_LINES};
 use tokio::time::sleep;
 use tonic::Streaming;
 
-use super::apply::feature_level;
-use super::{Client, PAUSE_LONGEST, innermost, is_transport, told};
+use super::{Client, PAUSE_LONGEST, feature_level, innermost, is_transport, told};
 use crate::failure::Failure;
 
 /// Events, resumed at another agent when the connection is lost.
@@ -59,9 +57,8 @@ impl Client {
 
     async fn open_logs(&mut self, request: &pb::LogsRequest) -> Result<Streaming<pb::LogLine>, Failure> {
         self.call(request.clone(), |mut grpc, mut request| async move {
-            if request.get_ref().access && feature_level(&mut grpc).await? < LEVEL_15_ROUTE_RULES {
-                let message = format!("--access needs an agent with feature level {LEVEL_15_ROUTE_RULES}");
-                return Err(agent_too_old(message));
+            if request.get_ref().access {
+                feature_level::require(&mut grpc, LEVEL_15_ROUTE_RULES, "--access").await?;
             }
             request.metadata_mut().remove("grpc-timeout");
             grpc.logs(request).await

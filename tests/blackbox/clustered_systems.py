@@ -60,22 +60,20 @@ class HostWithDisk(Host):
             thread.submit(start_in_mount_namespace).result()
 
 
-def four_hosts() -> Hosts:
-    """Returns hosts for three members and a spare."""
-    hosts = Hosts(0)
-    hosts.nodes = [HostWithDisk(hosts, number) for number in range(1, 5)]
+def hosts_with_disks(count: int = 4, profile: str = "cloud") -> Hosts:
+    """Returns hosts, by default for three members and a spare."""
+    hosts = Hosts(0, profile=profile)
+    hosts.nodes = [HostWithDisk(hosts, number) for number in range(1, count + 1)]
     return hosts
 
 
-class System(abc.ABC):
+class Example:
     """One example. Its files, keys and passwords are in `dir`."""
 
     name: ClassVar[str]
     programs: ClassVar[list[str]]
     # The file name of the server's process.
     process: ClassVar[str]
-    # The errors of a request that was not acknowledged.
-    errors: ClassVar[tuple[type[Exception], ...]]
 
     def __init__(self, hosts: Hosts) -> None:
         for program in ["openssl", *self.programs]:
@@ -99,12 +97,19 @@ class System(abc.ABC):
     def ctl(self, *arguments: str | Path) -> str:
         return self.hosts.run("--yes", "--timeout", f"{SLOW}s", *arguments).stdout
 
-    def deploy(self) -> None:
+    def shell(self, commands: str) -> str:
+        """Runs commands of the manual in `dir`, and returns their output."""
+        musterctl = f'musterctl() {{ {shlex.join(self.hosts.command("--timeout", f"{2 * TIMEOUT:g}s"))} "$@"; }}'
+        return run("bash", "-euo", "pipefail", "-c", f"cd {self.dir}\n{musterctl}\n{commands}").stdout
+
+    def set_up(self) -> None:
         """Runs the shell commands of the system's section in the manual."""
         section = re.search(rf"^## {self.name}\n.*?^```sh\n(.*?)^```", MANUAL.read_text(), re.I | re.M | re.S)
         assert section, f"the manual has no commands for {self.name}"
-        musterctl = f'musterctl() {{ {shlex.join(self.hosts.command("--timeout", f"{2 * TIMEOUT:g}s"))} "$@"; }}'
-        run("bash", "-euo", "pipefail", "-c", f"cd {self.dir}\n{musterctl}\n{section[1]}")
+        self.shell(section[1])
+
+    def deploy(self) -> None:
+        self.set_up()
         self.members = self.ready()
         assert len(self.members) == 3
 
@@ -124,6 +129,27 @@ class System(abc.ABC):
 
     def password(self) -> str:
         return (self.dir / f"{self.name}-password").read_text().strip()
+
+    def print_logs(self) -> None:
+        """Prints the cluster's status and the end of the tasks' logs."""
+        print(self.hosts.run("--timeout", "5s", "status", check=False).stdout)
+        for path in sorted(self.hosts.dir.glob("n?/data/logs/**/*.log")):
+            print(f"==> {path} <==", *path.read_text(errors="replace").splitlines()[-25:], sep="\n")
+
+    @contextlib.contextmanager
+    def logs_on_failure(self) -> Iterator[None]:
+        try:
+            yield
+        except BaseException:
+            self.print_logs()
+            raise
+
+
+class System(Example, abc.ABC):
+    """An example with a client in Python."""
+
+    # The errors of a request that was not acknowledged.
+    errors: ClassVar[tuple[type[Exception], ...]]
 
     @abc.abstractmethod
     def write(self, numbers: Iterator[int]) -> Iterator[int]:

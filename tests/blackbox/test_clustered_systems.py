@@ -4,7 +4,7 @@ import contextlib
 
 import pytest
 
-from clustered_systems import SLOW, Etcd, MongoDb, RabbitMq, Writer, four_hosts
+from clustered_systems import SLOW, Etcd, MongoDb, RabbitMq, Writer, hosts_with_disks
 from support import wait_for
 
 pytestmark = pytest.mark.filterwarnings("ignore:BlockingConnection is deprecated")
@@ -12,18 +12,13 @@ pytestmark = pytest.mark.filterwarnings("ignore:BlockingConnection is deprecated
 
 @contextlib.contextmanager
 def running(kind):
-    with four_hosts() as hosts, hosts.client.entered():
+    with hosts_with_disks() as hosts, hosts.client.entered():
         system = kind(hosts)
-        try:
+        with system.logs_on_failure():
             # This is faster, and leaves the members less time to catch up.
             system.edit('min_healthy = "15s"', 'min_healthy = "1s"')
             system.deploy()
             yield system
-        except BaseException:
-            print(hosts.run("--timeout", "5s", "status", check=False).stdout)
-            for path in sorted(hosts.dir.glob("n?/data/logs/**/*.log")):
-                print(f"==> {path} <==", *path.read_text(errors="replace").splitlines()[-25:], sep="\n")
-            raise
 
 
 def wait_until_whole(system, writer, situation):

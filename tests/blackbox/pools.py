@@ -23,6 +23,7 @@ SOURCES = Path(__file__).parent / "pool_clients"
 BUILT = TARGET_DIR / "blackbox/pool_clients"
 DRIVERS = ("jdbc", "pgx", "node-postgres", "asyncpg", "psycopg")
 PASSWORD = "secret"
+PSQL = "/usr/lib/postgresql/15/bin/psql"
 # Seconds. The first build downloads the libraries and compiles Go's standard library.
 BUILD_TIMEOUT = 600
 
@@ -144,7 +145,7 @@ def ready(hosts: Hosts) -> Any:
         assert all(it["in_sync"] and it["state"] in ("primary", "streaming") for it in found["instances"]), found
         for address in (f"{VIRTUAL_IP}:5432", *(f"{node.ip}:15432" for node in hosts.nodes)):
             uri = completed("psql", f"postgresql://{address}/DATABASE?connect_timeout=2")
-            psql = hosts.client.run("/usr/lib/postgresql/15/bin/psql", "-XAt", uri, "-cSELECT pg_is_in_recovery()")
+            psql = hosts.client.run(PSQL, "-XAt", uri, "-cSELECT pg_is_in_recovery()")
             assert psql.stdout == "f\n"
         return found
 

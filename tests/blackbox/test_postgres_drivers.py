@@ -1,6 +1,7 @@
 """The common PostgreSQL drivers connect with the strings that `service show` prints, and with the manual's settings."""
 
 import re
+import socket
 
 import pytest
 
@@ -64,3 +65,25 @@ def test_the_examples_in_the_manual_are_the_code_of_these_clients():
     assert {language for language, _ in examples} == set(sources)
     for language, example in examples:
         assert lines(example) in lines((pools.SOURCES / sources[language]).read_text())
+
+
+def test_a_switchover_ends_the_wait_of_a_client_of_the_virtual_ip(hosts, printed):
+    primary = hosts.node(pools.ready(hosts)["primary"])
+    # Without keepalives, this client sends nothing once the server has acknowledged its statement.
+    sleep = pools.Pool("waiting", printed["vip_uri"], "SELECT pg_sleep(600)")
+    with primary.namespace.entered():
+        listener = socket.create_server((primary.ip, 7422))
+    with (
+        pools.client("libpq", hosts.client, [sleep], hosts.dir / "waiting.log") as client,
+        # The resets must spare the host's other addresses.
+        listener,
+        hosts.client.connect(primary.ip, 7422) as other,
+    ):
+        uri = pools.completed("psql", printed["vip_uri"])
+        sleeping = "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND now() - query_start > '0.3 s'"
+        wait_for(lambda: hosts.client.run(pools.PSQL, "-XAt", uri, f"-c{sleeping}").stdout, "the statement")
+        hosts.ctl("service", "switchover", "db")
+        assert not wait_for(lambda: client.attempts(sleep.name), "the client's error")[0].is_ok
+        with listener.accept()[0] as accepted:
+            other.sendall(b"x")
+            assert accepted.recv(1) == b"x"

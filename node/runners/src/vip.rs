@@ -6,6 +6,7 @@
 //!
 //! The holder is not frozen during a suspension. It removes the address instead, on the guard's order (LEASES.md R29).
 
+mod connections;
 mod device;
 mod holder;
 mod interfaces;
@@ -203,7 +204,14 @@ pub fn run(vip: &VipSpec, said: impl Fn(&str)) -> Result<(), HoldError> {
     if matches!(ended, Err(HoldError::Stopped)) {
         // The kernel takes 10 ms or more to close the socket, and clients are served meanwhile. Then the signal terminates this
         // process.
-        let _device = holder.into_device();
+        let device = holder.into_device();
+        if let Err(error) = connections::reset(address) {
+            said(&format!(
+                "cannot reset all connections to {address}, so some clients will wait for their timeouts: {error}"
+            ));
+        }
+        // At once, because the clients connect again.
+        let _removed_by_the_exit = device.withdraw();
         stop.thread_unblock().map_err(failed("stop"))?;
     }
     ended

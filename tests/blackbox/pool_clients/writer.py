@@ -49,7 +49,7 @@ async def repeat_asyncpg(name: str, settings: str, uri: str, sql: str) -> None:
                 pool = await (with_documented_settings(uri) if settings == "documented" else asyncpg.create_pool(uri))
             report(name, "ok", await pool.fetchval(sql))
             await asyncio.sleep(PAUSE)
-        except (OSError, asyncpg.PostgresError, asyncpg.InterfaceError) as error:
+        except (OSError, asyncpg.PostgresError, asyncpg.InterfaceError, asyncpg.InternalClientError) as error:
             report(name, "error", repr(error))
             await asyncio.sleep(RETRY)
 

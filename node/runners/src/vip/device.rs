@@ -36,8 +36,8 @@ const ROUTE_METRIC: u32 = 4096;
 /// The lifetime of an IPv6 route in seconds. The holder renews it several times a second.
 const ROUTE_LIFETIME_S: u32 = 10;
 const UP: u32 = 1;
-const IPV4: u8 = 2;
-const IPV6: u8 = 10;
+pub(super) const IPV4: u8 = 2;
+pub(super) const IPV6: u8 = 10;
 /// Disables duplicate address detection: the LAN has been probed already, and this device has no neighbours.
 const NO_QUESTIONS: u8 = 2;
 const REMOTE: u16 = 1;
@@ -137,24 +137,36 @@ fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
     [&length.to_ne_bytes()[..], &kind.to_ne_bytes(), value].concat()
 }
 
-/// An rtnetlink socket.
-struct Kernel(OwnedFd);
+/// A netlink socket.
+pub(super) struct Kernel(OwnedFd);
 
 impl Kernel {
     fn open() -> io::Result<Self> {
-        let protocol = SockProtocol::NetlinkRoute;
+        Self::with(SockProtocol::NetlinkRoute)
+    }
+
+    pub(super) fn with(protocol: SockProtocol) -> io::Result<Self> {
         Ok(Self(socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, protocol)?))
     }
 
-    /// Sends one request, and waits for its acknowledgement.
-    fn ask(&self, what: u16, flags: u16, body: &[u8]) -> io::Result<()> {
+    pub(super) fn send(&self, what: u16, flags: u16, body: &[u8]) -> io::Result<()> {
         let length = u32::try_from(16 + body.len()).unwrap_or(u32::MAX);
         let header: [&[u8]; 5] =
             [&length.to_ne_bytes(), &what.to_ne_bytes(), &(FLAGS | flags).to_ne_bytes(), &[0; 8], body];
         sendto(self.0.as_raw_fd(), &header.concat(), &NetlinkAddr::new(0, 0), MsgFlags::empty())?;
+        Ok(())
+    }
+
+    pub(super) fn receive<'a>(&self, buffer: &'a mut [u8]) -> io::Result<&'a [u8]> {
+        let length = recv(self.0.as_raw_fd(), buffer, MsgFlags::empty())?;
+        Ok(&buffer[..length])
+    }
+
+    /// Sends one request, and waits for its acknowledgement.
+    pub(super) fn ask(&self, what: u16, flags: u16, body: &[u8]) -> io::Result<()> {
+        self.send(what, flags, body)?;
         let mut answer = [0; 256];
-        let length = recv(self.0.as_raw_fd(), &mut answer, MsgFlags::empty())?;
-        let error = answer.get(16..ANSWER_BYTES.min(length)).and_then(|bytes| bytes.try_into().ok());
+        let error = self.receive(&mut answer)?.get(16..ANSWER_BYTES).and_then(|bytes| bytes.try_into().ok());
         match error.map(i32::from_ne_bytes) {
             Some(0) => Ok(()),
             Some(errno) => Err(Errno::from_raw(errno.saturating_neg()).into()),

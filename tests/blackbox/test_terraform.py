@@ -138,6 +138,10 @@ def test_existing_objects_are_managed_only_after_an_import(hosts, tofu):
     tofu.assert_empty_plan()
     assert hosts.ctl("secret", "set", "old", input="kept")["result"] == "unchanged"
 
+    hosts.apply(service_file("foreign", mode="job"))
+    (tofu.dir / "app.toml").write_text(file + service_file("foreign", mode="job"))
+    assert "Error: Services exist already" in tofu.run("plan", "-replace=muster_service_file.app", status=1)
+    (tofu.dir / "app.toml").write_text(file)
     before = services(hosts)["one"]["revision"]
     tofu.apply("-replace=muster_service_file.app")
     assert services(hosts)["one"]["revision"] > before

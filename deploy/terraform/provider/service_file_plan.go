@@ -79,8 +79,8 @@ func (r *serviceFile) review(
 	// is tainted. A tainted resource is therefore replaced only if that interrupts nothing.
 	isCreation := req.State.Raw.IsNull()
 	switch {
-	case len(others) == 0, isCreation && applied != nil:
-	case isCreation && !slices.ContainsFunc(others, serviceStatus.isInUse):
+	case len(others) == 0, isCreation && len(without(namesOf(others), applied.names())) == 0:
+	case isCreation && applied == nil && !slices.ContainsFunc(others, serviceStatus.isInUse):
 		diags.AddWarning("Services exist already", "Unless this plan destroys them first, the apply will fail: "+strings.Join(namesOf(others), ", "))
 	default:
 		diags.AddError("Services exist already", existsError(namesOf(others), owned).Error())

@@ -212,6 +212,13 @@ def test_a_failed_apply_shows_the_output_and_replaces_no_running_service(hosts, 
     steady = wait_for(lambda: services(hosts)["steady"]["running"] and services(hosts)["steady"], "steady to run")
     output = tofu.apply(status=1)
     assert "Error: Services exist already" in output and "untaint" in output
+    # A plan cannot recognize the replacement if the names differ.
+    first = (tofu.dir / "app.toml").read_text()
+    tofu.write(replicated("other"))
+    output = tofu.apply(status=1)
+    assert "Warning: The first apply of this resource failed" in output and "the resource is tainted, and" in output
+    assert "other" not in services(hosts)
+    tofu.write(first)
     tofu.run("untaint", "muster_service_file.app")
     gate.touch()
     tofu.apply()
@@ -234,6 +241,11 @@ def test_an_interrupted_apply_records_its_services(hosts, tofu):
         process.send_signal(signal.SIGINT)
         assert process.wait(TIMEOUT) == 1
     assert tofu.state()["resources"][0]["instances"][0]["attributes"]["services"] == ["quick", "slow"]
+    tofu.configure("""
+        resource "terraform_data" "unknown" { input = file("app.toml") }
+        resource "muster_service_file" "app" { content = terraform_data.unknown.output }
+    """)
+    assert "the resource is tainted, and" in tofu.apply(status=1)
     tofu.run("untaint", "muster_service_file.app")
     tofu.apply("-destroy")
     assert not {"quick", "slow"} & set(services(hosts))

@@ -27,6 +27,10 @@ type serviceFileModel struct {
 // appliedKey names the private state that holds the specs after the last successful apply or the import.
 const appliedKey = "applied"
 
+// creationKey names the private state of a planned creation that follows no successful apply. Delete receives it only if
+// that creation replaces a tainted resource.
+const creationKey = "creation"
+
 // privateState is the framework's storage for data that plans do not show.
 type privateState interface {
 	GetKey(ctx context.Context, key string) ([]byte, diag.Diagnostics)
@@ -85,7 +89,7 @@ func (r *serviceFile) Read(ctx context.Context, req resource.ReadRequest, resp *
 		resp.State.RemoveResource(ctx)
 	default:
 		applied := lastApplied(ctx, req.Private)
-		// ModifyPlan cannot recognize this replacement if the new content is unknown or has other names.
+		// If the new content is unknown or has other names, only Delete can refuse this replacement.
 		if applied == nil && slices.ContainsFunc(seen.statuses, serviceStatus.isInUse) {
 			resp.Diagnostics.AddWarning("The first apply of this resource failed",
 				"Replacing it would stop these services: "+strings.Join(seen.specs.names(), ", ")+". If it is still tainted, run 'tofu untaint ADDRESS'.")

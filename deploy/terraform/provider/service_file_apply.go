@@ -58,7 +58,7 @@ func (r *serviceFile) apply(
 	if err != nil {
 		return err
 	}
-	revision, err := r.checkUnchanged(ctx, *state, effect.names)
+	before, err := r.checkUnchanged(ctx, *state, effect.names)
 	if err != nil {
 		return err
 	}
@@ -68,7 +68,7 @@ func (r *serviceFile) apply(
 	}
 	writes := effect.scoped
 	if !effect.isScoped {
-		condition := url.Values{"if_revision": {strconv.FormatInt(revision, 10)}}
+		condition := url.Values{"if_revision": {strconv.FormatInt(newest(before.statuses), 10)}}
 		writes = []request{write(http.MethodPost, "apply", condition, content.ValueString())}
 	}
 	for _, name := range effect.names {
@@ -113,21 +113,20 @@ func (r *serviceFile) send(ctx context.Context, writes []request, accepted func(
 }
 
 // checkUnchanged fails if a service of the resource has changed since the plan, or if another of these names is in use.
-// It returns the value of if_revision that excludes later changes.
-func (r *serviceFile) checkUnchanged(ctx context.Context, state serviceFileModel, names []string) (int64, error) {
+func (r *serviceFile) checkUnchanged(ctx context.Context, state serviceFileModel, names []string) (observation, error) {
 	owned := stringsOf(state.Services)
 	seen, err := r.provider.client.observe(ctx, union(owned, names))
 	if err != nil {
-		return 0, err
+		return seen, err
 	}
 	if others := without(seen.specs.names(), owned); len(others) > 0 {
-		return 0, existsError(others, owned)
+		return seen, existsError(others, owned)
 	}
 	// The digest is compared instead of the revision, which the autoscaler changes too.
 	if seen.specs.digest() != state.Digest.ValueString() {
-		return 0, errChangedSincePlan
+		return seen, errChangedSincePlan
 	}
-	return newest(seen.statuses), nil
+	return seen, nil
 }
 
 func (r *serviceFile) Delete(ctx context.Context, req resource.DeleteRequest, resp *resource.DeleteResponse) {
@@ -135,7 +134,14 @@ func (r *serviceFile) Delete(ctx context.Context, req resource.DeleteRequest, re
 	if resp.Diagnostics.Append(req.State.Get(ctx, &state)...); resp.Diagnostics.HasError() {
 		return
 	}
-	_, err := r.checkUnchanged(ctx, state, nil)
+	seen, err := r.checkUnchanged(ctx, state, nil)
+	if creation, _ := req.Private.GetKey(ctx, creationKey); creation != nil {
+		// After a failure, the private state is stored, and must not prevent a later destroy.
+		resp.Diagnostics.Append(resp.Private.SetKey(ctx, creationKey, nil)...)
+		if err == nil && slices.ContainsFunc(seen.statuses, serviceStatus.isInUse) {
+			err = errors.New("the resource is tainted, and replacing it would stop services that are in use; run 'tofu untaint ADDRESS', and apply again")
+		}
+	}
 	if err == nil {
 		err = r.remove(ctx, stringsOf(state.Services), &resp.Diagnostics)
 	}

@@ -30,6 +30,8 @@ func (r *serviceFile) ModifyPlan(ctx context.Context, req resource.ModifyPlanReq
 	resp.Diagnostics.Append(req.Plan.Get(ctx, &plan)...)
 	if !req.State.Raw.IsNull() {
 		resp.Diagnostics.Append(req.State.Get(ctx, &state)...)
+	} else if lastApplied(ctx, req.Private) == nil {
+		resp.Diagnostics.Append(resp.Private.SetKey(ctx, creationKey, []byte("true"))...)
 	}
 	if resp.Diagnostics.HasError() {
 		return

@@ -124,7 +124,8 @@ def test_drift_is_undone_and_a_renamed_service_is_removed(hosts, tofu):
 
 
 def test_existing_objects_are_managed_only_after_an_import(hosts, tofu):
-    file = "# A comment that the cluster does not store.\n" + replicated("one") + service_file("two", mode="job")
+    file = "# A comment that the cluster does not store.\n" + replicated("one", extra="priority = 50")
+    file += service_file("two", mode="job")
     tofu.write(file)
     tofu.run("plan", "-out=plan")
     hosts.apply(file)
@@ -137,6 +138,12 @@ def test_existing_objects_are_managed_only_after_an_import(hosts, tofu):
     tofu.run("import", "muster_secret.old", "old")
     tofu.assert_empty_plan()
     assert hosts.ctl("secret", "set", "old", input="kept")["result"] == "unchanged"
+
+    scoped = hosts.ctl("user", "token", "create", "tofu", "--service", "one", "--service", "two")["token"]
+    output = tofu.run("plan", status=1, MUSTER_API_TOKEN=scoped)
+    assert "one: priority" in output and "'musterctl service export one two'" in output
+    (tofu.dir / "app.toml").write_text(hosts.run("service", "export", "one", "two").stdout)
+    tofu.assert_empty_plan(MUSTER_API_TOKEN=scoped)
 
     hosts.apply(service_file("foreign", mode="job"))
     (tofu.dir / "app.toml").write_text(file + service_file("foreign", mode="job"))

@@ -54,7 +54,7 @@ func (r *serviceFile) apply(
 	ctx context.Context, state *serviceFileModel, content types.String, private privateState, diags *diag.Diagnostics,
 ) error {
 	owned := stringsOf(state.Services)
-	effect, err := r.preview(ctx, *state, lastApplied(ctx, private), content.ValueString())
+	effect, err := r.preview(ctx, *state, private, content.ValueString())
 	if err != nil {
 		return err
 	}

@@ -59,7 +59,7 @@ func (r *serviceFile) review(
 	ctx context.Context, req resource.ModifyPlanRequest, state serviceFileModel, content string, diags *diag.Diagnostics,
 ) (preview, bool) {
 	applied := lastApplied(ctx, req.Private)
-	effect, err := r.preview(ctx, state, applied, content)
+	effect, err := r.preview(ctx, state, req.Private, content)
 	if hasCode(err, codeMissingSecret) && r.provider.plansSecret.Load() {
 		// Muster has validated the file itself before it looked for the secret. The other checks follow before the apply.
 		var file specs
@@ -92,10 +92,10 @@ func (r *serviceFile) review(
 	return effect, true
 }
 
-func (r *serviceFile) preview(ctx context.Context, state serviceFileModel, applied specs, content string) (preview, error) {
+func (r *serviceFile) preview(ctx context.Context, state serviceFileModel, private privateState, content string) (preview, error) {
 	plan, err := r.provider.client.plan(ctx, content)
-	if hasCode(err, codeOutOfScope) && applied != nil {
-		return r.previewScoped(ctx, state, applied, content)
+	if hasCode(err, codeOutOfScope) && lastApplied(ctx, private) != nil {
+		return r.previewScoped(ctx, state, private, content)
 	}
 	return preview{dryRun: plan, names: plan.services()}, err
 }

@@ -7,17 +7,22 @@ import (
 	"net/http"
 	"net/url"
 	"regexp"
+	"strings"
 )
 
 var imageKey = regexp.MustCompile(`^task\.([^.]+)\.container\.image$`)
 
 // previewScoped plans for a scoped token, which cannot apply a file, but may be allowed to set images and counts.
-func (r *serviceFile) previewScoped(ctx context.Context, state serviceFileModel, applied specs, content string) (preview, error) {
+func (r *serviceFile) previewScoped(ctx context.Context, state serviceFileModel, private privateState, content string) (preview, error) {
 	seen, err := r.provider.client.observe(ctx, stringsOf(state.Services))
 	if err != nil {
 		return preview{}, err
 	}
-	writes, err := scopedWrites(state.Content.ValueString(), content, applied, seen.specs)
+	writes, err := scopedWrites(state.Content.ValueString(), content, lastApplied(ctx, private), seen.specs)
+	if imported, _ := private.GetKey(ctx, importedKey); err != nil && imported != nil {
+		err = fmt.Errorf("%w\n\nIf that plan is empty, the file only spells these keys differently from the imported specs, which omit defaults. "+
+			"Write them as 'musterctl service export %s' does", err, strings.Join(seen.specs.names(), " "))
+	}
 	if err != nil {
 		return preview{}, err
 	}

@@ -156,8 +156,10 @@ def test_existing_objects_are_managed_only_after_an_import(hosts, tofu):
 
 def test_a_secret_is_created_with_its_service_rotated_and_never_stored(hosts, tofu):
     first, second = secrets.token_hex(16), secrets.token_hex(16)
-    seen = hosts.dir / "seen"
-    file = replicated("reader", script=f"echo $A > {seen}; exec sleep 86400") + 'env = { A = { secret = "${name}" } }\n'
+    seen, gate = hosts.dir / "seen", hosts.dir / "readable"
+    gate.touch()
+    file = gated("reader", gate, script=f"echo $A > {seen}; exec sleep 86400")
+    file += '[service.task.exec.env]\nA = { secret = "${name}" }\n'
     (tofu.dir / "app.toml").write_text(file)
     resources = """
         resource "muster_service_file" "app" {
@@ -184,6 +186,12 @@ def test_a_secret_is_created_with_its_service_rotated_and_never_stored(hosts, to
     stored = tofu.stored_bytes()
     assert b"value_wo_version" in stored
     assert not [text for text in (first, second, tofu.variables["MUSTER_API_TOKEN"]) if text.encode() in stored]
+
+    gate.unlink()
+    tofu.configure(resources + SECRET % ("key", 3) + 'provider "muster" { timeout = "2s" }')
+    output = tofu.apply(status=1, TF_VAR_password="third")
+    assert "The new value is stored" in output and "musterctl service restart SERVICE" in output
+    assert hosts.ctl("secret", "set", "key", input="third")["result"] == "unchanged"
 
     tofu.write(replicated("reader"))
     tofu.apply()

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -137,12 +138,25 @@ func (r *secret) Update(ctx context.Context, req resource.UpdateRequest, resp *r
 	if config.needsWrite(state) {
 		body := map[string]any{"value": config.Value.ValueString(), "restart": config.Restart.ValueBool()}
 		if err := r.provider.client.do(ctx, write(http.MethodPut, config.path(), nil, body).waiting(), &result); err != nil {
+			if config.Restart.ValueBool() && !isRefusal(err) {
+				err = restartError(err)
+			}
 			resp.Diagnostics.AddError("Cannot change the secret "+config.Name.ValueString(), err.Error())
 			return
 		}
 	}
 	config.Value, config.Revision, config.Drift = types.StringNull(), types.Int64Value(result.Revision), listOf(nil)
 	resp.Diagnostics.Append(resp.State.Set(ctx, config)...)
+}
+
+// restartError adds the remedy for a failed restart. Muster restarts nothing for a value that it already has.
+func restartError(err error) error {
+	stored := "may be stored. If so,"
+	if e, ok := errors.AsType[*apiError](err); ok && e.Outcome == "applied" {
+		stored = "is stored, so"
+	}
+	return fmt.Errorf("%w\n\nThe new value %s another apply of it restarts nothing. "+
+		"Correct the cause, and run 'musterctl service restart SERVICE' for each service that uses the secret", err, stored)
 }
 
 func (r *secret) Delete(ctx context.Context, req resource.DeleteRequest, resp *resource.DeleteResponse) {

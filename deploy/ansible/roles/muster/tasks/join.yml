@@ -1,19 +1,19 @@
 ---
 # All hosts are asked, and one that can't be ends the play: a second cluster must not be made beside the first.
-- name: See which hosts are in the cluster
+- name: List the hosts that are in the cluster
   ansible.builtin.stat:
     path: /var/lib/muster/identity.json
   delegate_to: "{{ item }}"
   loop: "{{ groups[muster_group] }}"
   register: muster_identities
 
-- name: Choose whom to ask
+- name: Choose a member to join through
   ansible.builtin.set_fact:
     muster_peer: "{{ (muster_identities.results | selectattr('stat.exists') | map(attribute='item') | list
       + [groups[muster_group] | first]) | first }}"
 
 # What 'init' prints has a token: neither Ansible's output nor the host's log may show it. The same goes for the next two.
-- name: Make the cluster
+- name: Create the cluster
   ansible.builtin.command:
     cmd: muster init --now
     creates: /var/lib/muster/identity.json
@@ -22,7 +22,7 @@
   failed_when: false
   no_log: true
 
-- name: Make a token
+- name: Create a join token
   ansible.builtin.command: musterctl -q --endpoint unix:/run/muster/api.sock token create --uses 1 --ttl 10m
   delegate_to: "{{ muster_peer }}"
   when: inventory_hostname != muster_peer
@@ -43,7 +43,7 @@
   failed_when: false
   no_log: true
 
-- name: Tell what went wrong
+- name: Report the failure
   ansible.builtin.fail:
     msg: "{{ muster_failed | map(attribute='stderr') | join }}"
   when: muster_failed | length > 0

@@ -39,7 +39,7 @@
         masked: true
       when: not (ansible_check_mode and muster_haproxy_package is changed)
 
-- name: See whether this host is in a cluster
+- name: Check whether this host is in a cluster
   ansible.builtin.stat:
     path: /var/lib/muster/identity.json
   register: muster_identity
@@ -51,11 +51,11 @@
     mode: "0644"
   notify: Restart the agent
 
-- name: Bring this host into the cluster
+- name: Add this host to the cluster
   ansible.builtin.include_tasks: join.yml
   when: not muster_identity.stat.exists
 
-- name: Apply what changed
+- name: Run the pending handlers
   ansible.builtin.meta: flush_handlers
 
 # The next host may follow at once: by then this one has to vote again. Also after a run that failed here.

@@ -15,6 +15,7 @@ from support import TIMEOUT, missing, require_tool, wait_for
 from terraform import SOURCE, Workspace, go, install, program
 
 PSQL = "/usr/lib/postgresql/15/bin/psql"
+AUTOSCALED = 'resources.cpu_millis = 10\nscale = { min = 1, max = 3, metric = "cpu", target = 50 }'
 SECRET = """
 variable "password" {
   type      = string
@@ -93,8 +94,7 @@ def test_a_plan_reports_invalid_files_and_settings(hosts, tofu):
 
 def test_drift_is_undone_and_a_renamed_service_is_removed(hosts, tofu):
     names = ("edited", "scaled", "stopped", "removed")
-    scale = 'resources.cpu_millis = 10\nscale = { min = 1, max = 3, metric = "cpu", target = 50 }'
-    tofu.write("".join(map(replicated, names)) + replicated("auto", extra=scale))
+    tofu.write("".join(map(replicated, names)) + replicated("auto", extra=AUTOSCALED))
     tofu.apply()
     assert [services(hosts)[name]["healthy"] for name in names] == [1] * 4
     hosts.ctl("service", "scale", "auto", "2")
@@ -121,6 +121,21 @@ def test_drift_is_undone_and_a_renamed_service_is_removed(hosts, tofu):
     tofu.assert_empty_plan()
     tofu.apply("-destroy")
     assert not {*names, "renamed"} & set(services(hosts))
+
+
+def test_autoscaling_during_a_removal_does_not_fail_the_apply(hosts, tofu):
+    stopping, gate = hosts.dir / "stopping", hosts.dir / "may-stop"
+    script = f"trap 'touch {stopping}; until [ -e {gate} ]; do sleep 0.1; done; exit' TERM; sleep 86400 & wait"
+    tofu.write(replicated("elastic", extra=AUTOSCALED) + replicated("former", script=script))
+    tofu.apply()
+    tofu.write(replicated("elastic", extra=AUTOSCALED) + replicated("successor"))
+    with tofu.applying() as process:
+        wait_for(stopping.exists, "the removal to begin")
+        hosts.ctl("service", "scale", "elastic", "2")
+        assert "successor" not in services(hosts)
+        gate.touch()
+        assert process.wait(TIMEOUT) == 0, (tofu.dir / "apply.log").read_text()
+    assert services(hosts)["successor"]["healthy"] == 1
 
 
 def test_existing_objects_are_managed_only_after_an_import(hosts, tofu):

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"maps"
 	"net/http"
 	"net/url"
 	"slices"
@@ -90,6 +91,20 @@ func (c *client) observe(ctx context.Context, names []string) (seen observation,
 		}
 	}
 	return seen, err
+}
+
+// revisionIfUnchanged returns the latest revision of the named services, unless one exists with a spec other than the expected one.
+func (c *client) revisionIfUnchanged(ctx context.Context, names []string, expected specs) (int64, error) {
+	seen, err := c.observe(ctx, names)
+	if err != nil {
+		return 0, err
+	}
+	for name, spec := range seen.specs {
+		if !maps.Equal(spec, expected[name]) {
+			return 0, errChangedSincePlan
+		}
+	}
+	return newest(seen.statuses), nil
 }
 
 // plan validates a service file, and returns the effect of applying it.

@@ -68,7 +68,12 @@ func (r *serviceFile) apply(
 	}
 	writes := effect.scoped
 	if !effect.isScoped {
-		condition := url.Values{"if_revision": {strconv.FormatInt(newest(before.statuses), 10)}}
+		// The removal can take minutes, in which the autoscaler changes revisions.
+		revision, err := r.provider.client.revisionIfUnchanged(ctx, effect.names, before.specs)
+		if err != nil {
+			return err
+		}
+		condition := url.Values{"if_revision": {strconv.FormatInt(revision, 10)}}
 		writes = []request{write(http.MethodPost, "apply", condition, content.ValueString())}
 	}
 	for _, name := range effect.names {

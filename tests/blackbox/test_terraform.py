@@ -138,6 +138,13 @@ def test_autoscaling_during_a_removal_does_not_fail_the_apply(hosts, tofu):
     assert services(hosts)["successor"]["healthy"] == 1
 
 
+def test_canaries_that_await_approval_cause_a_warning(tofu):
+    tofu.write(replicated("trial", 2, "update.canary = 1"))
+    assert "awaits approval" not in tofu.apply()
+    tofu.write(replicated("trial", 2, "update.canary = 1", script="exec sleep 86401"))
+    assert "musterctl service rollout resume trial" in tofu.apply()
+
+
 def test_existing_objects_are_managed_only_after_an_import(hosts, tofu):
     file = "# A comment that the cluster does not store.\n" + replicated("one", extra="priority = 50")
     file += service_file("two", mode="job")

@@ -15,6 +15,7 @@ type serviceStatus struct {
 	Running           int
 	Revision          int64
 	Autoscaling       *struct{}
+	Rollout           struct{ State string } `json:"rollout_status"`
 }
 
 // isInUse reports whether removing the service would interrupt it, or require a database to be adopted again.

@@ -88,6 +88,12 @@ func (r *serviceFile) apply(
 	if err != nil {
 		return err
 	}
+	for _, status := range seen.statuses {
+		if status.Rollout.State == "canary" {
+			diags.AddWarning("A rolling update awaits approval", fmt.Sprintf(
+				"Only the canary instances of %s are updated. Update the rest with 'musterctl service rollout resume %[1]s'.", status.Name))
+		}
+	}
 	*state = modelOf(content.ValueString(), seen)
 	diags.Append(private.SetKey(ctx, appliedKey, seen.specs.encode())...)
 	diags.Append(private.SetKey(ctx, importedKey, nil)...)

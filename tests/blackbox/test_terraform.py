@@ -317,6 +317,8 @@ def test_a_scoped_token_reads_and_changes_only_images_and_counts(hosts, tofu):
     assert tofu.state()["outputs"]["ports"]["value"] == [8080, 8080]
     assert "localhost/app:2" in hosts.run("service", "export", "image").stdout
     tofu.assert_empty_plan()
+    hosts.ctl("service", "stop", "web")
+    assert "cannot start the stopped service web" in tofu.run("plan", status=1, MUSTER_API_TOKEN=deployer)
 
 
 def test_destroying_a_database_keeps_its_rows(hosts, tofu):

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/url"
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -17,6 +18,12 @@ func (r *serviceFile) previewScoped(ctx context.Context, state serviceFileModel,
 	seen, err := r.provider.client.observe(ctx, stringsOf(state.Services))
 	if err != nil {
 		return preview{}, err
+	}
+	for _, name := range seen.specs.names() {
+		if slices.Contains(stringsOf(state.Drift), stoppedDrift(name)) {
+			return preview{}, fmt.Errorf("a scoped token cannot start the stopped service %s; "+
+				"run 'musterctl service start %[1]s', or use an operator's token that has no scope", name)
+		}
 	}
 	writes, err := scopedWrites(state.Content.ValueString(), content, lastApplied(ctx, private), seen.specs)
 	if imported, _ := private.GetKey(ctx, importedKey); err != nil && imported != nil {

@@ -7,13 +7,13 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
+	"strconv"
 )
 
 // serviceStatus has the fields of the API's type Service that the provider uses.
 type serviceStatus struct {
 	Name, Mode, State string
 	Running           int
-	Revision          int64
 	Autoscaling       *struct{}
 	Rollout           struct{ State string } `json:"rollout_status"`
 }
@@ -94,18 +94,47 @@ func (c *client) observe(ctx context.Context, names []string) (seen observation,
 	return seen, err
 }
 
-// revisionIfUnchanged returns the latest revision of the named services, unless one exists with a spec other than the expected one.
-func (c *client) revisionIfUnchanged(ctx context.Context, names []string, expected specs) (int64, error) {
+// checkSpecs fails if one of the named services exists with a spec other than the expected one.
+func (c *client) checkSpecs(ctx context.Context, names []string, expected specs) error {
 	seen, err := c.observe(ctx, names)
 	if err != nil {
-		return 0, err
+		return err
 	}
 	for name, spec := range seen.specs {
 		if !maps.Equal(spec, expected[name]) {
-			return 0, errChangedSincePlan
+			return errChangedSincePlan
 		}
 	}
-	return newest(seen.statuses), nil
+	return nil
+}
+
+// maxConflicts is the number of times that a write may be refused because of if_revision although no spec has changed.
+const maxConflicts = 10
+
+// doIfUnchanged sends a write on condition that the named services have the expected specs. Autoscaling and placement also violate
+// if_revision, so it then compares the specs again. It returns the request that may have been applied, or nil.
+func (c *client) doIfUnchanged(ctx context.Context, change request, names []string, expected specs, result any) (*request, error) {
+	for conflicts := 1; ; conflicts++ {
+		// Only a dry run tells a scoped token the cluster's revision.
+		var plan outcome
+		if err := c.do(ctx, change.dryRun(), &plan); err != nil {
+			return nil, err
+		}
+		if err := c.checkSpecs(ctx, names, expected); err != nil {
+			return nil, err
+		}
+		query := url.Values{"if_revision": {strconv.FormatInt(plan.Revision, 10)}}
+		maps.Copy(query, change.query)
+		// The cluster remembers a refusal, so each condition needs its own idempotency key.
+		sent := write(change.method, change.path, query, change.body)
+		err := c.do(ctx, sent, result)
+		if !isRefusal(err) {
+			return &sent, err
+		}
+		if !hasCode(err, codeChanged) || conflicts == maxConflicts {
+			return nil, err
+		}
+	}
 }
 
 // plan validates a service file, and returns the effect of applying it.
@@ -132,15 +161,6 @@ func namesOf(statuses []serviceStatus) []string {
 		names = append(names, status.Name)
 	}
 	return union(names, nil)
-}
-
-// newest returns the revision of the latest change to the specs of these services.
-func newest(statuses []serviceStatus) int64 {
-	var revision int64
-	for _, status := range statuses {
-		revision = max(revision, status.Revision)
-	}
-	return revision
 }
 
 // union returns the names of both lists, sorted and without duplicates.

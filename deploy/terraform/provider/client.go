@@ -69,6 +69,12 @@ func (r request) waiting() request {
 	return r
 }
 
+// dryRun returns a request for the plan of this write.
+func (r request) dryRun() request {
+	r.query, r.key = url.Values{"dry_run": {"true"}}, ""
+	return r
+}
+
 func newClient(endpoints []string, ca []byte, token string, timeout time.Duration) (*client, error) {
 	c := &client{token: token, timeout: timeout, retryPeriod: retryPeriod}
 	for _, endpoint := range endpoints {

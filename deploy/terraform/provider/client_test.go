@@ -4,10 +4,12 @@ import (
 	"context"
 	"encoding/pem"
 	"errors"
+	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -74,6 +76,30 @@ func TestARefusalIsNotRepeated(t *testing.T) {
 	})
 	if err := c.do(t.Context(), write(http.MethodPost, "apply", nil, "file"), nil); !hasCode(err, codeChanged) || !isRefusal(err) {
 		t.Fatal(err)
+	}
+}
+
+func TestAConditionalWriteIsRepeatedOnlyWhileTheSpecIsUnchanged(t *testing.T) {
+	var revision atomic.Int64
+	conditions := make(chan string, maxConflicts)
+	c := clientOf(t, func(w http.ResponseWriter, r *http.Request) {
+		switch {
+		case r.URL.Query().Has("dry_run"):
+			fmt.Fprintf(w, `{"revision": %d}`, revision.Add(1))
+		case r.URL.Path == "/v1/services":
+			io.WriteString(w, `{"services": [{"name": "web"}]}`)
+		case r.URL.Path == "/v1/export":
+			// The spec changes at revision 3.
+			fmt.Fprintf(w, `{"service": [{"name": "web", "count": %d}]}`, revision.Load()/3)
+		default:
+			conditions <- r.URL.Query().Get("if_revision")
+			failing(http.StatusPreconditionFailed, codeChanged)(w, r)
+		}
+	})
+	expected := specs{"web": {"name": `"web"`, "count": "0"}}
+	sent, err := c.doIfUnchanged(t.Context(), write(http.MethodDelete, "services/web", nil, nil), expected.names(), expected, nil)
+	if sent != nil || !errors.Is(err, errChangedSincePlan) || len(conditions) != 2 || <-conditions+<-conditions != "12" {
+		t.Fatal(sent, err)
 	}
 }
 

@@ -7,7 +7,6 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/hashicorp/terraform-plugin-framework/diag"
@@ -63,25 +62,14 @@ func (r *serviceFile) apply(
 		return err
 	}
 	// A renamed service must not run twice, so the old one stops first.
-	if err := r.remove(ctx, without(owned, effect.names), diags); err != nil {
+	if err := r.remove(ctx, without(owned, effect.names), before.specs, diags); err != nil {
 		return err
 	}
 	writes := effect.scoped
 	if !effect.isScoped {
-		// The removal can take minutes, in which the autoscaler changes revisions.
-		revision, err := r.provider.client.revisionIfUnchanged(ctx, effect.names, before.specs)
-		if err != nil {
-			return err
-		}
-		condition := url.Values{"if_revision": {strconv.FormatInt(revision, 10)}}
-		writes = []request{write(http.MethodPost, "apply", condition, content.ValueString())}
+		writes = []request{write(http.MethodPost, "apply", nil, content.ValueString())}
 	}
-	for _, name := range effect.names {
-		if slices.Contains(stringsOf(state.Drift), stoppedDrift(name)) {
-			writes = append(writes, write(http.MethodPost, servicePath(name)+"/start", nil, nil))
-		}
-	}
-	if err := r.send(ctx, writes, func() { state.Services = listOf(effect.names) }, diags); err != nil {
+	if err := r.send(ctx, state, effect.names, before.specs, writes, diags); err != nil {
 		return err
 	}
 	seen, err := r.provider.client.observe(ctx, effect.names)
@@ -100,17 +88,35 @@ func (r *serviceFile) apply(
 	return nil
 }
 
-// send commits the writes, and then waits for their effects. It calls accepted once a write may have been applied.
-func (r *serviceFile) send(ctx context.Context, writes []request, accepted func(), diags *diag.Diagnostics) error {
-	for _, change := range writes {
-		err := r.provider.client.do(ctx, change, nil)
-		if !isRefusal(err) {
-			accepted()
+// send commits the writes, starts stopped services, and then waits for all effects. Once a write may have been applied,
+// state lists these names.
+func (r *serviceFile) send(
+	ctx context.Context, state *serviceFileModel, names []string, expected specs, writes []request, diags *diag.Diagnostics,
+) error {
+	for index, change := range writes {
+		if index > 0 {
+			// The previous write has changed a spec.
+			seen, err := r.provider.client.observe(ctx, names)
+			if err != nil {
+				return err
+			}
+			expected = seen.specs
 		}
-		if hasCode(err, codeChanged) {
-			return errChangedSincePlan
-		} else if err != nil {
+		sent, err := r.provider.client.doIfUnchanged(ctx, change, names, expected, nil)
+		if sent != nil {
+			state.Services, writes[index] = listOf(names), *sent
+		}
+		if err != nil {
 			return err
+		}
+	}
+	for _, name := range names {
+		if slices.Contains(stringsOf(state.Drift), stoppedDrift(name)) {
+			start := write(http.MethodPost, servicePath(name)+"/start", nil, nil)
+			if err := r.provider.client.do(ctx, start, nil); err != nil {
+				return err
+			}
+			writes = append(writes, start)
 		}
 	}
 	for _, change := range writes {
@@ -154,7 +160,7 @@ func (r *serviceFile) Delete(ctx context.Context, req resource.DeleteRequest, re
 		}
 	}
 	if err == nil {
-		err = r.remove(ctx, stringsOf(state.Services), &resp.Diagnostics)
+		err = r.remove(ctx, stringsOf(state.Services), seen.specs, &resp.Diagnostics)
 	}
 	if err != nil {
 		resp.Diagnostics.AddError("Cannot remove the services "+strings.Join(stringsOf(state.Services), ", "), err.Error())
@@ -162,17 +168,20 @@ func (r *serviceFile) Delete(ctx context.Context, req resource.DeleteRequest, re
 }
 
 // remove stops services and waits until they are gone. Their volumes and data directories stay on the hosts.
-func (r *serviceFile) remove(ctx context.Context, names []string, diags *diag.Diagnostics) error {
+func (r *serviceFile) remove(ctx context.Context, names []string, expected specs, diags *diag.Diagnostics) error {
 	var removals []request
 	// All removals begin before the first wait, so that Muster can stop dependent services in its own order.
 	for _, name := range names {
 		removal := write(http.MethodDelete, servicePath(name), url.Values{"confirm": {"true"}}, nil)
 		var result outcome
-		if err := r.provider.client.do(ctx, removal, &result); err != nil && !hasCode(err, codeNoService) {
+		sent, err := r.provider.client.doIfUnchanged(ctx, removal, []string{name}, expected, &result)
+		if hasCode(err, codeNoService) {
+			continue
+		} else if err != nil {
 			return err
 		}
 		warn(result.Warnings, diags)
-		removals = append(removals, removal)
+		removals = append(removals, *sent)
 	}
 	for _, removal := range removals {
 		if err := r.provider.client.do(ctx, removal.waiting(), nil); err != nil && !hasCode(err, codeNoService) {

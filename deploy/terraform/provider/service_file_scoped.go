@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
-	"net/url"
 	"regexp"
 	"slices"
 	"strings"
@@ -34,8 +33,7 @@ func (r *serviceFile) previewScoped(ctx context.Context, state serviceFileModel,
 		return preview{}, err
 	}
 	for _, check := range writes {
-		check.query, check.key = url.Values{"dry_run": {"true"}}, ""
-		if err := r.provider.client.do(ctx, check, nil); err != nil {
+		if err := r.provider.client.do(ctx, check.dryRun(), nil); err != nil {
 			return preview{}, err
 		}
 	}

@@ -199,6 +199,7 @@ def test_a_secret_is_created_with_its_service_rotated_and_never_stored(hosts, to
     tofu.configure(resources + SECRET % ("key", 2))
     tofu.apply()
     wait_for(lambda: seen.read_text().strip() == second, "the second value")
+    assert "change value_wo_version" in tofu.apply("-replace=muster_secret.password", status=1)
     hosts.run("secret", "set", "key", input="changed")
     assert "the value was changed" in tofu.apply()
     assert hosts.ctl("secret", "set", "key", input=second)["result"] == "unchanged"

@@ -93,7 +93,9 @@ func (r *secret) Create(ctx context.Context, req resource.CreateRequest, resp *r
 	var result outcome
 	err := r.provider.client.do(ctx, write(http.MethodPost, config.path(), nil, map[string]any{"value": config.Value.ValueString()}), &result)
 	if hasCode(err, codeSecretExists) {
-		err = fmt.Errorf("the cluster already has this secret; choose another name, or take it over with 'tofu import ADDRESS %s'", config.Name.ValueString())
+		err = fmt.Errorf("the cluster already has this secret\n\n"+
+			"If this resource manages it, change value_wo_version to send a new value instead of replacing the resource.\n\n"+
+			"Otherwise choose another name, or take it over with 'tofu import ADDRESS %s'", config.Name.ValueString())
 	}
 	if err != nil {
 		resp.Diagnostics.AddError("Cannot create the secret "+config.Name.ValueString(), err.Error())

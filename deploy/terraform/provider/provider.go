@@ -58,7 +58,7 @@ func (p *musterProvider) Schema(_ context.Context, _ provider.SchemaRequest, res
 				Sensitive:   true,
 			},
 			"timeout": schema.StringAttribute{
-				Description: "The longest wait for a change to take effect. Default: " + defaultTimeout + ".",
+				Description: "The longest wait for each request to take effect. Default: " + defaultTimeout + ".",
 				Optional:    true,
 			},
 		},

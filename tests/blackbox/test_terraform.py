@@ -243,9 +243,10 @@ def test_values_may_be_unknown_during_the_plan(hosts, tofu):
 
 def test_a_failed_apply_shows_the_output_and_replaces_no_running_service(hosts, tofu):
     gate = hosts.dir / "mended"
-    tofu.write(replicated("steady") + gated("sick", gate, script="echo no licence; exec sleep 86400"))
+    tofu.write(replicated("steady") + gated("sick", gate, script="echo no licence $((6 * 7)); exec sleep 86400"))
     (tofu.dir / "timeout.tf").write_text('provider "muster" { timeout = "3s" }')
-    assert "MU9005" in tofu.apply(status=1)
+    output = tofu.apply(status=1)
+    assert "MU9005" in output and "no licence 42" in output
     (tofu.dir / "timeout.tf").unlink()
     steady = wait_for(lambda: services(hosts)["steady"]["running"] and services(hosts)["steady"], "steady to run")
     output = tofu.apply(status=1)
@@ -262,7 +263,7 @@ def test_a_failed_apply_shows_the_output_and_replaces_no_running_service(hosts, 
     tofu.apply()
 
     good = (tofu.dir / "app.toml").read_text()
-    tofu.write(good.replace("echo no licence; exec sleep 86400", "echo bad $((6 * 7)); exit 3"))
+    tofu.write(good.replace("echo no licence $((6 * 7)); exec sleep 86400", "echo bad $((6 * 7)); exit 3"))
     assert "bad 42" in tofu.apply(status=1)
     tofu.run("plan", "-detailed-exitcode", status=2)
     tofu.write(good)

@@ -28,7 +28,7 @@ type dryRun struct {
 	Changes  bool
 	Summary  string
 	Warnings []string
-	Items    []struct{ Service, Instance, Action string }
+	Items    []struct{ Service, Instance string }
 	Drift    []struct {
 		Kind, Service, Message string
 		UndoneByApply          bool `json:"undone_by_apply"`

@@ -122,7 +122,7 @@ func (c *client) do(ctx context.Context, r request, result any) error {
 			return err
 		}
 		tflog.Warn(ctx, "request failed", map[string]any{"endpoint": endpoint, "path": r.path, "error": err.Error()})
-		// A wait that lasted longer than any failed attempt can has ended the previous outage.
+		// Only an agent that was reachable keeps a request open for this long, so this failure begins a new outage.
 		if outage.IsZero() || time.Since(began) > responseLimit+silenceLimit && time.Now().Before(deadline) {
 			outage = time.Now()
 		}

@@ -123,15 +123,15 @@ func TestCancellationEndsARequestThatHangs(t *testing.T) {
 	}
 }
 
-func TestTheTokenIsNotSentWithoutTLSOrToARedirection(t *testing.T) {
+func TestTheTokenIsNotSentWithoutTLSOrToARedirect(t *testing.T) {
 	c := clientOf(t, func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/other" {
-			t.Error("the redirection was followed")
+			t.Error("the redirect was followed")
 		}
 		http.Redirect(w, r, "/other", http.StatusTemporaryRedirect)
 	})
 	if err := c.get(t.Context(), "services", nil, nil); err == nil {
-		t.Error("a redirection counts as success")
+		t.Error("a redirect counts as success")
 	}
 	if _, err := newClient([]string{"http://127.0.0.1:7420"}, nil, "token", time.Minute); err == nil || !strings.Contains(err.Error(), "https://") {
 		t.Error(err)

@@ -53,7 +53,7 @@ func decodeError(status int, body []byte) error {
 	var reply struct{ Error apiError }
 	if json.Unmarshal(body, &reply) != nil || reply.Error.Code == "" {
 		// A proxy's page is not shown, because it can quote the request.
-		return &apiError{Status: status, Message: fmt.Sprintf("HTTP status %d without an error of Muster; check the endpoints", status)}
+		return &apiError{Status: status, Message: fmt.Sprintf("HTTP status %d without a Muster error; check the endpoints", status)}
 	}
 	reply.Error.Status = status
 	return &reply.Error

@@ -194,7 +194,7 @@ class Node:
             raise Failure(f"this broker is not in sync for {len(lagging)} of its partitions, such as {lagging[0]}")
 
     def create(self) -> None:
-        """Formats the first node of a new cluster. Refuses if a peer may be running, but cannot detect a stopped one."""
+        """Formats the first node of a cluster. Refuses if a peer may be running, but cannot detect a stopped one."""
         for peer in self.peers:
             try:
                 socket.create_connection((peer.strip("[]"), CONTROLLER_PORT), REQUEST_TIMEOUT_S).close()

@@ -43,7 +43,7 @@ fn with_aliases(command: clap::Command) -> clap::Command {
 
 /// Runs the command line of this process.
 fn main() -> ExitCode {
-    complete::answer_a_shell();
+    complete::complete_if_requested();
     // The help pages are laid out only if something other than a command was typed.
     let cli = match definition()
         .try_get_matches()
@@ -63,7 +63,7 @@ fn main() -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            output::tell(&format!("error: cannot start the async runtime: {error}\n"));
+            output::write_stderr(&format!("error: cannot start the async runtime: {error}\n"));
             return Exit::Failed.into();
         }
     };
@@ -88,12 +88,12 @@ fn wrong_usage(mut error: clap::Error) -> Exit {
     if !asked_for && wants_json(std::env::args().skip(1)) {
         let text = error.render().to_string();
         let message = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
-        output::tell(&output::error_text(message, "MU9001", Some("see 'musterctl --help'"), true));
+        output::write_stderr(&output::error_text(message, "MU9001", Some("see 'musterctl --help'"), true));
     } else if error.print().is_err() {
         // Neither stdout nor stderr is writable, so only the exit status can report the failure.
         return Exit::Failed;
     } else if !meant.is_empty() {
-        output::tell(&format!("hint: did you mean {}?\n", meant.join(" or ")));
+        output::write_stderr(&format!("hint: did you mean {}?\n", meant.join(" or ")));
     }
     if asked_for { Exit::Done } else { Exit::Usage }
 }

@@ -36,7 +36,7 @@ pub fn relay(endpoints: &[Endpoint], tls: bool) -> Result<Exit, Failure> {
         Ok(Err(source)) => Err(Failure::Io { doing: "relaying to the agent", source }),
         Err(error) => {
             // The client quotes this line in its own error, and retries only after the status for an unreachable agent.
-            output::tell(&format!("cannot connect to the agent at {endpoint}: {error}\n"));
+            output::write_stderr(&format!("cannot connect to the agent at {endpoint}: {error}\n"));
             Ok(if error.kind() == io::ErrorKind::PermissionDenied { Exit::Denied } else { Exit::NoAgent })
         }
     }

@@ -24,7 +24,7 @@ pub fn import(
             let notes = imported.services.iter().flat_map(|part| &part.notes);
             let remarks = imported.remarks();
             let lines: String = remarks.iter().chain(notes).map(|line| format!("{line}\n")).collect();
-            muster_commands::output::tell(&lines);
+            muster_commands::output::write_stderr(&lines);
         }
     }
     let texts: Result<Vec<String>, _> = all.iter().map(muster_import::Imported::text).collect();

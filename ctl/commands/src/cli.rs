@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn every_verb_that_takes_arguments_shows_an_example() {
+    fn every_subcommand_with_arguments_shows_an_example() {
         fn visit(command: &clap::Command, path: &str, missing: &mut Vec<String>) {
             let path = format!("{path} {}", command.get_name());
             let takes = command.get_arguments().any(|a| !a.is_global_set() && a.get_id() != "help");

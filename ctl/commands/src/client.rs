@@ -185,7 +185,7 @@ impl Client {
     }
 
     /// Makes later calls wait for an agent to start.
-    pub fn be_patient(&mut self) {
+    pub fn wait_for_agent_start(&mut self) {
         self.patient = true;
     }
 
@@ -289,12 +289,14 @@ impl Client {
                 Ok(grpc) => match self.try_once(grpc, attempt).await {
                     Ok(()) => return Ok(()),
                     Err(Try::Final(failure)) => return Err(failure),
-                    Err(Try::CutShort) => return Err(round.told_last().unwrap_or_else(|| self.no_answer())),
+                    Err(Try::CutShort) => {
+                        return Err(round.last_transient_error().unwrap_or_else(|| self.no_answer()));
+                    }
                     Err(Try::Again(why)) => why,
                 },
                 // The deadline has interrupted the connection, so the agent's last response still applies.
-                Err(_) if Instant::now() >= self.deadline && round.was_told() => {
-                    return Err(round.told_last().unwrap_or_else(|| self.no_answer()));
+                Err(_) if Instant::now() >= self.deadline && round.has_transient_error() => {
+                    return Err(round.last_transient_error().unwrap_or_else(|| self.no_answer()));
                 }
                 Err(why) => why,
             };
@@ -400,7 +402,7 @@ impl Client {
         self.in_doubt =
             (self.in_doubt || outcome::may_be_applied(status)) && !outcome::is_recorded_refusal(status);
         self.answered = true;
-        let failure = told(status);
+        let failure = failure_from_status(status);
         if metadata(status, "muster-code") == Some(WORKER_CODE) {
             return Try::Again(Again::Elsewhere(failure));
         }
@@ -409,7 +411,7 @@ impl Client {
         if failure.exit() == Exit::NoQuorum {
             Try::Again(Again::CutOff(failure))
         } else if retry {
-            Try::Again(Again::Told(failure))
+            Try::Again(Again::Transient(failure))
         } else if status.code() == Code::DeadlineExceeded && metadata(status, "muster-code").is_none() {
             Try::Final(self.no_answer())
         } else {
@@ -470,12 +472,12 @@ fn innermost(error: &dyn Error) -> String {
     let text = error.to_string();
     match text.split_once(" (os error") {
         Some((text, _)) => text.to_lowercase(),
-        None => without_manual(&text).to_owned(),
+        None => without_docs_link(&text).to_owned(),
     }
 }
 
 /// Removes the link to developer documentation that the TLS library appends to its errors.
-fn without_manual(text: &str) -> &str {
+fn without_docs_link(text: &str) -> &str {
     text.split_once(": https://").map_or(text, |(text, _)| text)
 }
 
@@ -491,7 +493,7 @@ fn is_transport(status: &Status) -> bool {
 }
 
 /// An agent's error with its code, hint and exit status.
-fn told(status: &Status) -> Failure {
+fn failure_from_status(status: &Status) -> Failure {
     // Released agents mark this error only by its text.
     if status.message().starts_with("there is no method ") {
         return Failure::Remote {
@@ -540,7 +542,8 @@ mod tests {
         extra.insert("muster-code", "MU1004".parse().unwrap());
         extra.insert("muster-hint", "look at the list".parse().unwrap());
         extra.insert("muster-exit", "105".parse().unwrap());
-        let failure = told(&Status::with_metadata(Code::NotFound, "there is no service x", extra));
+        let failure =
+            failure_from_status(&Status::with_metadata(Code::NotFound, "there is no service x", extra));
         assert_eq!(failure.exit(), Exit::NotFound);
         assert_eq!(failure.code(), "MU1004");
         assert_eq!(failure.hint().as_deref(), Some("look at the list"));
@@ -548,23 +551,24 @@ mod tests {
     }
 
     #[test]
-    fn a_cause_is_told_without_the_librarys_manual() {
+    fn error_cause_omits_the_librarys_documentation_link() {
         let error =
             std::io::Error::other("peer closed connection: https://docs.rs/rustls/index.html#unexpected-eof");
         assert_eq!(innermost(&error), "peer closed connection");
     }
 
     #[test]
-    fn codes_alone_have_a_status_too() {
-        assert_eq!(told(&Status::unavailable("no leader")).exit(), Exit::TryAgain);
-        assert_eq!(told(&Status::deadline_exceeded("slow")).exit(), Exit::TimedOut);
-        assert_eq!(told(&Status::permission_denied("no")).exit(), Exit::Denied);
-        assert_eq!(told(&Status::internal("")).exit(), Exit::Failed);
+    fn bare_grpc_codes_map_to_exit_statuses() {
+        assert_eq!(failure_from_status(&Status::unavailable("no leader")).exit(), Exit::TryAgain);
+        assert_eq!(failure_from_status(&Status::deadline_exceeded("slow")).exit(), Exit::TimedOut);
+        assert_eq!(failure_from_status(&Status::permission_denied("no")).exit(), Exit::Denied);
+        assert_eq!(failure_from_status(&Status::internal("")).exit(), Exit::Failed);
     }
 
     #[test]
     fn an_agent_that_lacks_the_method_needs_an_upgrade() {
-        let failure = told(&Status::invalid_argument("there is no method /muster.v1.Cluster/Pause"));
+        let failure =
+            failure_from_status(&Status::invalid_argument("there is no method /muster.v1.Cluster/Pause"));
         assert_eq!((failure.code(), failure.exit()), ("MU1035", Exit::Refused));
         assert!(failure.hint().is_some_and(|hint| hint.starts_with("finish the upgrade")));
     }

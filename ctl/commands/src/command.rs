@@ -82,8 +82,8 @@ pub async fn connect(
 ) -> Result<Run, Failure> {
     let target = context::target(&global.endpoint, global.context.as_deref(), &Environment::read())?;
     if let Some(endpoint) = target.lacks_credentials() {
-        let nobody = context::nobody_listens(&target.endpoints).await;
-        return Err(nobody.unwrap_or_else(|| Failure::NoCertificate { endpoint: endpoint.to_string() }));
+        let unreachable = context::check_reachable(&target.endpoints).await;
+        return Err(unreachable.unwrap_or_else(|| Failure::NoCertificate { endpoint: endpoint.to_string() }));
     }
     let own = target
         .credentials
@@ -164,11 +164,11 @@ fn each_once(names: &[String]) -> Vec<String> {
     names.iter().filter(|name| seen.insert(name.as_str())).cloned().collect()
 }
 
-/// Splits `NAME [NAME…] LAST` into the names and the last argument, which `what` describes in the error.
-fn names_and_last<'a>(typed: &'a [String], what: &str) -> Result<(&'a [String], &'a str), Failure> {
+/// Splits `NAME [NAME…] LAST` into the names and the last argument, which `last_argument` describes in the error.
+fn names_and_last<'a>(typed: &'a [String], last_argument: &str) -> Result<(&'a [String], &'a str), Failure> {
     match typed.split_last() {
         Some((last, names @ [_, ..])) => Ok((names, last)),
-        _ => Err(Failure::Usage(format!("specify at least one name, followed by {what}"))),
+        _ => Err(Failure::Usage(format!("specify at least one name, followed by {last_argument}"))),
     }
 }
 
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn several_names_may_stand_before_what_changes() {
+    fn several_names_may_precede_the_assignments() {
         let typed = |rest: &[&str]| {
             let rest: Vec<String> = rest.iter().map(|text| (*text).to_owned()).collect();
             assignments("n1", &rest).map(|(names, changes)| (names.join(" "), changes.len()))

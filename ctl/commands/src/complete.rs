@@ -23,7 +23,7 @@ const PATIENCE: Duration = Duration::from_millis(700);
 const SSH_PATIENCE: Duration = Duration::from_secs(6);
 
 /// If a shell requests completions, prints them and exits. Otherwise returns.
-pub fn answer_a_shell() {
+pub fn complete_if_requested() {
     CompleteEnv::with_factory(Cli::command).var(VARIABLE).complete();
 }
 
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_on_the_line_count() {
+    fn completion_honours_options_on_the_command_line() {
         let typed = ["--", "musterctl", "--endpoint", "a", "--endpoint=b", "status", "--context"];
         let typed = typed.map(str::to_owned);
         assert_eq!(values(&typed, "--endpoint"), ["a", "b"]);

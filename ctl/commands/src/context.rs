@@ -20,7 +20,7 @@ use crate::ssh::Destination;
 pub mod configured;
 pub mod local_agent;
 
-/// How long [`nobody_listens`] waits for an agent to accept a connection.
+/// How long [`check_reachable`] waits for an agent to accept a connection.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The port of agents.
 pub const DEFAULT_PORT: u16 = 7420;
@@ -230,7 +230,7 @@ impl Target {
 }
 
 /// Returns an error if no endpoint accepts a connection, which is a different mistake from a missing certificate.
-pub async fn nobody_listens(endpoints: &[Endpoint]) -> Option<Failure> {
+pub async fn check_reachable(endpoints: &[Endpoint]) -> Option<Failure> {
     let failures = endpoints.iter().map(|endpoint| async move {
         // Only an address can be tested without a login.
         let Endpoint::Tcp(address) = endpoint else { return None };
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn context_errors_name_their_cause() {
         let (_home, environment) = home_with("[contexts.lab]\nendpoints = []\n");
         let unknown = target(&[], Some("lap"), &environment).unwrap_err();
         assert!(unknown.to_string().ends_with("did you mean 'lab'?"), "{unknown}");

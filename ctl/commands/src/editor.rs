@@ -55,8 +55,8 @@ pub fn edit(name: &str, text: &str) -> Result<Edited, Failure> {
 
 /// The user's own editor, or else a commonly installed one, because sudo drops the variables.
 fn editor() -> Result<String, Failure> {
-    let wished = ["VISUAL", "EDITOR"].into_iter().filter_map(local::variable);
-    if let Some(editor) = wished.into_iter().find(|editor| !editor.trim().is_empty()) {
+    let configured = ["VISUAL", "EDITOR"].into_iter().filter_map(local::variable);
+    if let Some(editor) = configured.into_iter().find(|editor| !editor.trim().is_empty()) {
         return Ok(editor);
     }
     let path = local::variable_os("PATH").unwrap_or_default();

@@ -109,10 +109,10 @@ pub enum Failure {
     #[error("{0}")]
     Usage(String),
     /// No object has that name.
-    #[error("there is no {what} {name}{}", nearest_text(.nearest))]
+    #[error("there is no {kind} {name}{}", nearest_text(.nearest))]
     NoSuch {
         /// The kind of object.
-        what: &'static str,
+        kind: &'static str,
         name: String,
         /// The most similar existing name.
         nearest: Option<String>,
@@ -213,12 +213,12 @@ impl Failure {
     pub fn code(&self) -> &str {
         match self {
             Self::Remote { code, .. } => code,
-            Self::NoSuch { what: "node", .. } => "MU1003",
-            Self::NoSuch { what: "service", .. } => "MU1004",
-            Self::NoSuch { what: "volume", .. } => "MU1086",
-            Self::NoSuch { what: "user", .. } => "MU1040",
-            Self::NoSuch { what: "secret", .. } => "MU1060",
-            Self::NoSuch { what: "hook", .. } => "MU1082",
+            Self::NoSuch { kind: "node", .. } => "MU1003",
+            Self::NoSuch { kind: "service", .. } => "MU1004",
+            Self::NoSuch { kind: "volume", .. } => "MU1086",
+            Self::NoSuch { kind: "user", .. } => "MU1040",
+            Self::NoSuch { kind: "secret", .. } => "MU1060",
+            Self::NoSuch { kind: "hook", .. } => "MU1082",
             Self::NoSuch { .. } => "MU1005",
             Self::Usage(_) => "MU9001",
             Self::NoAgent { .. } => "MU9002",
@@ -276,17 +276,17 @@ impl Failure {
             Self::Import { hint, .. } | Self::Setup { hint, .. } => Some((*hint).to_owned()),
             Self::Context(error) => Some(error.hint().to_owned()),
             Self::Usage(_) => Some("add --help to any command for usage and examples".to_owned()),
-            Self::NoSuch { what: "node", .. } => Some("list the nodes with 'musterctl node list'".to_owned()),
-            Self::NoSuch { what: "run", .. } => Some("list the runs with 'musterctl job history JOB'".to_owned()),
-            Self::NoSuch { what: "route", .. } => Some("list the routes with 'musterctl route list'".to_owned()),
-            Self::NoSuch { what: "port", .. } => {
+            Self::NoSuch { kind: "node", .. } => Some("list the nodes with 'musterctl node list'".to_owned()),
+            Self::NoSuch { kind: "run", .. } => Some("list the runs with 'musterctl job history JOB'".to_owned()),
+            Self::NoSuch { kind: "route", .. } => Some("list the routes with 'musterctl route list'".to_owned()),
+            Self::NoSuch { kind: "port", .. } => {
                 Some("list the named ports with 'musterctl service endpoints --all'".to_owned())
             }
-            Self::NoSuch { what: "volume" | "copy", .. } => {
+            Self::NoSuch { kind: "volume" | "copy", .. } => {
                 Some("list the volumes and their copies with 'musterctl volume list'".to_owned())
             }
-            Self::NoSuch { what: what @ ("user" | "secret" | "hook"), .. } => {
-                Some(format!("list the {what}s with 'musterctl {what} list'"))
+            Self::NoSuch { kind: kind @ ("user" | "secret" | "hook"), .. } => {
+                Some(format!("list the {kind}s with 'musterctl {kind} list'"))
             }
             Self::NoSuch { .. } => Some("list the services with 'musterctl service list'".to_owned()),
             Self::NoQuorum(_) => Some(
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_timeout_says_what_it_waited_for_and_what_goes_on() {
+    fn timeout_lists_pending_items_and_notes_that_the_operation_continues() {
         let waiting_for = vec!["web/0 (starting)".to_owned(), "web/1 (placed)".to_owned()];
         let failure = Failure::TimedOut { limit: Duration::from_secs(30), waiting_for, goes_on: true };
         let text = "timed out after 30 s, still waiting for web/0 (starting); web/1 (placed)";

@@ -33,7 +33,7 @@ pub enum FileError {
     #[error("{file}: {source}")]
     Read { file: String, source: std::io::Error },
     /// The file is not valid TOML, JSON or YAML, or has an invalid key or value.
-    #[error("{file}:{}: {}", .wrong.line, told(.wrong))]
+    #[error("{file}:{}: {}", .wrong.line, describe_parse_error(.wrong))]
     Syntax {
         file: String,
         /// The error and its position.
@@ -66,7 +66,7 @@ pub enum FileError {
 }
 
 /// Formats a parse error like an error in a service spec.
-fn told(wrong: &ParseError) -> String {
+fn describe_parse_error(wrong: &ParseError) -> String {
     match wrong.path.as_slice() {
         [_, service] => format!("service {service}: {}", wrong.problem),
         [_, service, path @ ..] => format!("service {service}: {}: {}", path.join("."), wrong.problem),

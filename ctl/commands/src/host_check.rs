@@ -106,10 +106,10 @@ pub fn remarks_in_short(spec: &ServiceSpec) -> Vec<String> {
     lines(spec, RunPlan::left_out_in_short)
 }
 
-fn lines(spec: &ServiceSpec, told: fn(&RunPlan) -> String) -> Vec<String> {
+fn lines(spec: &ServiceSpec, describe: fn(&RunPlan) -> String) -> Vec<String> {
     let of_task = |task: &TaskSpec| {
         let work = unit_of(task)?.ok().filter(|work| !work.left_out.is_empty())?;
-        let left_out = told(&work);
+        let left_out = describe(&work);
         Some(format!(
             "service {}: task {}: {} runs without these settings: {left_out}",
             spec.name, task.name, work.name
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn what_this_host_has_is_looked_at() {
+    fn unit_file_is_checked_if_this_host_has_it() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.service");
         let spec = declared(path.to_str().unwrap());

@@ -178,21 +178,21 @@ impl Printer {
     /// Prints a note on stderr, unless the output is quiet or machine-readable.
     pub fn note(&self, text: &str) {
         if !self.quiet && !self.is_structured() {
-            tell(&format!("{text}\n"));
+            write_stderr(&format!("{text}\n"));
         }
     }
 
     /// Prints a warning on stderr, even with `-q`, unless the output is machine-readable.
     pub fn warn(&self, text: &str) {
         if !self.is_structured() {
-            tell(&format!("warning: {}\n", plain::one_line(text)));
+            write_stderr(&format!("warning: {}\n", plain::one_line(text)));
         }
     }
 
     /// Prints an error, as JSON if that is the output format.
     pub fn error(&self, failure: &Failure) {
         let (message, code, hint) = (failure.to_string(), failure.code(), failure.hint());
-        tell(&if self.format == Format::Json {
+        write_stderr(&if self.format == Format::Json {
             error_json(&message, code, hint.as_deref(), failure.outcome())
         } else {
             error_text(&message, code, hint.as_deref(), false)
@@ -221,7 +221,7 @@ pub fn error_text(message: &str, code: &str, hint: Option<&str>, as_json: bool) 
 }
 
 /// Writes to stderr. Errors are ignored, because they cannot be reported.
-pub fn tell(text: &str) {
+pub fn write_stderr(text: &str) {
     if !console::is_captured()
         && let Err(error) = io::stderr().lock().write_all(plain::page(text).as_bytes())
     {
@@ -267,7 +267,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_exported_declares_the_same_in_every_format(texts in vec(text(), 3)) {
+        fn export_round_trips_in_every_format(texts in vec(text(), 3)) {
             let file = "[[service]]\nname = \"a\"\n[[service.task]]\nname = \"b\"\n\
                         [service.task.exec]\ncommand = [\"/bin/c\"]\n";
             let mut spec = parse_bytes("a.toml", file.as_bytes()).unwrap().remove(0).spec;

@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_stay_and_what_they_lead_to_is_replaced() {
+    fn symlinks_are_kept_and_their_target_is_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let (root, at) = (dir.path().canonicalize().unwrap(), |name: &str| dir.path().join(name));
         fs::create_dir(at("kept")).unwrap();

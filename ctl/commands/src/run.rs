@@ -73,11 +73,11 @@ impl Run {
 
     /// Prints the outcome of an operation.
     pub fn acted(&self, reply: pb::ActReply, subject: &str, message: &str) -> Result<(), Failure> {
-        self.told(vec![Outcome::new(reply, subject, message)])
+        self.print_outcomes(vec![Outcome::new(reply, subject, message)])
     }
 
     /// Prints the outcomes for one or several objects. Only several are printed as a list.
-    pub fn told(&self, outcomes: Vec<Outcome>) -> Result<(), Failure> {
+    pub fn print_outcomes(&self, outcomes: Vec<Outcome>) -> Result<(), Failure> {
         outcomes.iter().flat_map(|outcome| &outcome.warnings).for_each(|warning| self.out.warn(warning));
         if self.client.is_dry_run() {
             let warnings = outcomes.into_iter().flat_map(|outcome| outcome.warnings).collect();
@@ -99,7 +99,7 @@ impl Run {
         if !self.out.can_ask() {
             return Err(Failure::Unconfirmed { act });
         }
-        output::tell(&format!("{act}. Continue? [y/N] "));
+        output::write_stderr(&format!("{act}. Continue? [y/N] "));
         let mut answer = String::new();
         let read = std::io::stdin().lock().read_line(&mut answer);
         read.map_err(|source| Failure::Io { doing: "reading the answer", source })?;
@@ -107,18 +107,18 @@ impl Run {
     }
 }
 
-/// The item of that name; `what` is its kind in the error.
+/// The item of that name; `kind` is its kind in the error.
 ///
 /// # Errors
 /// [`Failure::NoSuch`] with the nearest name.
 pub fn find_named<'a, T>(
-    what: &'static str,
+    kind: &'static str,
     name: &str,
     items: &'a [T],
     name_of: fn(&T) -> &str,
 ) -> Result<&'a T, Failure> {
     items.iter().find(|item| name_of(item) == name).ok_or_else(|| Failure::NoSuch {
-        what,
+        kind,
         name: name.to_owned(),
         nearest: nearest_name(name, items.iter().map(name_of)),
     })
@@ -146,7 +146,7 @@ mod tests {
     use crate::exit::Exit;
 
     #[test]
-    fn a_wrong_name_brings_the_nearest() {
+    fn unknown_name_suggests_the_nearest() {
         let node = pb::NodeStatus { name: "node1".to_owned(), ..Default::default() };
         let status = pb::ClusterStatus { nodes: vec![node], ..Default::default() };
         let failure = find_node(&status, "nod1").unwrap_err();

@@ -17,10 +17,10 @@ pub fn ask_hidden(label: &str) -> Result<String, Failure> {
         modes.local_modes.remove(LocalModes::ECHO | LocalModes::ISIG);
         modes.special_codes[SpecialCodeIndex::VEOL] = modes.special_codes[SpecialCodeIndex::VINTR];
     });
-    output::tell(&format!("{label} (hidden): "));
+    output::write_stderr(&format!("{label} (hidden): "));
     let mut line = zeroize::Zeroizing::new([0; MAX_LINE_BYTES]);
     let read = io::stdin().read(line.as_mut_slice());
-    output::tell("\n");
+    output::write_stderr("\n");
     let length = read.map_err(|source| Failure::Io { doing: "reading the answer", source })?;
     let answer = line[..length].strip_suffix(b"\n").ok_or(Failure::Interrupted("nothing was changed"))?;
     Ok(String::from_utf8_lossy(answer).into_owned())

@@ -43,7 +43,7 @@ impl Verdict {
         for verdict in verdicts {
             match verdict {
                 Self::Done => {}
-                Self::Waiting(what) => missing.extend(what),
+                Self::Waiting(pending) => missing.extend(pending),
                 Self::Over(failure) => return Self::Over(failure),
             }
         }
@@ -109,17 +109,18 @@ pub async fn until_for(
                 Verdict::Over(failure) => {
                     return Err(with_output_of(run, failure, status.services, subjects).await);
                 }
-                Verdict::Waiting(what) => {
-                    lacked_last = what.first().cloned();
-                    let earlier = std::mem::replace(&mut copies, replication::copy_progress(&status, &what));
-                    let is_copying = volumes.is_awaited(&status, &what, Instant::now())
+                Verdict::Waiting(pending) => {
+                    lacked_last = pending.first().cloned();
+                    let earlier =
+                        std::mem::replace(&mut copies, replication::copy_progress(&status, &pending));
+                    let is_copying = volumes.is_awaited(&status, &pending, Instant::now())
                         || (!copies.is_empty() && copies != earlier);
-                    let is_draining = draining.is_awaited(&status, &what, Instant::now());
+                    let is_draining = draining.is_awaited(&status, &pending, Instant::now());
                     let is_releasing = start.elapsed() < RELEASE_TIME && is_releasing(&status, subjects);
-                    if is_progress(&mut fewest, what.len()) || is_copying || is_draining || is_releasing {
+                    if is_progress(&mut fewest, pending.len()) || is_copying || is_draining || is_releasing {
                         run.has_progressed();
                     }
-                    (missing, services) = (what, status.services);
+                    (missing, services) = (pending, status.services);
                 }
             },
             // The deadline interrupted the last request, which says nothing about the cluster.
@@ -154,13 +155,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_looks_come_fast() {
+    fn first_polls_use_the_short_interval() {
         let pauses = [0, 1, FAST_LOOKS - 1, FAST_LOOKS, 10 * FAST_LOOKS].map(pause_after);
         assert_eq!(pauses, [FAST, FAST, FAST, SLOW, SLOW]);
     }
 
     #[test]
-    fn only_less_than_ever_is_progress() {
+    fn only_a_new_minimum_of_pending_items_is_progress() {
         let mut fewest = usize::MAX;
         let looks = [3, 3, 4, 3, 2].map(|missing| is_progress(&mut fewest, missing));
         assert_eq!(looks, [true, false, false, false, true]);

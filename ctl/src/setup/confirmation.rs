@@ -8,7 +8,7 @@ pub async fn confirm(out: Printer, act: String) -> Result<(), Failure> {
     if !out.can_ask() {
         return Err(Failure::Unconfirmed { act });
     }
-    output::tell(&format!("{act}. Continue? [y/N] "));
+    output::write_stderr(&format!("{act}. Continue? [y/N] "));
     let (sender, answer) = tokio::sync::oneshot::channel();
     // After Ctrl-C, the runtime would wait for a blocking task, but not for this thread.
     std::thread::spawn(move || sender.send(std::io::stdin().lines().next()));

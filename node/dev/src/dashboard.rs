@@ -90,7 +90,7 @@ impl Dashboard {
 
 fn perform(cluster: &mut DevCluster, name: String, action: Action) -> Result<NodeReply, Failure> {
     let Ok(node) = cluster.node_mut(&name) else {
-        return Err(Failure::NoSuch { what: "node", name, nearest: None });
+        return Err(Failure::NoSuch { kind: "node", name, nearest: None });
     };
     let (result, changed, outcome) = match (action, node.is_running()) {
         (Action::Crash, true) => (node.crash(), true, "crashed: its agent and its guard were killed"),

@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status, Streaming};
 
-use super::{Client, WriteState, innermost, is_transport, told};
+use super::{Client, WriteState, failure_from_status, innermost, is_transport};
 use crate::failure::Failure;
 
 /// The number of input messages that are queued for a slow command.
@@ -70,7 +70,7 @@ impl ExecSession {
                 Ok(Some(pb::ExecOutput { output: None })) => {}
                 Ok(None) => return Err(lost("the agent is shutting down")),
                 Err(status) if is_transport(&status) => return Err(lost(&innermost(&status))),
-                Err(status) => return Err(told(&status)),
+                Err(status) => return Err(failure_from_status(&status)),
             }
         }
     }

@@ -14,7 +14,7 @@ pub(super) enum Again {
     /// The SSH login was refused, and is not repeated.
     LoginRefused(String),
     /// The agent returned a temporary error.
-    Told(Failure),
+    Transient(Failure),
     /// This agent will never serve the request, but another one may.
     Elsewhere(Failure),
     /// The agent is reachable, but rejects this user.
@@ -31,9 +31,9 @@ pub(super) struct RetryRound {
     unreachable: Vec<(String, String)>,
     /// The number of entries of `unreachable` that are refused logins.
     refused: usize,
-    told: Option<Failure>,
+    transient: Option<Failure>,
     /// The last temporary error of the previous rounds.
-    told_before: Option<Failure>,
+    previous_transient: Option<Failure>,
     elsewhere: Option<Failure>,
     cut_off: Option<Failure>,
     rejected: Option<Failure>,
@@ -48,8 +48,8 @@ impl RetryRound {
             endpoints,
             unreachable: Vec::new(),
             refused: 0,
-            told: None,
-            told_before: None,
+            transient: None,
+            previous_transient: None,
             elsewhere: None,
             cut_off: None,
             rejected: None,
@@ -58,13 +58,13 @@ impl RetryRound {
     }
 
     /// The temporary error of this round or the previous one, if any.
-    pub(super) fn told_last(self) -> Option<Failure> {
-        self.told.or(self.told_before)
+    pub(super) fn last_transient_error(self) -> Option<Failure> {
+        self.transient.or(self.previous_transient)
     }
 
-    /// Whether [`Self::told_last`] has a failure.
-    pub(super) fn was_told(&self) -> bool {
-        self.told.is_some() || self.told_before.is_some()
+    /// Whether [`Self::last_transient_error`] has a failure.
+    pub(super) fn has_transient_error(&self) -> bool {
+        self.transient.is_some() || self.previous_transient.is_some()
     }
 
     /// Records a failed attempt. Returns whether all endpoints have been tried, so that a pause is due.
@@ -76,7 +76,7 @@ impl RetryRound {
                 self.refused += 1;
                 self.unreachable.push((endpoint, reason));
             }
-            Again::Told(failure) => self.told = Some(failure),
+            Again::Transient(failure) => self.transient = Some(failure),
             Again::Elsewhere(failure) => self.elsewhere = Some(failure),
             Again::CutOff(failure) => self.cut_off = Some(failure),
             Again::Rejected(failure) => self.rejected = Some(failure),
@@ -101,7 +101,7 @@ impl RetryRound {
 
     /// Whether an agent returned a temporary error in this round.
     pub(super) fn worth_waiting(&self) -> bool {
-        self.told.is_some()
+        self.transient.is_some()
     }
 
     /// Whether connections have the short time limit in this round.
@@ -116,17 +116,17 @@ impl RetryRound {
 
     /// Whether all agents were reached and none of them will ever serve the request.
     pub(super) fn is_unsupported_everywhere(&self) -> bool {
-        self.elsewhere.is_some() && self.told.is_none() && !self.has_outage()
+        self.elsewhere.is_some() && self.transient.is_none() && !self.has_outage()
     }
 
     /// Whether no responding agent can reach a majority or expects to do so soon.
     pub(super) fn has_no_quorum(&self) -> bool {
-        self.cut_off.is_some() && self.told.is_none()
+        self.cut_off.is_some() && self.transient.is_none()
     }
 
     /// Whether the only agents that responded reject this user, so that waiting is pointless.
     pub(super) fn is_rejected(&self) -> bool {
-        self.rejected.is_some() && self.told.is_none() && self.cut_off.is_none() && !self.has_outage()
+        self.rejected.is_some() && self.transient.is_none() && self.cut_off.is_none() && !self.has_outage()
     }
 
     pub(super) fn start_next(&mut self) {
@@ -134,7 +134,7 @@ impl RetryRound {
         self.pause = Backoff::new(PAUSE_FIRST, PAUSE_LONGEST).after(self.pause);
         self.unreachable.clear();
         self.refused = 0;
-        self.told_before = self.told.take();
+        self.previous_transient = self.transient.take();
         self.elsewhere = None;
         self.cut_off = None;
         self.rejected = None;
@@ -145,8 +145,8 @@ impl RetryRound {
         if self.is_refused_everywhere() {
             return Failure::LoginRefused { tried: self.unreachable };
         }
-        let told = self.told.or(self.cut_off).or(self.elsewhere).or(self.rejected);
-        told.unwrap_or(Failure::NoAgent { tried: self.unreachable })
+        let transient = self.transient.or(self.cut_off).or(self.elsewhere).or(self.rejected);
+        transient.unwrap_or(Failure::NoAgent { tried: self.unreachable })
     }
 }
 
@@ -197,33 +197,33 @@ mod tests {
         }
     }
 
-    fn told(exit: Exit) -> Failure {
+    fn failure_with(exit: Exit) -> Failure {
         Failure::Remote { code: "MU".to_owned(), message: String::new(), hint: None, exit }
     }
 
     #[test]
-    fn what_was_told_is_remembered_for_one_round() {
+    fn transient_error_is_remembered_for_one_round() {
         let mut round = RetryRound::new(1);
-        round.add("a".to_owned(), Again::Told(told(Exit::TryAgain)));
+        round.add("a".to_owned(), Again::Transient(failure_with(Exit::TryAgain)));
         round.start_next();
         round.start_next();
-        assert!(round.told_last().is_none());
+        assert!(round.last_transient_error().is_none());
         let mut round = RetryRound::new(1);
-        round.add("a".to_owned(), Again::Told(told(Exit::TryAgain)));
+        round.add("a".to_owned(), Again::Transient(failure_with(Exit::TryAgain)));
         round.start_next();
-        assert_eq!(round.told_last().map(|failure| failure.exit()), Some(Exit::TryAgain));
+        assert_eq!(round.last_transient_error().map(|failure| failure.exit()), Some(Exit::TryAgain));
     }
 
     #[test]
-    fn a_lost_quorum_is_final_only_when_nobody_else_expects_a_leader() {
+    fn lost_quorum_is_final_only_if_no_other_agent_expects_a_leader() {
         let mut round = RetryRound::new(2);
-        round.add("a".to_owned(), Again::CutOff(told(Exit::NoQuorum)));
+        round.add("a".to_owned(), Again::CutOff(failure_with(Exit::NoQuorum)));
         round.add("b".to_owned(), Again::Unreachable("refused".to_owned()));
         assert!(round.has_no_quorum());
         assert_eq!(round.into_failure().exit(), Exit::NoQuorum);
         let mut round = RetryRound::new(2);
-        round.add("a".to_owned(), Again::CutOff(told(Exit::NoQuorum)));
-        round.add("b".to_owned(), Again::Told(told(Exit::TryAgain)));
+        round.add("a".to_owned(), Again::CutOff(failure_with(Exit::NoQuorum)));
+        round.add("b".to_owned(), Again::Transient(failure_with(Exit::TryAgain)));
         assert!(!round.has_no_quorum() && round.worth_waiting());
         assert_eq!(round.into_failure().exit(), Exit::TryAgain);
     }

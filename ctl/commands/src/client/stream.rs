@@ -6,7 +6,7 @@ use muster_wire::{LogPositions, TAIL_LINES};
 use tokio::time::sleep;
 use tonic::Streaming;
 
-use super::{Client, PAUSE_LONGEST, feature_level, innermost, is_transport, told};
+use super::{Client, PAUSE_LONGEST, failure_from_status, feature_level, innermost, is_transport};
 use crate::failure::Failure;
 
 /// Events, resumed at another agent when the connection is lost.
@@ -21,7 +21,7 @@ pub struct EventStream {
 pub struct LogStream {
     request: pb::LogsRequest,
     stream: Streaming<pb::LogLine>,
-    told: LogPositions,
+    positions: LogPositions,
 }
 
 impl Client {
@@ -52,7 +52,7 @@ impl Client {
             widen_tail(&mut request);
         }
         let stream = self.open_logs(&request).await?;
-        Ok(LogStream { told: LogPositions::from(request.after.as_slice()), request, stream })
+        Ok(LogStream { positions: LogPositions::from(request.after.as_slice()), request, stream })
     }
 
     async fn open_logs(&mut self, request: &pb::LogsRequest) -> Result<Streaming<pb::LogLine>, Failure> {
@@ -85,7 +85,7 @@ impl Client {
     }
 
     /// Changes to the next agent and restarts the time limit.
-    async fn turn_to_the_next(&mut self) {
+    async fn switch_to_next_agent(&mut self) {
         self.skip_agents(1);
         self.set_limit(self.limit);
         sleep(PAUSE_LONGEST).await;
@@ -101,12 +101,12 @@ impl LogStream {
         loop {
             match self.stream.message().await {
                 Ok(Some(line)) => {
-                    self.told.record(&line);
+                    self.positions.record(&line);
                     return Ok(Some(line));
                 }
                 Ok(None) => return Ok(None),
                 Err(status) if self.request.follow && is_broken_off(&status) => self.resume(client).await?,
-                Err(status) if !is_transport(&status) => return Err(told(&status)),
+                Err(status) if !is_transport(&status) => return Err(failure_from_status(&status)),
                 Err(status) => {
                     let hint = "run the command again".to_owned();
                     let message = format!("the connection to the agent was lost: {}", innermost(&status));
@@ -117,9 +117,9 @@ impl LogStream {
     }
 
     async fn resume(&mut self, client: &mut Client) -> Result<(), Failure> {
-        self.request.after = self.told.to_proto();
+        self.request.after = self.positions.to_proto();
         widen_tail(&mut self.request);
-        client.turn_to_the_next().await;
+        client.switch_to_next_agent().await;
         self.stream = client.open_logs(&self.request).await?;
         Ok(())
     }
@@ -145,7 +145,7 @@ impl EventStream {
                 Ok(None) if !self.request.follow => return Ok(None),
                 Ok(None) => self.resume(client).await?,
                 Err(status) if is_broken_off(&status) => self.resume(client).await?,
-                Err(status) => return Err(told(&status)),
+                Err(status) => return Err(failure_from_status(&status)),
             }
         }
     }
@@ -162,7 +162,7 @@ impl EventStream {
             // Any limit would select the newest events and drop those that occurred before them during the outage.
             self.request.limit = u32::MAX;
         }
-        client.turn_to_the_next().await;
+        client.switch_to_next_agent().await;
         self.stream = client.open_watch(&self.request).await?;
         Ok(())
     }
@@ -178,5 +178,5 @@ fn widen_tail(request: &mut pb::LogsRequest) {
 
 /// Whether another agent may be able to resume the stream.
 fn is_broken_off(status: &tonic::Status) -> bool {
-    is_transport(status) || told(status).is_unanswered()
+    is_transport(status) || failure_from_status(status).is_unanswered()
 }

@@ -26,10 +26,10 @@ pub async fn signal(run: &mut Run, args: SignalArgs) -> Result<Exit, Failure> {
         let request = pb::SignalRequest { service, index, task, signal, all_processes, local_only: false };
         match run.client.signal(request).await {
             Ok(reply) => tasks.extend(reply.tasks),
-            Err(failure) => return Err(told_before(run, tasks, SIGNALLED, failure)?),
+            Err(failure) => return Err(print_partial_results(run, tasks, SIGNALLED, failure)?),
         }
     }
-    told(run, tasks, SIGNALLED)
+    print_results(run, tasks, SIGNALLED)
 }
 
 /// Makes tasks reload their configuration.
@@ -44,10 +44,10 @@ pub async fn reload(run: &mut Run, args: ReloadArgs) -> Result<Exit, Failure> {
         let request = pb::ReloadRequest { service, index, task, local_only: false };
         match run.client.reload(request).await {
             Ok(reply) => tasks.extend(reply.tasks),
-            Err(failure) => return Err(told_before(run, tasks, RELOADED, failure)?),
+            Err(failure) => return Err(print_partial_results(run, tasks, RELOADED, failure)?),
         }
     }
-    told(run, tasks, RELOADED)
+    print_results(run, tasks, RELOADED)
 }
 
 /// Returns each instance or service with the selected task; an empty task name selects the default tasks.
@@ -64,20 +64,20 @@ async fn targets(
 }
 
 /// Prints the results that were obtained before a call failed.
-fn told_before(
+fn print_partial_results(
     run: &Run,
     tasks: Vec<pb::CalledTask>,
     done: &'static str,
     failure: Failure,
 ) -> Result<Failure, Failure> {
     if !tasks.is_empty() {
-        told(run, tasks, done)?;
+        print_results(run, tasks, done)?;
     }
     Ok(failure)
 }
 
 /// Prints the results of a call. Fails if a task could not be called.
-fn told(run: &Run, tasks: Vec<pb::CalledTask>, done: &'static str) -> Result<Exit, Failure> {
+fn print_results(run: &Run, tasks: Vec<pb::CalledTask>, done: &'static str) -> Result<Exit, Failure> {
     for task in tasks.iter().filter(|task| task.unconfirmed) {
         run.out.warn(&format!(
             "{} on {}: task {} does not report whether its reload succeeded, usually because an older version started it; \

@@ -89,7 +89,7 @@ async fn revoke(run: &mut Run, holders: &[String]) -> Result<(), Failure> {
         let reply = run.client.revoke_certificates(request).await?;
         outcomes.push(Outcome::new(reply, holder, &format!("the certificates of {name} are revoked")));
     }
-    run.told(outcomes)
+    run.print_outcomes(outcomes)
 }
 
 fn holder_of(text: &str) -> Result<Holder, Failure> {

@@ -82,7 +82,7 @@ async fn change(run: &mut Run, assignments: &[String], detach: bool) -> Result<(
     if let Some(count) = count {
         outcomes.push(voting::set_count(run, count, detach).await?);
     }
-    run.told(outcomes)
+    run.print_outcomes(outcomes)
 }
 
 /// The timing with one key changed.

@@ -41,7 +41,7 @@ pub async fn drain(run: &mut Run, args: DrainArgs) -> Result<Exit, Failure> {
         return Err(Failure::Usage(format!("{flag} applies to the drain of one node; specify exactly one")));
     }
     check_names(run, &nodes).await?;
-    let kept_away = if args.dry_run { Vec::new() } else { keep_away(run, &nodes).await? };
+    let kept_away = if args.dry_run { Vec::new() } else { cordon_others(run, &nodes).await? };
     let mut plan = Plan::default();
     // The warning is optional, and the agent's own copy of the state is available without a leader.
     let before = run.client.get_status(true).await.ok();
@@ -162,7 +162,7 @@ async fn while_moving(run: &mut Run, nodes: &[String]) -> Result<Vec<String>, Fa
         };
         let now = Instant::now();
         let since = *still_since.get_or_insert(now);
-        if !nodes.iter().all(|node| wait::node::stands_still(&status, node)) {
+        if !nodes.iter().all(|node| wait::node::is_stalled(&status, node)) {
             still_since = None;
         } else if now - since >= STILL_FOR {
             return Ok(left);
@@ -175,7 +175,7 @@ async fn while_moving(run: &mut Run, nodes: &[String]) -> Result<Vec<String>, Fa
 }
 
 /// Cordons the other nodes before the first is drained, so that no instance moves to one of them and then moves again.
-async fn keep_away(run: &mut Run, nodes: &[String]) -> Result<Vec<String>, Failure> {
+async fn cordon_others(run: &mut Run, nodes: &[String]) -> Result<Vec<String>, Failure> {
     if nodes.len() < 2 {
         return Ok(Vec::new());
     }

@@ -93,7 +93,7 @@ fn resolve(status: &pb::ClusterStatus, target: &str) -> Result<pb::DrillRequest,
             Err(Failure::NoSuch { nearest: None, .. }),
         ) => Err(failure),
         (_, Err(Failure::NoSuch { name, nearest, .. })) if !target.contains('/') => {
-            Err(Failure::NoSuch { what: "service or node", name, nearest })
+            Err(Failure::NoSuch { kind: "service or node", name, nearest })
         }
         (_, Err(failure)) => Err(failure),
     }

@@ -156,7 +156,7 @@ async fn print(run: &mut Run, selection: Selection) -> Result<u64, Failure> {
     }
     if window.truncated_at == Some(printed) {
         // Also with -o json: standard output stays one object per line.
-        output::tell(&format!(
+        output::write_stderr(&format!(
             "warning: only the newest {printed} events are shown; raise --limit to see older ones\n"
         ));
     }

@@ -43,22 +43,22 @@ pub async fn exec(run: &mut Run, args: ExecArgs) -> Result<Exit, Failure> {
     let mut screen = screen.map_err(|source| Failure::Io { doing: "configuring the terminal", source })?;
     let input = session.input.take();
     // Size changes are sent for as long as the command runs, even after the input has ended.
-    let mut sizes = Sizes { inputs: input.clone().filter(|_| in_terminal), untold: None };
+    let mut sizes = Sizes { inputs: input.clone().filter(|_| in_terminal), unsent: None };
     if let Some(input) = input {
         // The thread is not joined, because its read may block forever.
         std::thread::spawn(move || send_input(&input));
     }
     loop {
         let output = tokio::select! {
-            output = session.next() => output.inspect_err(|_| if in_terminal { begin_a_line() })?,
+            output = session.next() => output.inspect_err(|_| if in_terminal { start_new_line() })?,
             change = next_change(&mut screen) => match change {
                 Change::End => return Err(Failure::Interrupted("the remote command was terminated")),
                 Change::Size(size) => {
-                    sizes.untold = Some(size);
+                    sizes.unsent = Some(size);
                     continue;
                 }
             },
-            () = sizes.tell() => continue,
+            () = sizes.send_latest() => continue,
         };
         let goes_on = match output {
             Output::Stdout(bytes) => write(io::stdout().lock(), &bytes, "writing to stdout")?,
@@ -83,18 +83,18 @@ async fn next_change(screen: &mut Option<Screen>) -> Change {
 /// A change of the terminal size that has yet to be sent to the command.
 struct Sizes {
     inputs: Option<mpsc::Sender<pb::ExecInput>>,
-    untold: Option<pb::TerminalSize>,
+    unsent: Option<pb::TerminalSize>,
 }
 
 impl Sizes {
     /// Completes once the latest size has been sent. A command that reads no input leaves the queue full, and its output must
     /// still be shown.
-    async fn tell(&mut self) {
-        if let (Some(inputs), Some(size)) = (&self.inputs, self.untold)
+    async fn send_latest(&mut self) {
+        if let (Some(inputs), Some(size)) = (&self.inputs, self.unsent)
             && let Ok(room) = inputs.reserve().await
         {
             room.send(pb::ExecInput { input: Some(Input::Size(size)) });
-            self.untold = None;
+            self.unsent = None;
             return;
         }
         std::future::pending().await
@@ -102,7 +102,7 @@ impl Sizes {
 }
 
 /// Starts a new line, to separate the next message from the command's output.
-fn begin_a_line() {
+fn start_new_line() {
     if let Err(error) = io::stderr().write_all(b"\r\n") {
         // There is nowhere to report the error.
         drop(error);
@@ -135,18 +135,18 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_size_waits_for_room_and_the_newest_is_told() {
+    async fn resize_waits_for_queue_space_and_sends_the_latest_size() {
         let (inputs, mut typed) = mpsc::channel(1);
         inputs.try_send(pb::ExecInput::default()).unwrap();
-        let mut sizes = Sizes { inputs: Some(inputs), untold: None };
+        let mut sizes = Sizes { inputs: Some(inputs), unsent: None };
         for rows in [10, 20] {
-            sizes.untold = Some(pb::TerminalSize { rows, columns: 80 });
-            assert!(sizes.tell().now_or_never().is_none());
+            sizes.unsent = Some(pb::TerminalSize { rows, columns: 80 });
+            assert!(sizes.send_latest().now_or_never().is_none());
         }
         typed.recv().await.unwrap();
-        sizes.tell().await;
-        let told = typed.recv().await.unwrap().input;
-        assert_eq!(told, Some(Input::Size(pb::TerminalSize { rows: 20, columns: 80 })));
-        assert!(sizes.tell().now_or_never().is_none(), "there is nothing more to tell");
+        sizes.send_latest().await;
+        let sent = typed.recv().await.unwrap().input;
+        assert_eq!(sent, Some(Input::Size(pb::TerminalSize { rows: 20, columns: 80 })));
+        assert!(sizes.send_latest().now_or_never().is_none(), "there is nothing more to tell");
     }
 }

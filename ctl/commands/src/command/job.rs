@@ -76,10 +76,10 @@ pub async fn logs_request(
     let selected = if run.is_some() { history.runs().next() } else { history.latest_run() };
     let selected = selected.ok_or_else(|| match run {
         Some(id) => {
-            Failure::NoSuch { what: "run", name: format!("{id} in the history of job {job}"), nearest: None }
+            Failure::NoSuch { kind: "run", name: format!("{id} in the history of job {job}"), nearest: None }
         }
         None => {
-            Failure::NoSuch { what: "run", name: format!("of job {job} that has started"), nearest: None }
+            Failure::NoSuch { kind: "run", name: format!("of job {job} that has started"), nearest: None }
         }
     })?;
     Ok(pb::LogsRequest {
@@ -136,7 +136,7 @@ async fn cancel(run: &mut Run, job: &str, id: Option<u64>, detach: bool) -> Resu
         Some(id) => format!("run {id} of job {job} has stopped"),
         None => format!("the unfinished runs of job {job} have stopped"),
     };
-    run.told(vec![Outcome::awaited(reply, job, &message)])
+    run.print_outcomes(vec![Outcome::awaited(reply, job, &message)])
 }
 
 async fn rewind(run: &mut Run, job: &str, to: Option<&str>) -> Result<(), Failure> {

@@ -167,7 +167,7 @@ pub(super) async fn check_task(run: &mut Run, instances: &[String], task: &str) 
         return Ok(());
     }
     let nearest = nearest_name(task, tasks.into_iter());
-    Err(Failure::NoSuch { what: "task", name: task.to_owned(), nearest })
+    Err(Failure::NoSuch { kind: "task", name: task.to_owned(), nearest })
 }
 
 /// Returns the next past line, with a timeout.
@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_of_several_tasks_are_in_order_and_those_of_one_stay_so() {
+    fn merge_sorts_by_time_and_keeps_the_order_within_each_task() {
         let mut merged = Merged::default();
         for (task, time_ms, text) in [
             ("a", 3000, "a1"),
@@ -211,7 +211,7 @@ mod tests {
             merged.add(pb::LogLine { task, time_ms, line, ..Default::default() });
         }
         let lines = merged.in_order();
-        let told: Vec<&str> = lines.iter().map(|line| std::str::from_utf8(&line.line).unwrap()).collect();
-        assert_eq!(told, ["b1", "b2", "a1", "a2", "a3 after the clock was set back", "a4", "b3"]);
+        let texts: Vec<&str> = lines.iter().map(|line| std::str::from_utf8(&line.line).unwrap()).collect();
+        assert_eq!(texts, ["b1", "b2", "a1", "a2", "a3 after the clock was set back", "a4", "b3"]);
     }
 }

@@ -110,7 +110,7 @@ pub(super) async fn act(run: &mut Run, nodes: &[String], act: &Act, message: &st
         let reply = request(run, &node, act.clone()).await?;
         outcomes.push(Outcome::new(reply, &node, &format!("{node} {message}")));
     }
-    run.told(outcomes)
+    run.print_outcomes(outcomes)
 }
 
 pub(super) async fn check_names(run: &mut Run, nodes: &[String]) -> Result<(), Failure> {
@@ -161,7 +161,7 @@ async fn remove(run: &mut Run, nodes: &[String], host_is_off: bool, detach: bool
         let evaluate = |status: &_, _| Verdict::all(nodes.iter().map(|node| wait::node::gone(status, node)));
         wait::until(run, evaluate).await?;
     }
-    run.told(outcomes)
+    run.print_outcomes(outcomes)
 }
 
 /// Requests the removal, after the operator has confirmed it.

@@ -48,13 +48,13 @@ async fn place_all(
             Ok(outcome) => outcomes.push(outcome),
             Err(failure) => {
                 if !outcomes.is_empty() {
-                    run.told(outcomes)?;
+                    run.print_outcomes(outcomes)?;
                 }
                 return Err(failure);
             }
         }
     }
-    run.told(outcomes)?;
+    run.print_outcomes(outcomes)?;
     Ok(Exit::Done)
 }
 

@@ -50,7 +50,7 @@ async fn finish(run: &mut Run, confirm_off: &[String], detach: bool) -> Result<(
     let mut outcome =
         Outcome::new(run.client.finish_restore(request).await?, "cluster", "the recovery is finished");
     if detach {
-        return run.told(vec![outcome]);
+        return run.print_outcomes(vec![outcome]);
     }
     let before = run.client.get_status(false).await?;
     let (awaited, databases): (Vec<_>, Vec<_>) = before

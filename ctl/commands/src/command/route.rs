@@ -70,7 +70,7 @@ async fn list(
     let all =
         run.client.list_routes(pb::ListRoutesRequest { host: String::new(), ..request.clone() }).await?;
     let nearest = nearest_name(&request.host, all.routes.iter().map(|route| route.host.as_str()));
-    Err(Failure::NoSuch { what: "route", name: request.host, nearest })
+    Err(Failure::NoSuch { kind: "route", name: request.host, nearest })
 }
 
 fn certificate(list: &pb::ListRoutesReply) -> Option<&pb::RouteCertificate> {
@@ -90,7 +90,7 @@ async fn renew(run: &mut Run, host: &str, detach: bool) -> Result<(), Failure> {
     let after = wait::routes::until(run, request, |list| renewal(host, list, known_failure)).await?;
     let expiry = time_format::iso(certificate(&after).map_or(0, |it| it.not_after_ms));
     let message = format!("{host} has a new certificate, which expires at {expiry}");
-    run.told(vec![Outcome::new(pb::ActReply { changed: true, message, ..reply }, host, "")])
+    run.print_outcomes(vec![Outcome::new(pb::ActReply { changed: true, message, ..reply }, host, "")])
 }
 
 /// Waits for the CA's response. `failed` starts the message of an error.

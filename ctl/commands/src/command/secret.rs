@@ -86,7 +86,7 @@ pub async fn secret(run: &mut Run, verb: SecretVerb) -> Result<Exit, Failure> {
                 let reply = run.client.remove_secret(request).await?;
                 outcomes.push(Outcome::new(reply, &name, &format!("secret {name} is removed")));
             }
-            run.told(outcomes)?;
+            run.print_outcomes(outcomes)?;
         }
         SecretVerb::RotateKey => {
             let reply = run.client.rotate_secret_key().await?;
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_line_end_is_left_out_and_nothing_else() {
+    fn only_one_trailing_newline_is_stripped() {
         for (value, kept) in
             [("a", "a"), ("a\n", "a"), ("a\r\n", "a"), ("a\n\n", "a\n"), (" a ", " a "), ("", "")]
         {

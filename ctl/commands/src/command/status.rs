@@ -20,7 +20,7 @@ const PATIENCE: Duration = Duration::from_secs(3);
 /// # Errors
 /// If no agent responds, or there is no quorum. In the latter case the known status is printed first.
 pub async fn status(run: &mut Run, check: bool) -> Result<Exit, Failure> {
-    let (status, unanswered) = look(run).await?;
+    let (status, unanswered) = fetch_or_local(run).await?;
     let status = Status::from(status);
     if check {
         run.out.show_outcome(&status)?;
@@ -39,7 +39,7 @@ pub async fn status(run: &mut Run, check: bool) -> Result<Exit, Failure> {
 }
 
 /// Returns the status of the cluster, or else the contacted agent's own copy and the error that caused the fallback.
-pub(super) async fn look(run: &mut Run) -> Result<(pb::ClusterStatus, Option<Failure>), Failure> {
+pub(super) async fn fetch_or_local(run: &mut Run) -> Result<(pb::ClusterStatus, Option<Failure>), Failure> {
     let all = run.timeout.unwrap_or(super::TIMEOUT);
     run.client.set_limit(all);
     if run.stale {

@@ -94,7 +94,7 @@ pub async fn token(run: &mut Run, verb: TokenVerb) -> Result<Exit, Failure> {
                 let reply = run.client.revoke_token(request).await?;
                 outcomes.push(Outcome::new(reply, &id, &format!("token {id} is revoked")));
             }
-            run.told(outcomes)?;
+            run.print_outcomes(outcomes)?;
         }
     }
     Ok(Exit::Done)
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_is_sent_to_an_address_that_only_its_host_reaches() {
+    fn join_instructions_omit_loopback_addresses() {
         let line = |agents: &[&str]| {
             let agents: Vec<_> = agents.iter().map(ToString::to_string).collect();
             how_to_join(&agents).lines().last().unwrap().to_owned()
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_from_before_a_recovery_is_told_to_follow() {
+    fn host_from_before_a_recovery_gets_the_follow_command() {
         let agents = ["10.0.0.1:7420".to_owned()];
         let text = next_steps(&agents, &["h2".to_owned()]);
         assert!(

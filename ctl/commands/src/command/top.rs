@@ -85,7 +85,7 @@ impl View for Moment {
 
 async fn print(run: &mut Run, interval: Duration) -> Result<Exit, Failure> {
     loop {
-        let (status, unanswered) = match status::look(run).await {
+        let (status, unanswered) = match status::fetch_or_local(run).await {
             Ok((status, unanswered)) => (Some(Status::from(status)), unanswered),
             Err(failure) if failure.is_unanswered() => (None, Some(failure)),
             Err(failure) => return Err(failure),
@@ -100,7 +100,7 @@ async fn print(run: &mut Run, interval: Duration) -> Result<Exit, Failure> {
 /// Renders a screen of `lines` lines: the status, and as many recent events as fit below it.
 async fn picture(run: &mut Run, lines: usize) -> Result<String, Failure> {
     let screen = run.out.screen();
-    let shown = match status::look(run).await {
+    let shown = match status::fetch_or_local(run).await {
         Ok((status, unanswered)) => {
             let status = Status::from(status);
             let why = unanswered.map(|failure| Paint::Bad.on(&failure.to_string(), &screen) + "\n");

@@ -68,7 +68,7 @@ pub async fn user(run: &mut Run, verb: UserVerb) -> Result<Exit, Failure> {
                 let reply = run.client.remove_user(request).await?;
                 outcomes.push(Outcome::new(reply, &name, &format!("user {name} is removed")));
             }
-            run.told(outcomes)?;
+            run.print_outcomes(outcomes)?;
         }
     }
     Ok(Exit::Done)

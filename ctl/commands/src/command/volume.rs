@@ -64,7 +64,7 @@ fn find<'a>(status: &'a pb::ClusterStatus, target: &Target) -> Result<&'a pb::Vo
     volume::set_of(status, &target.service).filter(has_volume).ok_or_else(|| {
         let (name, known) = (target.to_string(), crate::complete::volume_names(status));
         let nearest = nearest_name(&name, known.iter().map(String::as_str));
-        Failure::NoSuch { what: "volume", name, nearest }
+        Failure::NoSuch { kind: "volume", name, nearest }
     })
 }
 
@@ -124,7 +124,7 @@ async fn confirm_loss(run: &mut Run, target: &Target, node: &str, accept_loss: b
     let copies = &find(&status, target)?.copies;
     let Some(copy) = copies.iter().find(|copy| copy.node == node) else {
         let name = format!("of the volumes of {service} on {node}");
-        return Err(Failure::NoSuch { what: "copy", name, nearest: None });
+        return Err(Failure::NoSuch { kind: "copy", name, nearest: None });
     };
     let subject = format!("the copy of the volumes of {service} on {node}");
     let loss = match copy.stale_since_ms {
@@ -189,7 +189,7 @@ async fn restore(run: &mut Run, target: &Target, detach: bool) -> Result<(), Fai
     }
     let set = find(&status, target)?;
     let Some(snapshot) = volume::snapshot_of(set, &target.volume) else {
-        return Err(Failure::NoSuch { what: "snapshot", name: format!("of volume {target}"), nearest: None });
+        return Err(Failure::NoSuch { kind: "snapshot", name: format!("of volume {target}"), nearest: None });
     };
     let runs = set.in_use && find_service(&status, service).is_ok_and(|it| it.wanted > 0);
     run.confirm(format!(

@@ -46,7 +46,9 @@ pub(super) async fn pin(run: &mut Run, args: PinArgs, pin: pb::VotePin) -> Resul
     if let Some(last) = replies.last_mut().filter(|_| !args.detach) {
         report_voters(run, last).await?;
     }
-    run.told(replies.into_iter().zip(&names).map(|(reply, name)| Outcome::new(reply, name, "")).collect())
+    run.print_outcomes(
+        replies.into_iter().zip(&names).map(|(reply, name)| Outcome::new(reply, name, "")).collect(),
+    )
 }
 
 /// Whether the responding node lost the leadership during the call, as a demoted leader does. It then cannot report that a change
@@ -60,8 +62,8 @@ fn has_lost_leadership(status: &pb::ClusterStatus) -> bool {
 async fn report_voters(run: &mut Run, reply: &mut pb::ActReply) -> Result<(), Failure> {
     let status = wait::until(run, |status, _| match &status.voting {
         Some(voting) if (!voting.settled || has_lost_leadership(status)) && status.pause.is_none() => {
-            let what = if voting.waiting.is_empty() { "the voters to change" } else { &voting.waiting };
-            Verdict::Waiting(vec![what.to_owned()])
+            let awaited = if voting.waiting.is_empty() { "the voters to change" } else { &voting.waiting };
+            Verdict::Waiting(vec![awaited.to_owned()])
         }
         Some(_) | None => Verdict::Done,
     })

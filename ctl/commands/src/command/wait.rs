@@ -62,8 +62,8 @@ pub async fn wait(run: &mut Run, args: &WaitArgs) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-async fn wait_for(run: &mut Run, what: &str, state: WaitState) -> Result<&'static str, Failure> {
-    Ok(match (what.split_once('/'), state) {
+async fn wait_for(run: &mut Run, object: &str, state: WaitState) -> Result<&'static str, Failure> {
+    Ok(match (object.split_once('/'), state) {
         (Some(("service", name)), WaitState::Running) => {
             let mut running = Running::new(vec![name.to_owned()]).patient();
             until(run, |status, now| running.evaluate(status, now)).await?;
@@ -86,9 +86,9 @@ async fn wait_for(run: &mut Run, what: &str, state: WaitState) -> Result<&'stati
             until(run, |status, _| node::drained(status, name, false)).await?;
             "drained"
         }
-        (None, WaitState::Quorum) if what == "cluster" => {
+        (None, WaitState::Quorum) if object == "cluster" => {
             // The agents themselves may still be starting.
-            run.client.be_patient();
+            run.client.wait_for_agent_start();
             until(run, |status, _| node::quorum(status)).await?;
             "quorum"
         }
@@ -97,7 +97,7 @@ async fn wait_for(run: &mut Run, what: &str, state: WaitState) -> Result<&'stati
                 "cannot wait for '{}': unknown kind of object, or a --for value that does not apply to it; \
                  use service/NAME --for running|healthy|stopped, \
                  node/NAME --for alive|drained, or cluster --for quorum",
-                what
+                object
             )));
         }
     })

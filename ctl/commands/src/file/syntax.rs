@@ -19,12 +19,12 @@ pub fn of(file: &str, text: &str) -> Syntax {
         Some("json") => Syntax::Json,
         Some("yaml" | "yml") => Syntax::Yaml,
         Some("toml") => Syntax::Toml,
-        _ => look(text),
+        _ => detect_syntax(text),
     }
 }
 
 /// The first significant line decides, because strings in a file may look like any syntax.
-fn look(text: &str) -> Syntax {
+fn detect_syntax(text: &str) -> Syntax {
     let mut lines =
         text.lines().filter(|line| !line.trim().is_empty() && !line.trim_start().starts_with('#'));
     let first = lines.next().unwrap_or_default();
@@ -49,8 +49,9 @@ pub fn foreign(file: &str, text: &str) -> Option<ParseError> {
         return None;
     }
     text.lines().enumerate().find_map(|(at, line)| {
-        let (_, what) = FOREIGN.iter().find(|(begin, _)| line.starts_with(begin))?;
-        let problem = if file == super::STDIN_NAME { (*what).to_owned() } else { what.replace("FILE", file) };
+        let (_, template) = FOREIGN.iter().find(|(begin, _)| line.starts_with(begin))?;
+        let problem =
+            if file == super::STDIN_NAME { (*template).to_owned() } else { template.replace("FILE", file) };
         Some(ParseError { line: at + 1, path: Vec::new(), problem })
     })
 }

@@ -57,7 +57,7 @@ fn a_wrong_value_has_its_line_and_key() {
 }
 
 #[test]
-fn a_missing_key_is_put_at_its_table() {
+fn missing_key_is_reported_at_its_table() {
     let text =
         problem("x.toml", &GOOD.replacen("[service.task.exec]\ncommand = [\"/bin/sleep\", \"1\"]\n", "", 1));
     assert!(text.starts_with("x.toml:3: service a: task.main: is missing"), "{text}");
@@ -91,7 +91,7 @@ fn json_and_yaml_have_the_same_structure() {
 }
 
 #[test]
-fn what_was_shown_is_a_service_file_too() {
+fn output_of_show_parses_as_a_service_file() {
     let shown = |name: &str| {
         let spec = format!(
             "{{\"name\": \"{name}\", \"task\": [{{\"name\": \"m\", \"exec\": {{\"command\": [\"/a\"]}}}}]}}"
@@ -178,7 +178,7 @@ fn a_file_without_an_extension_is_known_by_its_first_line() {
 }
 
 #[test]
-fn numbers_and_truths_are_texts_where_texts_are_meant() {
+fn numbers_and_booleans_are_accepted_as_strings() {
     let toml = toml_with(
         "command = [\"/bin/sleep\", 60]\nuser = 1000\nenv = { PORT = 8080, DEBUG = true, V = 1.10 }",
     );
@@ -253,7 +253,7 @@ fn messages_name_the_cause() {
 }
 
 #[test]
-fn what_can_never_work_is_objected_to_at_its_line() {
+fn lint_error_is_reported_at_its_line() {
     let text = toml_with("command = [\"/bin/sleep 60\"]");
     let objection = parse("x.toml", &text).unwrap()[0].objection().unwrap().to_string();
     assert!(
@@ -286,7 +286,7 @@ fn cost(file: &str, services: usize, write: fn(usize) -> String) -> i64 {
 }
 
 #[test]
-fn ten_times_the_services_cost_ten_times_the_time() {
+fn parse_time_is_linear_in_the_number_of_services() {
     let toml: fn(usize) -> String =
         |at| toml_with("command = [\"/a\"]\nenv = { PORT = 1 }").replace("\"a\"", &format!("\"s{at}\""));
     let yaml: fn(usize) -> String = |at| {

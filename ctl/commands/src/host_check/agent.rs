@@ -27,6 +27,6 @@ pub(super) fn check(ocf: &OcfSpec, at: &str) -> Result<(), SpecError> {
 fn meta_data(agent: &str) -> Option<String> {
     let mut command = local::command(path_of(agent)).ok()?;
     let command = command.arg("meta-data").env("OCF_ROOT", ROOT).stdin(Stdio::null()).stderr(Stdio::null());
-    let said = command.output().ok().filter(|said| said.status.success())?;
-    String::from_utf8(said.stdout).ok()
+    let output = command.output().ok().filter(|output| output.status.success())?;
+    String::from_utf8(output.stdout).ok()
 }

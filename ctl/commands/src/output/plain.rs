@@ -7,12 +7,12 @@ use std::fmt::Write;
 
 /// The text on one line, with all terminal control characters escaped.
 pub fn one_line(text: &str) -> Cow<'_, str> {
-    if text.chars().any(is_obeyed) { Cow::Owned(shown(text, false)) } else { Cow::Borrowed(text) }
+    if text.chars().any(is_terminal_control) { Cow::Owned(shown(text, false)) } else { Cow::Borrowed(text) }
 }
 
 /// Escapes a whole page of output, keeping its line breaks and colours, which this program added.
 pub fn page(text: &str) -> Cow<'_, str> {
-    if text.chars().any(|c| is_obeyed(c) && c != '\n') {
+    if text.chars().any(|c| is_terminal_control(c) && c != '\n') {
         Cow::Owned(paged(text))
     } else {
         Cow::Borrowed(text)
@@ -21,7 +21,7 @@ pub fn page(text: &str) -> Cow<'_, str> {
 
 /// Escapes a task's log line. Colours and tabs are kept, and colours are reset at its end.
 pub fn log_line(text: &str) -> Cow<'_, str> {
-    if !text.chars().any(|c| is_obeyed(c) && c != '\t') {
+    if !text.chars().any(|c| is_terminal_control(c) && c != '\t') {
         return Cow::Borrowed(text);
     }
     let mut line = shown(text, true);
@@ -33,7 +33,7 @@ pub fn log_line(text: &str) -> Cow<'_, str> {
 
 /// Escapes the terminal control characters that the JSON encoder leaves, without changing the value.
 pub fn json(text: &str) -> Cow<'_, str> {
-    let is_left = |c: char| !c.is_ascii_control() && is_obeyed(c) || c == '\x7f';
+    let is_left = |c: char| !c.is_ascii_control() && is_terminal_control(c) || c == '\x7f';
     if !text.contains(is_left) {
         return Cow::Borrowed(text);
     }
@@ -42,7 +42,7 @@ pub fn json(text: &str) -> Cow<'_, str> {
 }
 
 /// Whether a terminal interprets this character instead of drawing it, or reorders others because of it.
-fn is_obeyed(c: char) -> bool {
+fn is_terminal_control(c: char) -> bool {
     c.is_control()
         || matches!(c, '\u{2028}' | '\u{2029}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}')
 }
@@ -68,7 +68,7 @@ fn shown(text: &str, keeps_colours: bool) -> String {
             '\n' => out.push_str("\\n"),
             '\r' => out.push_str("\\r"),
             '\t' => out.push_str("\\t"),
-            c if is_obeyed(c) => {
+            c if is_terminal_control(c) => {
                 // Writing to a string cannot fail.
                 write!(out, "\\u{{{:x}}}", u32::from(c)).ok();
             }
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_terminal_would_obey_is_written_out() {
+    fn terminal_control_characters_are_escaped() {
         assert_eq!(one_line("zone=a ü 日本"), "zone=a ü 日本");
         assert_eq!(one_line("a\x1b[2Jb\nc\td\r"), "a\\u{1b}[2Jb\\nc\\td\\r");
         assert_eq!(one_line("\u{9b}2J \u{202e}x\x07\x7f"), "\\u{9b}2J \\u{202e}x\\u{7}\\u{7f}");
@@ -107,7 +107,7 @@ mod tests {
     fn json_keeps_its_value() {
         let value = serde_json::json!({ "a": "\u{9b}2J\u{7f}\u{202e}ü\n" });
         let text = value.to_string();
-        assert!(!json(&text).contains(is_obeyed));
+        assert!(!json(&text).contains(is_terminal_control));
         assert_eq!(serde_json::from_str::<serde_json::Value>(&json(&text)).unwrap(), value);
     }
 

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn doubtful_characters_are_written_out_wherever_they_are() {
+    fn unsafe_characters_are_escaped_in_every_position() {
         let view = serde_json::json!({ "a\u{85}": ["quoted-0-", "b\u{2028}\n\"é\\", "plain\nlines\n"] });
         let text = print(&view).unwrap();
         let expected =

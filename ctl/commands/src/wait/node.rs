@@ -21,7 +21,7 @@ pub fn drained(status: &pb::ClusterStatus, name: &str, ours: bool) -> Verdict {
         }),
         None => Verdict::Waiting(vec![format!("a drain of {name}")]),
         Some(drain) if drain.remaining == 0 => Verdict::Done,
-        Some(drain) => Verdict::Waiting(still_there(status, name, drain)),
+        Some(drain) => Verdict::Waiting(remaining_instances(status, name, drain)),
     }
 }
 
@@ -51,7 +51,7 @@ pub fn running_again(status: &pb::ClusterStatus, names: &[String], has_deadline:
 }
 
 /// Whether a drain is stalled: each remaining instance is blocked, or none may be moved.
-pub fn stands_still(status: &pb::ClusterStatus, name: &str) -> bool {
+pub fn is_stalled(status: &pb::ClusterStatus, name: &str) -> bool {
     let node = status.nodes.iter().find(|node| node.name == name);
     let is_stuck = |drain: &pb::DrainStatus| {
         u32::try_from(drain.blocked.len()).is_ok_and(|blocked| blocked >= drain.remaining)
@@ -65,7 +65,7 @@ pub fn stands_still(status: &pb::ClusterStatus, name: &str) -> bool {
     node.is_some_and(|node| node.maintenance || (!is_switching && node.drain.as_ref().is_some_and(is_stuck)))
 }
 
-fn still_there(status: &pb::ClusterStatus, node: &str, drain: &pb::DrainStatus) -> Vec<String> {
+fn remaining_instances(status: &pb::ClusterStatus, node: &str, drain: &pb::DrainStatus) -> Vec<String> {
     let instances =
         status.services.iter().flat_map(|service| service.instances.iter().map(move |it| (service, it)));
     let mut left: Vec<String> = Vec::new();
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drain_names_what_is_left_and_what_blocks() {
+    fn drain_lists_remaining_and_blocked_instances() {
         let blocked = vec![pb::BlockedInstance { instance: "web/1".into(), reason: "no room".into() }];
         let drain = pb::DrainStatus { remaining: 2, blocked, ..Default::default() };
         let Verdict::Waiting(left) = drained(&status(Some(drain)), "n1", true) else {
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drain_ends_when_nothing_is_left_or_somebody_ends_it() {
+    fn drain_wait_ends_when_the_node_is_empty_or_the_drain_is_cancelled() {
         assert!(matches!(drained(&status(Some(pb::DrainStatus::default())), "n1", true), Verdict::Done));
         assert!(matches!(drained(&status(None), "n1", true), Verdict::Over(Failure::Ended { .. })));
         assert!(matches!(drained(&status(None), "n1", false), Verdict::Waiting(_)));
@@ -170,17 +170,17 @@ mod tests {
     }
 
     #[test]
-    fn a_drain_stands_still_when_all_that_is_left_is_blocked() {
+    fn drain_is_stalled_when_all_remaining_instances_are_blocked() {
         let blocked =
             |instance: &str| pb::BlockedInstance { instance: instance.into(), ..Default::default() };
         let drain =
             |remaining, blocked| status(Some(pb::DrainStatus { remaining, blocked, ..Default::default() }));
-        assert!(!stands_still(&drain(2, vec![blocked("web/0")]), "n1"));
-        assert!(stands_still(&drain(2, vec![blocked("web/0"), blocked("web/1")]), "n1"));
+        assert!(!is_stalled(&drain(2, vec![blocked("web/0")]), "n1"));
+        assert!(is_stalled(&drain(2, vec![blocked("web/0"), blocked("web/1")]), "n1"));
         let mut maintained = drain(1, Vec::new());
-        assert!(!stands_still(&maintained, "n1"));
+        assert!(!is_stalled(&maintained, "n1"));
         maintained.nodes[0].maintenance = true;
-        assert!(stands_still(&maintained, "n1"));
+        assert!(is_stalled(&maintained, "n1"));
     }
 
     #[test]
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drain_that_can_not_name_what_is_left_says_how_much_it_is() {
+    fn drain_reports_a_count_if_it_cannot_list_the_remaining_instances() {
         let drain = pb::DrainStatus { remaining: 2, ..Default::default() };
         let mut status = status(Some(drain));
         status.services[0].instances.retain(|instance| instance.state().is_over());

@@ -326,7 +326,7 @@ fn to_sample(earlier: &[pb::MeasuredUsage], latest: pb::MeasuredUsage) -> Sample
 
 /// Converts a spec to TOML. Fails if it has keys that this version would drop, because the text can be applied again.
 fn to_spec(name: &str, mut reply: pb::ListServicesReply) -> Result<Spec, Failure> {
-    let missing = || Failure::NoSuch { what: "service", name: name.to_owned(), nearest: None };
+    let missing = || Failure::NoSuch { kind: "service", name: name.to_owned(), nearest: None };
     let view = reply.services.pop().ok_or_else(missing)?;
     if view.feature_level > features::HIGHEST {
         return Err(Failure::Unreadable(format!(

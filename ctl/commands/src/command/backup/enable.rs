@@ -52,7 +52,7 @@ pub(super) async fn enable(run: &mut Run, args: &EnableArgs) -> Result<(), Failu
     };
     let mut outcome = Outcome { message, ..Outcome::new(reply, "cluster", "") };
     outcome.warnings.extend(now.services.iter().filter_map(|service| omission(service, args.detach)));
-    run.told(vec![outcome])
+    run.print_outcomes(vec![outcome])
 }
 
 fn request(kit: &Kit) -> pb::EnableBackupsRequest {

@@ -217,7 +217,7 @@ async fn show_output(
                         lines.set(lines.get() + 1);
                         let text = format!("{}\n", log_line(&LogLine::from(&line).line));
                         // A line without a task is a notice of the agent, not output of the run.
-                        if line.task.is_empty() { output::tell(&text) } else { out.put(&text)? }
+                        if line.task.is_empty() { output::write_stderr(&text) } else { out.put(&text)? }
                     }
                     Ok(None) => return Ok(()),
                     Err(failure) => break failure,

@@ -44,7 +44,7 @@ fn select_port(list: &mut EndpointList, port: &str, names: &[String]) -> Result<
         let owners: Vec<String> = lacking.iter().map(|service| service.service.clone()).collect();
         let owners = if names.is_empty() { "any service".to_owned() } else { listed(&owners) };
         let nearest = nearest_name(port, lacking.iter().flat_map(|service| service.port_names()));
-        return Err(Failure::NoSuch { what: "port", name: format!("{port} in {owners}"), nearest });
+        return Err(Failure::NoSuch { kind: "port", name: format!("{port} in {owners}"), nearest });
     }
     list.services.retain(has_port);
     list.services.iter_mut().for_each(|service| service.retain_port(port));

@@ -17,9 +17,9 @@ use crate::wait::{self, Verdict};
 const NO_WAY_BACK: &str = "MU1024";
 
 /// Each service's name, with the response to the operation.
-struct Asked(Vec<(String, pb::ActReply)>);
+struct Replies(Vec<(String, pb::ActReply)>);
 
-impl Asked {
+impl Replies {
     fn names(&self) -> Vec<String> {
         self.0.iter().map(|(name, _)| name.clone()).collect()
     }
@@ -28,19 +28,19 @@ impl Asked {
     fn begun(self, run: &Run, message: &str) -> Result<Exit, Failure> {
         let outcome =
             |(name, reply): (String, _)| Outcome::new(reply, &name, &format!("service {name} {message}"));
-        run.told(self.0.into_iter().map(outcome).collect()).map(|()| Exit::Done)
+        run.print_outcomes(self.0.into_iter().map(outcome).collect()).map(|()| Exit::Done)
     }
 
     /// Prints that the operation has completed.
     fn done(self, run: &Run, message: &str) -> Result<Exit, Failure> {
         let outcome =
             |(name, reply): (String, _)| Outcome::awaited(reply, &name, &format!("service {name} {message}"));
-        run.told(self.0.into_iter().map(outcome).collect()).map(|()| Exit::Done)
+        run.print_outcomes(self.0.into_iter().map(outcome).collect()).map(|()| Exit::Done)
     }
 }
 
 /// Requests the same operation for all services. All names are checked before any change is made.
-async fn ask(run: &mut Run, names: &[String], act: &Act) -> Result<Asked, Failure> {
+async fn ask(run: &mut Run, names: &[String], act: &Act) -> Result<Replies, Failure> {
     let names = each_once(names);
     if let Some(name) = names.iter().find(|name| name.contains('/')) {
         return Err(Failure::Usage(format!(
@@ -63,13 +63,13 @@ async fn ask(run: &mut Run, names: &[String], act: &Act) -> Result<Asked, Failur
             Ok(reply) => asked.push((service, run.client.keep_plan(reply))),
             Err(failure) => {
                 if !asked.is_empty() {
-                    Asked(asked).begun(run, "was processed before the error")?;
+                    Replies(asked).begun(run, "was processed before the error")?;
                 }
                 return Err(failure);
             }
         }
     }
-    Ok(Asked(asked))
+    Ok(Replies(asked))
 }
 
 /// Runs an operation, and waits until the services run unless they are stopped.
@@ -195,7 +195,7 @@ pub async fn remove(run: &mut Run, args: &RemoveArgs) -> Result<Exit, Failure> {
             }
         }
         if names.is_empty() {
-            return Asked(Vec::new()).done(run, "");
+            return Replies(Vec::new()).done(run, "");
         }
     }
     let names = each_once(&names);
@@ -211,7 +211,7 @@ pub async fn remove(run: &mut Run, args: &RemoveArgs) -> Result<Exit, Failure> {
 
 /// Removes services whose removal the operator has confirmed, and returns the warnings.
 pub async fn prune(run: &mut Run, names: &[String]) -> Result<Vec<String>, Failure> {
-    let Asked(replies) = ask(run, names, &Act::Remove(true)).await?;
+    let Replies(replies) = ask(run, names, &Act::Remove(true)).await?;
     Ok(replies.into_iter().flat_map(|(_, reply)| reply.warnings).collect())
 }
 

@@ -22,7 +22,7 @@ const COPY_TIME: Duration = Duration::from_secs(24 * 3600);
 /// `service switchover`.
 pub async fn switchover(run: &mut Run, args: &SwitchoverArgs) -> Result<Exit, Failure> {
     let outcome = switch(run, &args.service, args.to.as_deref(), args.force, args.detach).await?;
-    run.told(vec![outcome]).map(|()| Exit::Done)
+    run.print_outcomes(vec![outcome]).map(|()| Exit::Done)
 }
 
 /// Begins a switchover, or joins the same one if it is in progress.

@@ -76,7 +76,7 @@ pub async fn upgrade(run: &mut Run, args: &UpgradeArgs) -> Result<Exit, Failure>
             .warnings
             .push(format!("set {programs} and data = {:?} in your service file", upgrade.to.data));
     }
-    run.told(vec![outcome]).map(|()| Exit::Done)
+    run.print_outcomes(vec![outcome]).map(|()| Exit::Done)
 }
 
 /// Asks before data is given up. No answer is needed to repeat a request that has been carried out.

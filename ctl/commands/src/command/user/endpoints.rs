@@ -37,7 +37,7 @@ impl ContextEndpoints {
     /// The nodes' addresses, and the caller's own logins if those addresses are unreachable from here.
     pub(super) async fn like_caller(client: &Client, addresses: &[String]) -> Self {
         let addresses: Vec<Endpoint> = addresses.iter().filter_map(|it| Endpoint::parse(it).ok()).collect();
-        if !client.uses_ssh() || context::nobody_listens(&addresses).await.is_none() {
+        if !client.uses_ssh() || context::check_reachable(&addresses).await.is_none() {
             return Self::ADDRESSES;
         }
         let own = client.agents().0;

@@ -42,7 +42,7 @@ pub(super) async fn token(run: &mut Run, verb: UserTokenVerb) -> Result<(), Fail
                 let reply = run.client.revoke_bearer_token(request).await?;
                 outcomes.push(Outcome::new(reply, &id, &format!("token {id} is revoked")));
             }
-            run.told(outcomes)
+            run.print_outcomes(outcomes)
         }
     }
 }

@@ -28,14 +28,14 @@ fn status(state: &str, wanted: u32, rollout: u64, instances: Vec<pb::InstanceSta
 
 fn waits_for(verdict: Verdict) -> Vec<String> {
     match verdict {
-        Verdict::Waiting(what) => what,
+        Verdict::Waiting(pending) => pending,
         Verdict::Done => vec!["done".to_owned()],
         Verdict::Over(failure) => vec![failure.to_string()],
     }
 }
 
 #[test]
-fn an_instance_of_a_former_declaration_does_not_count() {
+fn instance_of_a_previous_spec_does_not_count() {
     let mut running = Running::new(vec!["web".to_owned()]);
     let old = status("running", 1, 10, vec![instance("web/0", "n1", "running", 5)]);
     assert_eq!(waits_for(running.evaluate(&old, Instant::now())), ["web/0 on n1 to be replaced (running)"]);
@@ -44,7 +44,7 @@ fn an_instance_of_a_former_declaration_does_not_count() {
 }
 
 #[test]
-fn what_ran_before_an_act_does_not_count_as_its_effect() {
+fn instance_started_before_the_operation_does_not_count() {
     let mut running = Running::new(vec!["web".to_owned()]).since(12);
     let look = |generation| status("running", 1, 0, vec![instance("web/0", "n1", "running", generation)]);
     assert_eq!(
@@ -55,7 +55,7 @@ fn what_ran_before_an_act_does_not_count_as_its_effect() {
 }
 
 #[test]
-fn tasks_that_ended_in_order_are_not_waited_for() {
+fn tasks_that_exited_cleanly_are_not_waited_for() {
     let mut running = Running::new(vec!["web".to_owned()]);
     let mut job = status("degraded", 2, 0, vec![instance("web/0", "n1", "stopped", 5)]);
     assert_eq!(waits_for(running.evaluate(&job, Instant::now())), ["web (degraded, 0 of 2 running)"]);
@@ -71,7 +71,7 @@ fn tasks_that_ended_in_order_are_not_waited_for() {
 }
 
 #[test]
-fn what_may_end_at_once_has_to_stay_up() {
+fn settling_instance_is_awaited_until_it_stays_up() {
     let mut running = Running::new(vec!["web".to_owned()]);
     let mut new = status("running", 1, 0, vec![instance("web/0", "n1", "running", 5)]);
     new.services[0].instances[0].settling = true;
@@ -91,7 +91,7 @@ fn running_is_not_healthy() {
 }
 
 #[test]
-fn a_slot_without_a_place_says_why() {
+fn unplaced_slot_is_reported_with_its_reason() {
     let mut running = Running::new(vec!["web".to_owned()]);
     let mut failed = status("degraded", 1, 10, vec![instance("web/0", "", "failed", 0)]);
     failed.services[0].instances[0].message = "command not found".to_owned();
@@ -101,7 +101,7 @@ fn a_slot_without_a_place_says_why() {
 }
 
 #[test]
-fn what_was_lost_and_replaced_is_not_waited_for() {
+fn lost_and_replaced_instance_is_not_waited_for() {
     let mut running = Running::new(vec!["web".to_owned()]);
     let lost = instance("web/0", "n3", "lost", 5);
     let lost = pb::InstanceStatus { superseded: true, ..lost };
@@ -131,7 +131,7 @@ fn a_start_that_takes_long_is_not_given_up() {
 }
 
 #[test]
-fn a_service_that_nobody_takes_is_given_up_after_a_while() {
+fn wait_for_an_unplaceable_service_fails_after_a_grace_period() {
     let mut running = Running::new(vec!["web".to_owned()]);
     let mut none = status("unplaced", 1, 0, Vec::new());
     none.services[0].reason = "no node has disk == ssd".to_owned();
@@ -169,7 +169,7 @@ fn a_stopped_service_may_stay_stopped_when_only_its_declaration_changed() {
 }
 
 #[test]
-fn a_move_ends_on_its_target_or_says_where_it_went_instead() {
+fn move_ends_on_its_target_or_reports_the_actual_node() {
     let web = Instance::parse("web").unwrap();
     let look = |state: &str, node: &str, generation| {
         let status = status("running", 1, 0, vec![instance("web/0", node, state, generation)]);
@@ -214,7 +214,7 @@ fn every_move_of_a_rebalance_is_waited_for() {
 }
 
 #[test]
-fn what_nobody_wants_any_more_is_waited_for_only_by_who_scales() {
+fn surplus_instances_are_awaited_only_when_scaling() {
     let surplus = pb::InstanceStatus { unwanted: true, ..instance("web/1", "n2", "stopping", 5) };
     let seen = status("running", 1, 0, vec![instance("web/0", "n1", "running", 5), surplus.clone()]);
     let mut running = Running::new(vec!["web".to_owned()]);
@@ -251,7 +251,7 @@ fn a_rollout_is_waited_for_until_it_is_settled_or_needs_an_operator() {
 }
 
 #[test]
-fn a_service_is_ending_only_if_nothing_of_it_is_wanted() {
+fn service_counts_as_stopping_only_if_no_instance_is_wanted() {
     for (wanted, unwanted, is_ending) in [(0, true, true), (1, true, false), (0, false, false)] {
         let last = pb::InstanceStatus { unwanted, ..instance("web/0", "n1", "stopping", 5) };
         let mut running = Running::new(vec!["web".to_owned()]).or_stopped();
@@ -261,7 +261,7 @@ fn a_service_is_ending_only_if_nothing_of_it_is_wanted() {
 }
 
 #[test]
-fn what_was_replaced_has_to_stop_and_what_is_done_needs_no_health() {
+fn replaced_instances_must_stop_and_finished_ones_need_not_be_healthy() {
     let mut running = Running::new(vec!["web".to_owned()]).healthy();
     let mut look = status("degraded", 1, 0, vec![instance("web/0", "n1", "stopped", 5)]);
     assert_eq!(waits_for(running.evaluate(&look, Instant::now())), ["done"]);

@@ -52,8 +52,8 @@ pub fn import(
     let path = folder.join(Path::new(source).file_name().unwrap_or_default());
     let mut project = load::project(&path, file, Variables::of_shell()).map_err(invalid)?;
     let mut notes = Notes::default();
-    notes.tell("Podman or Docker must be installed on every host that may run these services");
-    notes.tell("each start creates a new container: data outside of volumes is lost at every restart");
+    notes.add("Podman or Docker must be installed on every host that may run these services");
+    notes.add("each start creates a new container: data outside of volumes is lost at every restart");
     let storage = Storage::read(&mut project, &mut notes);
     let networks = Networks::read(&mut project.model, &mut notes);
     let mut members = members(&mut project, &storage, &networks, &mut notes).map_err(invalid)?;
@@ -62,11 +62,11 @@ pub fn import(
     let plan = plan.transpose().map_err(unsuited)?;
     if let Some(plan) = &plan {
         members.iter_mut().try_for_each(|member| plan.mount(member)).map_err(unsuited)?;
-        notes.tell("a VOLUME of an image that the project does not list stays on the host; add it to the Compose file if it has data");
+        notes.add("a VOLUME of an image that the project does not list stays on the host; add it to the Compose file if it has data");
     }
     let needs_docker = storage.has_named_volumes() && plan.is_none();
     if needs_docker {
-        notes.tell("the existing named volumes belong to Docker, so engine = \"docker\"");
+        notes.add("the existing named volumes belong to Docker, so engine = \"docker\"");
     }
     if needs_docker || members.iter().any(Member::joins_external_network) {
         // Containers on the same network need the same engine.
@@ -91,9 +91,9 @@ pub fn import(
     describe(project, &mut notes);
     let all = notes.0.iter().chain(services.iter().flat_map(|part| &part.notes));
     match all.filter(|note| note.contains(NOT_CONVERTED)).count() {
-        0 => notes.tell("all settings were converted"),
+        0 => notes.add("all settings were converted"),
         count => {
-            notes.tell(format!("settings that are lost: {count}; search this file for \"{NOT_CONVERTED}\""))
+            notes.add(format!("settings that are lost: {count}; search this file for \"{NOT_CONVERTED}\""))
         }
     }
     Ok(Imported { source: source.to_owned(), disable, notes: notes.0, services })
@@ -119,15 +119,13 @@ fn members(
         let is_active =
             |profile: &String| active.split(',').any(|active| [profile, "*"].contains(&active.trim()));
         if !profiles.is_empty() && !profiles.iter().any(is_active) {
-            notes.tell(format!(
-                "{name} is omitted; to import it, set COMPOSE_PROFILES={}",
-                profiles.join(",")
-            ));
+            notes
+                .add(format!("{name} is omitted; to import it, set COMPOSE_PROFILES={}", profiles.join(",")));
             continue;
         }
         match Member::read(name, table, &project.name, storage, networks)? {
             Member { count: Some(0), name, .. } => {
-                notes.tell(format!("{name} is omitted, because it has 0 replicas"))
+                notes.add(format!("{name} is omitted, because it has 0 replicas"))
             }
             member => members.push(member),
         }
@@ -143,11 +141,11 @@ fn describe(project: Project, notes: &mut Notes) {
     let Project { files, mut model, variables, .. } = project;
     if files.len() > 1 {
         let names: Vec<_> = files.iter().map(|file| file.display().to_string()).collect();
-        notes.tell(format!("merged files: {}", names.join(", ")));
+        notes.add(format!("merged files: {}", names.join(", ")));
     }
     let mut list = |title: &str, names: BTreeSet<String>| {
         if !names.is_empty() {
-            notes.tell(format!("{title}: {}", Vec::from_iter(names).join(", ")));
+            notes.add(format!("{title}: {}", Vec::from_iter(names).join(", ")));
         }
     };
     list("unset variables, replaced with empty strings", variables.missing);

@@ -48,7 +48,7 @@ WantedBy=multi-user.target
 "#;
 
 #[test]
-fn a_unit_becomes_a_service_and_what_is_lost_is_told() {
+fn unit_becomes_a_service_with_notes_on_lost_settings() {
     let (printed, spec) = of_unit("nginx.service", NGINX);
     assert_eq!(command(&spec), ["/usr/sbin/nginx", "-g", "daemon off;", "--greeting=hello world", "2"]);
     let exec = spec.tasks[1].driver.as_exec().unwrap();
@@ -61,7 +61,7 @@ fn a_unit_becomes_a_service_and_what_is_lost_is_told() {
     let first = before.driver.as_exec().unwrap();
     assert_eq!((first.command.join(" ").as_str(), before.restart), ("/usr/sbin/nginx -t", Restart::Once));
     assert_eq!((first.user.as_deref(), main.restart), (Some("www-data"), Restart::OnFailure));
-    for told in [
+    for note in [
         "# A high performance web server",
         "sudo systemctl disable --now nginx.service",
         "# Type=forking: the program must stay in the foreground",
@@ -71,7 +71,7 @@ fn a_unit_becomes_a_service_and_what_is_lost_is_told() {
         "# After=postgresql.service: Muster has no dependencies on units",
         "# WantedBy=multi-user.target: ",
     ] {
-        assert!(printed.contains(told), "{told}\n{printed}");
+        assert!(printed.contains(note), "{note}\n{printed}");
     }
 }
 
@@ -85,7 +85,7 @@ fn variables_that_only_the_host_knows_are_left_to_a_shell() {
 }
 
 #[test]
-fn what_a_program_needs_of_its_host_is_carried_over() {
+fn directories_capabilities_and_limits_are_imported() {
     let text = "[Service]\nExecStart=/bin/app\nType=notify\nUser=app\nUMask=0027\nKillMode=mixed\nMemoryMax=512M\nCPUQuota=150%\n\
                 StateDirectory=app app/cache\nAmbientCapabilities=CAP_NET_BIND_SERVICE CAP_SYS_NICE\n";
     let (printed, _) = of_unit("app.service", text);
@@ -105,7 +105,7 @@ fn what_a_program_needs_of_its_host_is_carried_over() {
 }
 
 #[test]
-fn what_a_program_waits_for_and_does_first_is_carried_over() {
+fn start_conditions_and_pre_start_commands_are_imported() {
     let text = "[Unit]\nRequiresMountsFor=/srv/db\nConditionPathExists=/etc/app.conf\nConditionPathExists=!/etc/off\n\
                 AssertPathIsMountPoint=/srv/wal\n\
                 [Service]\nType=notify\nTimeoutSec=90\nUser=app\nExecStartPre=-/bin/rm /tmp/a\nExecStartPre=+/bin/chown app /tmp\n\
@@ -128,12 +128,12 @@ fn what_a_program_waits_for_and_does_first_is_carried_over() {
         (main.health.as_ref().and_then(|health| health.start_timeout), spec.stop_timeout),
         (Some(patience), patience)
     );
-    for told in [
+    for note in [
         "# ConditionPathExists=!/etc/off: ",
         "# ExecReload=/bin/app --check: ",
         "# RequiresMountsFor=/srv/db: ",
     ] {
-        assert!(printed.contains(told), "{told}\n{printed}");
+        assert!(printed.contains(note), "{note}\n{printed}");
     }
 }
 
@@ -155,18 +155,18 @@ fn a_well_known_program_is_kept_in_the_foreground_and_stopped_as_by_its_unit() {
 
 /// It exits immediately with status 0, which must not count as a normal exit.
 #[test]
-fn a_program_in_the_background_is_started_again_and_so_told() {
+fn forking_program_gets_restart_always_and_a_note() {
     for restart in ["on-failure", "on-abort", "no"] {
         let text = format!("[Service]\nType=forking\nExecStart=/usr/sbin/old\nRestart={restart}\n");
         let (printed, spec) = of_unit("old.service", &text);
         assert_eq!(spec.tasks[0].restart, Restart::Always);
-        let told = format!("# Restart={restart}: set restart once the program stays in the foreground");
-        assert!(printed.contains(&told), "{printed}");
+        let note = format!("# Restart={restart}: set restart once the program stays in the foreground");
+        assert!(printed.contains(&note), "{printed}");
     }
 }
 
 #[test]
-fn what_prepares_a_program_as_root_does_so_here() {
+fn privileged_pre_start_commands_still_run_as_root() {
     let user_and_directories = |lines: &str| {
         let text = format!(
             "[Service]\nUser=app\nRuntimeDirectory=app\nStateDirectory=app\nExecStart=/bin/app\n{lines}\n"
@@ -241,7 +241,7 @@ fn instances_of_templates_and_prefixes_are_understood() {
 }
 
 #[test]
-fn what_runs_no_program_is_refused() {
+fn unit_without_a_program_is_refused() {
     let import = |name: &str, text: &str| {
         let files = vec![(PathBuf::from(name), text.to_owned())];
         unit::import(&muster_unit_ocf::unit::load::Found { name: name.to_owned(), files }).unwrap_err()
@@ -252,7 +252,7 @@ fn what_runs_no_program_is_refused() {
 }
 
 #[test]
-fn a_unit_that_has_others_do_the_work_says_what_apply_will() {
+fn unit_that_delegates_to_a_daemon_gets_a_note_that_apply_rejects_it() {
     let (printed, _) = of_unit("c.service", "[Service]\nExecStart=/usr/bin/docker run redis\n");
     assert!(
         printed.contains(
@@ -263,7 +263,7 @@ fn a_unit_that_has_others_do_the_work_says_what_apply_will() {
 }
 
 #[test]
-fn a_procfile_becomes_a_service_a_line() {
+fn procfile_becomes_one_service_per_line() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join(".env"), "# x\nSECRET=1\n").unwrap();
     let text =

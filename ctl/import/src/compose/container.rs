@@ -55,7 +55,7 @@ pub fn read(table: &mut Table, limits: &mut Table, built: &str, notes: &mut Note
         table.convert(key, flag);
     }
     if container.network.as_deref() == Some("host") && !std::mem::take(&mut container.ports).is_empty() {
-        notes.tell("ports are omitted: they have no effect on the host network");
+        notes.add("ports are omitted: they have no effect on the host network");
     }
     image(&mut container, table, built, notes);
     program(&mut container, table, notes);
@@ -225,14 +225,14 @@ fn environment(table: &mut Table, notes: &mut Notes) -> BTreeMap<String, EnvEntr
         }
     }
     if !unset.is_empty() {
-        notes.tell(format!("these variables have no value, and stay unset: {}", unset.join(", ")));
+        notes.add(format!("these variables have no value, and stay unset: {}", unset.join(", ")));
     }
     let is_secret = |name: &&String| {
         !name.ends_with("_FILE") && ["PASSWORD", "SECRET", "TOKEN"].iter().any(|word| name.contains(word))
     };
     let secrets: Vec<&str> = env.keys().filter(is_secret).map(String::as_str).collect();
     if !secrets.is_empty() {
-        notes.tell(format!("every user of the cluster can read env; use secrets for {}", secrets.join(", ")));
+        notes.add(format!("every user of the cluster can read env; use secrets for {}", secrets.join(", ")));
     }
     env
 }

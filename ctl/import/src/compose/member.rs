@@ -193,7 +193,7 @@ fn health(table: &mut Table, notes: &mut Notes) -> Option<HealthEntry> {
     // A starting task is checked more often in any case.
     check.take("start_interval");
     notes.lose_rest("healthcheck.", check);
-    notes.tell(
+    notes.add(
         "changed: Compose only labels a container as unhealthy, but a failing health check now restarts it, and repeated \
          restarts move the service if it can move; see on_failure of the task",
     );
@@ -211,7 +211,7 @@ fn restart(table: &mut Table, deploy: &mut Table, notes: &mut Notes) -> Option<C
     let (own, deployed) = (table.convert("restart", read), policy.convert("condition", read));
     deploy.put_back("restart_policy", policy);
     let Some((restart, has_limit)) = deployed.or(own) else {
-        notes.tell("restart is not set: Muster restarts a container when it exits; set restart = \"never\" to prevent that");
+        notes.add("restart is not set: Muster restarts a container when it exits; set restart = \"never\" to prevent that");
         return None;
     };
     if has_limit {

@@ -49,7 +49,7 @@ impl Networks {
                 self.0.get(&key).cloned().unwrap_or_else(|| (key.clone(), AttachmentEntry::default()));
             let aliases = settings.convert("aliases", items).unwrap_or_default();
             if has_several && !aliases.is_empty() {
-                notes.tell(format!("its aliases on network {key} also resolve on its other networks"));
+                notes.add(format!("its aliases on network {key} also resolve on its other networks"));
             }
             container.aliases.extend(aliases);
             if entry.subnet.is_some() || entry.external {
@@ -72,10 +72,10 @@ fn network(key: &str, mut settings: Table, notes: &mut Notes) -> (String, Attach
     let mut name = key.to_owned();
     if external {
         name = engine_name.unwrap_or(name);
-        notes.tell(format!("the Docker network {name} must exist on every host, so engine = \"docker\""));
+        notes.add(format!("the Docker network {name} must exist on every host, so engine = \"docker\""));
     } else {
         if let Some(engine_name) = engine_name {
-            notes.tell(format!("network {key} is private to its instance; if other projects join it, name it {engine_name} and set external = true"));
+            notes.add(format!("network {key} is private to its instance; if other projects join it, name it {engine_name} and set external = true"));
         }
         entry.internal = settings.convert("internal", flag).unwrap_or_default();
         entry.subnet = subnet(&mut settings).map(|subnet| subnet.to_string());

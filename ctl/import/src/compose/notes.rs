@@ -11,7 +11,7 @@ pub struct Notes(pub Vec<String>);
 
 impl Notes {
     /// Adds advice, or describes a change.
-    pub fn tell(&mut self, note: impl Into<String>) {
+    pub fn add(&mut self, note: impl Into<String>) {
         self.0.push(note.into());
     }
 

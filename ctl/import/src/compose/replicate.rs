@@ -166,8 +166,7 @@ impl Plan {
             };
             if !below.is_empty() {
                 if !task.mounts.contains(&mount) {
-                    notes
-                        .tell(format!("it uses a part of volume {volume}, and can read all of it at {path}"));
+                    notes.add(format!("it uses a part of volume {volume}, and can read all of it at {path}"));
                     container.volumes.push(format!("{path}:{path}:ro"));
                 }
                 container.volumes.push(format!("{path}{below}:{rest}"));
@@ -186,7 +185,7 @@ impl Plan {
             .peekable();
         if paths.peek().is_some() && member.mode != ModeName::Exclusive {
             (member.mode, member.count) = (ModeName::Exclusive, None);
-            notes.tell("changed: it has one instance, because a replicated volume is mounted on one host");
+            notes.add("changed: it has one instance, because a replicated volume is mounted on one host");
         }
         let hidden = paths.find_map(|path| {
             Some((path, of_host.iter().find(|source| Path::new(source).starts_with(path))?))
@@ -228,7 +227,7 @@ impl Plan {
             let import =
                 format!("musterctl volume import {service}/{name} --node {} --from", shell_quoted(node));
             let from = shell_quoted(source);
-            notes.tell(match (source.starts_with('/'), Path::new(source).exists(), storage.has_volume(source)) {
+            notes.add(match (source.starts_with('/'), Path::new(source).exists(), storage.has_volume(source)) {
                 (true, true, _) | (false, _, true) => format!("run before 'apply': {import} {from}"),
                 (true, false, _) => format!("if that directory exists on {node}, run before 'apply': {import} {from}"),
                 (false, _, false) => format!(

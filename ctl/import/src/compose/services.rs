@@ -65,9 +65,9 @@ fn apply_dependencies(all: &mut [Member]) {
             && !member.listens
             && member.task.health.is_none();
         if is_setup && !is_completed {
-            member.notes.tell(
-                "it is taken for a setup step that must finish first; if it keeps running, remove once",
-            );
+            member
+                .notes
+                .add("it is taken for a setup step that must finish first; if it keeps running, remove once");
         }
         if (is_setup || is_completed) && member.mode == ModeName::Exclusive {
             (member.task.once, member.task.restart, member.task.health) = (true, None, None);
@@ -94,7 +94,7 @@ fn break_deadlocks(all: &mut [Member]) {
         let waits: Vec<_> = checking.map(|other| (other.name.clone(), Condition::Started)).collect();
         let member = &mut all[index];
         for (name, _) in member.depends_on.extract_if(.., |wait| waits.contains(wait)) {
-            member.notes.tell(format!("it starts together with {name}, whose health check needs it"));
+            member.notes.add(format!("it starts together with {name}, whose health check needs it"));
         }
     }
 }
@@ -143,14 +143,14 @@ fn joined(name: &str, mut members: Vec<Member>, separate: &BTreeSet<String>) -> 
         members.iter_mut().for_each(simplify_networks);
     } else {
         let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
-        notes.tell(format!("{} run on one host, and fail over together", names.join(", ")));
+        notes.add(format!("{} run on one host, and fail over together", names.join(", ")));
     }
     if members.iter().any(|member| member.task.after.as_ref().is_some_and(|after| !after.is_empty())) {
-        notes.tell("a task starts when those in its 'after' are healthy, and restarts when one of them does");
+        notes.add("a task starts when those in its 'after' are healthy, and restarts when one of them does");
     }
     let containers = members.iter().flat_map(|member| &member.task.container);
     if containers.flat_map(|container| container.networks.0.keys()).collect::<BTreeSet<_>>().len() > 1 {
-        notes.tell("Docker blocks traffic between networks; Podman only hides their host names");
+        notes.add("Docker blocks traffic between networks; Podman only hides their host names");
     }
     for mut member in members {
         for (other, _) in member.depends_on.iter().filter(|(other, _)| separate.contains(other)) {
@@ -163,7 +163,7 @@ fn joined(name: &str, mut members: Vec<Member>, separate: &BTreeSet<String>) -> 
             entry.enforcement = Some(Choice(Enforcement::User));
             member
                 .notes
-                .tell("enforcement = \"user\": a Muster process, not the kernel, ends its writes to NFS");
+                .add("enforcement = \"user\": a Muster process, not the kernel, ends its writes to NFS");
         }
         entry.stop_timeout = entry.stop_timeout.max(member.stop_timeout);
         entry.resources.cpu_millis = entry.resources.cpu_millis.saturating_add(member.resources.cpu_millis);

@@ -54,7 +54,7 @@ impl Storage {
                 }
                 (None, None) => format!("{create} --from-file FILE"),
             };
-            notes.tell(format!("run before 'apply': {command}"));
+            notes.add(format!("run before 'apply': {command}"));
         }
         for (name, value) in project.model.table("configs").0 {
             let part = |key| value.get(key).and_then(text);
@@ -154,7 +154,7 @@ impl Storage {
                 None => {
                     let path = service_name(target).map(|path| path.to_string()).unwrap_or_default();
                     let source = format!("{}_{name}_{path}", self.project).trim_start_matches('_').to_owned();
-                    notes.tell(format!(
+                    notes.add(format!(
                         "the anonymous volume {target} becomes the volume {source}, which STARTS EMPTY: copy its data there \
                          before 'docker compose down'"
                     ));
@@ -185,19 +185,19 @@ impl Storage {
         match self.volumes.get(name).unwrap_or(&undeclared) {
             Volume::Directory(path) => host_path(format!("{path}{subpath}"), notes),
             Volume::Named(name) if subpath.is_empty() => {
-                notes.tell(format!("volume {name} has its data only on the host where Compose ran, and STARTS EMPTY on any other"));
+                notes.add(format!("volume {name} has its data only on the host where Compose ran, and STARTS EMPTY on any other"));
                 name.clone()
             }
             Volume::Named(name) => {
                 let path = format!("{DOCKER_VOLUMES}/{name}/_data{subpath}");
-                notes.tell(format!(
+                notes.add(format!(
                     "a subpath of volume {name} becomes {path}; correct it if Docker has another data-root"
                 ));
                 path
             }
             Volume::Nfs(device, options) => {
                 let path = format!("/mnt/{}_{name}", self.project);
-                notes.tell(format!(
+                notes.add(format!(
                     "volume {name} becomes a mount of {device}, with the option sync so that it can fail over"
                 ));
                 let mount = MountEntry {
@@ -249,12 +249,12 @@ fn mode(value: &Value) -> Option<String> {
 
 fn host_path(path: String, notes: &mut Notes) -> String {
     if Path::new(&path).exists() {
-        notes.tell(format!(
+        notes.add(format!(
             "{path} must exist, with the same contents, on every host that may run this service"
         ));
     } else {
         let create = format!("mkdir -p {}", shell_quoted(&path));
-        notes.tell(format!(
+        notes.add(format!(
             "{path} does not exist here, and Muster does not create it; on every host, run: {create}"
         ));
     }

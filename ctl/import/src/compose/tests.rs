@@ -42,10 +42,10 @@ volumes: {data: {}}
     assert_eq!((container.image.as_str(), container.cpu_max_percent), ("localhost/shop-web", Some(50)));
     assert_eq!((web.mode, web.resources.memory_mib), (Mode::Replicated { count: 3 }, 256));
     assert_eq!((web.placement.after[0].as_str(), &web.ports), ("db", &[8080, 8443].into()));
-    for told in
+    for note in
         ["docker compose -f compose.yaml down", "not converted: build=", "STARTS EMPTY", "several instances"]
     {
-        assert!(printed.contains(told), "{told}\n{printed}");
+        assert!(printed.contains(note), "{note}\n{printed}");
     }
 }
 
@@ -68,11 +68,11 @@ secrets: {db_word: {file: ./word.txt}}
     assert_eq!(tasks, [("db", Restart::Always), ("migrate", Restart::Once), ("web", Restart::Always)]);
     let shell = ["/bin/sh", "-c", "healthcheck.sh --connect"].map(str::to_owned).to_vec();
     assert_eq!(shop.tasks[0].health.as_ref().unwrap().check, Check::Exec(shell));
-    for told in [
+    for note in [
         "# db: not converted: privileged=true",
         "secret create db_word --from-file /nonexistent/shop/word.txt",
     ] {
-        assert!(printed.contains(told), "{told}\n{printed}");
+        assert!(printed.contains(note), "{note}\n{printed}");
     }
 }
 
@@ -107,7 +107,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 2000, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn any_project_gives_a_valid_file_or_says_why_not(a in yaml(), b in yaml(), volumes in yaml(), is_replicated: bool) {
+    fn any_project_gives_a_valid_file_or_a_reason(a in yaml(), b in yaml(), volumes in yaml(), is_replicated: bool) {
         let replicate = is_replicated.then(|| "1G".parse().unwrap()).into_iter().collect();
         let options = super::ComposeOptions { replicate, vip: None };
         let text = format!("services: {{a: {a}, b: {b}}}\nvolumes: {volumes}\n");

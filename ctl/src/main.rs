@@ -144,7 +144,7 @@ mod tests {
     use super::{groups_with, wants_json};
 
     #[test]
-    fn a_verb_without_its_group_is_found() {
+    fn subcommand_without_its_group_is_found() {
         assert_eq!(groups_with("logs"), ["'musterctl service logs'", "'musterctl job logs'"]);
         assert_eq!(groups_with("cordon"), ["'musterctl cordon'", "'musterctl node cordon'"]);
         assert_eq!(groups_with("move"), ["'musterctl move'", "'musterctl volume move'"]);

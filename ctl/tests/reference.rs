@@ -157,12 +157,12 @@ fn fields() -> String {
     let mut sections = BTreeMap::new();
     while let Some(name) = left.pop() {
         let Some(object) = known.get(name).filter(|_| !sections.contains_key(name)) else { continue };
-        let told = object.fields.iter().filter(|field| !field.attributes.contains("serde(skip)"));
-        let told: Vec<&Field> = told.collect();
-        left.extend(told.iter().map(|field| bare(&field.kind)));
-        let silent = told.iter().find(|field| field.about.is_empty() && !object.is_transparent);
+        let serialized = object.fields.iter().filter(|field| !field.attributes.contains("serde(skip)"));
+        let serialized: Vec<&Field> = serialized.collect();
+        left.extend(serialized.iter().map(|field| bare(&field.kind)));
+        let silent = serialized.iter().find(|field| field.about.is_empty() && !object.is_transparent);
         assert!(silent.is_none(), "{name}.{} needs a comment", silent.map_or("", |field| &field.name));
-        let rows: String = told.into_iter().map(row).collect();
+        let rows: String = serialized.into_iter().map(row).collect();
         let table =
             format!("\n### {name}\n\n{}\n\n| field | type | meaning |\n|---|---|---|\n{rows}", object.about);
         sections.insert(name, if object.is_transparent { String::new() } else { table });
@@ -212,12 +212,12 @@ fn settle_file(page: &str, new: &str) {
 }
 
 #[test]
-fn the_fields_of_json_are_those_of_the_page() {
+fn json_fields_match_the_reference_page() {
     settle("json.md", &fields());
 }
 
 #[test]
-fn the_kinds_of_events_are_those_of_the_page() {
+fn event_kinds_match_the_reference_page() {
     settle("events.md", &kinds());
 }
 

@@ -71,7 +71,7 @@ async fn await_restores(
     loop {
         let next = async {
             loop {
-                let progress = look(remote, member).await?;
+                let progress = poll_progress(remote, member).await?;
                 if progress.running.is_empty() || progress.running != shown {
                     return Ok::<_, Failure>(progress);
                 }
@@ -96,7 +96,7 @@ async fn await_restores(
 }
 
 /// A lost connection or an election does not end the wait.
-async fn look(remote: Remote, member: &Host) -> Result<Progress, Failure> {
+async fn poll_progress(remote: Remote, member: &Host) -> Result<Progress, Failure> {
     let progress = match remote.try_call(member, &["restore_status"], &[]).await {
         Ok(facts) => progress(&facts),
         Err(error) if error.is_transient => None,

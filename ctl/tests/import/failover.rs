@@ -25,7 +25,7 @@ fn a_health_check_of_compose_now_restarts_its_container() {
 }
 
 #[test]
-fn keepalived_loses_what_it_tracked() {
+fn keepalived_import_warns_of_lost_tracking() {
     let source = "vrrp_instance a {\ninterface eth0\nvirtual_router_id 7\nvirtual_ipaddress {\n192.0.2.50\n}\n\
                   track_script {\nabsent\n}\ntrack_process {\nnginx\n}\n}\n";
     let expected = ["does NOT follow this check", "does NOT follow this process"];

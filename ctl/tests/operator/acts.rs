@@ -13,7 +13,7 @@ pub fn template(dir: &tempfile::TempDir, name: &str) -> String {
 }
 
 #[test]
-fn apply_is_idempotent_and_says_what_it_did() {
+fn apply_is_idempotent_and_reports_its_result() {
     let fake = Fake::start();
     let dir = tempfile::tempdir().unwrap();
     let orders = template(&dir, "orders");
@@ -41,7 +41,7 @@ fn plan_has_status_2_only_with_changes() {
 }
 
 #[test]
-fn a_declaration_comes_back_as_a_file() {
+fn shown_spec_is_a_valid_service_file() {
     let fake = Fake::start();
     let dir = tempfile::tempdir().unwrap();
     let orders = template(&dir, "orders");
@@ -56,7 +56,7 @@ fn a_declaration_comes_back_as_a_file() {
 }
 
 #[test]
-fn editing_applies_what_the_editor_left() {
+fn edit_applies_the_saved_file_and_keeps_an_invalid_draft() {
     let fake = Fake::start();
     let dir = tempfile::tempdir().unwrap();
     let orders = template(&dir, "orders");
@@ -81,18 +81,18 @@ fn editing_applies_what_the_editor_left() {
     let Some(pb::task_spec::Driver::Exec(exec)) = exec else { panic!("an exec task") };
     assert_eq!(exec.command.last().unwrap(), "9090");
     assert_eq!(drafts(), Vec::<std::path::PathBuf>::new(), "nothing is left of what was taken");
-    let (code, told) = edit("sed -i s/exec/exce/");
-    assert_eq!(code, Some(78), "{told}");
+    let (code, stderr) = edit("sed -i s/exec/exce/");
+    assert_eq!(code, Some(78), "{stderr}");
     let [kept] = drafts().try_into().expect("one file");
     assert!(std::fs::read_to_string(&kept).unwrap().contains("exce"), "the work is not lost");
-    assert!(told.contains(&format!("are saved in {}", kept.display())), "{told}");
+    assert!(stderr.contains(&format!("are saved in {}", kept.display())), "{stderr}");
     assert_eq!(status("false"), Some(1));
     // A Ctrl-C in the editor affects only the editor.
     assert_eq!(status("kill -INT $PPID; sed -i s/9090/7070/"), Some(0));
 }
 
 #[test]
-fn nodes_are_acted_on() {
+fn node_subcommands_send_their_operations() {
     let fake = Fake::start();
     for arguments in [
         &["node", "cordon", "n1"][..],

@@ -6,7 +6,7 @@ use crate::fake::Fake;
 use crate::run::{command, ctl};
 
 #[test]
-fn a_new_user_s_context_is_written_for_its_owner_alone_and_works() {
+fn context_of_a_new_user_is_private_and_usable() {
     let fake = Fake::start();
     let directory = tempfile::tempdir().unwrap();
     let out = directory.path().join("alice.toml");
@@ -27,7 +27,7 @@ fn a_new_user_s_context_is_written_for_its_owner_alone_and_works() {
 }
 
 #[test]
-fn a_context_goes_where_the_path_leads() {
+fn context_is_written_to_the_target_of_its_path() {
     let fake = Fake::start();
     let directory = tempfile::tempdir().unwrap();
     let (link, file) = (directory.path().join("link"), directory.path().join("file"));
@@ -54,7 +54,7 @@ fn without_a_certificate_no_other_host_is_asked() {
 }
 
 #[test]
-fn who_is_shut_out_is_told_so_and_why() {
+fn expired_certificate_is_reported_as_the_cause_of_rejection() {
     let fake = Fake::start();
     let directory = tempfile::tempdir().unwrap();
     let late = directory.path().join("late.toml");
@@ -86,19 +86,19 @@ fn a_context_of_another_ca_is_rejected_with_the_reason() {
 }
 
 #[test]
-fn a_certificate_in_its_last_quarter_is_told_of() {
+fn certificate_in_its_last_quarter_causes_a_warning() {
     let fake = Fake::start();
     let directory = tempfile::tempdir().unwrap();
     let own = directory.path().join("own.toml");
-    for (began, ends, is_told) in [(-70_000, 30_000, false), (-80_000, 20_000, true)] {
+    for (began, ends, expects_warning) in [(-70_000, 30_000, false), (-80_000, 20_000, true)] {
         std::fs::write(&own, crate::trust::context_of(&fake.address.to_string(), began, ends)).unwrap();
-        let said = ctl(&["--context", own.to_str().unwrap(), "node", "list"]).expect(0).stderr;
-        assert_eq!(said.contains("renew it with 'musterctl cert renew'"), is_told, "{said}");
+        let stderr = ctl(&["--context", own.to_str().unwrap(), "node", "list"]).expect(0).stderr;
+        assert_eq!(stderr.contains("renew it with 'musterctl cert renew'"), expects_warning, "{stderr}");
     }
 }
 
 #[test]
-fn where_nobody_listens_no_certificate_is_asked_for() {
+fn closed_port_is_reported_instead_of_a_missing_certificate() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = listener.local_addr().unwrap().to_string();
     drop(listener);
@@ -122,10 +122,11 @@ fn a_certificate_is_renewed_in_its_file() {
 }
 
 #[test]
-fn the_ca_is_replaced_when_nobody_stays_behind() {
+fn ca_rotation_finishes_when_no_old_certificate_remains() {
     let fake = Fake::start();
     fake.ctl(&["cert", "rotate-ca"]).expect(0);
-    let done = |fake: &Fake| fake.scene().writes.drain(..).map(|(what, _)| what).collect::<Vec<_>>();
+    let done =
+        |fake: &Fake| fake.scene().writes.drain(..).map(|(operation, _)| operation).collect::<Vec<_>>();
     assert_eq!(done(&fake), ["rotate", "finish"]);
     fake.scene().old_certificates = vec!["user alice".into()];
     let ended = fake.ctl(&["cert", "rotate-ca"]).expect(0);

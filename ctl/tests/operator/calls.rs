@@ -22,7 +22,7 @@ fn with_web() -> Fake {
 }
 
 #[test]
-fn show_tells_the_process_ids_of_each_host() {
+fn show_lists_the_process_ids_of_each_host() {
     let fake = with_web();
     fake.scene().processes = vec![
         process("n1", "web/0", 110, "server", 4711),
@@ -59,7 +59,7 @@ fn called(instance: &str, problem: &str) -> pb::CalledTask {
 }
 
 #[test]
-fn a_signal_goes_to_whom_it_is_meant_for() {
+fn signal_is_sent_to_the_selected_instances_and_tasks() {
     let fake = Fake::start();
     fake.scene().called = vec![called("web/0", "")];
     let done = fake.ctl(&["service", "signal", "web/0", "HUP"]).expect(0);
@@ -76,8 +76,8 @@ fn a_signal_goes_to_whom_it_is_meant_for() {
     assert_eq!(fake.scene().signals, [asked(Some(0), "", "HUP", false), asked(None, "server", "usr1", true)]);
     let done = fake.ctl(&["service", "signal", "web/0", "web/1", "web/0", "HUP", "-o", "json"]).expect(0);
     assert_eq!(done.json()["tasks"].as_array().map(Vec::len), Some(2));
-    let whom: Vec<_> = fake.scene().signals.iter().skip(2).map(|signal| signal.index).collect();
-    assert_eq!(whom, [Some(0), Some(1)]);
+    let indexes: Vec<_> = fake.scene().signals.iter().skip(2).map(|signal| signal.index).collect();
+    assert_eq!(indexes, [Some(0), Some(1)]);
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn reload_warns_when_a_task_does_not_report_its_result() {
 }
 
 #[test]
-fn a_command_beside_a_task_has_this_ones_input_output_and_end() {
+fn exec_relays_input_output_and_exit_status() {
     let fake = Fake::start();
     let endpoint = fake.address.to_string();
     let line = ["--endpoint", &endpoint, "service", "exec", "web/1", "--task", "server", "--", "cat", "-v"];
@@ -145,7 +145,7 @@ fn exec_without_an_index(change: fn(&mut pb::ClusterStatus)) -> (Ended, Option<u
 }
 
 #[test]
-fn a_command_without_an_index_runs_beside_the_best_instance() {
+fn exec_without_an_index_chooses_the_best_instance() {
     let changes: [fn(&mut pb::ClusterStatus); 5] = [
         |status| status.services[1].instances[0].state = "unhealthy".into(),
         |status| status.services[1].instances[0].superseded = true,

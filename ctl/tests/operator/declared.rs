@@ -31,7 +31,7 @@ fn with_input(fake: &Fake, arguments: &[&str], input: &str) -> Ended {
 }
 
 #[test]
-fn what_is_printed_can_be_applied() {
+fn exported_and_shown_specs_can_be_applied() {
     let (fake, _dir) = two();
     for arguments in [
         &["service", "export"][..],
@@ -57,7 +57,7 @@ fn what_is_printed_can_be_applied() {
 }
 
 #[test]
-fn what_is_in_none_of_the_files_is_removed_once_it_is_confirmed() {
+fn prune_removes_unlisted_services_after_confirmation() {
     let (fake, dir) = two();
     let folder = dir.path().to_str().unwrap();
     fake.ctl(&["service", "plan", "--prune", "-f", folder]).expect(0);
@@ -90,7 +90,7 @@ fn services_are_removed_by_their_files() {
 }
 
 #[test]
-fn several_are_acted_on_and_a_wrong_name_is_found_first() {
+fn operation_on_several_services_checks_all_names_first() {
     let fake = Fake::start();
     let ended = fake.ctl(&["service", "start", "web", "orders-db", "web"]).expect(0);
     assert_eq!(ended.stdout, "service web is started\nservice orders-db is started\n");
@@ -117,10 +117,10 @@ fn several_are_acted_on_and_a_wrong_name_is_found_first() {
 }
 
 #[test]
-fn nothing_moves_between_nodes_that_are_emptied_together() {
+fn nothing_moves_between_nodes_that_are_drained_together() {
     let fake = Fake::start();
     fake.ctl(&["drain", "n1", "n2", "n3", "--detach"]).expect(0);
-    let writes: Vec<String> = fake.scene().writes.iter().map(|(what, _)| what.clone()).collect();
+    let writes: Vec<String> = fake.scene().writes.iter().map(|(operation, _)| operation.clone()).collect();
     let (cordon, drain) = ("act_on_node", "drain");
     assert_eq!(writes, [cordon, cordon, drain, drain, drain, cordon, cordon]);
 }
@@ -141,7 +141,7 @@ fn kept(fake: &Fake, ports: &[(u64, &str)]) {
 }
 
 #[test]
-fn a_rollback_may_name_its_declaration() {
+fn rollback_accepts_a_target_revision() {
     let (fake, _dir) = two();
     kept(&fake, &[(42, "1"), (77, "2")]);
     let ended = fake.ctl(&["service", "rollback", "orders", "--to", "41"]).expect(107);
@@ -160,7 +160,7 @@ fn a_rollback_may_name_its_declaration() {
 }
 
 #[test]
-fn history_says_what_declarations_changed() {
+fn history_shows_the_diff_of_each_spec_change() {
     let (fake, _dir) = two();
     kept(&fake, &[(42, "1"), (77, "2")]);
     let event = |revision, kind: &str| pb::Event {
@@ -189,7 +189,7 @@ fn history_says_what_declarations_changed() {
 }
 
 #[test]
-fn names_of_the_cluster_are_offered_at_a_tab() {
+fn tab_completion_offers_names_from_the_cluster() {
     let fake = Fake::start();
     let endpoint = fake.address.to_string();
     let offered = |words: &[&str]| {

@@ -6,14 +6,14 @@ use crate::fake::{Fake, refusal};
 use crate::run::{command, ctl};
 
 /// An address without a listener.
-fn nobody() -> String {
+fn closed_endpoint() -> String {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     listener.local_addr().unwrap().to_string()
 }
 
 #[test]
 fn without_an_agent_the_status_is_69_and_all_tries_are_named() {
-    let (one, two) = (nobody(), nobody());
+    let (one, two) = (closed_endpoint(), closed_endpoint());
     let ended = ctl(&["--endpoint", &one, "--endpoint", &two, "status", "-o", "json"]).expect(69);
     assert_eq!(ended.stdout, "");
     let error = ended.error();
@@ -95,7 +95,7 @@ fn wrong_usage_is_json_too_when_asked_for() {
 }
 
 #[test]
-fn help_and_version_are_answers() {
+fn help_and_version_are_not_errors() {
     let help = ctl(&["--help"]).expect(0);
     assert!(help.stdout.contains("musterctl drain n1"), "{}", help.stdout);
     for command in ["snapshot", "fence", "recover", "drill"] {
@@ -118,7 +118,7 @@ fn a_wrong_file_is_78_with_file_line_and_key() {
     assert!(message.contains("'prioritty'") && message.contains("did you mean 'priority'"), "{message}");
     ctl(&["service", "validate", "-f", "/nonexistent.toml"]).expect(78);
     // No agent is contacted if the file is invalid.
-    ctl(&["--endpoint", &nobody(), "service", "apply", "-f", path]).expect(78);
+    ctl(&["--endpoint", &closed_endpoint(), "service", "apply", "-f", path]).expect(78);
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn an_agents_error_keeps_its_status_code_and_hint() {
 }
 
 #[test]
-fn what_is_not_there_is_105_with_the_nearest_name() {
+fn unknown_object_exits_105_and_suggests_the_nearest_name() {
     let fake = Fake::start();
     fake.ctl(&["node", "cordon", "n9"]).expect(105);
     let ended = fake.ctl(&["node", "show", "n11", "-o", "json"]).expect(105);
@@ -169,7 +169,7 @@ fn what_is_not_there_is_105_with_the_nearest_name() {
 }
 
 #[test]
-fn a_dangerous_act_without_a_terminal_needs_yes() {
+fn dangerous_operation_without_a_terminal_needs_yes() {
     let fake = Fake::start();
     let ended = fake.ctl(&["node", "remove", "n1", "-o", "json"]).expect(107);
     assert!(ended.error()["hint"].as_str().unwrap().contains("--yes"));
@@ -179,7 +179,7 @@ fn a_dangerous_act_without_a_terminal_needs_yes() {
 }
 
 #[test]
-fn try_again_is_tried_again_with_the_same_request_id() {
+fn transient_error_is_retried_with_the_same_request_id() {
     let fake = Fake::start();
     let again = || refusal(Code::Unavailable, "there is no leader yet", "MU2001", "75");
     fake.scene().refusals.extend([again(), again(), Status::unavailable("closing")]);
@@ -192,7 +192,7 @@ fn try_again_is_tried_again_with_the_same_request_id() {
 }
 
 #[test]
-fn no_leader_until_the_time_is_over_is_75() {
+fn no_leader_until_the_timeout_exits_75() {
     let fake = Fake::start();
     let again = refusal(Code::Unavailable, "there is no leader yet", "MU2001", "75");
     fake.scene().refusals.extend(std::iter::repeat_n(again, 1000));
@@ -216,9 +216,9 @@ fn an_agent_that_does_not_answer_in_time_is_124() {
 #[test]
 fn another_endpoint_is_taken_when_the_first_is_dead() {
     let fake = Fake::start();
-    let ended = fake.ctl(&["--endpoint", &nobody(), "node", "list", "-o", "name"]).expect(0);
+    let ended = fake.ctl(&["--endpoint", &closed_endpoint(), "node", "list", "-o", "name"]).expect(0);
     assert_eq!(ended.stdout, "n1\nn2\nn3\n");
-    let (dead, alive) = (nobody(), fake.address.to_string());
+    let (dead, alive) = (closed_endpoint(), fake.address.to_string());
     let ended = ctl(&["--endpoint", &dead, "--endpoint", &alive, "node", "list", "-o", "name"]).expect(0);
     assert_eq!(ended.stdout, "n1\nn2\nn3\n");
 }
@@ -248,7 +248,8 @@ fn proxy_that_ignores(fake: &Fake, ignored: usize) -> (String, tokio::runtime::R
 fn an_agent_that_misses_the_short_connect_limit_is_tried_again() {
     let fake = Fake::start();
     let (slow, _proxy) = proxy_that_ignores(&fake, 0);
-    let ended = ctl(&["--endpoint", &slow, "--endpoint", &nobody(), "node", "list", "-o", "name"]).expect(0);
+    let ended =
+        ctl(&["--endpoint", &slow, "--endpoint", &closed_endpoint(), "node", "list", "-o", "name"]).expect(0);
     assert_eq!(ended.stdout, "n1\nn2\nn3\n");
 }
 
@@ -276,7 +277,7 @@ fn a_spec_is_not_sent_to_an_agent_that_would_drop_a_key() {
 }
 
 #[test]
-fn an_error_says_whether_a_write_may_have_been_applied() {
+fn error_states_whether_a_write_may_have_been_applied() {
     let fake = Fake::start();
     let marked = |mut status: Status, key: &'static str, value: &str| {
         status.metadata_mut().insert(key, value.parse().unwrap());

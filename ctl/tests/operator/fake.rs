@@ -161,8 +161,12 @@ impl Service {
     }
 
     /// Records a write, even one that is refused.
-    fn write(&self, what: &str, request: Option<pb::RequestId>) -> Result<MutexGuard<'_, Scene>, Status> {
-        self.0.lock().unwrap().writes.push((what.to_owned(), request.unwrap_or_default()));
+    fn write(
+        &self,
+        operation: &str,
+        request: Option<pb::RequestId>,
+    ) -> Result<MutexGuard<'_, Scene>, Status> {
+        self.0.lock().unwrap().writes.push((operation.to_owned(), request.unwrap_or_default()));
         self.scene()
     }
 }

@@ -97,7 +97,7 @@ fn exclusive_services_warn_about_work_that_may_outlive_the_task() {
 }
 
 #[test]
-fn a_unit_with_an_unknown_name_is_judged_by_its_file() {
+fn unit_with_an_unknown_name_is_validated_by_its_file() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("files.service");
     let table = format!("unit]\nname = {path:?}");
@@ -137,7 +137,7 @@ fn replicas_with_a_fixed_port_need_ports_or_max_per_node() {
 }
 
 #[test]
-fn habits_from_other_tools_get_the_right_key() {
+fn keys_from_other_tools_get_the_right_suggestion() {
     validates("", "exec]\ncommand = ['/bin/a']\nuser = 'www:www'", 78, "group = \"GROUP\"");
     validates("", "container]\nimage = 'app:1'\nuser = 'www:www'", 0, "");
     validates("", "docker]\nimage = 'app:1'", 78, "use [service.task.container]");

@@ -107,7 +107,7 @@ connection string for the servers' own port (libpq only):
 }
 
 #[test]
-fn show_begins_with_the_primary_and_says_which_drivers_accept_each_string() {
+fn show_starts_with_the_primary_and_labels_connection_strings_by_driver() {
     let fake = cluster();
     change(&fake, |db| {
         db.local_uri = "postgresql://127.0.0.1:15432/DATABASE".into();

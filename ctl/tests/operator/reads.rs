@@ -96,7 +96,7 @@ fn status_json_is_as_specified() {
 }
 
 #[test]
-fn check_tells_by_its_status() {
+fn check_exit_status_reflects_cluster_health() {
     let fake = Fake::start();
     fake.ctl(&["status", "--check"]).expect(0);
     assert_eq!(fake.ctl(&["status", "--check", "-q"]).expect(0).stdout, "");
@@ -112,7 +112,7 @@ fn check_tells_by_its_status() {
 }
 
 #[test]
-fn an_agent_that_is_cut_off_is_left_for_one_that_is_not() {
+fn partitioned_agent_is_skipped_for_one_with_a_quorum() {
     let (cut_off, whole) = (Fake::start(), Fake::start());
     cut_off.scene().refusals.push_back(refusal(Code::Unavailable, "no quorum", "MU2002", "106"));
     let (cut_off, whole) = (cut_off.address.to_string(), whole.address.to_string());
@@ -121,7 +121,7 @@ fn an_agent_that_is_cut_off_is_left_for_one_that_is_not() {
 }
 
 #[test]
-fn check_tells_where_a_lease_nearly_ended() {
+fn check_reports_a_node_whose_lease_nearly_expired() {
     let fake = Fake::start();
     fake.scene().status.nodes[1].lease_least_ms = Some(249);
     let json = fake.ctl(&["check", "-o", "json"]).expect(2).json();
@@ -131,7 +131,7 @@ fn check_tells_where_a_lease_nearly_ended() {
 }
 
 #[test]
-fn check_knows_what_would_not_survive_a_loss() {
+fn check_reports_instances_that_would_not_survive_a_host_loss() {
     let fake = Fake::start();
     fake.scene().plan.items.push(pb::PlanItem {
         service: "web".into(),
@@ -168,7 +168,7 @@ fn simulate_exits_with_status_2_when_the_loss_would_be_an_outage() {
 }
 
 #[test]
-fn check_does_not_say_that_all_is_well_when_the_time_was_up() {
+fn check_does_not_pass_when_its_simulation_times_out() {
     let fake = Fake::start();
     fake.scene().plan =
         pb::PlanReply { incomplete: "the time was up".into(), cut_short: true, ..Default::default() };
@@ -181,7 +181,7 @@ fn check_does_not_say_that_all_is_well_when_the_time_was_up() {
 }
 
 #[test]
-fn without_a_quorum_status_shows_one_agents_own_copy_and_ends_with_106() {
+fn status_without_a_quorum_shows_local_state_and_exits_106() {
     let fake = Fake::start();
     fake.scene().status.margin = -1;
     fake.scene().refusals.push_back(refusal(Code::Unavailable, "no quorum", "MU2002", "106"));
@@ -204,7 +204,7 @@ fn a_live_view_needs_a_terminal() {
 }
 
 #[test]
-fn a_program_gets_the_live_view_as_an_object_a_line() {
+fn live_view_in_json_prints_one_object_per_line() {
     let fake = Fake::start();
     let endpoint = fake.address.to_string();
     let mut child = crate::run::spawn(&["--endpoint", &endpoint, "top", "--interval", "100ms", "-o", "json"]);
@@ -219,7 +219,7 @@ fn a_program_gets_the_live_view_as_an_object_a_line() {
 }
 
 #[test]
-fn empty_states_say_what_to_do() {
+fn empty_lists_suggest_the_next_command() {
     let fake = Fake::start();
     fake.scene().status.services.clear();
     for arguments in [&["status"][..], &["service", "list"]] {
@@ -379,7 +379,7 @@ fn the_audit_trail_is_one_object_a_line_and_fits_the_screen() {
 }
 
 #[test]
-fn an_empty_audit_trail_is_said_so() {
+fn empty_audit_trail_prints_a_notice() {
     let fake = Fake::start();
     let ended = fake.ctl(&["audit", "--since", "1h"]).expect(0);
     assert_eq!((ended.stdout.as_str(), ended.stderr.trim()), ("", "no matching records"));
@@ -396,7 +396,7 @@ fn an_empty_audit_trail_is_said_so() {
 }
 
 #[test]
-fn output_of_tasks_says_where_it_comes_from() {
+fn log_lines_are_labelled_with_their_source() {
     let fake = Fake::start();
     let line = |text: &[u8]| pb::LogLine {
         node: "n1".into(),
@@ -423,7 +423,7 @@ fn output_of_tasks_says_where_it_comes_from() {
 }
 
 #[test]
-fn explain_names_what_each_node_says() {
+fn explain_lists_the_verdict_of_each_node() {
     let fake = Fake::start();
     let refusal = |node: &str, reasons: &[&str]| pb::NodeRefusal {
         node: node.into(),
@@ -454,7 +454,7 @@ fn explain_names_what_each_node_says() {
 }
 
 #[test]
-fn a_reader_that_leaves_is_no_failure() {
+fn broken_pipe_is_not_a_failure() {
     use std::process::Stdio;
     let fake = Fake::start();
     let endpoint = fake.address.to_string();
@@ -479,7 +479,7 @@ fn an_unknown_error_is_a_failure() {
 }
 
 #[test]
-fn what_a_stranger_wrote_into_the_audit_trail_stays_text() {
+fn control_characters_in_audit_records_are_escaped() {
     let (fake, name) = (Fake::start(), "a\u{1b}[2J\nforged\r");
     let mut join = record(42, "join", Some(("MU1008", name)));
     (join.target, join.actor.as_mut().unwrap().name) = (name.into(), name.into());

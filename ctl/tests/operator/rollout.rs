@@ -16,7 +16,7 @@ fn rollout(fake: &Fake, state: &str, message: &str) {
 const WHY: &str = "web/0 on n1: exited with 1";
 
 #[test]
-fn a_paused_rollout_ends_the_waiting_with_its_reason_and_a_way_out() {
+fn paused_rollout_ends_the_wait_with_its_reason_and_a_hint() {
     let fake = Fake::start();
     rollout(&fake, "paused", WHY);
     let ended = fake.ctl(&["service", "restart", "web"]).expect(1);
@@ -34,7 +34,7 @@ fn a_paused_rollout_ends_the_waiting_with_its_reason_and_a_way_out() {
 }
 
 #[test]
-fn what_was_taken_back_before_is_no_news_to_the_next_act() {
+fn earlier_revert_does_not_fail_the_next_operation() {
     let fake = Fake::start();
     rollout(&fake, "reverted", WHY);
     fake.scene().status.services[1].instances[1].outdated = false;
@@ -45,7 +45,7 @@ fn what_was_taken_back_before_is_no_news_to_the_next_act() {
 }
 
 #[test]
-fn new_instances_are_watched_for_a_while_and_canaries_wait_for_a_look() {
+fn wait_lasts_until_a_rollout_ends_or_reaches_its_canary_stage() {
     let fake = Fake::start();
     rollout(&fake, "running", "");
     fake.scene().status.services[1].instances[1].outdated = false;

@@ -44,7 +44,7 @@ fn a_value_comes_from_stdin_or_a_file_and_is_not_shown() {
 }
 
 #[test]
-fn a_value_from_windows_loses_its_mark_and_keeps_its_lines() {
+fn value_from_windows_loses_its_bom_and_keeps_inner_line_endings() {
     let fake = Fake::start();
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("value");
@@ -57,11 +57,11 @@ fn a_value_from_windows_loses_its_mark_and_keeps_its_lines() {
 }
 
 #[test]
-fn services_are_restarted_when_that_is_wished() {
+fn secret_set_restarts_services_on_request() {
     let fake = Fake::start();
     let ended = fed(&fake, &["secret", "set", "a", "--restart"], "x").expect(0);
     assert!(ended.stdout.contains("restarted: orders-db"), "{}", ended.stdout);
-    let writes: Vec<_> = fake.scene().writes.drain(..).map(|(what, _)| what).collect();
+    let writes: Vec<_> = fake.scene().writes.drain(..).map(|(operation, _)| operation).collect();
     assert_eq!(writes, ["set secret", "act_on_service"]);
 }
 
@@ -72,6 +72,6 @@ fn a_removal_by_force_asks_and_a_key_is_replaced() {
     fake.ctl(&["secret", "remove", "a", "--force", "--yes"]).expect(0);
     fake.ctl(&["secret", "remove", "a"]).expect(0);
     fake.ctl(&["secret", "rotate-key"]).expect(0);
-    let writes: Vec<_> = fake.scene().writes.drain(..).map(|(what, _)| what).collect();
+    let writes: Vec<_> = fake.scene().writes.drain(..).map(|(operation, _)| operation).collect();
     assert_eq!(writes, ["force secret away", "remove secret", "rotate key"]);
 }

@@ -19,7 +19,7 @@ fn line(instance: &str, time_ms: u64, line: &str) -> pb::LogLine {
 }
 
 #[test]
-fn output_of_several_services_is_in_order_and_says_whose_it_is() {
+fn logs_of_several_services_are_ordered_and_labelled() {
     let fake = Fake::start();
     fake.scene().lines = vec![
         line("web/0", 1000, "one\n"),
@@ -28,12 +28,12 @@ fn output_of_several_services_is_in_order_and_says_whose_it_is() {
         line("db/0", 2500, "late\n"),
     ];
     let shown = fake.ctl(&["service", "logs", "web", "db", "web"]).expect(0).stdout;
-    let told: Vec<(&str, &str)> = shown
+    let printed: Vec<(&str, &str)> = shown
         .lines()
         .map(|line| (line.split_whitespace().nth(1).unwrap(), line.rsplit(' ').next().unwrap()))
         .collect();
     let expected = [("web/0", "one"), ("db/0", "two"), ("db/0", "late"), ("web/0", "three")];
-    assert_eq!(told, expected);
+    assert_eq!(printed, expected);
     let asked: Vec<String> = fake.scene().followed.iter().map(|request| request.service.clone()).collect();
     assert_eq!(asked, ["web", "db"]);
 }
@@ -78,7 +78,7 @@ fn output_beyond_the_limit_for_sorting_is_printed_before_the_stream_ends() {
 }
 
 #[test]
-fn output_of_several_is_asked_for_one_after_the_other() {
+fn logs_of_several_services_are_requested_sequentially() {
     let fake = Fake::start();
     // More than a connection buffers while it is not read.
     let long = "x".repeat(1 << 20);
@@ -91,7 +91,7 @@ fn output_of_several_is_asked_for_one_after_the_other() {
 }
 
 #[test]
-fn options_may_stand_between_names_and_what_follows_them() {
+fn options_are_accepted_between_names_and_the_last_argument() {
     let fake = Fake::start();
     for line in
         ["web --task server HUP", "web --all HUP", "web -o json HUP", "--all web HUP", "web HUP --all"]
@@ -115,7 +115,7 @@ fn options_may_stand_between_names_and_what_follows_them() {
 }
 
 #[test]
-fn several_are_followed_at_once() {
+fn logs_of_several_services_are_followed_concurrently() {
     let fake = Fake::start();
     fake.scene().lines = vec![line("web/0", 1000, "one\n")];
     fake.scene().lines_later = vec![line("db/0", 2000, "two\n")];
@@ -150,7 +150,7 @@ fn events_are_those_of_several_services_or_nodes() {
 }
 
 #[test]
-fn rollouts_of_several_services_are_shown_and_judged_together() {
+fn rollouts_of_several_services_share_one_report_and_exit_status() {
     let fake = Fake::start();
     let mut paused = service("api", "replicated", &[("n1", "running", 5)]);
     paused.rollout_status = Some(pb::RolloutStatus { state: "paused".into(), ..Default::default() });

@@ -48,7 +48,7 @@ impl Typed {
         tcsetwinsize(&self.screen, size).unwrap();
     }
 
-    fn is_its_own(&self) -> bool {
+    fn is_in_cooked_mode(&self) -> bool {
         tcgetattr(&self.its_end)
             .unwrap()
             .local_modes
@@ -83,11 +83,11 @@ impl Typed {
 }
 
 #[test]
-fn every_key_and_every_size_reaches_the_command_and_the_terminal_is_given_back() {
+fn keys_and_resizes_reach_the_command_and_the_terminal_is_restored() {
     let fake = Fake::start();
     let mut typed = Typed::start(&fake);
     typed.shows("ready");
-    assert!(!typed.is_its_own());
+    assert!(!typed.is_in_cooked_mode());
     // Ctrl-C and Ctrl-Z are forwarded like any other key.
     typed.screen.write_all(&[3]).unwrap();
     typed.shows("x03");
@@ -99,25 +99,25 @@ fn every_key_and_every_size_reaches_the_command_and_the_terminal_is_given_back()
     typed.shows("50x132");
     typed.screen.write_all(&[4]).unwrap();
     assert_eq!(typed.ends(), Some(3));
-    assert!(typed.is_its_own());
+    assert!(typed.is_in_cooked_mode());
     let terminal = fake.scene().orders[0].terminal.clone().unwrap();
     assert_eq!(terminal.name, "screen");
 }
 
 #[test]
-fn the_terminal_is_given_back_however_it_ends() {
+fn terminal_is_restored_after_a_signal() {
     for signal in [Signal::SIGTERM, Signal::SIGHUP, Signal::SIGINT] {
         let fake = Fake::start();
         let mut typed = Typed::start(&fake);
         typed.shows("ready");
         typed.signal(signal);
         assert_eq!(typed.ends(), Some(130));
-        assert!(typed.is_its_own(), "{signal}");
+        assert!(typed.is_in_cooked_mode(), "{signal}");
     }
 }
 
 #[test]
-fn a_terminal_is_wanted_only_where_there_is_one() {
+fn exec_with_tty_requires_a_terminal_on_stdin() {
     let fake = Fake::start();
     let ended = fake.ctl(&["service", "exec", "-t", "web/1", "--", "vi"]).expect(64);
     assert!(ended.stderr.contains("requires standard input to be a terminal"), "{}", ended.stderr);

@@ -53,7 +53,7 @@ fn words(text: &str) -> Vec<String> {
 }
 
 #[test]
-fn list_and_show_have_the_use_and_the_progress() {
+fn list_and_show_include_usage_and_copy_progress() {
     let fake = cluster();
     copy_to_n3(&mut fake.scene().status.volume_sets[0]);
     assert_eq!(

@@ -10,7 +10,7 @@ use crate::fake::{Fake, Scene, refusal};
 use crate::run::{Ended, spawn};
 
 /// Changes the status from the given request on.
-fn at_look(scene: &mut Scene, look: u32, change: impl Fn(&mut pb::ClusterStatus) + Send + 'static) {
+fn from_poll(scene: &mut Scene, look: u32, change: impl Fn(&mut pb::ClusterStatus) + Send + 'static) {
     let mut looks = 0;
     scene.step = Some(Box::new(move |status| {
         looks += 1;
@@ -23,7 +23,7 @@ fn at_look(scene: &mut Scene, look: u32, change: impl Fn(&mut pb::ClusterStatus)
 #[test]
 fn a_drain_waits_until_the_node_is_empty() {
     let fake = Fake::start();
-    at_look(&mut fake.scene(), 3, |status| {
+    from_poll(&mut fake.scene(), 3, |status| {
         if let Some(drain) = &mut status.nodes[0].drain {
             drain.remaining = 0;
         }
@@ -37,7 +37,7 @@ fn a_drain_waits_until_the_node_is_empty() {
 }
 
 #[test]
-fn a_blocked_drain_ends_in_time_and_says_what_blocks_it() {
+fn blocked_drain_times_out_and_names_the_blocked_instance() {
     let fake = Fake::start();
     fake.scene().step = Some(Box::new(|status| {
         let blocked =
@@ -55,7 +55,7 @@ fn a_blocked_drain_ends_in_time_and_says_what_blocks_it() {
 }
 
 #[test]
-fn a_drain_at_a_shutdown_does_not_wait_for_what_has_nowhere_to_go() {
+fn drain_while_moving_does_not_wait_for_blocked_instances() {
     let fake = Fake::start();
     fake.scene().step = Some(Box::new(|status| {
         let node = &mut status.nodes[0];
@@ -69,7 +69,7 @@ fn a_drain_at_a_shutdown_does_not_wait_for_what_has_nowhere_to_go() {
 }
 
 #[test]
-fn a_drain_may_be_only_shown_or_not_waited_for() {
+fn drain_can_be_a_dry_run_or_detached() {
     let fake = Fake::start();
     fake.ctl(&["drain", "n1", "--dry-run"]).expect(0);
     assert!(fake.scene().status.nodes[0].drain.is_none());
@@ -80,7 +80,7 @@ fn a_drain_may_be_only_shown_or_not_waited_for() {
 #[test]
 fn a_move_waits_until_the_instance_runs_on_its_target() {
     let fake = Fake::start();
-    at_look(&mut fake.scene(), 3, |status| {
+    from_poll(&mut fake.scene(), 3, |status| {
         let instance = &mut status.services[0].instances[0];
         instance.node = "n3".into();
         instance.generation = 200;
@@ -93,9 +93,9 @@ fn a_move_waits_until_the_instance_runs_on_its_target() {
 }
 
 #[test]
-fn acts_on_services_wait_for_their_effect() {
+fn service_operations_wait_for_their_effect() {
     let fake = Fake::start();
-    at_look(&mut fake.scene(), 2, |status| {
+    from_poll(&mut fake.scene(), 2, |status| {
         let revision = status.revision;
         let service = &mut status.services[0];
         service.state = "stopped".into();
@@ -104,12 +104,12 @@ fn acts_on_services_wait_for_their_effect() {
     });
     fake.ctl(&["service", "stop", "orders-db"]).expect(0);
     fake.ctl(&["service", "restart", "web"]).expect(0);
-    at_look(&mut fake.scene(), 2, |status| status.services.retain(|service| service.name != "web"));
+    from_poll(&mut fake.scene(), 2, |status| status.services.retain(|service| service.name != "web"));
     fake.ctl(&["service", "remove", "web", "--yes"]).expect(0);
 }
 
 #[test]
-fn wait_ends_when_it_is_so_or_in_time() {
+fn wait_ends_when_the_state_is_reached_or_on_timeout() {
     let fake = Fake::start();
     fake.ctl(&["wait", "service/web", "--for", "healthy"]).expect(0);
     fake.ctl(&["wait", "node/n1", "--for", "alive"]).expect(0);
@@ -123,7 +123,7 @@ fn wait_ends_when_it_is_so_or_in_time() {
 }
 
 #[test]
-fn only_what_may_pass_is_waited_out() {
+fn wait_retries_only_transient_errors() {
     let fake = Fake::start();
     let wait = |timeout| fake.ctl(&["wait", "cluster", "--for", "quorum", "--timeout", timeout]);
     let denied = refusal(Code::PermissionDenied, "permission denied for alice", "MU2030", "77");
@@ -155,7 +155,7 @@ fn interrupt(child: &std::process::Child) {
 }
 
 #[test]
-fn ctrl_c_ends_the_waiting_and_says_that_the_act_goes_on() {
+fn ctrl_c_ends_the_wait_and_reports_that_the_operation_continues() {
     let fake = Fake::start();
     let endpoint = fake.address.to_string();
     let child = spawn(&["--endpoint", &endpoint, "drain", "n1", "-o", "json"]);
@@ -211,7 +211,7 @@ fn a_rebalance_waits_until_everything_has_moved() {
     let waiting = fake.ctl(&["rebalance", "--timeout", "1s"]).expect(124);
     assert!(waiting.stderr.contains("orders-db/0, which is running on n1"), "{}", waiting.stderr);
     fake.ctl(&["rebalance", "--detach"]).expect(0);
-    at_look(&mut fake.scene(), 4, |status| {
+    from_poll(&mut fake.scene(), 4, |status| {
         let revision = status.revision;
         let service = status.services.iter_mut().find(|service| service.name == "orders-db").unwrap();
         service.instances[0].node = "n2".into();
@@ -223,7 +223,7 @@ fn a_rebalance_waits_until_everything_has_moved() {
 }
 
 #[test]
-fn followed_output_goes_on_at_another_agent_behind_the_last_line() {
+fn followed_logs_resume_at_another_agent_after_the_last_line() {
     let fake = Fake::start();
     let line = |text: &str, offset| pb::LogLine {
         node: "n1".into(),

@@ -43,7 +43,7 @@ fn page() -> String {
 }
 
 #[test]
-fn the_kinds_of_problems_are_those_of_the_page() {
+fn problem_kinds_match_the_reference_page() {
     let page = page();
     for kind in kind::ALL {
         assert_eq!(page.matches(&format!("\n| `{}` |", kind.name)).count(), 1, "{}", kind.name);

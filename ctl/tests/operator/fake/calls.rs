@@ -55,7 +55,7 @@ impl Service {
         let mut input = request.into_inner();
         self.take_order(&mut input).await?;
         // Respond at once, as agents do: the client sends input only after that.
-        let (tell, told) = tokio::sync::mpsc::channel(3);
+        let (sender, receiver) = tokio::sync::mpsc::channel(3);
         tokio::spawn(async move {
             let mut typed = Vec::new();
             while let Ok(Some(message)) = input.message().await {
@@ -69,10 +69,10 @@ impl Service {
                 Output::End(pb::ExecEnd { status: 7 }),
             ];
             for output in outputs {
-                tell.send(Ok(pb::ExecOutput { output: Some(output) })).await.unwrap();
+                sender.send(Ok(pb::ExecOutput { output: Some(output) })).await.unwrap();
             }
         });
-        Ok(Response::new(Box::pin(ReceiverStream::new(told))))
+        Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
     }
 
     /// Echoes each key and each new size, and exits with status 3 on Ctrl-D.
@@ -84,10 +84,10 @@ impl Service {
         use pb::exec_output::Output;
         let mut input = request.into_inner();
         self.take_order(&mut input).await?;
-        let (tell, told) = tokio::sync::mpsc::channel(3);
+        let (sender, receiver) = tokio::sync::mpsc::channel(3);
         tokio::spawn(async move {
             let output = |output| Ok(pb::ExecOutput { output: Some(output) });
-            tell.send(output(Output::Stdout("ready".into()))).await.unwrap();
+            sender.send(output(Output::Stdout("ready".into()))).await.unwrap();
             while let Ok(Some(message)) = input.message().await {
                 let shown = match message.input.unwrap() {
                     Input::Stdin(keys) if *keys == [4] => Output::End(pb::ExecEnd { status: 3 }),
@@ -95,12 +95,12 @@ impl Service {
                     Input::Size(size) => Output::Stdout(format!("{}x{}", size.rows, size.columns).into()),
                     Input::Order(_) => panic!("a second order"),
                 };
-                if tell.send(output(shown)).await.is_err() {
+                if sender.send(output(shown)).await.is_err() {
                     return;
                 }
             }
         });
-        Ok(Response::new(Box::pin(ReceiverStream::new(told))))
+        Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
     }
 }
 

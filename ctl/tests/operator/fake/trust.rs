@@ -40,8 +40,8 @@ impl Service {
 
     pub(super) fn put_secret(&self, request: Request<pb::PutSecretRequest>) -> Reply<pb::PutSecretReply> {
         let request = request.into_inner();
-        let what = if request.create { "create secret" } else { "set secret" };
-        let mut scene = self.write(what, request.request)?;
+        let operation = if request.create { "create secret" } else { "set secret" };
+        let mut scene = self.write(operation, request.request)?;
         scene.secrets.insert(request.name, request.value.to_vec());
         Ok(Response::new(pb::PutSecretReply {
             revision: 8,
@@ -52,8 +52,8 @@ impl Service {
 
     pub(super) fn remove_secret(&self, request: Request<pb::RemoveSecretRequest>) -> Reply<pb::ActReply> {
         let request = request.into_inner();
-        let what = if request.force { "force secret away" } else { "remove secret" };
-        self.write(what, request.request)?.secrets.remove(&request.name);
+        let operation = if request.force { "force secret away" } else { "remove secret" };
+        self.write(operation, request.request)?.secrets.remove(&request.name);
         changed(9)
     }
 
@@ -129,9 +129,9 @@ impl Service {
         request: Request<pb::RotateAuthorityRequest>,
     ) -> Reply<pb::RotateAuthorityReply> {
         let request = request.into_inner();
-        let what = if request.finish { "finish" } else { "rotate" };
-        let scene = self.write(what, request.request)?;
-        let (revision, message) = (scene.status.revision + 1, format!("{what} done"));
+        let operation = if request.finish { "finish" } else { "rotate" };
+        let scene = self.write(operation, request.request)?;
+        let (revision, message) = (scene.status.revision + 1, format!("{operation} done"));
         Ok(Response::new(pb::RotateAuthorityReply { revision, message, old: Vec::new() }))
     }
 }

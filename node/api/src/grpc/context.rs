@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_that_is_passed_on_keeps_its_caller() {
+    fn forwarded_call_keeps_its_caller() {
         let actor = Actor {
             name: "operator uid 0".into(),
             role: ActorRole::Local,
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_but_an_agent_names_another_caller() {
+    fn only_an_agent_may_name_another_caller() {
         let mut request = Request::new(());
         request.metadata_mut().insert(FORWARDED_KEY, MetadataValue::from_static("1"));
         request.metadata_mut().insert(ACTOR_KEY, MetadataValue::from_static("root"));
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn the_answer_has_a_part_of_the_caller_s_time_for_its_way_back() {
+    fn timeout_reserves_time_for_the_response() {
         for (asked, left_ms) in
             [(None, 10_000), (Some("10S"), 9900), (Some("100m"), 75), (Some("2H"), 599_900)]
         {
@@ -130,16 +130,19 @@ mod tests {
     }
 
     #[test]
-    fn a_node_speaks_as_itself_only() {
+    fn node_may_act_only_as_itself() {
         let context = context_of(&from_node(Request::new(())));
         assert_eq!(context.check_is(NodeId(2)), Ok(()));
         assert!(matches!(context.check_is(NodeId(3)), Err(ApiError::SpeaksForAnother { .. })));
     }
 
     #[test]
-    fn a_member_is_neither_a_stranger_nor_a_worker() {
+    fn member_is_authenticated_and_is_not_a_worker() {
         let member = context_of(&from_node(Request::new(())));
-        assert_eq!((member.is_stranger(), member.check_is_no_worker(&State::default())), (false, Ok(())));
-        assert!(context_of(&Request::new(())).is_stranger());
+        assert_eq!(
+            (member.is_unauthenticated(), member.check_is_no_worker(&State::default())),
+            (false, Ok(()))
+        );
+        assert!(context_of(&Request::new(())).is_unauthenticated());
     }
 }

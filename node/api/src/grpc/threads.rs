@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn of_the_nodes_only_known_workers_leave_the_raft_thread() {
+    async fn among_nodes_only_known_workers_are_served_off_the_raft_thread() {
         let mut state = muster_fixtures::newest();
         state.apply_membership(Revision(2), vec![[NodeId(1)].into()], [].into());
         state.nodes.insert(NodeId(2), state.nodes[&NodeId(1)].clone());
@@ -97,8 +97,9 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn only_raft_calls_are_answered_on_its_thread() {
         let thread = RaftThread::start().await.unwrap();
-        let is_rafts = || std::thread::current().name() == Some("raft");
-        let mut service = Offload(tower::service_fn(move |_| async move { Err(is_rafts()) }.boxed()));
+        let is_on_raft_thread = || std::thread::current().name() == Some("raft");
+        let mut service =
+            Offload(tower::service_fn(move |_| async move { Err(is_on_raft_thread()) }.boxed()));
         for (method, stays) in [("Raft/Vote", true), ("Cluster/Annotate", false), ("Cluster/Apply", false)] {
             let call = service.call(Request::post(format!("/muster.v1.{method}")).body(()).unwrap());
             assert_eq!(raft_thread::on(&thread.runtime, call).await.err(), Some(stays), "{method}");

@@ -173,8 +173,8 @@ mod tests {
         };
         assert_eq!(to_json(status.clone()).to_string().matches("secret").count(), 7);
         clear_details(&mut status);
-        let told = to_json(status).to_string();
-        assert!(told.contains("n1") && told.contains("db") && !told.contains("secret"), "{told}");
+        let text = to_json(status).to_string();
+        assert!(text.contains("n1") && text.contains("db") && !text.contains("secret"), "{text}");
     }
 
     /// A status with every optional object, and `time_ms` for every time.

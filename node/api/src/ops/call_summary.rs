@@ -65,8 +65,9 @@ fn pin_verb(pin: v1::VotePin) -> &'static str {
 impl Summarize for v1::ApplyRequest {
     fn summary(&self) -> Option<CallSummary> {
         let names: Vec<&str> = self.services.iter().map(|spec| spec.name.as_str()).collect();
-        let wish = self.if_revision.map(|revision| format!(" if-revision={revision}")).unwrap_or_default();
-        (!self.dry_run).then(|| CallSummary::new("service apply", format!("{}{wish}", names.join(" "))))
+        let condition =
+            self.if_revision.map(|revision| format!(" if-revision={revision}")).unwrap_or_default();
+        (!self.dry_run).then(|| CallSummary::new("service apply", format!("{}{condition}", names.join(" "))))
     }
 }
 
@@ -192,7 +193,7 @@ fn movement(request: &v1::MoveRequest) -> String {
 mod tests {
     use super::*;
 
-    macro_rules! told {
+    macro_rules! summary_of {
     ($message:ident { $($field:ident: $value:expr),* }) => {{
         let mut message = v1::$message::default();
         $(message.$field = $value.into();)*
@@ -201,27 +202,30 @@ mod tests {
 }
 
     #[test]
-    fn what_is_refused_is_told_as_it_was_asked_for() {
+    fn summary_has_the_subcommand_and_target_of_the_request() {
         use v1::RolloutDecision::{Resume, Revert};
         use v1::act_on_node_request::Act::Cordon;
         use v1::act_on_service_request::Act::Rollout;
         use v1::revoke_certificates_request::Holder::User;
         let db = v1::ServiceSpec { name: "db".into(), ..Default::default() };
         let slot = v1::SlotId { service: "db".into(), index: 1 };
-        for (told, words) in [
-            (told!(ApplyRequest { services: [db], if_revision: 7 }), "service apply: db if-revision=7"),
-            (told!(DrainRequest { node: "n1" }), "drain: n1"),
-            (told!(RebalanceRequest { dry_run: false }), "rebalance: "),
-            (told!(RebalanceRequest { dry_run: true }), ""),
-            (told!(ActOnServiceRequest { act: Rollout(Revert.into()) }), "service rollout revert: "),
-            (told!(ActOnServiceRequest { act: Rollout(Resume.into()) }), "service rollout resume: "),
-            (told!(ActOnNodeRequest { node: "n1", act: Cordon(false) }), "node uncordon: n1"),
-            (told!(GetSecretsRequest { slot: slot, task: "main" }), "secret read: db/1 main"),
-            (told!(RevokeCertificatesRequest { holder: User("ops".into()) }), "cert revoke: user ops"),
-            (told!(RotateAuthorityRequest { finish: true, force: true }), "cert rotate-ca: finish force"),
-            (told!(MoveRequest { service: "db", index: 1, to: "n2" }), "move: db/1 to=n2"),
+        for (actual, words) in [
+            (summary_of!(ApplyRequest { services: [db], if_revision: 7 }), "service apply: db if-revision=7"),
+            (summary_of!(DrainRequest { node: "n1" }), "drain: n1"),
+            (summary_of!(RebalanceRequest { dry_run: false }), "rebalance: "),
+            (summary_of!(RebalanceRequest { dry_run: true }), ""),
+            (summary_of!(ActOnServiceRequest { act: Rollout(Revert.into()) }), "service rollout revert: "),
+            (summary_of!(ActOnServiceRequest { act: Rollout(Resume.into()) }), "service rollout resume: "),
+            (summary_of!(ActOnNodeRequest { node: "n1", act: Cordon(false) }), "node uncordon: n1"),
+            (summary_of!(GetSecretsRequest { slot: slot, task: "main" }), "secret read: db/1 main"),
+            (summary_of!(RevokeCertificatesRequest { holder: User("ops".into()) }), "cert revoke: user ops"),
+            (
+                summary_of!(RotateAuthorityRequest { finish: true, force: true }),
+                "cert rotate-ca: finish force",
+            ),
+            (summary_of!(MoveRequest { service: "db", index: 1, to: "n2" }), "move: db/1 to=n2"),
         ] {
-            assert_eq!(told, words);
+            assert_eq!(actual, words);
         }
     }
 }

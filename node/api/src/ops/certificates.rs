@@ -339,9 +339,9 @@ pub(super) fn warnings(state: &State, now: Timestamp) -> Vec<String> {
     }
     if state.authorities.len() > 1 {
         let left = state.holders_of_old_certificates();
-        let who = if left.is_empty() { "none".to_owned() } else { left.join(", ") };
+        let holders = if left.is_empty() { "none".to_owned() } else { left.join(", ") };
         warnings.push(format!(
-            "the CA is being replaced; remaining holders of certificates from the old CA: {who}"
+            "the CA is being replaced; remaining holders of certificates from the old CA: {holders}"
         ));
     }
     warnings
@@ -385,7 +385,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_that_is_not_renewed_is_told_before_it_ends() {
+    fn unrenewed_certificate_causes_a_warning_before_expiry() {
         let stamp = Timestamp(1_000_000);
         let state = muster_fixtures::founded(stamp, NodeDescription::default());
         let after = |days: u64| stamp.plus(Duration::from_secs(days * 24 * 3600));
@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_the_ca_is_told_half_a_year_before() {
+    fn ca_expiry_causes_a_warning_180_days_ahead() {
         let (mut state, authority) = (muster_fixtures::newest(), muster_fixtures::authority());
         let (certificate, key) = (authority.certificate(), AuthorityKey(authority.key_der().into()));
         let new = NewAuthority { certificate: certificate.der().as_ref().into(), introduction: None, key };

@@ -103,7 +103,7 @@ impl CallContext {
     }
 
     /// Whether the caller is unauthenticated.
-    pub fn is_stranger(&self) -> bool {
+    pub fn is_unauthenticated(&self) -> bool {
         self.principal == Principal::Stranger
     }
 }

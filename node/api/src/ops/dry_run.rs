@@ -68,22 +68,22 @@ impl Default for DryRunQueue {
 }
 
 impl DryRunQueue {
-    fn place_of(&self, who: &str) -> Arc<Semaphore> {
+    fn place_of(&self, caller: &str) -> Arc<Semaphore> {
         let mut places = self.places.lock().unwrap_or_else(PoisonError::into_inner);
         // Remove the permits that no request holds or waits for.
         places.retain(|_, place| Arc::strong_count(place) > 1);
-        Arc::clone(places.entry(who.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(1))))
+        Arc::clone(places.entry(caller.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(1))))
     }
 
     /// Runs until it has finished, most of the timeout has elapsed, or the caller has gone.
     async fn run<T: Send + 'static>(
         &self,
-        who: &str,
+        caller: &str,
         timeout: Duration,
         dry_run: impl FnOnce(&Budget<'_>) -> Result<T, ApiError> + Send + 'static,
     ) -> Result<T, ApiError> {
         let ends = clock::monotonic() + timeout;
-        let (place, turn) = (self.place_of(who), Arc::clone(&self.turn));
+        let (place, turn) = (self.place_of(caller), Arc::clone(&self.turn));
         let turn = async move {
             // The permit is dropped before the turn, so other waiting callers come before this caller's next request.
             let place = place.acquire_owned().await;
@@ -121,44 +121,44 @@ mod tests {
     const PATIENCE: Duration = Duration::from_secs(60);
 
     /// A dry run that continues until it is no longer awaited, and reports its start and its end.
-    fn endless(told: mpsc::SyncSender<&'static str>) -> impl FnOnce(&Budget<'_>) -> Result<(), ApiError> {
+    fn endless(sender: mpsc::SyncSender<&'static str>) -> impl FnOnce(&Budget<'_>) -> Result<(), ApiError> {
         move |budget| {
-            told.send("begins").unwrap();
+            sender.send("begins").unwrap();
             while budget.lasts() {
                 std::thread::yield_now();
             }
-            told.send("ends").unwrap();
+            sender.send("ends").unwrap();
             Ok(())
         }
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_question_waits_for_the_one_before_it_and_then_is_refused() {
+    async fn dry_run_queues_behind_another_and_is_refused_on_timeout() {
         let dry_runs = Arc::new(DryRunQueue::default());
-        let (told, hears) = mpsc::sync_channel(2);
+        let (sender, receiver) = mpsc::sync_channel(2);
         let first = Arc::clone(&dry_runs);
-        let first = tokio::spawn(async move { first.run("ann", PATIENCE, endless(told)).await });
-        assert_eq!(hears.recv(), Ok("begins"));
+        let first = tokio::spawn(async move { first.run("ann", PATIENCE, endless(sender)).await });
+        assert_eq!(receiver.recv(), Ok("begins"));
         let hasty = dry_runs.run("bob", Duration::from_millis(20), |_| Ok(())).await;
         assert_eq!(hasty, Err(ApiError::Busy));
         // The first caller disconnects, and the next one gets its turn.
         first.abort();
         assert_eq!(dry_runs.run("bob", PATIENCE, |budget| Ok(budget.lasts())).await, Ok(true));
-        assert_eq!(hears.recv(), Ok("ends"));
+        assert_eq!(receiver.recv(), Ok("ends"));
         drop(dry_runs.place_of("eve"));
         let places = dry_runs.places.lock().unwrap();
         assert_eq!(places.keys().collect::<Vec<_>>(), ["eve"], "who asks no more has no place");
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn who_asks_much_keeps_nobody_out() {
+    async fn busy_caller_does_not_starve_others() {
         let dry_runs = DryRunQueue::default();
-        let (told, hears) = mpsc::sync_channel(3);
+        let (sender, receiver) = mpsc::sync_channel(3);
         let (all_wait, waits) = mpsc::sync_channel(1);
-        let ask = |who: &'static str, waits: Option<mpsc::Receiver<()>>| {
-            let told = told.clone();
-            dry_runs.run(who, PATIENCE, move |_| {
-                told.send(who).unwrap();
+        let ask = |caller: &'static str, waits: Option<mpsc::Receiver<()>>| {
+            let sender = sender.clone();
+            dry_runs.run(caller, PATIENCE, move |_| {
+                sender.send(caller).unwrap();
                 waits.into_iter().for_each(|waits| waits.recv().unwrap());
                 Ok(())
             })
@@ -167,11 +167,11 @@ mod tests {
         let all = async { all_wait.send(()).unwrap() };
         let answers = tokio::join!(ask("ann", Some(waits)), ask("ann", None), ask("bob", None), all);
         assert_eq!(answers, (Ok(()), Ok(()), Ok(()), ()));
-        assert_eq!(hears.try_iter().collect::<Vec<_>>(), ["ann", "bob", "ann"]);
+        assert_eq!(receiver.try_iter().collect::<Vec<_>>(), ["ann", "bob", "ann"]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn it_ends_while_its_caller_still_waits() {
+    async fn dry_run_ends_before_the_callers_timeout() {
         let (dry_runs, timeout) = (DryRunQueue::default(), Duration::from_secs(8));
         let seconds = dry_runs.run("ann", timeout, move |budget| {
             let seconds_of = |budget: &Budget<'_>| {

@@ -52,7 +52,7 @@ struct Feed {
 impl Feed {
     async fn run(mut self) -> Result<(), Closed> {
         let mut states = self.published.state.clone();
-        let mut keepalive_at = clock::monotonic() + self.speaks_every();
+        let mut keepalive_at = clock::monotonic() + self.keepalive_interval();
         loop {
             let newest = states.borrow_and_update().revision;
             self.send_up_to(newest).await?;
@@ -65,7 +65,7 @@ impl Feed {
                 }
                 // Also sent between entries, because only this shows that they do not come from a node that is cut off.
                 self.send(Item::Alive(newest.0)).await?;
-                keepalive_at = clock::monotonic() + self.speaks_every();
+                keepalive_at = clock::monotonic() + self.keepalive_interval();
             }
             if let Ok(Err(_)) = tokio::time::timeout_at(keepalive_at, states.changed()).await {
                 return Ok(());
@@ -74,7 +74,7 @@ impl Feed {
     }
 
     /// The maximum interval between two messages to a follower.
-    fn speaks_every(&self) -> Duration {
+    fn keepalive_interval(&self) -> Duration {
         let state = self.published.state.borrow();
         follow::speaks_every(&state.cluster.as_ref().map_or(Timing::LAN, |cluster| cluster.timing))
     }

@@ -29,11 +29,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn too_many_heartbeats_are_told_with_the_quickest_profile_that_can_be_kept() {
+    fn overload_warning_suggests_the_fastest_sustainable_profile() {
         assert_eq!(of(1000, 2, &Timing::LAN), None);
         assert_eq!(of(400, 1, &Timing::FASTEST), None);
-        let told = of(401, 1, &Timing::FASTEST).unwrap();
-        assert!(told.starts_with("401 nodes send each voter 40100 ") && told.ends_with("=fast'"), "{told}");
+        let message = of(401, 1, &Timing::FASTEST).unwrap();
+        assert!(
+            message.starts_with("401 nodes send each voter 40100 ") && message.ends_with("=fast'"),
+            "{message}"
+        );
         assert!(of(1000, 4, &Timing::LAN).unwrap().ends_with("=cloud'"));
     }
 }

@@ -40,7 +40,7 @@ impl Operations {
     }
 
     fn limit_join_rate(&self, context: &CallContext, method: &'static str) -> Result<(), ApiError> {
-        if !context.is_stranger() {
+        if !context.is_unauthenticated() {
             return Ok(());
         }
         self.handles.joins.take().inspect_err(|error| {
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn the_identity_of_a_join_depends_on_every_word() {
+    fn join_request_id_depends_on_the_request_content() {
         let request = v1::JoinRequest { token: "a".into(), name: "n2".into(), ..Default::default() };
         let id = request_of(&request);
         assert_eq!(

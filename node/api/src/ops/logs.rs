@@ -322,7 +322,7 @@ impl Reader {
     }
 
     /// The instances whose past output this host returns.
-    fn past_here(&self) -> Past {
+    fn local_past_instances(&self) -> Past {
         let state = self.handles.published.state.borrow().clone();
         let me = self.handles.me;
         if self.request.all_hosts
@@ -383,7 +383,7 @@ impl Reader {
         let mut lines = if self.request.access {
             self.handles.agent.read_access_log(query).boxed()
         } else {
-            self.handles.agent.read_logs(query, move || reader.past_here()).boxed()
+            self.handles.agent.read_logs(query, move || reader.local_past_instances()).boxed()
         };
         while let Some(line) = lines.next().await {
             let line = line.map_err(|error| {

@@ -249,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_leadership_goes_to_a_voter_that_answers_and_stays() {
+    fn leadership_goes_to_a_responsive_voter_that_is_not_leaving() {
         let mut state = muster_fixtures::founded(Timestamp(0), NodeDescription::default());
         state.apply_membership(Revision(2), vec![[1, 2, 3].map(NodeId).into()], [].into());
         let next = |state: &State, ready: &[u64], wanted: Option<u64>| {
@@ -271,7 +271,7 @@ mod tests {
 
     #[test]
     fn a_drain_without_a_forecast_does_not_look_like_one_that_moves_nothing() {
-        let told = without_forecast("n1", &ApiError::Busy);
-        assert!(told.summary.contains("not available yet") && !told.incomplete.is_empty(), "{told:?}");
+        let reply = without_forecast("n1", &ApiError::Busy);
+        assert!(reply.summary.contains("not available yet") && !reply.incomplete.is_empty(), "{reply:?}");
     }
 }

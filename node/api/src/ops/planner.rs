@@ -42,12 +42,12 @@ fn relevant(state: &State, service: &ServiceName, mut verdicts: Vec<NodeVerdict>
 /// A reason, followed by the first objection to each of a few nodes.
 fn with_nodes(reason: &str, verdicts: &[NodeVerdict]) -> String {
     let mut previous = None;
-    let told = verdicts.iter().filter_map(|verdict| {
+    let descriptions = verdicts.iter().filter_map(|verdict| {
         let (node, why) = (&verdict.node, verdict.reasons.first()?);
         let is_repeated = previous.replace(why) == Some(why) && why.len() > MAX_REPEATED_BYTES;
         Some(if is_repeated { format!("the same applies to {node}") } else { format!("{node} {why}") })
     });
-    let mut named: Vec<String> = told.take(NODES_NAMED).collect();
+    let mut named: Vec<String> = descriptions.take(NODES_NAMED).collect();
     if named.is_empty() {
         return reason.to_owned();
     }
@@ -165,9 +165,9 @@ pub(super) fn tally(items: &[Item], nothing: &str, budget: &Budget<'_>) -> Strin
     for item in items.iter().filter(|item| item.action != ItemAction::Keep) {
         *counts.entry((item.instance.is_some(), item.action)).or_default() += 1;
     }
-    let told: Vec<String> = counts.iter().map(|((_, action), count)| counted(*action, *count)).collect();
-    if !told.is_empty() {
-        return told.join(", ");
+    let parts: Vec<String> = counts.iter().map(|((_, action), count)| counted(*action, *count)).collect();
+    if !parts.is_empty() {
+        return parts.join(", ");
     }
     let nothing = if budget.has_ended() { "nothing found in time" } else { nothing };
     nothing.to_owned()
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stays_is_no_change() {
+    fn kept_instances_do_not_count_as_changes() {
         let state = State::default();
         let kept = [line(ItemAction::Keep)];
         let patient = Budget::patient();
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn when_the_time_was_up_nothing_is_said_to_be_well() {
+    fn timed_out_plan_is_reported_as_incomplete() {
         let ended = Budget::new(&|| false);
         assert!(!ended.lasts());
         let answer = reply(&State::default(), &[], tally(&[], "nothing to do", &ended), &ended);
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_few_nodes_are_named_and_the_others_hinted_at() {
+    fn reason_lists_a_few_nodes_and_elides_the_rest() {
         let verdict = |node: usize| NodeVerdict {
             node: format!("n{node}"),
             reasons: vec!["is full".to_owned()],
@@ -222,10 +222,10 @@ mod tests {
             scores: Vec::new(),
             factors: Vec::new(),
         };
-        let told = |nodes| with_nodes("no room", &(1..=nodes).map(verdict).collect::<Vec<_>>());
-        assert_eq!(told(0), "no room");
-        assert_eq!(told(NODES_NAMED), "no room: n1 is full; n2 is full; n3 is full; n4 is full");
-        assert_eq!(told(NODES_NAMED + 1), "no room: n1 is full; n2 is full; n3 is full; n4 is full; …");
+        let reason_for = |nodes| with_nodes("no room", &(1..=nodes).map(verdict).collect::<Vec<_>>());
+        assert_eq!(reason_for(0), "no room");
+        assert_eq!(reason_for(NODES_NAMED), "no room: n1 is full; n2 is full; n3 is full; n4 is full");
+        assert_eq!(reason_for(NODES_NAMED + 1), "no room: n1 is full; n2 is full; n3 is full; n4 is full; …");
         let why = "x".repeat(MAX_REPEATED_BYTES + 1);
         let long = [1, 2].map(|node| NodeVerdict { reasons: vec![why.clone()], ..verdict(node) });
         assert_eq!(with_nodes("no room", &long), format!("no room: n1 {why}; the same applies to n2"));

@@ -45,9 +45,10 @@ pub(super) fn apply(
     let mut steps: BTreeMap<_, Vec<&Item>> = BTreeMap::new();
     anyway.iter().for_each(|item| steps.entry(&item.instance).or_default().push(item));
     // The nodes' verdicts are not compared, because one of the plans may omit them.
-    let told = |item: &Item| (item.action, item.node.clone(), item.to.clone(), item.reason.clone());
-    let is_planned =
-        |item: &Item| steps.get(&item.instance).into_iter().flatten().any(|step| told(step) == told(item));
+    let key_of = |item: &Item| (item.action, item.node.clone(), item.to.clone(), item.reason.clone());
+    let is_planned = |item: &Item| {
+        steps.get(&item.instance).into_iter().flatten().any(|step| key_of(step) == key_of(item))
+    };
     items.retain(|item| item.instance.is_none() || !is_planned(item));
     jobs::explain_changes(state, &specs, &mut items);
     super::volumes::explain_creation(state, &specs, &mut items);
@@ -261,7 +262,7 @@ fn lost_nodes(state: &State, request: &v1::SimulateRequest) -> Result<Vec<NodeId
 }
 
 /// Marks the instance of this slot as not moved after all.
-fn stays(answer: &mut v1::PlanReply, slot: &SlotId, refusal: &Refusal) {
+fn mark_as_kept(answer: &mut v1::PlanReply, slot: &SlotId, refusal: &Refusal) {
     let (slot, keep) = (slot.to_string(), ItemAction::Keep.as_str());
     for item in answer.items.iter_mut().filter(|item| item.instance == slot) {
         keep.clone_into(&mut item.action);
@@ -344,7 +345,7 @@ impl Operations {
                 Ok(reply) => answer.revision = reply.revision.0,
                 Err(ApiError::Judged(refusal)) => {
                     answer.summary.push_str(&format!("; {slot} is not moved: {refusal}"));
-                    stays(&mut answer, &slot, &refusal);
+                    mark_as_kept(&mut answer, &slot, &refusal);
                 }
                 Err(error) => return Err(error),
             }
@@ -377,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_is_refused_once_somebody_has_declared_the_service_anew() {
+    fn plan_is_refused_if_the_spec_changed_since_its_revision() {
         let state = state(&["web"]);
         let declared = state.services.values().next().unwrap().declared;
         let check = |expected| check_revision(&state, &[service("web"), service("new")], Some(expected));
@@ -386,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drain_that_would_leave_something_says_so() {
+    fn drain_plan_reports_instances_that_cannot_move() {
         let look = |services: &[&str]| {
             let state = state(services);
             drain(&state, Timestamp(0), "n1", false, &Budget::patient()).unwrap()
@@ -421,23 +422,23 @@ mod tests {
     }
 
     #[test]
-    fn a_loss_is_told_with_what_it_takes_away() {
+    fn loss_summary_reports_lost_quorum_and_instances() {
         let (names, patient) = (["n1".to_owned(), "n2".to_owned()], Budget::patient());
-        let told = |items: &[Item], keeps_quorum| losing(&names, items, keeps_quorum, &patient);
-        assert_eq!(told(&[], true), "losing n1, n2: nothing moves; all instances remain placed");
-        assert!(told(&[], false).contains("the quorum is lost"));
+        let summary_of = |items: &[Item], keeps_quorum| losing(&names, items, keeps_quorum, &patient);
+        assert_eq!(summary_of(&[], true), "losing n1, n2: nothing moves; all instances remain placed");
+        assert!(summary_of(&[], false).contains("the quorum is lost"));
         let state = muster_fixtures::founded(Timestamp(0), NodeDescription::default());
         let lost = scheduler::plan_for_services(&state, &[service("web")], Timestamp(0), &patient).unwrap();
-        assert!(!told(&lost, true).contains("remain placed"), "{}", told(&lost, true));
+        assert!(!summary_of(&lost, true).contains("remain placed"), "{}", summary_of(&lost, true));
         let running = self::state(&["web"]);
         let kept = scheduler::plan_for_services(&running, &[service("web")], Timestamp(0), &patient).unwrap();
-        assert!(told(&kept, true).ends_with("all instances remain placed"));
+        assert!(summary_of(&kept, true).ends_with("all instances remain placed"));
         let left = Item { node: Some("n2".to_owned()), ..kept[0].clone() };
-        assert!(told(&[left], true).ends_with("; 1 lost instance is not replaced"));
+        assert!(summary_of(&[left], true).ends_with("; 1 lost instance is not replaced"));
     }
 
     #[test]
-    fn what_was_cut_short_says_so_and_blames_nobody() {
+    fn interrupted_dry_run_is_marked_and_reports_no_false_findings() {
         let state = state(&["web"]);
         let lose = |survive, lose_nodes: &[&str]| {
             let lose_nodes = lose_nodes.iter().map(|name| (*name).to_owned()).collect();
@@ -481,15 +482,15 @@ mod tests {
             v1::PlanReply { items: vec![item("web/0"), item("db/0")], changes: true, ..Default::default() };
         let slot = |service: &str| SlotId { service: ServiceName::new(service).unwrap(), index: 0 };
         let refusal = Refusal::NoSuchInstance(slot("web"));
-        stays(&mut answer, &slot("web"), &refusal);
+        mark_as_kept(&mut answer, &slot("web"), &refusal);
         assert_eq!((answer.items[0].to.as_str(), answer.items[1].to.as_str()), ("", "n2"));
         assert!(answer.changes, "the other one moves");
-        stays(&mut answer, &slot("db"), &refusal);
+        mark_as_kept(&mut answer, &slot("db"), &refusal);
         assert!(!answer.changes);
     }
 
     #[test]
-    fn a_plan_tells_of_each_service_and_of_where_new_instances_go() {
+    fn plan_lists_each_service_and_its_new_instances() {
         let services = ["new", "web"].map(|name| muster_wire::spec_to_proto(&service(name))).into();
         let request = v1::ApplyRequest { services, dry_run: true, ..Default::default() };
         let answer = apply(&state(&["web"]), Timestamp(0), request, &Budget::patient()).unwrap();
@@ -510,23 +511,23 @@ mod tests {
     }
 
     #[test]
-    fn more_losses_than_are_tried_are_admitted() {
+    fn simulation_with_too_many_cases_is_marked_incomplete() {
         let mut state = state(&[]);
         for id in (100..111).map(NodeId) {
             state.nodes.insert(id, Node { id, session: None, ..state.nodes[&NodeId(1)].clone() });
             muster_fixtures::open_session_of(&mut state, id);
         }
-        for (survive, told) in [(1, ""), (6, "there are more than 500 cases")] {
+        for (survive, expected) in [(1, ""), (6, "there are more than 500 cases")] {
             let request = v1::SimulateRequest { survive, ..Default::default() };
             assert_eq!(
                 simulate(&state, Timestamp(0), &request, &Budget::patient()).unwrap().incomplete,
-                told
+                expected
             );
         }
     }
 
     #[test]
-    fn the_steps_of_a_plan_become_wishes() {
+    fn plan_actions_become_requested_moves() {
         let mut state = state(&[]);
         muster_fixtures::write(
             &mut state,

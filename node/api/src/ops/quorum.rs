@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_margin_is_the_weaker_half_s() {
+    fn joint_membership_has_the_margin_of_its_weaker_side() {
         let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
         let mut state =
             State { membership: Membership::uniform(MembershipId(1), ids(&[1, 2, 3])), ..State::default() };
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_found_holds_for_a_moment_and_for_the_same_voters() {
+    fn voter_probe_is_cached_briefly_and_per_membership() {
         let probe = VoterProbe { at: clock::monotonic(), membership: MembershipId(1), voters: Vec::new() };
         let is_fresh = |(id, ms)| probe.is_fresh(MembershipId(id), probe.at + Duration::from_millis(ms));
         assert_eq!([(1, 399), (1, 400), (2, 0)].map(is_fresh), [true, false, false]);

@@ -265,7 +265,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_may_still_run_something_is_not_taken_out_of_the_control_plane() {
+    fn node_that_may_still_run_tasks_is_not_removed_from_raft() {
         let node = NodeId(1);
         let mut lost = muster_fixtures::founded(Timestamp(0), NodeDescription::default());
         lost.apply_membership(Revision(2), vec![[1, 2, 3].map(NodeId).into()], [].into());
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_tried_again_while_that_may_help() {
+    fn membership_change_is_retried_after_transient_errors() {
         let (old, new, long) = (State::default(), muster_fixtures::newest(), Duration::from_secs(1));
         let (busy, refused) =
             (ChangeError::Busy { detail: "".into() }, ChangeError::Refused { detail: "".into() });
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_that_has_to_stay_is_told_how_the_others_are() {
+    fn refused_voter_removal_reports_how_many_others_are_up() {
         let mut state = muster_fixtures::newest();
         state.apply_membership(Revision(2), vec![[1, 2, 3].map(NodeId).into()], [].into());
         let facts = Facts {
@@ -316,7 +316,7 @@ mod tests {
             guards_adopted: true,
             ..Facts::default()
         };
-        let told = unsafe_removal(&state, &facts, &state.nodes[&NodeId(1)], &[]).to_string();
-        assert!(told.contains("one of 3 voters, 1 of the other 2 are up"), "{told}");
+        let message = unsafe_removal(&state, &facts, &state.nodes[&NodeId(1)], &[]).to_string();
+        assert!(message.contains("one of 3 voters, 1 of the other 2 are up"), "{message}");
     }
 }

@@ -39,7 +39,7 @@ impl FromRecord for v1::ApplyReply {
     fn from_record(reply: &Reply) -> Self {
         let services = match &reply.value {
             ReplyValue::Services(all) => {
-                all.iter().map(|(name, what)| muster_wire::declared_to_proto(name, *what)).collect()
+                all.iter().map(|(name, result)| muster_wire::declared_to_proto(name, *result)).collect()
             }
             ReplyValue::Nothing | ReplyValue::Node(_) | ReplyValue::Session(_) => Vec::new(),
         };

@@ -270,7 +270,7 @@ impl Operations {
 
 /// Checks that the value can be used as an environment variable.
 fn check_value(name: &SecretName, value: &[u8]) -> Result<(), ApiError> {
-    let wrong = |what: &str| Err(ApiError::Invalid(format!("the value of secret {name} {what}")));
+    let wrong = |problem: &str| Err(ApiError::Invalid(format!("the value of secret {name} {problem}")));
     if value.is_empty() {
         return wrong("is empty");
     }
@@ -289,7 +289,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_said_of_a_bad_value_is_not_the_value() {
+    fn error_for_an_invalid_secret_omits_its_value() {
         let name = SecretName::new("a").unwrap();
         for value in [b"\xffhunter2".as_slice(), b"hunter2\0", &vec![b'h'; MAX_VALUE_BYTES + 1], b""] {
             let error = check_value(&name, value).unwrap_err().to_string();

@@ -486,7 +486,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_service_that_nobody_declares_is_doubted() {
+    fn reference_to_an_unknown_service_causes_a_warning() {
         let name = |name: &str| ServiceName::new(name).unwrap();
         let mut state = muster_fixtures::founded(Timestamp(0), NodeDescription::default());
         let known =
@@ -499,7 +499,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_older_version_accepted_may_stay_as_it_is() {
+    fn unchanged_spec_accepted_by_an_older_version_stays_valid() {
         for command in [&["/bin/server --port 1"][..], &["systemctl", "start", "db"]] {
             let mut odd = muster_fixtures::service("odd");
             odd.tasks[0].driver.as_exec_mut().unwrap().command =
@@ -519,7 +519,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_all_agents_know_still_waits_until_it_is_in_force() {
+    fn spec_key_is_refused_until_its_feature_level_is_active() {
         let mut db = muster_fixtures::service("db");
         db.tasks[0].driver.as_exec_mut().unwrap().umask = Some(0o27);
         let state = State { features: features::LEVEL_3_STRICT_APPLY, ..muster_fixtures::newest() };
@@ -527,7 +527,7 @@ mod tests {
     }
 
     #[test]
-    fn the_address_of_a_node_is_not_given_away() {
+    fn address_of_a_node_is_refused_as_a_vip() {
         let addresses = vec!["10.0.0.1:7420".to_owned(), "n1:7420".to_owned(), "[fd00::1]:7420".to_owned()];
         let service_addresses = vec!["10.1.0.1".parse().unwrap()];
         let state = muster_fixtures::founded(

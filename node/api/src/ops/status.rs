@@ -202,10 +202,10 @@ const NAMED_MISPLACED: usize = 3;
 fn misplaced(state: &State) -> Vec<String> {
     let found = scheduler::misplaced(state);
     let more = found.len().saturating_sub(NAMED_MISPLACED);
-    let named = found.iter().take(NAMED_MISPLACED).map(|what| {
-        let is_pinned = state.replica_sets.contains_key(&what.slot.service);
+    let named = found.iter().take(NAMED_MISPLACED).map(|instance| {
+        let is_pinned = state.replica_sets.contains_key(&instance.slot.service);
         let remedy = if is_pinned { "; it stays with its data until you run 'musterctl move'" } else { "" };
-        format!("misplaced instance: {what}{remedy}")
+        format!("misplaced instance: {instance}{remedy}")
     });
     let rest = (more > 0).then(|| format!("{more} more instances are misplaced"));
     named.chain(rest).collect()
@@ -230,14 +230,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_broken_invariant_is_told_and_a_sound_state_is_not() {
+    fn only_violated_invariants_are_reported() {
         let mut state = State::default();
         assert_eq!(broken_invariants(&state), Vec::<String>::new());
         state.topology = Revision(1);
-        let told = broken_invariants(&state);
+        let messages = broken_invariants(&state);
         let expected =
             "a state invariant is violated, please report this bug: the topology: is newer than the state";
-        assert_eq!(told, [expected]);
+        assert_eq!(messages, [expected]);
     }
 
     #[test]
@@ -262,8 +262,11 @@ mod tests {
                 Timestamp(0),
                 Command::PutServices { services, if_revision: None },
             );
-            let told = misplaced(&state);
-            assert!(told.len() == count.min(4) && told.last().unwrap().starts_with(last), "{told:?}");
+            let messages = misplaced(&state);
+            assert!(
+                messages.len() == count.min(4) && messages.last().unwrap().starts_with(last),
+                "{messages:?}"
+            );
         }
     }
 }

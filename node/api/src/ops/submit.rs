@@ -95,16 +95,16 @@ impl Operations {
         catch_up::state_at(&mut states, patience, revision).await.map_err(lags_behind)
     }
 
-    /// Waits until the state meets a condition. `what` describes the condition in an error.
+    /// Waits until the state meets a condition. `awaited` describes the condition in an error.
     pub(super) async fn state_when(
         &self,
         context: &CallContext,
-        what: &str,
+        awaited: &str,
         so: impl Fn(&State) -> bool,
     ) -> Result<Arc<State>, ApiError> {
         let mut states = self.handles.published.state.clone();
         state_when(&mut states, context.timeout, so).await.map_err(|behind| match behind {
-            Behind::Late => ApiError::TimedOut(what.to_owned()),
+            Behind::Late => ApiError::TimedOut(awaited.to_owned()),
             Behind::Stopping => ApiError::Internal("the agent is shutting down".to_owned()),
         })
     }

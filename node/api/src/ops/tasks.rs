@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_is_meant_for_what_it_names_and_nothing_else() {
+    fn task_selector_matches_only_the_named_instances_and_tasks() {
         let all = TaskSelector::read("web", None, "").unwrap();
         let one = TaskSelector::read("web", Some(1), "server").unwrap();
         let slots = [slot("web", 0), slot("web", 1), slot("db", 1)];
@@ -230,9 +230,9 @@ mod tests {
         let state = state();
         let [web, db] = ["web", "db"].map(|service| TaskSelector::read(service, None, "").unwrap());
         assert_eq!((web.hosts(&state), db.hosts(&state)), ([NODE].into(), BTreeSet::new()));
-        let told = unanswered(&state, NODE, &web, "no response");
+        let failed = unanswered(&state, NODE, &web, "no response");
         let instances: Vec<_> =
-            told.iter().map(|task| (task.node.as_str(), task.instance.as_str())).collect();
+            failed.iter().map(|task| (task.node.as_str(), task.instance.as_str())).collect();
         assert_eq!(instances, [("n1", "web/0")]);
         assert_eq!(unanswered(&state, NodeId(2), &web, "no response"), []);
         assert_eq!(web.check(&state), Ok(()));

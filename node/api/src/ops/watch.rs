@@ -151,7 +151,7 @@ impl Watcher {
     /// Ends the stream so that the client resumes it at another agent.
     async fn interrupt(&self) -> Result<(), Closed> {
         let why = OpError::Interrupted("the event history is overloaded; try again");
-        let _told = self.out.send(Err(why)).await;
+        let _sent = self.out.send(Err(why)).await;
         Err(Closed)
     }
 

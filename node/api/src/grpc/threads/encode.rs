@@ -55,14 +55,15 @@ mod tests {
     use super::*;
     use muster_base::raft_thread::{RaftThread, on};
 
-    fn is_rafts() -> bool {
+    fn is_on_raft_thread() -> bool {
         std::thread::current().name() == Some("raft")
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn an_answer_is_made_elsewhere_and_arrives_whole() {
+    async fn response_is_encoded_on_another_thread_and_arrives_intact() {
         let thread = RaftThread::start().await.unwrap();
-        let frames = futures::stream::iter((0..5).map(|_| Ok::<_, Status>(vec![u8::from(is_rafts())])));
+        let frames =
+            futures::stream::iter((0..5).map(|_| Ok::<_, Status>(vec![u8::from(is_on_raft_thread())])));
         let body = Body::new(axum::body::Body::from_stream(frames));
         let body = on(&thread.runtime, async { axum::body::Body::new(encode_offloaded(body)) }).await;
         assert_eq!(on(&thread.runtime, axum::body::to_bytes(body, 99)).await.unwrap(), vec![0; 5]);

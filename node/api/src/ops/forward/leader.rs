@@ -261,7 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_who_does_not_lead_sends_a_caller_on() {
+    fn only_a_not_leader_error_redirects_the_caller() {
         let not_leader = ApiError::NotLeader { me: "n1".to_owned(), leader: None };
         assert!(is_not_leader(&not_leader.into()));
         assert!(!is_not_leader(&ApiError::NoLeader(String::new()).into()));
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_call_goes_on_once_to_who_is_named_and_only_who_is_silent_has_failed() {
+    async fn call_follows_one_redirect_and_marks_only_unreachable_peers_failed() {
         let names = |leader| Err(ApiError::NotLeader { me: String::new(), leader }.into());
         let (refuses, is_gone) = (|| Err(ApiError::TooManyJoins.into()), || Err(Status::unavailable("")));
         // The responses of node 2 and of any other node. Expected: the nodes called, the outcome, and the node that failed.
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_deposed_leader_has_time_to_answer_an_act_but_not_a_read() {
+    async fn deposed_leader_gets_time_to_answer_a_write_but_not_a_read() {
         for (kind, after_ms) in [(CallKind::Read { stale: false }, 100), (CallKind::Write, 1600)] {
             let begin = clock::monotonic();
             given_up(tokio::time::sleep(Duration::from_millis(100)), kind).await;

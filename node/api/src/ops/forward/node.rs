@@ -104,11 +104,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_that_is_old_or_away_is_named_and_its_own_words_are_kept() {
-        let told = |status| failure_of("n2", status).message();
-        assert!(told(Status::unimplemented("")).contains("the agent of n2 runs an older version"));
-        assert!(told(Status::unavailable("connect")).contains("n2 could not be reached"));
+    fn error_names_an_old_or_unreachable_host_and_keeps_remote_messages() {
+        let message_of = |status| failure_of("n2", status).message();
+        assert!(message_of(Status::unimplemented("")).contains("the agent of n2 runs an older version"));
+        assert!(message_of(Status::unavailable("connect")).contains("n2 could not be reached"));
         let own = ApiError::NoLeader("an election".into());
-        assert_eq!(told(own.clone().into()), own.to_string());
+        assert_eq!(message_of(own.clone().into()), own.to_string());
     }
 }

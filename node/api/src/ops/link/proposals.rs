@@ -44,7 +44,7 @@ fn origin(command: &Command) -> Origin {
         Command::ClaimRepaired(repair) => Origin::Node(repair.node),
         Command::Observe(seen) => Origin::Node(seen.node),
         Command::HoldSecretKey { node, .. } | Command::FilesChanged { node, .. } => Origin::Node(*node),
-        Command::RecordCalls(told) => Origin::Node(told.node),
+        Command::RecordCalls(calls) => Origin::Node(calls.node),
         Command::Fence(FenceCommand::ReportWatchdog { node, .. })
         | Command::Lease(
             LeaseCommand::NoteRestart { node, .. } | LeaseCommand::NoteSuspension { node, .. },
@@ -209,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_the_state_does_not_say_yet_is_news() {
+    fn proposal_is_redundant_if_the_state_already_reflects_it() {
         use muster_core::command::NodeDescription;
         use muster_core::id::BootId;
         use muster_core::time::Timestamp;
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_host_lacks_is_news_once() {
+    fn repeated_or_stale_report_of_missing_paths_is_redundant() {
         use muster_core::command::{NodeDescription, OpenSession, SessionKey};
         use muster_core::id::{BootId, Revision};
         use muster_core::spec::{Enforcement, HostPath};
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_s_own_commands_name_it_and_the_leader_s_own_are_nobody_else_s() {
+    fn command_origin_is_its_node_the_caller_or_the_leader() {
         let up = Command::VoterUp { voter: NodeId(7), boot: muster_core::id::BootId(1), replaces: None };
         assert_eq!(origin(&up), Origin::Node(NodeId(7)));
         assert_eq!(origin(&Command::RevokeToken { id: String::new() }), Origin::Caller);

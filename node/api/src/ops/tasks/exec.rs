@@ -121,8 +121,8 @@ impl Operations {
         input_stream: InputStream,
     ) -> OpResult<ResponseStream<v1::ExecOutput>> {
         let permit = self.stream_permit()?;
-        let what = format!("task {} of {}", id.task, id.slot);
-        let refused = |error: CallError| ApiError::NotCalled(format!("{what}: {error}"));
+        let task_label = format!("task {} of {}", id.task, id.slot);
+        let refused = |error: CallError| ApiError::NotCalled(format!("{task_label}: {error}"));
         let agent = &self.handles.agent;
         let generation = agent.local_instances().iter().find(|it| it.slot == id.slot).map(|it| it.generation);
         let is_container = generation.and_then(|generation| is_container(&self.state(), &id, generation));
@@ -133,7 +133,7 @@ impl Operations {
         };
         let session = session.map_err(refused)?;
         // When the stream ends, the session is dropped, which kills the command.
-        let relay = |out| async move { relay_io(session, input_stream, &out, &what).await };
+        let relay = |out| async move { relay_io(session, input_stream, &out, &task_label).await };
         Ok(self.stream(permit, CHUNKS_AHEAD, relay))
     }
 }
@@ -234,7 +234,7 @@ fn inputs(order: v1::ExecOrder, mut input_stream: InputStream) -> ReceiverStream
 }
 
 /// Relays the command's input and output, and finally its exit status.
-async fn relay_io(session: ExecSession, input_stream: InputStream, out: &OutputSender, what: &str) {
+async fn relay_io(session: ExecSession, input_stream: InputStream, out: &OutputSender, task_label: &str) {
     let ExecSession { stdin, stdout, stderr, screen, mut watcher } = session;
     let exited = CancellationToken::new();
     let outcome = async {
@@ -259,7 +259,8 @@ async fn relay_io(session: ExecSession, input_stream: InputStream, out: &OutputS
             Ok(status)
         }
         Err(_) => {
-            Err(ApiError::NotCalled(format!("{what} has stopped, which also stopped the command")).into())
+            Err(ApiError::NotCalled(format!("{task_label} has stopped, which also stopped the command"))
+                .into())
         }
     };
     let _gone = out.send(last.map(|status| output(Output::End(v1::ExecEnd { status })))).await;

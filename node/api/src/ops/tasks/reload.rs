@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_unit_is_reloaded_only_if_it_says_how() {
+    fn unit_is_reloaded_only_if_it_has_a_reload_command() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("db.service");
         let unit = Driver::Unit(muster_core::spec::UnitSpec::new(path.display().to_string()));

@@ -44,9 +44,12 @@ impl View<'_> {
         with_kept: bool,
     ) -> v1::ListServicesReply {
         let show = |Named(name, service): &Named<'_>| self.view(name, service, with_kept);
-        let told = names.iter().position(|name| name.as_str() == page.after).map_or(0, |last| last + 1);
-        let named =
-            names.iter().skip(told).filter_map(|name| Some(Named(name, self.state.services.get(name)?)));
+        let already_sent =
+            names.iter().position(|name| name.as_str() == page.after).map_or(0, |last| last + 1);
+        let named = names
+            .iter()
+            .skip(already_sent)
+            .filter_map(|name| Some(Named(name, self.state.services.get(name)?)));
         let (mut services, next) =
             if names.is_empty() { page.fill(self.behind(&page.after), show) } else { page.fill(named, show) };
         self.explain_missing(services.iter_mut().filter_map(|service| service.status.as_mut()).collect());

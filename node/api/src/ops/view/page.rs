@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_who_asks_for_pages_gets_them() {
+    fn response_is_paged_only_on_request() {
         assert_eq!([true, false].map(|is_paged| Page::of(is_paged, "db").bytes), [Some(PAGE_BYTES), None]);
     }
 }

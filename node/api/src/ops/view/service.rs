@@ -43,7 +43,7 @@ impl View<'_> {
             healthy,
             left,
             is_down: left && current().next().is_none(),
-            coming: current().any(is_on_its_way) && !current().any(is_in_trouble),
+            coming: current().any(is_starting_or_moving) && !current().any(is_failing),
             is_crashing: slots
                 .iter()
                 .any(|(id, slot)| !was_refused(slot) && self.crash(service, id, slot).is_some()),
@@ -314,7 +314,7 @@ impl View<'_> {
         if let Some(missing) = self.missing_pinned_instance(&service.spec.name) {
             return missing;
         }
-        let told = slots.iter().filter_map(|(id, slot)| {
+        let reported = slots.iter().filter_map(|(id, slot)| {
             let placement = slot.current().filter(|p| !p.is_running())?;
             let message = placement.observed.message.as_ref()?;
             Some((
@@ -330,7 +330,7 @@ impl View<'_> {
                 let on = self.state.name_of(failure.node);
                 Some((failure.at, format!("{id} failed on {on}: {}", failure.message)))
             });
-        told.chain(failed).max_by_key(|(at, _)| *at).map(|(_, text)| text).unwrap_or_default()
+        reported.chain(failed).max_by_key(|(at, _)| *at).map(|(_, text)| text).unwrap_or_default()
     }
 }
 
@@ -446,12 +446,12 @@ fn has_ended(placement: &Placement) -> bool {
     placement.observed.state == InstanceState::Stopped && matches!(placement.phase, Phase::Active)
 }
 
-fn is_on_its_way(placement: &Placement) -> bool {
+fn is_starting_or_moving(placement: &Placement) -> bool {
     let moves = matches!(placement.phase, Phase::Revoking { target: Some(_), .. });
     moves || matches!(placement.observed.state, InstanceState::Placed | InstanceState::Starting)
 }
 
-fn is_in_trouble(placement: &Placement) -> bool {
+fn is_failing(placement: &Placement) -> bool {
     matches!(placement.observed.state, InstanceState::Unhealthy | InstanceState::Failed | InstanceState::Lost)
 }
 

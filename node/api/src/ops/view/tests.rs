@@ -264,7 +264,7 @@ fn the_state_of_a_service_follows_its_instances() {
 }
 
 #[test]
-fn everywhere_wants_one_on_each_node_that_takes_any() {
+fn everywhere_mode_wants_one_instance_per_schedulable_node() {
     let mut log = Log::of_three();
     log.declare("each", Mode::Everywhere);
     assert_eq!(service(&log.status(), "each").wanted, 3);
@@ -274,7 +274,7 @@ fn everywhere_wants_one_on_each_node_that_takes_any() {
 }
 
 #[test]
-fn what_was_just_started_is_settling() {
+fn newly_started_instance_is_settling() {
     let mut log = Log::of_three();
     log.declare("db", Mode::Exclusive);
     log.report("db/0", InstanceState::Running);
@@ -312,7 +312,7 @@ fn an_instance_on_a_host_that_is_silent_in_a_pause_is_not_shown_as_running() {
 }
 
 #[test]
-fn what_has_no_place_says_why() {
+fn unplaced_service_shows_the_reason() {
     let mut log = Log::of_three();
     for node in [NodeId(1), NodeId(3), NodeId(4)] {
         log.write(Command::ChangeNode { node, change: NodeChange::Cordon(true) });
@@ -325,7 +325,7 @@ fn what_has_no_place_says_why() {
 }
 
 #[test]
-fn suspects_lost_nodes_and_silent_agents_are_told_apart() {
+fn suspect_nodes_lost_nodes_and_down_agents_are_distinguished() {
     let mut log = Log::of_three();
     let [first, second, third] = log.state.sessions.keys().copied().collect::<Vec<SessionId>>()[..] else {
         panic!("three sessions")
@@ -341,7 +341,7 @@ fn suspects_lost_nodes_and_silent_agents_are_told_apart() {
 }
 
 #[test]
-fn a_node_that_does_not_follow_the_log_is_warned_of() {
+fn node_that_does_not_replicate_causes_a_warning() {
     let mut log = Log::of_three();
     assert!(log.status().warnings.is_empty());
     let session = *log.state.sessions.keys().next().unwrap();
@@ -354,7 +354,7 @@ fn a_node_that_does_not_follow_the_log_is_warned_of() {
 }
 
 #[test]
-fn a_drain_counts_what_is_left_and_names_what_is_stuck() {
+fn drain_status_counts_remaining_and_names_blocked_instances() {
     let mut log = Log::of_three();
     log.declare("db", Mode::Exclusive);
     log.report("db/0", InstanceState::Running);
@@ -434,7 +434,7 @@ fn without_a_quorum_the_local_lease_shows_whether_services_run() {
 }
 
 #[test]
-fn what_nobody_wants_any_more_is_marked() {
+fn surplus_instances_are_marked_unwanted() {
     let mut log = Log::of_three();
     log.declare("web", Mode::Replicated { count: 3 });
     log.declare("all", Mode::Everywhere);
@@ -452,14 +452,14 @@ fn what_nobody_wants_any_more_is_marked() {
 
 /// `service apply` waits on this status.
 #[test]
-fn a_rollout_tells_how_far_it_has_come() {
+fn rollout_status_shows_progress() {
     let mut log = Log::of_three();
     for (node, known) in log.state.nodes.clone() {
         let description = NodeDescription { features: (1, features::HIGHEST), ..known.description };
         log.write(Command::DescribeNode { node, description });
     }
     log.write(Command::RaiseFeatures { to: features::HIGHEST });
-    let told = |log: &Log| {
+    let progress = |log: &Log| {
         let status = service(&log.status(), "web").rollout_status.clone().unwrap();
         (status.state, status.updated, status.outdated)
     };
@@ -467,14 +467,14 @@ fn a_rollout_tells_how_far_it_has_come() {
     for instance in ["web/0", "web/1"] {
         log.report(instance, InstanceState::Running);
     }
-    assert_eq!(told(&log), ("done".to_owned(), 2, 0));
+    assert_eq!(progress(&log), ("done".to_owned(), 2, 0));
 
     let mut newer = spec("web", Mode::Replicated { count: 2 });
     newer.update.canary = 1;
     let exec = newer.tasks[0].driver.as_exec_mut().unwrap();
     exec.command = vec!["/bin/false".into()];
     log.write(Command::PutServices { services: vec![newer], if_revision: None });
-    assert_eq!(told(&log), ("running".to_owned(), 0, 2));
+    assert_eq!(progress(&log), ("running".to_owned(), 0, 2));
 
     let slot = slot("web/0");
     let old = log.state.slots[&slot].current().unwrap().clone();
@@ -484,18 +484,18 @@ fn a_rollout_tells_how_far_it_has_come() {
     log.write(Command::ApplyPlan(Plan { base: log.state.topology, actions }));
     let (guard_boot, why) = (Some(BootId(node.0)), StopCause::Revoked);
     log.write(Command::Stopped(Stopped { slot, node, session, generation, guard_boot, why }));
-    assert_eq!(told(&log), ("running".to_owned(), 1, 1));
+    assert_eq!(progress(&log), ("running".to_owned(), 1, 1));
     log.report("web/0", InstanceState::Running);
-    assert_eq!(told(&log), ("running".to_owned(), 1, 1), "it has not run for long enough");
+    assert_eq!(progress(&log), ("running".to_owned(), 1, 1), "it has not run for long enough");
     // Each entry advances the time by one second.
     for _ in 0..5 {
         log.write(Command::SetTiming(Timing::LAN));
     }
-    assert_eq!(told(&log), ("canary".to_owned(), 1, 1));
+    assert_eq!(progress(&log), ("canary".to_owned(), 1, 1));
 }
 
 #[test]
-fn what_is_to_be_anywhere_else_gets_there() {
+fn move_without_a_target_picks_another_node_or_gives_the_reason() {
     let mut log = Log::of_three();
     log.declare("web", Mode::Replicated { count: 2 });
     log.declare("db", Mode::Exclusive);
@@ -517,9 +517,9 @@ fn what_is_to_be_anywhere_else_gets_there() {
     for node in [NodeId(1), NodeId(3), NodeId(4)] {
         log.write(Command::ChangeNode { node, change: NodeChange::Cordon(true) });
     }
-    let told = whither(&log, "db/0").unwrap_err().to_string();
+    let message = whither(&log, "db/0").unwrap_err().to_string();
     assert!(
-        told.starts_with("no other node can take instance db/0: n") && told.ends_with("cordoned"),
-        "{told}"
+        message.starts_with("no other node can take instance db/0: n") && message.ends_with("cordoned"),
+        "{message}"
     );
 }

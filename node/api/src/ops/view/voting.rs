@@ -26,7 +26,7 @@ impl View<'_> {
             settled: delay.is_none() && !state.membership.is_joint(),
             waiting: self
                 .mismatch()
-                .map(|what| format!("{what}: {}", delay.unwrap_or(self.shortage())))
+                .map(|mismatch| format!("{mismatch}: {}", delay.unwrap_or(self.shortage())))
                 .unwrap_or_default(),
             voters: state.membership.voters().into_iter().map(|id| state.name_of(id)).collect(),
             zones: redundancy.zones.into_iter().collect(),

@@ -6,7 +6,7 @@ use muster_core::state::slot::Placement;
 use super::*;
 
 #[test]
-fn a_node_is_shown_with_its_part_in_raft() {
+fn node_is_shown_with_its_raft_role() {
     let mut log = Log::of_three();
     log.state.apply_membership(Revision(99), vec![[NodeId(1)].into()], [NodeId(3)].into());
     let roles: Vec<_> = log.status().nodes.into_iter().map(|node| node.role).collect();
@@ -27,7 +27,7 @@ fn an_agent_is_down_after_three_heartbeats_without_it() {
 }
 
 #[test]
-fn a_service_that_has_room_for_a_part_says_why() {
+fn partly_placed_service_shows_the_reason() {
     let mut log = Log::of_three();
     log.declare("web", Mode::Replicated { count: 1 });
     log.report("web/0", InstanceState::Running);
@@ -40,7 +40,7 @@ fn a_service_that_has_room_for_a_part_says_why() {
 }
 
 #[test]
-fn trouble_is_not_hidden_by_what_starts_nor_kept_when_it_is_over() {
+fn failure_shows_while_other_instances_start_and_clears_afterwards() {
     let mut log = Log::of_three();
     log.declare("web", Mode::Replicated { count: 2 });
     log.report("web/0", InstanceState::Unhealthy);
@@ -96,7 +96,7 @@ fn a_service_that_no_node_has_to_run_has_not_ended() {
 }
 
 #[test]
-fn what_is_meant_to_end_need_not_settle() {
+fn one_shot_task_is_never_settling() {
     let mut log = Log::of_three();
     log.declare("job", Mode::Exclusive);
     log.report("job/0", InstanceState::Running);

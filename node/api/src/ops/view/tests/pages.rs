@@ -76,11 +76,11 @@ fn named_services_come_in_pages_too_and_in_their_order() {
     let names = ["c", "a", "b"].map(|name| ServiceName::new(name).unwrap());
     let page = |after: &str| {
         let page = view.declared(&names, &Page::small(after, 1), false);
-        let told: Vec<String> = page.services.into_iter().map(|s| s.spec.unwrap().name).collect();
-        (told.join(" "), page.next)
+        let listed: Vec<String> = page.services.into_iter().map(|s| s.spec.unwrap().name).collect();
+        (listed.join(" "), page.next)
     };
     let expected = [("", "c", "c"), ("c", "a", "a"), ("a", "b", "")];
-    for (after, told, next) in expected {
-        assert_eq!(page(after), (told.to_owned(), next.to_owned()));
+    for (after, listed, next) in expected {
+        assert_eq!(page(after), (listed.to_owned(), next.to_owned()));
     }
 }

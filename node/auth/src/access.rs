@@ -1,12 +1,12 @@
 //! The access table: the permission that each API method requires.
 
-use Needs::{Admin, Anybody, Local, Member, Node, Operator, OwnNode, Viewer, Voter};
+use Needs::{Admin, Anonymous, Local, Member, Node, Operator, OwnNode, Viewer, Voter};
 
 /// The minimum privilege that a caller must have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needs {
     /// Nothing, not even a certificate.
-    Anybody,
+    Anonymous,
     /// A user of any role, or a node.
     Viewer,
     /// An operator, or a node that forwards a caller's request.
@@ -27,9 +27,9 @@ pub enum Needs {
 
 /// Every method of every service.
 pub const METHODS: &[(&str, Needs)] = &[
-    ("/muster.v1.Joining/Join", Anybody),
-    ("/muster.v1.Joining/Rejoin", Anybody),
-    ("/muster.v1.Joining/ExchangeNotices", Anybody),
+    ("/muster.v1.Joining/Join", Anonymous),
+    ("/muster.v1.Joining/Rejoin", Anonymous),
+    ("/muster.v1.Joining/ExchangeNotices", Anonymous),
     ("/muster.v1.Cluster/GetStatus", Viewer),
     ("/muster.v1.Cluster/ListServices", Viewer),
     ("/muster.v1.Cluster/GetRaft", Viewer),
@@ -153,7 +153,7 @@ const READS: &[&str] = &[
     "/muster.v1.Cluster/ListHooks",
 ];
 /// Further methods for which every refusal is audited: they grant membership, return secrets, or let a node write.
-const DELICATE: &[&str] = &[
+const SENSITIVE: &[&str] = &[
     "/muster.v1.NodeLink/Forward",
     "/muster.v1.Joining/Join",
     "/muster.v1.Joining/Rejoin",
@@ -176,7 +176,7 @@ const WITHOUT_COMMAND: &[&str] = &[
 /// Whether every refusal of this method is audited, not only that of a caller who may not use it at all.
 #[must_use]
 pub fn is_recorded(path: &str) -> bool {
-    DELICATE.contains(&path)
+    SENSITIVE.contains(&path)
         || matches!(needs(path), Some(Operator | OwnNode | Admin)) && !READS.contains(&path)
 }
 
@@ -266,7 +266,7 @@ impl Needs {
     #[must_use]
     pub fn in_words(self) -> &'static str {
         match self {
-            Anybody => "nothing",
+            Anonymous => "nothing",
             Viewer => "a certificate of this cluster",
             Operator | OwnNode => "the role operator",
             Admin => "the role admin",
@@ -311,8 +311,8 @@ mod tests {
     }
 
     #[test]
-    fn the_audit_trail_knows_changes_from_reads() {
-        for path in READS.iter().chain(DELICATE).chain(WITHOUT_COMMAND).chain(SCOPED) {
+    fn audit_trail_distinguishes_writes_from_reads() {
+        for path in READS.iter().chain(SENSITIVE).chain(WITHOUT_COMMAND).chain(SCOPED) {
             assert!(needs(path).is_some(), "{path}");
         }
         assert!(is_recorded("/muster.v1.Cluster/Apply") && is_recorded("/muster.v1.Joining/Join"));
@@ -322,8 +322,8 @@ mod tests {
         assert_eq!(verb_of("/muster.v1.Cluster/CreateToken"), "token create");
         // Every audited method has a name that matches the operator's command.
         for (path, _) in METHODS {
-            let is_told = is_recorded(path) || READS.contains(path);
-            assert!(!is_told || verb_of(path) != *path, "{path} has no name");
+            let is_audited = is_recorded(path) || READS.contains(path);
+            assert!(!is_audited || verb_of(path) != *path, "{path} has no name");
         }
         assert_eq!(verb_of("/muster.v1.Raft/Vote"), "/muster.v1.Raft/Vote");
     }

@@ -16,7 +16,7 @@ use crate::api_error::ApiError;
 /// Checks whether a caller is still admitted.
 ///
 /// # Errors
-/// [`ApiError::NotAdmitted`], [`ApiError::NodeRemoved`], or [`ApiError::NotHeardYet`] when the certificate is newer than
+/// [`ApiError::NotAdmitted`], [`ApiError::NodeRemoved`], or [`ApiError::NotYetKnown`] when the certificate is newer than
 /// this state. [`ApiError::Unauthenticated`] for a bearer token that is no longer valid.
 pub fn admit(state: &State, principal: &Principal, now: Timestamp) -> Result<(), ApiError> {
     match principal {
@@ -31,12 +31,12 @@ pub fn admit(state: &State, principal: &Principal, now: Timestamp) -> Result<(),
         }
         Principal::User { name, role, certificate, ends, life: _ } => {
             let refused =
-                |why: &str| Err(ApiError::NotAdmitted { who: principal.to_string(), why: why.to_owned() });
+                |why: &str| Err(ApiError::NotAdmitted { caller: principal.to_string(), why: why.to_owned() });
             if *ends <= now {
                 return refused("its certificate has expired");
             }
             if state.cluster.is_none() || certificate.0 > state.revision.0 {
-                return Err(ApiError::NotHeardYet(principal.to_string()));
+                return Err(ApiError::NotYetKnown(principal.to_string()));
             }
             match state.users.get(name) {
                 None => refused("the user no longer exists"),
@@ -56,7 +56,8 @@ fn admit_node(
     ends: Timestamp,
     now: Timestamp,
 ) -> Result<(), ApiError> {
-    let refused = |why: &str| Err(ApiError::NotAdmitted { who: format!("node #{id}"), why: why.to_owned() });
+    let refused =
+        |why: &str| Err(ApiError::NotAdmitted { caller: format!("node #{id}"), why: why.to_owned() });
     if state.cluster.is_none() || id.0 > state.revision.0 {
         return Ok(());
     }
@@ -137,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_refused_when_something_is_known_against_them() {
+    fn nodes_are_admitted_unless_the_state_rejects_them() {
         let mut log = Log::new();
         assert_eq!(admit(&log.0, &node(3, 3), NOW), Ok(()));
         assert_eq!(admit(&log.0, &node(99, 99), NOW), Ok(()), "it may have joined meanwhile");
@@ -165,7 +166,7 @@ mod tests {
             Command::IssueCertificate(NewCertificate::User { name, role, life })
         };
         let future = alice(UserRole::Viewer, 4);
-        assert!(matches!(admit(&log.0, &future, NOW), Err(ApiError::NotHeardYet(_))));
+        assert!(matches!(admit(&log.0, &future, NOW), Err(ApiError::NotYetKnown(_))));
         let viewer = log.write(issue(UserRole::Viewer));
         assert_eq!(admit(&log.0, &alice(UserRole::Viewer, viewer), NOW), Ok(()));
         assert!(log.refusal(&alice(UserRole::Admin, viewer), NOW).contains("revoked"), "a forged role");

@@ -119,18 +119,18 @@ pub enum ApiError {
     #[error("node {node} could not be reached: {why}")]
     Unreachable { node: String, why: String },
     /// The caller may not do this.
-    #[error("permission denied for {who}: this operation requires {needs}")]
+    #[error("permission denied for {caller}: this operation requires {needs}")]
     NotAllowed {
         /// The caller.
-        who: String,
+        caller: String,
         /// The required privilege.
         needs: &'static str,
     },
     /// The caller's certificate is no longer accepted.
-    #[error("access denied for {who}: {why}")]
+    #[error("access denied for {caller}: {why}")]
     NotAdmitted {
         /// The caller.
-        who: String,
+        caller: String,
         why: String,
     },
     /// The caller is a node that was removed from the cluster. It shares the code of [`Self::NotAdmitted`].
@@ -138,14 +138,14 @@ pub enum ApiError {
     NodeRemoved(NodeId),
     /// The caller's certificate is newer than this agent's state.
     #[error("the certificate of {0} has not been replicated to this agent yet, try again")]
-    NotHeardYet(String),
+    NotYetKnown(String),
     /// A node sent a request that only another node may send.
-    #[error("node {who} cannot act on behalf of {whom}")]
+    #[error("node {caller} cannot act on behalf of {subject}")]
     SpeaksForAnother {
         /// The calling node.
-        who: String,
+        caller: String,
         /// The node on whose behalf it tried to act.
-        whom: String,
+        subject: String,
     },
     /// A worker is not trusted to forward its callers' changes.
     #[error("node {0} is a worker and does not forward changes: use an agent that is not a worker")]
@@ -157,10 +157,10 @@ pub enum ApiError {
     #[error("too many concurrent join requests, try again")]
     TooManyJoins,
     /// A caller has too many calls in progress.
-    #[error("{who} has reached the limit of {limit} concurrent requests on this agent")]
+    #[error("{caller} has reached the limit of {limit} concurrent requests on this agent")]
     TooManyCalls {
         /// The caller.
-        who: String,
+        caller: String,
         limit: usize,
     },
     /// A host cannot rejoin as the node that it claims to have been.
@@ -228,7 +228,7 @@ impl ApiError {
             Self::BadDeclaration(_) => "MU1031",
             Self::NotAllowed { .. } => "MU2030",
             Self::NotAdmitted { .. } | Self::NodeRemoved(_) => "MU2031",
-            Self::NotHeardYet(_) => "MU2032",
+            Self::NotYetKnown(_) => "MU2032",
             Self::SpeaksForAnother { .. } => "MU2033",
             Self::WorkerPassesNothingOn(_) => "MU2034",
             Self::WrongDoor(_) => "MU2035",
@@ -255,7 +255,7 @@ impl ApiError {
             Self::Refused(refusal) | Self::Judged(refusal) => of_class(refusal.class()),
             Self::NoLeader(_)
             | Self::NotLeader { .. }
-            | Self::NotHeardYet(_)
+            | Self::NotYetKnown(_)
             | Self::LagsBehind(_)
             | Self::NoSecretKey(_)
             | Self::NotInForce(_) => (Code::Unavailable, 75),
@@ -347,7 +347,7 @@ impl From<muster_wire::DecodeError> for ApiError {
 
 impl ApiError {
     /// The error for a service spec that cannot be decoded.
-    pub fn of_declaration(error: &muster_wire::DecodeError) -> Self {
+    pub fn of_invalid_spec(error: &muster_wire::DecodeError) -> Self {
         Self::BadDeclaration(with_causes(error))
     }
 }
@@ -417,14 +417,14 @@ mod tests {
     }
 
     #[test]
-    fn an_unsafe_timing_is_bad_input_and_no_wrong_usage() {
+    fn unsafe_timing_is_a_configuration_error_not_a_usage_error() {
         let unsafe_timing = Timing { lease_ttl_ms: 500, ..Timing::LAN }.validated().unwrap_err();
         let status = Status::from(ApiError::from(Refusal::from(unsafe_timing)));
         assert_eq!((meta(&status, CODE_KEY), meta(&status, EXIT_KEY)), ("MU1028".into(), "78".into()));
     }
 
     #[test]
-    fn a_lost_quorum_is_told_apart_from_an_election() {
+    fn quorum_loss_is_distinguished_from_an_election() {
         let lost = ApiError::NoQuorum { reachable: 1, voters: 3, from: "n1".into() };
         let status = Status::from(lost);
         assert_eq!((status.code(), meta(&status, EXIT_KEY)), (Code::Unavailable, "106".into()));
@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_node_is_recognised_by_the_reason_whatever_the_message() {
+    fn removed_node_is_recognised_by_the_reason_not_the_message() {
         let status = Status::from(ApiError::NodeRemoved(NodeId(7)));
         assert_eq!(meta(&status, REASON_KEY), "node-removed");
         assert!(is_node_removed(&Status::with_metadata(
@@ -464,16 +464,16 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_travels_with_the_refusal_of_a_follower() {
+    fn refusal_of_a_follower_names_the_leader() {
         let status = Status::from(ApiError::NotLeader { me: "n1".into(), leader: Some(7) });
         assert_eq!(leader_of(&status), Some(7));
         assert!(is_ours(&status) && !is_ours(&Status::unavailable("connect")));
     }
 
     #[test]
-    fn what_can_not_be_read_is_told_with_its_cause() {
+    fn spec_decode_error_includes_its_cause() {
         let error = muster_wire::spec_from_proto(muster_proto::v1::ServiceSpec::default()).unwrap_err();
         let cause = std::error::Error::source(&error).unwrap();
-        assert_eq!(ApiError::of_declaration(&error), ApiError::BadDeclaration(format!("{error}: {cause}")));
+        assert_eq!(ApiError::of_invalid_spec(&error), ApiError::BadDeclaration(format!("{error}: {cause}")));
     }
 }

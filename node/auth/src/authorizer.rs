@@ -144,7 +144,7 @@ impl Authorizer {
         admit(&state, principal, clock::wall_now())?;
         let not_allowed = || match principal.scope() {
             Some(_) => out_of_scope(),
-            None => ApiError::NotAllowed { who: principal.to_string(), needs: needs.in_words() },
+            None => ApiError::NotAllowed { caller: principal.to_string(), needs: needs.in_words() },
         };
         if principal.scope().is_some() && !access::SCOPED.contains(&path) {
             return Err(out_of_scope());
@@ -162,7 +162,7 @@ impl Authorizer {
                 Needs::Operator | Needs::Admin if is_worker(&state, self.me) => {
                     return Err(ApiError::WorkerPassesNothingOn(state.name_of(self.me)));
                 }
-                Needs::Anybody
+                Needs::Anonymous
                 | Needs::Viewer
                 | Needs::Operator
                 | Needs::OwnNode
@@ -176,18 +176,18 @@ impl Authorizer {
                 {
                     return Err(ApiError::WorkerPassesNothingOn(state.name_of(self.me)));
                 }
-                Needs::Anybody | Needs::Viewer => true,
+                Needs::Anonymous | Needs::Viewer => true,
                 Needs::Operator | Needs::OwnNode => *role >= UserRole::Operator,
                 Needs::Admin => *role >= UserRole::Admin,
                 Needs::Node | Needs::Member | Needs::Voter | Needs::Local => false,
             },
             Principal::Node { id, .. } => match needs {
-                Needs::Anybody | Needs::Viewer | Needs::OwnNode | Needs::Node => true,
+                Needs::Anonymous | Needs::Viewer | Needs::OwnNode | Needs::Node => true,
                 Needs::Operator | Needs::Admin | Needs::Member => may_be_member(&state, *id),
                 Needs::Voter => state.membership.contains(*id),
                 Needs::Local => false,
             },
-            Principal::Stranger => needs == Needs::Anybody,
+            Principal::Stranger => needs == Needs::Anonymous,
         };
         if allowed { Ok(()) } else { Err(not_allowed()) }
     }
@@ -204,7 +204,7 @@ impl Authorizer {
         places.retain(|_, places| Arc::strong_count(places) > 1);
         let places = places.entry(principal.to_string()).or_insert_with(|| Arc::new(Semaphore::new(limit)));
         let place = Arc::clone(places).try_acquire_owned();
-        place.map(Some).map_err(|_| ApiError::TooManyCalls { who: principal.to_string(), limit })
+        place.map(Some).map_err(|_| ApiError::TooManyCalls { caller: principal.to_string(), limit })
     }
 }
 

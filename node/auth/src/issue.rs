@@ -61,7 +61,7 @@ pub fn trust_of(state: &State) -> Result<Option<Trust>, CertificateError> {
 ///
 /// # Errors
 /// When a certificate of the state can't be read.
-pub fn shown_above(state: &State) -> Result<Vec<Certificate>, CertificateError> {
+pub fn ca_chain(state: &State) -> Result<Vec<Certificate>, CertificateError> {
     // Once the old CA is gone, no peer needs the cross-signed certificate.
     let rotating = state.authorities.len() > 1;
     let introduction = state.signing_authority().and_then(|a| a.introduction.as_ref()).filter(|_| rotating);
@@ -124,7 +124,7 @@ pub fn issue_from(
     };
     let identity = Identity { cluster: trust.cluster(), subject, certificate, begins, ends };
     let mut chain = vec![signer.sign_with_names(request, &identity, &names)?];
-    chain.extend(shown_above(state)?);
+    chain.extend(ca_chain(state)?);
     Ok(Issued { chain, trust })
 }
 
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_worker_gets_no_names_whatever_it_advertises() {
+    fn worker_certificate_omits_advertised_host_names() {
         let addresses = ["10.0.0.1:7420", "db.example.com:7420", "*.example.com:7420"].map(str::to_owned);
         let description =
             muster_core::command::NodeDescription { addresses: addresses.into(), ..Default::default() };
@@ -191,7 +191,7 @@ mod tests {
                 key: AuthorityKey([0].into()),
             })
         };
-        let shown = |authorities| shown_above(&State { authorities, ..State::default() }).unwrap();
+        let shown = |authorities| ca_chain(&State { authorities, ..State::default() }).unwrap();
         let [of_old, of_new] = [&old, &new].map(|authority| authority.certificate().clone());
         let (first, second) = (known(&old, None), known(&new, Some(&introduction)));
         assert_eq!(shown(vec![first.clone()]), std::slice::from_ref(&of_old));

@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn tries_to_join_are_limited_and_come_back() {
+    async fn join_attempts_are_rate_limited_and_refill() {
         let rate = taken();
         tokio::time::advance(JOIN_PERIOD * 2).await;
         rate.take().unwrap();
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_try_that_is_refused_does_not_put_the_next_one_off() {
+    async fn refused_join_attempt_does_not_delay_the_refill() {
         let rate = taken();
         for _ in 0..2 {
             tokio::time::advance(JOIN_PERIOD / 3).await;

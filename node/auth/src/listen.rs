@@ -37,9 +37,9 @@ const MAX_STRANGERS_OF_ADDRESS: usize = 64;
 /// The capacity of the queue of connections that have completed the handshake and wait for the server.
 const READY_QUEUE: usize = 64;
 /// How often the certificates of open connections are checked for expiry, regardless of the cluster's activity.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum interval between two checks that state changes cause.
-const LOOK_PAUSE: Duration = Duration::from_millis(100);
+const MIN_RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause after an error of the listener itself, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -103,7 +103,7 @@ impl Acceptor {
         tokio::spawn(async move {
             tokio::select! {
                 () = stop.cancelled() => {}
-                () = raft_thread::offload(acceptor.end_the_unadmitted()) => {}
+                () = raft_thread::offload(acceptor.close_unadmitted()) => {}
             }
         });
         Box::pin(ReceiverStream::new(secured))
@@ -191,10 +191,10 @@ impl Acceptor {
     }
 
     /// Closes the connections, and thus the streams, of peers that the state no longer admits.
-    async fn end_the_unadmitted(self) {
+    async fn close_unadmitted(self) {
         let mut states = self.state.clone();
         loop {
-            let changed = tokio::time::timeout(LOOK_EVERY, states.changed()).await;
+            let changed = tokio::time::timeout(RECHECK_INTERVAL, states.changed()).await;
             if matches!(changed, Ok(Err(_))) {
                 return;
             }
@@ -209,7 +209,7 @@ impl Acceptor {
                 }
             }
             // On a busy cluster the state changes all the time; a revocation may take this much longer.
-            tokio::time::sleep(LOOK_PAUSE).await;
+            tokio::time::sleep(MIN_RECHECK_INTERVAL).await;
         }
     }
 }
@@ -340,7 +340,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_address_cannot_take_all_places_of_strangers() {
+    fn one_address_cannot_take_all_unauthenticated_permits() {
         let strangers = Arc::new(Mutex::new(UnauthenticatedClients::default()));
         let take = |last: u8| UnauthenticatedPermit::take(&strangers, IpAddr::from([10, 0, 0, last]));
         let flood: Vec<_> = (0..MAX_STRANGERS_OF_ADDRESS).map(|_| take(1).unwrap()).collect();
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_too_many_is_refused_and_a_stranger_has_half_a_minute() {
+    async fn excess_connection_is_refused_and_an_unauthenticated_one_times_out() {
         let (authority, live, listener, address, acceptor) = listening().await;
         let accept = async || {
             let (tcp, remote) = listener.accept().await.unwrap();

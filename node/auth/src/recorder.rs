@@ -78,11 +78,11 @@ impl Recorder {
     pub async fn run(self, me: NodeId, proposer: Arc<dyn Submit>, stop: CancellationToken) {
         tokio::select! {
             () = stop.cancelled() => {}
-            () = self.hand_in(me, proposer.as_ref()) => {}
+            () = self.submit_due(me, proposer.as_ref()) => {}
         }
     }
 
-    async fn hand_in(&self, me: NodeId, proposer: &dyn Submit) {
+    async fn submit_due(&self, me: NodeId, proposer: &dyn Submit) {
         loop {
             if self.lock().is_empty() {
                 self.came.notified().await;
@@ -91,8 +91,8 @@ impl Recorder {
             let due = self.lock().due(clock::monotonic());
             if !due.is_empty() {
                 let calls = due.iter().map(buffer::Due::call).collect();
-                let told = Command::RecordCalls(RecordedCalls { node: me, calls });
-                match proposer.submit(told).await {
+                let command = Command::RecordCalls(RecordedCalls { node: me, calls });
+                match proposer.submit(command).await {
                     Ok(_) => {}
                     Err(SubmitError::Unavailable(why)) => {
                         tracing::debug!(why, "cannot write to the audit trail yet");
@@ -126,9 +126,9 @@ mod tests {
 
     impl Submit for Cluster {
         fn submit(&self, _: Command) -> BoxFuture<'_, Result<Reply, SubmitError>> {
-            let mut told = self.0.lock().unwrap();
-            told.push(clock::monotonic());
-            let is_there = told.len() > 1;
+            let mut submissions = self.0.lock().unwrap();
+            submissions.push(clock::monotonic());
+            let is_there = submissions.len() > 1;
             let answer = is_there.then(Reply::default).ok_or(SubmitError::Unavailable("no".to_owned()));
             Box::pin(std::future::ready(answer))
         }
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_call_is_handed_in_at_once_and_again_until_the_cluster_has_it() {
+    async fn call_is_submitted_promptly_and_retried_until_recorded() {
         let (recorder, cluster, stop) = (Recorder::default(), Cluster::default(), CancellationToken::new());
         let handing_in = recorder.clone().run(NodeId(1), Arc::new(cluster.clone()), stop.clone());
         let handing_in = tokio::spawn(handing_in);
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_told_as_a_number_only_is_counted() {
+    fn aggregated_calls_are_counted() {
         let recorder = Recorder::default();
         (0..20).for_each(|number| recorder.take(call(&number.to_string())));
         assert_eq!(recorder.summed(), 12, "eight of one caller have a line each");

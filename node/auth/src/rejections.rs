@@ -11,8 +11,8 @@ use tokio::time::Instant;
 use muster_base::clock;
 
 /// The number of refused connections that are logged in each [`PERIOD`]. The rest are only counted.
-const TOLD: u32 = 20;
-/// See [`TOLD`].
+const MAX_LOGGED: u32 = 20;
+/// See [`MAX_LOGGED`].
 const PERIOD: Duration = Duration::from_secs(10);
 
 /// A peer is persistent once it has been refused for this long.
@@ -49,8 +49,8 @@ struct Counts {
     by_reason: BTreeMap<&'static str, u64>,
     streaks: BTreeMap<(IpAddr, Cause), Streak>,
     period_began: Option<Instant>,
-    told: u32,
-    untold: u64,
+    logged: u32,
+    suppressed: u64,
 }
 
 impl Rejections {
@@ -116,19 +116,19 @@ impl Rejections {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         *counts.by_reason.entry(reason).or_default() += 1;
         if counts.period_began.is_none_or(|began| now.duration_since(began) >= PERIOD) {
-            if counts.untold > 0 {
+            if counts.suppressed > 0 {
                 tracing::warn!(
-                    more = counts.untold,
+                    more = counts.suppressed,
                     "more connections or calls were refused than were logged"
                 );
             }
-            (counts.period_began, counts.told, counts.untold) = (Some(now), 0, 0);
+            (counts.period_began, counts.logged, counts.suppressed) = (Some(now), 0, 0);
         }
-        if counts.told < TOLD {
-            counts.told += 1;
+        if counts.logged < MAX_LOGGED {
+            counts.logged += 1;
             return true;
         }
-        counts.untold += 1;
+        counts.suppressed += 1;
         false
     }
 
@@ -158,11 +158,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn all_are_counted_and_a_flood_is_not_told() {
+    async fn all_rejections_are_counted_and_logging_is_limited() {
         let rejections = Rejections::default();
-        let told = (0..1000).filter(|_| rejections.count("protocol")).count();
-        assert_eq!(told, usize::try_from(TOLD).unwrap());
-        assert_eq!(rejections.0.lock().unwrap().untold, 1000 - u64::from(TOLD));
+        let logged = (0..1000).filter(|_| rejections.count("protocol")).count();
+        assert_eq!(logged, usize::try_from(MAX_LOGGED).unwrap());
+        assert_eq!(rejections.0.lock().unwrap().suppressed, 1000 - u64::from(MAX_LOGGED));
         assert_eq!(rejections.counts(), BTreeMap::from([("protocol", 1000)]));
     }
 }

@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_kept_is_read_again() {
+    fn saved_credentials_are_read_back() {
         let directory = tempfile::tempdir().unwrap();
         let (store, authority) = (Store::new(directory.path()), muster_fixtures::authority());
         assert!(store.authority().unwrap().is_none());

@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_tells_its_pin_and_a_cut_one_is_none() {
+    fn token_contains_its_pin_and_a_truncated_one_is_invalid() {
         let of = Pin::of(b"the CA's key");
         let token = Token::generate(of).unwrap();
         assert_eq!(pin(&format!(" {}\n", token.text)), Some(of));

@@ -196,7 +196,7 @@ fn trusting(state: &State, credentials: &Credentials) -> Result<Option<Credentia
         return Ok(None);
     }
     let Some(trust) = issue::trust_of(state)? else { return Ok(None) };
-    let above = issue::shown_above(state)?;
+    let above = issue::ca_chain(state)?;
     if *credentials.trust() == trust && credentials.chain()[1..] == above[..] {
         return Ok(None);
     }

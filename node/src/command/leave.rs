@@ -286,7 +286,8 @@ mod tests {
         let node = Principal::Node { id: NodeId(1), certificate: CertificateId(1), ends: Timestamp(1) };
         let removed = admission::admit(&state, &node, Timestamp(0)).unwrap_err();
         let unknown = ApiError::from(Refusal::NoSuchNode("n1".into()));
-        let revoked = ApiError::NotAdmitted { who: "n1".into(), why: "its certificate was revoked".into() };
+        let revoked =
+            ApiError::NotAdmitted { caller: "n1".into(), why: "its certificate was revoked".into() };
         let told = [removed, unknown, revoked, ApiError::Busy];
         assert_eq!(told.map(|error| is_removed(&error.into())), [true, true, false, false]);
     }

@@ -110,7 +110,7 @@ impl Operations {
             }
             Principal::Node { .. } | Principal::Stranger => {
                 let needs = "the certificate or the bearer token of a user";
-                return Err(ApiError::NotAllowed { who: principal.to_string(), needs }.into());
+                return Err(ApiError::NotAllowed { caller: principal.to_string(), needs }.into());
             }
         };
         Ok(v1::CallerView {

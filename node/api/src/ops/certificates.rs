@@ -103,7 +103,7 @@ impl Operations {
         let is_revoked = |user: &User| user.certificates.is_revoked(shown);
         if self.state().users.get(&name).is_none_or(is_revoked) {
             let why = "its certificate was revoked".to_owned();
-            return Err(ApiError::NotAdmitted { who: principal.to_string(), why });
+            return Err(ApiError::NotAdmitted { caller: principal.to_string(), why });
         }
         Ok(issued)
     }
@@ -135,7 +135,7 @@ impl Operations {
             | Principal::Local { .. }
             | Principal::Bearer { .. }
             | Principal::Stranger => Err(ApiError::NotAllowed {
-                who: context.principal.to_string(),
+                caller: context.principal.to_string(),
                 needs: "the certificate of a user",
             }),
         }

@@ -67,8 +67,10 @@ impl CallContext {
 
     /// The calling node.
     pub fn node(&self) -> Result<NodeId, ApiError> {
-        let not_allowed =
-            || ApiError::NotAllowed { who: self.principal.to_string(), needs: "the certificate of a node" };
+        let not_allowed = || ApiError::NotAllowed {
+            caller: self.principal.to_string(),
+            needs: "the certificate of a node",
+        };
         self.principal.node().ok_or_else(not_allowed)
     }
 
@@ -78,15 +80,18 @@ impl CallContext {
         if speaker == node {
             return Ok(());
         }
-        Err(ApiError::SpeaksForAnother { who: format!("node #{speaker}"), whom: format!("node #{node}") })
+        Err(ApiError::SpeaksForAnother {
+            caller: format!("node #{speaker}"),
+            subject: format!("node #{node}"),
+        })
     }
 
     /// Refuses a worker that acts on a node other than its own.
     pub fn check_may_touch(&self, state: &State, node: NodeId) -> Result<(), ApiError> {
         match self.principal.node() {
             Some(speaker) if speaker != node && !may_be_member(state, speaker) => {
-                let (who, whom) = (state.name_of(speaker), format!("node {}", state.name_of(node)));
-                Err(ApiError::SpeaksForAnother { who, whom })
+                let (caller, subject) = (state.name_of(speaker), format!("node {}", state.name_of(node)));
+                Err(ApiError::SpeaksForAnother { caller, subject })
             }
             _ => Ok(()),
         }

@@ -65,7 +65,7 @@ fn owner_of(principal: &Principal) -> Result<(BearerOwner, UserRole, Timestamp),
         // A token that could create logins would remain useful after its own revocation.
         Principal::Bearer { .. } | Principal::Node { .. } | Principal::Stranger => {
             Err(ApiError::NotAllowed {
-                who: principal.to_string(),
+                caller: principal.to_string(),
                 needs: "the certificate of a user, or the local socket",
             })
         }

@@ -260,7 +260,7 @@ impl Operations {
         let state = self.state();
         if !state.is_in_raft(node) {
             let needs = "the certificate of a Raft member";
-            return Err(ApiError::NotAllowed { who: format!("node {}", state.name_of(node)), needs });
+            return Err(ApiError::NotAllowed { caller: format!("node {}", state.name_of(node)), needs });
         }
         let id = muster_wire::secret_key_id_from_bytes(&request.id)?;
         let key = self.handles.keyring.get(id).ok_or(SecretError::NoKey(id))?;

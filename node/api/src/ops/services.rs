@@ -349,7 +349,8 @@ pub(super) fn specs(state: &State, messages: Vec<v1::ServiceSpec>) -> Result<Vec
     let mut names = BTreeSet::new();
     let mut specs = Vec::with_capacity(messages.len());
     for message in messages {
-        let spec = muster_wire::spec_from_proto(message).map_err(|error| ApiError::of_declaration(&error))?;
+        let spec =
+            muster_wire::spec_from_proto(message).map_err(|error| ApiError::of_invalid_spec(&error))?;
         let invalid = |error: SpecError| {
             let (service, why) = (spec.name.clone(), error.to_string());
             Refusal::InvalidService { service, why }

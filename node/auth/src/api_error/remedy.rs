@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn remedies_can_travel_as_metadata() {
+    fn remedies_are_valid_grpc_metadata() {
         for (code, remedy) in REMEDIES {
             assert!(remedy.is_ascii() && !remedy.is_empty() && remedy.len() < 300, "{code}");
         }

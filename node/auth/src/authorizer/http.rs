@@ -48,7 +48,7 @@ impl Authorizer {
                 "the request has neither a bearer token nor a client certificate",
             )),
             Principal::Node { .. } => Err(ApiError::NotAllowed {
-                who: caller.principal.to_string(),
+                caller: caller.principal.to_string(),
                 needs: "the certificate or the bearer token of a user",
             }),
             Principal::Local { .. } | Principal::User { .. } | Principal::Bearer { .. } => {

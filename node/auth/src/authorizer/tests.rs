@@ -57,7 +57,7 @@ const STATUS: &str = "/muster.v1.Cluster/GetStatus";
 const JOIN: &str = "/muster.v1.Joining/Join";
 
 #[test]
-fn users_and_agents_have_doors_of_their_own_where_that_is_wished() {
+fn separate_listeners_admit_only_users_or_only_agents() {
     let (authorizer, admin) = authorizer(Role::Auto);
     let wrong = Err("MU2035".to_owned());
     for (principal, path) in [(&node(ME), STATUS), (&Principal::Stranger, JOIN)] {
@@ -71,7 +71,7 @@ fn users_and_agents_have_doors_of_their_own_where_that_is_wished() {
 
 /// One method for each need, in the order of [`Needs`].
 const ONE_OF_EACH: [(&str, Needs); 9] = [
-    (JOIN, Needs::Anybody),
+    (JOIN, Needs::Anonymous),
     (STATUS, Needs::Viewer),
     ("/muster.v1.Cluster/Apply", Needs::Operator),
     ("/muster.v1.Cluster/Drain", Needs::OwnNode),
@@ -83,7 +83,7 @@ const ONE_OF_EACH: [(&str, Needs); 9] = [
 ];
 
 #[test]
-fn every_kind_of_caller_may_call_what_it_is_meant_to_and_nothing_else() {
+fn each_kind_of_caller_may_call_only_its_permitted_methods() {
     let may = |authorizer: &Authorizer, principal: &Principal| -> String {
         let one = |(path, needs): (&str, Needs)| {
             assert_eq!(access::needs(path), Some(needs));
@@ -120,7 +120,7 @@ fn every_kind_of_caller_may_call_what_it_is_meant_to_and_nothing_else() {
 }
 
 #[test]
-fn what_is_not_in_the_table_is_refused_to_everybody() {
+fn unlisted_method_is_refused_for_all_callers() {
     let (authorizer, admin) = authorizer(Role::Auto);
     for principal in [&admin, &node(ME), &Principal::Local { uid: 0 }] {
         assert!(judged(&authorizer, principal, ListenerKind::Any, "/muster.v1.Cluster/Unheard").is_err());
@@ -128,7 +128,7 @@ fn what_is_not_in_the_table_is_refused_to_everybody() {
 }
 
 #[test]
-fn root_on_a_worker_looks_and_acts_on_that_node_only() {
+fn root_on_a_worker_may_only_read_and_act_on_that_node() {
     let root = Principal::Local { uid: 0 };
     let (worker, admin) = authorizer(Role::Worker);
     let passes_nothing_on = Err("MU2034".to_owned());
@@ -146,7 +146,7 @@ fn root_on_a_worker_looks_and_acts_on_that_node_only() {
 }
 
 #[test]
-fn calls_at_once_are_limited_for_each_user_and_for_all_strangers() {
+fn concurrent_calls_are_limited_per_user_and_for_unauthenticated_clients() {
     let (authorizer, admin) = authorizer(Role::Auto);
     let held: Vec<_> =
         (0..CALLS_OF_STRANGERS).map(|_| authorizer.place(&Principal::Stranger).unwrap()).collect();
@@ -159,7 +159,7 @@ fn calls_at_once_are_limited_for_each_user_and_for_all_strangers() {
 }
 
 #[test]
-fn on_the_local_socket_only_root_and_the_agent_s_own_user_are_somebody() {
+fn local_socket_authenticates_only_root_and_the_agent_user() {
     let (authorizer, _) = authorizer(Role::Auto);
     let authorizer = Authorizer { own_uid: 7, ..authorizer };
     let cases = [
@@ -174,16 +174,17 @@ fn on_the_local_socket_only_root_and_the_agent_s_own_user_are_somebody() {
 }
 
 /// An audit record: the caller, the operation, and the code of a refusal.
-type Told = (String, String, Option<String>);
+type AuditRecord = (String, String, Option<String>);
 
 #[derive(Clone, Default)]
-struct Trail(Arc<Mutex<Vec<Told>>>);
+struct Trail(Arc<Mutex<Vec<AuditRecord>>>);
 
 impl Submit for Trail {
     fn submit(&self, command: Command) -> BoxFuture<'_, Result<Reply, SubmitError>> {
-        let Command::RecordCalls(told) = command else { panic!("{command:?}") };
-        let told = told.calls.into_iter().map(|c| (c.actor.name, c.verb, c.refused.map(|(code, _)| code)));
-        self.0.lock().unwrap().extend(told);
+        let Command::RecordCalls(records) = command else { panic!("{command:?}") };
+        let records =
+            records.calls.into_iter().map(|c| (c.actor.name, c.verb, c.refused.map(|(code, _)| code)));
+        self.0.lock().unwrap().extend(records);
         Box::pin(std::future::ready(Ok(Reply::default())))
     }
 }
@@ -192,7 +193,7 @@ impl Submit for Trail {
 async fn trail_of(
     authorizer: &Authorizer,
     calls: Vec<(&Principal, bool, &'static str, Result<(), Status>)>,
-) -> Vec<Told> {
+) -> Vec<AuditRecord> {
     for (principal, is_passed_on, path, answer) in calls {
         let mut request = Request::builder().uri(path);
         if is_passed_on {
@@ -209,15 +210,15 @@ async fn trail_of(
         authorizer.layer(tower::service_fn(handler)).call(request).await.unwrap();
     }
     let (trail, stop) = (Trail::default(), CancellationToken::new());
-    let telling = authorizer.recorder.clone().run(ME, Arc::new(trail.clone()), stop);
-    assert!(tokio::time::timeout(Duration::from_secs(60), telling).await.is_err());
-    let mut told = trail.0.lock().unwrap().clone();
-    told.sort();
-    told
+    let recording = authorizer.recorder.clone().run(ME, Arc::new(trail.clone()), stop);
+    assert!(tokio::time::timeout(Duration::from_secs(60), recording).await.is_err());
+    let mut records = trail.0.lock().unwrap().clone();
+    records.sort();
+    records
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_audit_trail_is_told_what_is_not_in_the_log_already_and_once() {
+async fn calls_missing_from_the_raft_log_are_audited_once() {
     const APPLY: &str = "/muster.v1.Cluster/Apply";
     const SIGNAL: &str = "/muster.v1.Cluster/Signal";
     let (authorizer, user) = gate_for(Role::Auto, UserRole::Operator);
@@ -230,20 +231,20 @@ async fn the_audit_trail_is_told_what_is_not_in_the_log_already_and_once() {
         // These are already in the log, or are not refusals.
         (&user, false, "/muster.v1.Cluster/Drain", Ok(())),
         (&user, false, "/muster.v1.Cluster/Move", Err(ApiError::Judged(Refusal::NoCluster).into())),
-        (&user, false, "/muster.v1.Cluster/Annotate", Err(ApiError::NotHeardYet("it".to_owned()).into())),
+        (&user, false, "/muster.v1.Cluster/Annotate", Err(ApiError::NotYetKnown("it".to_owned()).into())),
         (&user, false, "/muster.v1.Cluster/Reload", Err(Status::internal("a broken message"))),
         // Reads are not changes.
         (&user, false, "/muster.v1.Cluster/Explain", refused()),
         // The agent that the user called records it.
         (&member, true, "/muster.v1.Cluster/Rebalance", refused()),
     ];
-    let told = |who: &str, verb: &str, code: Option<&str>| {
-        (who.to_owned(), verb.to_owned(), code.map(str::to_owned))
+    let record = |actor: &str, verb: &str, code: Option<&str>| {
+        (actor.to_owned(), verb.to_owned(), code.map(str::to_owned))
     };
     let expected = [
-        told("node n1", "service apply", Some("MU2003")),
-        told("user root", "service apply", Some("MU2003")),
-        told("user root", "service signal", None),
+        record("node n1", "service apply", Some("MU2003")),
+        record("user root", "service apply", Some("MU2003")),
+        record("user root", "service signal", None),
     ];
     assert_eq!(trail_of(&authorizer, calls).await, expected);
 }

@@ -11,28 +11,28 @@ use tokio::time::Instant;
 use super::AnsweredCall;
 
 /// The number of different calls of one caller that are buffered individually. The rest are aggregated into one line.
-const WAITING_OF_ONE: usize = 8;
+const WAITING_PER_CALLER: usize = 8;
 /// The total number of buffered lines. Callers beyond it are aggregated into one line.
 const WAITING: usize = 128;
 /// The number of lines of one caller that are recorded in a minute. All unauthenticated clients count as one caller.
-const LINES_OF_ONE: u32 = 10;
+const LINES_PER_CALLER: u32 = 10;
 /// The total number of lines that are recorded in a minute. At a few hundred bytes each, the disk load is negligible.
 const LINES: u32 = 60;
 /// The window of [`LINES`].
 const WINDOW: Duration = Duration::from_secs(60);
 /// After a call is recorded, repetitions by the same caller are only counted for this time. It doubles each time.
-const FIRST_REST: Duration = Duration::from_secs(60);
+const FIRST_THROTTLE: Duration = Duration::from_secs(60);
 /// The upper limit of that time.
-const LONGEST_REST: Duration = Duration::from_secs(3600);
+const LONGEST_THROTTLE: Duration = Duration::from_secs(3600);
 /// The number of recorded calls that are remembered for that purpose.
-const RESTING: usize = 256;
+const MAX_THROTTLED: usize = 256;
 /// The operation name of a line that aggregates different calls.
 const SEVERAL: &str = "several";
 
 /// The fields by which calls are aggregated.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
-    who: Who,
+    caller: CallerKey,
     from: String,
     verb: String,
     target: String,
@@ -41,7 +41,7 @@ struct Key {
 
 /// The caller whose limits apply. Authenticated callers take precedence over unauthenticated ones.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Who {
+struct CallerKey {
     is_stranger: bool,
     role: &'static str,
     name: String,
@@ -55,7 +55,7 @@ struct Waiting {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Rest {
+struct Throttle {
     until: Instant,
     rest: Duration,
 }
@@ -70,9 +70,9 @@ pub(super) struct Due {
 #[derive(Default)]
 pub(super) struct AuditBuffer {
     waiting: BTreeMap<Key, Waiting>,
-    resting: BTreeMap<Key, Rest>,
+    throttled: BTreeMap<Key, Throttle>,
     window_began: Option<Instant>,
-    lines: BTreeMap<Who, u32>,
+    lines: BTreeMap<CallerKey, u32>,
     summed: u64,
 }
 
@@ -120,7 +120,7 @@ impl AuditBuffer {
             let call = several(AnsweredCall { actor: others, ..call });
             return (key_of(&call), call);
         }
-        if self.waiting.keys().filter(|key| key.who == own.who).count() >= WAITING_OF_ONE {
+        if self.waiting.keys().filter(|key| key.caller == own.caller).count() >= WAITING_PER_CALLER {
             self.summed += 1;
             let call = several(call);
             return (key_of(&call), call);
@@ -135,19 +135,19 @@ impl AuditBuffer {
             self.lines.clear();
         }
         // The backoff is reset once a caller has been quiet for as long again after its last one expired.
-        self.resting.retain(|_, rest| rest.until + rest.rest > now);
+        self.throttled.retain(|_, rest| rest.until + rest.rest > now);
         let mut total: u32 = self.lines.values().sum();
         let mut due = Vec::new();
         let keys: Vec<Key> = self.waiting.keys().cloned().collect();
         for key in keys {
-            let lines = self.lines.entry(key.who.clone()).or_default();
-            let rests = self.resting.get(&key).is_some_and(|rest| rest.until > now);
-            if rests || *lines >= LINES_OF_ONE || total >= LINES || due.len() >= MAX_CALLS {
+            let lines = self.lines.entry(key.caller.clone()).or_default();
+            let is_throttled = self.throttled.get(&key).is_some_and(|rest| rest.until > now);
+            if is_throttled || *lines >= LINES_PER_CALLER || total >= LINES || due.len() >= MAX_CALLS {
                 continue;
             }
             (*lines, total) = (*lines + 1, total + 1);
             if let Some(waiting) = self.waiting.remove(&key) {
-                self.rest(now, &key);
+                self.throttle(now, &key);
                 due.push(Due { key, waiting });
             }
         }
@@ -161,18 +161,18 @@ impl AuditBuffer {
         std::mem::take(&mut self.waiting).into_iter().map(|(key, waiting)| Due { key, waiting }).collect()
     }
 
-    fn rest(&mut self, now: Instant, key: &Key) {
-        let previous = self.resting.get(key).map_or(Duration::ZERO, |rest| rest.rest);
-        let rest = Backoff::new(FIRST_REST, LONGEST_REST).after(previous);
-        if self.resting.len() < RESTING || self.resting.contains_key(key) {
-            self.resting.insert(key.clone(), Rest { until: now + rest, rest });
+    fn throttle(&mut self, now: Instant, key: &Key) {
+        let previous = self.throttled.get(key).map_or(Duration::ZERO, |rest| rest.rest);
+        let rest = Backoff::new(FIRST_THROTTLE, LONGEST_THROTTLE).after(previous);
+        if self.throttled.len() < MAX_THROTTLED || self.throttled.contains_key(key) {
+            self.throttled.insert(key.clone(), Throttle { until: now + rest, rest });
         }
     }
 
     /// Returns lines that could not be submitted to the buffer.
     pub(super) fn put_back(&mut self, due: Vec<Due>) {
         for Due { key, waiting } in due {
-            self.resting.remove(&key);
+            self.throttled.remove(&key);
             match self.waiting.get_mut(&key) {
                 Some(newer) => {
                     newer.count = newer.count.saturating_add(waiting.count);
@@ -197,7 +197,7 @@ fn several(call: AnsweredCall) -> AnsweredCall {
 fn key_of(call: &AnsweredCall) -> Key {
     let role = call.actor.role;
     Key {
-        who: Who {
+        caller: CallerKey {
             is_stranger: role == ActorRole::Stranger,
             role: role.as_str(),
             name: call.actor.name.clone(),
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_calls_are_one_line_and_rest_longer_and_longer() {
+    fn repeated_calls_are_merged_and_throttled_with_backoff() {
         let mut buffer = AuditBuffer::default();
         let alice = || call("user alice", ActorRole::User(UserRole::Viewer), "token create");
         let start = muster_base::clock::monotonic();
@@ -240,14 +240,14 @@ mod tests {
         assert_eq!((counts(&due), due[0].call().time), (vec![("token create".to_owned(), 3)], Timestamp(0)));
         (0..100).for_each(|at| buffer.take(Timestamp(at), alice()));
         assert!(buffer.due(start + Duration::from_secs(59)).is_empty(), "it was told a moment ago");
-        assert_eq!(counts(&buffer.due(start + FIRST_REST)), [("token create".to_owned(), 100)]);
+        assert_eq!(counts(&buffer.due(start + FIRST_THROTTLE)), [("token create".to_owned(), 100)]);
         buffer.take(Timestamp(9), alice());
-        assert!(buffer.due(start + FIRST_REST * 2).is_empty(), "it rests twice as long now");
-        assert_eq!(counts(&buffer.due(start + FIRST_REST * 3)), [("token create".to_owned(), 1)]);
+        assert!(buffer.due(start + FIRST_THROTTLE * 2).is_empty(), "it rests twice as long now");
+        assert_eq!(counts(&buffer.due(start + FIRST_THROTTLE * 3)), [("token create".to_owned(), 1)]);
     }
 
     #[test]
-    fn a_flood_of_strangers_is_bounded_and_hides_nobody() {
+    fn unauthenticated_flood_is_bounded_and_hides_no_user() {
         let mut buffer = AuditBuffer::default();
         let start = muster_base::clock::monotonic();
         let mut recorded = 0;
@@ -266,7 +266,7 @@ mod tests {
                 );
             }
             let due = buffer.due(start + Duration::from_secs(second));
-            assert!(buffer.waiting.len() <= WAITING + 1 && buffer.resting.len() <= RESTING);
+            assert!(buffer.waiting.len() <= WAITING + 1 && buffer.throttled.len() <= MAX_THROTTLED);
             let alice = due.iter().any(|due| due.call().actor.name == "user alice");
             assert_eq!(alice, second == 300, "whoever has a certificate does not wait for strangers");
             recorded += due.len();
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn many_callers_cannot_pass_the_limit_of_all() {
+    fn many_callers_cannot_exceed_the_global_limit() {
         let mut buffer = AuditBuffer::default();
         let start = muster_base::clock::monotonic();
         buffer.take(Timestamp(0), call("an unauthenticated client", ActorRole::Stranger, "join"));
@@ -291,25 +291,25 @@ mod tests {
         assert_eq!(others.call.actor, actor);
         let (first, second) = (buffer.due(start), buffer.due(start + Duration::from_secs(1)));
         assert_eq!((first.len(), second.len(), buffer.lines.len()), (60, 0, 60));
-        assert!(first.iter().all(|due| !due.key.who.is_stranger), "strangers come last");
+        assert!(first.iter().all(|due| !due.key.caller.is_stranger), "strangers come last");
     }
 
     #[test]
-    fn who_was_quiet_for_long_enough_begins_anew_and_so_many_are_remembered() {
+    fn audit_throttle_resets_when_idle_and_its_table_is_bounded() {
         let (mut buffer, start) = (AuditBuffer::default(), muster_base::clock::monotonic());
         let alice = || call("user alice", ActorRole::User(UserRole::Viewer), "token create");
         for rests in [0, 2, 3] {
             buffer.take(Timestamp(0), alice());
-            assert_eq!(buffer.due(start + FIRST_REST * rests).len(), 1, "after {rests} minutes");
+            assert_eq!(buffer.due(start + FIRST_THROTTLE * rests).len(), 1, "after {rests} minutes");
         }
-        for at in 0..RESTING + 9 {
-            buffer.rest(start, &key_of(&call(&at.to_string(), ActorRole::Node, "drain")));
+        for at in 0..MAX_THROTTLED + 9 {
+            buffer.throttle(start, &key_of(&call(&at.to_string(), ActorRole::Node, "drain")));
         }
-        assert_eq!(buffer.resting.len(), RESTING);
+        assert_eq!(buffer.throttled.len(), MAX_THROTTLED);
     }
 
     #[test]
-    fn what_could_not_be_handed_in_is_handed_in_later() {
+    fn failed_submission_is_retried_later() {
         let mut buffer = AuditBuffer::default();
         let start = muster_base::clock::monotonic();
         let alice = || call("user alice", ActorRole::User(UserRole::Viewer), "token create");

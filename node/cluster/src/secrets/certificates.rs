@@ -37,9 +37,9 @@ pub fn open_for(
         let Some(secret) =
             state.secrets.get(name).filter(|_| allowed.contains(name) || state.may_pull_with(node, name))
         else {
-            let who = format!("node {}", state.name_of(node));
+            let caller = format!("node {}", state.name_of(node));
             return Err(ApiError::NotAllowed {
-                who,
+                caller,
                 needs: "an ingress node and a route with this certificate, or a service for this node with this registry login",
             });
         };

@@ -169,7 +169,7 @@ impl Operations {
     ) -> Result<Option<Actor>, ApiError> {
         let state = self.state();
         let sender = context.node()?;
-        let about = |whom: String| ApiError::SpeaksForAnother { who: state.name_of(sender), whom };
+        let about = |subject: String| ApiError::SpeaksForAnother { caller: state.name_of(sender), subject };
         command.required_level().map_or(Ok(()), |level| state.require_features(level))?;
         match origin(command) {
             Origin::Node(node) if node == sender => Ok(Some(Actor::agent(&state.name_of(sender)))),

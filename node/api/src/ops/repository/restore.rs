@@ -32,8 +32,8 @@ impl Operations {
         let has_kit = matches!(&request.act, Some(Act::Start(start)) if start.kit.is_some());
         // A kit makes the hosts use another store, as `backup enable` does.
         if has_kit && matches!(context.principal.role(), ActorRole::User(role) if role < UserRole::Admin) {
-            let (who, needs) = (context.principal.to_string(), Needs::Admin.in_words());
-            return Err(ApiError::NotAllowed { who, needs }.into());
+            let (caller, needs) = (context.principal.to_string(), Needs::Admin.in_words());
+            return Err(ApiError::NotAllowed { caller, needs }.into());
         }
         self.state().require_features(features::LEVEL_17_REPOSITORY)?;
         self.on_leader(context, CallKind::Write, request, |_, request| {

@@ -54,7 +54,7 @@ impl AgeHeader {
         if start.len() < MAX_HEADER_BYTES {
             return Err(ReadError::Truncated);
         }
-        Err(ReadError::TooLarge { what: "its age header", limit: MAX_HEADER_BYTES as u64 })
+        Err(ReadError::TooLarge { part: "its age header", limit: MAX_HEADER_BYTES as u64 })
     }
 
     /// Whether a complete backup with this header can have that size.

@@ -55,12 +55,12 @@ pub enum ReadError {
     },
     /// A newer Muster wrote it.
     #[error(
-        "it has {what} {found}, but this version of Muster supports up to {supported}; use the version of Muster \
+        "it has {kind} {found}, but this version of Muster supports up to {supported}; use the version of Muster \
          that wrote it, or a newer one"
     )]
     NewerFormat {
         /// The kind of version.
-        what: &'static str,
+        kind: &'static str,
         /// The version in the backup.
         found: u32,
         /// The highest supported version.
@@ -68,11 +68,11 @@ pub enum ReadError {
     },
     /// It exceeds a limit.
     #[error(
-        "{what} is larger than the limit of {limit} bytes; Muster writes no such backup, so check the file name"
+        "{part} is larger than the limit of {limit} bytes; Muster writes no such backup, so check the file name"
     )]
     TooLarge {
         /// The part that is too large.
-        what: &'static str,
+        part: &'static str,
         /// The limit in bytes.
         limit: u64,
     },
@@ -112,10 +112,10 @@ pub enum WriteError {
         cause: String,
     },
     /// The state exceeds a limit of the format.
-    #[error("{what} is larger than the limit of {limit} bytes; remove unused services and secrets")]
+    #[error("{part} is larger than the limit of {limit} bytes; remove unused services and secrets")]
     TooLarge {
         /// The part that is too large.
-        what: &'static str,
+        part: &'static str,
         /// The limit in bytes.
         limit: u64,
     },

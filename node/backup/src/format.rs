@@ -86,10 +86,10 @@ fn without_session_keys(state: &State) -> State {
 
 fn put_frame(out: &mut Zeroizing<Vec<u8>>, kind: u8, payload: &[u8]) -> Result<(), WriteError> {
     let length = u32::try_from(payload.len()).ok().filter(|length| *length <= MAX_FRAME_BYTES);
-    let length = length.ok_or(WriteError::TooLarge { what: "a record", limit: MAX_FRAME_BYTES.into() })?;
+    let length = length.ok_or(WriteError::TooLarge { part: "a record", limit: MAX_FRAME_BYTES.into() })?;
     let total = out.len() + size_of::<u8>() + size_of::<u32>() + payload.len();
     if total as u64 > MAX_PLAINTEXT_BYTES {
-        return Err(WriteError::TooLarge { what: "the state", limit: MAX_PLAINTEXT_BYTES });
+        return Err(WriteError::TooLarge { part: "the state", limit: MAX_PLAINTEXT_BYTES });
     }
     reserve(out, total);
     out.push(kind);
@@ -140,7 +140,7 @@ fn validate(backup: Backup) -> Result<Backup, ReadError> {
     let state = &backup.state;
     if state.features > features::HIGHEST {
         let (found, supported) = (state.features, features::HIGHEST);
-        return Err(ReadError::NewerFormat { what: "feature level", found, supported });
+        return Err(ReadError::NewerFormat { kind: "feature level", found, supported });
     }
     if state.cluster.is_none() {
         return Err(corrupt("it contains no cluster"));
@@ -159,7 +159,7 @@ fn corrupt(cause: impl std::fmt::Display) -> ReadError {
 fn invalid_state(error: SnapshotError) -> ReadError {
     match error {
         SnapshotError::NewerVersion { found, known } => {
-            ReadError::NewerFormat { what: "state version", found, supported: known }
+            ReadError::NewerFormat { kind: "state version", found, supported: known }
         }
         SnapshotError::Record(cause) => corrupt(format_args!("a record is invalid: {cause}")),
         other => corrupt(other),
@@ -192,7 +192,7 @@ impl<R: Read> Frames<R> {
         match u32::from_be_bytes(self.read_array()?) {
             0 => Err(corrupt("the format version is 0")),
             1..=FORMAT_VERSION => Ok(()),
-            found => Err(ReadError::NewerFormat { what: "format version", found, supported: FORMAT_VERSION }),
+            found => Err(ReadError::NewerFormat { kind: "format version", found, supported: FORMAT_VERSION }),
         }
     }
 
@@ -200,7 +200,7 @@ impl<R: Read> Frames<R> {
         let [kind, length @ ..] = self.read_array::<5>()?;
         let length = u32::from_be_bytes(length);
         if length > MAX_FRAME_BYTES {
-            return Err(ReadError::TooLarge { what: "a record in it", limit: MAX_FRAME_BYTES.into() });
+            return Err(ReadError::TooLarge { part: "a record in it", limit: MAX_FRAME_BYTES.into() });
         }
         let payload = self.read_up_to(length as usize)?;
         if payload.len() < length as usize { Err(ReadError::Truncated) } else { Ok((kind, payload)) }

@@ -13,7 +13,7 @@ use crate::error::{BackupError, ReadError};
 use crate::format::{self, MAX_BACKUP_BYTES};
 use crate::keys::PrivateKeys;
 
-const TOO_LARGE: ReadError = ReadError::TooLarge { what: "the file", limit: MAX_BACKUP_BYTES };
+const TOO_LARGE: ReadError = ReadError::TooLarge { part: "the file", limit: MAX_BACKUP_BYTES };
 
 /// Decrypts a backup with a private key from `key_file`, and verifies all of it.
 ///

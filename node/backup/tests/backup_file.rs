@@ -188,7 +188,7 @@ fn other_files_and_newer_formats_have_their_own_errors() {
     let mut future = backup(0);
     future.state.features = features::HIGHEST + 1;
     let error = muster_backup::encrypt(&future, &keys.recipients(), |_, _, _, _| Ok(())).unwrap_err();
-    assert!(matches!(error, WriteError::ReadBack(ReadError::NewerFormat { what: "feature level", .. })));
+    assert!(matches!(error, WriteError::ReadBack(ReadError::NewerFormat { kind: "feature level", .. })));
 
     let file = keys.file("other.age", Keys::new().encrypt(&backup(0)));
     let error = muster_backup::read(&file, &keys.directory.path().join("key")).unwrap_err().to_string();

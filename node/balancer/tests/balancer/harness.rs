@@ -21,7 +21,7 @@ pub fn is_long() -> bool {
     std::env::var_os("MUSTER_LONG").is_some_and(|value| value == "1")
 }
 
-pub fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
+pub fn wait_for(description: &str, mut condition: impl FnMut() -> bool) {
     let pause = Duration::from_millis(5);
     for _ in 0..PATIENCE.as_millis() / pause.as_millis() {
         if condition() {
@@ -29,7 +29,7 @@ pub fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
         }
         thread::sleep(pause);
     }
-    panic!("timed out waiting for {what}");
+    panic!("timed out waiting for {description}");
 }
 
 /// A loopback address that no other test uses.

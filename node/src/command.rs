@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use crate::node::NodeError;
 use clap::{Args, Parser, Subcommand, ValueEnum};
-pub(crate) use muster_base::console::say;
+pub(crate) use muster_base::console::print_line;
 use muster_base::console::{note, shown};
 use muster_config::address::Address;
 use muster_dev::{Dev, DevError};

@@ -79,7 +79,7 @@ fn run(command: Command) -> Result<u8, CommandError> {
             container::run_inside(&Inside { command, limit: Duration::from_millis(limit_ms) })?
         }
         Command::ExecInContainer { socket, command } => container::session::run(&socket, &command),
-        Command::Volume(program) => i32::from(muster_runners::volume::run(&program, command::say)?),
+        Command::Volume(program) => i32::from(muster_runners::volume::run(&program, command::print_line)?),
         other => return run_own(other).map(|()| 0),
     };
     Ok(u8::try_from(status).unwrap_or(u8::MAX))
@@ -104,27 +104,34 @@ fn run_own(command: Command) -> Result<(), CommandError> {
         },
         Command::Completion { shell } => manual::print_completion(shell),
         Command::Man { directory } => manual::write_pages(&directory),
-        Command::HoldAddress(vip) => Ok(vip::run(&vip.into(), command::say)?),
-        Command::RunClaim(claim) => muster_runners::claim::run(&claim, command::say)
+        Command::HoldAddress(vip) => Ok(vip::run(&vip.into(), command::print_line)?),
+        Command::RunClaim(claim) => muster_runners::claim::run(&claim, command::print_line)
             .map_err(|source| CommandError::Io { what: "running the claim".to_owned(), source }),
         Command::Balance(arguments) => muster_balancer::program::run(arguments)
             .map_err(|source| CommandError::Io { what: "running the load balancer".to_owned(), source }),
-        Command::RunVoter { socket } => muster_cluster::lease_voter::program::run(&socket, command::say)
-            .map_err(|source| CommandError::Io { what: "running the voter process".to_owned(), source }),
+        Command::RunVoter { socket } => {
+            muster_cluster::lease_voter::program::run(&socket, command::print_line)
+                .map_err(|source| CommandError::Io { what: "running the voter process".to_owned(), source })
+        }
         Command::RunIngress(arguments) => muster_runners::ingress::run(arguments)
             .map_err(|source| CommandError::Io { what: "running the ingress".to_owned(), source }),
         Command::RunResourceAgent { agent, interval_ms, stop_ms } => {
             let interval = interval_ms.map(Duration::from_millis);
-            Ok(muster_runners::ocf::run(&agent, interval, Duration::from_millis(stop_ms), command::say)?)
+            Ok(muster_runners::ocf::run(
+                &agent,
+                interval,
+                Duration::from_millis(stop_ms),
+                command::print_line,
+            )?)
         }
         Command::RunReplica => Ok(muster_runners::replica::run()?),
         Command::RunBackup(arguments) => Ok(muster_runners::backup::job::run(&arguments)?),
         Command::UseStore { socket } => muster_runners::backup::store::run(&socket)
             .map_err(|source| CommandError::Io { what: socket.display().to_string(), source }),
-        Command::RunUnit { unit } => Ok(muster_runners::unit::run(&unit, command::say)?),
-        Command::HoldMount(order) => Ok(mount::run(&order, command::say)?),
+        Command::RunUnit { unit } => Ok(muster_runners::unit::run(&unit, command::print_line)?),
+        Command::HoldMount(order) => Ok(mount::run(&order, command::print_line)?),
         Command::AwaitDevice { device } => {
-            mount::await_device(&device, command::say);
+            mount::await_device(&device, command::print_line);
             Ok(())
         }
         Command::TakeBackMounts { folder } => Ok(container::release::run(&folder)?),

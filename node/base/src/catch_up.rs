@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_the_leader_has_is_waited_for_and_not_for_ever() {
+    async fn catch_up_waits_for_the_revision_until_the_timeout() {
         let (publish, mut states) = watch::channel(at(6));
         assert_eq!(state_at(&mut states, PATIENCE, Revision(7)).await, Err(Behind::Late));
 

@@ -8,7 +8,7 @@ pub fn shown(text: &str) -> String {
 }
 
 /// Prints a message of a one-shot command to standard output.
-pub fn say(text: &str) {
+pub fn print_line(text: &str) {
     use std::io::Write;
     // A closed stdout must not fail a command that has succeeded.
     let _written = writeln!(std::io::stdout(), "{}", shown(text));

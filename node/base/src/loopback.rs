@@ -31,7 +31,7 @@ pub fn are_loopback(addresses: &[String]) -> bool {
 
 /// Whether the cluster has other nodes, and they are known by addresses that lead to other hosts.
 #[must_use]
-pub fn has_others_elsewhere(state: &State, me: NodeId) -> bool {
+pub fn has_remote_peers(state: &State, me: NodeId) -> bool {
     let others = state.nodes.values().filter(|node| node.id != me);
     others.into_iter().any(|node| !are_loopback(&node.description.addresses))
 }
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn loopback_is_known_however_it_is_written() {
+    fn loopback_is_recognized_in_every_notation() {
         for here in ["127.0.0.1:1", "127.0.1.1:7420", "[::1]:1", "localhost:7420"] {
             assert!(is_loopback(here), "{here}");
         }

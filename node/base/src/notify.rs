@@ -5,17 +5,17 @@ use std::time::Duration;
 
 /// Reports that the agent is listening, which does not imply a quorum, or that the virtual IP is configured.
 pub fn ready() {
-    tell("READY=1");
+    send("READY=1");
 }
 
 /// Reports that the agent is stopping.
 pub fn stopping() {
-    tell("STOPPING=1");
+    send("STOPPING=1");
 }
 
 /// Reports that the agent's runtime is responsive. It is sent twice in each watchdog period.
 pub fn alive() {
-    tell("WATCHDOG=1");
+    send("WATCHDOG=1");
 }
 
 /// How often [`alive`] must be called; `None` without a watchdog.
@@ -25,7 +25,7 @@ pub fn watchdog_period() -> Option<Duration> {
     Some(Duration::from_micros(micros) / 2)
 }
 
-fn tell(what: &str) {
+fn send(what: &str) {
     let sent = muster_guard::notify::socket().map(|socket| socket?.send(what.as_bytes()));
     if let Some(Err(error)) = sent {
         tracing::debug!(%error, what, "cannot notify systemd");

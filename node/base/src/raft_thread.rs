@@ -91,14 +91,15 @@ mod tests {
 
     use super::*;
 
-    fn is_rafts() -> bool {
+    fn is_raft_thread() -> bool {
         std::thread::current().name() == Some("raft")
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn what_goes_aside_leaves_the_thread_and_ends_with_who_waits_for_it() {
+    async fn offloaded_work_leaves_the_thread_and_is_cancelled_with_its_caller() {
         let thread = RaftThread::start().await.unwrap();
-        let places = on(&thread.runtime, async { (offload(async { is_rafts() }).await, is_rafts()) });
+        let places =
+            on(&thread.runtime, async { (offload(async { is_raft_thread() }).await, is_raft_thread()) });
         assert_eq!(places.await, (false, true));
 
         let ((begun, has_begun), (mut held, holding)) = (oneshot::channel(), oneshot::channel::<()>());

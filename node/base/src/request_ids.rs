@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writes_at_once_have_clients_of_their_own_and_later_ones_higher_numbers() {
+    fn concurrent_writes_get_distinct_clients_and_reuse_raises_the_sequence() {
         let ids = RequestIds::default();
         let (a, b) = (ids.take(), ids.take());
         assert_ne!(a.id().client, b.id().client);

@@ -121,12 +121,12 @@ pub async fn run(args: &Init) -> Result<(), super::CommandError> {
     let variables: Vec<_> = std::env::vars().collect();
     let config = muster_config::load(args.config.config.as_deref(), &variables).map_err(NodeError::from)?;
     let made = prepare(&config, &args.name)?;
-    super::say(&format!("cluster '{}' is initialized in {}", args.name, made.data_dir.display()));
-    super::say(&format!("this host is its first node, {}", made.node));
+    super::print_line(&format!("cluster '{}' is initialized in {}", args.name, made.data_dir.display()));
+    super::print_line(&format!("this host is its first node, {}", made.node));
     if args.now {
         systemd::start(&config).await?;
     } else {
-        super::say(&format!("\nstart it:\n  {}", super::agent_command(&args.config)));
+        super::print_line(&format!("\nstart it:\n  {}", super::agent_command(&args.config)));
     }
     let now = if args.now { "--now " } else { "" };
     let how = if are_loopback(&made.addresses) {
@@ -145,7 +145,7 @@ pub async fn run(args: &Init) -> Result<(), super::CommandError> {
             made.addresses.join(" ")
         )
     };
-    super::say(&format!("{how}\n\ntoken: {}", made.token));
-    super::say("(valid for one day and 16 hosts; 'musterctl token create' creates another)");
+    super::print_line(&format!("{how}\n\ntoken: {}", made.token));
+    super::print_line("(valid for one day and 16 hosts; 'musterctl token create' creates another)");
     Ok(())
 }

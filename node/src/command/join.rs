@@ -282,11 +282,11 @@ pub async fn run(args: &Join) -> Result<(), CommandError> {
         None => ask_for_token("muster init")?,
     };
     let identity = join(&config, &token, &args.agents).await?;
-    super::say(&format!("node {} joined cluster '{}'", identity.node_name, identity.cluster_name));
+    super::print_line(&format!("node {} joined cluster '{}'", identity.node_name, identity.cluster_name));
     if args.now {
         systemd::start(&config).await
     } else {
-        super::say(&format!("\nstart it:\n  {}", super::agent_command(&args.config)));
+        super::print_line(&format!("\nstart it:\n  {}", super::agent_command(&args.config)));
         Ok(())
     }
 }

@@ -54,7 +54,7 @@ pub async fn run(args: &Leave) -> Result<(), CommandError> {
     let name = match &identity {
         Some(identity) => identity.node_name.clone(),
         None if directory::has_left(&config.node.data_dir) => {
-            super::say("this host has already left its cluster");
+            super::print_line("this host has already left its cluster");
             return stop_units(args, &config);
         }
         None => config.node_name().map_err(NodeError::from)?.to_string(),
@@ -73,10 +73,10 @@ pub async fn run(args: &Leave) -> Result<(), CommandError> {
     if is_member {
         drain(&mut cluster, &name, until).await?;
     } else {
-        super::say(&format!("node {name} was already removed from the cluster"));
+        super::print_line(&format!("node {name} was already removed from the cluster"));
     }
 
-    super::say("closing the session of this host's guard");
+    super::print_line("closing the session of this host's guard");
     if let Err(status) = NodeLinkClient::new(channel).leave(v1::LeaveRequest {}).await {
         // An earlier run may have stopped the guard.
         if is_member && wait_closed(&mut cluster, &name, clock::monotonic()).await.is_err() {
@@ -86,17 +86,17 @@ pub async fn run(args: &Leave) -> Result<(), CommandError> {
     // The agent removes files through the guard, which has exited. Instances may have run until just now.
     let remaining = muster_host::agent::files::remove_all(&config.node.run_dir, &config.node.data_dir).await;
     for failure in &remaining {
-        super::say(&format!("files of a task remain, and may contain secrets: {failure}"));
+        super::print_line(&format!("files of a task remain, and may contain secrets: {failure}"));
     }
     if is_member {
         wait_closed(&mut cluster, &name, until).await?;
-        super::say("removing the node");
+        super::print_line("removing the node");
         remove(&mut cluster, &name, until).await?;
     }
 
     let old = directory::retire(&config.node.data_dir)
         .map_err(|source| CommandError::Io { what: "archiving the node's identity".to_owned(), source })?;
-    super::say(&format!("node {name} has left; its identity is kept as {}", old.display()));
+    super::print_line(&format!("node {name} has left; its identity is kept as {}", old.display()));
     stop_units(args, &config)?;
     if remaining.is_empty() {
         return Ok(());
@@ -109,9 +109,11 @@ pub async fn run(args: &Leave) -> Result<(), CommandError> {
 fn stop_units(args: &Leave, config: &Config) -> Result<(), CommandError> {
     if args.now {
         systemd::disable(config)?;
-        super::say("its units are stopped and disabled; 'muster join' adds this host again as a new node");
+        super::print_line(
+            "its units are stopped and disabled; 'muster join' adds this host again as a new node",
+        );
     } else {
-        super::say("stop its agent and guard now; 'muster join' adds this host again as a new node");
+        super::print_line("stop its agent and guard now; 'muster join' adds this host again as a new node");
     }
     Ok(())
 }
@@ -122,7 +124,7 @@ async fn drain(
     until: tokio::time::Instant,
 ) -> Result<(), CommandError> {
     warn_of_pinned_instances(cluster, name).await;
-    super::say(&format!("draining {name}"));
+    super::print_line(&format!("draining {name}"));
     let wish = v1::DrainRequest { node: name.to_owned(), ..v1::DrainRequest::default() };
     cluster.drain(wish).await.map_err(|s| CommandError::from_status(&s))?;
     wait_empty(cluster, name, until).await?;
@@ -152,7 +154,7 @@ async fn warn_of_pinned_instances(cluster: &mut ClusterClient<Channel>, name: &s
     let Ok(status) = cluster.get_status(v1::GetStatusRequest::default()).await else { return };
     let pins = status.into_inner().services.into_iter().flat_map(|service| service.pinned_nodes);
     for (id, _) in pins.filter(|(_, node)| node == name) {
-        super::say(&format!(
+        super::print_line(&format!(
             "warning: {id} is pinned to {name}, and stays down after the removal until you run 'musterctl move {id}'"
         ));
     }
@@ -211,7 +213,7 @@ async fn wait_empty(
         if AgentState::from(&*node.agent) == AgentState::Down && !is_needed {
             let since = *missed_since.get_or_insert_with(clock::monotonic);
             if clock::monotonic() - since >= UNHEARD_AFTER {
-                super::say(
+                super::print_line(
                     "the leader cannot reach this agent: the instances on this host will be stopped and \
                      started on other nodes",
                 );

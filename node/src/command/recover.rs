@@ -23,7 +23,7 @@ pub use self::error::RecoverError;
 use self::plan::Plan;
 use self::source::Source;
 use super::systemd::StoppedAgent;
-use super::{CommandError, ConfigPath, agent_address, agent_command, join, local, say, systemd};
+use super::{CommandError, ConfigPath, agent_address, agent_command, join, local, print_line, systemd};
 use crate::guard_session;
 use crate::node::NodeError;
 
@@ -107,7 +107,7 @@ pub async fn run(args: &Recover) -> Result<(), CommandError> {
         _ => None,
     };
     if let Some(backup) = backup.as_ref().filter(|_| args.summary) {
-        say(&kit::summary(backup));
+        print_line(&kit::summary(backup));
         return Ok(());
     }
     let config = match &backup {
@@ -127,9 +127,9 @@ pub async fn run(args: &Recover) -> Result<(), CommandError> {
         None => Source::from_member(&directory)?,
     };
     let plan = Plan::new(args, &config, &directory, source).await?;
-    say(&plan.describe());
+    print_line(&plan.describe());
     if args.dry_run {
-        say("\ndry run: nothing was changed");
+        print_line("\ndry run: nothing was changed");
         return Ok(());
     }
     confirm(args, &plan.source.cluster.name)?;
@@ -139,13 +139,13 @@ pub async fn run(args: &Recover) -> Result<(), CommandError> {
     }
     switch(&mut directory)?;
     drop(directory);
-    say(&format!(
+    print_line(&format!(
         "cluster '{}' is recovered on {} at revision {}",
         plan.source.cluster.name, plan.name, plan.base
     ));
     // The tokens must be shown even if the start fails.
     let started = start(args, &config).await;
-    say(&plan.next_steps(tokens.as_ref(), args.now));
+    print_line(&plan.next_steps(tokens.as_ref(), args.now));
     started
 }
 
@@ -224,7 +224,7 @@ fn confirm(args: &Recover, cluster: &str) -> Result<(), CommandError> {
 }
 
 async fn end_old_session(config: &Config) -> Result<(), RecoverError> {
-    say("ending the old session of this host's guard");
+    print_line("ending the old session of this host's guard");
     let guard = guard_session::local_guard(config);
     guard_session::stop_voter(&guard).await.map_err(RecoverError::Guard)?;
     guard_session::end(&guard, CLEAN_UP_TIMEOUT).await.map_err(RecoverError::Guard)?;
@@ -233,7 +233,7 @@ async fn end_old_session(config: &Config) -> Result<(), RecoverError> {
 
 fn switch(directory: &mut DataDirectory) -> Result<(), NodeError> {
     if let Some(retired) = directory.switch_to_staged()? {
-        say(&format!("the old vote, log and keys are retired in {}", retired.display()));
+        print_line(&format!("the old vote, log and keys are retired in {}", retired.display()));
     }
     Ok(())
 }
@@ -244,6 +244,6 @@ async fn start(args: &Recover, config: &Config) -> Result<(), CommandError> {
     if args.now || (systemd::is_witness_instance(config) && nix::unistd::geteuid().is_root()) {
         return systemd::start(config).await;
     }
-    say(&format!("\nstart it:\n  {}", agent_command(&args.config)));
+    print_line(&format!("\nstart it:\n  {}", agent_command(&args.config)));
     Ok(())
 }

@@ -55,7 +55,7 @@ pub(super) fn write_config(path: &Path, text: &str) -> Result<(), CommandError> 
         std::fs::create_dir_all(parent).map_err(failed)?;
     }
     std::fs::write(path, text).map_err(failed)?;
-    super::say(&format!("wrote {}", path.display()));
+    super::print_line(&format!("wrote {}", path.display()));
     Ok(())
 }
 
@@ -82,7 +82,7 @@ pub(super) async fn start(config: &Config) -> Result<(), CommandError> {
     let Some(witness) = Witness::of_config(config) else {
         enable(&UNITS)?;
         super::local::wait_alive(config, &name, START_TIMEOUT).await?;
-        super::say(&format!("node {name} is up; check it with: musterctl status"));
+        super::print_line(&format!("node {name} is up; check it with: musterctl status"));
         return Ok(());
     };
     witness.reset_owner()?;
@@ -93,7 +93,7 @@ pub(super) async fn start(config: &Config) -> Result<(), CommandError> {
         }
         other => other,
     })?;
-    super::say(&format!(
+    super::print_line(&format!(
         "witness {name} is up as {}; check it with: musterctl --endpoint unix:{} status",
         witness.unit(),
         config.api_socket().display()
@@ -129,7 +129,7 @@ impl<'a> StoppedAgent<'a> {
         if run("systemctl", &["is-active", "--quiet", &unit]).is_err() {
             return Ok(None);
         }
-        super::say(&format!("stopping {unit}; its tasks keep running"));
+        super::print_line(&format!("stopping {unit}; its tasks keep running"));
         run("systemctl", &["stop", &unit])
             .map_err(|detail| CommandError::Systemctl { action: "stop", detail })?;
         Ok(Some(Self { config, unit }))
@@ -142,7 +142,7 @@ impl<'a> StoppedAgent<'a> {
         {
             return Ok(());
         }
-        super::say(&format!("starting {} again", self.unit));
+        super::print_line(&format!("starting {} again", self.unit));
         Witness::of_config(self.config).map_or(Ok(()), |witness| witness.reset_owner())?;
         run("systemctl", &["start", &self.unit])
             .map_err(|detail| CommandError::Systemctl { action: "start", detail })

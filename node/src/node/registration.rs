@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::boots::Boots;
 use muster_auth::store::Store;
-use muster_base::loopback::{are_loopback, has_others_elsewhere};
+use muster_base::loopback::{are_loopback, has_remote_peers};
 use muster_base::submit::{Submit, SubmitError};
 use muster_cluster::lease_voter::LeaseVoter;
 use muster_cluster::proposer::{Proposer, SUBMIT_TIMEOUT};
@@ -90,7 +90,7 @@ impl Host {
                 addresses = self.addresses.known() => addresses,
             };
             let description = self.at(addresses.clone());
-            if are_loopback(&addresses) && !is_warned && has_others_elsewhere(&state.borrow(), me) {
+            if are_loopback(&addresses) && !is_warned && has_remote_peers(&state.borrow(), me) {
                 tracing::warn!(
                     ?addresses,
                     "other hosts cannot reach this agent at these addresses: correct [node] listen and restart the agent"
@@ -112,7 +112,7 @@ impl Host {
 fn news(state: &State, me: NodeId, description: &NodeDescription) -> Option<Command> {
     let known = &state.nodes.get(&me)?.description;
     let mut description = description.clone();
-    if are_loopback(&description.addresses) && has_others_elsewhere(state, me) {
+    if are_loopback(&description.addresses) && has_remote_peers(state, me) {
         description.addresses.clone_from(&known.addresses);
     }
     // Older agents would not store them, so the state would never match.

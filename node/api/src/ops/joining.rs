@@ -18,7 +18,7 @@ use super::{CallContext, OpResult, Operations, convert};
 use muster_auth::api_error::ApiError;
 use muster_auth::issue::{self, issued_to_proto};
 use muster_auth::token;
-use muster_base::loopback::{are_loopback, has_others_elsewhere};
+use muster_base::loopback::{are_loopback, has_remote_peers};
 
 /// The message that a returning host signs: its certificate request and its token.
 #[must_use]
@@ -90,7 +90,7 @@ impl Operations {
         if description.addresses.is_empty() {
             return Err(ApiError::Invalid(format!("node {name} has no address: set [node] listen")));
         }
-        if are_loopback(&description.addresses) && has_others_elsewhere(&self.state(), NodeId::default()) {
+        if are_loopback(&description.addresses) && has_remote_peers(&self.state(), NodeId::default()) {
             let own = description.addresses.join(", ");
             return Err(ApiError::Invalid(format!(
                 "node {name} has only loopback addresses ({own}), which other nodes cannot reach: set [node] listen to an address of the host"

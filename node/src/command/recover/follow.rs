@@ -16,7 +16,7 @@ use prost::Message;
 use tonic::transport::Channel;
 
 use super::{Recover, RecoverError, source};
-use crate::command::{CommandError, join, say};
+use crate::command::{CommandError, join, print_line};
 use crate::node::NodeError;
 
 /// The maximum size of the reported hosts. A request of an unauthenticated host is limited to 64 KiB.
@@ -47,7 +47,9 @@ pub(super) async fn run(args: &Recover) -> Result<(), CommandError> {
 
     rejoin(&pinned, &args.follow, v1::RejoinRequest { check_only: true, ..request.clone() }).await?;
     if args.dry_run {
-        say(&format!("the recovered cluster would accept node {name}\n\ndry run: nothing was changed"));
+        print_line(&format!(
+            "the recovered cluster would accept node {name}\n\ndry run: nothing was changed"
+        ));
         return Ok(());
     }
     if directory.identity().is_some() {
@@ -61,7 +63,10 @@ pub(super) async fn run(args: &Recover) -> Result<(), CommandError> {
     let identity = join::claim(&config, &mut directory, name, reply)?;
     durable::remove_if_present(&directory.path().join(FOLLOW_FILE)).map_err(file_error)?;
     drop(directory);
-    say(&format!("node {} follows the recovered cluster '{}'", identity.node_name, identity.cluster_name));
+    print_line(&format!(
+        "node {} follows the recovered cluster '{}'",
+        identity.node_name, identity.cluster_name
+    ));
     super::start(args, &config).await
 }
 

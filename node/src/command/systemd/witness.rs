@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use muster_config::{Config, ConfigError, DEFAULT_PORT, RoleName};
 
-use crate::command::{CommandError, say};
+use crate::command::{CommandError, print_line};
 use crate::node::NodeError;
 
 /// Contains one configuration file, `NAME.toml`, for each instance.
@@ -126,7 +126,10 @@ impl Witness {
             .and_then(|()| std::fs::write(&file, self.config_text(listen)))
             .and_then(|()| std::fs::set_permissions(&file, Permissions::from_mode(0o644)));
         written.map_err(|source| CommandError::WriteConfig { path: file.clone(), source })?;
-        say(&format!("wrote {}; the cluster's hosts must reach {listen} by TCP and UDP", file.display()));
+        print_line(&format!(
+            "wrote {}; the cluster's hosts must reach {listen} by TCP and UDP",
+            file.display()
+        ));
         Ok(())
     }
 

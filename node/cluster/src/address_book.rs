@@ -35,16 +35,18 @@ impl AddressBook {
     /// The addresses of a node, each HOST:PORT, in the order in which to try them; empty for an unknown node.
     #[must_use]
     pub fn of(&self, node: NodeId) -> Vec<String> {
-        let told = self.told(node);
+        let advertised_addresses = self.advertised_addresses(node);
         let found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(found) = found.get(&node).filter(|found| found.instead_of == told) else { return told };
-        let others = told.iter().filter(|address| !found.addresses.contains(address));
+        let Some(found) = found.get(&node).filter(|found| found.instead_of == advertised_addresses) else {
+            return advertised_addresses;
+        };
+        let others = advertised_addresses.iter().filter(|address| !found.addresses.contains(address));
         found.addresses.iter().chain(others).cloned().collect()
     }
 
     /// Records addresses at which the node responded, or that another member has reported for it.
     pub fn found(&self, node: NodeId, addresses: &[String]) {
-        let instead_of = self.told(node);
+        let instead_of = self.advertised_addresses(node);
         let mut found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
         if addresses.iter().all(|address| instead_of.contains(address)) {
             found.remove(&node);
@@ -62,7 +64,7 @@ impl AddressBook {
         self.state.borrow().cluster.as_ref().map_or(Timing::WAN, |cluster| cluster.timing)
     }
 
-    fn told(&self, node: NodeId) -> Vec<String> {
+    fn advertised_addresses(&self, node: NodeId) -> Vec<String> {
         self.state.borrow().nodes.get(&node).map(|n| n.description.addresses.clone()).unwrap_or_default()
     }
 }
@@ -81,9 +83,9 @@ mod tests {
     }
 
     #[test]
-    fn where_a_node_was_found_counts_until_the_state_says_something_new() {
+    fn discovered_address_is_preferred_until_the_advertised_one_changes() {
         let mut state = muster_fixtures::founded(Timestamp(0), at("10.0.0.1:1"));
-        let (tell, states) = watch::channel(Arc::new(state.clone()));
+        let (sender, states) = watch::channel(Arc::new(state.clone()));
         let address_book = AddressBook::from(states);
         assert_eq!(address_book.of(ME), ["10.0.0.1:1"]);
         assert_eq!(address_book.of(NodeId(9)), [""; 0]);
@@ -94,7 +96,7 @@ mod tests {
             Timestamp(0),
             Command::DescribeNode { node: ME, description: at("n1:1") },
         );
-        tell.send_replace(Arc::new(state));
+        sender.send_replace(Arc::new(state));
         assert_eq!(address_book.of(ME), ["n1:1"]);
         address_book.found(ME, &["n1:1".to_owned()]);
         assert_eq!(address_book.of(ME), ["n1:1"], "no address is named twice");

@@ -89,7 +89,7 @@ mod tests {
     const HOUR: u64 = 3_600_000;
 
     #[test]
-    fn time_goes_on_after_a_leader_whose_clock_was_ahead() {
+    fn cluster_time_advances_after_a_leader_whose_clock_was_ahead() {
         let (mut clock, start) = (Inner::default(), clock::monotonic());
         let after = |seconds| start + Duration::from_secs(seconds);
         let (wall, ahead) = (Timestamp(HOUR), Timestamp(2 * HOUR));

@@ -31,7 +31,7 @@ use crate::replica::NodeReplica;
 /// A stream that is silent for the lease TTL divided by this number is considered dead.
 const SILENCES_IN_TTL: u32 = 2;
 /// The number of messages that the source sends in each TTL, so that two can be late before it counts as silent.
-const WORDS_IN_TTL: u32 = 5;
+const KEEPALIVES_PER_TTL: u32 = 5;
 /// The pause between two attempts to find a source.
 const PAUSE: Duration = Duration::from_millis(50);
 /// The pause after all sources have been tried without success: without a quorum there are no new entries.
@@ -39,14 +39,14 @@ const LONG_PAUSE: Duration = Duration::from_millis(500);
 /// A Raft member that has received nothing for this long checks whether it is still a member.
 const ASK_AFTER: Duration = Duration::from_secs(2);
 /// The same interval while a leader is still replicating to this node, because that leader may have lost its majority.
-const ASK_ALL_THE_SAME: Duration = Duration::from_secs(30);
+const ASK_WITH_LEADER_AFTER: Duration = Duration::from_secs(30);
 /// The timeout of a request to another agent.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The maximum interval between two messages from the source.
 #[must_use]
-pub fn speaks_every(timing: &Timing) -> Duration {
-    timing.ttl() / WORDS_IN_TTL
+pub fn keepalive_interval(timing: &Timing) -> Duration {
+    timing.ttl() / KEEPALIVES_PER_TTL
 }
 
 /// How long the source may be silent.
@@ -67,7 +67,7 @@ pub struct Follower {
     /// The addresses to try until the state has members.
     pub seeds: Vec<String>,
     /// Addresses of other agents that the operator has supplied, because those in the state may be outdated.
-    pub told: Vec<String>,
+    pub configured_peers: Vec<String>,
     /// Shows whether a leader replicates to this node.
     pub raft: RaftHandle,
     /// Records the leader that the followed agent names.
@@ -85,9 +85,10 @@ impl Follower {
     pub async fn run(mut self, stop: CancellationToken) {
         // Spreads the nodes over different sources.
         let mut turn = usize::try_from(self.me.0).unwrap_or_default();
-        let mut in_vain = 0;
+        let mut failed_attempts = 0;
         loop {
-            let addresses = candidates(&self.state.borrow_and_update(), self.me, &self.seeds, &self.told);
+            let addresses =
+                candidates(&self.state.borrow_and_update(), self.me, &self.seeds, &self.configured_peers);
             let address = addresses.get(turn % addresses.len().max(1));
             turn = turn.wrapping_add(1);
             let mut taken_out_at = MembershipId::default();
@@ -96,12 +97,12 @@ impl Follower {
                 tokio::select! {
                     () = stop.cancelled() => return,
                     changed = self.state.changed() => if changed.is_err() { return } else { continue },
-                    () = is_left_alone(&self.raft) => {}
+                    () = wait_for_silence(&self.raft) => {}
                 }
                 let Some(address) = address else { continue };
                 let Some(view) = raft_view(&self.peers, address).await else { continue };
                 self.learn(address, &view);
-                let Some(later) = taken_out(&self.state.borrow(), self.me, &view) else { continue };
+                let Some(later) = removing_membership(&self.state.borrow(), self.me, &view) else { continue };
                 tracing::info!(membership = %later, "this node was removed from Raft; it now follows the log without being a member");
                 taken_out_at = later;
             }
@@ -110,13 +111,13 @@ impl Follower {
                     () = stop.cancelled() => return,
                     ended = self.follow_one(address, taken_out_at) => {
                         tracing::debug!(address, why = ended.why, "stopped following the log");
-                        in_vain = if ended.was_heard { 0 } else { in_vain + 1 };
+                        failed_attempts = if ended.had_contact { 0 } else { failed_attempts + 1 };
                         // A node that switches sources has lost contact only if the next source is silent too.
-                        self.is_in_touch.send_replace(ended.was_heard);
+                        self.is_in_touch.send_replace(ended.had_contact);
                     }
                 }
             }
-            let pause = if in_vain < addresses.len() { PAUSE } else { LONG_PAUSE };
+            let pause = if failed_attempts < addresses.len() { PAUSE } else { LONG_PAUSE };
             tokio::select! {
                 () = stop.cancelled() => return,
                 () = tokio::time::sleep(pause) => {}
@@ -141,7 +142,7 @@ impl Follower {
     /// reason.
     async fn follow_one(&mut self, address: &str, since: MembershipId) -> Ended {
         let Self { me, sender, peers, leader_view, replica, is_in_touch, .. } = self;
-        let mut was_heard = false;
+        let mut had_contact = false;
         let listen = async {
             let channel = peers.dial(address).map_err(|error| error.to_string())?;
             let mut link: NodeLinkClient<Channel> =
@@ -153,12 +154,12 @@ impl Follower {
             let mut stream = answer.map_err(|status| status.message().to_owned())?.into_inner();
             let mut reader = StateReader::new();
             loop {
-                let said = tokio::time::timeout(silence(replica.state()), stream.message()).await;
-                let said = said.map_err(|_| "the stream timed out".to_owned())?;
-                let item = said.map_err(|status| status.message().to_owned())?;
+                let received = tokio::time::timeout(silence(replica.state()), stream.message()).await;
+                let received = received.map_err(|_| "the stream timed out".to_owned())?;
+                let item = received.map_err(|status| status.message().to_owned())?;
                 let item = item.ok_or_else(|| "the stream was closed".to_owned())?;
-                if matches!(item.item, Some(v1::follow_item::Item::Alive(_))) && !was_heard {
-                    was_heard = true;
+                if matches!(item.item, Some(v1::follow_item::Item::Alive(_))) && !had_contact {
+                    had_contact = true;
                     is_in_touch.send_replace(true);
                 }
                 // Before the entry is published, because it may cause a call to a new leader.
@@ -171,13 +172,13 @@ impl Follower {
         };
         let why = listen.await.err().unwrap_or_else(|| "this node is now a Raft member".to_owned());
         leader_view.set_hint(None);
-        Ended { why, was_heard }
+        Ended { why, had_contact }
     }
 }
 
 /// Waits until this node has received nothing for long enough to check whether it is still in Raft.
-async fn is_left_alone(raft: &RaftHandle) {
-    let asks_all_the_same = tokio::time::sleep(ASK_ALL_THE_SAME);
+async fn wait_for_silence(raft: &RaftHandle) {
+    let periodic_check = tokio::time::sleep(ASK_WITH_LEADER_AFTER);
     let is_left = async {
         tokio::time::sleep(ASK_AFTER).await;
         while raft.status().leader.is_some() {
@@ -185,7 +186,7 @@ async fn is_left_alone(raft: &RaftHandle) {
         }
     };
     tokio::select! {
-        () = asks_all_the_same => {}
+        () = periodic_check => {}
         () = is_left => {}
     }
 }
@@ -194,7 +195,7 @@ async fn is_left_alone(raft: &RaftHandle) {
 struct Ended {
     why: String,
     /// Whether the source was in contact with the cluster.
-    was_heard: bool,
+    had_contact: bool,
 }
 
 /// Another node's view of the Raft membership; `None` if it did not respond.
@@ -205,13 +206,13 @@ async fn raft_view(peers: &Peers, address: &str) -> Option<v1::RaftView> {
 }
 
 /// The later membership, without this node, that another node knows of.
-fn taken_out(state: &State, me: NodeId, view: &v1::RaftView) -> Option<MembershipId> {
+fn removing_membership(state: &State, me: NodeId, view: &v1::RaftView) -> Option<MembershipId> {
     let is_later = view.membership_id > state.membership.id.0;
     let is_member = view.members.iter().any(|member| member.id == me.0);
     (is_later && !is_member).then_some(MembershipId(view.membership_id))
 }
 
-fn candidates(state: &State, me: NodeId, seeds: &[String], told: &[String]) -> Vec<String> {
+fn candidates(state: &State, me: NodeId, seeds: &[String], configured_peers: &[String]) -> Vec<String> {
     let members = state.members_besides(me).into_iter();
     let mut all: Vec<String> = members
         .filter_map(|id| state.nodes.get(&id))
@@ -220,7 +221,8 @@ fn candidates(state: &State, me: NodeId, seeds: &[String], told: &[String]) -> V
     if all.is_empty() {
         all.extend_from_slice(seeds);
     }
-    let new: Vec<String> = told.iter().filter(|address| !all.contains(address)).cloned().collect();
+    let new: Vec<String> =
+        configured_peers.iter().filter(|address| !all.contains(address)).cloned().collect();
     all.extend(new);
     all
 }
@@ -259,7 +261,7 @@ fn apply(entry: v1::FollowEntry, replica: &mut NodeReplica) -> Result<(), String
             let standbys = members.standbys.iter().map(|n| NodeId(*n)).collect();
             replica.apply_members(entry.revision, members.configs.iter().map(set).collect(), standbys);
         }
-        Some(v1::follow_entry::Content::Blank(_)) | None => replica.apply_nothing(entry.revision),
+        Some(v1::follow_entry::Content::Blank(_)) | None => replica.apply_empty(entry.revision),
     }
     replica.publish_state();
     Ok(())
@@ -272,7 +274,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_later_membership_without_the_node_takes_it_out() {
+    fn only_a_later_membership_without_the_node_removes_it() {
         let membership = Membership::uniform(MembershipId(20), [1, 2, 3].map(NodeId));
         let state = State { membership, ..State::default() };
         let view = |membership_id, members: &[u64]| v1::RaftView {
@@ -280,7 +282,8 @@ mod tests {
             members: members.iter().map(|id| v1::RaftMemberView { id: *id, ..Default::default() }).collect(),
             ..Default::default()
         };
-        let asked = |membership_id, members| taken_out(&state, NodeId(3), &view(membership_id, members));
+        let asked =
+            |membership_id, members| removing_membership(&state, NodeId(3), &view(membership_id, members));
         assert_eq!(asked(30, &[1, 2, 4]), Some(MembershipId(30)));
         assert_eq!(asked(30, &[1, 2, 3, 4]), None, "it is a standby");
         assert_eq!(asked(20, &[1, 2]), None, "the other one does not know more");

@@ -52,20 +52,20 @@ impl LeaderView {
     /// The leader; none on a node outside Raft.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
-        self.raft.leader().map(NodeId).filter(|_| self.is_told())
+        self.raft.leader().map(NodeId).filter(|_| self.is_raft_member())
     }
 
     /// The target of attempt number `turn` (from 0) of a call to the leader: the leader if it is known, or `None` while an
     /// election may be in progress. A node without contact to a leader tries the members in turn, because any of them may be the
     /// leader by now.
     #[must_use]
-    pub fn whom_to_ask(&self, turn: usize) -> Option<NodeId> {
-        let (leader, hears_one) = (self.leader(), self.raft.hears_a_leader());
-        if leader.is_some() && (turn == 0 || leader == Some(self.me) || hears_one) {
+    pub fn forward_target(&self, turn: usize) -> Option<NodeId> {
+        let (leader, has_contact) = (self.leader(), self.raft.has_leader_contact());
+        if leader.is_some() && (turn == 0 || leader == Some(self.me) || has_contact) {
             return leader;
         }
         let state = self.state.borrow();
-        if leader.is_none() && awaits_election(&state, self.me, hears_one, turn) {
+        if leader.is_none() && awaits_election(&state, self.me, has_contact, turn) {
             return None;
         }
         guess(&state, self.me, self.hint(), turn).or(leader)
@@ -77,7 +77,7 @@ impl LeaderView {
         let mut leadership = self.raft.leadership();
         loop {
             let is_another = leadership.now().leader.is_some_and(|leader| leader != asked.0);
-            if is_another && self.is_told() && self.is_in_touch() {
+            if is_another && self.is_raft_member() && self.is_in_touch() {
                 return;
             }
             // Renewed contact with a leader is not reported as a leadership change, so poll for it.
@@ -88,19 +88,19 @@ impl LeaderView {
     }
 
     fn is_in_touch(&self) -> bool {
-        self.raft.leader() == Some(self.me.0) || self.raft.hears_a_leader()
+        self.raft.leader() == Some(self.me.0) || self.raft.has_leader_contact()
     }
 
-    fn is_told(&self) -> bool {
+    fn is_raft_member(&self) -> bool {
         let state = self.state.borrow();
         // The first node of a cluster is the leader before its state has any members.
         state.is_in_raft(self.me) || state.membership.configs.is_empty()
     }
 }
 
-/// Whether a member without a leader can expect a new one soon. `heard_one`: it had contact with a leader very recently.
-fn awaits_election(state: &State, me: NodeId, heard_one: bool, turn: usize) -> bool {
-    state.is_in_raft(me) && (heard_one || turn < PATIENT_TURNS)
+/// Whether a member without a leader can expect a new one soon. `had_contact`: it had contact with a leader very recently.
+fn awaits_election(state: &State, me: NodeId, had_contact: bool, turn: usize) -> bool {
+    state.is_in_raft(me) && (had_contact || turn < PATIENT_TURNS)
 }
 
 /// The hinted leader gets every other turn, beginning with the first. A call to a failed member would wait for its timeout.
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_other_member_has_its_turn() {
+    fn other_members_are_tried_round_robin() {
         let membership = Membership::uniform(MembershipId(1), [1, 2, 3].map(NodeId));
         let state = State { membership, standbys: vec![NodeId(4)].into(), ..State::default() };
         let asked = |me, turns: usize| -> Vec<u64> {
@@ -152,10 +152,10 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_asked_while_a_leader_is_being_elected() {
+    fn requests_are_not_forwarded_during_an_election() {
         let membership = Membership::uniform(MembershipId(1), [1, 2, 3].map(NodeId));
         let state = State { membership, ..State::default() };
-        let awaits = |me, heard_one, turn| awaits_election(&state, NodeId(me), heard_one, turn);
+        let awaits = |me, had_contact, turn| awaits_election(&state, NodeId(me), had_contact, turn);
         assert_eq!(
             [0, PATIENT_TURNS - 1, PATIENT_TURNS].map(|turn| awaits(2, false, turn)),
             [true, true, false]

@@ -128,11 +128,11 @@ impl LeaseVoter {
 
     // ---- called by the replica ----------------------------------------------------------------------------
 
-    /// Passes on the effects that `tell` collects for the entry at `revision`.
-    pub fn applied(&self, revision: Revision, tell: impl FnOnce(&mut AppliedEntry<'_>)) {
+    /// Passes on the effects that `collect` collects for the entry at `revision`.
+    pub fn applied(&self, revision: Revision, collect: impl FnOnce(&mut AppliedEntry<'_>)) {
         let mut shared = self.lock();
         let mut entry = AppliedEntry { me: self.identity.node, before: &shared.view, changes: Vec::new() };
-        tell(&mut entry);
+        collect(&mut entry);
         let changes = entry.changes;
         changes.iter().for_each(|change| shared.view.apply(change));
         shared.view.revision = Some(revision);

@@ -95,7 +95,7 @@ impl Peers {
     ///
     /// # Errors
     /// [`PeerError`] when its address isn't known.
-    pub fn cluster_apart(&self, node: NodeId) -> Result<ClusterClient<Channel>, PeerError> {
+    pub fn cluster_dedicated(&self, node: NodeId) -> Result<ClusterClient<Channel>, PeerError> {
         let addresses = self.address_book.of(node);
         let turn = lock(&self.channels).get(&node).filter(|c| c.addresses == addresses).map_or(0, |c| c.turn);
         let address = addresses.get(turn).ok_or(PeerError::NoAddress(node))?;
@@ -218,12 +218,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failure_leads_to_a_name_only_if_it_is_resolved() {
+    async fn failed_address_falls_back_only_to_a_resolved_name() {
         for (names, turns) in [(&["unresolved:1"][..], [0, 0]), (&["unresolved:1", "resolved:1"][..], [2, 0])]
         {
             let addresses = ["10.0.0.1:1"].iter().chain(names).map(|text| (*text).to_owned()).collect();
             let description = NodeDescription { addresses, ..NodeDescription::default() };
-            let (_tell, states) =
+            let (_state_sender, states) =
                 watch::channel(Arc::new(muster_fixtures::founded(Timestamp(0), description)));
             let peers = Peers::new(states, Arc::new(Counted::default()));
             peers.link(NodeId(1)).unwrap();
@@ -239,31 +239,32 @@ mod tests {
         let description =
             NodeDescription { addresses: vec!["10.0.0.1:1".to_owned()], ..NodeDescription::default() };
         let mut state = muster_fixtures::founded(Timestamp(0), description);
-        let (tell, states) = watch::channel(Arc::new(state.clone()));
+        let (state_sender, states) = watch::channel(Arc::new(state.clone()));
         let dialed = Arc::new(Counted::default());
         let peers = Peers::new(states, dialed.clone());
         for timing in [Timing::LAN, Timing::CLOUD, Timing::SITES] {
             state.cluster.as_mut().unwrap().timing = timing;
-            tell.send_replace(Arc::new(state.clone()));
+            state_sender.send_replace(Arc::new(state.clone()));
             peers.link(NodeId(1)).unwrap();
         }
         assert_eq!(*lock(&dialed.1), [300, 750].map(|ms| Some(Duration::from_millis(ms))));
     }
 
     #[tokio::test]
-    async fn what_may_be_read_slowly_has_a_connection_of_its_own() {
+    async fn slow_streams_get_a_dedicated_connection() {
         let description =
             NodeDescription { addresses: vec!["10.0.0.1:1".to_owned()], ..NodeDescription::default() };
-        let (_tell, states) = watch::channel(Arc::new(muster_fixtures::founded(Timestamp(0), description)));
+        let (_state_sender, states) =
+            watch::channel(Arc::new(muster_fixtures::founded(Timestamp(0), description)));
         let dialed = Arc::new(Counted::default());
         let peers = Peers::new(states, dialed.clone());
         let (shared, apart) =
-            (|| peers.cluster(NodeId(1)).map(drop), || peers.cluster_apart(NodeId(1)).map(drop));
+            (|| peers.cluster(NodeId(1)).map(drop), || peers.cluster_dedicated(NodeId(1)).map(drop));
         for (call, connections) in
             [(&shared as &dyn Fn() -> _, 1), (&shared, 1), (&apart, 2), (&apart, 3), (&shared, 3)]
         {
             assert_eq!((call(), dialed.0.load(Ordering::Relaxed)), (Ok(()), connections));
         }
-        assert_eq!(peers.cluster_apart(NodeId(2)).map(drop), Err(PeerError::NoAddress(NodeId(2))));
+        assert_eq!(peers.cluster_dedicated(NodeId(2)).map(drop), Err(PeerError::NoAddress(NodeId(2))));
     }
 }

@@ -142,7 +142,7 @@ impl Proposer {
     }
 
     async fn try_once(&self, encoded: &Bytes, turn: usize) -> Try {
-        match self.leader_view.whom_to_ask(turn) {
+        match self.leader_view.forward_target(turn) {
             Some(node) if node == self.me => match self.propose_here(encoded).await {
                 Ok(reply) => Try::Done(reply),
                 Err(error) => Try::Again(error.to_string()),
@@ -161,7 +161,7 @@ impl Proposer {
             Ok(client) => client,
             Err(error) => return Try::Again(error.to_string()),
         };
-        let knows_the_leader = self.leader_view.leader() == Some(node) && self.raft.hears_a_leader();
+        let knows_the_leader = self.leader_view.leader() == Some(node) && self.raft.has_leader_contact();
         let limit = if knows_the_leader { FORWARD_TIMEOUT } else { VOTER_TIMEOUT };
         // A separate statement releases the borrow at once: two overlapping borrows deadlock if a writer arrives between them.
         let sender = sender(&self.state.borrow(), self.me);

@@ -61,7 +61,7 @@ enum RenewError {
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error("no Raft member could be reached: {0}")]
-    NobodyAsked(String),
+    NoMemberReachable(String),
     #[error("this agent is far behind the leader")]
     Behind,
     #[error("the agent is stopping")]
@@ -175,7 +175,7 @@ impl Renewal {
                 Err(_) => "no response".clone_into(&mut why),
             }
         }
-        Err(RenewError::NobodyAsked(why))
+        Err(RenewError::NoMemberReachable(why))
     }
 
     fn take(&self, key: KeyPair, issued: Issued) -> Result<(), RenewError> {
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_trusts_whom_the_state_trusts_unless_its_certificate_is_younger() {
+    fn node_trusts_the_cas_of_the_state_unless_its_certificate_is_newer() {
         let (old, new) = (muster_fixtures::authority(), muster_fixtures::authority());
         let own = muster_fixtures::credentials(&old, Timestamp(0), Timestamp(1));
         let trusted = |state: &State, own: &Credentials| {
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_of_raft_extends_its_own_certificate_where_nobody_can_be_asked() {
+    fn isolated_raft_member_renews_its_own_certificate() {
         let (authority, now) = (muster_fixtures::authority(), Timestamp(1_000_000));
         let (key, issued) = sign_alone(&state(9, &[&authority]), NodeId(1), CertificateId(7), now).unwrap();
         let next = Credentials::new(key, issued.chain, issued.trust).unwrap();

@@ -48,7 +48,7 @@ pub struct NodeReplica {
     state: State,
     publish: watch::Sender<Arc<State>>,
     publish_calmly: watch::Sender<Arc<State>>,
-    tell_controller: watch::Sender<Revision>,
+    controller_wakeup: watch::Sender<Revision>,
     /// The first and the last index of the latest run of entries that do not wake the receivers of `publish_calmly`.
     quiet: (u64, u64),
     events: broadcast::Sender<Arc<Vec<Event>>>,
@@ -63,7 +63,7 @@ impl NodeReplica {
     pub fn new(lease_voter: LeaseVoter, history: History) -> (Self, Published) {
         let (publish, state) = watch::channel(Arc::default());
         let (publish_calmly, structural_changes) = watch::channel(Arc::default());
-        let (tell_controller, to_control) = watch::channel(Revision::default());
+        let (controller_wakeup, to_control) = watch::channel(Revision::default());
         let (events, _) = broadcast::channel(EVENT_QUEUE);
         let entries = Entries::default();
         let published = Published {
@@ -78,7 +78,7 @@ impl NodeReplica {
                 state: State::default(),
                 publish,
                 publish_calmly,
-                tell_controller,
+                controller_wakeup,
                 quiet: (0, 0),
                 events,
                 entries,
@@ -96,7 +96,7 @@ impl NodeReplica {
             state: State::default(),
             publish: self.publish.clone(),
             publish_calmly: self.publish_calmly.clone(),
-            tell_controller: self.tell_controller.clone(),
+            controller_wakeup: self.controller_wakeup.clone(),
             quiet: (0, 0),
             events: self.events.clone(),
             entries: self.entries.clone(),
@@ -125,9 +125,9 @@ impl NodeReplica {
         if is_noted_only && self.state.topology.0 < index {
             self.quiet = (if self.quiet.1 + 1 == index { self.quiet.0 } else { index }, index);
         }
-        self.tell_acks(&proposal, outcome.reply.is_ok());
+        self.notify_lease_voter(&proposal, outcome.reply.is_ok());
         self.entries.push(index, v1::follow_entry::Content::Proposal(payload.clone()));
-        self.tell_events(outcome.events.clone());
+        self.publish_events(outcome.events.clone());
         outcome.audit.iter().for_each(|record| self.history.append_audit(record));
         Ok(outcome)
     }
@@ -138,11 +138,11 @@ impl NodeReplica {
         let events = self.state.apply_membership(Revision(index), configs, standbys);
         self.lease_voter.applied(self.state.revision, |entry| entry.list(&self.state));
         self.entries.push(index, content);
-        self.tell_events(events);
+        self.publish_events(events);
     }
 
     /// Applies an entry without content.
-    pub fn apply_nothing(&mut self, index: u64) {
+    pub fn apply_empty(&mut self, index: u64) {
         self.state.apply_blank(Revision(index));
         self.lease_voter.applied(Revision(index), |_| {});
         self.entries.push(index, v1::follow_entry::Content::Blank(true));
@@ -181,10 +181,11 @@ impl NodeReplica {
             now > known && (self.quiet.0 > known + 1 || self.quiet.1 < now)
         });
         let newest = state.topology.max(state.observed);
-        self.tell_controller.send_if_modified(|told| std::mem::replace(told, newest.max(*told)) < newest);
+        self.controller_wakeup
+            .send_if_modified(|notified| std::mem::replace(notified, newest.max(*notified)) < newest);
     }
 
-    fn tell_events(&self, events: Vec<Event>) {
+    fn publish_events(&self, events: Vec<Event>) {
         if events.is_empty() {
             return;
         }
@@ -197,7 +198,7 @@ impl NodeReplica {
     }
 
     /// LEASES.md R2: the lease voter is notified of an entry before any part of the next entry is applied.
-    fn tell_acks(&self, proposal: &Proposal, accepted: bool) {
+    fn notify_lease_voter(&self, proposal: &Proposal, accepted: bool) {
         self.lease_voter.applied(self.state.revision, |entry| {
             if accepted {
                 match &proposal.command {
@@ -275,7 +276,7 @@ impl Replica for NodeReplica {
     }
 
     fn apply_blank(&mut self, at: Position) {
-        self.apply_nothing(at.index);
+        self.apply_empty(at.index);
     }
 
     fn publish(&mut self) {
@@ -340,7 +341,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_calm_state_is_always_the_newest_and_wakes_for_all_but_observations() {
+    fn structural_changes_is_current_but_does_not_wake_for_observations() {
         let identity = VoterIdentity {
             cluster: ClusterId(1),
             incarnation: Incarnation(1),
@@ -368,7 +369,7 @@ mod tests {
                     'a' => {
                         drop(replica.apply_encoded(index, &muster_wire::encode_proposal(&proposal)).unwrap())
                     }
-                    _ => replica.apply_nothing(index),
+                    _ => replica.apply_empty(index),
                 }
             }
             replica.publish_state();

@@ -253,14 +253,14 @@ impl Parts {
         who.cluster_id = self.origin.cluster.0.to_be_bytes().to_vec().into();
         who.incarnation = self.origin.incarnation.0;
         let seeds = self.origin.seed.peers.clone();
-        let told = self.options.config.node.peers.iter().map(ToString::to_string).collect();
+        let configured_peers = self.options.config.node.peers.iter().map(ToString::to_string).collect();
         follow::Follower {
             me,
             sender: who,
             peers,
             address_book: self.address_book.clone(),
             seeds,
-            told,
+            configured_peers,
             raft: self.raft.clone(),
             leader_view,
             replica,

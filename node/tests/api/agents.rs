@@ -154,7 +154,9 @@ async fn a_follower_of_a_quiet_cluster_hears_signs_of_life_and_no_flood() {
         assert_eq!(leader, Some(solo.handles.me.0));
         assert!(matches!(item, Some(v1::follow_item::Item::Alive(_))), "{item:?}");
     }
-    assert!(begun.elapsed() >= muster_cluster::follow::speaks_every(&muster_core::time::Timing::FAST) * 5);
+    assert!(
+        begun.elapsed() >= muster_cluster::follow::keepalive_interval(&muster_core::time::Timing::FAST) * 5
+    );
     solo.stop().await;
 }
 

@@ -80,6 +80,6 @@ async fn followers_stay_during_an_election_and_go_when_no_leader_comes_of_it() {
     let mut items = second.link().follow(request).await.unwrap().into_inner();
     let sent_away = found("it is sent away", async || items.message().await.err()).await;
     assert!(sent_away.message().contains("has no contact with a leader"), "{sent_away:?}");
-    assert!(!raft.hears_a_leader(), "the last leader was heard only just now");
+    assert!(!raft.has_leader_contact(), "the last leader was heard only just now");
     second.stop().await;
 }

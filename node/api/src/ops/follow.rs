@@ -59,7 +59,7 @@ impl Feed {
             if clock::monotonic() >= keepalive_at {
                 // A node that is cut off receives no new entries, so its followers should switch to another source. An election
                 // does not count, because they might switch to the very host whose failure caused it.
-                if self.raft.status().leader.is_none() && !self.raft.hears_a_leader() {
+                if self.raft.status().leader.is_none() && !self.raft.has_leader_contact() {
                     let why = OpError::Interrupted("the followed agent has no contact with a leader");
                     return self.out.send(Err(why)).await.map_err(|_| Closed);
                 }
@@ -76,7 +76,7 @@ impl Feed {
     /// The maximum interval between two messages to a follower.
     fn keepalive_interval(&self) -> Duration {
         let state = self.published.state.borrow();
-        follow::speaks_every(&state.cluster.as_ref().map_or(Timing::LAN, |cluster| cluster.timing))
+        follow::keepalive_interval(&state.cluster.as_ref().map_or(Timing::LAN, |cluster| cluster.timing))
     }
 
     /// Returns once `newest` has been sent, although there may be newer entries by then. The published state is then never older

@@ -38,7 +38,7 @@ type Subscriber = Arc<Mutex<Option<UnixStream>>>;
 ///
 /// # Errors
 /// If the process cannot start, or no agent could find it any more.
-pub fn run(path: &Path, say: impl Fn(&str)) -> io::Result<()> {
+pub fn run(path: &Path, log: impl Fn(&str)) -> io::Result<()> {
     // A process without its datagram thread would look healthy to the agent.
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -51,7 +51,7 @@ pub fn run(path: &Path, say: impl Fn(&str)) -> io::Result<()> {
     muster_guard::priority::protect_voter_process();
     let prepare = || {
         if let Some(Err(errno)) = user.map(|user| drop_privileges(&user?)) {
-            say(&format!("the voter process runs as root, because it cannot run as {USER}: {errno}"));
+            log(&format!("the voter process runs as root, because it cannot run as {USER}: {errno}"));
         }
         // A change of user clears this signal. Without a PID namespace, nothing else ends the process with its guard.
         Ok(nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGKILL)?)

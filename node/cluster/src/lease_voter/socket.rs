@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_can_not_be_sent_holds_back_no_other() {
+    fn unsendable_response_does_not_block_others() {
         for lost in 0..4 {
             assert_eq!(answerers("127.0.0.1:0", &["127.0.0.1"; 4], "127.0.0.1:0", Some(lost)).len(), 3);
         }

@@ -131,7 +131,7 @@ fn answered(answer: &Answer) -> Vec<u8> {
 }
 
 #[test]
-fn what_is_not_the_guards_is_passed_over_and_counted() {
+fn invalid_datagrams_are_dropped_and_counted() {
     let voter = Voter::start();
     let good = heartbeat(SESSION_IDENTITY, 1, KEY);
     let with = |change: &dyn Fn(&mut Vec<u8>)| {
@@ -167,7 +167,7 @@ fn what_is_not_the_guards_is_passed_over_and_counted() {
 }
 
 #[test]
-fn a_datagram_that_comes_back_is_passed_over() {
+fn reflected_datagram_is_dropped() {
     let voter = Voter::start();
     voter.send(&heartbeat(SESSION_IDENTITY, 1, KEY));
     let ack = voter.receive();
@@ -181,7 +181,7 @@ fn a_datagram_that_comes_back_is_passed_over() {
 }
 
 #[test]
-fn a_recorded_datagram_makes_nothing_younger_and_gets_no_more_than_it_is_long() {
+fn replayed_heartbeat_renews_no_lease_and_is_not_amplified() {
     let voter = Voter::start();
     let recorded = heartbeat(SESSION_IDENTITY, 1, KEY);
     voter.send(&recorded);
@@ -200,7 +200,7 @@ fn a_recorded_datagram_makes_nothing_younger_and_gets_no_more_than_it_is_long() 
 }
 
 #[test]
-fn no_answer_without_a_list_is_longer_than_what_asked_for_it() {
+fn response_without_a_list_is_no_larger_than_its_request() {
     let mut voter = Voter::start();
     let ack = Ack {
         tenure: SESSION_IDENTITY,
@@ -216,16 +216,16 @@ fn no_answer_without_a_list_is_longer_than_what_asked_for_it() {
     let over = SessionIdentity { session: SessionId(12), ..SESSION_IDENTITY };
     for asked in [sealed(&FromGuard::Fenced(Fenced { tenure: over }), &KEY), heartbeat(over, 1, KEY)] {
         voter.send(&asked);
-        let told = voter.receive();
-        assert!(matches!(datagram::open_answer(&told, &KEY), Ok(Answer::Closed(_))));
-        assert!(told.len() <= asked.len(), "{} bytes for {}", told.len(), asked.len());
+        let response = voter.receive();
+        assert!(matches!(datagram::open_answer(&response, &KEY), Ok(Answer::Closed(_))));
+        assert!(response.len() <= asked.len(), "{} bytes for {}", response.len(), asked.len());
     }
     voter.send(&sealed(&FromGuard::Fenced(Fenced { tenure: SESSION_IDENTITY }), &KEY));
     assert_eq!(voter.fenced.blocking_recv(), Some(SESSION_IDENTITY.session), "a proof is handed on");
 }
 
 #[test]
-fn what_the_kernel_drops_is_counted() {
+fn datagrams_dropped_by_the_kernel_are_counted() {
     let lease_voter = LeaseVoter::new(IDENTITY);
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     setsockopt(&socket, sockopt::RcvBuf, &4096).unwrap();

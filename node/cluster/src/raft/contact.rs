@@ -17,24 +17,24 @@ const SILENT_ELECTIONS: u32 = 2;
 /// When this node last responded to its leader.
 pub(crate) struct Contact {
     patience: Duration,
-    heard_at: Mutex<Option<Instant>>,
+    last_heard: Mutex<Option<Instant>>,
 }
 
 impl Contact {
     pub(super) fn new(timing: &Timing) -> Self {
         let election = Duration::from_millis(timing.raft_election_max_ms.into());
         let heartbeat = Duration::from_millis(timing.raft_heartbeat_ms.into());
-        Self { patience: election * SILENT_ELECTIONS + heartbeat, heard_at: Mutex::new(None) }
+        Self { patience: election * SILENT_ELECTIONS + heartbeat, last_heard: Mutex::new(None) }
     }
 
     /// Records a message from a node that this node accepts as its leader.
-    pub(super) fn heard(&self) {
-        *self.heard_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(clock::monotonic());
+    pub(super) fn record(&self) {
+        *self.last_heard.lock().unwrap_or_else(PoisonError::into_inner) = Some(clock::monotonic());
     }
 
     /// When the last message from a leader arrived.
-    pub(super) fn heard_at(&self) -> Option<Instant> {
-        *self.heard_at.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn last_heard(&self) -> Option<Instant> {
+        *self.last_heard.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether the leader in `status` has recently proved its leadership: by a message to this node or, if this node is the
@@ -53,13 +53,13 @@ impl Contact {
             Role::Leader if status.is_only_voter() => Some(Duration::ZERO),
             Role::Leader => status.since_quorum_ack,
             Role::Learner | Role::Follower | Role::Candidate | Role::Stopped => {
-                self.heard_at().map(|at| clock::monotonic().saturating_duration_since(at))
+                self.last_heard().map(|at| clock::monotonic().saturating_duration_since(at))
             }
         }
     }
 
     /// Whether a message from a leader has arrived recently.
     pub(super) fn is_fresh(&self) -> bool {
-        self.heard_at().is_some_and(|at| clock::monotonic().saturating_duration_since(at) <= self.patience)
+        self.last_heard().is_some_and(|at| clock::monotonic().saturating_duration_since(at) <= self.patience)
     }
 }

@@ -62,15 +62,15 @@ async fn gather(raft: OpenRaft, mut waiting: mpsc::Receiver<Waiting>) {
         let writers = answers.len();
         // Writers that get no response conclude that Raft has stopped.
         let Ok(outcomes) = raft.client_write_many(commands, WriteOption::default()).await else { return };
-        let mut telling = Box::pin(tell(outcomes, answers));
+        let mut replying = Box::pin(send_outcomes(outcomes, answers));
         let is_awaited = async {
             group.extend(waiting.recv().await);
             tokio::time::sleep(if writers < MANY { PATIENCE } else { PATIENCE_WITH_MANY }).await;
         };
         tokio::select! {
             biased;
-            () = &mut telling => linger(writers, &mut group, &mut waiting).await,
-            () = is_awaited => drop(tokio::spawn(telling)),
+            () = &mut replying => linger(writers, &mut group, &mut waiting).await,
+            () = is_awaited => drop(tokio::spawn(replying)),
         }
     }
 }
@@ -87,7 +87,7 @@ async fn linger<T>(answered: usize, group: &mut Vec<T>, waiting: &mut mpsc::Rece
 }
 
 /// Sends each outcome to its proposer.
-async fn tell(
+async fn send_outcomes(
     mut outcomes: impl Stream<Item = Result<WriteResult<TypeConfig>, Fatal<TypeConfig>>> + Unpin,
     answers: Vec<oneshot::Sender<Written>>,
 ) {
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn only_many_writers_are_waited_for_and_not_for_long() {
+    async fn group_commit_lingers_briefly_and_only_for_many_writers() {
         // The writers that got a response, those that return after 1 ms, and the expected group size and wait.
         for (answered, back, expected) in [(3, 3, (0, 0)), (4, 4, (4, 1)), (9, 8, (8, 2)), (99, 32, (32, 1))]
         {

@@ -171,7 +171,7 @@ impl RaftHandle {
         loop {
             let since = Sent { term: self.read_index().await?, at };
             let membership = Arc::clone(&self.raft.server_metrics().borrow_watched().membership_config);
-            if self.read_quorum.by_a_quorum(self.id, membership.membership().get_joint_config(), since) {
+            if self.read_quorum.is_confirmed(self.id, membership.membership().get_joint_config(), since) {
                 return Ok(());
             }
         }
@@ -272,7 +272,7 @@ impl RaftHandle {
 
     /// Whether the leader has recently sent a message, and therefore knows this node's address.
     #[must_use]
-    pub fn hears_a_leader(&self) -> bool {
+    pub fn has_leader_contact(&self) -> bool {
         self.contact.is_fresh()
     }
 

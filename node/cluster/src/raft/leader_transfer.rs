@@ -14,7 +14,7 @@ use super::status::{RaftStatus, Role};
 use muster_base::clock;
 
 /// A successor must have responded within this many heartbeat intervals.
-const HEARD_HEARTBEATS: u32 = 2;
+const SUCCESSOR_HEARTBEATS: u32 = 2;
 /// The number of heartbeat intervals within which a successor must request votes.
 const TAKE_OVER_HEARTBEATS: u32 = 2;
 /// The minimum for that time: the successor syncs its log and its vote first, and two simultaneous candidates block each other.
@@ -43,7 +43,7 @@ impl RaftHandle {
     /// The other voters that have just responded, those with the longest logs first. Any of them can take over.
     #[must_use]
     pub fn successors(&self) -> Vec<u64> {
-        successors(&self.status(), self.heartbeat * HEARD_HEARTBEATS)
+        successors(&self.status(), self.heartbeat * SUCCESSOR_HEARTBEATS)
     }
 
     /// Like [`Self::successors`], but counts only responses from now on, because a voter that has just stopped still looks alive
@@ -90,10 +90,10 @@ impl RaftHandle {
     }
 }
 
-fn successors(status: &RaftStatus, heard_within: Duration) -> Vec<u64> {
+fn successors(status: &RaftStatus, max_silence: Duration) -> Vec<u64> {
     let voters: std::collections::BTreeSet<u64> = status.voters.iter().flatten().copied().collect();
     let mut found: Vec<u64> =
-        voters.into_iter().filter(|id| *id != status.id && status.has_answered(*id, heard_within)).collect();
+        voters.into_iter().filter(|id| *id != status.id && status.has_answered(*id, max_silence)).collect();
     found.sort_by_key(|id| std::cmp::Reverse((status.matched.get(id).copied().flatten(), *id)));
     found
 }
@@ -133,7 +133,7 @@ mod tests {
     use crate::raft::status::tests::leading;
 
     #[test]
-    fn only_a_voter_that_was_just_heard_can_take_over_and_the_furthest_goes_first() {
+    fn successors_are_responsive_voters_ordered_by_log_position() {
         assert_eq!(successors(&leading(), Duration::from_millis(200)), [3, 2]);
     }
 }

@@ -41,7 +41,7 @@ impl Preconnect {
                 }
                 continue;
             }
-            match self.contact.heard_at().filter(|at| Some(*at) != connected_after) {
+            match self.contact.last_heard().filter(|at| Some(*at) != connected_after) {
                 Some(at) if clock::monotonic() >= at + self.silence => {
                     connected_after = Some(at);
                     self.connect(&raft, leadership.now().leader).await;

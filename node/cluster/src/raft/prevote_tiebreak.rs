@@ -140,45 +140,45 @@ mod tests {
 
     /// Each node takes three steps: it sends a request, the peer responds, and it receives the response. Each bit of `order`
     /// selects the node that takes the next step.
-    fn who_stands(ranks: [Rank; 2], order: u8) -> [bool; 2] {
+    fn candidacies(ranks: [Rank; 2], order: u8) -> [bool; 2] {
         let nodes = [(); 2].map(|()| PrevoteTiebreak::new(&Timing::LAN));
         let (mut steps, mut goes_on) = ([0; 2], [true; 2]);
-        for who in (0..6).map(|turn| usize::from(order >> turn & 1)) {
-            goes_on[who] = goes_on[who]
-                && match steps[who] {
-                    0 => nodes[who].may_ask(ranks[who]),
-                    1 => nodes[1 - who].may_grant(ranks[who]),
-                    _ => nodes[who].may_stand(ranks[who]),
+        for index in (0..6).map(|turn| usize::from(order >> turn & 1)) {
+            goes_on[index] = goes_on[index]
+                && match steps[index] {
+                    0 => nodes[index].may_ask(ranks[index]),
+                    1 => nodes[1 - index].may_grant(ranks[index]),
+                    _ => nodes[index].may_stand(ranks[index]),
                 };
-            steps[who] += 1;
+            steps[index] += 1;
         }
         goes_on
     }
 
     #[tokio::test(start_paused = true)]
-    async fn of_two_rivals_one_stands_however_their_messages_cross() {
+    async fn one_of_two_pre_candidates_proceeds_in_any_message_order() {
         for order in (0..64_u8).filter(|order| order.count_ones() == 3) {
-            let [first, second] = who_stands([rank(2, 5, 1), rank(2, 5, 2)], order);
+            let [first, second] = candidacies([rank(2, 5, 1), rank(2, 5, 2)], order);
             assert!(first != second, "{order:06b}: {first} and {second}");
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_later_term_goes_first_and_then_the_longer_log() {
+    async fn rank_prefers_the_later_term_and_then_the_longer_log() {
         for better in [rank(3, 4, 1), rank(2, 6, 1), rank(2, 5, 3)] {
-            assert_eq!(who_stands([better, rank(2, 5, 2)], 0b01_01_01), [true, false], "{better:?}");
+            assert_eq!(candidacies([better, rank(2, 5, 2)], 0b01_01_01), [true, false], "{better:?}");
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_has_a_pre_vote_gives_way_only_to_one_that_it_cannot_beat() {
+    async fn node_with_a_pre_vote_yields_only_to_a_rival_it_cannot_beat() {
         let (node, own) = (PrevoteTiebreak::new(&Timing::LAN), rank(2, 5, 1));
         assert!(node.may_ask(own) && node.may_stand(own) && node.may_ask(own));
         assert_eq!([rank(2, 5, 2), rank(2, 6, 2)].map(|rival| node.may_grant(rival)), [false, true]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_gives_way_neither_counts_an_answer_nor_asks_on() {
+    async fn yielding_node_ignores_grants_and_stops_requesting_pre_votes() {
         let (node, own) = (PrevoteTiebreak::new(&Timing::LAN), rank(2, 5, 1));
         let granted = || Ok(VoteResponse::new(Vote::new(1, 3), None, true));
         assert!(PrevoteTiebreak::new(&Timing::LAN).ask(own, async { granted() }).await.unwrap().vote_granted);
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_stance_is_over_before_the_next_round() {
+    async fn tiebreak_decision_expires_before_the_next_round() {
         for (ms, may) in [(99, false), (100, true)] {
             let node = PrevoteTiebreak::new(&Timing::LAN);
             assert!(node.may_grant(rank(2, 5, 2)));
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_question_that_never_arrives_holds_up_nobody() {
+    async fn lost_pre_vote_request_blocks_no_candidate() {
         let [better, other] = [(); 2].map(|()| PrevoteTiebreak::new(&Timing::LAN));
         let own = rank(2, 5, 1);
         assert!(better.may_ask(rank(2, 5, 2)));
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_rival_that_cannot_win_holds_up_one_round_of_a_term() {
+    async fn rival_that_cannot_win_delays_only_one_round_per_term() {
         let node = PrevoteTiebreak::new(&Timing::LAN);
         for (term, may) in [(2, false), (2, true), (2, true), (3, false)] {
             assert!(node.may_grant(rank(term, 5, 2)));

@@ -42,7 +42,7 @@ impl ReadQuorum {
     }
 
     /// Whether a majority of each voter set has responded to a request that this node sent at or after `since`, in the same term.
-    pub(super) fn by_a_quorum(&self, me: u64, voters: &[BTreeSet<u64>], since: Sent) -> bool {
+    pub(super) fn is_confirmed(&self, me: u64, voters: &[BTreeSet<u64>], since: Sent) -> bool {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let confirms = |id: &&u64| {
             **id == me || all.get(id).is_some_and(|sent| sent.term == since.term && sent.at >= since.at)
@@ -59,15 +59,15 @@ mod tests {
     use crate::raft::types::Vote;
 
     #[test]
-    fn only_what_was_sent_since_in_the_same_term_counts_and_in_both_halves() {
+    fn read_quorum_needs_fresh_same_term_acks_from_both_voter_sets() {
         let (read_quorum, begin) = (ReadQuorum::default(), clock::monotonic());
         let sent = |term, ms| Sent { term, at: begin + Duration::from_millis(ms) };
         read_quorum.note(2, sent(5, 9), &Ok(None));
         read_quorum.note(2, sent(5, 1), &Ok(None));
         read_quorum.note(3, sent(5, 20), &Err(AppendError::HigherVote(Vote::new(6, 3))));
         let voters = [[1, 2, 3].into(), [1, 3, 4].into()];
-        let confirms = |since| read_quorum.by_a_quorum(1, &voters[..1], since);
+        let confirms = |since| read_quorum.is_confirmed(1, &voters[..1], since);
         assert_eq!([sent(5, 8), sent(5, 10), sent(4, 8)].map(confirms), [true, false, false]);
-        assert!(!read_quorum.by_a_quorum(1, &voters, sent(5, 8)));
+        assert!(!read_quorum.is_confirmed(1, &voters, sent(5, 8)));
     }
 }

@@ -191,7 +191,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn who_has_answered_is_up_and_may_be_far_behind() {
+    fn responsive_member_is_up_but_not_necessarily_caught_up() {
         let ids = |ids: &[u64]| -> BTreeSet<NodeId> { ids.iter().copied().map(NodeId).collect() };
         let mut status = leading();
         status.since_ack.insert(2, Some(UP_WITHIN * 2));

@@ -88,22 +88,22 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_gets_one_part_after_the_other() {
+    fn follower_receives_entries_in_consecutive_batches() {
         let entries = Entries::default();
         let last = u64::try_from(2 * KEPT_ENTRIES).unwrap();
         (1..=last).for_each(|at| entries.push(at, Content::Blank(true)));
         let oldest = last / 2;
         assert_eq!(kept(&entries, oldest - 1), None);
-        let (mut told, mut parts) = (oldest, 0);
-        while let Some(next) = kept(&entries, told).unwrap().last() {
-            told = *next;
+        let (mut delivered, mut parts) = (oldest, 0);
+        while let Some(next) = kept(&entries, delivered).unwrap().last() {
+            delivered = *next;
             parts += 1;
         }
-        assert_eq!((told, parts), (last, KEPT_ENTRIES / HANDED_OUT));
+        assert_eq!((delivered, parts), (last, KEPT_ENTRIES / HANDED_OUT));
     }
 
     #[test]
-    fn large_entries_push_out_older_ones_and_never_themselves() {
+    fn large_entries_evict_older_ones_but_never_themselves() {
         let entries = Entries::default();
         let push = |at, bytes| entries.push(at, Content::Proposal(vec![0; bytes].into()));
         (1..=10).for_each(|at| push(at, KEPT_BYTES / 4));

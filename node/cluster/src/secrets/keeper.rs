@@ -55,16 +55,16 @@ enum KeepError {
 impl Keeper {
     /// Runs until `stop`.
     pub async fn run(mut self, stop: CancellationToken) {
-        let mut told = String::new();
+        let mut last_logged = String::new();
         loop {
             let state = self.state.borrow_and_update().clone();
             let failed = self.look_after(&state).await.err();
             if let Some(error) = &failed {
                 // Log each error only once, because a member may be down for a while.
                 let text = error.to_string();
-                if text != told {
+                if text != last_logged {
                     tracing::warn!(%error, "the encryption keys for secrets are not up to date yet");
-                    told = text;
+                    last_logged = text;
                 }
             }
             tokio::select! {

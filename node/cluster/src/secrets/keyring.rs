@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_come_back_after_a_restart_and_only_their_user_may_read_them() {
+    fn keys_survive_a_restart_and_are_readable_only_by_their_owner() {
         let directory = tempfile::tempdir().unwrap();
         let keyring = Keyring::open(directory.path()).unwrap();
         let id = keyring.make(&[]).unwrap();
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_forgotten_once_the_state_names_it_no_longer_and_not_before_it_did() {
+    fn key_is_deleted_only_after_the_state_stops_referencing_it() {
         let directory = tempfile::tempdir().unwrap();
         let keyring = Keyring::open(directory.path()).unwrap();
         let first = keyring.make(&[]).unwrap();
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_is_told_by_its_line() {
+    fn damaged_keyring_is_reported_with_its_line_number() {
         let directory = tempfile::tempdir().unwrap();
         let keyring = Keyring::open(directory.path()).unwrap();
         keyring.make(&[]).unwrap();

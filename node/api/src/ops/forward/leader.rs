@@ -144,7 +144,7 @@ impl Operations {
         let until = clock::monotonic() + LEADER_WAIT.min(context.timeout);
         let mut turn = 0;
         loop {
-            let tried = match self.handles.leader_view.whom_to_ask(turn) {
+            let tried = match self.handles.leader_view.forward_target(turn) {
                 Some(node) if node == self.handles.me => self.try_locally().await,
                 Some(_) if context.forwarded => return Err(self.not_leader().into()),
                 Some(node) => tokio::select! {

@@ -45,7 +45,7 @@ impl Operations {
         let mut request = forwarded_request(context, inputs);
         request.metadata_mut().remove(TIMEOUT_KEY);
         let call = async {
-            let mut client = self.handles.peers.cluster_apart(node).map_err(unavailable)?;
+            let mut client = self.handles.peers.cluster_dedicated(node).map_err(unavailable)?;
             if in_terminal { client.exec_in_terminal(request).await } else { client.exec(request).await }
         };
         let outputs = within(timeout, &state.name_of(node), call).await?;
@@ -67,7 +67,7 @@ pub(in crate::ops) async fn logs_on_node(
     node: NodeId,
     request: v1::LogsRequest,
 ) -> OpResult<ResponseStream<v1::LogLine>> {
-    let call = async { peers.cluster_apart(node).map_err(unavailable)?.logs(request).await };
+    let call = async { peers.cluster_dedicated(node).map_err(unavailable)?.logs(request).await };
     let lines = call.await.map_err(OpError::Relayed)?;
     Ok(lines.into_inner().map_err(OpError::Relayed).boxed())
 }

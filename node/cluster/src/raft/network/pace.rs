@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_on_a_busy_stream_a_commit_waits_and_the_last_one_is_told_all_the_same() {
+    async fn commit_updates_are_batched_when_busy_and_the_last_one_is_sent() {
         let sent = async |sizes, pause_ms| sent(sizes, pause_ms, COMMITTED, &Resting::default()).await;
         assert_eq!(sent(&[100, 0, 1, 0], 1).await, [(100, 1), (0, 2), (1, 3), (0, 4)]);
         assert_eq!(sent(&[100, 100, 0, 1, 0], 1).await, [(100, 1), (100, 2), (1, 4), (0, 8)]);
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn of_the_followers_that_commits_did_not_wait_for_one_rests_while_it_is_busy() {
+    async fn only_one_busy_follower_outside_the_commit_quorum_is_delayed() {
         let resting = Resting::default();
         let late = |sizes| sent(sizes, 1, COMMITTED - 1, &resting);
         assert_eq!(late(&[100, 1]).await, [(100, 1), (1, 2)], "it is quiet");

@@ -87,8 +87,8 @@ impl RaftService {
         }
         let shown = request.extensions().get::<Caller>().and_then(|caller| caller.principal.node());
         if shown != Some(NodeId(origin.from)) {
-            let who = shown.map_or_else(|| "somebody".to_owned(), |id| format!("node {id}"));
-            return Err(Status::permission_denied(format!("{who} claims to be node {}", origin.from)));
+            let identity = shown.map_or_else(|| "somebody".to_owned(), |id| format!("node {id}"));
+            return Err(Status::permission_denied(format!("{identity} claims to be node {}", origin.from)));
         }
         self.rollback.check(origin.from, origin.stored.as_ref());
         Ok(origin.from)
@@ -189,7 +189,7 @@ impl RaftRpc for RaftService {
             Ok(outcome) => {
                 // A sender that has been superseded gets a higher vote in response.
                 if !matches!(outcome, Err(AppendError::HigherVote(_))) {
-                    contact.heard();
+                    contact.record();
                 }
                 if let Ok(matched) = &outcome {
                     rollback.matched(matched.as_ref());

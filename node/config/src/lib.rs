@@ -322,12 +322,12 @@ impl Config {
     /// # Errors
     /// As [`Self::advertised`].
     pub fn own_addresses(&self) -> Result<OwnAddresses, ConfigError> {
-        Ok(OwnAddresses { told: self.advertised()?, listen: self.node.listen.clone() })
+        Ok(OwnAddresses { advertised: self.advertised()?, listen: self.node.listen.clone() })
     }
 
     /// The error for advertised addresses that other hosts cannot reach.
     #[must_use]
-    pub fn nobody_reaches(&self, remedy: &str) -> ConfigError {
+    pub fn unreachable_error(&self, remedy: &str) -> ConfigError {
         let key = if self.node.advertise.is_empty() { "node.listen" } else { "node.advertise" };
         let value = self.advertised().unwrap_or_default();
         let value = value.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
@@ -367,7 +367,7 @@ impl Config {
 
     /// The warning for a configuration whose timing differs from the cluster's.
     #[must_use]
-    pub fn timing_in_vain(&self, cluster: &Timing) -> Option<String> {
+    pub fn timing_mismatch(&self, cluster: &Timing) -> Option<String> {
         let own =
             self.timing().ok().filter(|own| self.timing != TimingSection::default() && own != cluster)?;
         let place = self.origin.of("timing").map(|place| format!("{place}: ")).unwrap_or_default();

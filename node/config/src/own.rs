@@ -17,14 +17,14 @@ use muster_base::loopback::{is_loopback, is_loopback_ip};
 
 /// How often names are resolved again to detect changed addresses. Until the other nodes learn of a change, no heartbeats arrive
 /// here.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(5);
 /// The same interval while a name cannot be resolved.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// The configured addresses of this host.
 #[derive(Clone, Debug)]
 pub struct OwnAddresses {
-    pub(super) told: Vec<Address>,
+    pub(super) advertised: Vec<Address>,
     pub(super) listen: Vec<SocketAddr>,
 }
 
@@ -35,13 +35,13 @@ impl OwnAddresses {
     /// A name that can't be resolved.
     pub async fn now(&self) -> Result<Vec<String>, ConfigError> {
         let mut found = Vec::new();
-        for address in &self.told {
+        for address in &self.advertised {
             match address.ip() {
                 Some(ip) => found.push(ip),
                 None => found.extend(self.resolve(address).await?),
             }
         }
-        let names = self.told.iter().filter(|address| address.ip().is_none());
+        let names = self.advertised.iter().filter(|address| address.ip().is_none());
         let mut all: Vec<String> = Vec::new();
         for address in found.iter().map(ToString::to_string).chain(names.map(ToString::to_string)) {
             if !all.contains(&address) {
@@ -87,13 +87,13 @@ impl OwnAddresses {
 
     /// [`Self::now`], as soon as all names can be resolved.
     pub async fn known(&self) -> Vec<String> {
-        let mut is_told = false;
+        let mut is_logged = false;
         loop {
             match self.now().await {
                 Ok(addresses) => return addresses,
-                Err(error) if !is_told => {
+                Err(error) if !is_logged => {
                     tracing::warn!(%error, "cannot advertise this node's addresses yet");
-                    is_told = true;
+                    is_logged = true;
                 }
                 Err(_) => {}
             }
@@ -103,11 +103,11 @@ impl OwnAddresses {
 
     /// Waits until the addresses differ from `old`. Never returns if none of them is a name.
     pub async fn changed(&self, old: &[String]) {
-        if self.told.iter().all(|address| address.ip().is_some()) {
+        if self.advertised.iter().all(|address| address.ip().is_some()) {
             std::future::pending::<()>().await;
         }
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(RESOLVE_INTERVAL).await;
             // A temporary failure of the name server changes nothing.
             if self.now().await.is_ok_and(|now| now != old) {
                 return;
@@ -150,9 +150,9 @@ mod tests {
 
     use super::*;
 
-    fn own(told: &[&str], listen: &[&str]) -> OwnAddresses {
-        let told = told.iter().map(|text| Address::parse(text).unwrap()).collect();
-        OwnAddresses { told, listen: listen.iter().map(|text| text.parse().unwrap()).collect() }
+    fn own(advertised: &[&str], listen: &[&str]) -> OwnAddresses {
+        let advertised = advertised.iter().map(|text| Address::parse(text).unwrap()).collect();
+        OwnAddresses { advertised, listen: listen.iter().map(|text| text.parse().unwrap()).collect() }
     }
 
     #[test]
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn addresses_are_told_as_they_are_and_names_with_what_they_lead_to() {
+    async fn ips_are_advertised_unchanged_and_names_with_their_addresses() {
         let plain = own(&["10.0.0.1:7420", "10.1.0.1:7420"], &["10.0.0.1:7420"]);
         assert_eq!(plain.now().await.unwrap(), ["10.0.0.1:7420", "10.1.0.1:7420"]);
         let named = own(&["localhost:7420"], &["10.0.0.1:7420"]);
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn of_what_a_name_leads_to_only_what_is_served_counts() {
+    fn resolved_loopback_address_is_only_a_last_resort() {
         let host = own(&["n1:7420"], &["0.0.0.0:7420"]);
         let found = |texts: &[&str]| {
             let resolved = texts.iter().map(|text| text.parse().unwrap()).collect();

@@ -72,7 +72,8 @@ pub fn read(path: &Path, text: &str, variables: &[(String, String)]) -> Result<C
             document.root.set(&keys, value_of(&keys, value));
             origin.add_variable(&keys, name);
             // Apply the variables one at a time, so that an error names the right one.
-            config = document.read().map_err(|wrong| refused(name.clone(), said(&wrong), hint(&wrong)))?;
+            config =
+                document.read().map_err(|wrong| refused(name.clone(), message_of(&wrong), hint(&wrong)))?;
         }
     }
     Ok(Config { origin, ..config })
@@ -139,11 +140,11 @@ fn refused(place: String, problem: String, hint: String) -> ConfigError {
 }
 
 fn file_error(path: &Path, wrong: &ParseError) -> ConfigError {
-    refused(format!("{}:{}", path.display(), wrong.line), said(wrong), hint(wrong))
+    refused(format!("{}:{}", path.display(), wrong.line), message_of(wrong), hint(wrong))
 }
 
 /// The library's message for an invalid address does not state the accepted form.
-fn said(wrong: &ParseError) -> String {
+fn message_of(wrong: &ParseError) -> String {
     wrong
         .to_string()
         .replace(": invalid socket address syntax", " is not an address: write IP:PORT")
@@ -192,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn other_agents_may_be_told_names() {
+    fn advertise_and_peers_accept_host_names() {
         let text = "[node]\nlisten = [\"0.0.0.0:7420\"]\nadvertise = [\"n1.example.org\"]\n";
         let config = load_text(text, &[("MUSTER_NODE__PEERS", "n2.example.org:7430,10.0.0.3")]).unwrap();
         config.check().unwrap();
@@ -206,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn users_may_have_addresses_of_their_own() {
+    fn admin_listener_can_have_its_own_addresses() {
         let config = load_text("[admin]\nlisten = [\"10.0.0.1:7430\"]\n", &[]).unwrap();
         assert_eq!(config.admin.listen.len(), 1);
     }
@@ -219,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_cluster_gets_no_timing_that_no_machine_can_keep() {
+    fn unachievable_timing_is_refused_for_a_new_cluster() {
         let config = load_text("[log]\n[timing]\nkill_budget_ms = 1\n", &[]).unwrap();
         config.check().expect("an agent whose file says so goes on to start");
         let error = config.timing_of_new_cluster().unwrap_err().to_string();
@@ -227,17 +228,17 @@ mod tests {
     }
 
     #[test]
-    fn a_timing_that_is_not_the_clusters_is_named_and_saying_nothing_is_no_disagreement() {
+    fn only_an_explicit_timing_that_differs_from_the_cluster_warns() {
         let cluster = muster_core::time::Timing::CLOUD;
         let quiet = load_text("[log]\nlevel = \"info\"\n", &[]).unwrap();
-        assert_eq!(quiet.timing_in_vain(&cluster), None);
+        assert_eq!(quiet.timing_mismatch(&cluster), None);
         let same = load_text("[timing]\nprofile = \"cloud\"\n", &[]).unwrap();
-        assert_eq!(same.timing_in_vain(&cluster), None);
+        assert_eq!(same.timing_mismatch(&cluster), None);
         let other = load_text("[log]\n[timing]\nprofile = \"lan\"\n", &[]).unwrap();
-        let told = other.timing_in_vain(&cluster).unwrap();
+        let warning = other.timing_mismatch(&cluster).unwrap();
         assert!(
-            told.contains("agent.toml:2: ") && told.contains("lan (") && told.contains("cloud ("),
-            "{told}"
+            warning.contains("agent.toml:2: ") && warning.contains("lan (") && warning.contains("cloud ("),
+            "{warning}"
         );
     }
 
@@ -252,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_with_one_underscore_is_not_passed_over() {
+    fn variable_with_a_single_underscore_is_rejected() {
         for (name, meant) in [
             ("MUSTER_NODE_NAME", "MUSTER_NODE__NAME"),
             ("MUSTER_LOG_LEVEL", "MUSTER_LOG__LEVEL"),
@@ -267,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_may_come_from_windows_and_have_one_address() {
+    fn utf16_crlf_file_with_a_scalar_address_is_accepted() {
         let text = "\u{feff}[node]\r\nlisten = \"10.0.0.1:7420\"\r\nlabels = { rack = 4 }\r\n";
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("agent.toml");

@@ -85,7 +85,7 @@ pub(super) fn claim(
     reply: v1::JoinReply,
 ) -> Result<Identity, CommandError> {
     let timing = reply.timing.as_ref().map(muster_wire::timing_from_proto);
-    if let Some(told) = timing.as_ref().and_then(|timing| config.timing_in_vain(timing)) {
+    if let Some(told) = timing.as_ref().and_then(|timing| config.timing_mismatch(timing)) {
         super::note(&told);
     }
     let peers = reply.peers.iter().flat_map(|p| p.addresses.iter().cloned()).collect();
@@ -116,7 +116,7 @@ pub(super) async fn own_addresses(config: &Config, agents: &[String]) -> Result<
         }
         None => "specify an address of this host that other hosts can reach".to_owned(),
     };
-    Err(config.nobody_reaches(&remedy).into())
+    Err(config.unreachable_error(&remedy).into())
 }
 
 /// This host's own address, as seen by the first agent whose name resolves. No packet is sent.

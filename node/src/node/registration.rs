@@ -133,7 +133,7 @@ pub(super) async fn compare_timing(
         () = stop.cancelled() => None,
         known = known => known.ok().and_then(|state| Some(state.cluster.as_ref()?.timing)),
     };
-    if let Some(told) = timing.and_then(|timing| config.timing_in_vain(&timing)) {
+    if let Some(told) = timing.and_then(|timing| config.timing_mismatch(&timing)) {
         tracing::warn!("{told}");
     }
 }

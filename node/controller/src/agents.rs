@@ -162,12 +162,12 @@ fn to_note(
 ) -> Vec<Note> {
     let is_understood = state.spoken_features() >= features::LEVEL_2_AGENT_NOTES;
     // Below that feature level, the state does not distinguish the two.
-    let deaf_is =
+    let not_replicating_note =
         if state.has_features(features::LEVEL_5_HOST_PROBES) { Agent::NotReplicating } else { Agent::Gone };
     let news = state.live_sessions().filter_map(|session| {
         let health = healths.get(&session.id).filter(|health| is_heard(health))?;
         let agent = match health.agent {
-            AgentHeard::Present if not_replicating.contains(&session.node) => deaf_is,
+            AgentHeard::Present if not_replicating.contains(&session.node) => not_replicating_note,
             // A new leader has not heard from any node yet. The previous leader's note stands until the node responds.
             AgentHeard::Present if session.agent_gone.is_some() && silent.contains(&session.node) => {
                 return None;
@@ -318,7 +318,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_bad_rollout_of_agents_kills_nothing() {
+    fn bad_agent_rollout_releases_no_host() {
         assert_eq!(released(&[Some(61), Some(61), Some(61)]), [0; 0]);
         assert_eq!(released(&[Some(0), Some(61), Some(5)]), [0; 0], "most of them are gone");
         assert_eq!(released(&[Some(0), None, Some(61)]), [0; 0], "one after the other, too");
@@ -326,14 +326,14 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn nobody_is_released_for_a_host_that_would_be_given_nothing() {
+    fn no_host_is_released_if_the_only_target_is_marked_agentless() {
         let (mut state, healths) = cluster(&[Some(0), Some(61)]);
         state.sessions.get_mut(&SessionId(101)).unwrap().agent_gone = Some(Timestamp(7));
         assert!(to_release(&state, &healths).is_empty());
     }
 
     #[test]
-    fn nobody_is_released_when_no_host_may_take_over() {
+    fn no_host_is_released_if_the_only_target_is_cordoned() {
         let (mut state, healths) = cluster(&[Some(0), Some(61)]);
         state.nodes.get_mut(&NodeId(1)).unwrap().cordoned = true;
         assert!(to_release(&state, &healths).is_empty());
@@ -347,7 +347,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn what_is_heard_of_an_agent_is_noted_once() {
+    fn agent_presence_change_is_recorded_once() {
         let (mut state, mut healths) = cluster(&[Some(0), Some(1), None]);
         assert_eq!(
             to_note(&state, &healths, &BTreeSet::new(), &BTreeSet::new()),
@@ -355,21 +355,21 @@ pub(super) mod tests {
         );
         state.sessions.get_mut(&SessionId(102)).unwrap().agent_gone = Some(Timestamp(7));
         assert_eq!(to_note(&state, &healths, &BTreeSet::new(), &BTreeSet::new()), []);
-        let mut heard = |agent| {
+        let mut notes_for = |agent| {
             healths.get_mut(&SessionId(102)).unwrap().agent = agent;
             to_note(&state, &healths, &BTreeSet::new(), &BTreeSet::new())
         };
-        assert_eq!(heard(AgentHeard::Nothing), [], "all voters have just started");
+        assert_eq!(notes_for(AgentHeard::Nothing), [], "all voters have just started");
         assert_eq!(
-            heard(AgentHeard::Absent(Duration::from_millis(200))),
+            notes_for(AgentHeard::Absent(Duration::from_millis(200))),
             [],
             "one has, and heard no more yet"
         );
-        assert_eq!(heard(AgentHeard::Present), [(SessionId(102), Agent::There)]);
+        assert_eq!(notes_for(AgentHeard::Present), [(SessionId(102), Agent::There)]);
     }
 
     #[test]
-    fn nothing_new_goes_where_the_log_does_not_arrive() {
+    fn member_that_stops_replicating_is_marked_unschedulable() {
         let (mut state, healths) = cluster(&[Some(0), Some(0)]);
         let (start, mut out_of_reach) = (clock::monotonic(), OutOfReach::default());
         let after = |ms| start + Duration::from_millis(ms);
@@ -409,7 +409,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn nothing_is_noted_while_an_agent_would_not_understand_it() {
+    fn agent_absence_is_not_recorded_while_an_old_agent_remains() {
         let (mut state, healths) = cluster(&[Some(0), Some(9), None]);
         state.nodes.get_mut(&NodeId(3)).unwrap().description.features = (1, 1);
         assert_eq!(to_note(&state, &healths, &BTreeSet::new(), &BTreeSet::new()), []);
@@ -422,7 +422,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_note_is_repeated_at_a_measured_pace_and_never_waits_for_its_contrary() {
+    fn repeated_note_is_throttled_but_its_opposite_is_not() {
         let (gone, back) = ((SessionId(1), Agent::Gone), (SessionId(1), Agent::There));
         let (start, mut noted) = (clock::monotonic(), Noted::default());
         let mut due = |ms, note| !noted.now_due(start + Duration::from_millis(ms), vec![note]).is_empty();
@@ -436,7 +436,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn nothing_is_noted_of_a_host_that_is_not_heard_itself() {
+    fn agent_presence_is_not_recorded_for_a_silent_host() {
         let (mut state, mut healths) = cluster(&[Some(0), Some(2)]);
         let health = healths.get_mut(&SessionId(102)).unwrap();
         health.overdue = true;

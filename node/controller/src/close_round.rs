@@ -73,7 +73,7 @@ impl Controller {
         if voter == self.me {
             self.lease_voter.set_release(&leading.released);
             leading.detector.on_ages(clock::host_now(), &self.lease_voter.ages());
-            leading.followed.heard(clock::monotonic(), self.followers.now());
+            leading.followed.record_followers(clock::monotonic(), self.followers.now());
             return;
         }
         let Ok(mut link) = self.peers.link(voter) else { return };
@@ -96,7 +96,7 @@ impl Controller {
                         followers,
                         election_max_ms: reply.raft_election_max_ms,
                     };
-                    let _told = news.send(News::Voter(answer)).await;
+                    let _sent = news.send(News::Voter(answer)).await;
                 }
                 Ok(Err(_)) | Err(_) => peers.failed(voter),
             }
@@ -125,7 +125,7 @@ impl Controller {
             match tokio::time::timeout(peers.call_timeout(), link.promise_close(message)).await {
                 Ok(Ok(reply)) => {
                     let answer = promise_answer(voter, request, &reply.into_inner());
-                    let _told = news.send(News::Voter(answer)).await;
+                    let _sent = news.send(News::Voter(answer)).await;
                 }
                 Ok(Err(_)) | Err(_) => peers.failed(voter),
             }
@@ -134,16 +134,16 @@ impl Controller {
 
     /// Handles a guard's proof that no task of its session is left (R4, R7).
     pub(super) fn fenced(&self, leading: &mut Leading, state: &Arc<State>, session: SessionId) {
-        let (at, what) = (clock::monotonic(), Proposed::Fenced(session));
+        let (at, kind) = (clock::monotonic(), Proposed::Fenced(session));
         let is_open = state.sessions.contains_key(&session);
         let is_awaited = || state.fencing.holds.values().any(|hold| hold.session == session);
-        if !(is_open || is_awaited()) || !leading.proposed.is_due(at, what.clone(), PROPOSAL_REPEAT) {
+        if !(is_open || is_awaited()) || !leading.proposed.is_due(at, kind.clone(), PROPOSAL_REPEAT) {
             return;
         }
         if is_open {
             Self::fail_over(leading, state, vec![Loss::Fenced(session)]);
         } else {
-            self.propose(what, Command::Fenced { session, plan: Plan::default(), last_heartbeat: None });
+            self.propose(kind, Command::Fenced { session, plan: Plan::default(), last_heartbeat: None });
         }
     }
 
@@ -171,12 +171,12 @@ impl Controller {
 }
 
 impl Leading {
-    pub(super) fn hear_voter(&mut self, answer: VoterAnswer) {
+    pub(super) fn handle_voter_answer(&mut self, answer: VoterAnswer) {
         match answer {
             VoterAnswer::Ages { at, reports, followers, election_max_ms } => {
                 self.election_timeouts.extend(election_max_ms.map(|max_ms| (reports.voter, max_ms)));
                 self.detector.on_ages(at, &reports);
-                self.followed.heard(clock::monotonic(), followers);
+                self.followed.record_followers(clock::monotonic(), followers);
             }
             VoterAnswer::Promised(promise) => self.detector.on_promise(promise),
             VoterAnswer::Refused { at, voter, session, refusal } => {

@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn only_changes_are_noted_and_not_below_their_level() {
+    fn contact_is_recorded_only_on_change_and_from_its_feature_level() {
         let (mut state, now) = (cluster(), clock::monotonic());
         let mut contacts = Contacts::new(now, 0);
         let mut note = |state: &State, verdict| {

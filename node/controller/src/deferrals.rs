@@ -133,7 +133,7 @@ impl Controller {
             silent.iter().map(|session| (*session, kept.contains(session))).collect::<Vec<_>>()
         };
         leading.deferrals.simulation = Some(AbortOnDropHandle::new(tokio::spawn(async move {
-            let _told =
+            let _sent =
                 news.send(News::Irreplaceable(blocking::run(simulate).await.unwrap_or_default())).await;
         })));
     }

@@ -15,7 +15,7 @@ use muster_core::time::Timestamp;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::planner::until_it_ends;
+use super::planner::await_plan;
 use super::{Controller, Leading, PROPOSAL_REPEAT, Proposed};
 use muster_base::blocking;
 use muster_base::clock;
@@ -108,18 +108,18 @@ impl Controller {
         silent.retain(|session| state.sessions.contains_key(session) && !losses.contains_key(session));
         let (lost, at) = (losses.keys().copied().collect(), self.proposer.now(&state));
         let looking = blocking::run(move || Losses::new(&state, &lost, at).beside_silent(&silent));
-        let Ok(mut planned) = until_it_ends(looking).await else { return };
+        let Ok(mut planned) = await_plan(looking).await else { return };
         let mut proposals = Vec::new();
         for (session, (loss, last_heartbeat)) in losses {
             let planning = blocking::run(move || {
                 let plan = planned.plan(session);
                 (planned, plan)
             });
-            let Ok((rest, plan)) = until_it_ends(planning).await else { return };
+            let Ok((rest, plan)) = await_plan(planning).await else { return };
             planned = rest;
             tracing::info!(%session, steps = plan.actions.len(), "closing a session");
-            let (what, command) = loss.close_with(plan, last_heartbeat);
-            proposals.push(self.propose(what, command));
+            let (kind, command) = loss.close_with(plan, last_heartbeat);
+            proposals.push(self.propose(kind, command));
         }
         // Do not wait longer for entries that may never be applied.
         let _outcomes = tokio::time::timeout(PROPOSAL_REPEAT, join_all(proposals)).await;

@@ -12,15 +12,15 @@ use tokio::time::Instant;
 /// Added to the lease TTL, within which a node finds another member when its source is lost.
 const PATIENCE: Duration = Duration::from_secs(2);
 /// Members are queried at least this many times in each TTL, so one response may be lost.
-const WORDS_IN_TTL: u32 = 2;
+const REPORTS_PER_TTL: u32 = 2;
 
 /// This leader's information about the nodes outside Raft.
 #[derive(Debug, Default)]
-pub(super) struct Followed(BTreeMap<NodeId, Word>);
+pub(super) struct Followed(BTreeMap<NodeId, LastReport>);
 
 /// When a node was last reported as following; before the first report, when it was first checked.
 #[derive(Clone, Copy, Debug)]
-struct Word {
+struct LastReport {
     at: Instant,
     follows: bool,
 }
@@ -35,8 +35,8 @@ pub(super) struct Missed {
 
 impl Followed {
     /// Records the followers that a member has reported.
-    pub fn heard(&mut self, at: Instant, followers: impl IntoIterator<Item = NodeId>) {
-        self.0.extend(followers.into_iter().map(|node| (node, Word { at, follows: true })));
+    pub fn record_followers(&mut self, at: Instant, followers: impl IntoIterator<Item = NodeId>) {
+        self.0.extend(followers.into_iter().map(|node| (node, LastReport { at, follows: true })));
     }
 
     /// The nodes outside Raft whose agents are running, but which follow no member.
@@ -52,9 +52,9 @@ impl Followed {
         self.0.retain(|node, _| is_outside(node));
         let outside = state.nodes.keys().copied().filter(is_outside);
         let missed = outside.filter_map(|node| {
-            let word = *self.0.entry(node).or_insert(Word { at, follows: false });
-            let silence = at.saturating_duration_since(word.at);
-            let is_missed = !word.follows || silence >= ttl / WORDS_IN_TTL;
+            let report = *self.0.entry(node).or_insert(LastReport { at, follows: false });
+            let silence = at.saturating_duration_since(report.at);
+            let is_missed = !report.follows || silence >= ttl / REPORTS_PER_TTL;
             is_missed.then_some(Missed { node, is_not_replicating: silence >= ttl + PATIENCE })
         });
         missed.collect()
@@ -69,7 +69,7 @@ mod tests {
     use crate::agents::tests::cluster;
 
     #[test]
-    fn a_node_that_follows_nobody_is_deaf_after_a_while() {
+    fn node_without_a_follow_stream_becomes_not_replicating() {
         let (mut state, _) = cluster(&[Some(0), Some(0)]);
         let (first, second) = (NodeId(1), NodeId(2));
         state.standbys.insert(first);
@@ -84,7 +84,7 @@ mod tests {
             missed(false),
             "a new leader has heard of nobody"
         );
-        followed.heard(after(100), [first, second]);
+        followed.record_followers(after(100), [first, second]);
         assert_eq!(followed.missed(after(550), &state, |_| true), []);
         assert_eq!(
             followed.missed(after(600), &state, |_| true),
@@ -93,14 +93,14 @@ mod tests {
         );
         assert_eq!(followed.missed(after(3050), &state, |_| true), missed(false));
         assert_eq!(followed.missed(after(3100), &state, |_| true), missed(true));
-        followed.heard(after(3200), [second]);
+        followed.record_followers(after(3200), [second]);
         assert_eq!(followed.missed(after(3300), &state, |_| true), []);
         assert_eq!(followed.missed(after(9000), &state, |_| false), [], "its agent is gone");
         assert_eq!(followed.missed(after(9999), &state, |_| true), missed(false), "it has just come back");
     }
 
     #[test]
-    fn members_are_asked_as_seldom_as_the_longest_lease_allows() {
+    fn follower_check_interval_follows_the_longest_lease() {
         let (mut state, _) = cluster(&[Some(0), Some(0)]);
         state.features = features::LEVEL_5_HOST_PROBES;
         state.standbys.insert(NodeId(1));
@@ -108,7 +108,7 @@ mod tests {
         state.sessions.get_mut(&SessionId(101)).unwrap().timing.lease_ttl_ms = 10_000;
         let begin = Instant::now();
         let mut followed = Followed::default();
-        followed.heard(begin, [NodeId(2)]);
+        followed.record_followers(begin, [NodeId(2)]);
         let mut missed = |ms| followed.missed(begin + Duration::from_millis(ms), &state, |_| true);
         assert_eq!(missed(4999), []);
         assert_eq!(missed(11_999), [Missed { node: NodeId(2), is_not_replicating: false }]);

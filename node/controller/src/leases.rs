@@ -27,9 +27,9 @@ impl Controller {
             (!outdated.is_empty()).then_some((Proposed::Retime, LeaseCommand::Retime(outdated))),
             (!confirmed.is_empty()).then_some((Proposed::Settle, LeaseCommand::Settle(confirmed))),
         ];
-        for (what, command) in due.into_iter().flatten() {
-            if leading.proposed.is_due(clock::monotonic(), what.clone(), PROPOSAL_REPEAT) {
-                self.propose(what, Command::Lease(command));
+        for (kind, command) in due.into_iter().flatten() {
+            if leading.proposed.is_due(clock::monotonic(), kind.clone(), PROPOSAL_REPEAT) {
+                self.propose(kind, Command::Lease(command));
             }
         }
     }

@@ -56,7 +56,7 @@ use muster_cluster::peers::Peers;
 use muster_cluster::proposer::Proposer;
 use muster_cluster::raft::{LeadershipWatch, RaftHandle, Role};
 use muster_cluster::session_health::Healths;
-use planner::{Planner, Thought};
+use planner::{PlanResult, Planner};
 use throttle::Throttle;
 
 /// The capacity of the controller's queue of voter responses and proposal outcomes: a few for each session and voter.
@@ -104,7 +104,7 @@ enum News {
     Members(Result<(), String>),
     Replaceable(Option<(tokio::time::Instant, SessionId)>),
     Irreplaceable(Vec<(SessionId, bool)>),
-    Thought(Thought),
+    PlanResult(PlanResult),
 }
 
 /// Identifies a proposal.
@@ -153,7 +153,7 @@ struct Leading {
     last_contact: Option<Timestamp>,
     synced: Option<Revision>,
     /// The plan that is being computed. Dropping it abandons the plan.
-    thinking: Option<AbortOnDropHandle<()>>,
+    planning: Option<AbortOnDropHandle<()>>,
     plan_in_flight: bool,
     planned_for: Option<(Revision, Revision)>,
     replan_at: Option<Timestamp>,
@@ -175,7 +175,7 @@ struct Leading {
     /// The longest election timeout that each other member uses.
     election_timeouts: BTreeMap<NodeId, u32>,
     /// The latest reason why proposals fail. It is logged once, not on every attempt.
-    obstacle: Option<String>,
+    last_error: Option<String>,
 }
 
 /// Runs until `stop`.
@@ -200,7 +200,7 @@ async fn follow_leadership(options: Options, stop: CancellationToken) {
         planner,
         last_contact,
     } = options;
-    let (news, mut heard) = mpsc::channel(NEWS_QUEUE);
+    let (news, mut inbox) = mpsc::channel(NEWS_QUEUE);
     let mut leadership = raft.leadership();
     let controller = Controller {
         me,
@@ -220,10 +220,10 @@ async fn follow_leadership(options: Options, stop: CancellationToken) {
     loop {
         if leadership.now().role == Role::Leader {
             tracing::info!(term = leadership.now().term, "this node is now the leader");
-            while heard.try_recv().is_ok() {}
+            while inbox.try_recv().is_ok() {}
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = controller.lead(&mut leadership, &mut to_control, &mut fenced, &mut heard) => {}
+                () = controller.lead(&mut leadership, &mut to_control, &mut fenced, &mut inbox) => {}
             }
             controller.healths.send_replace(Healths::default());
             controller.stalled.send_replace(BTreeSet::new());
@@ -244,7 +244,7 @@ impl Controller {
         leadership: &mut LeadershipWatch,
         to_control: &mut watch::Receiver<Revision>,
         fenced: &mut mpsc::Receiver<SessionId>,
-        heard: &mut mpsc::Receiver<News>,
+        inbox: &mut mpsc::Receiver<News>,
     ) {
         let contacts = self.start_contacts();
         let mut leading = Leading::new(&self.state.borrow(), self.start_failovers(), contacts);
@@ -266,10 +266,10 @@ impl Controller {
                 },
                 is_over = async { to_control.wait_for(matters).await.is_err() } => if is_over { return },
                 Some(session) = fenced.recv() => self.fenced(&mut leading, &view, session),
-                Some(news) = heard.recv() => {
-                    self.hear(&mut leading, &view, news);
-                    while let Ok(more) = heard.try_recv() {
-                        self.hear(&mut leading, &view, more);
+                Some(news) = inbox.recv() => {
+                    self.handle_news(&mut leading, &view, news);
+                    while let Ok(more) = inbox.try_recv() {
+                        self.handle_news(&mut leading, &view, more);
                     }
                 }
                 () = tokio::time::sleep(wait) => {}
@@ -289,7 +289,7 @@ impl Controller {
         self.advance_replica_sets(leading, state);
         if self.hands_over(leading, state) {
             // The successor does the planning. If there is none, this node resumes it.
-            if leading.thinking.take().is_some() {
+            if leading.planning.take().is_some() {
                 leading.planned_for = None;
             }
             return;
@@ -306,15 +306,15 @@ impl Controller {
         detector.min(replan.max(Duration::from_millis(1))).min(LONGEST_WAIT)
     }
 
-    fn hear(&self, leading: &mut Leading, state: &State, news: News) {
+    fn handle_news(&self, leading: &mut Leading, state: &State, news: News) {
         match news {
-            News::Voter(answer) => leading.hear_voter(answer),
+            News::Voter(answer) => leading.handle_voter_answer(answer),
             News::Replaceable(result) => leading.replaceable.result = result,
             News::Irreplaceable(results) => leading.deferrals.finish_simulation(&results),
-            News::Thought(thought) => self.act_on(leading, state, thought),
+            News::PlanResult(planned) => self.act_on(leading, state, planned),
             News::Proposed { what, outcome } => {
                 leading.finished(&what);
-                leading.obstacle = None;
+                leading.last_error = None;
                 match outcome {
                     Ok(_) => tracing::debug!(?what, "applied"),
                     // An entry of another leader or of an earlier attempt came first, or the state has changed.
@@ -329,11 +329,11 @@ impl Controller {
             }
             News::NotProposed { what, why } => {
                 leading.finished(&what);
-                if leading.obstacle.as_ref() == Some(&why) {
+                if leading.last_error.as_ref() == Some(&why) {
                     tracing::debug!(?what, why, "proposal failed again");
                 } else {
                     tracing::warn!(?what, why, "proposal failed; retrying until it succeeds");
-                    leading.obstacle = Some(why);
+                    leading.last_error = Some(why);
                 }
             }
             News::Members(result) => {
@@ -361,13 +361,13 @@ impl Controller {
             if !is_new && what != Proposed::Plan {
                 return;
             }
-            let told = match proposer.propose_here(&encoded).await {
+            let result = match proposer.propose_here(&encoded).await {
                 Ok(outcome) => News::Proposed { what, outcome },
                 Err(error) => News::NotProposed { what, why: error.to_string() },
             };
             pending.lock().unwrap_or_else(PoisonError::into_inner).remove(&key);
             // The controller is gone only when the agent stops.
-            let _told = news.send(told).await;
+            let _sent = news.send(result).await;
         })
     }
 }
@@ -382,7 +382,7 @@ impl Leading {
             deferrals: deferrals::Deferrals::default(),
             last_contact: None,
             synced: None,
-            thinking: None,
+            planning: None,
             plan_in_flight: false,
             planned_for: None,
             replan_at: None,
@@ -401,7 +401,7 @@ impl Leading {
             election_timeouts: BTreeMap::new(),
             released: BTreeSet::new(),
             replaceable: release::Replaceable::default(),
-            obstacle: None,
+            last_error: None,
         }
     }
 
@@ -430,10 +430,10 @@ impl Leading {
         }
     }
 
-    fn finished(&mut self, what: &Proposed) {
-        match what {
+    fn finished(&mut self, kind: &Proposed) {
+        match kind {
             Proposed::Plan => self.plan_in_flight = false,
-            Proposed::Fenced(_) => self.proposed.forget(what),
+            Proposed::Fenced(_) => self.proposed.forget(kind),
             // These are retried on their own schedules.
             Proposed::Close(_)
             | Proposed::Reopen(_)

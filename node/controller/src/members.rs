@@ -50,7 +50,7 @@ impl Controller {
         let (raft, news, state) = (self.raft.clone(), self.news.clone(), Arc::clone(state));
         tokio::spawn(async move {
             let result = carry_out_unless_slow(&raft, &state, change).await;
-            let _told = news.send(News::Members(result)).await;
+            let _sent = news.send(News::Members(result)).await;
         });
     }
 
@@ -121,7 +121,7 @@ impl Controller {
 impl Leading {
     /// Whether the scheduler has seen this topology and has nothing left to propose for now.
     fn has_placed(&self, state: &State) -> bool {
-        let is_busy = self.thinking.is_some() || self.plan_in_flight;
+        let is_busy = self.planning.is_some() || self.plan_in_flight;
         !is_busy && self.planned_for.is_some_and(|(topology, _)| topology == state.topology)
     }
 }

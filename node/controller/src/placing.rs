@@ -10,7 +10,7 @@ use muster_core::plan::Action;
 use muster_core::state::{State, features};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::planner::Thought;
+use super::planner::PlanResult;
 use super::{Controller, Leading, News, Proposed};
 use muster_base::clock;
 
@@ -23,23 +23,23 @@ impl Controller {
         let at = self.proposer.now(state);
         let time_is_up = leading.replan_at.is_some_and(|due| due <= at);
         let seen = Some((state.topology, state.observed));
-        let is_busy = leading.thinking.is_some() || leading.plan_in_flight;
+        let is_busy = leading.planning.is_some() || leading.plan_in_flight;
         if is_busy || (leading.planned_for == seen && !time_is_up) {
             return;
         }
         (leading.planned_for, leading.replan_at) = (seen, None);
-        let (thinking, news) = (self.planner.think(Arc::clone(state), at), self.news.clone());
-        leading.thinking = Some(AbortOnDropHandle::new(tokio::spawn(async move {
-            if let Some(thought) = thinking.await {
-                let _told = news.send(News::Thought(thought)).await;
+        let (planning, news) = (self.planner.plan(Arc::clone(state), at), self.news.clone());
+        leading.planning = Some(AbortOnDropHandle::new(tokio::spawn(async move {
+            if let Some(planned) = planning.await {
+                let _sent = news.send(News::PlanResult(planned)).await;
             }
         })));
     }
 
     /// Handles a finished plan.
-    pub(super) fn act_on(&self, leading: &mut Leading, state: &State, thought: Thought) {
-        let Thought { plan, wakeup } = thought;
-        if leading.thinking.take().is_none() {
+    pub(super) fn act_on(&self, leading: &mut Leading, state: &State, planned: PlanResult) {
+        let PlanResult { plan, wakeup } = planned;
+        if leading.planning.take().is_none() {
             // The plan has been abandoned.
             return;
         }

@@ -23,22 +23,22 @@ const LONGEST_SECONDS: u32 = 120;
 /// Computes plans.
 pub trait Planner: Send + Sync {
     /// Computes the plan for this state. Returns `None` if the agent stops first.
-    fn think(&self, state: Arc<State>, now: Timestamp) -> BoxFuture<'static, Option<Thought>>;
+    fn plan(&self, state: Arc<State>, now: Timestamp) -> BoxFuture<'static, Option<PlanResult>>;
 }
 
 /// The result of planning.
 #[derive(Clone, Debug)]
-pub struct Thought {
+pub struct PlanResult {
     /// The actions to take now.
     pub plan: Plan,
     /// When the passing of time alone will change the plan.
     pub wakeup: Option<Timestamp>,
 }
 
-impl Thought {
+impl PlanResult {
     /// Computes the plan on the current thread.
     #[must_use]
-    pub fn about(state: &State, now: Timestamp) -> Self {
+    pub fn compute(state: &State, now: Timestamp) -> Self {
         Self { plan: scheduler::plan(state, now), wakeup: scheduler::next_wakeup(state, now) }
     }
 }
@@ -54,26 +54,26 @@ impl Default for BackgroundPlanner {
 }
 
 impl Planner for BackgroundPlanner {
-    fn think(&self, state: Arc<State>, now: Timestamp) -> BoxFuture<'static, Option<Thought>> {
+    fn plan(&self, state: Arc<State>, now: Timestamp) -> BoxFuture<'static, Option<PlanResult>> {
         let turns = Arc::clone(&self.0);
-        let thought = async move {
+        let planned = async move {
             let turn = turns.acquire_owned().await.ok()?;
-            let thinking = blocking::run(move || {
-                let thought = Thought::about(&state, now);
+            let planning = blocking::run(move || {
+                let planned = PlanResult::compute(&state, now);
                 drop(turn);
-                thought
+                planned
             });
-            thinking.await.ok()
+            planning.await.ok()
         };
-        until_it_ends(thought).boxed()
+        await_plan(planned).boxed()
     }
 }
 
 /// Waits for a plan. A hung plan terminates the process, as a panic would. Another host then becomes the leader, and the guard
 /// keeps the services running.
-pub(super) async fn until_it_ends<T>(thinking: impl Future<Output = T>) -> T {
-    if let Some(thought) = patiently(thinking).await {
-        return thought;
+pub(super) async fn await_plan<T>(planning: impl Future<Output = T>) -> T {
+    if let Some(planned) = with_hang_timeout(planning).await {
+        return planned;
     }
     tracing::error!(seconds = LONGEST_SECONDS, "the scheduler did not finish a plan: stopping the agent");
     std::process::abort();
@@ -81,11 +81,11 @@ pub(super) async fn until_it_ends<T>(thinking: impl Future<Output = T>) -> T {
 
 /// Returns `None` if the plan hangs. Seconds are counted one by one, so that a process that was suspended for hours loses only
 /// one of them.
-async fn patiently<T>(thinking: impl Future<Output = T>) -> Option<T> {
-    let mut thinking = pin!(thinking);
+async fn with_hang_timeout<T>(planning: impl Future<Output = T>) -> Option<T> {
+    let mut planning = pin!(planning);
     for second in 1..=LONGEST_SECONDS {
-        if let Ok(thought) = timeout(Duration::from_secs(1), thinking.as_mut()).await {
-            return Some(thought);
+        if let Ok(planned) = timeout(Duration::from_secs(1), planning.as_mut()).await {
+            return Some(planned);
         }
         if second == SLOW_SECONDS {
             tracing::warn!(
@@ -106,12 +106,12 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn only_who_thinks_for_ever_is_given_up() {
+    async fn only_a_hung_plan_times_out() {
         let slow = async {
             sleep(Duration::from_secs(100)).await;
             "a plan"
         };
-        assert_eq!(patiently(slow).await, Some("a plan"));
-        assert_eq!(patiently(pending::<()>()).await, None);
+        assert_eq!(with_hang_timeout(slow).await, Some("a plan"));
+        assert_eq!(with_hang_timeout(pending::<()>()).await, None);
     }
 }

@@ -48,7 +48,7 @@ impl Controller {
                     .map(|it| (at, it.id))
             };
             tokio::spawn(async move {
-                let _told = news.send(News::Replaceable(blocking::run(simulate).await.ok().flatten())).await;
+                let _sent = news.send(News::Replaceable(blocking::run(simulate).await.ok().flatten())).await;
             });
         }
         result.map(|(_, session)| session).into_iter().collect()

@@ -20,10 +20,10 @@ impl Controller {
             return;
         }
         for service in state.overdue_replica_sets(self.proposer.now(state)) {
-            let what = Proposed::Advance(service.clone());
-            if leading.proposed.is_due(clock::monotonic(), what.clone(), PROPOSAL_REPEAT) {
+            let kind = Proposed::Advance(service.clone());
+            if leading.proposed.is_due(clock::monotonic(), kind.clone(), PROPOSAL_REPEAT) {
                 self.propose(
-                    what,
+                    kind,
                     Command::Promotion { service: service.clone(), command: PromotionCommand::Advance },
                 );
             }

@@ -18,26 +18,26 @@ impl<T> Default for Throttle<T> {
 
 impl<T: Ord> Throttle<T> {
     /// Whether the action was not started within `pause`. If so, it is recorded as started now.
-    pub fn is_due(&mut self, at: Instant, what: T, pause: Duration) -> bool {
-        if self.age(at, &what).is_some_and(|age| age < pause) {
+    pub fn is_due(&mut self, at: Instant, action: T, pause: Duration) -> bool {
+        if self.age(at, &action).is_some_and(|age| age < pause) {
             return false;
         }
-        self.begin(at, what);
+        self.begin(at, action);
         true
     }
 
     /// How long ago the action was started.
-    pub fn age(&self, at: Instant, what: &T) -> Option<Duration> {
-        self.0.get(what).map(|begun| at.saturating_duration_since(*begun))
+    pub fn age(&self, at: Instant, action: &T) -> Option<Duration> {
+        self.0.get(action).map(|begun| at.saturating_duration_since(*begun))
     }
 
-    pub fn begin(&mut self, at: Instant, what: T) {
-        self.0.insert(what, at);
+    pub fn begin(&mut self, at: Instant, action: T) {
+        self.0.insert(action, at);
     }
 
     /// Allows the action to be started again immediately.
-    pub fn forget(&mut self, what: &T) {
-        self.0.remove(what);
+    pub fn forget(&mut self, action: &T) {
+        self.0.remove(action);
     }
 }
 
@@ -46,15 +46,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_begun_waits_for_its_pause_and_for_nothing_else() {
-        let (begin, mut lately) = (Instant::now(), Throttle::default());
-        let mut due =
-            |ms, what| lately.is_due(begin + Duration::from_millis(ms), what, Duration::from_millis(300));
+    fn each_action_is_throttled_independently() {
+        let (begin, mut throttle) = (Instant::now(), Throttle::default());
+        let mut due = |ms, action| {
+            throttle.is_due(begin + Duration::from_millis(ms), action, Duration::from_millis(300))
+        };
         assert_eq!(
             [due(0, 'a'), due(299, 'a'), due(299, 'b'), due(300, 'a'), due(301, 'a')],
             [true, false, true, true, false]
         );
-        lately.forget(&'a');
-        assert_eq!(lately.age(begin + Duration::from_millis(302), &'a'), None);
+        throttle.forget(&'a');
+        assert_eq!(throttle.age(begin + Duration::from_millis(302), &'a'), None);
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use muster_controller::planner::{Planner, Thought};
+use muster_controller::planner::{PlanResult, Planner};
 use muster_core::state::State;
 use muster_core::time::Timestamp;
 
@@ -29,15 +29,15 @@ pub struct Thinking {
 }
 
 impl Planner for Thinking {
-    fn think(&self, state: Arc<State>, now: Timestamp) -> BoxFuture<'static, Option<Thought>> {
+    fn plan(&self, state: Arc<State>, now: Timestamp) -> BoxFuture<'static, Option<PlanResult>> {
         let takes_ns = self.takes_ns.load(Ordering::Relaxed);
         if self.mutant.is_some_and(Mutant::thinks_in_place) {
             self.busy_until_ns.store(kernel::world_ns() + takes_ns, Ordering::Relaxed);
-            return ready(Some(Thought::about(&state, now))).boxed();
+            return ready(Some(PlanResult::compute(&state, now))).boxed();
         }
         async move {
             tokio::time::sleep(Duration::from_nanos(takes_ns)).await;
-            Some(Thought::about(&state, now))
+            Some(PlanResult::compute(&state, now))
         }
         .boxed()
     }

@@ -23,7 +23,7 @@ pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
         let why = match unit_of(task) {
             None => return Ok(()),
             Some(Err(unfit)) => unfit.to_string(),
-            Some(Ok(work)) => match work.commands().find_map(|command| delegate::handed_work(&command)) {
+            Some(Ok(work)) => match work.commands().find_map(|command| delegate::delegated_call(&command)) {
                 Some((call, to)) => format!("'{call}' delegates its work to {to}"),
                 None if delegate::applies_to(spec) => return check_kernel_work(task, &work),
                 None => return Ok(()),

@@ -160,7 +160,7 @@ fn to_note(
     not_replicating: &BTreeSet<NodeId>,
     silent: &BTreeSet<NodeId>,
 ) -> Vec<Note> {
-    let is_understood = state.spoken_features() >= features::LEVEL_2_AGENT_NOTES;
+    let is_understood = state.supported_features() >= features::LEVEL_2_AGENT_NOTES;
     // Below that feature level, the state does not distinguish the two.
     let not_replicating_note =
         if state.has_features(features::LEVEL_5_HOST_PROBES) { Agent::NotReplicating } else { Agent::Gone };

@@ -107,7 +107,7 @@ impl Controller {
         self.await_hosts_after_outage(&state, follows_outage).await;
         silent.retain(|session| state.sessions.contains_key(session) && !losses.contains_key(session));
         let (lost, at) = (losses.keys().copied().collect(), self.proposer.now(&state));
-        let looking = blocking::run(move || Losses::new(&state, &lost, at).beside_silent(&silent));
+        let looking = blocking::run(move || Losses::new(&state, &lost, at).with_silent(&silent));
         let Ok(mut planned) = await_plan(looking).await else { return };
         let mut proposals = Vec::new();
         for (session, (loss, last_heartbeat)) in losses {

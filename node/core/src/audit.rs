@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn roles_have_names_and_names_have_roles() {
+    fn role_names_round_trip() {
         for role in ["muster", "node", "viewer", "operator", "admin", "local", "none"] {
             assert_eq!(ActorRole::named(role).map(ActorRole::as_str), Some(role));
         }

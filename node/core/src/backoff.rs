@@ -38,7 +38,7 @@ mod tests {
     const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(5));
 
     #[test]
-    fn counting_and_stepping_give_the_same_pauses() {
+    fn delay_by_attempt_equals_stepwise_doubling() {
         let mut pause = Duration::ZERO;
         for (times, seconds) in (0..).zip([1, 2, 4, 5, 5]) {
             pause = BACKOFF.after(pause);

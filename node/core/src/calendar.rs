@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_those_of_the_calendar() {
+    fn timestamps_match_calendar_dates() {
         assert_eq!(UtcTime(0).to_string(), "1970-01-01T00:00:00.000Z");
         assert_eq!(UtcTime(951_782_400_000).to_string(), "2000-02-29T00:00:00.000Z");
         assert_eq!(UtcTime(4_107_542_400_000).to_string(), "2100-03-01T00:00:00.000Z");
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn every_day_of_four_centuries_comes_back() {
+    fn every_day_of_four_centuries_round_trips() {
         for number in 0..146_097 {
             let (year, month, day) = date_of(number);
             assert_eq!(days_until(year, month, day), number);

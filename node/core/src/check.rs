@@ -15,12 +15,12 @@ pub struct Violation {
     /// The affected slot, node or session.
     pub about: String,
     /// A description of the violation.
-    pub what: &'static str,
+    pub problem: &'static str,
 }
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.about, self.what)
+        write!(f, "{}: {}", self.about, self.problem)
     }
 }
 
@@ -46,9 +46,9 @@ struct Checker<'a> {
 }
 
 impl Checker<'_> {
-    fn demand(&mut self, holds: bool, about: impl fmt::Display, what: &'static str) {
+    fn demand(&mut self, holds: bool, about: impl fmt::Display, problem: &'static str) {
         if !holds {
-            self.found.push(Violation { about: about.to_string(), what });
+            self.found.push(Violation { about: about.to_string(), problem });
         }
     }
 

@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_minority_is_wrong() {
+    fn skew_is_measured_against_the_majority() {
         for (offsets, voters, expected) in [
             (&[0][..], 1, Skew::None),
             (&[0, 5_000, 90_000], 3, Skew::None),

@@ -236,7 +236,7 @@ impl Detector {
             self.polled_at = Some(now);
             requests.push(Request::AskAges { voters: self.membership.voters().into_iter().collect() });
         }
-        let pace = Pace { ask_again: self.ask_again(), heard_within: self.heard_within() };
+        let pace = Pace { promise_retry: self.promise_retry(), heard_within: self.heard_within() };
         for watched in self.sessions.values_mut() {
             requests.extend(decide(watched, &self.membership, &self.boots, now, pace));
         }
@@ -249,7 +249,7 @@ impl Detector {
         let expiries = self.sessions.values().filter_map(|watched| {
             let expires_in = watched.majority_expires_in(&self.membership, now)?;
             // After expiry, the next action is to repeat the promise request.
-            Some(if expires_in.is_zero() { self.ask_again() } else { expires_in })
+            Some(if expires_in.is_zero() { self.promise_retry() } else { expires_in })
         });
         let waits = self.sessions.values().flat_map(|watched| {
             watched.ask_again_at.values().filter(|at| !reached(now, **at)).map(|at| at.shortest_since(now))
@@ -332,13 +332,13 @@ impl Detector {
 
     /// Whether the reporting voter hears no majority of the voters' guards.
     fn is_cut_off(&self, reports: &AgeReports) -> bool {
-        let limit = self.ask_again() * SILENT_INTERVALS;
+        let limit = self.promise_retry() * SILENT_INTERVALS;
         let node_of =
             |report: &AgeReport| self.sessions.get(&report.session).map(|watched| watched.open.node);
-        let hears = |voter| {
+        let is_receiving = |voter| {
             reports.sessions.iter().any(|report| report.age < limit && node_of(report) == Some(voter))
         };
-        !self.membership.is_majority(hears)
+        !self.membership.is_majority(is_receiving)
     }
 
     fn heard_within(&self) -> Duration {
@@ -362,7 +362,7 @@ impl Detector {
     }
 
     fn poll_every(&self) -> Duration {
-        (self.timing.ttl() / POLLS_IN_TTL).max(self.ask_again())
+        (self.timing.ttl() / POLLS_IN_TTL).max(self.promise_retry())
     }
 
     /// Returns how long all leases stay fresh without a further report; zero if any age is unknown.
@@ -375,7 +375,7 @@ impl Detector {
     }
 
     /// The retry interval for an unanswered promise request.
-    fn ask_again(&self) -> Duration {
+    fn promise_retry(&self) -> Duration {
         Duration::from_millis(u64::from(self.timing.heartbeat_ms))
     }
 }
@@ -384,7 +384,7 @@ impl Detector {
 #[derive(Clone, Copy)]
 struct Pace {
     /// The retry interval for an unanswered promise request.
-    ask_again: Duration,
+    promise_retry: Duration,
     /// A voter whose last report is older than this may be unreachable.
     heard_within: Duration,
 }
@@ -425,7 +425,7 @@ fn decide(
     }
     let voters = watched.voters_to_ask(membership, now);
     for voter in &voters {
-        watched.ask_again_at.insert(*voter, plus(now, pace.ask_again));
+        watched.ask_again_at.insert(*voter, plus(now, pace.promise_retry));
     }
     let request = CloseRequest { session, membership: membership.id, reopens };
     (!voters.is_empty()).then_some(Request::AskPromise { voters, request })

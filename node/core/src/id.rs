@@ -88,21 +88,21 @@ impl fmt::Display for ClusterId {
 /// An invalid name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "'{name}' is not a valid {what}: use 1 to 63 of the characters a-z, 0-9, '-', '.' and '_', starting with a letter \
+    "'{name}' is not a valid {kind}: use 1 to 63 of the characters a-z, 0-9, '-', '.' and '_', starting with a letter \
      or digit"
 )]
 pub struct NameError {
     /// The kind of name, such as `node name`.
-    pub what: &'static str,
+    pub kind: &'static str,
     /// The refused name.
     pub name: String,
 }
 
-fn check_name(what: &'static str, name: &str) -> Result<(), NameError> {
+fn check_name(kind: &'static str, name: &str) -> Result<(), NameError> {
     let legal = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     let starts = name.chars().next().is_some_and(legal);
     let rest = name.chars().all(|c| legal(c) || matches!(c, '-' | '.' | '_'));
-    if starts && rest && name.len() <= 63 { Ok(()) } else { Err(NameError { what, name: name.to_owned() }) }
+    if starts && rest && name.len() <= 63 { Ok(()) } else { Err(NameError { kind, name: name.to_owned() }) }
 }
 
 /// The text of a name. Comparing names is the most frequent operation in planning, so the prefix is also stored as integers that
@@ -162,7 +162,7 @@ impl fmt::Debug for Name {
 }
 
 macro_rules! name_id {
-    ($(#[$doc:meta])* $name:ident, $what:literal) => {
+    ($(#[$doc:meta])* $name:ident, $kind:literal) => {
         $(#[$doc])*
         #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[serde(try_from = "String", into = "String")]
@@ -174,7 +174,7 @@ macro_rules! name_id {
             /// # Errors
             /// [`NameError`] when it is empty, too long or has an illegal character.
             pub fn new(name: &str) -> Result<Self, NameError> {
-                check_name($what, name).map(|()| Self(Name::new(name)))
+                check_name($kind, name).map(|()| Self(Name::new(name)))
             }
 
             /// The name as text.
@@ -348,7 +348,7 @@ mod tests {
 
     /// Tables, snapshots and plans depend on this order, so it must be the same in every version.
     #[test]
-    fn names_have_the_order_of_their_texts() {
+    fn names_sort_like_strings() {
         let texts = (1..20).flat_map(|length| ["", "-", "z", "-z"].map(|end| "a".repeat(length) + end));
         let names: Vec<_> = texts.map(|text| ServiceName::new(&text).unwrap()).collect();
         for (one, other) in names.iter().flat_map(|one| names.iter().map(move |other| (one, other))) {

@@ -36,18 +36,18 @@ pub struct Desired<'a> {
 /// The next action for the agent to execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Start this task. Signal [`Happened::Starting`], then [`Happened::Started`] or [`Happened::Exited`].
+    /// Start this task. Signal [`TaskEvent::Starting`], then [`TaskEvent::Started`] or [`TaskEvent::Exited`].
     StartTask(usize),
-    /// Request that this task stops; it will be killed after `grace`. Signal [`Happened::StopAsked`].
+    /// Request that this task stops; it will be killed after `grace`. Signal [`TaskEvent::StopAsked`].
     StopTask {
         /// The task's index.
         task: usize,
         /// The time until the task is killed.
         grace: Duration,
     },
-    /// Kill this task. Signal [`Happened::KillSent`].
+    /// Kill this task. Signal [`TaskEvent::KillSent`].
     KillTask(usize),
-    /// Send a report to the cluster. Signal [`Happened::Reported`] once it is being sent.
+    /// Send a report to the cluster. Signal [`TaskEvent::Reported`] once it is being sent.
     Report(Report),
     /// All tasks have stopped as requested. The guard must remember the generation as revoked; then `Stopped` is reported with
     /// [`crate::command::StopCause::Revoked`]. This is a final action.
@@ -77,7 +77,7 @@ pub struct Report {
 /// An event that the agent passes to an instance. Any event is accepted at any time; one that does not match the state is
 /// ignored.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Happened {
+pub enum TaskEvent {
     /// The task is being started, as requested by [`Action::StartTask`].
     Starting(usize),
     /// The task is running.
@@ -196,10 +196,10 @@ impl Instance {
     }
 
     /// Records an event that occurred at `now`. `spec` is the service spec under which the instance was placed.
-    pub fn on(&mut self, happened: Happened, spec: &ServiceSpec, now: Duration) {
+    pub fn on(&mut self, happened: TaskEvent, spec: &ServiceSpec, now: Duration) {
         match happened {
-            Happened::Starting(task) => self.starting(task, &Order::of(spec), now),
-            Happened::Started(task) => {
+            TaskEvent::Starting(task) => self.starting(task, &Order::of(spec), now),
+            TaskEvent::Started(task) => {
                 self.change(task, |old| match old {
                     TaskState::Starting => TaskState::Running { healthy: None },
                     TaskState::Stopped
@@ -208,14 +208,14 @@ impl Instance {
                     | TaskState::Over { .. } => old,
                 });
             }
-            Happened::Health(task, healthy) => self.judged(task, healthy, spec, now),
-            Happened::NotYet(task, why) => {
+            TaskEvent::Health(task, healthy) => self.on_health(task, healthy, spec, now),
+            TaskEvent::NotYet(task, why) => {
                 if self.tasks.get(task) == Some(&TaskState::Running { healthy: None }) {
                     self.notes
                         .insert(task, format!("task {} is not healthy yet: {why}", task_name(spec, task)));
                 }
             }
-            Happened::StopAsked(task) => {
+            TaskEvent::StopAsked(task) => {
                 self.stops.entry(task).or_insert(now);
                 let since = self.stopping_since(task, &Order::of(spec)).unwrap_or(now);
                 let kill_at = now.max(since.saturating_add(spec.stop_timeout));
@@ -226,7 +226,7 @@ impl Instance {
                     TaskState::Stopped | TaskState::Stopping { .. } | TaskState::Over { .. } => old,
                 });
             }
-            Happened::KillSent(task) => {
+            TaskEvent::KillSent(task) => {
                 self.change(task, |old| match old {
                     TaskState::Stopped | TaskState::Over { .. } => old,
                     TaskState::Stopping { kill_at, .. } => TaskState::Stopping { kill_at, killed: Some(now) },
@@ -235,8 +235,8 @@ impl Instance {
                     }
                 });
             }
-            Happened::Exited(task, exit) => self.exited(task, &exit, spec, now),
-            Happened::Reported(report) => self.reported = Some(report),
+            TaskEvent::Exited(task, exit) => self.exited(task, &exit, spec, now),
+            TaskEvent::Reported(report) => self.reported = Some(report),
         }
     }
 
@@ -280,7 +280,7 @@ impl Instance {
         }
     }
 
-    fn judged(&mut self, task: usize, healthy: bool, spec: &ServiceSpec, now: Duration) {
+    fn on_health(&mut self, task: usize, healthy: bool, spec: &ServiceSpec, now: Duration) {
         let Some(TaskState::Running { healthy: old }) = self.tasks.get_mut(task) else { return };
         *old = Some(healthy);
         self.notes.remove(&task);

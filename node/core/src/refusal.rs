@@ -183,16 +183,16 @@ pub enum Refusal {
     #[error(transparent)]
     Timing(#[from] TimingError),
     /// A limit on the number of objects is reached.
-    #[error("the limit of {limit} {what} is reached")]
+    #[error("the limit of {limit} {resource} is reached")]
     Limit {
         /// The kind of object.
-        what: &'static str,
+        resource: &'static str,
         /// The maximum number.
         limit: usize,
     },
     /// A refusal in text form, returned by another replica or stored for an earlier attempt of the same write.
     #[error("{}", .0.message)]
-    Told(RefusalText),
+    Rendered(RefusalText),
     /// An older write of the same client was retried after a newer one.
     #[error("this write was superseded by a later one of the same client")]
     SupersededRequest,
@@ -405,7 +405,7 @@ impl Refusal {
             Self::NotEligible { .. } => ("MU1027", Conflict),
             Self::Timing(_) => ("MU1028", Invalid),
             Self::Limit { .. } => ("MU1029", Conflict),
-            Self::Told(text) => (&text.code, text.class),
+            Self::Rendered(text) => (&text.code, text.class),
             Self::SupersededRequest => ("MU1030", Conflict),
             Self::ReopenRefused { .. } => ("MU1032", Conflict),
             Self::InvalidService { .. } => ("MU1031", Invalid),

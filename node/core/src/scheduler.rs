@@ -54,7 +54,7 @@ pub(crate) use fit::Fit;
 pub(crate) use group::named_by;
 pub(crate) use host_filter::host_objection;
 pub(crate) use occupancy::{Occupancy, carriers};
-pub use plan_context::is_brake_on;
+pub use plan_context::is_mass_failure;
 
 pub use blocked::{BlockedStop, blocked_stops};
 pub use budget::{Budget, MAX_DETAILS_BYTES};
@@ -120,18 +120,18 @@ pub fn next_wakeup(state: &State, now: Timestamp) -> Option<Timestamp> {
 fn run_passes(context: &mut PlanContext<'_>) {
     // The step count at which no required action was left.
     let mut settled_at = None;
-    let mut needful = |context: &mut PlanContext<'_>| {
+    let mut required_passes = |context: &mut PlanContext<'_>| {
         let before = context.steps();
         if settled_at != Some(before) {
-            needful(context);
+            required_passes(context);
             settled_at = Some(before).filter(|before| context.steps() == *before);
         }
     };
-    until_settled(context, &mut needful);
+    until_settled(context, &mut required_passes);
     // Optimisations come last, so that required actions have the first choice of nodes.
     until_settled(context, |context| {
         moves::fail_back(context);
-        needful(context);
+        required_passes(context);
     });
 }
 
@@ -139,20 +139,20 @@ fn run_passes(context: &mut PlanContext<'_>) {
 /// unnecessary. Only then is an instance preempted.
 fn run_passes_with(context: &mut PlanContext<'_>, reservations: Reservations) {
     context.keep_early(reservations);
-    context.stops_nobody = true;
+    context.no_preemption = true;
     run_passes(context);
     context.keep_early(Reservations::new());
-    context.stops_nobody = false;
+    context.no_preemption = false;
     run_passes(context);
 }
 
 /// A single pass over the work queue only, for callers that know that all other slots are settled.
-fn run_agenda(context: &mut PlanContext<'_>) {
+fn run_work_queue(context: &mut PlanContext<'_>) {
     urgent(context);
     restarts(context);
 }
 
-fn needful(context: &mut PlanContext<'_>) {
+fn required_passes(context: &mut PlanContext<'_>) {
     urgent(context);
     moves::leave_violated(context);
     probes::follow_ingress(context);

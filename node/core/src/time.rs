@@ -350,7 +350,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn closing_ages_are_those_of_the_protocol() {
+    fn closing_ages_match_the_protocol() {
         assert_eq!([210, 400, 1000, 3000, 10_000].map(closing_age_ms), [225, 419, 1031, 3071, 10_213]);
     }
 
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn agents_that_know_fewer_profiles_take_the_others_as_single_values() {
+    fn newer_profiles_pass_the_timing_check_of_older_agents() {
         for timing in [Timing::FASTEST, Timing::SITES] {
             let Timing { heartbeat_ms, lease_ttl_ms, kill_budget_ms, raft_election_max_ms, .. } = timing;
             let election_ms = u64::from(2 * raft_election_max_ms) + VOTE_AND_COMMIT_MS;
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_can_wish_for_what_no_machine_keeps() {
+    fn infeasible_timings_are_rejected() {
         for (name, profile) in Timing::PROFILES {
             assert_eq!((profile.feasible(), profile.profile_name()), (Ok(profile), name));
         }

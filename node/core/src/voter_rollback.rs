@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_voters_that_were_not_heard_are_no_majority_with_the_node() {
+    fn recovery_waits_until_silent_voters_and_the_node_are_no_majority() {
         for (count, needed) in [(1, 0), (2, 1), (3, 2), (4, 2), (5, 3), (7, 4)] {
             let mut recovery = Recovery::new(1, vec![(1..=count).collect()]);
             for heard in 0..count {

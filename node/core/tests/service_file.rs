@@ -116,7 +116,7 @@ fn one_of(label: &str, values: &[&str]) -> Requirement {
 }
 
 #[test]
-fn only_agents_that_know_the_key_are_given_a_reload() {
+fn the_reload_key_needs_its_feature_level() {
     let needed = |text: &str| read(text).unwrap()[0].features();
     assert_eq!(needed(SMALL), features::LOWEST);
     assert_eq!(needed(&format!("{SMALL}reload = 'HUP'\n")), features::LEVEL_4_TASK_OPTIONS);
@@ -242,7 +242,7 @@ fn pinned_and_members_are_read_and_printed() {
 }
 
 #[test]
-fn a_variable_is_a_text_or_names_a_secret() {
+fn a_variable_is_a_string_or_a_secret_reference() {
     let with = |value: &str| read(&format!("{SMALL}env = {{ A = {value} }}\n"));
     for (value, expected) in [
         ("{ secert = 'a' }", "unknown key 'secert' of variable in env: did you mean 'secret'?"),
@@ -262,7 +262,7 @@ fn a_variable_is_a_text_or_names_a_secret() {
 }
 
 #[test]
-fn what_is_left_out_is_the_default_and_not_printed() {
+fn omitted_keys_get_defaults_and_are_not_printed() {
     let specs = read(SMALL).unwrap();
     assert_eq!(specs[0], ServiceSpec::with_defaults(service("a"), Mode::Exclusive, specs[0].tasks.clone()));
     let printed = toml::to_string(&specs.iter().collect::<ServiceFile>()).unwrap();
@@ -374,20 +374,20 @@ fn contradictions_are_named_with_their_path() {
 }
 
 #[test]
-fn what_is_done_by_others_is_judged_and_not_refused_by_the_reader() {
+fn delegation_is_rejected_by_validation_and_not_by_the_parser() {
     let delegating = SMALL.replace("['/bin/a']", "['/usr/bin/docker', 'run', 'redis']");
     // An existing spec may be applied again, so parsing does not include this check.
-    let judged = |text: &str| delegate::check(&read(text).unwrap()[0]).map_err(|error| error.to_string());
-    let refused = judged(&delegating).unwrap_err();
+    let validate = |text: &str| delegate::check(&read(text).unwrap()[0]).map_err(|error| error.to_string());
+    let refused = validate(&delegating).unwrap_err();
     assert!(refused.contains("task.t.exec.command: 'docker run' delegates its work"), "{refused}");
-    assert_eq!(judged(&delegating.replace("name = 'a'", "name = 'a'\nfenced_by_operator = true")), Ok(()));
-    assert_eq!(judged(&delegating.replace("name = 'a'", "name = 'a'\nmode = 'replicated'")), Ok(()));
+    assert_eq!(validate(&delegating.replace("name = 'a'", "name = 'a'\nfenced_by_operator = true")), Ok(()));
+    assert_eq!(validate(&delegating.replace("name = 'a'", "name = 'a'\nmode = 'replicated'")), Ok(()));
     let no_driver = SMALL.replace("[service.task.exec]\ncommand = ['/bin/a']\n", "");
     assert!(read(&no_driver).unwrap_err().starts_with("service.a.task.t: is missing; add a driver table"));
 }
 
 #[test]
-fn contradictions_about_starts_and_ends_are_named_too() {
+fn invalid_start_and_stop_settings_are_rejected_with_their_path() {
     for (from, to, message) in [
         (
             "requires_mount = \"/srv\"",
@@ -433,7 +433,7 @@ fn the_keys_of_each_table_are_those_of_its_fields() {
 
 proptest! {
     #[test]
-    fn what_is_printed_reads_as_itself_in_every_format(specs in prop::collection::vec(spec(), 0..3)) {
+    fn specs_round_trip_in_every_format(specs in prop::collection::vec(spec(), 0..3)) {
         let file: ServiceFile = specs.iter().collect();
         let printed = toml::to_string(&file).unwrap();
         prop_assert_eq!(toml::from_str::<ServiceFile>(&printed).unwrap(), file.clone(), "{}", printed);

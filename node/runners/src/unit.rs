@@ -44,7 +44,7 @@ pub fn run(name: &str, said: fn(&str)) -> Result<(), ForegroundError> {
     let mut work = RunPlan::read_with(&found, values::of_this_host(), is_sandboxed).map_err(unfit)?;
     let is_job = std::env::var_os(JOB_RUN).is_some();
     work.remain_after_exit &= !is_job;
-    if let Some((call, to)) = work.commands().find_map(|command| delegate::handed_work(&command)) {
+    if let Some((call, to)) = work.commands().find_map(|command| delegate::delegated_call(&command)) {
         return Err(ForegroundError::HandsOver { unit: name.to_owned(), call, to });
     }
     if !work.left_out.is_empty() {

@@ -20,7 +20,7 @@ use muster_base::submit::Submit;
 use muster_core::command::Command;
 use muster_core::id::ServiceName;
 use muster_core::problem::{Problem, kind};
-use muster_core::scheduler::is_brake_on;
+use muster_core::scheduler::is_mass_failure;
 use muster_core::spec::ScaleMetric;
 use muster_core::state::State;
 use muster_core::state::scaling::ScalingCommand;
@@ -57,7 +57,7 @@ struct Autoscaler {
     /// At most one for each scaler.
     tasks: JoinSet<Finished>,
     /// Whether mass-failure protection was active at the last tick.
-    is_brake_on: bool,
+    is_mass_failure: bool,
 }
 
 /// The result of a task.
@@ -83,7 +83,7 @@ impl Autoscaler {
             created: 0,
             prometheus: Prometheus::default(),
             tasks: JoinSet::new(),
-            is_brake_on: false,
+            is_mass_failure: false,
         }
     }
 
@@ -156,7 +156,7 @@ impl Autoscaler {
         if due.is_empty() {
             return;
         }
-        self.is_brake_on = is_brake_on(state, self.handles.proposer.now(state));
+        self.is_mass_failure = is_mass_failure(state, self.handles.proposer.now(state));
         self.prometheus.forget_idle_servers();
         let calls = round.start();
         for (service, scaler, metric, ready) in due {
@@ -188,7 +188,7 @@ impl Autoscaler {
         let command = match outcome {
             Outcome::Measured(sampled, measurement) => {
                 let now = self.handles.proposer.now(&state);
-                let conditions = Conditions::of(&state, service, now, self.is_brake_on);
+                let conditions = Conditions::of(&state, service, now, self.is_mass_failure);
                 scaler.measured(&conditions, &sampled, measurement, now_ms)
             }
             Outcome::Submitted(result) => {

@@ -12,18 +12,18 @@ use crate::error::{DecodeError, known, required, service_name};
 pub fn reply_to_proto(reply: &Result<Reply, Refusal>) -> v1::StoredReply {
     let result = match reply {
         Ok(reply) => accepted_to_proto(reply),
-        Err(Refusal::Told(text)) => refused_to_proto(text),
+        Err(Refusal::Rendered(text)) => refused_to_proto(text),
         Err(refusal) => refused_to_proto(&refusal.to_text()),
     };
     v1::StoredReply { result: Some(result) }
 }
 
-/// Decodes a reply; a refusal becomes [`Refusal::Told`].
+/// Decodes a reply; a refusal becomes [`Refusal::Rendered`].
 ///
 /// # Errors
 /// [`DecodeError`] names the field.
 pub fn reply_from_proto(reply: v1::StoredReply) -> Result<Result<Reply, Refusal>, DecodeError> {
-    stored_from_proto(reply).map(|reply| reply.map_err(Refusal::Told))
+    stored_from_proto(reply).map(|reply| reply.map_err(Refusal::Rendered))
 }
 
 pub(crate) fn stored_to_proto(reply: &Result<Reply, RefusalText>) -> v1::StoredReply {

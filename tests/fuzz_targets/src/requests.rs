@@ -82,9 +82,9 @@ fn declare(request: v1::ApplyRequest) {
         specs.push(spec);
     }
     let state = cluster();
-    if plan_for_services(state, &specs, scene::NOW, &Budget::patient()).is_ok() {
+    if plan_for_services(state, &specs, scene::NOW, &Budget::untimed()).is_ok() {
         for spec in &specs {
-            drop(explain_service(state, &spec.name, None, scene::NOW, &Budget::patient()));
+            drop(explain_service(state, &spec.name, None, scene::NOW, &Budget::untimed()));
         }
     }
 }
@@ -92,13 +92,13 @@ fn declare(request: v1::ApplyRequest) {
 fn drain(request: &v1::DrainRequest) {
     let node = cluster().nodes.values().find(|node| node.name.as_str() == request.node);
     if let Some(node) = node {
-        drop(drain_preview(cluster(), node.id, request.force, scene::NOW, &Budget::patient()));
+        drop(drain_preview(cluster(), node.id, request.force, scene::NOW, &Budget::untimed()));
     }
 }
 
 fn lose(request: &v1::SimulateRequest) {
     let count = usize::try_from(request.survive).unwrap_or(usize::MAX);
-    let survival = survive(cluster(), count, scene::NOW, &Budget::patient());
+    let survival = survive(cluster(), count, scene::NOW, &Budget::untimed());
     assert!(survival.lost.len() <= cluster().nodes.len());
 }
 

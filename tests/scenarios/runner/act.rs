@@ -71,7 +71,7 @@ pub fn run(cluster: &mut Cluster, words: &[String]) -> Vec<String> {
 fn ask(cluster: &Cluster, words: &[String]) -> Vec<String> {
     let (state, now) = (&cluster.state, cluster.now);
     let nodes = || words[1..].iter().map(|name| cluster.node(name)).collect::<Vec<NodeId>>();
-    let budget = Budget::patient();
+    let budget = Budget::untimed();
     match words[0].as_str() {
         "where" => show::placements(state),
         "volume-problems" => volumes::problems(cluster),

@@ -10,7 +10,7 @@ use muster_core::state::slot::{Phase, Placement};
 use crate::cluster::Cluster;
 
 pub fn plan(cluster: &Cluster, state: &State, plan: &Plan) -> Vec<String> {
-    items(&items_of_plan(state, plan, cluster.now, &Budget::patient()))
+    items(&items_of_plan(state, plan, cluster.now, &Budget::untimed()))
 }
 
 /// One line per item. An unplaced item is followed by each node's reason for rejecting it.

@@ -154,7 +154,7 @@ impl<'a> Scripts<'a> {
 
     fn notification(&self, line: &Statement, arguments: &[String]) -> Result<Script, String> {
         let mut command = command(line)?;
-        if let Some((call, to)) = delegate::handed_work(&command) {
+        if let Some((call, to)) = delegate::delegated_call(&command) {
             return Err(format!(
                 "'{call}' delegates its work to {to}; run the program as a task of this service"
             ));

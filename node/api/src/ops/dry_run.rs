@@ -102,7 +102,7 @@ impl DryRunQueue {
             let is_awaited_for =
                 |time: Duration| is_asked.strong_count() > 0 && clock::monotonic() < begins + time;
             let (is_awaited, is_early) = (|| is_awaited_for(lasts), || is_awaited_for(lasts / 2));
-            dry_run(&Budget::in_halves(&is_awaited, &is_early))
+            dry_run(&Budget::with_halfway_check(&is_awaited, &is_early))
         });
         let result = running.await;
         drop(asked);

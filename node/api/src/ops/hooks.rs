@@ -117,7 +117,7 @@ impl Operations {
         context.summarize(&request);
         self.on_leader(context, CallKind::Write, request, |state, request| async move {
             let hook = state.hooks.get(&request.name).ok_or(Refusal::NoSuchHook(request.name.clone()))?;
-            let busy = |_| Refusal::Limit { what: "hook tests in progress", limit: MAX_TESTS };
+            let busy = |_| Refusal::Limit { resource: "hook tests in progress", limit: MAX_TESTS };
             let _permit = TESTS.try_acquire().map_err(busy)?;
             let delivery = Delivery::test(&state, &request.name, self.handles.proposer.now(&state))?;
             let (id, began) = (delivery.id.clone(), clock::monotonic());

@@ -20,7 +20,7 @@ const MAX_REPEATED_BYTES: usize = 120;
 /// A one-line reason for each service that should run and has an unplaced instance.
 pub(super) fn unplaced(state: &State, now: Timestamp) -> BTreeMap<ServiceName, String> {
     let nothing_planned = Plan { base: state.topology, actions: Vec::new() };
-    let budget = Budget::patient();
+    let budget = Budget::untimed();
     let mut reasons = BTreeMap::new();
     for item in scheduler::items_of_plan(state, &nothing_planned, now, &budget) {
         if item.action == ItemAction::Unplaced {
@@ -79,7 +79,7 @@ pub(super) fn destination(
 
 /// Describes the instance, and the objections to a few nodes.
 fn with_refusals(state: &State, slot: &SlotId, now: Timestamp) -> String {
-    let items = scheduler::explain_service(state, &slot.service, Some(slot), now, &Budget::patient());
+    let items = scheduler::explain_service(state, &slot.service, Some(slot), now, &Budget::untimed());
     let verdicts = items.into_iter().flatten().flat_map(|item| item.refusals);
     let refused: Vec<NodeVerdict> = verdicts.filter(|v| !v.reasons.is_empty()).collect();
     with_nodes(&slot.to_string(), &relevant(state, &slot.service, refused))
@@ -193,12 +193,12 @@ mod tests {
     fn kept_instances_do_not_count_as_changes() {
         let state = State::default();
         let kept = [line(ItemAction::Keep)];
-        let patient = Budget::patient();
-        assert!(!reply(&state, &kept, String::new(), &patient).changes);
-        assert_eq!(tally(&kept, "nothing to do", &patient), "nothing to do");
+        let untimed = Budget::untimed();
+        assert!(!reply(&state, &kept, String::new(), &untimed).changes);
+        assert_eq!(tally(&kept, "nothing to do", &untimed), "nothing to do");
         let both = [line(ItemAction::Unplaced), line(ItemAction::Move), line(ItemAction::Move)];
-        assert!(reply(&state, &both, String::new(), &patient).changes);
-        assert_eq!(tally(&both, "", &patient), "2 instances to move, 1 instance without a node");
+        assert!(reply(&state, &both, String::new(), &untimed).changes);
+        assert_eq!(tally(&both, "", &untimed), "2 instances to move, 1 instance without a node");
     }
 
     #[test]

@@ -390,7 +390,7 @@ mod tests {
     fn drain_plan_reports_instances_that_cannot_move() {
         let look = |services: &[&str]| {
             let state = state(services);
-            drain(&state, Timestamp(0), "n1", false, &Budget::patient()).unwrap()
+            drain(&state, Timestamp(0), "n1", false, &Budget::untimed()).unwrap()
         };
         let (nothing, stuck) = (look(&[]), look(&["web"]));
         assert_eq!((nothing.changes, nothing.summary.as_str()), (false, "draining n1: nothing to move"));
@@ -414,24 +414,24 @@ mod tests {
             state.volumes.sets.insert(ServiceName::new(name).unwrap(), Arc::new(set));
         }
         let effects = "the volumes of mail have no current copy; the volumes of git have no redundancy";
-        let drained = drain(&state, Timestamp(0), "n2", false, &Budget::patient()).unwrap();
+        let drained = drain(&state, Timestamp(0), "n2", false, &Budget::untimed()).unwrap();
         assert_eq!(drained.summary, format!("draining n2: nothing to move; while n2 is off: {effects}"));
         let request = v1::SimulateRequest { lose_nodes: vec!["n2".into()], ..Default::default() };
-        let lost = simulate(&state, Timestamp(0), &request, &Budget::patient()).unwrap();
+        let lost = simulate(&state, Timestamp(0), &request, &Budget::untimed()).unwrap();
         assert!(lost.summary.ends_with(effects), "{}", lost.summary);
     }
 
     #[test]
     fn loss_summary_reports_lost_quorum_and_instances() {
-        let (names, patient) = (["n1".to_owned(), "n2".to_owned()], Budget::patient());
-        let summary_of = |items: &[Item], keeps_quorum| losing(&names, items, keeps_quorum, &patient);
+        let (names, untimed) = (["n1".to_owned(), "n2".to_owned()], Budget::untimed());
+        let summary_of = |items: &[Item], keeps_quorum| losing(&names, items, keeps_quorum, &untimed);
         assert_eq!(summary_of(&[], true), "losing n1, n2: nothing moves; all instances remain placed");
         assert!(summary_of(&[], false).contains("the quorum is lost"));
         let state = muster_fixtures::founded(Timestamp(0), NodeDescription::default());
-        let lost = scheduler::plan_for_services(&state, &[service("web")], Timestamp(0), &patient).unwrap();
+        let lost = scheduler::plan_for_services(&state, &[service("web")], Timestamp(0), &untimed).unwrap();
         assert!(!summary_of(&lost, true).contains("remain placed"), "{}", summary_of(&lost, true));
         let running = self::state(&["web"]);
-        let kept = scheduler::plan_for_services(&running, &[service("web")], Timestamp(0), &patient).unwrap();
+        let kept = scheduler::plan_for_services(&running, &[service("web")], Timestamp(0), &untimed).unwrap();
         assert!(summary_of(&kept, true).ends_with("all instances remain placed"));
         let left = Item { node: Some("n2".to_owned()), ..kept[0].clone() };
         assert!(summary_of(&[left], true).ends_with("; 1 lost instance is not replaced"));
@@ -493,7 +493,7 @@ mod tests {
     fn plan_lists_each_service_and_its_new_instances() {
         let services = ["new", "web"].map(|name| muster_wire::spec_to_proto(&service(name))).into();
         let request = v1::ApplyRequest { services, dry_run: true, ..Default::default() };
-        let answer = apply(&state(&["web"]), Timestamp(0), request, &Budget::patient()).unwrap();
+        let answer = apply(&state(&["web"]), Timestamp(0), request, &Budget::untimed()).unwrap();
         assert_eq!(
             answer.services.iter().map(|it| it.what()).collect::<Vec<_>>(),
             [What::Created, What::Unchanged]
@@ -506,7 +506,7 @@ mod tests {
         let ask =
             |index| v1::ExplainRequest { service: "web".into(), index: Some(index), ..Default::default() };
         let is_explained =
-            |index| explain(&state(&["web"]), Timestamp(0), &ask(index), &Budget::patient()).is_ok();
+            |index| explain(&state(&["web"]), Timestamp(0), &ask(index), &Budget::untimed()).is_ok();
         assert_eq!([0, 1].map(is_explained), [true, false]);
     }
 
@@ -520,7 +520,7 @@ mod tests {
         for (survive, expected) in [(1, ""), (6, "there are more than 500 cases")] {
             let request = v1::SimulateRequest { survive, ..Default::default() };
             assert_eq!(
-                simulate(&state, Timestamp(0), &request, &Budget::patient()).unwrap().incomplete,
+                simulate(&state, Timestamp(0), &request, &Budget::untimed()).unwrap().incomplete,
                 expected
             );
         }

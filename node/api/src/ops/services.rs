@@ -178,7 +178,7 @@ impl Operations {
         if state.has_features(features::LEVEL_4_TASK_OPTIONS) {
             return Ok(());
         }
-        state.check_spoken(features::LEVEL_4_TASK_OPTIONS)?;
+        state.check_supported(features::LEVEL_4_TASK_OPTIONS)?;
         Err(ApiError::NotInForce(service.to_string()))
     }
 
@@ -381,7 +381,7 @@ fn check_features(state: &State, spec: &ServiceSpec) -> Result<(), ApiError> {
     if needed <= features::LOWEST || state.has_features(needed) {
         return Ok(());
     }
-    state.check_spoken(needed)?;
+    state.check_supported(needed)?;
     Err(ApiError::NotInForce(spec.name.to_string()))
 }
 

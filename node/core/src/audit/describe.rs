@@ -126,8 +126,8 @@ fn of_rollout(decision: RolloutDecision) -> &'static str {
 
 fn of_removal(state: &State, node: NodeId, host_is_off: bool) -> Act {
     // The audit trail is part of the state.
-    let is_told = host_is_off && state.has_features(features::LEVEL_3_STRICT_APPLY);
-    let off = if is_told { " host-is-off" } else { "" };
+    let is_recorded = host_is_off && state.has_features(features::LEVEL_3_STRICT_APPLY);
+    let off = if is_recorded { " host-is-off" } else { "" };
     Act::new("node remove", format!("{}{off}", state.name_of(node)))
 }
 

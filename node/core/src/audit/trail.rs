@@ -78,8 +78,8 @@ impl AuditTrail {
     }
 
     /// Appends the calls that an agent reports. `via` is the agent's name, `at` the log entry and `now` the entry's time.
-    pub(crate) fn push_calls(&mut self, at: Revision, now: Timestamp, via: &str, told: &RecordedCalls) {
-        for (sequence, call) in (0u32..).zip(told.calls.iter().take(MAX_CALLS)) {
+    pub(crate) fn push_calls(&mut self, at: Revision, now: Timestamp, via: &str, batch: &RecordedCalls) {
+        for (sequence, call) in (0u32..).zip(batch.calls.iter().take(MAX_CALLS)) {
             let (outcome, code, message) = match &call.refused {
                 Some((code, message)) => (AuditOutcome::Refused, code.clone(), message.clone()),
                 None => (AuditOutcome::Applied, String::new(), String::new()),

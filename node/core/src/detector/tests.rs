@@ -49,7 +49,7 @@ fn promise(voter: u64, boot: u64) -> Promise {
     Promise { session, membership, reopens, voter: NodeId(voter), boot: BootId(boot) }
 }
 
-fn hears(detector: &mut Detector, voter: u64, seq: u64, agent: AgentHeard) {
+fn report_agent(detector: &mut Detector, voter: u64, seq: u64, agent: AgentHeard) {
     let report = AgeReport {
         session: SESSION,
         age: Duration::ZERO,
@@ -64,28 +64,28 @@ fn hears(detector: &mut Detector, voter: u64, seq: u64, agent: AgentHeard) {
 }
 
 #[test]
-fn a_voter_that_knows_nothing_of_the_agent_is_not_asked_about_it() {
+fn agent_presence_ignores_voters_without_recent_heartbeats() {
     let absent = |ms| AgentHeard::Absent(Duration::from_millis(ms));
     let mut detector = detector();
     let heard = |detector: &Detector| detector.health(at(0), SESSION).unwrap().agent;
-    hears(&mut detector, 1, 0, AgentHeard::Nothing);
+    report_agent(&mut detector, 1, 0, AgentHeard::Nothing);
     assert_eq!(heard(&detector), AgentHeard::Nothing);
-    hears(&mut detector, 2, 1200, absent(60_000));
+    report_agent(&mut detector, 2, 1200, absent(60_000));
     assert_eq!(heard(&detector), absent(60_000));
-    hears(&mut detector, 1, 1204, absent(200));
+    report_agent(&mut detector, 1, 1204, absent(200));
     assert_eq!(heard(&detector), absent(200), "the shortest: it was restarted");
-    hears(&mut detector, 3, 7, AgentHeard::Present);
+    report_agent(&mut detector, 3, 7, AgentHeard::Present);
     assert_eq!(
         heard(&detector),
         absent(200),
         "what was heard before it was cut off, its age reset since (R6)"
     );
-    hears(&mut detector, 3, 1205, AgentHeard::Present);
+    report_agent(&mut detector, 3, 1205, AgentHeard::Present);
     assert_eq!(heard(&detector), AgentHeard::Present, "whoever heard of it last");
 }
 
 #[test]
-fn the_round_starts_the_moment_a_majority_is_at_w() {
+fn promises_are_requested_once_a_majority_reaches_the_closing_age() {
     let mut detector = detector();
     let all = [1, 2, 3].map(NodeId).to_vec();
     assert_eq!(detector.poll(at(0)), [Request::AskAges { voters: all }]);
@@ -101,7 +101,7 @@ fn the_round_starts_the_moment_a_majority_is_at_w() {
 }
 
 #[test]
-fn a_leader_that_is_cut_off_asks_nobody_not_even_itself() {
+fn an_isolated_leader_requests_no_promises() {
     let mut detector = detector();
     (1..=3).for_each(|voter| report(&mut detector, 0, voter, 40, None));
     // From here on, only the leader's own voter responds.
@@ -118,7 +118,7 @@ fn a_leader_that_is_cut_off_asks_nobody_not_even_itself() {
 }
 
 #[test]
-fn a_session_of_the_former_timing_is_given_up_at_w_all_the_same() {
+fn a_session_keeps_its_closing_age_after_a_timing_change() {
     let mut detector = detector();
     detector.timing_applied(Timing::WAN);
     detector.poll(at(0));
@@ -129,7 +129,7 @@ fn a_session_of_the_former_timing_is_given_up_at_w_all_the_same() {
 }
 
 #[test]
-fn fresh_leases_are_asked_about_before_they_could_be_overdue() {
+fn fresh_leases_are_polled_before_they_can_become_overdue() {
     let mut detector = detector();
     detector.poll(at(0));
     (1..=3).for_each(|voter| report(&mut detector, 0, voter, 40, None));
@@ -140,7 +140,7 @@ fn fresh_leases_are_asked_about_before_they_could_be_overdue() {
 }
 
 #[test]
-fn a_majority_of_promises_of_current_boots_is_a_close() {
+fn a_majority_of_promises_from_current_boots_closes_the_session() {
     let mut detector = detector();
     detector.poll(at(0));
     detector.on_promise(promise(1, 10));
@@ -169,7 +169,7 @@ fn a_change_of_membership_voids_the_promises() {
 }
 
 #[test]
-fn who_was_given_up_by_a_minority_is_taken_back() {
+fn a_session_that_expired_on_a_minority_is_reopened() {
     let mut detector = detector();
     detector.poll(at(0));
     report(&mut detector, 0, 1, 1500, Some(0));
@@ -212,7 +212,7 @@ fn a_session_is_overdue_from_a_third_of_its_ttl() {
 }
 
 #[test]
-fn how_little_was_left_of_a_lease_is_remembered_for_a_while() {
+fn the_lowest_lease_margin_is_remembered_for_a_limited_time() {
     let mut detector = detector();
     let mut after = |ms: u64, age_ms: u64| {
         detector.poll(at(ms));
@@ -246,9 +246,9 @@ fn a_gap_under_a_long_lease_is_not_remembered() {
 }
 
 #[test]
-fn a_session_is_heard_only_after_real_heartbeats_at_a_majority() {
+fn a_session_is_live_only_after_heartbeats_at_a_majority() {
     let mut detector = detector();
-    (1..=3).for_each(|voter| hears(&mut detector, voter, 0, AgentHeard::Nothing));
+    (1..=3).for_each(|voter| report_agent(&mut detector, voter, 0, AgentHeard::Nothing));
     assert_eq!(detector.is_heard(SESSION), None, "the voters have just started");
     report(&mut detector, 400, 1, 400, None);
     assert_eq!(detector.is_heard(SESSION), None);

@@ -191,8 +191,8 @@ impl Watched {
 
     /// Whether the voter has promised under the current reopen count, to this leader or to an earlier one.
     pub(super) fn has_promised(&self, voter: NodeId) -> bool {
-        let said = self.report_of(voter).and_then(|report| report.promised);
-        said == Some(self.open.reopens) || self.promises.contains_key(&voter)
+        let reported = self.report_of(voter).and_then(|report| report.promised);
+        reported == Some(self.open.reopens) || self.promises.contains_key(&voter)
     }
 
     /// See [`super::Detector::is_heard`]. A voter that has restarted reports a low age without any heartbeat (R6).

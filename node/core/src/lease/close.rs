@@ -171,33 +171,36 @@ mod tests {
         }
     }
 
-    fn judge(close: &CloseSession, open: Option<u64>) -> Result<(), CloseRefusal> {
+    fn validate(close: &CloseSession, open: Option<u64>) -> Result<(), CloseRefusal> {
         let membership = Membership::uniform(MembershipId(5), [1, 2, 3].map(NodeId));
         // The newest boot of voter n is 10·n.
         validate_close::<Sound>(close, open.map(Reopens), &membership, |node| Some(BootId(node.0 * 10)))
     }
 
     #[test]
-    fn a_close_with_a_majority_of_current_promises_is_taken() {
-        assert_eq!(judge(&close(&[(1, 10), (3, 30)]), Some(1)), Ok(()));
-        assert_eq!(judge(&close(&[(1, 10), (2, 20), (3, 30)]), Some(1)), Ok(()));
+    fn a_close_with_a_majority_of_current_promises_is_accepted() {
+        assert_eq!(validate(&close(&[(1, 10), (3, 30)]), Some(1)), Ok(()));
+        assert_eq!(validate(&close(&[(1, 10), (2, 20), (3, 30)]), Some(1)), Ok(()));
     }
 
     #[test]
     fn every_forged_or_outdated_close_is_refused() {
         let good = close(&[(1, 10), (3, 30)]);
-        assert_eq!(judge(&good, None), Err(CloseRefusal::NotOpen));
-        assert_eq!(judge(&good, Some(2)), Err(CloseRefusal::OtherReopens { current: Reopens(2) }));
+        assert_eq!(validate(&good, None), Err(CloseRefusal::NotOpen));
+        assert_eq!(validate(&good, Some(2)), Err(CloseRefusal::OtherReopens { current: Reopens(2) }));
         let other = CloseSession { membership: MembershipId(4), ..good };
-        assert_eq!(judge(&other, Some(1)), Err(CloseRefusal::OtherMembership { current: MembershipId(5) }));
-        assert_eq!(judge(&close(&[(1, 10)]), Some(1)), Err(CloseRefusal::NoMajority));
-        assert_eq!(judge(&close(&[]), Some(1)), Err(CloseRefusal::NoMajority));
+        assert_eq!(
+            validate(&other, Some(1)),
+            Err(CloseRefusal::OtherMembership { current: MembershipId(5) })
+        );
+        assert_eq!(validate(&close(&[(1, 10)]), Some(1)), Err(CloseRefusal::NoMajority));
+        assert_eq!(validate(&close(&[]), Some(1)), Err(CloseRefusal::NoMajority));
         let twice = close(&[(1, 10), (1, 10)]);
-        assert_eq!(judge(&twice, Some(1)), Err(CloseRefusal::NamedTwice { node: NodeId(1) }));
+        assert_eq!(validate(&twice, Some(1)), Err(CloseRefusal::NamedTwice { node: NodeId(1) }));
         let stranger = close(&[(1, 10), (2, 20), (4, 40)]);
-        assert_eq!(judge(&stranger, Some(1)), Err(CloseRefusal::NotVoter { node: NodeId(4) }));
+        assert_eq!(validate(&stranger, Some(1)), Err(CloseRefusal::NotVoter { node: NodeId(4) }));
         let restarted = close(&[(1, 10), (3, 29)]);
-        assert_eq!(judge(&restarted, Some(1)), Err(CloseRefusal::OldBoot { node: NodeId(3) }));
+        assert_eq!(validate(&restarted, Some(1)), Err(CloseRefusal::OldBoot { node: NodeId(3) }));
     }
 
     #[test]

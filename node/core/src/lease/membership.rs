@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_no_majority_of_nothing() {
+    fn empty_membership_and_one_of_two_are_no_majority() {
         assert!(!Membership::default().is_majority(|_| true));
         assert!(!Membership::uniform(MembershipId(1), []).is_well_formed());
         let two = Membership::uniform(MembershipId(1), nodes(&[1, 2]));

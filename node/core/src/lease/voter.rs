@@ -386,7 +386,7 @@ impl<R: Rules> VoterLease<R> {
             session: *session,
             age: known.age(now),
             promised: known.promised,
-            agent: known.agent.told(),
+            agent: known.agent.to_report(),
             seq: known.newest_seq(),
             wait: Some(known.wait(now)),
             guard: known.guard,

@@ -142,7 +142,7 @@ impl Step<'_> {
             TaskState::Over { .. } => (InstanceState::Failed, Some("has failed")),
             TaskState::Starting | TaskState::Running { .. } => (InstanceState::Starting, None),
         };
-        let otherwise = otherwise.map(|what| format!("task {} {what}", spec.name));
+        let otherwise = otherwise.map(|condition| format!("task {} {condition}", spec.name));
         vec![Need::Wait {
             state,
             message: self.instance.notes.get(&task).cloned().or(otherwise),

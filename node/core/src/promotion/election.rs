@@ -13,7 +13,7 @@ use crate::id::Generation;
 use crate::time::Timestamp;
 
 /// How long an election that could be decided waits for a running member that would be a better winner.
-const PATIENCE: Duration = Duration::from_secs(5);
+const CANDIDATE_WAIT: Duration = Duration::from_secs(5);
 
 /// A possible winner.
 #[derive(Clone, Copy)]
@@ -238,7 +238,7 @@ impl ReplicaSet {
         let Phase::Electing(election) = &self.phase else { return };
         let candidate = self.candidate::<R>(context, election);
         let since = candidate.map(|_| election.decidable_since.unwrap_or(context.now).min(context.now));
-        let has_waited = since.is_some_and(|since| context.now >= since.plus(PATIENCE));
+        let has_waited = since.is_some_and(|since| context.now >= since.plus(CANDIDATE_WAIT));
         match (candidate.filter(|candidate| !candidate.may_improve || has_waited), &mut self.phase) {
             (Some(winner), _) => {
                 changes.extend(self.promote(context, winner.member, winner.position, winner.is_proven))
@@ -324,7 +324,7 @@ impl ReplicaSet {
             return Some(self.bootstrap_obstacle(context));
         }
         if let Some(candidate) = self.candidate::<Sound>(context, election) {
-            let (name, seconds) = (context.name(candidate.member), PATIENCE.as_secs());
+            let (name, seconds) = (context.name(candidate.member), CANDIDATE_WAIT.as_secs());
             return Some(format!("{name} is promoted unless a better instance responds within {seconds} s"));
         }
         if self.has_unrecorded_members() {

@@ -136,14 +136,14 @@ impl State {
         let spec =
             self.services.get(service).filter(|it| !it.removing && it.spec.has_data()).map(|it| &it.spec);
         let (condition, reason) =
-            spec.map_or((Condition::Closed, None), |spec| self.judge_service(spec, now));
+            spec.map_or((Condition::Closed, None), |spec| self.assess_service(spec, now));
         let method = spec.or(lineage.map(|it| &it.spec)).and_then(|spec| {
             spec.backup_method().map(Method::as_str).or(spec.has_own_archive().then_some("archive_command"))
         });
         Assessment { service, method, condition, reason, window, gaps, lineage }
     }
 
-    fn judge_service(&self, spec: &ServiceSpec, now: Timestamp) -> Verdict {
+    fn assess_service(&self, spec: &ServiceSpec, now: Timestamp) -> Verdict {
         let name = &spec.name;
         if let Some(gap) = self.open_gap(name) {
             let remedy = match spec.postgres().filter(|it| it.archive.is_some()) {
@@ -165,7 +165,7 @@ impl State {
             return because(Condition::Failing, fault);
         }
         if let Some(lineage) = self.data_backups.open_lineage(name) {
-            return self.judge_lineage(lineage, now);
+            return self.assess_lineage(lineage, now);
         }
         let uncovered =
             |reason: &str| because(Condition::Uncovered, format!("{reason}, or set backup = false"));
@@ -200,7 +200,7 @@ impl State {
         })
     }
 
-    fn judge_lineage(&self, lineage: &Lineage, now: Timestamp) -> Verdict {
+    fn assess_lineage(&self, lineage: &Lineage, now: Timestamp) -> Verdict {
         let name = &lineage.spec.name;
         let backup_job = JobKind::Backup.job_name(name);
         // A stopped PostgreSQL has archived its WAL. Other data may have changed between its last backup and its stop.
@@ -253,7 +253,7 @@ impl State {
             Some(obstacle) => {
                 because(Condition::Untested, format!("the restore test cannot run: {obstacle}"))
             }
-            None => self.judge_test(lineage, now),
+            None => self.assess_test(lineage, now),
         }
     }
 
@@ -263,7 +263,7 @@ impl State {
     }
 
     /// The condition of a lineage with a recent backup.
-    fn judge_test(&self, lineage: &Lineage, now: Timestamp) -> Verdict {
+    fn assess_test(&self, lineage: &Lineage, now: Timestamp) -> Verdict {
         let test_job = JobKind::Test.job_name(&lineage.spec.name);
         let saved = self.data_backups.enabled().and_then(|it| it.state_saved);
         let untested_since =

@@ -3,7 +3,7 @@
 use super::moves::{ask, settled};
 use super::placement_query::Purpose;
 use super::plan_context::PlanContext;
-use super::run_agenda;
+use super::run_work_queue;
 use super::work_queue::is_at_rest;
 use crate::id::{NodeId, SlotId};
 use crate::plan::{Action, ActionKind};
@@ -43,7 +43,7 @@ pub fn blocked_stops(state: &State, now: Timestamp) -> Vec<BlockedStop> {
     context.work_queue.retain_vacant(|_| false);
     context.work_queue.held.retain(is_limited);
     context.blocked = Some(Vec::new());
-    run_agenda(&mut context);
+    run_work_queue(&mut context);
     let refused = context.blocked.take().unwrap_or_default();
     let mut stops: Vec<BlockedStop> =
         refused.into_iter().filter_map(|(action, reason)| blocked_stop(&context, action, reason)).collect();

@@ -21,7 +21,7 @@ pub struct Budget<'a> {
 impl Budget<'static> {
     /// A budget without a time limit.
     #[must_use]
-    pub fn patient() -> Self {
+    pub fn untimed() -> Self {
         Self::new(&|| true)
     }
 }
@@ -29,11 +29,11 @@ impl Budget<'static> {
 impl<'a> Budget<'a> {
     /// A budget that ends when `is_awaited` returns false.
     pub fn new(is_awaited: &'a dyn Fn() -> bool) -> Self {
-        Self::in_halves(is_awaited, is_awaited)
+        Self::with_halfway_check(is_awaited, is_awaited)
     }
 
     /// Like [`Self::new`]. `is_early` returns false after the first half of the time, or once the caller has disconnected.
-    pub fn in_halves(is_awaited: &'a dyn Fn() -> bool, is_early: &'a dyn Fn() -> bool) -> Self {
+    pub fn with_halfway_check(is_awaited: &'a dyn Fn() -> bool, is_early: &'a dyn Fn() -> bool) -> Self {
         let (has_ended, details) = (Cell::new(false), Cell::new(MAX_DETAILS_BYTES));
         Self { is_awaited, is_early, has_ended, details, left_out: Cell::new(0) }
     }
@@ -52,7 +52,7 @@ impl<'a> Budget<'a> {
     /// A budget with the same time limit and a separate size limit, for auxiliary results that are not returned.
     #[must_use]
     pub fn beside(&self) -> Self {
-        Self::in_halves(self.is_awaited, self.is_early)
+        Self::with_halfway_check(self.is_awaited, self.is_early)
     }
 
     /// Whether to continue. An exhausted budget stays exhausted, so that a response has no gaps.
@@ -77,7 +77,7 @@ impl<'a> Budget<'a> {
     }
 
     /// Returns the node verdicts for one instance, or none if the size limit is reached.
-    pub(super) fn told(&self, verdicts: &[NodeVerdict]) -> Vec<NodeVerdict> {
+    pub(super) fn admit(&self, verdicts: &[NodeVerdict]) -> Vec<NodeVerdict> {
         if verdicts.is_empty() {
             return Vec::new();
         }
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_ends_with_whoever_waits_for_it_and_not_again() {
+    fn budget_stays_exhausted_once_the_caller_stops_waiting() {
         let awaited = Cell::new(true);
         let is_awaited = || awaited.get();
         let budget = Budget::new(&is_awaited);
@@ -124,10 +124,10 @@ mod tests {
     }
 
     #[test]
-    fn once_there_is_no_room_nothing_more_is_told() {
-        let budget = Budget::patient();
-        assert_eq!(budget.told(&verdict(MAX_DETAILS_BYTES / 2)).len(), 1);
-        assert_eq!(budget.told(&verdict(MAX_DETAILS_BYTES)).len(), 0);
-        assert_eq!((budget.told(&verdict(1)).len(), budget.left_out()), (0, 2));
+    fn verdicts_are_omitted_once_the_size_limit_is_reached() {
+        let budget = Budget::untimed();
+        assert_eq!(budget.admit(&verdict(MAX_DETAILS_BYTES / 2)).len(), 1);
+        assert_eq!(budget.admit(&verdict(MAX_DETAILS_BYTES)).len(), 0);
+        assert_eq!((budget.admit(&verdict(1)).len(), budget.left_out()), (0, 2));
     }
 }

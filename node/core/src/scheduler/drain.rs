@@ -33,13 +33,13 @@ fn drain_node(context: &mut PlanContext<'_>, node: NodeId) {
         |id: &SlotId| context.service(&id.service).is_some_and(|s| s.spec.mode == Mode::Everywhere);
     let (last, first): (Vec<_>, Vec<_>) = here.into_iter().partition(|(id, _)| everywhere(id));
     for (slot, generation) in &first {
-        if has_room_for_a_move(context, node) || overdue {
+        if may_start_move(context, node) || overdue {
             empty(context, node, slot, *generation, overdue);
         }
     }
     let is_empty = first.is_empty();
     for (slot, generation) in &last {
-        let may_end = overdue || (is_empty && has_room_for_a_move(context, node));
+        let may_end = overdue || (is_empty && may_start_move(context, node));
         if may_end && is_active(context, slot, *generation) {
             context.revoke(slot, *generation, &format!("{} is being drained", context.name(node)));
         }
@@ -117,7 +117,7 @@ fn is_active(context: &PlanContext<'_>, slot: &SlotId, generation: Generation) -
 }
 
 /// Whether the drain may begin another move.
-fn has_room_for_a_move(context: &PlanContext<'_>, node: NodeId) -> bool {
+fn may_start_move(context: &PlanContext<'_>, node: NodeId) -> bool {
     let limit = context.node(node).and_then(|n| n.drain).map_or(0, |d| d.options.max_parallel);
     if limit == 0 {
         return true;

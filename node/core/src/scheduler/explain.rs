@@ -8,7 +8,7 @@ use super::blocked::blocks_drain;
 use super::budget::Budget;
 use super::item::{Item, ItemAction, NodeVerdict, of_action};
 use super::moves::{violated_constraint, why_no_failback};
-use super::place::is_like_others;
+use super::place::is_interchangeable;
 use super::placement_query::{Candidate, PlacementQuery, Purpose};
 use super::plan;
 use super::plan_context::PlanContext;
@@ -44,7 +44,7 @@ pub struct Explanation {
 /// Explains one instance.
 #[must_use]
 pub fn explain(state: &State, slot: &SlotId, now: Timestamp) -> Explanation {
-    explain_with(&PlanContext::to_look_at(state, now), &plan(state, now), slot)
+    explain_with(&PlanContext::for_evaluation(state, now), &plan(state, now), slot)
 }
 
 /// Explains all instances of a service, or `only` one of them, as lines.
@@ -59,7 +59,7 @@ pub fn explain_service(
     budget: &Budget<'_>,
 ) -> Result<Vec<Item>, Refusal> {
     let declared = state.services.get(service).ok_or_else(|| Refusal::NoSuchService(service.clone()))?;
-    let context = PlanContext::to_look_at(state, now);
+    let context = PlanContext::for_evaluation(state, now);
     let plan = plan(state, now);
     let mut slots = context.wanted_slots(declared);
     slots.extend(state.slots_of(service).map(|(id, _)| id.clone()));
@@ -68,14 +68,14 @@ pub fn explain_service(
     slots.retain(|slot| only.is_none_or(|only| slot == only));
     // Slots that are unplaced and have no planned action differ only in their index.
     let is_idle = |slot: &SlotId| {
-        is_like_others(&context, declared, slot)
+        is_interchangeable(&context, declared, slot)
             && state.wants(slot)
             && plan.actions.iter().all(|action| action.slot != *slot)
     };
     let mut idle: Option<Item> = None;
-    let told = slots.into_iter().take_while(|_| budget.lasts()).map(|slot| match &idle {
+    let items = slots.into_iter().take_while(|_| budget.lasts()).map(|slot| match &idle {
         Some(first) if is_idle(&slot) => {
-            let refusals = budget.told(&first.refusals);
+            let refusals = budget.admit(&first.refusals);
             Item {
                 service: first.service.clone(),
                 instance: Some(slot),
@@ -88,14 +88,14 @@ pub fn explain_service(
         }
         _ => {
             let item = line(&context, &plan, &slot);
-            let refusals = budget.told(&item.refusals);
+            let refusals = budget.admit(&item.refusals);
             if is_idle(&slot) {
                 idle = Some(item.clone());
             }
             Item { refusals, ..item }
         }
     });
-    Ok(told.collect())
+    Ok(items.collect())
 }
 
 fn line(context: &PlanContext<'_>, plan: &Plan, slot: &SlotId) -> Item {
@@ -142,7 +142,7 @@ fn explain_with(context: &PlanContext<'_>, plan: &Plan, slot: &SlotId) -> Explan
         (None, None) => why_unplaced(context, slot),
     };
     let weakly = context.service(&slot.service).is_some_and(|service| is_weakly_enforced(&service.spec));
-    let told = if weakly {
+    let caveat = if weakly {
         "; enforcement \"user\": a Muster process, not the kernel alone, stops it before the lease expires"
     } else {
         ""
@@ -151,7 +151,7 @@ fn explain_with(context: &PlanContext<'_>, plan: &Plan, slot: &SlotId) -> Explan
         slot: slot.clone(),
         current: placement.map(|p| p.node),
         chosen,
-        reason: reason + told,
+        reason: reason + caveat,
         candidates: candidates(context, slot),
     }
 }
@@ -183,7 +183,7 @@ fn why_kept(context: &PlanContext<'_>, slot: &SlotId, placement: &Placement) -> 
         Phase::Revoking { target: Some(t), .. } if is_bound && t.node == placement.node => {
             "is being restarted".to_owned()
         }
-        Phase::Active if is_bound && drained && context.is_touchable(placement.node) => {
+        Phase::Active if is_bound && drained && context.allows_changes(placement.node) => {
             let obstacle =
                 context.state.drain_obstacle(slot).unwrap_or_else(|| "it is about to stop".to_owned());
             format!("{} is being drained; {obstacle}", context.name(placement.node))
@@ -193,7 +193,7 @@ fn why_kept(context: &PlanContext<'_>, slot: &SlotId, placement: &Placement) -> 
             format!("is being stopped to move to {}", context.name(t.node))
         }
         Phase::Revoking { target: None, .. } => "is being stopped".to_owned(),
-        Phase::Active if !context.is_touchable(placement.node) => {
+        Phase::Active if !context.allows_changes(placement.node) => {
             format!("{} is in maintenance: the instance is left unchanged", context.name(placement.node))
         }
         Phase::Active if drained && context.state.job(&slot.service).is_some() => {
@@ -345,11 +345,12 @@ pub fn drain_blocked(state: &State, node: NodeId, now: Timestamp) -> Vec<(SlotId
             ));
         }
         let is_relevant = |c: &Candidate| c.node != node && (hosts.is_empty() || hosts.contains(&c.node));
-        let told = |c: Candidate| {
+        let first_refusal = |c: Candidate| {
             let first = c.refusals.into_iter().find(|r| *r != Refused::ToBeLeft)?;
             Some(format!("{} {first}", context.name(c.node)))
         };
-        let others: Vec<_> = query.candidates().into_iter().filter(is_relevant).filter_map(told).collect();
+        let others: Vec<_> =
+            query.candidates().into_iter().filter(is_relevant).filter_map(first_refusal).collect();
         Some(if others.is_empty() { "there is no other node".to_owned() } else { others.join("; ") })
     };
     let here = state.placements_on(node).filter(|(_, p)| matches!(p.phase, Phase::Active));

@@ -1,7 +1,7 @@
 //! The extra instance of an update. A host runs one placement of a slot at a time, so a service with automatic ports starts its new
 //! version in the first unused slot. That instance takes the load while the others restart in place, and is stopped afterwards.
 
-use super::moves::has_looked;
+use super::moves::has_probed;
 use super::placement_query::{PlacementQuery, Purpose};
 use super::plan_context::PlanContext;
 use super::rollout::{healthy_since, is_under_way};
@@ -27,7 +27,7 @@ pub(super) fn is_awaited(context: &mut PlanContext<'_>, service: &Service) -> bo
     });
     match present {
         None => start(context, service, &slot),
-        Some(other) if other.is_revoking() || !other.is_extra => context.is_touchable(other.node),
+        Some(other) if other.is_revoking() || !other.is_extra => context.allows_changes(other.node),
         Some(extra) => {
             !service.is_outdated(&extra)
                 && healthy_since(service, &extra).is_none_or(|since| since > context.now)
@@ -46,7 +46,7 @@ fn start(context: &mut PlanContext<'_>, service: &Service, slot: &SlotId) -> boo
     };
     drop(query);
     let reason = format!("an extra instance for the duration of the update; {}", choice.why);
-    !has_looked(context, choice.target.node, service)
+    !has_probed(context, choice.target.node, service)
         || context.step(slot, ActionKind::Assign(choice.target), reason)
 }
 

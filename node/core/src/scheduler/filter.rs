@@ -13,14 +13,14 @@ use crate::state::session::Contact;
 use crate::state::slot::{Phase, Slot};
 
 pub(super) type Filter = fn(&PlacementQuery<'_>, &Site<'_>) -> Vec<Refused>;
-type Matters = fn(&PlacementQuery<'_>) -> bool;
+type Applies = fn(&PlacementQuery<'_>) -> bool;
 
 /// Filters that reject a node for every instance. Open nodes pass all of them ([`Site::is_open`]).
 const GENERAL: [Filter; 4] = [session, agent, |query, site| query.fit.role(site), operator];
 
 /// Filters that depend on the instance, each with a test of whether it applies. They are in reporting order; failures come last,
 /// because only they expire by themselves.
-const OWN: [(Matters, Filter); 20] = [
+const OWN: [(Applies, Filter); 20] = [
     (
         |query| query.context.state.is_held() || query.context.state.fencing.holds.contains_key(query.slot),
         held,
@@ -206,7 +206,7 @@ fn kept(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
 fn paths(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
     let (service, version) = (query.fit.service, query.version);
     let missing: Vec<_> = missing_paths(site, service, version).cloned().map(Refused::Missing).collect();
-    if !missing.is_empty() || site.session.is_none_or(|session| session.has_looked_for(service)) {
+    if !missing.is_empty() || site.session.is_none_or(|session| session.has_probed_for(service)) {
         return missing;
     }
     // An image has to be pulled first. A path most likely exists, so only a new service waits for the report.

@@ -75,12 +75,12 @@ impl<'a> Fit<'a> {
         let enemies = occupancy.apart(name).collect();
         let mut guarded = BTreeSet::new();
         if !state.secrets.is_empty() {
-            let judged = partners.iter().filter_map(|name| state.services.get(name)).chain([service]);
+            let affected = partners.iter().filter_map(|name| state.services.get(name)).chain([service]);
             let is_guarded = |s: &&Arc<Service>| {
                 state.guards_secrets(&s.spec)
                     || s.fallback().is_some_and(|old| state.guards_secrets(old.spec))
             };
-            guarded.extend(judged.filter(is_guarded).map(|s| s.spec.name.clone()));
+            guarded.extend(affected.filter(is_guarded).map(|s| s.spec.name.clone()));
         }
         Self { state, service, entry, enemies, partners, guarded, led_to }
     }
@@ -238,7 +238,7 @@ impl<'a> Fit<'a> {
         let spec = self.spec();
         let own = self.is_counted(site.node.id, counting);
         let taken = |port: &u16| {
-            let by = site.host.taker_of(*port, &spec.name, own, counting)?.clone();
+            let by = site.host.port_user(*port, &spec.name, own, counting)?.clone();
             Some(Refused::Port { port: *port, by })
         };
         spec.ports.iter().filter_map(taken).collect()

@@ -15,7 +15,7 @@ pub(crate) fn host_objection(state: &State, service: &ServiceName, node: &Node) 
     let (fit, site) = (Fit::of(state, &occupancy, service, None, None), occupancy.site(state, node)?);
     let fence = service.spec.fence.filter(|fence| !state.can_fence(node.id, *fence)).map(Refused::NoFence);
     let paths = missing_paths(&site, service, service.current()).cloned().map(Refused::Missing);
-    let is_unchecked = site.session.is_some_and(|session| !session.has_looked_for(service));
+    let is_unchecked = site.session.is_some_and(|session| !session.has_probed_for(service));
     [Fit::role, Fit::operator, Fit::requirements, Fit::enforcement, Fit::partners, Fit::room]
         .iter()
         .flat_map(|filter| filter(&fit, &site))

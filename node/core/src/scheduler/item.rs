@@ -2,9 +2,9 @@
 
 use super::budget::Budget;
 use super::explain::{candidates, why_unplaced};
-use super::place::is_like_others;
+use super::place::is_interchangeable;
 use super::placement_query::Candidate;
-use super::plan_context::{PlanContext, is_brake_on};
+use super::plan_context::{PlanContext, is_mass_failure};
 use super::score::Factor;
 use crate::id::{NodeId, ServiceName, SlotId};
 use crate::plan::{Action, ActionKind, Plan};
@@ -123,7 +123,7 @@ pub fn items_of_plan(state: &State, plan: &Plan, now: Timestamp, budget: &Budget
     let mut items: Vec<Item> = plan.actions.iter().map(|action| of_action(state, action)).collect();
     // Include the resources that the plan itself uses.
     let after = state.with_plan(plan);
-    let context = PlanContext::to_look_at(&after, now);
+    let context = PlanContext::for_evaluation(&after, now);
     let mut last = None;
     for service in context.services_in_order() {
         for slot in context.wanted_slots(&service) {
@@ -154,7 +154,7 @@ fn is_out_of_service(node: Option<&Node>) -> bool {
 /// Describes an unplaced instance. The `last` result is reused for slots that differ from it only in their index.
 fn unplaced(context: &PlanContext<'_>, slot: SlotId, last: &mut Option<Item>, budget: &Budget<'_>) -> Item {
     let service = context.service(&slot.service);
-    let is_alike = service.is_some_and(|service| is_like_others(context, &service, &slot));
+    let is_alike = service.is_some_and(|service| is_interchangeable(context, &service, &slot));
     let known = last.take().filter(|last| is_alike && last.service == slot.service);
     let item = known.unwrap_or_else(|| Item {
         service: slot.service.clone(),
@@ -165,17 +165,17 @@ fn unplaced(context: &PlanContext<'_>, slot: SlotId, last: &mut Option<Item>, bu
         reason: why_unplaced(context, &slot),
         refusals: verdicts(context, &slot),
     });
-    let told = Item {
+    let listed = Item {
         service: slot.service.clone(),
         instance: Some(slot),
         node: None,
         to: None,
         action: item.action,
         reason: item.reason.clone(),
-        refusals: budget.told(&item.refusals),
+        refusals: budget.admit(&item.refusals),
     };
     *last = is_alike.then_some(item);
-    told
+    listed
 }
 
 /// The objections of each node. A hold applies to all nodes alike, and the reason already states it.
@@ -190,7 +190,7 @@ pub(super) fn of_action(state: &State, action: &Action) -> Item {
     let slot = state.slots.get(&action.slot);
     let current = slot.and_then(|s| s.current()).map(|p| p.node);
     let name = |node: NodeId| state.name_of(node);
-    let (what, node, to) = match action.kind {
+    let (item_action, node, to) = match action.kind {
         ActionKind::Assign(target) if current.is_none() => (ItemAction::Start, None, Some(target.node)),
         ActionKind::Assign(target) => (ItemAction::Replace, current, Some(target.node)),
         ActionKind::Revoke { generation, target } => {
@@ -213,7 +213,7 @@ pub(super) fn of_action(state: &State, action: &Action) -> Item {
         instance: Some(action.slot.clone()),
         node: node.map(name),
         to: to.map(name),
-        action: what,
+        action: item_action,
         reason: action.reason.clone(),
         refusals: Vec::new(),
     }
@@ -235,7 +235,7 @@ pub(super) fn lacks_replacement(
         && is_replica()
         && !after.is_pinned(&slot.service)
         && after.wants(slot)
-        && !is_brake_on(after, now)
+        && !is_mass_failure(after, now)
 }
 
 /// The differences between two states, slot by slot, with each instance's previous and final node.

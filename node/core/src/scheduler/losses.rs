@@ -38,7 +38,7 @@ impl Losses {
     /// Adds hosts that have been unresponsive for some time and may be declared lost shortly. They receive no instances, but
     /// nothing is preempted on the assumption that they are down; the next plan has more information.
     #[must_use]
-    pub fn beside_silent(mut self, silent: &BTreeSet<SessionId>) -> Self {
+    pub fn with_silent(mut self, silent: &BTreeSet<SessionId>) -> Self {
         self.is_guess = !silent.is_empty();
         self.close_to_all(silent);
         self
@@ -73,7 +73,7 @@ impl Losses {
         work_queue.held.extend(freed.iter().cloned());
         let mut context = PlanContext::with(&closed, self.now, occupancy, work_queue);
         context.freed = node.map(|node| (self.before.name_of(node), freed));
-        context.stops_nobody = self.is_guess;
+        context.no_preemption = self.is_guess;
         until_settled(&mut context, place::place_vacant_exclusive);
         // Slots that were already vacant have been tried, and losing another host frees no capacity. Reserved capacity is claimed
         // again in each plan.

@@ -29,7 +29,7 @@ pub(super) fn restartable(context: &PlanContext<'_>, slot: &SlotId) -> Option<Pl
     let placement = context.slot(slot)?.current()?;
     let settled = matches!(placement.phase, Phase::Active)
         && placement.session.is_some()
-        && context.is_touchable(placement.node)
+        && context.allows_changes(placement.node)
         && context.state.wants(slot)
         && context.state.job(&slot.service).is_none();
     settled.then(|| placement.clone())
@@ -40,10 +40,10 @@ pub(super) fn ask(context: &PlanContext<'_>, slot: &SlotId, purpose: Purpose) ->
 }
 
 /// Whether the host has probed the requirements of the current spec. No instance is stopped for that spec before then.
-pub(super) fn has_looked(context: &PlanContext<'_>, node: NodeId, service: &Service) -> bool {
+pub(super) fn has_probed(context: &PlanContext<'_>, node: NodeId, service: &Service) -> bool {
     // Older agents do not report which spec they have probed.
-    let is_told = context.state.has_features(features::LEVEL_5_HOST_PROBES);
-    !is_told
+    let is_reported = context.state.has_features(features::LEVEL_5_HOST_PROBES);
+    !is_reported
         || context.state.session_of(node).is_some_and(|session| context.state.has_checked(session, service))
 }
 
@@ -154,7 +154,7 @@ pub(super) fn leave_violated(context: &mut PlanContext<'_>) {
         let is_full = matches!(broken, Refused::Room { .. });
         let purpose = if is_full { Purpose::Improve(from.node) } else { Purpose::Leave(from.node) };
         let is_outdated = service.is_outdated(&from);
-        let can_start = |choice: &Choice| !is_outdated || has_looked(context, choice.target.node, &service);
+        let can_start = |choice: &Choice| !is_outdated || has_probed(context, choice.target.node, &service);
         if let Some(choice) = ask(context, &slot, purpose).filter(can_start) {
             relocate(context, &slot, &from, &choice, &why);
         }
@@ -172,7 +172,8 @@ fn violated(context: &PlanContext<'_>) -> Vec<(SlotId, bool)> {
         let (_, fit) = match &mut last {
             Some(last) if Arc::ptr_eq(last.0, service) => last,
             last => {
-                let demands = service.spec.mode != Mode::Everywhere && !asks_nothing(context, &service.spec);
+                let demands =
+                    service.spec.mode != Mode::Everywhere && !is_unconstrained(context, &service.spec);
                 let fit = || Fit::of(&context.state, &context.occupancy, service, None, None);
                 last.insert((service, demands.then(fit)))
             }
@@ -217,7 +218,7 @@ pub(super) fn leave_missing(context: &mut PlanContext<'_>) {
 }
 
 /// Whether every node is suitable. This holds for most replicated services, whose instances then need no individual check.
-fn asks_nothing(context: &PlanContext<'_>, spec: &ServiceSpec) -> bool {
+fn is_unconstrained(context: &PlanContext<'_>, spec: &ServiceSpec) -> bool {
     !spec.mode.is_exclusive()
         && spec.resources == Resources::default()
         && spec.placement.require.is_empty()

@@ -144,7 +144,7 @@ impl Host {
 
     /// The service of another instance that uses this port. `own`: the instance being checked is among those counted for
     /// `service`.
-    pub(super) fn taker_of(
+    pub(super) fn port_user(
         &self,
         port: u16,
         service: &ServiceName,
@@ -158,19 +158,19 @@ impl Host {
 }
 
 impl Relations {
-    /// The relations of the services that `judged` selects.
-    fn of(state: &State, judged: impl Fn(&ServiceName) -> bool) -> Self {
+    /// The relations of the services that `is_relevant` selects.
+    fn of(state: &State, is_relevant: impl Fn(&ServiceName) -> bool) -> Self {
         let mut relations = Self::default();
         for (name, service) in &state.services {
             let placement = &service.spec.placement;
             let is_counted = placement.max_per_node.is_some() || !placement.with.is_empty();
-            if is_counted && judged(name) {
+            if is_counted && is_relevant(name) {
                 let own = placement.max_per_node.map(|_| name);
                 relations.counted.extend(own.into_iter().chain(&placement.with).cloned());
             }
             for other in &placement.apart {
                 for (one, other) in [(name, other), (other, name)] {
-                    if judged(one) {
+                    if is_relevant(one) {
                         relations.apart.push((one.clone(), other.clone()));
                         relations.counted.push(other.clone());
                     }
@@ -192,12 +192,12 @@ impl Occupancy {
         Self { nodes: vec![node.id], hosts: vec![host], relations: Arc::default() }
     }
 
-    /// Indexes the load of these nodes, which must be sorted by id, and the anti-affinities of the services that `judged`
+    /// Indexes the load of these nodes, which must be sorted by id, and the anti-affinities of the services that `is_relevant`
     /// selects.
     pub(crate) fn of<'a>(
         state: &State,
         nodes: impl IntoIterator<Item = &'a Node>,
-        judged: impl Fn(&ServiceName) -> bool,
+        is_relevant: impl Fn(&ServiceName) -> bool,
     ) -> Self {
         let host = |node: &Node| {
             let labels = (!node.labels.is_empty()).then(|| node.all_labels());
@@ -207,7 +207,7 @@ impl Occupancy {
         if nodes.is_empty() {
             return Self::default();
         }
-        let relations = Arc::new(Relations::of(state, judged));
+        let relations = Arc::new(Relations::of(state, is_relevant));
         let mut occupancy = Self { nodes, hosts, relations: Arc::clone(&relations) };
         if occupancy.nodes.len() < state.nodes.len() {
             for (id, slot) in &state.slots {

@@ -33,15 +33,15 @@ fn place_each(context: &mut PlanContext<'_>, counts: impl Fn(&Service) -> bool) 
         let Some(service) = context.service(&slot.service).filter(|service| counts(service)) else {
             continue;
         };
-        let (steps, is_alike) = (context.steps(), is_like_others(context, &service, &slot));
-        if is_alike && refused.iter().any(|other| asks_the_same(context, &other.spec, &service.spec)) {
+        let (steps, is_alike) = (context.steps(), is_interchangeable(context, &service, &slot));
+        if is_alike && refused.iter().any(|other| has_same_constraints(context, &other.spec, &service.spec)) {
             continue;
         }
-        let Some(occasion) = occasion(context, &slot).filter(|_| context.state.wants(&slot)) else {
+        let Some(trigger) = trigger(context, &slot).filter(|_| context.state.wants(&slot)) else {
             continue;
         };
         if let Some(choice) = ask(context, &slot, Purpose::Place) {
-            context.step(&slot, ActionKind::Assign(choice.target), format!("{occasion}{}", choice.why));
+            context.step(&slot, ActionKind::Assign(choice.target), format!("{trigger}{}", choice.why));
         } else {
             preempt_for(context, &mut victims, &slot);
             if is_alike {
@@ -56,9 +56,9 @@ fn place_each(context: &mut PlanContext<'_>, counts: impl Fn(&Service) -> bool) 
 }
 
 /// Whether an instance of `spec` cannot be placed, given that an earlier instance of `refused` could not.
-fn asks_the_same(context: &PlanContext<'_>, refused: &ServiceSpec, spec: &ServiceSpec) -> bool {
+fn has_same_constraints(context: &PlanContext<'_>, refused: &ServiceSpec, spec: &ServiceSpec) -> bool {
     // No refusal depended on the identity of the service.
-    let was_anybody = || {
+    let was_generic = || {
         let placement = &refused.placement;
         placement.with.is_empty()
             && placement.max_per_node.is_none()
@@ -73,11 +73,11 @@ fn asks_the_same(context: &PlanContext<'_>, refused: &ServiceSpec, spec: &Servic
         || ((refused.resources, &refused.ports, &refused.placement, refused.fence)
             == (spec.resources, &spec.ports, &spec.placement, spec.fence)
             && [Enforcement::Kernel, Enforcement::User].into_iter().all(is_enforced_alike)
-            && was_anybody())
+            && was_generic())
 }
 
 /// Whether a vacant slot is interchangeable with the other such slots of its service, apart from its index.
-pub(super) fn is_like_others(context: &PlanContext<'_>, service: &Service, slot: &SlotId) -> bool {
+pub(super) fn is_interchangeable(context: &PlanContext<'_>, service: &Service, slot: &SlotId) -> bool {
     let is_blank = |entry: &Slot| {
         entry.placements.is_empty() && entry.failures.is_empty() && entry.requested_node.is_none()
     };
@@ -89,7 +89,7 @@ pub(super) fn is_like_others(context: &PlanContext<'_>, service: &Service, slot:
 }
 
 /// Why the slot needs a placement now; `None` if it has one, or a lost one may still return.
-fn occasion(context: &PlanContext<'_>, slot: &SlotId) -> Option<String> {
+fn trigger(context: &PlanContext<'_>, slot: &SlotId) -> Option<String> {
     let placements = context.slot(slot).map_or(&[][..], |s| &s.placements);
     let Some(last) = placements.last() else { return Some(context.loss_of(slot)) };
     if context.state.is_pinned(&slot.service) {

@@ -187,7 +187,7 @@ impl<'a> PlacementQuery<'a> {
     fn stay_anyway(&self) -> Option<Choice> {
         let Purpose::Stay(here) = self.purpose else { return None };
         let site = self.context.site(here)?;
-        let is_so_already = |why: Refused| {
+        let is_preexisting = |why: Refused| {
             use Refused::{Apart, Partner, Port, Requirement, Room, Siblings, With};
             matches!(
                 why,
@@ -200,7 +200,7 @@ impl<'a> PlacementQuery<'a> {
                     | Room { .. }
             )
         };
-        let stays = self.refusals(&site).all(is_so_already);
+        let stays = self.refusals(&site).all(is_preexisting);
         stays.then(|| Choice {
             target: target(site.node),
             why: "in place: no other node can take it".to_owned(),
@@ -224,8 +224,8 @@ impl<'a> PlacementQuery<'a> {
     /// Describes the largest positive component of a node's score.
     fn advantage(&self, site: &Site<'_>) -> String {
         let parts = self.parts(site);
-        let told = |p: &&(Part, i64)| p.1 > 0;
-        let best = parts.iter().filter(told).max_by_key(|p| p.1);
+        let is_positive = |p: &&(Part, i64)| p.1 > 0;
+        let best = parts.iter().filter(is_positive).max_by_key(|p| p.1);
         best.map(|(part, _)| format!(": {part}")).unwrap_or_default()
     }
 

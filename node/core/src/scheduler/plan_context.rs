@@ -30,7 +30,7 @@ use crate::state::{State, min_ready};
 use crate::time::Timestamp;
 
 /// Node losses within this period count together for mass-failure protection; older ones no longer count.
-pub const BRAKE_HOLDS: Duration = Duration::from_secs(600);
+pub const MASS_FAILURE_WINDOW: Duration = Duration::from_secs(600);
 
 /// The nodes that are reserved for a vacant slot, with that slot's priority.
 pub(super) type Reservations = BTreeMap<NodeId, (u32, SlotId)>;
@@ -46,8 +46,8 @@ pub(super) struct PlanContext<'a> {
     nodes: Vec<(&'a Node, Option<&'a Session>, bool)>,
     /// Caches [`Self::alike`] by label.
     alike: RefCell<BTreeMap<String, Rc<[usize]>>>,
-    /// Caches [`Self::suiting`] by the text of the preference.
-    suiting: RefCell<BTreeMap<String, Rc<[bool]>>>,
+    /// Caches [`Self::matching`] by the text of the preference.
+    matching: RefCell<BTreeMap<String, Rc<[bool]>>>,
     residents: Residents,
     /// The nodes that report a failed probe.
     pub(super) failing: Vec<NodeId>,
@@ -64,7 +64,7 @@ pub(super) struct PlanContext<'a> {
     /// The name of the node that was just lost, and the exclusive slots that its loss freed.
     pub(super) freed: Option<(String, BTreeSet<SlotId>)>,
     /// If set, capacity is reserved but no instance is preempted.
-    pub(super) stops_nobody: bool,
+    pub(super) no_preemption: bool,
     /// If present, collects the steps that `min_ready` forbids, with the reasons.
     pub(super) blocked: Option<Vec<(Action, String)>>,
 }
@@ -98,23 +98,23 @@ impl<'a> PlanContext<'a> {
             occupancy,
             nodes: given.nodes.values().map(node).collect(),
             alike: RefCell::default(),
-            suiting: RefCell::default(),
+            matching: RefCell::default(),
             residents: Residents::default(),
             failing: failing_nodes(given),
-            brake_is_on: is_brake_on(given, now),
+            brake_is_on: is_mass_failure(given, now),
             work_queue,
             steps: Vec::new(),
             kept: Reservations::new(),
             kept_early: Reservations::new(),
             kept_too_late: Reservations::new(),
             freed: None,
-            stops_nobody: false,
+            no_preemption: false,
             blocked: None,
         }
     }
 
     /// A context for evaluating nodes, without planning any step.
-    pub(super) fn to_look_at(state: &'a State, now: Timestamp) -> Self {
+    pub(super) fn for_evaluation(state: &'a State, now: Timestamp) -> Self {
         let mut context = Self::new(state, now);
         preempt::reserve_capacity(&mut context);
         context
@@ -272,14 +272,14 @@ impl<'a> PlanContext<'a> {
     }
 
     /// Whether each node matches a preference, by node index.
-    pub(super) fn suiting(&self, preference: &Preference) -> Rc<[bool]> {
+    pub(super) fn matching(&self, preference: &Preference) -> Rc<[bool]> {
         let words = preference.label.to_string();
-        if let Some(known) = self.suiting.borrow().get(&words) {
+        if let Some(known) = self.matching.borrow().get(&words) {
             return Rc::clone(known);
         }
-        let suiting: Rc<[bool]> = self.sites(self.everywhere()).map(|site| site.suits(preference)).collect();
-        self.suiting.borrow_mut().insert(words, Rc::clone(&suiting));
-        suiting
+        let matching: Rc<[bool]> = self.sites(self.everywhere()).map(|site| site.suits(preference)).collect();
+        self.matching.borrow_mut().insert(words, Rc::clone(&matching));
+        matching
     }
 
     /// Whether any node that accepts new instances meets the requirements.
@@ -289,7 +289,7 @@ impl<'a> PlanContext<'a> {
     }
 
     /// Whether the node's instances may be changed, which maintenance forbids.
-    pub(super) fn is_touchable(&self, node: NodeId) -> bool {
+    pub(super) fn allows_changes(&self, node: NodeId) -> bool {
         self.node(node).is_none_or(|n| !n.maintenance)
     }
 
@@ -354,16 +354,17 @@ fn is_open(node: &Node, session: Option<&Session>) -> bool {
 
 /// Whether mass-failure protection is active. `apply` also calls this, so a change needs a new feature level.
 #[must_use]
-pub fn is_brake_on(state: &State, now: Timestamp) -> bool {
+pub fn is_mass_failure(state: &State, now: Timestamp) -> bool {
     let known = state.nodes.values().filter(|n| n.lost.is_none_or(|l| l.cause != LostCause::Joining));
-    let lost = brake_losses(state, now).count();
+    let lost = recent_losses(state, now).count();
     lost >= 2 && 2 * lost > known.count()
 }
 
 /// The times of the node losses that count for mass-failure protection.
-pub(super) fn brake_losses(state: &State, now: Timestamp) -> impl Iterator<Item = Timestamp> {
+pub(super) fn recent_losses(state: &State, now: Timestamp) -> impl Iterator<Item = Timestamp> {
     let losses = state.nodes.values().filter_map(|n| n.lost);
-    let counts = move |lost: &Lost| lost.cause != LostCause::Joining && now.since(lost.since) < BRAKE_HOLDS;
+    let counts =
+        move |lost: &Lost| lost.cause != LostCause::Joining && now.since(lost.since) < MASS_FAILURE_WINDOW;
     let deferred = state.sessions.values().filter_map(|session| session.deferred_close);
     let deferred = deferred.map(|deferred| Lost { since: deferred.since, cause: LostCause::Silent });
     losses.chain(deferred).filter(counts).map(|lost| lost.since)

@@ -10,7 +10,7 @@ use super::backoff::REMEMBERED;
 use super::fit::Fit;
 use super::moves::ask;
 use super::occupancy::{Occupancy, home, is_carried_by};
-use super::place::is_like_others;
+use super::place::is_interchangeable;
 use super::placement_query::{PlacementQuery, Purpose};
 use super::plan_context::PlanContext;
 use super::refused::Refused;
@@ -81,7 +81,7 @@ pub(super) fn reserve_capacity(context: &mut PlanContext<'_>) {
     let mut last = None;
     for slot in context.work_queue.vacant().cloned().collect::<Vec<_>>() {
         let Some(service) = context.service(&slot.service) else { continue };
-        let is_alike = is_like_others(context, &service, &slot);
+        let is_alike = is_interchangeable(context, &service, &slot);
         if is_alike && last.as_ref() == Some(&slot.service) {
             continue;
         }
@@ -99,7 +99,7 @@ pub(super) fn preempt_for(context: &mut PlanContext<'_>, victims: &mut Option<Vi
     let Some(offer) = best_offer(context, victims, slot) else { return };
     let Some(priority) = context.service(&slot.service).map(|s| s.spec.priority) else { return };
     context.keep(offer.node, priority, slot);
-    if context.stops_nobody {
+    if context.no_preemption {
         return;
     }
     if offer.leaves.iter().filter_map(|victim| victim.runs).any(|generation| context.is_planned(generation)) {

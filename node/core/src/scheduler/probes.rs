@@ -2,7 +2,7 @@
 //! other placement tries that node last. The address of a site also leaves a failed ingress (INGRESS.md I14).
 
 use super::fit::Fit;
-use super::moves::{has_looked, relocate, settled};
+use super::moves::{has_probed, relocate, settled};
 use super::placement_query::{Choice, PlacementQuery, Purpose};
 use super::plan_context::PlanContext;
 use super::refused::Refused;
@@ -116,7 +116,7 @@ fn working_ingress(context: &PlanContext<'_>, slot: &SlotId, from: &Placement) -
         context.state.probe(node, &probe) == Some(&Outcome::Passed)
             && context.state.site_address_fault(node).is_none()
             && own_failure(&context.state, &service.spec.name, node).is_none()
-            && (!service.is_outdated(from) || has_looked(context, node, &service))
+            && (!service.is_outdated(from) || has_probed(context, node, &service))
     };
     // A port that is closed to other nodes may still be open to clients.
     let is_open = |node: NodeId| is_target(node) && context.state.closed_ingress_port(node).is_none();

@@ -3,7 +3,7 @@
 
 use super::extra;
 use super::fit::Fit;
-use super::moves::{ask, has_looked, relocate, restartable};
+use super::moves::{ask, has_probed, relocate, restartable};
 use super::placement_query::{Choice, PlacementQuery, Purpose};
 use super::plan_context::PlanContext;
 use crate::id::{NodeId, SlotId};
@@ -51,7 +51,7 @@ fn roll_out_service(context: &mut PlanContext<'_>, service: &Service, slots: &[S
             .or_else(|| replacement_first(context, service, slot, from))
             .or_else(|| ask(context, slot, Purpose::Stay(from.node)));
         let Some(choice) = choice else { continue };
-        if !has_looked(context, choice.target.node, service) {
+        if !has_probed(context, choice.target.node, service) {
             continue;
         }
         if relocate(context, slot, from, &choice, "the service is being restarted") {

@@ -12,7 +12,7 @@ use super::refused::Refused;
 use crate::spec::Preference;
 use crate::spec::selector::Requirement;
 
-const WISHED: i64 = 1_000_000_000_000;
+const REQUESTED: i64 = 1_000_000_000_000;
 const STAYS: i64 = 10_000_000_000;
 const FAILED_PROBE: i64 = 5_000_000_000;
 const SIBLING: i64 = 100_000_000;
@@ -51,8 +51,8 @@ impl Part<'_> {
             Self::FailedProbe(refused) => format!("a node that {refused}"),
             Self::Sibling => "other instances of the service on the node".to_owned(),
             Self::Spread(label) => format!("other instances in the same {label}"),
-            Self::Prefer(what) if points < 0 => format!("avoids {what}"),
-            Self::Prefer(what) => format!("prefers {what}"),
+            Self::Prefer(selector) if points < 0 => format!("avoids {selector}"),
+            Self::Prefer(selector) => format!("prefers {selector}"),
             Self::Instances(1) => "1 instance on the node".to_owned(),
             Self::Instances(count) => format!("{count} instances on the node"),
             Self::Use => "reserved capacity".to_owned(),
@@ -77,14 +77,14 @@ impl Preferences {
         Self(
             prefer
                 .iter()
-                .map(|preference| (i64::from(preference.weight), context.suiting(preference)))
+                .map(|preference| (i64::from(preference.weight), context.matching(preference)))
                 .collect(),
         )
     }
 
     /// The total weight of the preferences that the node at this index matches.
     pub(super) fn weight(&self, at: usize) -> i64 {
-        self.0.iter().filter(|(_, suiting)| suiting.get(at) == Some(&true)).map(|(weight, _)| weight).sum()
+        self.0.iter().filter(|(_, matching)| matching.get(at) == Some(&true)).map(|(weight, _)| weight).sum()
     }
 }
 
@@ -129,7 +129,7 @@ impl PlacementQuery<'_> {
         let siblings = self.siblings.get(site.at).copied().unwrap_or_default();
         let beside = self.spread.as_ref().map_or(0, |spread| spread.beside(site.at));
         [
-            if is_requested { WISHED } else { 0 },
+            if is_requested { REQUESTED } else { 0 },
             if stays { STAYS } else { 0 },
             if self.failed_probes.contains_key(&site.node.id) { -FAILED_PROBE } else { 0 },
             -SIBLING * i64::from(siblings),

@@ -295,13 +295,13 @@ pub(super) fn settle(mut state: State, now: Timestamp, budget: &Budget<'_>) -> S
         if !budget.lasts() {
             break;
         }
-        state.suppose_ready();
+        state.assume_ready();
         let before = state.clone();
         let plan = plan(&state, now);
         if !plan.actions.is_empty() {
             state = state.with_plan(&plan);
         }
-        obey(&mut state, now);
+        simulate_hosts(&mut state, now);
         let is_unchanged = before.slots.ptr_eq(&state.slots) || before.slots == state.slots;
         if plan.actions.is_empty() && is_unchanged {
             break;
@@ -311,10 +311,10 @@ pub(super) fn settle(mut state: State, now: Timestamp, budget: &Budget<'_>) -> S
 }
 
 /// Simulates that every host stops and starts its instances as requested.
-fn obey(state: &mut State, now: Timestamp) {
+fn simulate_hosts(state: &mut State, now: Timestamp) {
     for report in reports(state) {
         if !hides_min_ready(state, &report) {
-            replicas::suppose(state, &report, now);
+            replicas::simulate_report(state, &report, now);
         }
     }
 }

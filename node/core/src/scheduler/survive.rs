@@ -13,7 +13,7 @@ use super::simulate::{
     MAX_ROUNDS, keeps_quorum, longest_replace_after, replicas, reports_of, settle, simulate, without_quorum,
 };
 use super::work_queue::WorkQueue;
-use super::{failed_probe, place, run_agenda};
+use super::{failed_probe, place, run_work_queue};
 use crate::id::{NodeId, ServiceName, SlotId};
 use crate::state::State;
 use crate::state::slot::{Phase, Placement};
@@ -147,8 +147,8 @@ impl Rest {
         (after, occupancy, work_queue, _) = self.plan(&after, occupancy, work_queue, at_once);
         for _ in 0..MAX_ROUNDS {
             let steps;
-            (after, occupancy, work_queue, steps) = self.plan(&after, occupancy, work_queue, run_agenda);
-            if !self.obey(&mut after, &mut occupancy, &work_queue.held) && steps == 0 {
+            (after, occupancy, work_queue, steps) = self.plan(&after, occupancy, work_queue, run_work_queue);
+            if !self.simulate_hosts(&mut after, &mut occupancy, &work_queue.held) && steps == 0 {
                 break;
             }
         }
@@ -178,7 +178,7 @@ impl Rest {
     }
 
     /// Simulates that the hosts execute the pending requests for these slots. Returns whether there were any.
-    fn obey(&self, state: &mut State, occupancy: &mut Occupancy, slots: &BTreeSet<SlotId>) -> bool {
+    fn simulate_hosts(&self, state: &mut State, occupancy: &mut Occupancy, slots: &BTreeSet<SlotId>) -> bool {
         let mut has_acted = false;
         for slot in slots {
             let reports =
@@ -188,7 +188,7 @@ impl Rest {
             }
             charge(occupancy, state, slot, false);
             for report in reports {
-                replicas::suppose(state, &report, self.then);
+                replicas::simulate_report(state, &report, self.then);
             }
             charge(occupancy, state, slot, true);
             has_acted = true;

@@ -27,7 +27,7 @@ fn end_all(context: &mut PlanContext<'_>, id: &SlotId, slot: &Slot) {
     let why = why_unwanted(context, id);
     for placement in &slot.placements {
         let ends = matches!(placement.phase, Phase::Revoking { target: None, .. });
-        if !ends && context.is_touchable(placement.node) && !extra::is_needed(context, id, placement) {
+        if !ends && context.allows_changes(placement.node) && !extra::is_needed(context, id, placement) {
             let is_extra = placement.is_extra && context.service(&id.service).is_some_and(|it| it.wanted);
             let why = if is_extra { "the update no longer needs this extra instance" } else { &why };
             context.revoke(id, placement.generation, why);
@@ -58,7 +58,7 @@ fn settle(context: &mut PlanContext<'_>, id: &SlotId, slot: &Slot) {
     let Some((last, older)) = slot.placements.split_last() else { return };
     let Some(service) = context.service(&id.service).filter(|s| !s.spec.mode.is_exclusive()) else { return };
     for placement in older {
-        if !context.is_touchable(placement.node) {
+        if !context.allows_changes(placement.node) {
             continue;
         }
         match placement.phase {
@@ -97,7 +97,7 @@ fn settle(context: &mut PlanContext<'_>, id: &SlotId, slot: &Slot) {
 /// replacement was lost before it took over.
 fn may_stay(context: &PlanContext<'_>, service: &Service, old: &Placement, replacement: &Placement) -> bool {
     let failed = matches!(old.observed.state, InstanceState::Failed | InstanceState::Stopped);
-    if failed || !context.is_touchable(replacement.node) {
+    if failed || !context.allows_changes(replacement.node) {
         return false;
     }
     // A session's id is the log index at which it was opened, as a generation is that of its placement.

@@ -2,7 +2,7 @@
 
 use super::backoff::{REMEMBERED, refused_until, retry_at};
 use super::drain::deadline;
-use super::plan_context::{BRAKE_HOLDS, brake_losses};
+use super::plan_context::{MASS_FAILURE_WINDOW, recent_losses};
 use super::{pending, rollout};
 use crate::spec::ServiceSpec;
 use crate::state::State;
@@ -12,7 +12,7 @@ use crate::time::Timestamp;
 /// The earliest deadline after `now`.
 pub(super) fn next(state: &State, now: Timestamp) -> Option<Timestamp> {
     let drains = state.nodes.values().filter_map(deadline);
-    let brake = brake_losses(state, now).map(|since| since.plus(BRAKE_HOLDS));
+    let brake = recent_losses(state, now).map(|since| since.plus(MASS_FAILURE_WINDOW));
     let slots = state.slots_with_services().filter_map(|(service, _, slot)| {
         let service = service.filter(|service| service.wanted)?;
         of_slot(slot, &service.spec, now)

@@ -128,7 +128,7 @@ fn table_of(task: &TaskSpec) -> String {
 
 /// The call in a command that delegates the work, and the receiver.
 #[must_use]
-pub fn handed_work(command: &[String]) -> Option<(String, &'static str)> {
+pub fn delegated_call(command: &[String]) -> Option<(String, &'static str)> {
     find(DELEGATES, command)
 }
 
@@ -143,9 +143,9 @@ fn find(known: &[Delegate], command: &[String]) -> Option<(String, &'static str)
     delegated(known, &words, MAX_DEPTH)
 }
 
-/// Refuses a command with [`handed_work`], or with [`kernel_work`] that no clean-up command undoes.
+/// Refuses a command with [`delegated_call`], or with [`kernel_work`] that no clean-up command undoes.
 pub(super) fn check_command(command: &[String], has_clean_up: bool, at: &str) -> Result<(), SpecError> {
-    if let Some((call, to)) = handed_work(command) {
+    if let Some((call, to)) = delegated_call(command) {
         return Err(refusal(
             at.to_owned(),
             &format!("'{call}' delegates its work to {to}"),
@@ -198,9 +198,9 @@ fn delegated(known: &[Delegate], words: &[&str], depth: usize) -> Option<(String
 fn handed_over(known: &[Delegate], words: &[&str], depth: usize) -> Option<(String, &'static str)> {
     let (program, arguments) = words.split_first()?;
     let name = base_name(program);
-    let told = || arguments.iter().filter(|word| !word.starts_with('-') || **word == NOW).take(MAX_VERB);
+    let operands = || arguments.iter().filter(|word| !word.starts_with('-') || **word == NOW).take(MAX_VERB);
     // An init script is equivalent to `service NAME`.
-    if program.starts_with("/etc/init.d/") && told().any(|word| START.contains(word)) {
+    if program.starts_with("/etc/init.d/") && operands().any(|word| START.contains(word)) {
         let service = known.iter().find(|delegate| delegate.program == "service")?;
         return Some(((*program).to_owned(), service.to));
     }
@@ -210,7 +210,7 @@ fn handed_over(known: &[Delegate], words: &[&str], depth: usize) -> Option<(Stri
         if known.verbs.is_empty() {
             return Some((name.to_owned(), known.to));
         }
-        let verb = told().find(|word| known.verbs.contains(word))?;
+        let verb = operands().find(|word| known.verbs.contains(word))?;
         return Some((format!("{name} {verb}"), known.to));
     }
     if !SHELLS.contains(&name) {
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn work_that_others_do_is_found() {
+    fn delegating_commands_are_detected() {
         for (words, expected) in [
             (&["docker", "run", "--rm", "redis"][..], "docker run"),
             (&["/usr/bin/docker", "--context", "x", "compose", "up"], "docker up"),
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn work_of_its_own_is_none() {
+    fn ordinary_commands_are_not_flagged_as_delegating() {
         for words in [
             &["/usr/bin/redis-server", "--port", "6379"][..],
             &["docker", "logs", "-f", "x"],

@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_time_is_refused() {
+    fn invalid_durations_are_rejected() {
         for text in ["", "30", "s", "1.5s", "-1s", "1s1h", "1s1s", "1 s", "1x", "١s", "1ms2"] {
             assert!(matches!(text.parse::<Time>(), Err(TimeError::Form(_))), "{text}");
         }
@@ -170,7 +170,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_printed_time_reads_as_itself(min in any::<u64>(), more in any::<u64>()) {
+        fn durations_round_trip(min in any::<u64>(), more in any::<u64>()) {
             let min = Time(Duration::from_millis(min));
             let max = Time(min.0.saturating_add(Duration::from_millis(more)).min(Duration::from_millis(u64::MAX)));
             prop_assert_eq!(min.to_string().parse(), Ok(min));

@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_image_is_the_same_however_far_it_is_fetched() {
+    fn an_image_matches_regardless_of_pull_progress() {
         let (need, lacked) = (HostPath::Image("a:1".to_owned()), HostPath::Image("a:1 40%".to_owned()));
         assert!(lacked.concerns(&need) && need.concerns(&need));
         assert!(!lacked.concerns(&HostPath::Image("a:10".to_owned())));

@@ -116,7 +116,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_printed_selector_reads_as_itself(
+        fn selectors_round_trip(
             conditions in prop::collection::vec(any::<(String, String, String)>(), 1..4),
         ) {
             let condition = |(label, a, b)| Requirement { label, test: Test::In(vec![a, b]) };

@@ -87,7 +87,7 @@ impl<'de> Deserialize<'de> for Reload {
 mod tests {
     use super::*;
 
-    fn judged(reload: Reload) -> Result<(), String> {
+    fn validate(reload: Reload) -> Result<(), String> {
         reload.check("reload".to_owned()).map_err(|error| error.to_string())
     }
 
@@ -96,23 +96,23 @@ mod tests {
     }
 
     #[test]
-    fn signals_and_commands_that_can_work_are_taken() {
+    fn valid_reload_signals_and_commands_are_accepted() {
         for name in ["HUP", "SIGHUP", "USR2"] {
-            assert_eq!(judged(Reload::Signal(name.to_owned())), Ok(()), "{name}");
+            assert_eq!(validate(Reload::Signal(name.to_owned())), Ok(()), "{name}");
         }
         for words in [&["/usr/sbin/nginx", "-s", "reload"][..], &["nginx"]] {
-            assert_eq!(judged(command(words)), Ok(()));
+            assert_eq!(validate(command(words)), Ok(()));
         }
     }
 
     #[test]
-    fn what_can_not_work_is_refused_with_what_to_write() {
-        let line = judged(Reload::Signal("/usr/sbin/nginx -s reload".to_owned())).unwrap_err();
+    fn an_invalid_reload_is_rejected_with_a_remedy() {
+        let line = validate(Reload::Signal("/usr/sbin/nginx -s reload".to_owned())).unwrap_err();
         assert!(line.contains("or a command: ["), "{line}");
         for wrong in [Reload::Signal("TERM".to_owned()), command(&[]), command(&[""]), command(&["./reload"])]
         {
-            assert!(judged(wrong.clone()).is_err(), "{wrong:?}");
+            assert!(validate(wrong.clone()).is_err(), "{wrong:?}");
         }
-        assert!(judged(command(&["/bin/a", "b\0"])).is_err());
+        assert!(validate(command(&["/bin/a", "b\0"])).is_err());
     }
 }

@@ -305,7 +305,7 @@ impl State {
             Command::HoldSecretKey { node, key } => self.hold_secret_key(*node, *key, events),
             Command::PutSecret(put) => self.put_secret(put, events),
             Command::RemoveSecret { name, forced } => self.remove_secret(name, *forced, events),
-            Command::RecordCalls(told) => self.record_calls(told),
+            Command::RecordCalls(batch) => self.record_calls(batch),
             Command::Voting(command) => self.change_voting(*command, events),
             Command::Lease(command) => self.change_leases(command, events),
             Command::Backup(command) => self.change_backups(command, events),
@@ -374,7 +374,7 @@ impl State {
     }
 
     /// Applies a host's report to a simulated copy of the state. Nothing is recorded for late plans or retries.
-    pub(crate) fn suppose(&mut self, report: &Command, now: crate::time::Timestamp) {
+    pub(crate) fn simulate_report(&mut self, report: &Command, now: crate::time::Timestamp) {
         (self.revision, self.now) = (Revision(self.revision.0 + 1), self.now.max(now));
         // A stale report changes nothing, as in the log.
         let _refused = self.dispatch(report, &mut Vec::new());

@@ -33,7 +33,7 @@ impl ClientTable {
         let record = self.last.get(&request.client).filter(|_| request.client != 0)?;
         match request.seq.cmp(&record.seq) {
             std::cmp::Ordering::Greater => None,
-            std::cmp::Ordering::Equal => Some(record.reply.clone().map_err(Refusal::Told)),
+            std::cmp::Ordering::Equal => Some(record.reply.clone().map_err(Refusal::Rendered)),
             std::cmp::Ordering::Less => Some(Err(Refusal::SupersededRequest)),
         }
     }

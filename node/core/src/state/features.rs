@@ -273,13 +273,13 @@ impl State {
         if self.has_features(level) {
             return Ok(());
         }
-        self.check_spoken(level)?;
+        self.check_supported(level)?;
         Err(Refusal::LevelNotActive(level))
     }
 
     /// The highest level that every node's agent supports.
     #[must_use]
-    pub fn spoken_features(&self) -> u32 {
+    pub fn supported_features(&self) -> u32 {
         self.nodes.values().map(|node| node.description.features.1).min().unwrap_or(LOWEST)
     }
 
@@ -287,7 +287,7 @@ impl State {
     /// command.
     #[must_use]
     pub fn features_to_raise(&self) -> Option<u32> {
-        Some(self.spoken_features().min(HIGHEST))
+        Some(self.supported_features().min(HIGHEST))
             .filter(|level| *level >= LEVEL_3_STRICT_APPLY && *level > self.features)
     }
 }

@@ -275,7 +275,7 @@ impl DeviceConfig {
     /// A description of the cause.
     pub fn validate(&self) -> Result<(), String> {
         NodeName::new(&self.name)
-            .map_err(|error| crate::id::NameError { what: "device name", ..error }.to_string())?;
+            .map_err(|error| crate::id::NameError { kind: "device name", ..error }.to_string())?;
         let is_word = |text: &str| {
             !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c))
         };

@@ -22,10 +22,10 @@ pub const MAX_LABEL_BYTES: usize = 1024;
 /// [`Refusal::Limit`].
 pub fn check_labels(labels: &Labels) -> Result<(), Refusal> {
     if labels.len() > MAX_LABELS {
-        return Err(Refusal::Limit { what: "labels of a node", limit: MAX_LABELS });
+        return Err(Refusal::Limit { resource: "labels of a node", limit: MAX_LABELS });
     }
     if labels.iter().any(|(key, value)| key.len() + value.len() > MAX_LABEL_BYTES) {
-        return Err(Refusal::Limit { what: "bytes of a label", limit: MAX_LABEL_BYTES });
+        return Err(Refusal::Limit { resource: "bytes of a label", limit: MAX_LABEL_BYTES });
     }
     Ok(())
 }

@@ -144,7 +144,7 @@ impl State {
     }
 
     /// For simulations, in which no time passes: makes every healthy instance count as ready.
-    pub(crate) fn suppose_ready(&mut self) {
+    pub(crate) fn assume_ready(&mut self) {
         let young = self.ready_times().filter(|(_, _, at)| *at > self.now);
         for (id, generation) in young.map(|(id, generation, _)| (id.clone(), generation)).collect::<Vec<_>>()
         {

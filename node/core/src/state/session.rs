@@ -112,7 +112,7 @@ impl Session {
 
     /// Whether the host has probed the service's current requirements, or there are none.
     #[must_use]
-    pub fn has_looked_for(&self, service: &Service) -> bool {
+    pub fn has_probed_for(&self, service: &Service) -> bool {
         self.looked >= service.declared || service.spec.needs().next().is_none()
     }
 

@@ -15,7 +15,7 @@ fn note(world: &mut World, session: SessionId, gone: bool) -> Vec<EventKind> {
 }
 
 #[test]
-fn an_agent_that_is_gone_is_told_once_and_with_its_time() {
+fn an_absent_agent_is_reported_once_with_a_timestamp() {
     let mut world = World::new(2, 1);
     let node = *world.state.nodes.keys().next_back().unwrap();
     let session = world.state.nodes[&node].session.unwrap();
@@ -34,7 +34,7 @@ fn an_agent_that_is_gone_is_told_once_and_with_its_time() {
 }
 
 #[test]
-fn nothing_is_noted_of_a_session_that_is_over() {
+fn agent_notes_for_a_closed_session_are_refused() {
     let mut world = World::new(2, 1);
     let node = *world.state.nodes.keys().next_back().unwrap();
     let session = world.state.nodes[&node].session.unwrap();
@@ -58,14 +58,14 @@ fn missing_paths_are_noted_for_the_session_of_their_host() {
         let missing = paths.iter().map(|path| HostPath::Mounted((*path).to_owned())).collect();
         Command::NotePaths { node, session, missing, looked: Revision(0) }
     };
-    let told = world.must(note(node, &["/srv"])).events;
+    let events = world.must(note(node, &["/srv"])).events;
     let name = world.state.name_of(node);
-    assert_eq!(told[0].message, format!("{name} has nothing mounted at /srv"));
+    assert_eq!(events[0].message, format!("{name} has nothing mounted at /srv"));
     let topology = world.state.topology;
     assert!(world.must(note(node, &["/srv"])).events.is_empty());
     assert_eq!(world.state.topology, topology);
-    let told = world.must(note(node, &[])).events;
-    assert_eq!(told[0].message, format!("/srv is now available on {name}, or is no longer required"));
+    let events = world.must(note(node, &[])).events;
+    assert_eq!(events[0].message, format!("/srv is now available on {name}, or is no longer required"));
     assert!(world.state.topology > topology, "what waits for a host is planned anew");
 
     assert_eq!(world.apply(note(other, &["/srv"])).reply.unwrap_err(), Refusal::NoSuchSession(session));

@@ -32,7 +32,7 @@ fn cordon(node: u64) -> Command {
 }
 
 /// The verb, target, outcome and code of each record.
-fn told(state: &State) -> Vec<String> {
+fn audit_lines(state: &State) -> Vec<String> {
     let line = |record: &std::sync::Arc<muster_core::audit::AuditRecord>| {
         format!("{} {} {} {}", record.verb, record.target, record.outcome.as_str(), record.code)
             .trim_end()
@@ -54,7 +54,7 @@ fn call(verb: &str, at: u64) -> RecordedCall {
 }
 
 #[test]
-fn a_change_is_kept_with_who_from_where_what_and_both_revisions() {
+fn a_record_has_actor_source_operation_and_both_revisions() {
     let mut world = World::new(1, 1);
     let (before, at) = (world.state.revision, world.next());
     let outcome = by(&mut world, alice(), RequestId::default(), cordon(1));
@@ -73,7 +73,7 @@ fn a_change_is_kept_with_who_from_where_what_and_both_revisions() {
 }
 
 #[test]
-fn what_is_named_is_named_as_it_was_before_the_change() {
+fn a_record_names_its_target_as_it_was_before_the_change() {
     let mut world = World::new(2, 1);
     let node = *world.state.nodes.keys().next_back().unwrap();
     let session = world.state.session_of(node).unwrap().id;
@@ -87,13 +87,13 @@ fn what_is_named_is_named_as_it_was_before_the_change() {
 }
 
 #[test]
-fn a_retry_is_one_line_and_what_the_cluster_does_by_itself_is_none() {
+fn retries_and_internal_commands_add_no_record() {
     let mut world = World::new(1, 1);
     let request = RequestId { client: 7, seq: 1 };
     let first = by(&mut world, alice(), request, cordon(1)).audit.len();
     let retried = by(&mut world, alice(), request, cordon(1)).audit.len();
     assert_eq!((first, retried), (1, 0));
-    let lines = told(&world.state);
+    let lines = audit_lines(&world.state);
     let founding = ["cluster init test applied", "token create t role=auto uses=4294967295 applied"];
     assert_eq!(lines[..2], founding);
     assert_eq!(lines[2..], ["node cordon n1 applied"], "no sessions, no voters, no plans");
@@ -110,7 +110,7 @@ fn arguments_are_kept_and_secrets_are_not() {
     by(&mut world, alice(), RequestId::default(), note(None));
     let text = format!("{:?}", world.state.audit);
     assert!(!text.contains("hunter2"), "{text}");
-    let lines = told(&world.state);
+    let lines = audit_lines(&world.state);
     let last = &lines[lines.len() - 3..];
     assert_eq!(
         last,
@@ -123,13 +123,13 @@ fn arguments_are_kept_and_secrets_are_not() {
 }
 
 #[test]
-fn both_rings_are_bounded_and_refusals_push_no_change_out() {
+fn both_rings_are_bounded_and_refusals_evict_no_changes() {
     let mut world = World::new(1, 1);
     by(&mut world, alice(), RequestId::default(), cordon(1));
     for _ in 0..2 * KEPT_REFUSALS {
         by(&mut world, alice(), RequestId::default(), cordon(99));
     }
-    assert!(told(&world.state).contains(&"node cordon n1 applied".to_owned()));
+    assert!(audit_lines(&world.state).contains(&"node cordon n1 applied".to_owned()));
     let (changes, refusals) = world.state.audit.totals();
     assert_eq!(refusals, 2 * KEPT_REFUSALS as u64);
     assert_eq!(world.state.audit.records().count() as u64, changes + KEPT_REFUSALS as u64);
@@ -140,14 +140,14 @@ fn both_rings_are_bounded_and_refusals_push_no_change_out() {
 }
 
 #[test]
-fn what_an_agent_hands_in_is_bounded_and_bears_its_name() {
+fn calls_reported_by_an_agent_are_bounded_and_attributed_to_it() {
     let mut world = World::new(1, 1);
     let long =
         RecordedCall { target: "ä".repeat(10_000), time: Timestamp(u64::MAX), ..call("token create", 5) };
     let mut calls = vec![call("drain", 5), long];
     calls.extend((0..MAX_CALLS).map(|_| call("drain", 6)));
-    let told = Command::RecordCalls(RecordedCalls { node: NodeId(1), calls: calls.clone() });
-    let outcome = by(&mut world, Actor::agent("n1"), RequestId::default(), told);
+    let command = Command::RecordCalls(RecordedCalls { node: NodeId(1), calls: calls.clone() });
+    let outcome = by(&mut world, Actor::agent("n1"), RequestId::default(), command);
     let records = outcome.audit;
     assert_eq!(records.len(), MAX_CALLS);
     assert!(records.iter().enumerate().all(|(at, record)| record.sequence as usize == at));
@@ -157,18 +157,18 @@ fn what_an_agent_hands_in_is_bounded_and_bears_its_name() {
     assert!(records[1].target.len() <= MAX_TEXT_BYTES);
     // A call that succeeded without a command is recorded as a change.
     let done = RecordedCall { refused: None, ..call("raft transfer-leader", 5) };
-    let told = Command::RecordCalls(RecordedCalls { node: NodeId(1), calls: vec![done] });
-    let outcome = by(&mut world, Actor::agent("n1"), RequestId::default(), told);
+    let command = Command::RecordCalls(RecordedCalls { node: NodeId(1), calls: vec![done] });
+    let outcome = by(&mut world, Actor::agent("n1"), RequestId::default(), command);
     assert_eq!(outcome.audit[0].outcome, AuditOutcome::Applied);
     // A worker executes no changes for clients, so the changes that it reports are ignored.
     let worker = world.add_worker();
     let done = RecordedCall { refused: None, ..call("raft transfer-leader", 5) };
-    let told = Command::RecordCalls(RecordedCalls { node: worker, calls: vec![done, call("drain", 5)] });
-    let outcome = by(&mut world, Actor::agent("w"), RequestId::default(), told);
+    let command = Command::RecordCalls(RecordedCalls { node: worker, calls: vec![done, call("drain", 5)] });
+    let outcome = by(&mut world, Actor::agent("w"), RequestId::default(), command);
     assert_eq!(outcome.audit.len(), 1);
     assert_eq!((outcome.audit[0].outcome, outcome.audit[0].verb.as_str()), (AuditOutcome::Refused, "drain"));
     // Reports from a node that has left are refused.
-    let told = Command::RecordCalls(RecordedCalls { node: NodeId(77), calls });
-    let outcome = by(&mut world, Actor::agent("n77"), RequestId::default(), told);
+    let command = Command::RecordCalls(RecordedCalls { node: NodeId(77), calls });
+    let outcome = by(&mut world, Actor::agent("n77"), RequestId::default(), command);
     assert!(outcome.reply.is_err() && outcome.audit.is_empty());
 }

@@ -56,7 +56,7 @@ fn mistakes_are_rejected_with_their_key() {
 }
 
 #[test]
-fn both_need_their_feature_level_whatever_else_the_task_has() {
+fn claims_and_unannounced_vips_always_need_their_feature_level() {
     for driver in [OWN, "vip = { address = '192.0.2.1', announce = false }"] {
         for other in ["", "after = []", "on_failure = 'move'"] {
             assert_eq!(

@@ -26,7 +26,7 @@ fn since(since: Revision, command: Command) -> Command {
 
 /// The actions of a dry run; `None` if it would change nothing.
 pub fn actions(world: &World, command: Command) -> Option<Vec<(String, ItemAction)>> {
-    let items = scheduler::preview(&world.state, command, world.now, &Budget::patient()).unwrap()?;
+    let items = scheduler::preview(&world.state, command, world.now, &Budget::untimed()).unwrap()?;
     Some(items.into_iter().map(|item| (item.instance.unwrap().to_string(), item.action)).collect())
 }
 

@@ -204,7 +204,7 @@ fn without_a_spare_a_lost_voter_stays() {
 }
 
 #[test]
-fn a_removed_voter_gives_its_vote_away_or_leaves_two() {
+fn a_removed_voter_is_replaced_or_two_voters_remain() {
     let mut world = World::new(3, 3);
     let gone = ids(&world)[2];
     lose(&mut world, gone);
@@ -233,7 +233,7 @@ fn a_membership_left_joint_is_finished() {
 }
 
 #[test]
-fn a_membership_before_the_cluster_is_no_event() {
+fn a_membership_entry_before_bootstrap_emits_no_event() {
     let founder = BTreeSet::from([NodeId(1)]);
     let mut state = State::default();
     assert_eq!(state.apply_membership(Revision(1), vec![founder.clone()], BTreeSet::new()), []);
@@ -395,14 +395,14 @@ proptest! {
     #[test]
     fn the_voters_converge_on_any_settings(script in proptest::collection::vec((0..7_u8, 0..9_usize), 0..40)) {
         let mut world = World::new(9, 3);
-        for (what, pick) in script {
+        for (operation, pick) in script {
             let id = ids(&world)[pick];
-            match what {
+            match operation {
                 0 if world.state.nodes[&id].session.is_some() => lose(&mut world, id),
                 0 | 1 => { world.open(id, Vec::new()); }
                 2 => world.wait(Duration::from_secs(31)),
                 3 => { world.apply(Command::Voting(VotingCommand::SetCount(VoterCount::Fixed([1, 3, 5, 7][pick % 4])))); }
-                _ => drop(pin(&mut world, id, [None, Some(Pin::Voter), Some(Pin::NonVoter)][usize::from(what) % 3])),
+                _ => drop(pin(&mut world, id, [None, Some(Pin::Voter), Some(Pin::NonVoter)][usize::from(operation) % 3])),
             }
             if let Some(step) = next_change(&world.state, &facts(&world)) {
                 carry_out(&mut world, &step);
@@ -424,9 +424,9 @@ proptest! {
     fn every_step_keeps_a_majority(nodes in 1..7_u64, script in proptest::collection::vec((0..5_u8, 0..8_usize), 0..30)) {
         let mut world = World::new(nodes, 1);
         settle(&mut world);
-        for (what, pick) in script {
+        for (operation, pick) in script {
             let id = ids(&world)[pick % ids(&world).len()];
-            match what {
+            match operation {
                 0 if world.state.nodes[&id].session.is_some() => lose(&mut world, id),
                 0 | 1 => { world.open(id, Vec::new()); }
                 2 => world.wait(Duration::from_secs(31)),
@@ -491,7 +491,7 @@ fn a_host_can_be_replaced_although_all_targets_fail_a_probe() {
         let report = muster_core::problem::HostReport { probes, ..Default::default() }.into();
         world.must(muster_core::command::Command::ReportHost { node, report });
     }
-    let budget = Budget::patient();
+    let budget = Budget::untimed();
     assert_eq!(simulate(&world.state, &[active], world.now, &budget)[0].action, ItemAction::Unplaced);
     assert!(can_replace(&world.state, active, world.now, &budget));
 }

@@ -73,7 +73,7 @@ fn all_live(world: &World) -> Liveness {
 }
 
 fn plan_with(world: &World, subject: &Subject, liveness: &Liveness) -> Result<DrillPlan, Refusal> {
-    drill::plan(&world.state, subject, liveness, world.now, &Budget::patient())
+    drill::plan(&world.state, subject, liveness, world.now, &Budget::untimed())
 }
 
 fn plan(world: &World, subject: &Subject) -> DrillPlan {

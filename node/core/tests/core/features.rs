@@ -19,7 +19,7 @@ fn describe(world: &mut World, node: NodeId, level: u32) -> Result<(), Refusal> 
 }
 
 #[test]
-fn a_level_is_put_in_force_when_the_last_agent_speaks_it() {
+fn a_level_is_activated_once_all_agents_support_it() {
     let mut world = World::with_features(3, 3, features::LEVEL_2_AGENT_NOTES);
     assert_eq!((world.state.features, world.state.features_to_raise()), (0, None));
     let nodes: Vec<NodeId> = world.state.nodes.keys().copied().collect();
@@ -38,7 +38,7 @@ fn a_level_is_put_in_force_when_the_last_agent_speaks_it() {
 
 /// A command that an older version accepted is accepted again when its log is replayed.
 #[test]
-fn a_log_of_an_older_version_means_what_it_meant() {
+fn a_log_of_an_older_version_replays_unchanged() {
     let mut world = World::with_features(3, 3, features::LEVEL_2_AGENT_NOTES);
     world.put(spec("db", Mode::Exclusive)).reply.unwrap();
     world.schedule();
@@ -146,7 +146,7 @@ fn web(command: &str) -> ServiceSpec {
 }
 
 #[test]
-fn released_agents_read_the_same_in_what_newer_ones_say() {
+fn new_command_fields_are_ignored_below_their_feature_level() {
     let log = Released::half_updated();
     let new = log.current(0);
     let (node, session) = (new.node, log.session(new.node));
@@ -179,12 +179,12 @@ fn released_agents_read_the_same_in_what_newer_ones_say() {
 }
 
 #[test]
-fn a_way_back_starts_all_anew_while_agents_know_no_other() {
-    let ways_back = [
+fn a_rollback_restarts_all_instances_below_the_feature_level() {
+    let rollbacks = [
         Command::PutServices { services: vec![web("/bin/one")], if_revision: None },
         Command::RollbackService { service: name("web") },
     ];
-    for back in ways_back {
+    for back in rollbacks {
         for is_raised in [false, true] {
             let mut log = Released::half_updated();
             if is_raised {
@@ -198,7 +198,7 @@ fn a_way_back_starts_all_anew_while_agents_know_no_other() {
 }
 
 #[test]
-fn the_oldest_declaration_is_forgotten_first_while_agents_know_no_other() {
+fn the_oldest_version_is_evicted_first_below_the_feature_level() {
     for is_raised in [false, true] {
         let mut log = Released::half_updated();
         if is_raised {
@@ -213,7 +213,7 @@ fn the_oldest_declaration_is_forgotten_first_while_agents_know_no_other() {
 }
 
 #[test]
-fn a_lost_instance_ends_no_removal_while_agents_know_it_of_stopped_ones_only() {
+fn a_lost_instance_completes_no_removal_below_the_feature_level() {
     let mut log = Released::new();
     log.put(spec("db", Mode::Exclusive));
     log.0.schedule();
@@ -228,7 +228,7 @@ fn a_lost_instance_ends_no_removal_while_agents_know_it_of_stopped_ones_only() {
 }
 
 #[test]
-fn an_update_waits_for_no_look_while_agents_tell_of_none() {
+fn an_update_does_not_wait_for_probes_below_the_feature_level() {
     let mut log = Released::new();
     log.put(web("/bin/one"));
     log.0.schedule();

@@ -67,7 +67,7 @@ fn hooks_are_limited_and_need_their_secret() {
     for number in 0..MAX_HOOKS {
         world.must(put(&format!("hook{number}"), program("/a")));
     }
-    let limit = Refusal::Limit { what: "hooks", limit: MAX_HOOKS };
+    let limit = Refusal::Limit { resource: "hooks", limit: MAX_HOOKS };
     assert_eq!(world.apply(put("more", program("/a"))).reply, Err(limit));
     world.must(put("hook0", program("/b")));
 }

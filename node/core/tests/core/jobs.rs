@@ -345,7 +345,7 @@ fn a_drill_does_not_kill_a_run() {
     let nodes = || world.state.nodes.keys().copied().collect();
     let liveness = Liveness { renewing: nodes(), replicating: nodes() };
     for subject in [Subject::Instance(slot("report", 0)), Subject::Node(world.attempt().unwrap().node)] {
-        let plan = drill::plan(&world.state, &subject, &liveness, world.now, &scheduler::Budget::patient());
+        let plan = drill::plan(&world.state, &subject, &liveness, world.now, &scheduler::Budget::untimed());
         assert!(matches!(&plan, Err(Refusal::Drill(why)) if why.contains("is in progress")), "{plan:?}");
     }
 }

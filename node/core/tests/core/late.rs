@@ -44,7 +44,7 @@ fn with(service: &str, mode: Mode, other: &str) -> ServiceSpec {
 }
 
 #[test]
-fn what_changed_is_planned_anew_and_the_rest_is_carried_out() {
+fn stale_steps_are_replanned_and_the_rest_are_applied() {
     let mut world = World::new(3, 1);
     let services = ["a", "b", "c"];
     for service in services {
@@ -71,7 +71,7 @@ fn what_changed_is_planned_anew_and_the_rest_is_carried_out() {
 }
 
 #[test]
-fn a_plan_of_which_nothing_holds_is_refused() {
+fn a_plan_with_only_stale_steps_is_refused() {
     let mut world = World::new(2, 1);
     world.put(spec("a", Mode::Exclusive)).reply.unwrap();
     let late = plan(&world);
@@ -138,7 +138,7 @@ fn a_rollout_stops_nothing_while_another_instance_has_crashed() {
 
 /// The leading instance stays because its node changed, and so does the one that would have followed it.
 #[test]
-fn who_would_follow_stays_with_who_does_not_go() {
+fn a_colocated_instance_stays_if_its_partners_move_is_stale() {
     let mut world = World::new(3, 1);
     running(&mut world, &[spec("db", Mode::Exclusive), with("app", Mode::Exclusive, "db")]);
     let (db, app) = (slot("db", 0), slot("app", 0));
@@ -162,7 +162,7 @@ fn who_would_follow_stays_with_who_does_not_go() {
 
 /// Two nodes are full. Once a third one joins, no preemption is needed.
 #[test]
-fn room_is_made_only_as_long_as_it_is_missing() {
+fn a_late_preemption_is_refused_once_capacity_is_available() {
     let busy = |service, priority| {
         let mut spec = spec(service, Mode::Exclusive);
         (spec.priority, spec.resources.cpu_millis) = (priority, 3000);
@@ -184,7 +184,7 @@ fn room_is_made_only_as_long_as_it_is_missing() {
 
 /// The preempted instance has another eligible node, to which the same plan assigns it in a separate step.
 #[test]
-fn nobody_is_moved_away_for_one_that_may_not_need_the_room_any_more() {
+fn a_late_plan_does_not_move_a_preempted_instance() {
     let busy = |service, priority, cpu_millis| {
         let mut spec = spec(service, Mode::Exclusive);
         (spec.priority, spec.resources.cpu_millis) = (priority, cpu_millis);
@@ -218,7 +218,7 @@ fn at_rest() -> (World, SlotId, NodeId) {
 }
 
 #[test]
-fn a_plan_counts_from_the_last_change_of_voters_until_now() {
+fn a_plan_base_may_lie_between_the_last_voter_change_and_now() {
     let (mut world, id, free) = at_rest();
     let goes =
         ActionKind::Revoke { generation: current(&world, &id).generation, target: Some(world.target(free)) };
@@ -231,7 +231,7 @@ fn a_plan_counts_from_the_last_change_of_voters_until_now() {
 }
 
 #[test]
-fn a_late_move_needs_a_target_that_takes_it_and_no_healthy_others() {
+fn a_late_move_needs_an_eligible_target_but_not_healthy_siblings() {
     let (mut world, id, free) = at_rest();
     let goes =
         ActionKind::Revoke { generation: current(&world, &id).generation, target: Some(world.target(free)) };
@@ -245,7 +245,7 @@ fn a_late_move_needs_a_target_that_takes_it_and_no_healthy_others() {
 }
 
 #[test]
-fn what_is_wanted_is_stopped_only_by_a_plan_that_is_in_time() {
+fn a_late_plan_does_not_stop_a_wanted_instance() {
     let (mut world, id, free) = at_rest();
     let stops = ActionKind::Revoke { generation: current(&world, &id).generation, target: None };
     assert!(!is_taken_late(&world, &id, &stops));
@@ -261,7 +261,7 @@ fn what_is_wanted_is_stopped_only_by_a_plan_that_is_in_time() {
 }
 
 #[test]
-fn a_lost_replica_is_replaced_late_while_the_brake_is_off() {
+fn a_late_plan_replaces_a_lost_replica_unless_in_a_mass_failure() {
     let (mut world, id, free) = at_rest();
     world.must(Command::Fenced {
         session: current(&world, &id).session.unwrap(),

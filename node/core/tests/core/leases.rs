@@ -45,7 +45,7 @@ fn the_bound_falls_only_when_the_current_epoch_is_confirmed() {
 }
 
 #[test]
-fn grants_count_down_to_the_ttl_whatever_the_wall_clock_shows() {
+fn grants_count_down_to_the_ttl_regardless_of_the_wall_clock() {
     let mut world = World::new(1, 1);
     world.must(pause(60_000));
     let grant = |wall_ms| first(&world).1.grant(Timestamp(wall_ms)).grant_ms;

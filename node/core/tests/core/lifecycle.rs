@@ -7,7 +7,7 @@ mod dependencies;
 use std::time::Duration;
 
 use muster_core::id::TaskName;
-use muster_core::lifecycle::{Action, Desired, Exit, Happened, Instance, Report, TaskState};
+use muster_core::lifecycle::{Action, Desired, Exit, Instance, Report, TaskEvent, TaskState};
 use muster_core::spec::{Check, HealthSpec, Mode, OnTaskFailure, Restart, ServiceSpec, TaskSpec};
 use muster_core::state::slot::InstanceState;
 use proptest::prelude::*;
@@ -102,7 +102,7 @@ impl Host {
         }
     }
 
-    fn tell(&mut self, happened: Happened) {
+    fn notify(&mut self, happened: TaskEvent) {
         self.instance.on(happened, &self.spec, self.now);
     }
 
@@ -127,32 +127,32 @@ impl Host {
                 assert!(all_before, "task {task} was started before those that it needs");
                 assert!(is_down(&self.instance.tasks()[task]) && self.dependents_are_down(task));
                 self.kills[task] = 0;
-                self.tell(Happened::Starting(task));
-                self.tell(Happened::Started(task));
+                self.notify(TaskEvent::Starting(task));
+                self.notify(TaskEvent::Started(task));
                 if self.spec.tasks[task].restart == Restart::Once {
-                    self.tell(Happened::Exited(task, Exit::Status(0)));
+                    self.notify(TaskEvent::Exited(task, Exit::Status(0)));
                 } else if self.spec.tasks[task].health.is_some() {
-                    self.tell(Happened::Health(task, true));
+                    self.notify(TaskEvent::Health(task, true));
                 }
             }
             Action::StopTask { task, grace } => {
                 assert!(self.dependents_are_down(task), "tasks are stopped in reverse order");
                 assert!(grace <= self.spec.stop_timeout);
-                self.tell(Happened::StopAsked(task));
+                self.notify(TaskEvent::StopAsked(task));
                 if self.patience == 0 {
-                    self.tell(Happened::Exited(task, Exit::Status(0)));
+                    self.notify(TaskEvent::Exited(task, Exit::Status(0)));
                 }
             }
             Action::KillTask(task) => {
                 self.kills[task] += 1;
-                self.tell(Happened::KillSent(task));
+                self.notify(TaskEvent::KillSent(task));
                 if self.kills[task] >= self.patience {
-                    self.tell(Happened::Exited(task, Exit::Signal(9)));
+                    self.notify(TaskEvent::Exited(task, Exit::Signal(9)));
                 }
             }
             Action::Report(report) => {
                 self.reports.push(report.clone());
-                self.tell(Happened::Reported(report));
+                self.notify(TaskEvent::Reported(report));
             }
             Action::WaitUntil(at) => {
                 assert!(at > self.now, "it waits for the past");
@@ -252,10 +252,10 @@ fn happen(host: &mut Host, event: &Event) {
     match *event {
         Event::Exit(task, by_signal) => {
             let exit = if by_signal { Exit::Signal(11) } else { Exit::Status(1) };
-            host.tell(Happened::Exited(task, exit));
+            host.notify(TaskEvent::Exited(task, exit));
         }
-        Event::Unhealthy(task) => host.tell(Happened::Health(task, false)),
-        Event::Healthy(task) => host.tell(Happened::Health(task, true)),
+        Event::Unhealthy(task) => host.notify(TaskEvent::Health(task, false)),
+        Event::Healthy(task) => host.notify(TaskEvent::Health(task, true)),
         Event::Wait(time) => host.now += ms(time),
         Event::Run(run) => host.run = run,
         Event::Patience(patience) => host.patience = patience,
@@ -267,10 +267,10 @@ fn happen(host: &mut Host, event: &Event) {
             }
         }
         // Impossible events are ignored.
-        Event::Stray(task, 0) => host.tell(Happened::KillSent(task)),
-        Event::Stray(task, 1) => host.tell(Happened::StopAsked(task)),
-        Event::Stray(task, 2) => host.tell(Happened::Started(task)),
-        Event::Stray(task, _) => host.tell(Happened::Health(task, true)),
+        Event::Stray(task, 0) => host.notify(TaskEvent::KillSent(task)),
+        Event::Stray(task, 1) => host.notify(TaskEvent::StopAsked(task)),
+        Event::Stray(task, 2) => host.notify(TaskEvent::Started(task)),
+        Event::Stray(task, _) => host.notify(TaskEvent::Health(task, true)),
     }
 }
 
@@ -278,7 +278,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 3000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn it_always_comes_to_rest(
+    fn an_instance_settles_after_any_sequence_of_events(
         tasks in 1..5_usize,
         checked in 0..16_usize,
         restarts in proptest::collection::vec((restart(), on_failure()), 5),
@@ -326,31 +326,31 @@ fn tasks_start_in_order_and_stop_in_reverse() {
 }
 
 #[test]
-fn the_first_restart_is_immediate_then_pauses_grow_then_it_gives_up() {
+fn restarts_begin_immediately_then_back_off_then_give_up() {
     let mut host = Host::new(service(1, 0));
     host.settle();
     let mut waits = Vec::new();
     for _ in 0..3 {
         let failed_at = host.now;
-        host.tell(Happened::Exited(0, Exit::Status(1)));
+        host.notify(TaskEvent::Exited(0, Exit::Status(1)));
         assert_eq!(host.settle(), Action::Idle);
         waits.push(host.now - failed_at);
     }
     assert_eq!(waits, [ms(0), ms(1000), ms(2000)]);
     assert_eq!(host.reports.last().unwrap().restarts, 3);
-    host.tell(Happened::Exited(0, Exit::Signal(11)));
+    host.notify(TaskEvent::Exited(0, Exit::Signal(11)));
     let message = "task t0 was killed by signal 11, after 3 restarts on this node".to_owned();
     assert_eq!(host.settle(), Action::GiveUp { message });
 }
 
 #[test]
-fn after_the_window_restarts_begin_anew() {
+fn restart_backoff_resets_after_the_window() {
     let mut host = Host::new(service(1, 0));
     host.settle();
     for _ in 0..10 {
         host.now += Duration::from_secs(61);
         let failed_at = host.now;
-        host.tell(Happened::Exited(0, Exit::Status(1)));
+        host.notify(TaskEvent::Exited(0, Exit::Status(1)));
         assert_eq!(host.settle(), Action::Idle);
         assert_eq!(host.now, failed_at, "each is the first one of its window");
     }
@@ -361,7 +361,7 @@ fn a_restart_acts_before_it_reports() {
     let mut host = Host::new(service(1, 0));
     host.settle();
     host.log.clear();
-    host.tell(Happened::Exited(0, Exit::Status(1)));
+    host.notify(TaskEvent::Exited(0, Exit::Status(1)));
     host.settle();
     assert_eq!(host.log[0], Action::StartTask(0));
 }
@@ -371,7 +371,7 @@ fn an_unhealthy_task_is_restarted_with_those_after_it() {
     let mut host = Host::new(service(3, 0b010));
     host.settle();
     host.log.clear();
-    host.tell(Happened::Health(1, false));
+    host.notify(TaskEvent::Health(1, false));
     assert_eq!(host.settle(), Action::Idle);
     let touched: Vec<_> =
         host.log.iter().filter(|a| !matches!(a, Action::Report(_) | Action::Idle)).collect();
@@ -388,67 +388,67 @@ fn an_unhealthy_task_is_restarted_with_those_after_it() {
 }
 
 #[test]
-fn what_runs_once_ends_before_the_others_start_and_is_not_repeated_for_them() {
+fn a_once_task_runs_first_and_is_not_repeated_for_later_tasks() {
     let mut host = Host::new(ending(&[Restart::Once, Restart::Always]));
     assert_eq!(host.settle(), Action::Idle);
     assert_eq!(host.log[..2], [0, 1].map(Action::StartTask));
     assert_eq!(host.last_report(), (InstanceState::Running, None));
     host.log.clear();
-    host.tell(Happened::Exited(1, Exit::Status(1)));
+    host.notify(TaskEvent::Exited(1, Exit::Status(1)));
     host.settle();
     assert_eq!(host.log[0], Action::StartTask(1));
     assert!(!host.log.contains(&Action::StartTask(0)));
 }
 
 #[test]
-fn what_runs_once_holds_up_the_others_until_it_has_succeeded() {
+fn a_once_task_blocks_later_tasks_until_it_succeeds() {
     let spec = ending(&[Restart::Once, Restart::Always]);
     let mut instance = Instance::new(2);
     let desired = Desired { spec: &spec, run: true, keeps_restarting: false };
-    instance.on(Happened::Starting(0), &spec, ms(0));
-    instance.on(Happened::Started(0), &spec, ms(0));
+    instance.on(TaskEvent::Starting(0), &spec, ms(0));
+    instance.on(TaskEvent::Started(0), &spec, ms(0));
     let Action::Report(report) = instance.step(desired, ms(1)) else { panic!("it has something to tell") };
     assert_eq!(report.state, InstanceState::Starting);
     assert_eq!(report.message.as_deref(), Some("task t0 must finish before the other tasks start"));
-    instance.on(Happened::Exited(0, Exit::Status(2)), &spec, ms(2));
+    instance.on(TaskEvent::Exited(0, Exit::Status(2)), &spec, ms(2));
     assert_eq!(instance.step(desired, ms(2)), Action::StartTask(0), "it is tried again");
 }
 
 #[test]
-fn a_task_before_it_that_is_started_anew_makes_it_run_once_more() {
+fn a_once_task_runs_again_when_an_earlier_task_restarts() {
     let mut host = Host::new(ending(&[Restart::Always, Restart::Once, Restart::Always]));
     host.settle();
     host.log.clear();
-    host.tell(Happened::Exited(0, Exit::Signal(11)));
+    host.notify(TaskEvent::Exited(0, Exit::Signal(11)));
     host.settle();
     let started: Vec<_> = host.log.iter().filter(|a| matches!(a, Action::StartTask(_))).collect();
     assert_eq!(started, [0, 1, 2].map(Action::StartTask).iter().collect::<Vec<_>>());
 }
 
 #[test]
-fn what_may_end_is_over_and_the_rest_goes_on() {
+fn an_on_failure_task_may_exit_cleanly_while_others_keep_running() {
     let mut host = Host::new(ending(&[Restart::OnFailure, Restart::Always]));
     host.settle();
-    host.tell(Happened::Exited(0, Exit::Status(0)));
+    host.notify(TaskEvent::Exited(0, Exit::Status(0)));
     assert_eq!(host.settle(), Action::Idle);
     let note = "task t0 exited with status 0 and will not be restarted";
     assert_eq!(host.last_report(), (InstanceState::Running, Some(note)));
 
     let mut host = Host::new(ending(&[Restart::OnFailure]));
     host.settle();
-    host.tell(Happened::Exited(0, Exit::Status(3)));
+    host.notify(TaskEvent::Exited(0, Exit::Status(3)));
     host.settle();
     assert_eq!((host.last_report().0, host.instance.restart_count()), (InstanceState::Running, 1));
-    host.tell(Happened::Exited(0, Exit::Status(0)));
+    host.notify(TaskEvent::Exited(0, Exit::Status(0)));
     assert_eq!(host.settle(), Action::Idle);
     assert_eq!(host.last_report(), (InstanceState::Stopped, Some(note)), "nothing of it runs");
 }
 
 #[test]
-fn what_is_never_started_again_is_told_and_left() {
+fn a_failure_with_restart_never_is_only_reported() {
     let mut host = Host::new(ending(&[Restart::Never]));
     host.settle();
-    host.tell(Happened::Exited(0, Exit::Signal(11)));
+    host.notify(TaskEvent::Exited(0, Exit::Signal(11)));
     assert_eq!(host.settle(), Action::Idle);
     let note = "task t0 was killed by signal 11 and will not be restarted";
     assert_eq!(host.last_report(), (InstanceState::Failed, Some(note)));
@@ -457,51 +457,51 @@ fn what_is_never_started_again_is_told_and_left() {
     spec.tasks[0].restart = Restart::Never;
     let mut host = Host::new(spec);
     host.settle();
-    host.tell(Happened::Health(0, false));
+    host.notify(TaskEvent::Health(0, false));
     assert_eq!(host.settle(), Action::Idle);
     assert_eq!(host.last_report(), (InstanceState::Unhealthy, Some("task t0 is unhealthy")));
-    host.tell(Happened::Health(0, true));
+    host.notify(TaskEvent::Health(0, true));
     host.settle();
     assert_eq!(host.last_report(), (InstanceState::Running, None));
 }
 
 #[test]
-fn who_goes_to_the_background_is_told_to_stay() {
+fn a_daemonizing_task_gets_a_hint_to_stay_in_the_foreground() {
     let mut host = Host::new(service(1, 0));
     host.settle();
-    host.tell(Happened::Exited(0, Exit::Status(0)));
+    host.notify(TaskEvent::Exited(0, Exit::Status(0)));
     host.settle();
     host.now += ms(10);
-    host.tell(Happened::Exited(0, Exit::Status(0)));
+    host.notify(TaskEvent::Exited(0, Exit::Status(0)));
     host.settle();
-    let told = host.reports.iter().filter_map(|r| r.message.as_deref()).collect::<Vec<_>>();
-    assert_eq!(told, ["task t0 exited with status 0 immediately (a task must stay in the foreground)"]);
+    let messages = host.reports.iter().filter_map(|r| r.message.as_deref()).collect::<Vec<_>>();
+    assert_eq!(messages, ["task t0 exited with status 0 immediately (a task must stay in the foreground)"]);
 }
 
 #[test]
-fn a_slow_start_says_what_it_waits_for() {
+fn a_slow_start_reports_the_failing_health_check() {
     let spec = service(1, 1);
     let mut instance = Instance::new(1);
-    instance.on(Happened::Starting(0), &spec, ms(0));
-    instance.on(Happened::Started(0), &spec, ms(0));
+    instance.on(TaskEvent::Starting(0), &spec, ms(0));
+    instance.on(TaskEvent::Started(0), &spec, ms(0));
     let desired = Desired { spec: &spec, run: true, keeps_restarting: false };
-    let told = |instance: &mut Instance| {
+    let next_report = |instance: &mut Instance| {
         let Action::Report(report) = instance.step(desired, ms(9)) else {
             panic!("it has something to tell")
         };
-        instance.on(Happened::Reported(report.clone()), &spec, ms(9));
+        instance.on(TaskEvent::Reported(report.clone()), &spec, ms(9));
         (report.state, report.message)
     };
-    assert_eq!(told(&mut instance), (InstanceState::Starting, None));
-    instance.on(Happened::NotYet(0, "refused".to_owned()), &spec, ms(9));
+    assert_eq!(next_report(&mut instance), (InstanceState::Starting, None));
+    instance.on(TaskEvent::NotYet(0, "refused".to_owned()), &spec, ms(9));
     let why = "task t0 is not healthy yet: refused".to_owned();
-    assert_eq!(told(&mut instance), (InstanceState::Starting, Some(why)));
-    instance.on(Happened::Health(0, true), &spec, ms(9));
-    assert_eq!(told(&mut instance), (InstanceState::Running, None));
+    assert_eq!(next_report(&mut instance), (InstanceState::Starting, Some(why)));
+    instance.on(TaskEvent::Health(0, true), &spec, ms(9));
+    assert_eq!(next_report(&mut instance), (InstanceState::Running, None));
 }
 
 #[test]
-fn what_does_not_stop_is_killed_and_killed_again() {
+fn a_task_that_does_not_stop_is_killed_repeatedly() {
     let mut host = Host::new(service(1, 0));
     host.settle();
     (host.run, host.patience) = (false, 3);
@@ -515,8 +515,8 @@ fn what_does_not_stop_is_killed_and_killed_again() {
 fn a_program_that_cannot_be_started_is_a_failure_with_its_reason() {
     let spec = service(1, 0);
     let mut instance = Instance::new(1);
-    instance.on(Happened::Starting(0), &spec, ms(0));
-    instance.on(Happened::Exited(0, Exit::NotStarted("no such program".to_owned())), &spec, ms(1));
+    instance.on(TaskEvent::Starting(0), &spec, ms(0));
+    instance.on(TaskEvent::Exited(0, Exit::NotStarted("no such program".to_owned())), &spec, ms(1));
     let no_attempts =
         ServiceSpec { restart: muster_core::spec::RestartPolicy { attempts: 0, ..spec.restart }, ..spec };
     let message = "task t0 could not be started: no such program".to_owned();
@@ -527,7 +527,7 @@ fn a_program_that_cannot_be_started_is_a_failure_with_its_reason() {
 }
 
 #[test]
-fn an_adopted_instance_goes_on_without_a_restart() {
+fn an_adopted_instance_is_not_restarted() {
     let spec = service(2, 0);
     let mut host = Host::new(spec);
     host.instance = Instance::adopted(vec![TaskState::Running { healthy: None }; 2], 1);
@@ -537,7 +537,7 @@ fn an_adopted_instance_goes_on_without_a_restart() {
 }
 
 #[test]
-fn a_failure_leads_to_what_its_task_declares() {
+fn a_failure_triggers_the_on_failure_action_of_its_task() {
     let started = |host: &Host| {
         let starts = host.log.iter().filter_map(|action| match action {
             Action::StartTask(task) => Some(*task),
@@ -557,7 +557,7 @@ fn a_failure_leads_to_what_its_task_declares() {
         let mut host = Host::new(spec);
         host.settle();
         host.log.clear();
-        host.tell(Happened::Exited(1, Exit::Status(1)));
+        host.notify(TaskEvent::Exited(1, Exit::Status(1)));
         assert_eq!(host.settle(), end, "{on_failure:?}");
         assert_eq!(started(&host), expected, "{on_failure:?}");
     }
@@ -565,13 +565,13 @@ fn a_failure_leads_to_what_its_task_declares() {
 
 /// A failure that moves the instance takes precedence over all simultaneous failures.
 #[test]
-fn of_several_failures_the_one_counts_that_reaches_furthest() {
+fn the_most_severe_of_several_failure_actions_wins() {
     let mut spec = service(3, 0);
     spec.tasks[2].on_failure = OnTaskFailure::Move;
     for failures in [[0, 2], [2, 0]] {
         let mut host = Host::new(spec.clone());
         host.settle();
-        failures.into_iter().for_each(|task| host.tell(Happened::Exited(task, Exit::Status(1))));
+        failures.into_iter().for_each(|task| host.notify(TaskEvent::Exited(task, Exit::Status(1))));
         let message = "task t2 exited with status 1".to_owned();
         assert_eq!(host.settle(), Action::GiveUp { message });
     }

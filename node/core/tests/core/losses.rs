@@ -10,9 +10,9 @@ use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use super::world::{World, name, spec};
 
 /// The parameters of a service: its mode, priority and size, and its relation to another service.
-type Wish = (u8, u32, u32, Option<(u8, usize)>);
+type Shape = (u8, u32, u32, Option<(u8, usize)>);
 
-fn service(number: usize, (mode, priority, size, relation): Wish) -> ServiceSpec {
+fn service(number: usize, (mode, priority, size, relation): Shape) -> ServiceSpec {
     let mode = match mode {
         0 => Mode::Everywhere,
         1 => Mode::Replicated { count: 2 },
@@ -33,26 +33,26 @@ fn service(number: usize, (mode, priority, size, relation): Wish) -> ServiceSpec
 
 /// The unplaced instances, weighted by priority, and the number of affected instances.
 fn damage(state: &State, lost: &[NodeId], world: &World) -> (u64, usize) {
-    let items = scheduler::simulate(state, lost, world.now, &Budget::patient());
+    let items = scheduler::simulate(state, lost, world.now, &Budget::untimed());
     let priority = |name| u64::from(state.services[name].spec.priority);
     let unplaced = items.iter().filter(|item| item.action == ItemAction::Unplaced);
     (unplaced.map(|item| 1 + priority(&item.service)).sum(), items.len())
 }
 
 #[test]
-fn the_worst_loss_is_the_one_that_is_worst_when_all_is_planned_anew() {
+fn the_worst_loss_matches_a_full_replan() {
     let relation = prop::option::of((0..2u8, 0..8usize));
-    let wishes = prop::collection::vec((0..5u8, 0..3u32, 1..5u32, relation), 1..9);
+    let shapes = prop::collection::vec((0..5u8, 0..3u32, 1..5u32, relation), 1..9);
     // Use a fixed seed, because the two results may differ in one case out of thousands.
     let rng = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
     let config = Config { cases: 128, failure_persistence: None, ..Config::default() };
-    let found = TestRunner::new_with_rng(config, rng).run(&(4..7u64, wishes), |(nodes, wishes)| {
+    let found = TestRunner::new_with_rng(config, rng).run(&(4..7u64, shapes), |(nodes, shapes)| {
         let mut world = World::new(nodes, 3);
-        for (number, wish) in wishes.into_iter().enumerate() {
-            world.put(service(number, wish));
+        for (number, shape) in shapes.into_iter().enumerate() {
+            world.put(service(number, shape));
         }
         world.come_to_rest();
-        let worst = scheduler::survive(&world.state, 1, world.now, &Budget::patient());
+        let worst = scheduler::survive(&world.state, 1, world.now, &Budget::untimed());
         let chosen = world.state.node_named(&worst.lost[0]).unwrap().id;
         let all = world.state.nodes.keys().map(|node| damage(&world.state, &[*node], &world));
         prop_assert_eq!(Some(damage(&world.state, &[chosen], &world)), all.max());
@@ -63,7 +63,7 @@ fn the_worst_loss_is_the_one_that_is_worst_when_all_is_planned_anew() {
 }
 
 #[test]
-fn who_does_not_wait_gets_what_was_found_until_then() {
+fn a_timed_out_search_returns_partial_results() {
     let mut world = World::new(5, 3);
     world.put(spec("db", Mode::Exclusive));
     world.schedule();
@@ -72,37 +72,37 @@ fn who_does_not_wait_gets_what_was_found_until_then() {
         looks.set(looks.get() + 1);
         looks.get() < 6
     };
-    let budget = Budget::in_halves(&|| true, &is_early);
+    let budget = Budget::with_halfway_check(&|| true, &is_early);
     let worst = scheduler::survive(&world.state, 1, world.now, &budget);
     assert!(!worst.complete && worst.tried > 0 && worst.tried < 5, "{worst:?}");
     assert!(budget.has_ended() && !worst.items.is_empty(), "{worst:?}");
     // Nothing more is computed for a caller that has disconnected.
     looks.set(0);
-    let gone = Budget::in_halves(&|| false, &is_early);
+    let gone = Budget::with_halfway_check(&|| false, &is_early);
     let worst = scheduler::survive(&world.state, 1, world.now, &gone);
     assert!(worst.tried > 0 && worst.items.is_empty() && gone.has_ended(), "{worst:?}");
 }
 
 #[test]
-fn of_single_hosts_every_one_is_tried() {
+fn the_combination_limit_does_not_apply_to_single_hosts() {
     let nodes = scheduler::MAX_COMBINATIONS + 1;
     let mut world = World::new(u64::try_from(nodes).unwrap(), 3);
     world.put(spec("db", Mode::Exclusive));
     world.come_to_rest();
-    let worst = scheduler::survive(&world.state, 1, world.now, &Budget::patient());
+    let worst = scheduler::survive(&world.state, 1, world.now, &Budget::untimed());
     assert_eq!((worst.tried, worst.complete), (nodes, true));
-    let worst = scheduler::survive(&world.state, 2, world.now, &Budget::patient());
+    let worst = scheduler::survive(&world.state, 2, world.now, &Budget::untimed());
     assert_eq!((worst.tried, worst.complete), (scheduler::MAX_COMBINATIONS, false));
 }
 
 #[test]
-fn a_drain_that_was_not_thought_to_its_end_says_of_nothing_that_it_is_stuck() {
+fn an_aborted_drain_preview_reports_no_stuck_instances() {
     let mut world = World::new(1, 1);
     world.put(spec("db", Mode::Exclusive));
     world.come_to_rest();
     let node = *world.state.nodes.keys().next().unwrap();
     let items =
         |budget: &Budget<'_>| scheduler::drain_preview(&world.state, node, false, world.now, budget).unwrap();
-    assert_eq!(items(&Budget::patient()).len(), 1);
+    assert_eq!(items(&Budget::untimed()).len(), 1);
     assert_eq!(items(&Budget::new(&|| false)), []);
 }

@@ -147,7 +147,7 @@ fn a_waiting_drain_keeps_a_pinned_instance_while_all_members_fail() {
 }
 
 #[test]
-fn the_restart_of_a_pinned_service_without_a_healthy_member_says_why_it_waits() {
+fn a_pinned_restart_without_a_healthy_member_reports_why_it_waits() {
     let mut world = world_with(3, pinned());
     for index in 0..3 {
         world.must(observation(&world, &slot("db", index), InstanceState::Unhealthy));
@@ -164,7 +164,7 @@ fn a_forced_drain_and_a_stopped_service_are_exempt() {
     world.must(observation(&world, &slot("db", 0), InstanceState::Unhealthy));
     let (unhealthy, needed) = (node_of(&world, 0), node_of(&world, 1));
     for (force, action) in [(false, ItemAction::Keep), (true, ItemAction::Stop)] {
-        let items = scheduler::drain_preview(&world.state, needed, force, world.now, &Budget::patient());
+        let items = scheduler::drain_preview(&world.state, needed, force, world.now, &Budget::untimed());
         assert_eq!(items.unwrap().iter().map(|item| item.action).collect::<Vec<_>>(), [action]);
     }
     world.must(drain(unhealthy, None, false));
@@ -200,12 +200,12 @@ fn a_preview_omits_the_vacant_slot_of_a_drained_node() {
     let nodes: Vec<NodeId> = world.state.nodes.keys().copied().collect();
     world.must(drain(nodes[0], None, false));
     world.come_to_rest();
-    let items = scheduler::drain_preview(&world.state, nodes[1], false, world.now, &Budget::patient());
+    let items = scheduler::drain_preview(&world.state, nodes[1], false, world.now, &Budget::untimed());
     assert_eq!(items.unwrap().iter().map(|item| item.action).collect::<Vec<_>>(), [ItemAction::Stop]);
 }
 
 #[test]
-fn an_update_waits_for_a_host_without_an_agent_and_says_so() {
+fn an_update_waits_for_a_host_without_an_agent_and_reports_it() {
     let mut world = world_with(3, pinned());
     let session = current(&world, &slot("db", 2)).session.unwrap();
     world.must(Command::NoteAgent { session, gone: true, not_replicating: false });
@@ -227,7 +227,7 @@ fn an_update_waits_for_a_host_without_an_agent_and_says_so() {
 }
 
 #[test]
-fn preemption_leaves_the_minimum_and_says_so() {
+fn preemption_keeps_the_minimum_and_reports_it() {
     let mut db = limited("db", THREE, 2);
     let mut urgent = ServiceSpec { priority: 90, ..spec("urgent", Mode::Replicated { count: 2 }) };
     (db.resources.cpu_millis, urgent.resources.cpu_millis) = (3000, 3000);

@@ -220,7 +220,7 @@ fn a_loss_is_an_outage_only_below_min_ready() {
     let mut world = running();
     world.put(ServiceSpec { min_ready: Some(2), ..pinned(3) }).reply.unwrap();
     let actions = |lost: &[NodeId]| -> Vec<ItemAction> {
-        scheduler::simulate(&world.state, lost, world.now, &Budget::patient())
+        scheduler::simulate(&world.state, lost, world.now, &Budget::untimed())
             .iter()
             .map(|it| it.action)
             .collect()

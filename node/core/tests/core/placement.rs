@@ -60,7 +60,7 @@ fn search(begin: fn(u64) -> Scene, config: Config) -> Result<(), String> {
 }
 
 #[test]
-fn every_promise_is_kept() {
+fn placement_invariants_hold() {
     if let Err(found) = search(|nodes| Scene::new(World::new(nodes, 1)), Config::default()) {
         panic!("{found}");
     }
@@ -69,7 +69,7 @@ fn every_promise_is_kept() {
 /// Before [`features::LEVEL_3_STRICT_APPLY`], `apply` accepted conflicting steps of two plans from the same state. The simulation
 /// must detect that.
 #[test]
-fn promises_that_older_rules_broke_are_missed() {
+fn the_simulation_detects_violations_under_older_apply_rules() {
     let begin = |nodes| Scene::new(World::with_features(nodes, 1, features::LEVEL_2_AGENT_NOTES));
     let found = search(begin, Config { max_shrink_iters: 0, ..Config::default() });
     assert!(found.is_err(), "the simulation is blind");
@@ -77,7 +77,7 @@ fn promises_that_older_rules_broke_are_missed() {
 
 /// A mutant: steps are applied although their slots, services or nodes have changed since they were planned.
 #[test]
-fn steps_against_what_has_changed_are_missed() {
+fn the_simulation_detects_stale_steps_that_are_applied() {
     let begin = |nodes| Scene { is_credulous: true, ..Scene::new(World::new(nodes, 1)) };
     let found = search(begin, Config { max_shrink_iters: 0, ..Config::default() });
     assert!(found.is_err_and(|why| why.contains("a late plan")), "the simulation is blind");

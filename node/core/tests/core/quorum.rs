@@ -22,15 +22,15 @@ fn world(nodes: u64) -> (World, Vec<NodeId>) {
 }
 
 fn simulate(world: &World, lost: &[NodeId]) -> Vec<Item> {
-    scheduler::simulate(&world.state, lost, world.now, &Budget::patient())
+    scheduler::simulate(&world.state, lost, world.now, &Budget::untimed())
 }
 
 fn survive(world: &World, count: usize) -> Survival {
-    scheduler::survive(&world.state, count, world.now, &Budget::patient())
+    scheduler::survive(&world.state, count, world.now, &Budget::untimed())
 }
 
 #[test]
-fn without_a_quorum_nothing_moves_and_what_must_stop_stops_everywhere() {
+fn quorum_loss_moves_nothing_and_stops_all_lease_bound_instances() {
     let (world, nodes) = world(4);
     let items = simulate(&world, &[nodes[0], nodes[1]]);
     assert!(items.iter().all(|item| item.action == ItemAction::Unplaced && item.to.is_none()), "{items:?}");
@@ -42,7 +42,7 @@ fn without_a_quorum_nothing_moves_and_what_must_stop_stops_everywhere() {
 }
 
 #[test]
-fn the_worst_loss_is_that_of_the_quorum() {
+fn quorum_loss_ranks_as_the_worst_loss() {
     let (world, nodes) = world(5);
     assert!(survive(&world, 1).keeps_quorum);
     let worst = survive(&world, 2);

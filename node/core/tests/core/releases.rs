@@ -193,7 +193,7 @@ fn a_newer_version_waits_for_the_running_command_and_has_its_own_run() {
 }
 
 #[test]
-fn no_way_back_starts_a_version_whose_command_has_not_succeeded() {
+fn no_rollback_starts_a_version_whose_command_has_not_succeeded() {
     let ways = [
         Command::RollbackService { service: name("web") },
         Command::DecideRollout { service: name("web"), decision: RolloutDecision::Revert },

@@ -31,7 +31,7 @@ fn shape(mode: u8, count: u32, cpu: u32, priority: u32) -> Shape {
 /// A node was reserved for an instance and so excluded the service to which that instance has affinity. The plan moved that
 /// service back and forth endlessly.
 #[test]
-fn it_is_not_kept_from_what_needs_it() {
+fn a_reservation_does_not_exclude_affinity_partners() {
     let put = |service, shape| Op::Put { service, shape };
     let mut world = World::new(3, 1);
     let history = [
@@ -59,7 +59,7 @@ fn it_is_not_kept_from_what_needs_it() {
 
 /// A lower-priority instance was placed on a node that another was about to leave, and was preempted immediately.
 #[test]
-fn it_is_kept_while_something_leaves() {
+fn capacity_is_reserved_while_an_instance_is_stopping() {
     let mut world = World::new(1, 1);
     world.put(needing("leaving", Mode::Exclusive, 2000, 1));
     world.schedule();
@@ -72,7 +72,7 @@ fn it_is_kept_while_something_leaves() {
 
 /// A service that waits for another one treated that service's further instances as dependencies, and starved.
 #[test]
-fn it_is_kept_from_what_runs_already() {
+fn a_reservation_excludes_new_instances_of_a_running_dependency() {
     let mut world = World::new(2, 1);
     world.put(needing("base", Mode::Replicated { count: 1 }, 1000, 50));
     world.schedule();

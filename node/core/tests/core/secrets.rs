@@ -73,7 +73,7 @@ fn a_key_counts_once_a_majority_of_the_voters_has_it() {
 }
 
 #[test]
-fn an_offer_that_nobody_took_is_replaced_by_the_next_one() {
+fn an_unaccepted_key_offer_is_replaced_by_the_next_one() {
     let mut world = World::new(3, 3);
     world.must(Command::OfferSecretKey { key: FIRST });
     world.must(Command::OfferSecretKey { key: SECOND });
@@ -82,7 +82,7 @@ fn an_offer_that_nobody_took_is_replaced_by_the_next_one() {
 }
 
 #[test]
-fn a_secret_is_made_once_changed_and_removed() {
+fn a_secret_is_created_once_updated_and_removed() {
     let mut world = world();
     assert_eq!(refusal(&mut world, put(FIRST, SecretWrite::Set)), Refusal::NoSuchSecret(password()));
     world.must(put(FIRST, SecretWrite::Create));
@@ -97,7 +97,7 @@ fn a_secret_is_made_once_changed_and_removed() {
 }
 
 #[test]
-fn a_service_names_only_secrets_that_are_there() {
+fn a_service_can_reference_only_existing_secrets() {
     let mut world = world();
     let unknown = world.put(user_of_it("db")).reply.unwrap_err();
     assert_eq!((unknown.code(), unknown.class()), ("MU1061", RefusalClass::Invalid));
@@ -112,7 +112,7 @@ fn a_service_names_only_secrets_that_are_there() {
 }
 
 #[test]
-fn a_former_declaration_with_a_secret_that_is_gone_does_not_come_back() {
+fn a_rollback_to_a_version_with_a_removed_secret_is_refused() {
     let mut world = world();
     world.must(put(FIRST, SecretWrite::Create));
     world.put(user_of_it("db")).reply.unwrap();
@@ -123,7 +123,7 @@ fn a_former_declaration_with_a_secret_that_is_gone_does_not_come_back() {
 }
 
 #[test]
-fn the_node_that_is_to_run_a_task_gets_its_secrets_and_no_other_node() {
+fn only_the_assigned_node_gets_the_secrets_of_a_task() {
     let mut world = world();
     world.must(put(FIRST, SecretWrite::Create));
     world.put(user_of_it("db")).reply.unwrap();
@@ -177,7 +177,7 @@ fn an_instance_of_the_previous_version_keeps_its_secrets() {
 }
 
 #[test]
-fn another_key_takes_the_values_over_one_by_one_and_then_the_old_one_is_forgotten() {
+fn key_rotation_reencrypts_each_value_and_then_drops_the_old_key() {
     let mut world = world();
     world.must(put(FIRST, SecretWrite::Create));
     let value = world.state.secrets[&password()].revision;
@@ -205,17 +205,17 @@ fn another_key_takes_the_values_over_one_by_one_and_then_the_old_one_is_forgotte
 
 /// Root on a worker controls its configuration.
 #[test]
-fn a_worker_does_not_bring_secrets_to_itself_by_its_own_word() {
+fn self_assigned_worker_labels_attract_no_secrets() {
     let mut world = world();
     world.must(put(FIRST, SecretWrite::Create));
     let worker = world.add_worker();
     world.open(worker, Vec::new());
-    let says = |world: &mut World, tier: &str| {
+    let set_own_label = |world: &mut World, tier: &str| {
         let mut description = world.state.nodes[&worker].description.clone();
         description.labels.insert("tier".to_owned(), tier.to_owned());
         world.must(Command::DescribeNode { node: worker, description });
     };
-    says(&mut world, "trusted");
+    set_own_label(&mut world, "trusted");
     let with = |service: ServiceSpec, required: &str| {
         let mut service = service;
         service.placement.require = vec![required.parse().unwrap()];

@@ -58,7 +58,7 @@ fn a_renewal_keeps_the_older_certificate_and_a_revocation_ends_both() {
 }
 
 #[test]
-fn a_node_that_comes_back_uses_its_token_up() {
+fn a_rejoining_node_consumes_a_token_use() {
     let mut world = World::new(1, 1);
     let with =
         |hash| Command::IssueCertificate(NewCertificate::Node { node: NodeId(1), token_hash: Some(hash) });
@@ -66,12 +66,12 @@ fn a_node_that_comes_back_uses_its_token_up() {
     let before = world.state.tokens["t"].uses;
     world.must(with([7; 32]));
     assert_eq!(world.state.tokens["t"].uses, before - 1);
-    let nobody = Command::IssueCertificate(NewCertificate::Node { node: NodeId(99), token_hash: None });
-    assert!(matches!(refusal(&mut world, nobody), Refusal::NoSuchNode(_)));
+    let unknown_node = Command::IssueCertificate(NewCertificate::Node { node: NodeId(99), token_hash: None });
+    assert!(matches!(refusal(&mut world, unknown_node), Refusal::NoSuchNode(_)));
 }
 
 #[test]
-fn another_role_or_another_life_of_the_same_name_ends_what_was_before() {
+fn changing_or_recreating_a_user_revokes_older_certificates() {
     let mut world = World::new(1, 1);
     let oldest = |world: &World| world.state.users[&alice()].certificates.oldest;
     world.must(for_alice(UserRole::Viewer));
@@ -102,7 +102,7 @@ fn no_user_s_certificate_lives_longer_than_a_year() {
 }
 
 #[test]
-fn an_old_ca_ends_when_everybody_has_left_it() {
+fn an_old_ca_is_retired_once_none_of_its_certificates_is_in_use() {
     let mut world = World::new(2, 1);
     world.must(authority());
     assert_eq!(refusal(&mut world, Command::RetireAuthority { forced: true }), Refusal::NoRotation);
@@ -127,7 +127,7 @@ fn an_old_ca_ends_when_everybody_has_left_it() {
 }
 
 #[test]
-fn an_old_ca_can_be_ended_for_those_who_stay_behind() {
+fn an_old_ca_can_be_retired_by_force() {
     let mut world = World::new(1, 1);
     world.must(authority());
     world.must(authority());

@@ -42,7 +42,7 @@ fn outdated(world: &World) -> [bool; 2] {
 }
 
 /// Restarts an instance on its node, and asserts that the rollout is not paused.
-fn start_anew(world: &mut World, index: u64) {
+fn restart_in_place(world: &mut World, index: u64) {
     let id = slot("web", index);
     let Placement { generation, node, .. } = current(world, &id);
     world.must(Command::ApplyPlan(
@@ -82,8 +82,8 @@ fn a_waiting_canary_holds_back_new_instances_from_its_feature_level_on() {
         let mut new = version(2);
         (new.update.canary, new.placement.max_per_node) = (1, None);
         world.put(new).reply.unwrap();
-        start_anew(&mut world, 0);
-        start_anew(&mut world, 1);
+        restart_in_place(&mut world, 0);
+        restart_in_place(&mut world, 1);
         assert_eq!(outdated(&world), [false, is_held_back]);
         assert_eq!(current(&world, &slot("web", 1)).on_trial, !is_held_back);
     }
@@ -98,18 +98,18 @@ fn made_by_older_agents(world: &mut World) {
 }
 
 #[test]
-fn a_restart_is_told_once() {
+fn a_restart_is_reported_once() {
     let mut world = world_after([]);
-    let is_told =
+    let is_reported =
         |state| observe(&mut world, 0, state).events[0].message.contains("it was restarted: it crashed");
-    assert_eq!([InstanceState::Starting, InstanceState::Running].map(is_told), [true, false]);
+    assert_eq!([InstanceState::Starting, InstanceState::Running].map(is_reported), [true, false]);
 }
 
 #[test]
 fn a_new_instance_that_fails_pauses_the_rollout_however_late_or_often() {
     for seconds in [0, 60] {
         let mut world = world_after([version(2)]);
-        start_anew(&mut world, 0);
+        restart_in_place(&mut world, 0);
         world.wait(Duration::from_secs(seconds));
         for state in [InstanceState::Starting, InstanceState::Unhealthy] {
             observe(&mut world, 0, state);
@@ -129,7 +129,7 @@ fn only_a_rollout_that_waits_is_resumed() {
 }
 
 #[test]
-fn a_revert_goes_to_what_still_runs_and_keeps_the_count() {
+fn a_revert_selects_the_running_version_and_keeps_the_count() {
     let mode = Mode::Replicated { count: 3 };
     let mut world = world_after([version(2), ServiceSpec { mode, ..version(3) }]);
     let made = web(&world).former[0].made;
@@ -139,12 +139,12 @@ fn a_revert_goes_to_what_still_runs_and_keeps_the_count() {
 }
 
 #[test]
-fn what_runs_a_declaration_already_is_not_started_anew_for_it() {
+fn instances_already_on_the_target_version_are_not_restarted() {
     let mut world = world_after([2, 3, 1].map(version));
     assert_eq!(outdated(&world), [false, false]);
 
     made_by_older_agents(&mut world);
-    start_anew(&mut world, 1);
+    restart_in_place(&mut world, 1);
     for number in [2, 1] {
         world.put(version(number)).reply.unwrap();
     }
@@ -152,7 +152,7 @@ fn what_runs_a_declaration_already_is_not_started_anew_for_it() {
 }
 
 #[test]
-fn nothing_is_known_to_run_what_older_agents_declared() {
+fn versions_from_older_agents_are_not_assumed_to_be_running() {
     for newest in [2, 3] {
         let mut world = world_after((2..=newest).map(version));
         made_by_older_agents(&mut world);
@@ -178,17 +178,17 @@ fn a_rollout_is_paused_once_for_a_wanted_instance_that_no_host_can_take() {
     needy.tasks[0].needs = [HostPath::Exists("/srv".to_owned())].into();
     let mut world = world_after([needy.clone()]);
     looked(&mut world, 0, false);
-    start_anew(&mut world, 0);
+    restart_in_place(&mut world, 0);
 
     let mut smaller = world.clone();
     smaller.must(Command::ScaleService { service: name("web"), count: 1 });
     looked(&mut smaller, 0, false);
     looked(&mut smaller, 1, true);
-    start_anew(&mut smaller, 0);
+    restart_in_place(&mut smaller, 0);
     looked(&mut world, 1, true);
     assert_eq!([&smaller, &world].map(|world| web(world).is_paused()), [false, true]);
 
-    start_anew(&mut world, 0);
+    restart_in_place(&mut world, 0);
     world.put(ServiceSpec { priority: 7, ..needy }).reply.unwrap();
     let topology = world.state.topology;
     looked(&mut world, 0, false);

@@ -445,7 +445,7 @@ fn the_first_primary_after_a_recovery_waits_for_the_declared_confirmations() {
 }
 
 #[test]
-fn a_backup_that_lacks_a_member_elects_nobody() {
+fn a_backup_that_lacks_a_member_blocks_the_election() {
     let mut world = three();
     let backup = Rc::clone(&world.set);
     world.operate(Fault::Replace, 2);

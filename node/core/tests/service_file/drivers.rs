@@ -6,7 +6,7 @@ const ADDRESS: &str =
     "[[service]]\nname = 'a'\n[[service.task]]\nname = 't'\n[service.task.vip]\naddress = '10.0.0.50'\n";
 
 #[test]
-fn an_address_is_read_and_printed() {
+fn a_vip_is_read_and_printed() {
     for (address, interface) in [("10.0.0.50", ""), ("fd00::50", "interface = 'eth0'\n")] {
         let specs = read(&(ADDRESS.replace("10.0.0.50", address) + interface)).unwrap();
         assert_eq!(specs[0].features(), features::LEVEL_6_DRIVERS);
@@ -31,7 +31,7 @@ fn the_network_keys_of_a_vip_are_printed_and_need_their_feature_level() {
 }
 
 #[test]
-fn an_address_that_can_not_be_held_is_named() {
+fn an_invalid_vip_is_rejected() {
     for (from, to, message) in [
         ("address = '10.0.0.50'", "", "task.t.vip.address: is missing; add address"),
         (
@@ -97,7 +97,7 @@ fn units_and_agents_are_read_and_printed() {
 }
 
 #[test]
-fn units_and_agents_that_there_can_not_be_are_named() {
+fn invalid_units_and_ocf_agents_are_rejected() {
     for (table, message) in [
         ("unit]", "task.t.unit.name: is missing; add the name"),
         ("unit]\nname = 'a.socket'", "task.t.unit.name: 'a.socket' is not a service unit"),
@@ -117,11 +117,11 @@ fn units_and_agents_that_there_can_not_be_are_named() {
 
 /// Agents that duplicate a feature of Muster, or whose work would outlive a lease.
 #[test]
-fn agents_that_are_not_for_muster_are_refused_by_name() {
-    let judged = |agent: &str| {
+fn unsuitable_ocf_agents_are_rejected_by_name() {
+    let validate = |agent: &str| {
         let spec = read(&with_table(&format!("ocf]\nagent = '{agent}'"))).unwrap().remove(0);
-        let judged = lint::errors(&spec).and_then(|()| delegate::check(&spec));
-        judged.err().map(|error| format!("{}; {}", error.problem, error.remedy)).unwrap_or_default()
+        let result = lint::errors(&spec).and_then(|()| delegate::check(&spec));
+        result.err().map(|error| format!("{}; {}", error.problem, error.remedy)).unwrap_or_default()
     };
     for (agent, message) in [
         ("IPaddr2", "use [service.task.vip]"),
@@ -132,10 +132,10 @@ fn agents_that_are_not_for_muster_are_refused_by_name() {
         ("exportfs", "delegates its work to the kernel"),
         ("aws-vpc-move-ip", "delegates its work to another machine"),
     ] {
-        assert!(judged(agent).contains(message), "{agent}: {}", judged(agent));
+        assert!(validate(agent).contains(message), "{agent}: {}", validate(agent));
     }
     for agent in ["redis", "nginx", "pgsql", "apache", "Dummy"] {
-        assert_eq!(judged(agent), "", "{agent}");
+        assert_eq!(validate(agent), "", "{agent}");
     }
 }
 
@@ -201,7 +201,7 @@ fn secret_variables_logins_and_service_ports_need_level_15() {
 }
 
 #[test]
-fn a_container_that_can_not_be_run_is_named() {
+fn an_invalid_container_is_rejected() {
     for (from, to, message) in [
         ("image = \"docker.io/library/redis:7\"", "", "task.t.container.image: is missing; add image"),
         ("redis:7", "redis 7", "container.image: 'docker.io/library/redis 7' is not a valid image reference"),

@@ -72,7 +72,7 @@ fn mistakes_are_named() {
 
 proptest! {
     #[test]
-    fn a_printed_job_reads_as_itself(
+    fn jobs_round_trip(
         missed in select(Missed::NAMES),
         overlap in select(Overlap::NAMES),
         on_lost in select(OnLost::NAMES),

@@ -109,7 +109,7 @@ fn mistakes_are_named() {
 
 proptest! {
     #[test]
-    fn printed_volumes_read_as_themselves(
+    fn volumes_round_trip(
         volumes in prop::collection::btree_map(
             "[a-z]{1,8}",
             (300 << 20..=MAX_VOLUME_BYTES, select(FileSystem::NAMES), select(vec!["", "noatime"])),

@@ -15,7 +15,7 @@ use std::net::IpAddr;
 
 use muster_core::command::{Observation, StopCause, Stopped};
 use muster_core::id::{BootId, Generation, NodeId, SessionId, SlotId, TaskName};
-use muster_core::lifecycle::{Happened, Report as Seen, TaskState};
+use muster_core::lifecycle::{Report as Seen, TaskEvent, TaskState};
 use muster_core::promotion::{self, Activity};
 use muster_core::state::slot::InstanceState;
 use muster_guard::protocol::{Event, ExitHow, TaskReport};
@@ -230,8 +230,8 @@ impl Instance {
         }
         let happened = match report.verdict.clone() {
             Verdict::CutOff(_) => return,
-            Verdict::Healthy => Happened::Health(index, true),
-            Verdict::NotYet(why) => Happened::NotYet(index, life.not_yet(index, why)),
+            Verdict::Healthy => TaskEvent::Health(index, true),
+            Verdict::NotYet(why) => TaskEvent::NotYet(index, life.not_yet(index, why)),
             Verdict::Unhealthy(why) => {
                 (life.tasks[index].unhealthy, life.tasks[index].unhealthy_since) = (Some(why), Some(now));
                 self.shortest_queue = None;

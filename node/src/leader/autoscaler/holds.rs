@@ -35,7 +35,7 @@ pub(super) struct Conditions {
 }
 
 impl Conditions {
-    pub(super) fn of(state: &State, service: &Service, now: Timestamp, is_brake_on: bool) -> Self {
+    pub(super) fn of(state: &State, service: &Service, now: Timestamp, is_mass_failure: bool) -> Self {
         let name = &service.spec.name;
         let count = if let Mode::Replicated { count } = service.spec.mode { count } else { 0 };
         let ready = state.endpoints(name).filter(|endpoint| endpoint.is_ready());
@@ -46,7 +46,7 @@ impl Conditions {
         let warm = warm.map(|(slot, placement)| (slot.index, placement.generation)).collect();
         let is_new =
             !placements(state, service).any(|(_, placement)| placement.has_run_for(FIRST_SCRAPES, now));
-        let no_scale_down = if is_brake_on {
+        let no_scale_down = if is_mass_failure {
             Some("more than half of the nodes were lost recently".to_owned())
         } else {
             change_in_progress(state, service, now)

@@ -36,7 +36,7 @@ fn plan_drill(db: &Database, subject: &Subject) -> Result<Vec<String>, String> {
     let state = db.solo.state();
     let all = || state.nodes.keys().copied().collect();
     let liveness = Liveness { renewing: all(), replicating: all() };
-    let plan = drill::plan(&state, subject, &liveness, state.now, &Budget::patient())
+    let plan = drill::plan(&state, subject, &liveness, state.now, &Budget::untimed())
         .map_err(|error| error.to_string())?;
     Ok(plan.instances.iter().map(|it| format!("{} {} {}", it.slot, it.to, it.killed)).collect())
 }
@@ -121,6 +121,6 @@ async fn an_instance_is_neither_preempted_nor_rebalanced() {
     db.apply(application("urgent", &json!({"require": ["node == n3"], "apart": ["db"]}))).await;
     let state = db.solo.state();
     assert_eq!(scheduler::plan(&state, state.now).actions, []);
-    assert_eq!(scheduler::rebalance(&state, state.now, &Budget::patient()).actions, []);
+    assert_eq!(scheduler::rebalance(&state, state.now, &Budget::untimed()).actions, []);
     db.solo.stop().await;
 }

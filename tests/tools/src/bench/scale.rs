@@ -59,7 +59,7 @@ pub fn measure(stop: &Interrupt, report: &mut Report) -> Result<(), HarnessError
             row("one host lost", lose(&cluster, &cluster.nodes()[..1]), LOST_HOST_MS);
             row("a zone lost", lose(&cluster, &cluster.zone()), LOST_ZONE_MS);
             if nodes == SURVIVE_NODES {
-                let survive = || scheduler::survive(&cluster.state, 1, cluster.now, &Budget::patient());
+                let survive = || scheduler::survive(&cluster.state, 1, cluster.now, &Budget::untimed());
                 row("survive 1", once(survive), SURVIVE_MS);
             }
         }
@@ -97,7 +97,7 @@ fn explain(report: &mut Report) {
     let name = service.name.clone();
     cluster.declare(vec![service]);
     let took_ms =
-        once(|| scheduler::explain_service(&cluster.state, &name, None, cluster.now, &Budget::patient()));
+        once(|| scheduler::explain_service(&cluster.state, &name, None, cluster.now, &Budget::untimed()));
     let what = format!("explain: {SURVIVE_NODES} nodes, {UNPLACED} unplaced instances");
     report.amount(what, took_ms, "ms", Some(EXPLAIN_MS));
 }

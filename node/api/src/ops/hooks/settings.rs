@@ -26,7 +26,7 @@ pub(super) fn normalize(mut config: HookConfig) -> Result<HookConfig, String> {
     if config.bytes() > MAX_HOOK_BYTES {
         return Err(format!("its settings and CA certificates exceed {MAX_HOOK_BYTES} bytes"));
     }
-    NodeName::new(&config.name).map_err(|error| NameError { what: "hook name", ..error }.to_string())?;
+    NodeName::new(&config.name).map_err(|error| NameError { kind: "hook name", ..error }.to_string())?;
     if config.timeout.is_zero() || config.timeout > MAX_DELIVERY_TIMEOUT {
         return Err(format!("--delivery-timeout must be between 1 ms and {}", span(MAX_DELIVERY_TIMEOUT)));
     }

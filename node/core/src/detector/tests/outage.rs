@@ -104,7 +104,7 @@ fn a_leader_that_keeps_its_role_waits_for_the_last_host() {
 }
 
 #[test]
-fn a_new_leader_waits_although_it_hears_the_other_guards_again() {
+fn a_new_leader_waits_although_other_guards_resume_heartbeats() {
     let mut detector = cluster(3, &[1, 2, 3]);
     assert_eq!(first_request(&mut detector, 5000..9000, &[1, 2], &[3]), Some(5000 + W));
 }

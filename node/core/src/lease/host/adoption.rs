@@ -39,8 +39,8 @@ impl Offers {
     /// The newest list for which a majority of `held` vouches.
     pub(super) fn adoptable<R: Rules>(&self, held: &VoterList) -> Option<Arc<VoterList>> {
         let vouched = |list: &Arc<VoterList>| {
-            let says = |node| self.0.iter().any(|(voter, known)| *voter == node && known == list);
-            !R::LIST_NEEDS_MAJORITY || held.membership.is_majority(says)
+            let has_offered = |node| self.0.iter().any(|(voter, known)| *voter == node && known == list);
+            !R::LIST_NEEDS_MAJORITY || held.membership.is_majority(has_offered)
         };
         let lists = self.0.iter().map(|(_, list)| list);
         lists.filter(|list| vouched(list)).max_by_key(|list| list.version()).cloned()

@@ -11,7 +11,7 @@ use crate::lease::terms::AckTerms;
 use crate::time::HostInstant;
 
 /// A larger heartbeat period or kill budget takes effect once this many periods fit before the kill.
-const ROOM_IN_HEARTBEATS: u64 = 2;
+const MARGIN_IN_HEARTBEATS: u64 = 2;
 
 impl<R: Rules> HostLease<R> {
     pub(super) fn on_ack(&mut self, now: HostInstant, ack: &Ack) -> HostEffect {
@@ -105,7 +105,7 @@ impl<R: Rules> HostLease<R> {
     /// whether the timing changed.
     fn adopt_larger_timing(&mut self, now: HostInstant, deadline: HostInstant) -> bool {
         let Some(HeldEpoch { heartbeat_ms, kill_budget_ms, .. }) = self.held else { return false };
-        let room_ms = u64::from(kill_budget_ms) + ROOM_IN_HEARTBEATS * u64::from(heartbeat_ms);
+        let room_ms = u64::from(kill_budget_ms) + MARGIN_IN_HEARTBEATS * u64::from(heartbeat_ms);
         let differs = (heartbeat_ms, kill_budget_ms) != (self.grant.heartbeat_ms, self.grant.kill_budget_ms);
         let adopts = differs && !reached(now.plus_ms(room_ms), deadline);
         if adopts {

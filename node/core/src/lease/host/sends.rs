@@ -70,13 +70,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_room_is_limited_whatever_the_timing() {
+    fn ring_size_is_bounded_for_any_timing() {
         assert_eq!(SendTimes::new(u32::MAX, 1).slots.len(), *SLOTS.end());
         assert_eq!(SendTimes::new(1, u32::MAX).slots.len(), *SLOTS.start());
     }
 
     #[test]
-    fn only_the_newest_are_kept_and_only_the_sent_are_known() {
+    fn ring_returns_only_recent_send_times() {
         let mut sends = SendTimes::new(1000, 50);
         assert_eq!(sends.last(), None);
         for ns in 1..=100 {

@@ -85,7 +85,7 @@ pub(super) fn active() -> HostLease {
 }
 
 #[test]
-fn the_deadline_counts_from_the_send_and_killing_starts_k_before_it() {
+fn deadline_counts_from_the_send_and_killing_starts_a_budget_earlier() {
     let mut lease = active();
     assert_eq!(lease.deadline(), Some(at(1000)));
     assert_eq!(lease.kill_at(), Some(at(950)));
@@ -96,7 +96,7 @@ fn the_deadline_counts_from_the_send_and_killing_starts_k_before_it() {
 }
 
 #[test]
-fn votes_count_once_a_voter_and_only_from_voters_of_the_list() {
+fn acks_count_once_per_voter_and_only_from_listed_voters() {
     let mut lease = lease(uniform(5, &[1, 2, 3]));
     lease.heartbeat(at(0), true);
     for voter in [1, 1, 7, 8] {
@@ -124,7 +124,7 @@ fn either_clock_ends_the_lease() {
 }
 
 #[test]
-fn the_timer_is_shortened_by_what_the_clocks_diverge() {
+fn the_timer_is_shortened_by_the_maximum_clock_slew() {
     let mut lease = active();
     let due = |lease: &mut HostLease, now: HostInstant| {
         let due = lease.timer_boottime_ns(now).expect("there is a lease");
@@ -138,7 +138,7 @@ fn the_timer_is_shortened_by_what_the_clocks_diverge() {
 }
 
 #[test]
-fn fenced_is_sent_every_period_until_a_voter_says_closed() {
+fn fenced_is_resent_until_a_voter_replies_closed() {
     let mut lease = active();
     lease.nothing_left(at(40));
     assert_eq!(lease.phase(at(41)), Phase::Active, "nothing_left means nothing while the lease lives");
@@ -162,7 +162,7 @@ fn closed_kills_at_once_and_needs_no_fence() {
 }
 
 #[test]
-fn a_grant_that_nobody_acks_is_given_up() {
+fn an_unacknowledged_grant_times_out() {
     let mut lease = lease(uniform(5, &[1, 2, 3]));
     assert_eq!(lease.phase(at(1999)), Phase::Waiting);
     assert_eq!(lease.phase(at(2000)), Phase::Killing);
@@ -186,7 +186,7 @@ fn a_newer_list_needs_a_majority_of_the_list_held() {
 }
 
 #[test]
-fn two_contents_under_one_id_need_a_majority_each() {
+fn conflicting_voter_lists_with_one_id_are_counted_separately() {
     let mut lease = active();
     let lie = uniform(8, &[3]);
     let truth = uniform(8, &[1, 2, 3, 4]);
@@ -197,7 +197,7 @@ fn two_contents_under_one_id_need_a_majority_each() {
 }
 
 #[test]
-fn a_joint_list_held_needs_both_halves() {
+fn a_joint_voter_list_needs_both_majorities() {
     let old = [1, 2, 3].map(NodeId);
     let mut lease = lease(list(Membership::joint(MembershipId(6), old, [3, 4, 5].map(NodeId))));
     lease.heartbeat(at(0), true);
@@ -229,7 +229,7 @@ fn a_re_exec_changes_nothing() {
 }
 
 #[test]
-fn a_wish_for_release_is_passed_on() {
+fn a_release_request_in_an_ack_is_forwarded() {
     let mut lease = active();
     let Answer::Ack(plain) = ack(3, 1, 5) else { panic!("an ack") };
     assert!(lease.on_answer(at(30), &Answer::Ack(Ack { release: true, ..plain })).release);

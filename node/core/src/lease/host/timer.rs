@@ -115,7 +115,7 @@ mod tests {
 
         /// Acks have stopped. The guard re-arms the timer at each heartbeat, until it fires between two of them.
         #[test]
-        fn a_living_guard_loses_less_than_half_a_heartbeat((timing, clocks, _) in history()) {
+        fn a_rearmed_timer_fires_less_than_half_a_heartbeat_early((timing, clocks, _) in history()) {
             let mut lease = leased(timing, &clocks);
             let (period_ns, mut armed) = (u64::from(timing.heartbeat_ms) * MS, 0);
             let fired = loop {

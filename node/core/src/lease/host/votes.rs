@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn the_base_is_what_a_majority_acked_or_a_later_one() {
+    fn lease_base_is_the_newest_heartbeat_that_a_majority_reached() {
         let three = Membership::uniform(MembershipId(1), [1, 2, 3].map(NodeId));
         assert_eq!(votes(&[(1, 1, 9)]).majority_seq(&three, |_| true), None);
         assert_eq!(votes(&[(1, 1, 9), (3, 1, 4)]).majority_seq(&three, |_| true), Some(4));

@@ -66,7 +66,7 @@ impl AgentSeen {
         };
     }
 
-    pub(super) fn told(self) -> AgentHeard {
+    pub(super) fn to_report(self) -> AgentHeard {
         match self {
             Self::Nothing => AgentHeard::Nothing,
             Self::Present => AgentHeard::Present,

@@ -69,7 +69,7 @@ fn an_open_session_is_acked_with_the_list_if_the_guard_has_an_older_one() {
 }
 
 #[test]
-fn a_repeated_number_is_answered_and_does_not_count() {
+fn a_repeated_sequence_number_is_answered_but_renews_nothing() {
     let mut voter = voter();
     voter.on_heartbeat(at(10), &beat(SESSION, 5));
     assert!(voter.on_heartbeat(at(40), &beat(SESSION, 5)).is_some());
@@ -78,7 +78,7 @@ fn a_repeated_number_is_answered_and_does_not_count() {
 }
 
 #[test]
-fn a_closed_session_is_answered_so_and_an_unknown_one_not_at_all() {
+fn a_closed_session_gets_closed_and_an_unknown_one_no_response() {
     let mut voter = voter();
     assert!(matches!(voter.on_heartbeat(at(1), &beat(SessionId(12), 1)), Some(Answer::Closed(_))));
     assert_eq!(voter.on_heartbeat(at(1), &beat(SessionId(31), 1)), None);
@@ -119,7 +119,7 @@ fn only_a_voter_whose_start_is_committed_acks() {
 }
 
 #[test]
-fn a_bystander_is_no_voter_whose_start_is_still_to_come() {
+fn a_voter_without_a_boot_id_is_not_ready() {
     let bystander = VoterIdentity { boot: BootId(0), ..identity() };
     let never_announced = Applied { own_boot: BootId(0), ..applied() };
     let voter: VoterLease = VoterLease::new(at(0), bystander, never_announced);
@@ -127,7 +127,7 @@ fn a_bystander_is_no_voter_whose_start_is_still_to_come() {
 }
 
 #[test]
-fn a_promise_needs_the_age_and_ends_the_acks_for_good() {
+fn a_promise_needs_the_closing_age_and_stops_further_acks() {
     let mut voter = voter();
     pass(&mut voter, 0, 1000);
     let wait = Duration::from_millis(31);
@@ -186,7 +186,7 @@ fn a_snapshot_resets_the_ages_and_keeps_the_promises() {
 }
 
 #[test]
-fn a_stall_of_the_voter_is_not_held_against_the_hosts() {
+fn a_voter_stall_does_not_count_against_hosts() {
     let mut voter = voter();
     pass(&mut voter, 0, 500);
     assert!(matches!(voter.promise(at(1600), request()), Err(Refusal::TooYoung { .. })));
@@ -211,7 +211,7 @@ fn fenced_is_forwarded_while_open_and_answered_when_closed() {
 }
 
 #[test]
-fn release_and_the_agents_absence_are_passed_on() {
+fn release_requests_and_agent_absence_are_forwarded() {
     let mut voter = voter();
     voter.set_release(SESSION, true);
     let absent = Heartbeat { agent_present: false, ..beat(SESSION, 1) };
@@ -221,7 +221,7 @@ fn release_and_the_agents_absence_are_passed_on() {
 }
 
 #[test]
-fn what_is_heard_of_an_agent_comes_from_heartbeats_alone() {
+fn agent_presence_is_derived_only_from_heartbeats() {
     let mut voter = voter();
     let heard = |voter: &mut VoterLease, ms| voter.ages(at(ms)).sessions[0].agent;
     let beats = |voter: &mut VoterLease, ms, agent_present| {
@@ -239,7 +239,7 @@ fn what_is_heard_of_an_agent_comes_from_heartbeats_alone() {
 }
 
 #[test]
-fn an_agent_that_is_back_ends_the_wish_for_a_release() {
+fn a_returning_agent_cancels_the_release_request() {
     let mut voter = voter();
     let released = |voter: &mut VoterLease, seq, agent_present| {
         let beat = Heartbeat { agent_present, ..beat(SESSION, seq) };
@@ -252,7 +252,7 @@ fn an_agent_that_is_back_ends_the_wish_for_a_release() {
 }
 
 #[test]
-fn a_copy_of_a_heartbeat_is_answered_shortly_and_changes_nothing() {
+fn a_duplicate_heartbeat_gets_a_short_ack_and_changes_nothing() {
     let mut voter = voter();
     voter.list_applied(at(0), list(33, &[1, 2, 4]));
     voter.set_release(SESSION, true);

@@ -15,9 +15,9 @@ use crate::time::Timestamp;
 
 /// Applies a simulated report. Simulated hosts respond to no election, so the sets are kept as they are; otherwise a service
 /// that survives would appear to be down to the services that start after it.
-pub(in crate::scheduler) fn suppose(state: &mut State, report: &Command, now: Timestamp) {
+pub(in crate::scheduler) fn simulate_report(state: &mut State, report: &Command, now: Timestamp) {
     let sets = state.replica_sets.clone();
-    state.suppose(report, now);
+    state.simulate_report(report, now);
     state.replica_sets = sets;
 }
 

@@ -185,7 +185,7 @@ impl DriverTable for OcfSpec {
     }
 
     fn lint_errors(&self, at: &str) -> Result<(), SpecError> {
-        match unsuited::in_vain(self.kind()) {
+        match unsuited::objection(self.kind()) {
             Some((problem, remedy)) => {
                 Err(wrong(format!("{at}.agent"), format!("{}: {problem}", self.agent), remedy))
             }

@@ -7,10 +7,10 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 /// Why a text is no amount.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("'{text}' is not a valid {what}")]
+#[error("'{text}' is not a valid {expected}")]
 pub struct AmountError {
     text: String,
-    what: &'static str,
+    expected: &'static str,
 }
 
 /// Bytes; a unit stands for 1024 of them, its square and so on.
@@ -27,7 +27,8 @@ impl FromStr for Size {
     type Err = AmountError;
 
     fn from_str(text: &str) -> Result<Self, AmountError> {
-        let wrong = || AmountError { text: text.to_owned(), what: "size: write it as \"512M\" or \"2G\"" };
+        let wrong =
+            || AmountError { text: text.to_owned(), expected: "size: write it as \"512M\" or \"2G\"" };
         let unit = UNITS.iter().find_map(|(name, bytes)| {
             let long = text.strip_suffix("iB").unwrap_or(text);
             Some((long.strip_suffix(name)?, *bytes))
@@ -53,7 +54,7 @@ impl FromStr for Percent {
     fn from_str(text: &str) -> Result<Self, AmountError> {
         let digits =
             text.strip_suffix('%').filter(|digits| digits.bytes().all(|digit| digit.is_ascii_digit()));
-        let wrong = || AmountError { text: text.to_owned(), what: "CPU share: write it as \"150%\"" };
+        let wrong = || AmountError { text: text.to_owned(), expected: "CPU share: write it as \"150%\"" };
         digits.and_then(|digits| digits.parse().ok()).map(Self).ok_or_else(wrong)
     }
 }
@@ -105,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_are_read_and_printed() {
+    fn cpu_percentages_are_read_and_printed() {
         assert_eq!("150%".parse(), Ok(Percent(150)));
         assert_eq!(Percent(50).to_string(), "50%");
         for wrong in ["", "%", "1.5", "150", "-5%", "99999999999%"] {

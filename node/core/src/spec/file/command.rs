@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_line_is_refused_with_its_list() {
+    fn a_command_string_is_rejected_with_the_equivalent_list() {
         for (text, list) in [
             ("/bin/sleep 60", "[\"/bin/sleep\", \"60\"]"),
             ("echo $HOME", "[\"/bin/sh\", \"-c\", \"echo $HOME\"]"),

@@ -120,8 +120,8 @@ fn update(policy: &UpdatePolicy) -> UpdateEntry {
 
 fn task(spec: &TaskSpec) -> TaskEntry {
     let paths = |is_mount: bool| {
-        let meant = |need: &&HostPath| matches!(need, HostPath::Mounted(_)) == is_mount;
-        Paths(spec.needs.iter().filter(meant).map(|need| need.path().to_owned()).collect())
+        let is_of_kind = |need: &&HostPath| matches!(need, HostPath::Mounted(_)) == is_mount;
+        Paths(spec.needs.iter().filter(is_of_kind).map(|need| need.path().to_owned()).collect())
     };
     let mut entry = TaskEntry {
         name: Some(spec.name.clone()),

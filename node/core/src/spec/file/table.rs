@@ -13,7 +13,7 @@ use crate::spec::Driver;
 /// Declares a table: a struct whose fields are its keys, its `KEYS`, its JSON Schema, and serde both ways. Default values are
 /// not written. The comments are the descriptions in the schema, so write them for the authors of service files.
 macro_rules! table {
-    ($(#[doc = $doc:literal])* $name:ident, $what:literal { $($(#[doc = $field_doc:literal])* $field:ident: $type:ty,)* }) => {
+    ($(#[doc = $doc:literal])* $name:ident, $noun:literal { $($(#[doc = $field_doc:literal])* $field:ident: $type:ty,)* }) => {
         $(#[doc = $doc])*
         #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
         pub struct $name {
@@ -53,14 +53,14 @@ macro_rules! table {
                     type Value = $name;
 
                     fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                        f.write_str(concat!("a table for a ", $what))
+                        f.write_str(concat!("a table for a ", $noun))
                     }
 
                     fn visit_map<A: serde::de::MapAccess<'de>>(self, mut map: A) -> Result<$name, A::Error> {
                         let mut table = $name::default();
                         let mut seen: Vec<&str> = Vec::new();
                         let keys = $name::KEYS;
-                        while let Some(key) = map.next_key_seed(crate::spec::file::table::Key { what: $what, keys })? {
+                        while let Some(key) = map.next_key_seed(crate::spec::file::table::Key { noun: $noun, keys })? {
                             if seen.contains(&key) {
                                 return Err(serde::de::Error::duplicate_field(key));
                             }
@@ -95,7 +95,7 @@ pub(in crate::spec) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 /// Reads a key of a table, or refuses it.
 #[derive(Clone, Copy)]
 pub(in crate::spec) struct Key {
-    pub what: &'static str,
+    pub noun: &'static str,
     pub keys: &'static [&'static str],
 }
 
@@ -111,12 +111,12 @@ impl de::Visitor<'_> for Key {
     type Value = &'static str;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a key of a {}", self.what)
+        write!(f, "a key of a {}", self.noun)
     }
 
     fn visit_str<E: de::Error>(self, key: &str) -> Result<&'static str, E> {
         let known = self.keys.iter().find(|known| **known == key);
-        known.copied().ok_or_else(|| E::custom(unknown("key", self.what, key, self.keys)))
+        known.copied().ok_or_else(|| E::custom(unknown("key", self.noun, key, self.keys)))
     }
 }
 
@@ -190,10 +190,11 @@ fn unknown(kind: &str, of: &str, found: &str, known: &[&str]) -> String {
             "unknown driver '{found}': use [service.task.{driver}]; available drivers: {drivers}"
         );
     }
-    if let Some((_, _, what)) = LATER.iter().find(|(table, later, _)| *table == of && later.contains(&found))
+    if let Some((_, _, feature)) =
+        LATER.iter().find(|(table, later, _)| *table == of && later.contains(&found))
     {
         let available = "tcp, http, exec, notify";
-        return format!("the {what} '{found}' is not supported in this version; available: {available}");
+        return format!("the {feature} '{found}' is not supported in this version; available: {available}");
     }
     let list = known.join(", ");
     match nearest_known_key(found, known) {
@@ -256,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn distances() {
+    fn edit_distances_are_correct() {
         for (a, b, expected) in
             [("", "", 0), ("", "ab", 2), ("ab", "", 2), ("ab", "ba", 1), ("kitten", "sitting", 3)]
         {

@@ -28,7 +28,7 @@ fn refusal(spec: &ServiceSpec) -> Option<String> {
 }
 
 #[test]
-fn addresses_that_nothing_can_answer_at_are_refused() {
+fn invalid_health_check_addresses_are_rejected() {
     for address in ["127.0.0.1:1", "[::1]:80", "::1:80", "web:80", "my_db.example.com:65535"] {
         assert_eq!(refusal(&service(&["/a"], &[], Some(Check::Tcp(address.to_owned())))), None, "{address}");
     }
@@ -50,7 +50,7 @@ fn addresses_that_nothing_can_answer_at_are_refused() {
 }
 
 #[test]
-fn command_lines_are_no_programs() {
+fn a_command_line_as_program_name_is_rejected() {
     for program in ["/bin/sleep", "redis-server", "/opt/My App/run", "/opt/My Other App/bin/run"] {
         assert_eq!(refusal(&service(&[program, "a b"], &[], None)), None, "{program}");
     }
@@ -66,7 +66,7 @@ fn command_lines_are_no_programs() {
 }
 
 #[test]
-fn variables_that_nobody_replaces_are_refused_or_doubted() {
+fn unexpanded_variables_cause_an_error_or_a_warning() {
     for (command, refused, warned) in [
         (&["/bin/sleep", "$A"][..], true, true),
         (&["/bin/sleep", "${A}"], true, true),

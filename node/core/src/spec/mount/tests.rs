@@ -16,7 +16,7 @@ fn read(text: &str) -> Result<ServiceSpec, String> {
 }
 
 #[test]
-fn a_file_system_is_held_before_the_first_task_that_names_it() {
+fn a_file_system_is_mounted_before_the_first_task_that_uses_it() {
     let spec = Arc::new(read(DATABASE).unwrap());
     let run = with_holders(&spec);
     let names: Vec<&str> = run.tasks.iter().map(|task| task.name.as_str()).collect();
@@ -34,7 +34,7 @@ fn a_file_system_is_held_before_the_first_task_that_names_it() {
 }
 
 #[test]
-fn only_hosts_with_the_device_come_into_question() {
+fn only_hosts_with_the_device_are_eligible() {
     let mut spec = read(DATABASE).unwrap();
     assert_eq!(spec.needs().count(), 0, "the first task may make it");
     spec.tasks.remove(0);
@@ -43,14 +43,14 @@ fn only_hosts_with_the_device_come_into_question() {
 }
 
 #[test]
-fn what_is_printed_reads_as_itself() {
+fn mounts_round_trip() {
     let spec = read(DATABASE).unwrap();
     let printed = toml::to_string(&[&spec].into_iter().collect::<ServiceFile>()).unwrap();
     assert_eq!(read(&printed), Ok(spec), "{printed}");
 }
 
 #[test]
-fn mounts_of_this_host_alone_are_ended_by_the_kernel() {
+fn local_mounts_allow_kernel_enforcement() {
     let kernel = DATABASE.replace("enforcement = 'user'\n", "");
     assert!(read(&kernel).unwrap_err().contains("/dev/sdb1 has enforcement \"user\""));
     let spec = read(&kernel.replace("type = 'ext4'", "type = 'ext4', local = true")).unwrap();
@@ -58,7 +58,7 @@ fn mounts_of_this_host_alone_are_ended_by_the_kernel() {
 }
 
 #[test]
-fn what_can_not_be_mounted_is_named() {
+fn invalid_mounts_are_rejected_with_their_key() {
     for (from, to, message) in [
         ("type = 'ext4', ", "", "task.server.mounts.type: is missing"),
         ("device = '/dev/sdb1', ", "", "task.server.mounts.device: is missing"),
@@ -120,7 +120,7 @@ fn a_directory_and_a_file_server_need_no_device() {
 }
 
 #[test]
-fn what_lies_on_a_mount_before_is_not_looked_for_on_the_host() {
+fn a_path_on_an_earlier_mount_is_not_probed_on_the_host() {
     let inside = "{ device = '/srv/db/logs', path = '/var/log/db', type = 'bind' }";
     let mut spec = read(&DATABASE.replacen("'noatime' }]", &format!("'noatime' }}, {inside}]"), 1)).unwrap();
     let needs: Vec<usize> =
@@ -131,7 +131,7 @@ fn what_lies_on_a_mount_before_is_not_looked_for_on_the_host() {
 }
 
 #[test]
-fn a_volume_on_a_mount_of_its_container_is_not_looked_for_on_the_host() {
+fn a_volume_on_a_mount_of_its_container_is_not_probed_on_the_host() {
     let container = "container]\nimage = 'redis:7'\nvolumes = ['/srv/db/main:/data', '/srv/dbx:/more']";
     let text = DATABASE.replace("exec]\ncommand = ['/bin/b']", container);
     let spec = read(&text).unwrap();

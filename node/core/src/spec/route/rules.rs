@@ -81,9 +81,9 @@ impl RouteRules {
     }
 }
 
-fn invalid(text: &str, what: &str, remedy: &'static str) -> RouteError {
+fn invalid(text: &str, expected: &str, remedy: &'static str) -> RouteError {
     let shown: String = text.chars().take(MAX_NAME_BYTES).collect();
-    RouteError { problem: format!("{shown:?} is not {what}"), remedy }
+    RouteError { problem: format!("{shown:?} is not {expected}"), remedy }
 }
 
 /// Parses the entries of `allow`.
@@ -169,7 +169,7 @@ impl Headers {
             let is_name = name.len() <= MAX_NAME_BYTES
                 && name.starts_with(|c: char| c.is_ascii_alphabetic())
                 && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
-            let (what, remedy) = if !is_name {
+            let (expected, remedy) = if !is_name {
                 ("a valid header name", "use at most 64 letters, digits and '-', starting with a letter")
             } else if RESERVED_HEADERS.contains(&lower.as_str()) {
                 (
@@ -183,7 +183,7 @@ impl Headers {
             } else {
                 continue;
             };
-            return Err(invalid(name, what, remedy));
+            return Err(invalid(name, expected, remedy));
         }
         Ok(Self(headers))
     }

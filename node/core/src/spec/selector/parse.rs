@@ -186,13 +186,13 @@ impl Parser<'_> {
         Ok(values)
     }
 
-    fn word(&mut self, what: &str) -> Result<String, SelectorError> {
+    fn word(&mut self, expectation: &str) -> Result<String, SelectorError> {
         match self.rest {
             [(_, Token::Word(word)), rest @ ..] => {
                 self.rest = rest;
                 Ok(word.clone())
             }
-            _ => Err(self.expected(what)),
+            _ => Err(self.expected(expectation)),
         }
     }
 
@@ -206,14 +206,14 @@ impl Parser<'_> {
         }
     }
 
-    fn takes_or(&mut self, token: &Token, what: &str) -> Result<(), SelectorError> {
-        if self.takes(token) { Ok(()) } else { Err(self.expected(what)) }
+    fn takes_or(&mut self, token: &Token, expectation: &str) -> Result<(), SelectorError> {
+        if self.takes(token) { Ok(()) } else { Err(self.expected(expectation)) }
     }
 
-    fn expected(&self, what: &str) -> SelectorError {
+    fn expected(&self, expectation: &str) -> SelectorError {
         match self.rest.first() {
-            Some((at, found)) => error_at(self.text, *at, format!("expected {what}, found {found}")),
-            None => error_at(self.text, self.text.len(), format!("expected {what}, found the end")),
+            Some((at, found)) => error_at(self.text, *at, format!("expected {expectation}, found {found}")),
+            None => error_at(self.text, self.text.len(), format!("expected {expectation}, found the end")),
         }
     }
 }
@@ -270,7 +270,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_printed_requirement_reads_as_itself(
+        fn requirements_round_trip(
             label in any::<String>(), values in prop::collection::vec(any::<String>(), 1..4), test in 0..4u8,
         ) {
             let test = match test {

@@ -9,7 +9,7 @@ use crate::scheduler::span;
 use crate::state::State;
 use crate::state::backup::{BackupCommand, BackupSchedule, FailedBackup, MAX_RESULT_BYTES, SavedBackup};
 
-const TOO_LONG: Refusal = Refusal::Limit { what: "bytes in a backup result", limit: MAX_RESULT_BYTES };
+const TOO_LONG: Refusal = Refusal::Limit { resource: "bytes in a backup result", limit: MAX_RESULT_BYTES };
 
 impl State {
     pub(super) fn change_backups(&mut self, command: &BackupCommand, events: &mut Vec<Event>) -> Applied {

@@ -36,8 +36,8 @@ impl State {
 
     fn create_bearer(&mut self, grant: &BearerGrant, create_user: bool, events: &mut Vec<Event>) -> Applied {
         if grant.description.len().max(grant.owner.name().len()) > MAX_BEARER_TEXT_BYTES {
-            let what = "bytes in the name or description of a token";
-            return Err(Refusal::Limit { what, limit: MAX_BEARER_TEXT_BYTES });
+            let resource = "bytes in the name or description of a token";
+            return Err(Refusal::Limit { resource, limit: MAX_BEARER_TEXT_BYTES });
         }
         if grant.not_after <= self.now {
             return Err(invalid("it would have expired already"));
@@ -96,7 +96,9 @@ impl State {
             ))),
             Some(_) => Ok(None),
             None if !create_user => Err(Refusal::NoSuchUser(name.clone())),
-            None if self.users.len() >= MAX_USERS => Err(Refusal::Limit { what: "users", limit: MAX_USERS }),
+            None if self.users.len() >= MAX_USERS => {
+                Err(Refusal::Limit { resource: "users", limit: MAX_USERS })
+            }
             None => {
                 // Credentials of an earlier user of this name have lower IDs, and stay invalid.
                 let certificates = Certificates::first(CertificateId(self.revision.0), Timestamp(0));
@@ -116,8 +118,8 @@ impl State {
         own.sort_by_key(|(_, token)| token.issued);
         own.truncate((own.len() + 1).saturating_sub(MAX_LOGINS_PER_OWNER));
         if alike().count() - own.len() >= MAX_BEARER_TOKENS {
-            let what = if is_login(grant) { "logins" } else { "API tokens" };
-            return Err(Refusal::Limit { what, limit: MAX_BEARER_TOKENS });
+            let resource = if is_login(grant) { "logins" } else { "API tokens" };
+            return Err(Refusal::Limit { resource, limit: MAX_BEARER_TOKENS });
         }
         obsolete.append(&mut own);
         Ok(obsolete.into_iter().map(|(id, _)| id.clone()).collect())

@@ -38,15 +38,15 @@ impl State {
 
     /// Records the calls that an agent reports; reports from a removed node are refused. A worker executes no changes for
     /// clients, so only its refusals are recorded. Otherwise it could evict real changes from the trail.
-    pub(super) fn record_calls(&mut self, told: &RecordedCalls) -> Applied {
-        let node = self.nodes.get(&told.node);
-        let node = node.ok_or_else(|| Refusal::NoSuchNode(format!("#{}", told.node)))?;
-        let mut told = told.clone();
+    pub(super) fn record_calls(&mut self, batch: &RecordedCalls) -> Applied {
+        let node = self.nodes.get(&batch.node);
+        let node = node.ok_or_else(|| Refusal::NoSuchNode(format!("#{}", batch.node)))?;
+        let mut batch = batch.clone();
         if node.role == Role::Worker {
-            told.calls.retain(|call| call.refused.is_some());
+            batch.calls.retain(|call| call.refused.is_some());
         }
         let via = node.name.clone();
-        self.audit.push_calls(self.revision, self.now, via.as_str(), &told);
+        self.audit.push_calls(self.revision, self.now, via.as_str(), &batch);
         Ok(Effect::CHANGED)
     }
 }

@@ -31,7 +31,10 @@ impl State {
         }
         let introduction = new.introduction.as_ref().map_or(0, |i| i.len());
         if new.certificate.len().max(introduction).max(new.key.0.len()) > MAX_AUTHORITY_BYTES {
-            return Err(Refusal::Limit { what: "bytes of a CA's certificate", limit: MAX_AUTHORITY_BYTES });
+            return Err(Refusal::Limit {
+                resource: "bytes of a CA's certificate",
+                limit: MAX_AUTHORITY_BYTES,
+            });
         }
         let message = if self.authorities.is_empty() {
             "the cluster CA was created"
@@ -82,7 +85,7 @@ impl State {
                 let ends = self.now.plus(life);
                 let known = self.users.get(name).cloned();
                 if known.is_none() && self.users.len() >= MAX_USERS {
-                    return Err(Refusal::Limit { what: "users", limit: MAX_USERS });
+                    return Err(Refusal::Limit { resource: "users", limit: MAX_USERS });
                 }
                 let here = self.here();
                 let certificates = match &known {
@@ -153,7 +156,7 @@ impl State {
             Some(user) if user.role == role => return Ok(Effect::NONE),
             Some(user) => (user.created, "lost all certificates and tokens, and now has"),
             None if self.users.len() >= MAX_USERS => {
-                return Err(Refusal::Limit { what: "users", limit: MAX_USERS });
+                return Err(Refusal::Limit { resource: "users", limit: MAX_USERS });
             }
             None => (self.now, "was created with"),
         };

@@ -32,7 +32,7 @@ impl State {
         all.extend(new.iter().map(|spec| (&spec.name, spec)));
         if all.values().map(|spec| spec.files_bytes()).sum::<usize>() > MAX_CLUSTER_FILES_BYTES {
             return Err(Refusal::Limit {
-                what: "bytes in the files of all services",
+                resource: "bytes in the files of all services",
                 limit: MAX_CLUSTER_FILES_BYTES,
             });
         }
@@ -111,7 +111,7 @@ fn check_published_ports(all: &Specs<'_>, new: &[ServiceSpec]) -> Result<(), Ref
     let published: Vec<(u16, &ServiceName)> =
         all.values().flat_map(|spec| spec.published_ports().map(|port| (port, &spec.name))).collect();
     if published.len() > MAX_PUBLISHED_PORTS {
-        return Err(Refusal::Limit { what: "published ports", limit: MAX_PUBLISHED_PORTS });
+        return Err(Refusal::Limit { resource: "published ports", limit: MAX_PUBLISHED_PORTS });
     }
     let new: BTreeSet<&ServiceName> = new.iter().map(|spec| &spec.name).collect();
     let mut publishers: BTreeMap<u16, Vec<&ServiceName>> = BTreeMap::new();

@@ -39,7 +39,7 @@ impl State {
             node.drain.is_none() && labels::suits(node, &node.all_labels(), is_guarded, &service.spec)
         });
         let sessions = nodes.filter_map(|node| self.session_of(node.id));
-        let mut reported = sessions.filter(|session| session.has_looked_for(service)).peekable();
+        let mut reported = sessions.filter(|session| session.has_probed_for(service)).peekable();
         reported.peek().is_some()
             && reported.all(|session| {
                 session.lacks_for(service, service.current()).any(|path| matches!(path, HostPath::Image(_)))

@@ -17,7 +17,8 @@ use crate::state::node::LostCause;
 use crate::state::session::Session;
 use crate::time::Timestamp;
 
-const TOO_LONG: Refusal = Refusal::Limit { what: "bytes in a fence message", limit: MAX_FENCE_MESSAGE_BYTES };
+const TOO_LONG: Refusal =
+    Refusal::Limit { resource: "bytes in a fence message", limit: MAX_FENCE_MESSAGE_BYTES };
 
 impl State {
     pub(super) fn change_fencing(&mut self, command: &FenceCommand, events: &mut Vec<Event>) -> Applied {
@@ -57,7 +58,7 @@ impl State {
             Some(known) if known.config == *config => return Ok(Effect::NONE),
             Some(_) => "changed",
             None if self.fencing.devices.len() >= MAX_FENCE_DEVICES => {
-                return Err(Refusal::Limit { what: "fence devices", limit: MAX_FENCE_DEVICES });
+                return Err(Refusal::Limit { resource: "fence devices", limit: MAX_FENCE_DEVICES });
             }
             None => "added",
         };

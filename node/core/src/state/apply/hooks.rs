@@ -21,8 +21,8 @@ impl State {
             HookCommand::Progress { name, created, cursor, last_delivery, failure, gave_up } => {
                 let mut messages = failure.iter().map(|failure| &failure.message).chain(gave_up);
                 if messages.any(|message| message.len() > MAX_HOOK_MESSAGE_BYTES) {
-                    let what = "bytes in the failure message of a hook";
-                    return Err(Refusal::Limit { what, limit: MAX_HOOK_MESSAGE_BYTES });
+                    let resource = "bytes in the failure message of a hook";
+                    return Err(Refusal::Limit { resource, limit: MAX_HOOK_MESSAGE_BYTES });
                 }
                 let is_current = |hook: &&Hook| hook.created == *created && hook.cursor <= *cursor;
                 let Some(known) = self.hooks.get(name).filter(is_current) else { return Ok(Effect::NONE) };
@@ -39,7 +39,10 @@ impl State {
 
     fn put_hook(&mut self, config: &Arc<HookConfig>, events: &mut Vec<Event>) -> Applied {
         if config.bytes() > MAX_HOOK_BYTES {
-            return Err(Refusal::Limit { what: "bytes in the settings of a hook", limit: MAX_HOOK_BYTES });
+            return Err(Refusal::Limit {
+                resource: "bytes in the settings of a hook",
+                limit: MAX_HOOK_BYTES,
+            });
         }
         if NodeName::new(&config.name).is_err() {
             let why = "its name must follow the rules for node names".to_owned();
@@ -53,7 +56,7 @@ impl State {
             Some(known) if known.config == config => return Ok(Effect::NONE),
             Some(known) => (Hook { config, failure: None, ..known.clone() }, "was changed"),
             None if self.hooks.len() >= MAX_HOOKS => {
-                return Err(Refusal::Limit { what: "hooks", limit: MAX_HOOKS });
+                return Err(Refusal::Limit { resource: "hooks", limit: MAX_HOOKS });
             }
             None => {
                 let (created, cursor) = (self.revision, (self.revision.0, u32::MAX));

@@ -31,7 +31,7 @@ impl State {
         }
         if !report.is_within_limits() {
             return Err(Refusal::Limit {
-                what: "problems of limited length in a host's report",
+                resource: "problems of limited length in a host's report",
                 limit: MAX_PROBLEMS,
             });
         }

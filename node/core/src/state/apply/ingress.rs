@@ -23,7 +23,7 @@ use crate::time::Timestamp;
 /// The maximum number of managed hosts, including those whose route was removed.
 const MAX_MANAGED_HOSTS: usize = 2 * MAX_ROUTES;
 const TOO_LONG: Refusal =
-    Refusal::Limit { what: "bytes in a text of a certificate order", limit: MAX_TEXT_BYTES };
+    Refusal::Limit { resource: "bytes in a text of a certificate order", limit: MAX_TEXT_BYTES };
 
 fn invalid(why: String) -> Refusal {
     Refusal::InvalidSetting { object: "ingress setting", why }
@@ -142,7 +142,7 @@ impl State {
             return Effect::NONE;
         }
         if !self.ingress.hosts.contains_key(host) {
-            self.make_room_for_host();
+            self.evict_unrouted_host();
             self.ingress.hosts.insert(host.clone(), Arc::default());
         }
         let attempts = self.ingress.hosts.get(host).map_or(0, |managed| managed.attempts).saturating_add(1);
@@ -153,7 +153,7 @@ impl State {
     }
 
     /// At the limit, removes the host without a route whose latest order is the oldest.
-    fn make_room_for_host(&mut self) {
+    fn evict_unrouted_host(&mut self) {
         if self.ingress.hosts.len() < MAX_MANAGED_HOSTS {
             return;
         }

@@ -60,7 +60,7 @@ impl State {
         }
         self.check_description(&add.name, &add.description)?;
         if self.nodes.len() >= MAX_NODES {
-            return Err(Refusal::Limit { what: "nodes", limit: MAX_NODES });
+            return Err(Refusal::Limit { resource: "nodes", limit: MAX_NODES });
         }
         let role = if token.role == Role::Auto { add.role } else { token.role };
         let token_id = token.id.clone();
@@ -245,7 +245,7 @@ impl State {
     ///
     /// # Errors
     /// [`Refusal::AgentTooOld`] names one that does not.
-    pub fn check_spoken(&self, needed: u32) -> Result<(), Refusal> {
+    pub fn check_supported(&self, needed: u32) -> Result<(), Refusal> {
         let is_older = |node: &&Node| node.description.features.1.max(features::LOWEST) < needed;
         let Some(node) = self.nodes.values().find(is_older) else {
             return Ok(());
@@ -257,7 +257,7 @@ impl State {
         if to <= self.features {
             return Ok(Effect::NONE);
         }
-        self.check_spoken(to)?;
+        self.check_supported(to)?;
         if !self.has_features(features::LEVEL_3_STRICT_APPLY) {
             // The rule must already be active while the affected nodes are determined.
             self.features = to;

@@ -19,7 +19,7 @@ use crate::state::slot::{InstanceState, Observed, Phase, Placement, Slot};
 use crate::state::{State, features};
 
 /// The result of validating a plan step. The error is the human-readable reason for the rejection.
-type Judged = Result<(), Cow<'static, str>>;
+type StepResult = Result<(), Cow<'static, str>>;
 
 impl State {
     pub(super) fn apply_plan(&mut self, plan: &Plan, events: &mut Vec<Event>) -> Applied {
@@ -50,18 +50,25 @@ impl State {
         if !self.has_features(features::LEVEL_3_STRICT_APPLY) {
             return Occupancy::default();
         }
-        let judged = |action: &Action| Some((action.slot.service.clone(), target(&action.kind)?.node));
-        let (services, nodes): (BTreeSet<_>, BTreeSet<_>) = plan.actions.iter().filter_map(judged).unzip();
+        let service_and_target =
+            |action: &Action| Some((action.slot.service.clone(), target(&action.kind)?.node));
+        let (services, nodes): (BTreeSet<_>, BTreeSet<_>) =
+            plan.actions.iter().filter_map(service_and_target).unzip();
         let nodes = nodes.iter().filter_map(|node| self.nodes.get(node));
         Occupancy::of(self, nodes, |service| services.contains(service))
     }
 
     /// Runs one action as `apply` would, without events. The scheduler uses this to try its steps.
-    pub(crate) fn try_action(&mut self, action: &Action, occupancy: &mut Occupancy) -> Judged {
+    pub(crate) fn try_action(&mut self, action: &Action, occupancy: &mut Occupancy) -> StepResult {
         self.run_action(action, occupancy, &mut Vec::new())
     }
 
-    fn run_action(&mut self, action: &Action, occupancy: &mut Occupancy, events: &mut Vec<Event>) -> Judged {
+    fn run_action(
+        &mut self,
+        action: &Action,
+        occupancy: &mut Occupancy,
+        events: &mut Vec<Event>,
+    ) -> StepResult {
         let slot = &action.slot;
         if self.is_held() {
             return Err("a disaster recovery is not finished".into());
@@ -101,7 +108,7 @@ impl State {
         target: Target,
         reason: &str,
         events: &mut Vec<Event>,
-    ) -> Judged {
+    ) -> StepResult {
         self.check_assignment(slot, target)?;
         // A restart in place adds no load to the node.
         if target.node != from && self.has_features(features::LEVEL_3_STRICT_APPLY) {
@@ -121,7 +128,7 @@ impl State {
         target: Target,
         left: Option<NodeId>,
         occupancy: &Occupancy,
-    ) -> Judged {
+    ) -> StepResult {
         if !self.has_features(features::LEVEL_3_STRICT_APPLY) {
             return Ok(());
         }
@@ -132,7 +139,7 @@ impl State {
     }
 
     /// R10: the named session must be open and belong to the target node, and an exclusive slot must be free.
-    fn check_assignment(&self, slot: &SlotId, target: Target) -> Judged {
+    fn check_assignment(&self, slot: &SlotId, target: Target) -> StepResult {
         let service = self.services.get(&slot.service).ok_or("the service is not declared")?;
         if !service.wanted {
             return Err("the service is stopped".into());
@@ -196,7 +203,7 @@ impl State {
     }
 
     /// Returns the revision that identifies the service spec that a new instance runs.
-    fn made_now(&self, service: &ServiceName) -> Revision {
+    fn current_spec_revision(&self, service: &ServiceName) -> Revision {
         let service =
             self.services.get(service).filter(|_| self.has_features(features::LEVEL_4_TASK_OPTIONS));
         service.map_or(Revision(0), |service| service.made())
@@ -221,7 +228,7 @@ impl State {
             since: self.now,
             on_trial: fallback.is_none()
                 && self.is_trial(&slot.service, self.slots.get(slot).and_then(Slot::current)),
-            made: fallback.unwrap_or_else(|| self.made_now(&slot.service)),
+            made: fallback.unwrap_or_else(|| self.current_spec_revision(&slot.service)),
             ports,
             is_extra,
         };
@@ -242,7 +249,7 @@ impl State {
         self.evaluate_needs_of(&slot.service, events);
     }
 
-    fn abandon(&mut self, slot: &SlotId, generation: Generation) -> Judged {
+    fn abandon(&mut self, slot: &SlotId, generation: Generation) -> StepResult {
         let placement = self.held(slot, generation)?;
         if placement.session.is_some() || self.is_exclusive(&slot.service) {
             return Err("its node still holds it".into());
@@ -259,7 +266,7 @@ impl State {
         target: Option<Target>,
         reason: &str,
         events: &mut Vec<Event>,
-    ) -> Judged {
+    ) -> StepResult {
         let placement = self.held(slot, generation)?;
         if let Some(why) = self.min_ready_obstacle(slot, generation, self.now) {
             return Err(why.into());
@@ -301,7 +308,7 @@ impl State {
         generation: Generation,
         reason: &str,
         events: &mut Vec<Event>,
-    ) -> Judged {
+    ) -> StepResult {
         if self.is_exclusive(&slot.service) {
             return Err("an exclusive slot has at most one placement".into());
         }

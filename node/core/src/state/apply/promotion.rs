@@ -25,7 +25,7 @@ impl State {
         let promotable = specs.iter().filter(|spec| spec.mode.is_promotable());
         let new = promotable.clone().filter(|spec| !self.replica_sets.contains_key(&spec.name)).count();
         if self.replica_sets.len() + new > MAX_REPLICA_SETS {
-            return Err(Refusal::Limit { what: "promotable services", limit: MAX_REPLICA_SETS });
+            return Err(Refusal::Limit { resource: "promotable services", limit: MAX_REPLICA_SETS });
         }
         promotable.clone().try_for_each(|spec| self.check_read_only_standbys(spec))?;
         for spec in promotable
@@ -137,7 +137,7 @@ impl State {
                     )
                 })
             };
-            let mut tell = |kind, message: String| events.push(state.service_event(kind, name, message));
+            let mut emit = |kind, message: String| events.push(state.service_event(kind, name, message));
             match *command {
                 PromotionCommand::Report { node, member, generation, ref report } => {
                     if member_on(node)? != member || !set.accepts_reports(context, member, generation) {
@@ -162,7 +162,7 @@ impl State {
                     let to = to.map(member_on).transpose()?;
                     if let Some(to) = set.request_switchover(context, to)? {
                         state.note_manual_switchover(name, set, context, to);
-                        tell(
+                        emit(
                             EventKind::SwitchoverStarted,
                             format!("service {name} is switching over to {}", context.name(to)),
                         );
@@ -174,7 +174,7 @@ impl State {
                 PromotionCommand::Reinit { node } => {
                     let member = member_on(node)?;
                     set.request_reinit(context, member, state.revision.0)?;
-                    tell(
+                    emit(
                         EventKind::ReplicationChanged,
                         format!("service {name}: {} is copied again", context.name(member)),
                     );
@@ -182,7 +182,7 @@ impl State {
                 PromotionCommand::PauseFailover(is_paused) => {
                     if std::mem::replace(&mut set.is_paused, is_paused) != is_paused {
                         let verb = if is_paused { "paused" } else { "resumed" };
-                        tell(
+                        emit(
                             EventKind::ReplicationChanged,
                             format!("automatic failover of service {name} was {verb}"),
                         );

@@ -127,7 +127,7 @@ impl State {
         location.store().map_err(|why| Refusal::InvalidSetting { object: "backup repository", why })?;
         if recipient.len() > crate::state::backup::MAX_SCHEDULE_BYTES {
             return Err(Refusal::Limit {
-                what: "bytes in a recipient",
+                resource: "bytes in a recipient",
                 limit: crate::state::backup::MAX_SCHEDULE_BYTES,
             });
         }

@@ -202,11 +202,14 @@ impl Restore {
             }
         }
         if self.hosts.len() > MAX_RESTORE_HOSTS {
-            return Err(Refusal::Limit { what: "hosts in a disaster recovery", limit: MAX_RESTORE_HOSTS });
+            return Err(Refusal::Limit {
+                resource: "hosts in a disaster recovery",
+                limit: MAX_RESTORE_HOSTS,
+            });
         }
         if self.old_voters.len() > MAX_OLD_VOTER_SETS {
             return Err(Refusal::Limit {
-                what: "old voter sets in a disaster recovery",
+                resource: "old voter sets in a disaster recovery",
                 limit: MAX_OLD_VOTER_SETS,
             });
         }

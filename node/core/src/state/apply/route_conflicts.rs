@@ -22,7 +22,7 @@ impl State {
         if all.iter().flat_map(|spec| &spec.named_ports).filter(|port| port.route.is_some()).count()
             > MAX_ROUTED_PORTS
         {
-            return Err(Refusal::Limit { what: "ports with a route", limit: MAX_ROUTED_PORTS });
+            return Err(Refusal::Limit { resource: "ports with a route", limit: MAX_ROUTED_PORTS });
         }
         let (mut paths, mut hosts, mut folded) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let routes = all.iter().flat_map(|spec| spec.routes());
@@ -55,7 +55,7 @@ impl State {
                 ));
             }
             if paths.len() > MAX_ROUTES {
-                return Err(Refusal::Limit { what: "routes", limit: MAX_ROUTES });
+                return Err(Refusal::Limit { resource: "routes", limit: MAX_ROUTES });
             }
         }
         Ok(())

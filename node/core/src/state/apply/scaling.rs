@@ -26,7 +26,7 @@ impl State {
         let bounded = |count: u32| count.max(scale.min).min(scale.max);
         match command {
             ScalingCommand::Set { reason, .. } if reason.len() > MAX_REASON_BYTES => {
-                Err(Refusal::Limit { what: "bytes in the reason for scaling", limit: MAX_REASON_BYTES })
+                Err(Refusal::Limit { resource: "bytes in the reason for scaling", limit: MAX_REASON_BYTES })
             }
             ScalingCommand::Set { from, to, reason } => {
                 let is_current =

@@ -63,7 +63,7 @@ impl State {
         let secret = match (put.how, known) {
             (SecretWrite::Create, Some(_)) => return Err(Refusal::SecretExists(put.name.clone())),
             (SecretWrite::Create, None) if self.user_secrets().count() >= MAX_SECRETS => {
-                return Err(Refusal::Limit { what: "secrets", limit: MAX_SECRETS });
+                return Err(Refusal::Limit { resource: "secrets", limit: MAX_SECRETS });
             }
             (SecretWrite::Create, None) => self.new_value(put, self.now),
             (SecretWrite::Set, known) => self.new_value(put, known.ok_or_else(no_such)?.created),

@@ -59,7 +59,7 @@ impl State {
             check_min_ready(&self.with_present_count(spec))?;
             self.check_secrets(spec)?;
             // Agents that do not know a key would derive a different spec from the same log.
-            self.check_spoken(spec.features())?;
+            self.check_supported(spec.features())?;
             let Some(service) = self.services.get(&spec.name) else { continue };
             self.check_mode_change(spec)?;
             if service.removing {
@@ -76,7 +76,7 @@ impl State {
         self.check_volumes(specs)?;
         let new = names.iter().filter(|n| !self.services.contains_key(**n)).count();
         if self.services.len() + new + self.check_release_jobs(specs)? > MAX_SERVICES {
-            return Err(Refusal::Limit { what: "services", limit: MAX_SERVICES });
+            return Err(Refusal::Limit { resource: "services", limit: MAX_SERVICES });
         }
         Ok(())
     }
@@ -324,7 +324,7 @@ impl State {
             }
         };
         if count > MAX_COUNT {
-            return Err(Refusal::Limit { what: "instances of a service", limit: MAX_COUNT as usize });
+            return Err(Refusal::Limit { resource: "instances of a service", limit: MAX_COUNT as usize });
         }
         let spec = ServiceSpec { mode, ..(*service.spec).clone() };
         check_min_ready(&spec)?;

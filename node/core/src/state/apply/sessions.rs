@@ -23,7 +23,7 @@ use crate::state::{State, features};
 use crate::time::Timestamp;
 
 /// The maximum number of paths named in one event.
-const PATHS_TOLD: usize = 8;
+const MAX_PATHS_IN_EVENT: usize = 8;
 
 impl State {
     /// R8: records a voter's new boot.
@@ -232,9 +232,9 @@ impl State {
             .iter()
             .filter(|path| !is_in(missing, path))
             .map(|path| format!("{} is now available on {name}, or is no longer required", path.path()));
-        let told: Vec<String> = gone.chain(back).take(PATHS_TOLD).collect();
-        if !told.is_empty() {
-            events.push(self.node_event(EventKind::NodeChanged, node, told.join("; ")));
+        let changes: Vec<String> = gone.chain(back).take(MAX_PATHS_IN_EVENT).collect();
+        if !changes.is_empty() {
+            events.push(self.node_event(EventKind::NodeChanged, node, changes.join("; ")));
         }
         // An instance that needs an image is not placed on a host until the host has checked for the image.
         let waits_for_hosts = self.has_features(features::LEVEL_8_SAFE_ROLLOUTS);
@@ -251,7 +251,7 @@ impl State {
         let ends_a_pull = pulled.any(|path| !missing.iter().any(|now| now.concerns(path) && is_pulling(now)));
         let is_awaited = self.evaluate_needs(events) || opens_a_host || ends_a_pull || after_pins.is_some();
         // A report without changes affects the scheduler only if a placement or a rollout is waiting for it.
-        Ok(if told.is_empty() && !is_awaited { Effect::CHANGED } else { Effect::TOPOLOGY })
+        Ok(if changes.is_empty() && !is_awaited { Effect::CHANGED } else { Effect::TOPOLOGY })
     }
 
     /// Whether a service that should run has a slot that was never placed.

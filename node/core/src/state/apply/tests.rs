@@ -50,11 +50,11 @@ struct Cluster {
 
 impl Cluster {
     fn new(nodes: usize) -> Self {
-        Self::speaking(nodes, features::HIGHEST)
+        Self::at_level(nodes, features::HIGHEST)
     }
 
     /// A cluster created by agents that support this feature level.
-    fn speaking(nodes: usize, level: u32) -> Self {
+    fn at_level(nodes: usize, level: u32) -> Self {
         let mut cluster = Self { state: State::default(), now: Timestamp(1_000_000), nodes: Vec::new() };
         let founded = cluster.must(Command::Bootstrap(Bootstrap {
             cluster: ClusterId(1),
@@ -109,8 +109,8 @@ impl Cluster {
     }
 
     /// The events of an accepted command.
-    fn tells(&mut self, command: Command) -> Vec<String> {
-        self.must(command).events.iter().map(told).collect()
+    fn events_of(&mut self, command: Command) -> Vec<String> {
+        self.must(command).events.iter().map(summary).collect()
     }
 
     fn refuses(&mut self, command: Command) -> Refusal {
@@ -145,7 +145,7 @@ impl Cluster {
     /// Closes a node's session with an empty plan.
     fn lose(&mut self, node: NodeId) -> Vec<String> {
         let session = self.session(node).expect("a session");
-        self.tells(Command::Fenced { session, plan: Plan::default(), last_heartbeat: None })
+        self.events_of(Command::Fenced { session, plan: Plan::default(), last_heartbeat: None })
     }
 
     fn session(&self, node: NodeId) -> Option<SessionId> {
@@ -200,7 +200,7 @@ fn made(outcome: &Outcome) -> NodeId {
 }
 
 /// An event in one line: kind, node, service, instance, message.
-fn told(event: &Event) -> String {
+fn summary(event: &Event) -> String {
     let node = event.node.as_ref().map_or("-", NodeName::as_str);
     let service = event.service.as_ref().map_or("-", ServiceName::as_str);
     let instance = event.instance.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string);

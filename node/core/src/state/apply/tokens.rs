@@ -22,7 +22,7 @@ impl State {
             .map(|(k, t)| (k.clone(), t.clone()))
             .collect();
         if self.tokens.len() >= MAX_TOKENS {
-            return Err(Refusal::Limit { what: "join tokens", limit: MAX_TOKENS });
+            return Err(Refusal::Limit { resource: "join tokens", limit: MAX_TOKENS });
         }
         self.tokens.insert(grant.id.clone(), grant.clone());
         events.push(self.event(EventKind::TokenCreated, format!("join token {} was created", grant.id)));

@@ -23,7 +23,7 @@ use crate::volume::{
 };
 
 const REPORT_LIMIT: Refusal =
-    Refusal::Limit { what: "bytes in a text of a report about volumes", limit: MAX_MESSAGE_BYTES };
+    Refusal::Limit { resource: "bytes in a text of a report about volumes", limit: MAX_MESSAGE_BYTES };
 
 fn refusal(service: &ServiceName, why: impl ToString) -> Refusal {
     Refusal::Volume { service: service.clone(), why: why.to_string() }

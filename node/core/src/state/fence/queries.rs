@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{DeviceKind, FenceDevice, FencePurpose, FenceRecord, FenceResult};
 use crate::id::NodeId;
-use crate::scheduler::is_brake_on;
+use crate::scheduler::is_mass_failure;
 use crate::state::State;
 use crate::state::node::Node;
 use crate::time::Timestamp;
@@ -108,7 +108,7 @@ impl State {
     pub fn automatic_fence_obstacle(&self, node: NodeId, now: Timestamp) -> Option<&'static str> {
         if self.pause.is_some() || self.is_held() {
             Some("the cluster is paused or held")
-        } else if is_brake_on(self, now) {
+        } else if is_mass_failure(self, now) {
             Some("mass-failure protection is active")
         } else if self.session_of(node).is_some() {
             Some("it has opened a new session")

@@ -36,7 +36,7 @@ proptest! {
         set_dependencies(&mut spec, &masks);
         let mut host = settled(spec.clone());
         host.patience = patience;
-        failed.iter().for_each(|task| host.tell(Happened::Exited(*task, Exit::Status(1))));
+        failed.iter().for_each(|task| host.notify(TaskEvent::Exited(*task, Exit::Status(1))));
         prop_assert_eq!(host.settle(), Action::Idle);
         let is_reached = |task: &usize| failed.iter().any(|root| root == task || depends(&spec, *task, *root));
         let mut started = starts(&host);
@@ -61,12 +61,12 @@ fn independent_tasks_start_before_any_is_up_and_a_refused_start_goes_last() {
     let spec = graph(&[None, Some(0), Some(0), None]);
     let (mut instance, desired) =
         (Instance::new(4), Desired { spec: &spec, run: true, keeps_restarting: false });
-    instance.on(Happened::Starting(0), &spec, ms(0));
-    instance.on(Happened::KillSent(0), &spec, ms(0));
-    instance.on(Happened::Exited(0, Exit::Status(0)), &spec, ms(0));
+    instance.on(TaskEvent::Starting(0), &spec, ms(0));
+    instance.on(TaskEvent::KillSent(0), &spec, ms(0));
+    instance.on(TaskEvent::Exited(0, Exit::Status(0)), &spec, ms(0));
     for task in [1, 2, 0] {
         assert_eq!(instance.step(desired, ms(1)), Action::StartTask(task));
-        instance.on(Happened::Starting(task), &spec, ms(1));
+        instance.on(TaskEvent::Starting(task), &spec, ms(1));
     }
     assert!(matches!(instance.step(desired, ms(1)), Action::Report(_)));
 }
@@ -76,11 +76,11 @@ fn independent_tasks_have_their_own_restart_limits() {
     let mut host = settled(graph(&[None, Some(0)]));
     for task in [0, 0, 0, 1] {
         let failed_at = host.now;
-        host.tell(Happened::Exited(task, Exit::Status(1)));
+        host.notify(TaskEvent::Exited(task, Exit::Status(1)));
         assert_eq!(host.settle(), Action::Idle);
         assert!(task == 0 || host.now == failed_at, "its first restart has no pause");
     }
-    host.tell(Happened::Exited(0, Exit::Status(1)));
+    host.notify(TaskEvent::Exited(0, Exit::Status(1)));
     assert!(matches!(host.settle(), Action::GiveUp { .. }) && host.instance.is_stopped());
 }
 
@@ -89,7 +89,7 @@ fn restart_all_reaches_independent_tasks_that_are_over() {
     let mut spec = graph(&[None, Some(0), Some(0)]);
     (spec.tasks[1].restart, spec.tasks[2].on_failure) = (Restart::Once, OnTaskFailure::RestartAll);
     let mut host = settled(spec);
-    host.tell(Happened::Exited(2, Exit::Status(1)));
+    host.notify(TaskEvent::Exited(2, Exit::Status(1)));
     assert_eq!(host.settle(), Action::Idle);
     assert_eq!((starts(&host), host.instance.restart_count()), (vec![0, 1, 2], 1));
 }

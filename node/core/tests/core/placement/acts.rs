@@ -243,8 +243,8 @@ pub fn run(scene: &mut Scene, act: &Act) {
                 scene.apply(Command::MoveInstance { slot, to: Some(node(*to)) });
             }
         }
-        Act::Change(n, wish) => {
-            let command = change(scene, node(*n), wish);
+        Act::Change(n, requested) => {
+            let command = change(scene, node(*n), requested);
             scene.apply(command);
         }
     }

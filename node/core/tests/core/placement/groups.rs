@@ -7,7 +7,7 @@ use crate::world::{World, name, slot, spec};
 
 /// `c` finds `d` on both nodes, but `e` on one only.
 #[test]
-fn a_group_gathers_where_all_of_it_is() {
+fn an_affinity_group_is_placed_on_the_node_with_all_its_members() {
     let mut world = World::new(2, 1);
     let group = [
         ("c", Mode::Replicated { count: 2 }, vec!["d", "e"]),

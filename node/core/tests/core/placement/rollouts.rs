@@ -19,7 +19,7 @@ fn restart_with_a_failure(scene: &mut Scene) -> NodeId {
 
 /// Its slot stays vacant for as long as the host is away.
 #[test]
-fn an_instance_that_failed_on_a_host_that_is_lost_holds_nobody_up() {
+fn a_failed_instance_on_a_lost_host_does_not_block_a_rollout() {
     let mut scene = Scene::new(World::new(3, 1));
     let services = vec![spec("log", Mode::Everywhere)];
     scene.apply(Command::PutServices { services, if_revision: None });
@@ -32,7 +32,7 @@ fn an_instance_that_failed_on_a_host_that_is_lost_holds_nobody_up() {
 
 /// A service with anti-affinity to it takes its node, and waits for another of its instances.
 #[test]
-fn an_instance_that_failed_where_another_came_holds_nobody_up() {
+fn a_failed_instance_whose_node_was_taken_does_not_block_a_rollout() {
     let mut scene = Scene::new(World::new(4, 1));
     let mut other = spec("app", Mode::Exclusive);
     (other.placement.after, other.placement.apart) = (vec![name("log")], vec![name("log")]);

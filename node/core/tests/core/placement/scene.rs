@@ -51,7 +51,8 @@ impl Scene {
             }
             let new = New { before: &before, after, slot, placement };
             let broken = WHEN_PLACED.iter().filter(|(_, holds)| !holds(&new));
-            self.broken.extend(broken.map(|(what, _)| format!("{what}: {slot} on {}", placement.node)));
+            self.broken
+                .extend(broken.map(|(invariant, _)| format!("{invariant}: {slot} on {}", placement.node)));
         }
         outcome.reply.is_ok()
     }
@@ -180,7 +181,8 @@ impl Scene {
 
     fn look(&mut self) {
         let sight = Sight(&self.world.state);
-        let broken = AT_REST.iter().filter_map(|(what, why)| Some(format!("{what}: {}", why(sight)?)));
+        let broken =
+            AT_REST.iter().filter_map(|(invariant, why)| Some(format!("{invariant}: {}", why(sight)?)));
         self.broken.extend(broken);
         let later = scheduler::plan(&self.world.state, self.world.now.plus(LONG));
         if !later.actions.is_empty() {

@@ -58,8 +58,8 @@ impl<'a> Sight<'a> {
 
     /// Whether either of the two services has anti-affinity to the other.
     pub fn are_apart(self, one: &ServiceName, other: &ServiceName) -> bool {
-        let says = |a: &ServiceName, b| self.spec(a).is_some_and(|s| s.placement.apart.contains(b));
-        says(one, other) || says(other, one)
+        let avoids = |a: &ServiceName, b| self.spec(a).is_some_and(|s| s.placement.apart.contains(b));
+        avoids(one, other) || avoids(other, one)
     }
 
     pub fn enemies(self, service: &'a ServiceName) -> impl Iterator<Item = &'a ServiceName> {
@@ -128,7 +128,7 @@ impl<'a> Sight<'a> {
         let wanted = |name: &ServiceName| self.0.services.get(name).is_some_and(|s| s.wanted);
         let mates = self.mates(service);
         let follow = mates.iter().all(|mate| !wanted(mate) || self.allows(mate, node));
-        let judged = [
+        let checks = [
             (session.is_none_or(|s| s.agent_gone.is_some()), "session"),
             (record.role == Role::Witness, "witness"),
             (record.maintenance || record.cordoned || record.drain.is_some(), "operator"),
@@ -142,7 +142,7 @@ impl<'a> Sight<'a> {
             (self.is_full_of(slot, node), "max_per_node"),
             (!self.runs_all(&spec.placement.after), "after"),
         ];
-        judged.into_iter().filter_map(|(against, what)| against.then_some(what)).collect()
+        checks.into_iter().filter_map(|(against, reason)| against.then_some(reason)).collect()
     }
 
     /// Whether another instance on the node, or moving to it, uses one of the same ports.

@@ -53,7 +53,7 @@ fn check(change: fn(&mut ServiceSpec)) {
 }
 
 #[test]
-fn services_that_keep_apart_do_not_meet() {
+fn concurrent_plans_respect_anti_affinity() {
     check(|spec| {
         let other = if spec.name == name("a") { "b" } else { "a" };
         spec.placement.apart = vec![name(other)];
@@ -61,7 +61,7 @@ fn services_that_keep_apart_do_not_meet() {
 }
 
 #[test]
-fn no_node_gets_more_than_it_has() {
+fn concurrent_plans_do_not_overcommit_a_node() {
     check(|spec| spec.resources.cpu_millis = 3000);
 }
 
@@ -84,7 +84,7 @@ fn gets_two_new_hosts(world: &mut World, lost: [SessionId; 2], order: [usize; 2]
 
 /// Each host would be the best target for the other's service, and each remaining node fits only one of the two.
 #[test]
-fn hosts_that_are_given_up_together_take_nothing_over() {
+fn hosts_lost_together_are_not_failover_targets() {
     let mut world = World::new(2, 1);
     for service in ["a", "b"] {
         let mut spec = spec(service, Mode::Exclusive);
@@ -99,7 +99,7 @@ fn hosts_that_are_given_up_together_take_nothing_over() {
 
 /// The second host's instance is in the work queue of both plans, but only the second plan may place it.
 #[test]
-fn each_plan_places_what_its_own_host_held() {
+fn each_failover_plan_places_only_the_instances_of_its_host() {
     let mut world = World::new(2, 1);
     for service in ["a", "b"] {
         let mut spec = spec(service, Mode::Exclusive);
@@ -116,7 +116,7 @@ fn each_plan_places_what_its_own_host_held() {
 
 /// Two hosts remain: a full one, and one that has been unresponsive briefly. Only the next plan knows whether that one is lost.
 #[test]
-fn nobody_is_stopped_because_a_host_is_silent() {
+fn a_silent_host_causes_no_preemption() {
     let mut world = World::new(3, 1);
     for (service, priority) in [("a", 9), ("b", 0)] {
         let mut spec = ServiceSpec { priority, ..spec(service, Mode::Exclusive) };
@@ -128,7 +128,7 @@ fn nobody_is_stopped_because_a_host_is_silent() {
     let free = *world.state.nodes.keys().find(|node| ![lost, full].contains(node)).unwrap();
     let [session, silent] = [lost, free].map(|node| world.state.nodes[&node].session.unwrap());
     let losses = || Losses::new(&world.state, &[session].into(), world.now);
-    let plan = losses().beside_silent(&[silent].into()).plan(session);
+    let plan = losses().with_silent(&[silent].into()).plan(session);
     assert_eq!(plan.actions, []);
     assert_eq!(losses().plan(session).actions.len(), 1, "it takes the free one");
     world.must(Command::Fenced { session, plan, last_heartbeat: None });

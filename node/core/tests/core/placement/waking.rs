@@ -15,7 +15,7 @@ fn large(service: &str, mode: Mode, priority: u32) -> Command {
 
 /// A lower-priority instance takes the host on which the instance failed; then the host to which it moved is lost.
 #[test]
-fn room_is_made_where_a_lost_instance_failed_once_that_is_forgotten() {
+fn a_lost_instance_preempts_on_a_node_once_its_failure_there_expires() {
     let mut scene = Scene::new(World::new(3, 1));
     scene.apply(large("b", Mode::Replicated { count: 2 }, 9));
     scene.come_to_rest();

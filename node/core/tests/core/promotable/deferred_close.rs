@@ -22,7 +22,7 @@ fn only_a_single_copy_is_irreplaceable() {
         let (world, session) = with_primary(count);
         assert!(scheduler::suspension_limits(&world.state).into_keys().eq([session]));
         let facts = Facts { now: world.state.now, ..Facts::default() };
-        let kept = scheduler::irreplaceable(&world.state, &[session].into(), &facts, &Budget::patient());
+        let kept = scheduler::irreplaceable(&world.state, &[session].into(), &facts, &Budget::untimed());
         assert_eq!(kept.contains(&session), count == 1);
     }
 }

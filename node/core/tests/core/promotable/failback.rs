@@ -142,7 +142,7 @@ fn pauses_cordons_and_maintenance_restart_the_wait() {
 }
 
 #[test]
-fn an_old_report_a_rolling_update_and_a_slot_that_would_be_lost_prevent_it() {
+fn a_stale_report_a_rollout_or_an_unsynced_slot_prevents_failback() {
     let mut world = away();
     let session = world.state.nodes[&node(&world, 2)].session.unwrap();
     world.state.sessions.get_mut(&session).unwrap().agent_gone = Some(world.now);
@@ -183,7 +183,7 @@ fn a_read_only_standby_is_no_target() {
 }
 
 #[test]
-fn a_major_upgrade_prevents_it() {
+fn a_major_upgrade_prevents_failback() {
     let mut world = crate::secrets::world();
     crate::secrets::create_password(&mut world);
     world.put(preferring(postgres(15, 5432))).reply.unwrap();
@@ -217,7 +217,7 @@ fn a_manual_switchover_stands_until_the_primary_changes_again() {
 }
 
 #[test]
-fn a_manual_switchover_to_the_preferred_standby_does_not_suspend_it() {
+fn a_manual_switchover_to_the_preferred_standby_keeps_failback_on() {
     let mut world = away();
     switch_over(&mut world, 2);
     prefer(&mut world, 2, "second");

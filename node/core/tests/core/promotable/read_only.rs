@@ -40,7 +40,7 @@ fn only_a_standby_without_a_delay_receives_clients() {
 }
 
 #[test]
-fn it_is_neither_moved_nor_needed_and_is_promoted_only_by_force() {
+fn a_read_only_standby_is_not_moved_or_needed_and_promoted_only_by_force() {
     let (mut world, host) = with_standby(Duration::ZERO);
     lose(&mut world, 1);
     assert_eq!(world.state.drain_obstacle(&slot("db", 2)), None);

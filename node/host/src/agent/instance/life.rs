@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_core::id::{Generation, ServiceName, TaskName};
-use muster_core::lifecycle::{Exit, Happened, Instance as Cycle, TaskState};
+use muster_core::lifecycle::{Exit, Instance as Cycle, TaskEvent, TaskState};
 use muster_core::spec::{Driver, ExecSpec, Mode, Restart, ServiceSpec, TaskSpec};
 use muster_core::state::image::repository_and_tag;
 use muster_guard::protocol::{self as guard, ExitHow, TaskReport};
@@ -182,8 +182,8 @@ impl Life {
                     self.ended(task, how, killed, at_boottime_ns, now);
                 }
                 Some(guard::TaskState::Running { pid }) => self.started(task, Some(pid), now),
-                Some(guard::TaskState::Starting) => self.on(Happened::Starting(task), now),
-                Some(guard::TaskState::Stopping { .. }) => self.on(Happened::StopAsked(task), now),
+                Some(guard::TaskState::Starting) => self.on(TaskEvent::Starting(task), now),
+                Some(guard::TaskState::Stopping { .. }) => self.on(TaskEvent::StopAsked(task), now),
                 None => self.cancel(task, now),
             }
         }
@@ -220,7 +220,7 @@ impl Life {
         self.origin.checked_add(at)
     }
 
-    pub fn on(&mut self, happened: Happened, now: Instant) {
+    pub fn on(&mut self, happened: TaskEvent, now: Instant) {
         let at = self.at(now);
         self.cycle.on(happened, &self.spec, at);
     }
@@ -233,7 +233,7 @@ impl Life {
         let known = &mut self.tasks[task];
         (known.run, known.pid, known.unhealthy, known.how) = (known.run + 1, None, None, None);
         (known.begun, known.out_of_memory) = (Some(now), false);
-        self.on(Happened::Starting(task), now);
+        self.on(TaskEvent::Starting(task), now);
     }
 
     /// The status message for a task that is not healthy yet. The cause of its last restart may still apply.
@@ -261,7 +261,7 @@ impl Life {
             self.starting(task, now);
         }
         self.tasks[task].pid = pid.or(self.tasks[task].pid);
-        self.on(Happened::Started(task), now);
+        self.on(TaskEvent::Started(task), now);
     }
 
     /// Records the exit of a task. `killed`: [`TaskReport::killed`].
@@ -293,7 +293,7 @@ impl Life {
         let known = &mut self.tasks[task];
         (known.unexplained, known.explained) = (why.clone().filter(|why| reason::is_in_log(why)), None);
         let exit = why.map_or_else(|| exit_of(how), Exit::NotStarted);
-        self.on(Happened::Exited(task, exit), now);
+        self.on(TaskEvent::Exited(task, exit), now);
     }
 
     /// Records that the guard killed a task for lack of a lease (R29). It has neither failed nor completed, so it runs again.
@@ -318,14 +318,14 @@ impl Life {
 
     /// Marks the next exit of a task as expected, so that it does not count as a failure.
     pub fn expect_end(&mut self, task: usize, now: Instant) {
-        self.on(Happened::KillSent(task), now);
+        self.on(TaskEvent::KillSent(task), now);
     }
 
     /// Marks a task as stopped without a failure: it was never started, or was stopped deliberately.
     pub fn cancel(&mut self, task: usize, now: Instant) {
         self.tasks[task].pid = None;
         self.expect_end(task, now);
-        self.on(Happened::Exited(task, Exit::Status(0)), now);
+        self.on(TaskEvent::Exited(task, Exit::Status(0)), now);
     }
 
     /// Switches to a newer spec with the same tasks, or replaces a synthesised spec with the one under which the tasks were
@@ -358,7 +358,7 @@ impl Life {
         (self.spec, self.is_leftover) = (Arc::clone(spec), false);
         for (index, (task, known)) in spec.tasks.iter().zip(&self.tasks).enumerate() {
             if let Some(how) = may_be_over(task, known) {
-                self.cycle.on(Happened::Exited(index, exit_of(how)), spec, Duration::ZERO);
+                self.cycle.on(TaskEvent::Exited(index, exit_of(how)), spec, Duration::ZERO);
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use muster_core::command::Command;
 use muster_core::id::{NodeId, SessionId};
-use muster_core::lifecycle::{Happened, Report as Seen, TaskState};
+use muster_core::lifecycle::{Report as Seen, TaskEvent, TaskState};
 use muster_core::promotion::{Activity, Data, Report};
 use muster_core::spec::TaskSpec;
 use muster_core::state::replica_sets::PromotionCommand;
@@ -59,7 +59,7 @@ impl Instance {
             tasks.any(|(task, state)| task.only_primary && matches!(state, TaskState::Running { .. }));
         if let Some(index) = life.spec.tasks.iter().position(TaskSpec::is_replicated).filter(|_| any_runs) {
             life.tasks[index].unhealthy = Some("its server was killed".to_owned());
-            life.on(Happened::Health(index, false), now);
+            life.on(TaskEvent::Health(index, false), now);
         }
     }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use muster_core::id::{Generation, NodeName, SessionId, TaskName};
-use muster_core::lifecycle::{Action, Desired, Exit, Happened, Order, Report as Seen};
+use muster_core::lifecycle::{Action, Desired, Exit, Order, Report as Seen, TaskEvent};
 use muster_core::spec::{Driver, HostPath};
 use muster_core::state::slot::InstanceState;
 use muster_guard::protocol::{AttemptOrder, AttemptRecord};
@@ -142,7 +142,7 @@ impl Instance {
                     return Next::Wait;
                 }
                 Action::Report(report) => {
-                    life.on(Happened::Reported(report.clone()), now);
+                    life.on(TaskEvent::Reported(report.clone()), now);
                     let message = match report.message {
                         Some(message) => Some(life.detailed(message)),
                         // The task was stopped here for a restart.
@@ -153,11 +153,11 @@ impl Instance {
                 }
                 Action::StartTask(task) => return self.begin_start(task, now, view, node),
                 Action::StopTask { task, grace } => {
-                    life.on(Happened::StopAsked(task), now);
+                    life.on(TaskEvent::StopAsked(task), now);
                     return self.begin(Step::Stop { task: spec.tasks[task].name.clone(), grace });
                 }
                 Action::KillTask(task) => {
-                    life.on(Happened::KillSent(task), now);
+                    life.on(TaskEvent::KillSent(task), now);
                     return self.begin(Step::Kill { task: spec.tasks[task].name.clone() });
                 }
                 Action::Revoke => return self.begin(Step::Revoke),
@@ -188,7 +188,7 @@ impl Instance {
             // The tasks of the primary come last, so a standby is complete without them.
             let seen =
                 Seen { state: InstanceState::Running, restarts: life.cycle.restart_count(), message: None };
-            life.on(Happened::Reported(seen.clone()), now);
+            life.on(TaskEvent::Reported(seen.clone()), now);
             self.seen = Some(seen);
             return Next::Wait;
         }
@@ -239,11 +239,11 @@ impl Instance {
             StepResult::Start(task, Ok(())) => {
                 self.waits_since = None;
                 if let Some(index) = life.index_of(&task) {
-                    life.on(Happened::Started(index), now);
+                    life.on(TaskEvent::Started(index), now);
                 }
                 // A wait may have replaced the life cycle's last report, which must then be repeated even if it is unchanged.
                 if let Some(seen) = self.seen.clone().filter(|seen| seen.state == InstanceState::Starting) {
-                    life.on(Happened::Reported(seen), now);
+                    life.on(TaskEvent::Reported(seen), now);
                 }
             }
             StepResult::Start(task, Err(error)) if is_attempt => {
@@ -288,8 +288,8 @@ impl Instance {
             DriverError::Cannot(problem) => {
                 let exit = Exit::NotStarted(problem.cause.to_string());
                 // A new connection may have reported meanwhile that the task is not running, which is not a failure.
-                life.on(Happened::Starting(index), now);
-                life.on(Happened::Exited(index, exit), now);
+                life.on(TaskEvent::Starting(index), now);
+                life.on(TaskEvent::Exited(index, exit), now);
             }
             DriverError::Revoked(_) => {
                 life.cancel(index, now);
@@ -317,7 +317,7 @@ impl Instance {
                 if ((has_dependencies && !is_network) || on_trial) && now - since >= PATH_PATIENCE {
                     self.waits_since = None;
                     let exit = Exit::NotStarted(format!("its host did not become ready: {why}"));
-                    return life.on(Happened::Exited(index, exit), now);
+                    return life.on(TaskEvent::Exited(index, exit), now);
                 }
                 life.cancel(index, now);
                 self.wait(format!("task {task} is waiting for its host: {why}"), now);

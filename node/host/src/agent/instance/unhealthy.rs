@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use muster_core::lifecycle::{Happened, TaskState};
+use muster_core::lifecycle::{TaskEvent, TaskState};
 use muster_core::scheduler::span;
 use muster_core::spec::Restart;
 use muster_core::spec::task::DEFAULT_RESTART_AFTER;
@@ -64,11 +64,11 @@ impl Instance {
         let Some(life) = &mut self.life else { return };
         for (task, _) in times.into_iter().filter(|(_, at)| *at <= now) {
             let message = life.detailed(format!("task {} is unhealthy", life.spec.tasks[task].name));
-            life.on(Happened::Health(task, false), now);
+            life.on(TaskEvent::Health(task, false), now);
             // The life cycle stops the task before it reports. The instance must not appear healthy in between.
             if let Some(seen) = &mut self.seen {
                 (seen.state, seen.message) = (InstanceState::Unhealthy, Some(message));
-                life.on(Happened::Reported(seen.clone()), now);
+                life.on(TaskEvent::Reported(seen.clone()), now);
             }
         }
     }

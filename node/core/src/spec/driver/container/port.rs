@@ -151,7 +151,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn whatever_is_written_is_read_in_one_way(text in r"[\[\]0-9a-f:./tcpud]{0,24}") {
+        fn any_accepted_port_round_trips(text in r"[\[\]0-9a-f:./tcpud]{0,24}") {
             if let Ok(port) = text.parse::<PublishedPort>() {
                 proptest::prop_assert_eq!(port.to_string().parse(), Ok(port));
             }

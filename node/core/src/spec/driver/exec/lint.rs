@@ -6,7 +6,7 @@ use crate::spec::lint::check_program;
 use crate::spec::validate::{SpecError, wrong};
 
 /// The variables that every task has by default.
-const GIVEN: &[&str] = &["PATH", "LANG", "HOME", "USER", "LOGNAME", "SHELL"];
+const DEFAULT_VARIABLES: &[&str] = &["PATH", "LANG", "HOME", "USER", "LOGNAME", "SHELL"];
 /// The prefix of Muster's own variables.
 const OWN: &str = "MUSTER_";
 /// The agent expands this reference.
@@ -62,7 +62,7 @@ fn unreplaced(exec: &ExecSpec) -> Option<(&str, &str)> {
     let is_set = |name: &&str| {
         exec.env.contains_key(*name)
             || exec.secrets.contains_key(*name)
-            || GIVEN.contains(name)
+            || DEFAULT_VARIABLES.contains(name)
             || name.starts_with(OWN)
     };
     exec.command.iter().find_map(|word| {

@@ -7,7 +7,7 @@ const MOUNT: (&str, &str) = (
     "its mount would not be visible to other tasks, and could outlive the lease",
     "use the task's mounts, or mount it on the hosts and list it in requires_mount",
 );
-const TELLS: (&str, &str) = (
+const ATTRIBUTES_ONLY: (&str, &str) = (
     "it only publishes attributes of the host",
     "remove the task; describe hosts with labels ('musterctl node label')",
 );
@@ -15,13 +15,15 @@ const ROLES: (&str, &str) =
     ("it needs Pacemaker to assign roles to its instances", "run its program with another driver");
 
 /// The reason why an agent is of no use with Muster, and the remedy.
-pub(super) fn in_vain(kind: &str) -> Option<(&'static str, &'static str)> {
+pub(super) fn objection(kind: &str) -> Option<(&'static str, &'static str)> {
     Some(match kind {
         "IPaddr" | "IPaddr2" | "IPv6addr" | "SendArp" | "VIPArip" => ADDRESS,
         "Filesystem" => MOUNT,
         "AudibleAlarm" | "ClusterMon" | "HealthCPU" | "HealthIOWait" | "HealthSMART" | "MailTo"
         | "NodeUtilization" | "SysInfo" | "WinPopup" | "attribute" | "ethmonitor" | "lxd-info"
-        | "machine-info" | "openstack-info" | "ovsmonitor" | "ping" | "pingd" | "storage-mon" => TELLS,
+        | "machine-info" | "openstack-info" | "ovsmonitor" | "ping" | "pingd" | "storage-mon" => {
+            ATTRIBUTES_ONLY
+        }
         "CTDB" | "Stateful" | "drbd" | "galera" | "mariadb" | "mpathpersist" | "rabbitmq-cluster"
         | "rabbitmq-server-ha" | "sg_persist" => ROLES,
         _ => return None,

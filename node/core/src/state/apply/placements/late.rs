@@ -8,7 +8,7 @@ use super::assigned;
 use crate::event::Event;
 use crate::id::{Generation, Revision, SlotId};
 use crate::plan::{Action, ActionKind, Plan, Target};
-use crate::scheduler::{Occupancy, carriers, is_brake_on, named_by};
+use crate::scheduler::{Occupancy, carriers, is_mass_failure, named_by};
 use crate::state::slot::{InstanceState, Slot};
 use crate::state::{State, features};
 
@@ -55,7 +55,7 @@ impl State {
         let slot = self.slots.get(&action.slot);
         let target = destination(&action.kind);
         let mut nodes = slot.into_iter().flat_map(carriers).chain(target.map(|target| target.node));
-        !self.weighs_everything(action)
+        !self.depends_on_cluster(action)
             && named_by(self, &action.slot.service).into_iter().all(|name| self.spares_service(name, base))
             && nodes.all(|node| self.spares_node(node, base))
             && self.would_arrive(action, occupancy)
@@ -64,7 +64,7 @@ impl State {
     /// Whether a step depends on the whole cluster, so that any change may invalidate it. This applies to a preemption, to the
     /// replacement of a lost instance while mass-failure protection is active, and to a rollout restart while too few other
     /// instances run. Their crashes change no scheduler input, because their hosts restart them locally.
-    fn weighs_everything(&self, action: &Action) -> bool {
+    fn depends_on_cluster(&self, action: &Action) -> bool {
         let slot = self.slots.get(&action.slot);
         let current = slot.and_then(Slot::current);
         match action.kind {
@@ -76,7 +76,7 @@ impl State {
                 self.wants(&action.slot) && !is_drained && !has_successor
             }
             ActionKind::Assign(_) => {
-                current.is_some_and(|p| p.session.is_none()) && is_brake_on(self, self.now)
+                current.is_some_and(|p| p.session.is_none()) && is_mass_failure(self, self.now)
             }
             ActionKind::Revoke { generation, target: Some(_) } => {
                 self.is_needed_by_rollout(&action.slot, generation)

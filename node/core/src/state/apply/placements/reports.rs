@@ -18,7 +18,7 @@ impl State {
         let stale = || Refusal::StaleReport { slot: stopped.slot.clone(), node: stopped.node };
         let placement = self.held(&stopped.slot, stopped.generation).map_err(|_| stale())?.clone();
         let session_differs = self.is_bound_to_lease(&stopped.slot) && placement.session != stopped.session;
-        if placement.node != stopped.node || session_differs || !self.is_told_by_its_guard(stopped) {
+        if placement.node != stopped.node || session_differs || !self.is_from_holding_guard(stopped) {
             return Err(stale());
         }
         let on_trial = self.is_trial(&stopped.slot.service, Some(&placement));
@@ -81,7 +81,7 @@ impl State {
 
     /// R10: only the guard that holds the session can know that an exclusive slot has stopped. The guard of a cloned host, or
     /// one with another data directory, runs nothing for the slot and would wrongly free it.
-    fn is_told_by_its_guard(&self, stopped: &Stopped) -> bool {
+    fn is_from_holding_guard(&self, stopped: &Stopped) -> bool {
         if !self.has_features(features::LEVEL_3_STRICT_APPLY) || !self.is_bound_to_lease(&stopped.slot) {
             return true;
         }
@@ -130,9 +130,9 @@ impl State {
         }
         let before = placement.clone();
         self.observed = self.revision;
-        let told = old.state != seen.state || old.restarts != seen.restarts;
+        let has_changed = old.state != seen.state || old.restarts != seen.restarts;
         self.edit_placement(&seen.slot, seen.generation, |p| p.observed = observed);
-        if told {
+        if has_changed {
             events.push(self.observation_event(seen, old.restarts));
         }
         if seen.state == InstanceState::Running {

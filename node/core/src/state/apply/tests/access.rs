@@ -5,7 +5,7 @@ use crate::command::{AuthorityKey, NewAuthority};
 use crate::state::apply::{LONGEST_USER_LIFE, NODE_CERTIFICATE_LIFE};
 
 #[test]
-fn a_token_is_good_until_its_time_is_over_or_it_is_used_up() {
+fn a_token_is_valid_until_it_expires_or_is_used_up() {
     let mut cluster = Cluster::new(1);
     let grant = |id: &str, hash: u8, seconds: u64, uses| TokenGrant {
         id: id.to_owned(),
@@ -32,13 +32,13 @@ fn a_token_is_good_until_its_time_is_over_or_it_is_used_up() {
 }
 
 #[test]
-fn the_certificate_of_a_ca_keeps_to_its_size() {
+fn ca_certificate_size_is_limited() {
     let mut cluster = Cluster::new(1);
     let authority = |bytes: usize| {
         let certificate = vec![1; bytes].into();
         Command::AddAuthority(NewAuthority { certificate, introduction: None, key: AuthorityKey([2].into()) })
     };
-    let limit = Refusal::Limit { what: "bytes of a CA's certificate", limit: 4096 };
+    let limit = Refusal::Limit { resource: "bytes of a CA's certificate", limit: 4096 };
     assert_eq!(cluster.refuses(authority(4097)), limit);
     cluster.must(authority(4096));
     cluster.must(authority(1));

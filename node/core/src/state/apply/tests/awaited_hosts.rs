@@ -75,5 +75,5 @@ fn an_instance_that_stops_with_its_lease_is_lost_at_once() {
 
 #[test]
 fn hosts_are_not_awaited_below_the_feature_level() {
-    Cluster::speaking(3, features::LEVEL_13_JOBS).refuses(await_hosts(true));
+    Cluster::at_level(3, features::LEVEL_13_JOBS).refuses(await_hosts(true));
 }

@@ -5,7 +5,7 @@ use crate::command::Observation;
 use crate::state::slot::InstanceState::{self, Failed, Running, Starting, Stopping};
 
 fn started(level: u32) -> Cluster {
-    let mut cluster = Cluster::speaking(2, level);
+    let mut cluster = Cluster::at_level(2, level);
     cluster.put(spec("db", Mode::Exclusive));
     cluster.place(&slot("db", 0), cluster.nodes[0]);
     observe(&mut cluster, Running, 0);

@@ -13,7 +13,7 @@ fn prioritised(priority: u32) -> ServiceSpec {
 }
 
 #[test]
-fn a_declaration_says_whether_it_is_new_another_one_or_the_same() {
+fn apply_reports_created_changed_or_unchanged() {
     let mut cluster = Cluster::new(1);
     let steps = [
         (prioritised(1), Declared::Created, vec!["ServiceApplied - db -: service db was created"]),
@@ -25,13 +25,13 @@ fn a_declaration_says_whether_it_is_new_another_one_or_the_same() {
         let reply = outcome.reply.expect("a reply");
         assert_eq!(reply.value, ReplyValue::Services(vec![(name("db"), declared)]));
         assert_eq!(reply.changed, declared != Declared::Unchanged);
-        assert_eq!(outcome.events.iter().map(told).collect::<Vec<_>>(), events);
+        assert_eq!(outcome.events.iter().map(summary).collect::<Vec<_>>(), events);
     }
     assert_eq!(Declared::Unchanged.as_str(), "unchanged");
 }
 
 #[test]
-fn a_compare_and_set_takes_the_revision_of_the_declaration_or_a_later_one() {
+fn compare_and_set_accepts_the_spec_revision_or_a_later_one() {
     let mut cluster = Cluster::new(1);
     cluster.put(prioritised(1));
     let declared = cluster.state.services[&name("db")].declared;
@@ -43,7 +43,7 @@ fn a_compare_and_set_takes_the_revision_of_the_declaration_or_a_later_one() {
 }
 
 #[test]
-fn only_so_many_former_declarations_are_kept() {
+fn spec_history_is_bounded() {
     let mut cluster = Cluster::new(1);
     let all = u32::try_from(KEPT_DECLARATIONS).expect("a small number") + 3;
     for priority in 1..=all {
@@ -54,7 +54,7 @@ fn only_so_many_former_declarations_are_kept() {
 }
 
 #[test]
-fn at_the_limit_of_services_those_that_are_there_can_still_be_declared_anew() {
+fn existing_services_can_be_updated_at_the_service_limit() {
     let mut cluster = Cluster::new(1);
     cluster.put(prioritised(1));
     let one = cluster.state.services[&name("db")].clone();
@@ -66,7 +66,7 @@ fn at_the_limit_of_services_those_that_are_there_can_still_be_declared_anew() {
     cluster.put(spec("last", Mode::Exclusive));
     assert_eq!(cluster.state.services.len(), MAX_SERVICES);
     cluster.put(prioritised(2));
-    let limit = Refusal::Limit { what: "services", limit: MAX_SERVICES };
+    let limit = Refusal::Limit { resource: "services", limit: MAX_SERVICES };
     assert_eq!(cluster.refuses(put(spec("more", Mode::Exclusive), None)), limit);
 }
 

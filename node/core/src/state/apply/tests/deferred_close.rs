@@ -34,7 +34,7 @@ fn defer(cluster: &mut Cluster, session: SessionId) -> Vec<EventKind> {
 fn stays_open(cluster: &Cluster, session: SessionId) -> bool {
     let facts = Facts { now: cluster.now, ..Facts::default() };
     scheduler::suspension_limits(&cluster.state).contains_key(&session)
-        && scheduler::irreplaceable(&cluster.state, &[session].into(), &facts, &Budget::patient())
+        && scheduler::irreplaceable(&cluster.state, &[session].into(), &facts, &Budget::untimed())
             .contains(&session)
 }
 

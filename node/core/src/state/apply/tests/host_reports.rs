@@ -39,12 +39,12 @@ fn probes_are_stored_and_limited_only_from_their_feature_level() {
     let connection =
         |peer| (Probe::of_host(probe::kind::REPLICATION).to(NodeId(peer)), probe::Outcome::Passed);
     let connections = |node, count| report_probes(node, (0..).take(count).map(connection));
-    let mut old = Cluster::speaking(1, level - 1);
+    let mut old = Cluster::at_level(1, level - 1);
     let node = old.nodes[0];
     assert!(!old.changes(connections(node, MAX_PROBES + 1)));
     assert!(old.state.nodes[&node].report.probes.is_empty());
 
-    let mut new = Cluster::speaking(1, level);
+    let mut new = Cluster::at_level(1, level);
     let node = new.nodes[0];
     assert!(new.changes(connections(node, MAX_PROBES)));
     assert!(!new.changes(connections(node, MAX_PROBES)));
@@ -57,7 +57,7 @@ fn probes_are_stored_and_limited_only_from_their_feature_level() {
 
 #[test]
 fn probes_are_read_by_service_and_are_unknown_without_an_agent() {
-    let mut cluster = Cluster::speaking(2, features::LEVEL_15_PROBES);
+    let mut cluster = Cluster::at_level(2, features::LEVEL_15_PROBES);
     let (node, peer, db) = (cluster.nodes[0], cluster.nodes[1], name("db"));
     let failed = |cause: &str| probe::Outcome::failed(cause.to_owned());
     let archive = Probe::of(probe::kind::ARCHIVE, &db);
@@ -133,7 +133,7 @@ fn a_renewal_while_the_clocks_are_behind_does_not_shorten_a_certificate() {
 #[test]
 fn a_restart_is_advised_only_if_it_makes_the_instance_suspendable() {
     for (level, count) in [(features::HIGHEST, 1), (features::LEVEL_15_SUSPENSION, 0)] {
-        let mut cluster = Cluster::speaking(2, level);
+        let mut cluster = Cluster::at_level(2, level);
         let (node, other) = (cluster.nodes[0], cluster.nodes[1]);
         for (name, suspend_for, on) in [
             ("old", None, node),

@@ -11,13 +11,13 @@ fn label(node: NodeId, key: &str, value: Option<&str>) -> Command {
 }
 
 #[test]
-fn a_membership_is_told_by_names_and_an_entry_without_content_is_counted() {
+fn membership_events_name_nodes_and_blank_entries_advance_the_revision() {
     let mut cluster = Cluster::new(3);
     let [one, two, three] = cluster.nodes[..] else { panic!("three nodes") };
     let at = cluster.next();
     let events = cluster.state.apply_membership(at, vec![[one, two].into(), [two, three].into()], [].into());
-    let told = events.iter().map(told).collect::<Vec<_>>();
-    assert_eq!(told, ["MembershipChanged - - -: voters: n1, n2 -> n2, n3"]);
+    let summary = events.iter().map(summary).collect::<Vec<_>>();
+    assert_eq!(summary, ["MembershipChanged - - -: voters: n1, n2 -> n2, n3"]);
     let at = cluster.next();
     cluster.state.apply_blank(at);
     assert_eq!(cluster.state.revision, at);
@@ -34,7 +34,7 @@ fn a_token_that_names_a_role_wins_over_the_role_that_is_asked_for() {
 }
 
 #[test]
-fn who_votes_is_not_removed() {
+fn a_voter_or_a_live_node_cannot_be_removed() {
     let mut cluster = Cluster::new(3);
     let node = cluster.nodes[0];
     let remove = Command::RemoveNode { node, host_is_off: true };
@@ -46,14 +46,14 @@ fn who_votes_is_not_removed() {
 }
 
 #[test]
-fn another_address_makes_another_list_of_voters_and_another_version_does_not() {
+fn voter_list_changes_with_an_address_but_not_with_an_agent_version() {
     let mut cluster = Cluster::new(1);
     let (node, old) = (cluster.nodes[0], cluster.state.addresses);
     let describe = |description| Command::DescribeNode { node, description };
     assert!(!cluster.changes(describe(description(features::HIGHEST))), "it says nothing new");
     let newer = NodeDescription { version: "newer".to_owned(), ..description(features::HIGHEST) };
-    let told = cluster.tells(describe(newer.clone()));
-    assert_eq!(told, ["NodeChanged n1 - -: node n1 was registered by agent version newer"]);
+    let events = cluster.events_of(describe(newer.clone()));
+    assert_eq!(events, ["NodeChanged n1 - -: node n1 was registered by agent version newer"]);
     assert_eq!(cluster.state.addresses, old);
     cluster.must(describe(NodeDescription { addresses: vec!["10.0.0.9:7420".to_owned()], ..newer }));
     assert_eq!(cluster.state.addresses, cluster.state.revision);
@@ -61,15 +61,15 @@ fn another_address_makes_another_list_of_voters_and_another_version_does_not() {
 
 /// A label accepted under an older feature level can still be removed, even while other oversized labels exist.
 #[test]
-fn the_limit_of_labels_holds_from_its_level_on() {
-    let mut cluster = Cluster::speaking(1, features::LEVEL_2_AGENT_NOTES);
+fn label_limits_apply_from_their_feature_level() {
+    let mut cluster = Cluster::at_level(1, features::LEVEL_2_AGENT_NOTES);
     let node = cluster.nodes[0];
     let long = "x".repeat(MAX_LABEL_BYTES);
     cluster.must(label(node, "a", Some(&long)));
     cluster.must(label(node, "b", Some(&long)));
     cluster.must(Command::DescribeNode { node, description: description(features::HIGHEST) });
     cluster.must(Command::RaiseFeatures { to: features::HIGHEST });
-    let limit = Refusal::Limit { what: "bytes of a label", limit: MAX_LABEL_BYTES };
+    let limit = Refusal::Limit { resource: "bytes of a label", limit: MAX_LABEL_BYTES };
     assert_eq!(cluster.refuses(label(node, "c", Some(&long))), limit);
     cluster.must(label(node, "a", None));
     assert_eq!(cluster.state.nodes[&node].labels.keys().collect::<Vec<_>>(), ["b"]);
@@ -77,8 +77,8 @@ fn the_limit_of_labels_holds_from_its_level_on() {
 
 /// From that level on, a worker's self-assigned labels attract no secrets. Placements that relied on them stay.
 #[test]
-fn what_a_worker_said_before_its_word_was_doubted_is_vouched_for() {
-    let mut cluster = Cluster::speaking(3, features::LEVEL_2_AGENT_NOTES);
+fn existing_worker_labels_stay_trusted_when_the_feature_level_rises() {
+    let mut cluster = Cluster::at_level(3, features::LEVEL_2_AGENT_NOTES);
     let (key, secret) = (SecretKeyId([1; 16]), SecretName::new("password").expect("a name"));
     cluster.must(Command::OfferSecretKey { key });
     for node in cluster.nodes.clone() {
@@ -93,8 +93,8 @@ fn what_a_worker_said_before_its_word_was_doubted_is_vouched_for() {
     cluster.put(service);
     let worker = cluster.join(TOKEN, Role::Worker, features::HIGHEST);
     let labels = [("tier".to_owned(), "trusted".to_owned())].into();
-    let said = NodeDescription { labels, ..description(features::HIGHEST) };
-    cluster.must(Command::DescribeNode { node: worker, description: said });
+    let claimed = NodeDescription { labels, ..description(features::HIGHEST) };
+    cluster.must(Command::DescribeNode { node: worker, description: claimed });
     for node in cluster.nodes.clone().into_iter().filter(|node| *node != worker) {
         cluster.must(Command::DescribeNode { node, description: description(features::HIGHEST) });
     }
@@ -104,9 +104,9 @@ fn what_a_worker_said_before_its_word_was_doubted_is_vouched_for() {
 }
 
 #[test]
-fn another_timing_is_told_and_the_same_one_is_not() {
+fn only_a_changed_timing_emits_an_event() {
     let mut cluster = Cluster::new(1);
     assert!(!cluster.changes(Command::SetTiming(Timing::LAN)));
-    assert_eq!(cluster.tells(Command::SetTiming(Timing::WAN)).len(), 1);
+    assert_eq!(cluster.events_of(Command::SetTiming(Timing::WAN)).len(), 1);
     assert_eq!(cluster.state.cluster.as_ref().map(|cluster| cluster.timing), Some(Timing::WAN));
 }

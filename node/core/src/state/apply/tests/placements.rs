@@ -40,7 +40,7 @@ fn an_exclusive_service_has_one_slot_that_is_held_once() {
 }
 
 #[test]
-fn a_guard_that_can_not_end_tasks_by_the_kernel_gets_what_does_not_ask_for_it() {
+fn a_node_without_kernel_enforcement_refuses_services_that_need_it() {
     let mut cluster = Cluster::new(2);
     let [one, two] = [cluster.nodes[0], cluster.nodes[1]];
     cluster.lose(two);
@@ -56,7 +56,7 @@ fn a_guard_that_can_not_end_tasks_by_the_kernel_gets_what_does_not_ask_for_it() 
 }
 
 #[test]
-fn replicas_keep_to_their_count_and_everywhere_to_its_nodes() {
+fn assignments_respect_replica_counts_and_per_node_slots() {
     let mut cluster = Cluster::new(3);
     let [one, two, three] = cluster.nodes[..] else { panic!("three nodes") };
     cluster.put(spec("web", Mode::Replicated { count: 2 }));
@@ -73,20 +73,20 @@ fn replicas_keep_to_their_count_and_everywhere_to_its_nodes() {
 }
 
 #[test]
-fn a_step_that_is_refused_is_told_of_its_instance() {
+fn a_refused_step_emits_an_event_for_its_instance() {
     let mut cluster = Cluster::new(1);
     cluster.put(spec("db", Mode::Exclusive));
     let step = assign(&cluster, &slot("db", 1), cluster.nodes[0]);
     let action = Action { slot: step.0, kind: step.1, reason: String::new() };
-    let told =
-        cluster.tells(Command::ApplyPlan(Plan { base: cluster.state.topology, actions: vec![action] }));
+    let events =
+        cluster.events_of(Command::ApplyPlan(Plan { base: cluster.state.topology, actions: vec![action] }));
     let message = "a plan step for instance db/1 was rejected: an exclusive service has only one slot";
-    assert_eq!(told, [format!("PlanRefused - db db/1: {message}")]);
+    assert_eq!(events, [format!("PlanRefused - db db/1: {message}")]);
 }
 
 /// Each instance fits alone, but not all of them together, whether in one plan or in two.
 #[test]
-fn what_the_steps_before_took_up_is_no_longer_free() {
+fn capacity_used_by_earlier_steps_is_unavailable() {
     let mut cluster = Cluster::new(1);
     let node = cluster.nodes[0];
     let ids = ["a", "b", "c"].map(|service| slot(service, 0));
@@ -115,42 +115,42 @@ fn moved(target: usize, meanwhile: impl FnOnce(&mut Cluster)) -> (Vec<String>, V
     let target = cluster.target(cluster.nodes[target]);
     assert!(cluster.plan(vec![revoke(&id, &placement, Some(target))]).is_empty());
     meanwhile(&mut cluster);
-    let told = cluster.tells(Command::Stopped(stopped(&id, &placement, StopCause::Revoked)));
-    (told, cluster.homes(&id))
+    let events = cluster.events_of(Command::Stopped(stopped(&id, &placement, StopCause::Revoked)));
+    (events, cluster.homes(&id))
 }
 
 #[test]
-fn what_stopped_for_a_move_arrives_in_the_same_entry() {
-    let (told, homes) = moved(1, |_| ());
+fn a_moving_instance_is_placed_by_the_entry_that_reports_its_stop() {
+    let (events, homes) = moved(1, |_| ());
     let arrived = "InstancePlaced n2 db db/0: instance db/0 was placed on n2: a test wants it";
-    assert_eq!(told, ["InstanceStopped n1 db db/0: instance db/0 stopped on n1", arrived]);
+    assert_eq!(events, ["InstanceStopped n1 db db/0: instance db/0 stopped on n1", arrived]);
     assert_eq!(homes.len(), 1);
 }
 
 #[test]
-fn a_target_that_was_closed_to_new_instances_meanwhile_gets_none() {
+fn a_move_is_refused_if_its_target_was_cordoned_meanwhile() {
     let cordon = |at: usize| {
         move |cluster: &mut Cluster| {
             let (node, change) = (cluster.nodes[at], NodeChange::Cordon(true));
             cluster.must(Command::ChangeNode { node, change });
         }
     };
-    let (told, homes) = moved(1, cordon(1));
+    let (events, homes) = moved(1, cordon(1));
     let refused = "PlanRefused - db -: instance db/0 could not move as planned: n2 ";
-    assert!(told[1].starts_with(refused), "{told:?}");
+    assert!(events[1].starts_with(refused), "{events:?}");
     assert_eq!(homes, []);
-    let (told, homes) = moved(0, cordon(0));
-    assert_eq!((told.len(), homes.len()), (2, 1), "a restart in place brings nothing new: {told:?}");
+    let (events, homes) = moved(0, cordon(0));
+    assert_eq!((events.len(), homes.len()), (2, 1), "a restart in place brings nothing new: {events:?}");
 }
 
 #[test]
-fn a_target_that_must_be_kept_apart_from_meanwhile_is_not_gone_to() {
+fn a_move_is_refused_if_its_target_now_violates_anti_affinity() {
     let enemy = |apart: Vec<ServiceName>| {
         let mut enemy = spec("enemy", Mode::Exclusive);
         enemy.placement.apart = apart;
         enemy
     };
-    let (told, homes) = moved(1, |cluster| {
+    let (events, homes) = moved(1, |cluster| {
         cluster.put(enemy(vec![name("db")]));
         let (id, target) = (slot("enemy", 0), cluster.nodes[1]);
         assert_eq!(cluster.assign(&id, target).len(), 1, "the other one is on its way there");
@@ -158,12 +158,12 @@ fn a_target_that_must_be_kept_apart_from_meanwhile_is_not_gone_to() {
         cluster.place(&id, target);
         cluster.put(enemy(vec![name("db")]));
     });
-    assert!(told[1].contains("could not move as planned"), "{told:?}");
+    assert!(events[1].contains("could not move as planned"), "{events:?}");
     assert_eq!(homes, []);
 }
 
 #[test]
-fn a_placement_that_is_to_go_already_is_told_once_and_may_get_another_target() {
+fn a_repeated_revocation_emits_an_event_only_for_a_new_target() {
     let mut cluster = Cluster::new(3);
     let [one, two, three] = cluster.nodes[..] else { panic!("three nodes") };
     cluster.put(spec("db", Mode::Exclusive));
@@ -174,9 +174,9 @@ fn a_placement_that_is_to_go_already_is_told_once_and_may_get_another_target() {
     for (to, count) in [(two, 1), (two, 0), (three, 1)] {
         let (_, kind) = revoke(&id, &placement, Some(cluster.target(to)));
         let actions = vec![Action { slot: id.clone(), kind, reason: "a test wants it".to_owned() }];
-        let told = cluster.tells(Command::ApplyPlan(Plan { base: cluster.state.topology, actions }));
-        assert_eq!(told.len(), count, "{told:?}");
-        events.extend(told);
+        let emitted = cluster.events_of(Command::ApplyPlan(Plan { base: cluster.state.topology, actions }));
+        assert_eq!(emitted.len(), count, "{emitted:?}");
+        events.extend(emitted);
         assert_eq!(cluster.current(&id).phase, Phase::Revoking { target: Some(cluster.target(to)), since });
         cluster.wait(1);
     }
@@ -196,7 +196,7 @@ fn replaced() -> (Cluster, SlotId, Placement, Placement) {
 }
 
 #[test]
-fn a_replica_that_came_back_counts_again_and_its_replacement_goes() {
+fn a_returning_replica_is_kept_and_its_replacement_is_revoked() {
     let (mut cluster, id, old, new) = replaced();
     cluster.open(old.node, vec![(id.clone(), old.generation)]);
     let keep = ActionKind::Keep { generation: old.generation };
@@ -210,7 +210,7 @@ fn a_replica_that_came_back_counts_again_and_its_replacement_goes() {
 }
 
 #[test]
-fn only_what_no_node_holds_is_abandoned() {
+fn only_orphaned_placements_can_be_abandoned() {
     let (mut cluster, id, old, new) = replaced();
     let abandon =
         |placement: &Placement| vec![(id.clone(), ActionKind::Abandon { generation: placement.generation })];
@@ -220,19 +220,19 @@ fn only_what_no_node_holds_is_abandoned() {
 }
 
 #[test]
-fn an_operator_s_wish_revokes_what_is_exclusive_and_waits_for_what_is_not() {
+fn a_move_request_revokes_only_exclusive_instances_at_once() {
     let mut cluster = Cluster::new(2);
     let [one, two] = [cluster.nodes[0], cluster.nodes[1]];
     for (service, mode) in [("db", Mode::Exclusive), ("web", Mode::Replicated { count: 1 })] {
         cluster.put(spec(service, mode));
         let id = slot(service, 0);
-        let wish = |to| Command::MoveInstance { slot: slot(service, 0), to };
-        assert_eq!(cluster.refuses(wish(None)), Refusal::NoSuchInstance(id.clone()));
+        let move_to = |to| Command::MoveInstance { slot: slot(service, 0), to };
+        assert_eq!(cluster.refuses(move_to(None)), Refusal::NoSuchInstance(id.clone()));
         cluster.place(&id, one);
-        assert!(!cluster.changes(wish(Some(one))), "it is there");
-        let told = cluster.tells(wish(Some(two)));
+        assert!(!cluster.changes(move_to(Some(one))), "it is there");
+        let events = cluster.events_of(move_to(Some(two)));
         let last = format!("MoveRequested - {service} {id}: instance {id} was requested to move to n2");
-        assert_eq!(told.last(), Some(&last));
+        assert_eq!(events.last(), Some(&last));
         assert_eq!(cluster.state.slots[&id].requested_node, Some(two));
         assert_eq!(cluster.current(&id).is_revoking(), mode.is_exclusive());
     }

@@ -19,7 +19,7 @@ fn an_exclusive_slot_is_freed_only_under_the_session_that_holds_it() {
 }
 
 #[test]
-fn a_replica_is_freed_by_its_node_whatever_its_guard() {
+fn a_replica_is_freed_by_its_node_regardless_of_the_guard() {
     let mut cluster = Cluster::new(2);
     cluster.put(spec("web", Mode::Replicated { count: 1 }));
     let id = slot("web", 0);
@@ -32,14 +32,14 @@ fn a_replica_is_freed_by_its_node_whatever_its_guard() {
 }
 
 #[test]
-fn what_had_to_be_killed_stands_in_the_event_and_is_no_failure() {
+fn a_forced_kill_appears_in_the_event_and_is_not_a_failure() {
     let mut cluster = Cluster::new(1);
     cluster.put(spec("db", Mode::Exclusive));
     let id = slot("db", 0);
     let placement = cluster.place(&id, cluster.nodes[0]);
     let why = StopCause::Killed { message: "killed: sh".to_owned() };
-    let told = cluster.tells(Command::Stopped(stopped(&id, &placement, why)));
-    assert_eq!(told, ["InstanceStopped n1 db db/0: instance db/0 stopped on n1: killed: sh"]);
+    let events = cluster.events_of(Command::Stopped(stopped(&id, &placement, why)));
+    assert_eq!(events, ["InstanceStopped n1 db db/0: instance db/0 stopped on n1: killed: sh"]);
     assert!(cluster.state.slots.get(&id).is_none_or(|slot| slot.failures.is_empty()));
 }
 
@@ -51,8 +51,8 @@ fn the_newest_failures_are_kept() {
     for number in 0..KEPT_FAILURES + 2 {
         let placement = cluster.place(&id, cluster.nodes[0]);
         let why = StopCause::Failed { message: number.to_string(), restarts: 0 };
-        let told = cluster.tells(Command::Stopped(stopped(&id, &placement, why)));
-        assert_eq!(told, [format!("InstanceFailed n1 db db/0: instance db/0 failed on n1: {number}")]);
+        let events = cluster.events_of(Command::Stopped(stopped(&id, &placement, why)));
+        assert_eq!(events, [format!("InstanceFailed n1 db db/0: instance db/0 failed on n1: {number}")]);
     }
     let kept = cluster.state.slots[&id].failures.iter().map(|failure| failure.message.clone());
     let newest = (2..KEPT_FAILURES + 2).map(|number| number.to_string());
@@ -60,7 +60,7 @@ fn the_newest_failures_are_kept() {
 }
 
 #[test]
-fn an_observation_is_told_when_the_state_or_the_restarts_change() {
+fn an_observation_emits_an_event_if_state_or_restart_count_changes() {
     use InstanceState::{Running, Starting};
     let mut cluster = Cluster::new(2);
     cluster.put(spec("db", Mode::Exclusive));
@@ -91,10 +91,10 @@ fn an_observation_is_told_when_the_state_or_the_restarts_change() {
         ),
         (seen(Running, 1, None), running, Some("InstanceRunning n1 db db/0: instance db/0 is running on n1")),
     ];
-    for (observation, since, told) in steps {
+    for (observation, since, expected) in steps {
         cluster.wait(1);
         let (command, topology) = (Command::Observe(observation), cluster.state.topology);
-        assert_eq!(cluster.tells(command.clone()).first().map(String::as_str), told);
+        assert_eq!(cluster.events_of(command.clone()).first().map(String::as_str), expected);
         assert_eq!(cluster.current(&id).observed.since, since);
         assert_eq!((cluster.state.observed, cluster.state.topology), (cluster.state.revision, topology));
         assert!(!cluster.changes(command), "nothing new");
@@ -104,7 +104,7 @@ fn an_observation_is_told_when_the_state_or_the_restarts_change() {
 }
 
 #[test]
-fn a_supposed_report_comes_to_what_its_entry_would() {
+fn a_simulated_report_has_the_same_effect_as_its_log_entry() {
     let mut cluster = Cluster::new(1);
     cluster.put(spec("db", Mode::Exclusive));
     let id = slot("db", 0);
@@ -116,7 +116,7 @@ fn a_supposed_report_comes_to_what_its_entry_would() {
     ));
     cluster.wait(3);
     let mut supposed = cluster.state.clone();
-    supposed.suppose(&report, cluster.now);
+    supposed.simulate_report(&report, cluster.now);
     cluster.must(report);
     assert_eq!((supposed.revision, supposed.slots), (cluster.state.revision, cluster.state.slots));
 }

@@ -29,7 +29,7 @@ fn in_force(cluster: &Cluster) -> u32 {
 }
 
 #[test]
-fn a_rollback_goes_one_declaration_back_each_time_and_ends_at_the_oldest() {
+fn each_rollback_goes_back_one_version_until_the_oldest() {
     let mut cluster = Cluster::new(1);
     let made = declare(&mut cluster, 1..=4);
     for priority in [3, 2, 1] {
@@ -38,16 +38,16 @@ fn a_rollback_goes_one_declaration_back_each_time_and_ends_at_the_oldest() {
     }
     assert_eq!(cluster.refuses(back()), Refusal::NothingToRollBack(name("web")));
     // A spec that was rolled back is retained, and can be selected explicitly.
-    let told = cluster.tells(back_to(made[3]));
+    let events = cluster.events_of(back_to(made[3]));
     let message = format!("service web was rolled back to revision {}", made[3]);
-    assert_eq!(told, [format!("ServiceRolledBack - web -: {message}")]);
+    assert_eq!(events, [format!("ServiceRolledBack - web -: {message}")]);
     assert_eq!(in_force(&cluster), 4);
     cluster.must(back());
     assert_eq!(in_force(&cluster), 1, "that was in force before");
 }
 
 #[test]
-fn a_new_declaration_after_a_rollback_does_not_lead_back_to_what_was_left() {
+fn a_rollback_skips_versions_that_were_rolled_back_before() {
     let mut cluster = Cluster::new(1);
     declare(&mut cluster, 1..=3);
     cluster.must(back());
@@ -60,7 +60,7 @@ fn a_new_declaration_after_a_rollback_does_not_lead_back_to_what_was_left() {
 }
 
 #[test]
-fn a_named_declaration_is_gone_to_at_once() {
+fn a_rollback_to_a_revision_goes_there_directly() {
     let mut cluster = Cluster::new(1);
     let made = declare(&mut cluster, 1..=5);
     cluster.must(back_to(made[1]));
@@ -74,7 +74,7 @@ fn a_named_declaration_is_gone_to_at_once() {
 }
 
 #[test]
-fn what_was_left_is_forgotten_first() {
+fn rolled_back_versions_are_evicted_first() {
     let mut cluster = Cluster::new(1);
     declare(&mut cluster, 1..=3);
     cluster.must(back());
@@ -85,7 +85,7 @@ fn what_was_left_is_forgotten_first() {
 }
 
 #[test]
-fn a_scale_uses_no_declaration_up() {
+fn scaling_adds_no_version_to_the_history() {
     let mut cluster = Cluster::new(1);
     let made = declare(&mut cluster, 1..=2);
     for count in 3..20 {
@@ -101,8 +101,8 @@ fn a_scale_uses_no_declaration_up() {
 }
 
 #[test]
-fn before_every_agent_knows_it_the_state_stays_that_of_older_agents() {
-    let mut cluster = Cluster::speaking(1, features::LEVEL_3_STRICT_APPLY);
+fn version_history_keeps_its_old_form_below_the_feature_level() {
+    let mut cluster = Cluster::at_level(1, features::LEVEL_3_STRICT_APPLY);
     declare(&mut cluster, 1..=2);
     cluster.must(Command::ScaleService { service: name("web"), count: 3 });
     for priority in [2, 2] {
@@ -116,13 +116,13 @@ fn before_every_agent_knows_it_the_state_stays_that_of_older_agents() {
 }
 
 #[test]
-fn what_was_declared_before_every_agent_knew_it_is_gone_back_to_without_its_revision() {
-    let mut cluster = Cluster::speaking(1, features::LEVEL_3_STRICT_APPLY);
+fn a_version_from_an_older_feature_level_is_restored_without_revision() {
+    let mut cluster = Cluster::at_level(1, features::LEVEL_3_STRICT_APPLY);
     declare(&mut cluster, 1..=2);
     let (node, description) = (cluster.nodes[0], description(features::HIGHEST));
     cluster.must(Command::DescribeNode { node, description });
     cluster.must(Command::RaiseFeatures { to: features::HIGHEST });
-    let told = cluster.tells(back());
-    assert_eq!(told, ["ServiceRolledBack - web -: service web was rolled back to its previous version"]);
+    let events = cluster.events_of(back());
+    assert_eq!(events, ["ServiceRolledBack - web -: service web was rolled back to its previous version"]);
     assert_eq!((in_force(&cluster), cluster.state.services[&name("web")].made), (1, cluster.state.revision));
 }

@@ -46,7 +46,7 @@ fn half_updated() -> Cluster {
     cluster
 }
 
-fn ways_back() -> [Command; 4] {
+fn rollbacks() -> [Command; 4] {
     let made = half_updated().state.services[&name("web")].former[0].made;
     let web = || name("web");
     [
@@ -58,9 +58,9 @@ fn ways_back() -> [Command; 4] {
 }
 
 #[test]
-fn what_runs_a_declaration_already_is_not_started_anew_for_it() {
+fn instances_already_on_the_target_version_are_not_restarted() {
     let web = || name("web");
-    for back in ways_back() {
+    for back in rollbacks() {
         let mut cluster = half_updated();
         cluster.must(back.clone());
         assert_eq!(outdated(&cluster), [0], "{back:?}");
@@ -72,8 +72,8 @@ fn what_runs_a_declaration_already_is_not_started_anew_for_it() {
 }
 
 #[test]
-fn a_restart_goes_on_after_a_way_to_another_declaration_and_back() {
-    for back in ways_back() {
+fn a_rolling_restart_continues_after_an_update_and_its_rollback() {
+    for back in rollbacks() {
         let mut cluster = Cluster::new(2);
         cluster.put(two("/bin/one"));
         for (index, node) in (0..).zip(cluster.nodes.clone()) {
@@ -90,7 +90,7 @@ fn a_restart_goes_on_after_a_way_to_another_declaration_and_back() {
 }
 
 #[test]
-fn what_still_runs_is_not_forgotten() {
+fn a_running_version_is_not_evicted_from_the_history() {
     let mut cluster = half_updated();
     for priority in 1..20 {
         cluster.put(ServiceSpec { priority, ..two("/bin/two") });
@@ -100,7 +100,7 @@ fn what_still_runs_is_not_forgotten() {
 }
 
 #[test]
-fn the_reason_of_a_pause_says_how_the_task_ended() {
+fn the_pause_reason_includes_the_exit_status() {
     let mut cluster = half_updated();
     let placed = cluster.current(&slot("web", 0));
     let seen = Observation {
@@ -112,10 +112,10 @@ fn the_reason_of_a_pause_says_how_the_task_ended() {
         message: None,
         restarted_for: Some("task server ended with status 3".to_owned()),
     };
-    let told = cluster.tells(Command::Observe(seen));
+    let events = cluster.events_of(Command::Observe(seen));
     let why = "task server ended with status 3";
     assert_eq!(
-        told,
+        events,
         [
             format!("InstanceRunning n1 web web/0: instance web/0 is running on n1: it was restarted: {why}"),
             format!("RolloutPaused - web -: the rollout of service web is paused: web/0 on n1: {why}"),
@@ -124,10 +124,10 @@ fn the_reason_of_a_pause_says_how_the_task_ended() {
 }
 
 /// Reports the paths that a host lacks, for all specs applied so far.
-fn look(cluster: &mut Cluster, node: NodeId, paths: &[&str]) -> Vec<String> {
+fn report_paths(cluster: &mut Cluster, node: NodeId, paths: &[&str]) -> Vec<String> {
     let missing = paths.iter().map(|path| HostPath::Exists((*path).to_owned())).collect();
     let (session, looked) = (cluster.session(node).expect("a session"), cluster.state.revision);
-    cluster.tells(Command::NotePaths { node, session, missing, looked })
+    cluster.events_of(Command::NotePaths { node, session, missing, looked })
 }
 
 fn needing(path: &str) -> ServiceSpec {
@@ -148,21 +148,21 @@ fn nothing_is_stopped_for_an_update_that_no_host_can_run() {
     cluster.place(&slot("web", 0), one);
     cluster.put(needing("/data"));
     assert_eq!(planned(&cluster), 0, "no host has looked yet");
-    assert_eq!(look(&mut cluster, one, &["/data"]), ["NodeChanged n1 - -: n1 has no /data"]);
+    assert_eq!(report_paths(&mut cluster, one, &["/data"]), ["NodeChanged n1 - -: n1 has no /data"]);
     assert_eq!(planned(&cluster), 0, "the other one may have it");
     let why = "web/0 was not touched: n1 has no /data, and no other host can take it";
     let paused = format!("RolloutPaused - web -: the rollout of service web is paused: {why}");
-    assert_eq!(look(&mut cluster, other, &["/data"])[1..].join("; "), paused);
+    assert_eq!(report_paths(&mut cluster, other, &["/data"])[1..].join("; "), paused);
     let resume = Command::DecideRollout { service: name("web"), decision: RolloutDecision::Resume };
-    assert_eq!(cluster.tells(resume.clone())[1..], [paused], "it is as before");
-    look(&mut cluster, one, &[]);
+    assert_eq!(cluster.events_of(resume.clone())[1..], [paused], "it is as before");
+    report_paths(&mut cluster, one, &[]);
     assert_eq!(planned(&cluster), 0, "it waits for an operator");
     cluster.must(resume);
     assert_eq!(planned(&cluster), 1);
 }
 
 #[test]
-fn an_update_that_no_host_can_run_is_taken_back_where_that_is_declared() {
+fn an_update_that_no_host_can_run_is_reverted_if_configured() {
     let mut cluster = Cluster::new(1);
     let one = cluster.nodes[0];
     cluster.put(running("/bin/one", Mode::Exclusive));
@@ -170,26 +170,26 @@ fn an_update_that_no_host_can_run_is_taken_back_where_that_is_declared() {
     let mut bad = needing("/data");
     bad.update.on_failure = OnUpdateFailure::Revert;
     cluster.put(bad);
-    look(&mut cluster, one, &["/data"]);
+    report_paths(&mut cluster, one, &["/data"]);
     let web = &cluster.state.services[&name("web")];
     assert!(matches!(web.progress.halt, Some(Halt::Reverted(_))), "{web:?}");
     assert_eq!((outdated(&cluster), planned(&cluster)), (vec![], 0));
 }
 
 #[test]
-fn an_update_goes_on_once_its_host_has_looked() {
+fn an_update_continues_once_its_host_has_probed_the_paths() {
     let mut cluster = Cluster::new(1);
     let one = cluster.nodes[0];
     cluster.put(running("/bin/one", Mode::Exclusive));
     cluster.place(&slot("web", 0), one);
     cluster.put(needing("/data"));
     assert_eq!(planned(&cluster), 0);
-    assert_eq!(look(&mut cluster, one, &[]), [""; 0], "it lacks nothing");
+    assert_eq!(report_paths(&mut cluster, one, &[]), [""; 0], "it lacks nothing");
     assert_eq!(planned(&cluster), 1);
 }
 
 #[test]
-fn an_exclusive_service_is_not_stopped_for_a_host_that_has_not_looked() {
+fn an_exclusive_service_is_not_stopped_for_an_unprobed_host() {
     let mut cluster = Cluster::new(2);
     let [one, other] = [cluster.nodes[0], cluster.nodes[1]];
     cluster.put(running("/bin/one", Mode::Exclusive));
@@ -198,14 +198,14 @@ fn an_exclusive_service_is_not_stopped_for_a_host_that_has_not_looked() {
     new.placement.require = vec!["node == n2".parse().expect("a requirement")];
     cluster.put(new);
     assert_eq!(planned(&cluster), 0, "no host has looked yet");
-    look(&mut cluster, other, &["/ssd/db"]);
+    report_paths(&mut cluster, other, &["/ssd/db"]);
     assert_eq!(planned(&cluster), 0, "the only host that it may have can't run it");
-    look(&mut cluster, other, &[]);
+    report_paths(&mut cluster, other, &[]);
     assert_eq!(planned(&cluster), 1);
 }
 
 #[test]
-fn a_container_is_placed_once_a_host_has_looked_for_its_image() {
+fn a_container_is_placed_once_a_host_has_checked_for_its_image() {
     let mut cluster = Cluster::new(2);
     let container = ContainerSpec { image: "localhost/web:1".to_owned(), ..ContainerSpec::default() };
     let mut web = running("/bin/one", Mode::Exclusive);
@@ -215,11 +215,11 @@ fn a_container_is_placed_once_a_host_has_looked_for_its_image() {
     cluster.wait(5);
     assert_eq!(planned(&cluster), 0, "no host has looked yet");
     let (one, before) = (cluster.nodes[0], cluster.state.topology);
-    assert_eq!(look(&mut cluster, one, &[]), [""; 0], "it has the image");
+    assert_eq!(report_paths(&mut cluster, one, &[]), [""; 0], "it has the image");
     assert!(cluster.state.topology > before, "nobody would plan anew");
     assert_eq!(planned(&cluster), 1);
     let before = cluster.state.topology;
-    look(&mut cluster, one, &[]);
+    report_paths(&mut cluster, one, &[]);
     assert_eq!(cluster.state.topology, before, "that is known");
 }
 
@@ -255,7 +255,7 @@ fn everywhere_but_on_the_first() -> (Cluster, Vec<SlotId>) {
     new.update.on_failure = OnUpdateFailure::Revert;
     cluster.put(new);
     for (node, missing) in nodes.iter().zip([&["/data"][..], &[], &[]]) {
-        look(&mut cluster, *node, missing);
+        report_paths(&mut cluster, *node, missing);
     }
     (cluster, slots)
 }
@@ -265,7 +265,7 @@ fn halt(cluster: &Cluster) -> Option<Halt> {
 }
 
 #[test]
-fn a_host_that_lacks_something_keeps_no_other_from_an_update() {
+fn a_missing_path_on_one_host_does_not_block_updates_on_others() {
     let (mut cluster, slots) = everywhere_but_on_the_first();
     for slot in &slots[1..] {
         assert_eq!(halt(&cluster), None);
@@ -278,7 +278,7 @@ fn a_host_that_lacks_something_keeps_no_other_from_an_update() {
 }
 
 #[test]
-fn a_bad_declaration_is_taken_back_also_when_the_rest_lacks_something() {
+fn a_failing_version_is_reverted_even_if_paused_for_a_missing_path() {
     let (mut cluster, slots) = everywhere_but_on_the_first();
     step(&mut cluster);
     runs(&mut cluster, &slots[1]);

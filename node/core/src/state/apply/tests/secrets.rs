@@ -31,7 +31,7 @@ fn keys(cluster: &Cluster) -> Vec<SecretKeyId> {
 }
 
 #[test]
-fn a_key_that_is_offered_again_is_the_same_key_and_one_that_is_on_its_way_outlives_a_write() {
+fn key_offers_are_idempotent_and_a_pending_key_survives_a_write() {
     let mut cluster = cluster();
     assert!(!cluster.changes(Command::OfferSecretKey { key: FIRST }));
     assert!(cluster.changes(Command::OfferSecretKey { key: SECOND }));
@@ -41,7 +41,7 @@ fn a_key_that_is_offered_again_is_the_same_key_and_one_that_is_on_its_way_outliv
 }
 
 #[test]
-fn another_key_brings_the_value_that_is_encrypted_with_it() {
+fn reencryption_replaces_the_ciphertext_and_drops_the_old_key() {
     let mut cluster = cluster();
     cluster.must(put("password", FIRST, SecretWrite::Create));
     let of = cluster.state.revision;
@@ -69,14 +69,14 @@ fn a_node_that_has_left_holds_no_key() {
 }
 
 #[test]
-fn at_the_limit_of_secrets_those_that_are_there_can_still_be_set() {
+fn existing_secrets_can_be_updated_at_the_secret_limit() {
     let mut cluster = cluster();
     cluster.must(put("password", FIRST, SecretWrite::Create));
     let one = cluster.state.secrets[&secret("password")].clone();
     for number in 1..MAX_SECRETS {
         cluster.state.secrets.insert(secret(&format!("s{number}")), one.clone());
     }
-    let limit = Refusal::Limit { what: "secrets", limit: MAX_SECRETS };
+    let limit = Refusal::Limit { resource: "secrets", limit: MAX_SECRETS };
     assert_eq!(cluster.refuses(put("more", FIRST, SecretWrite::Create)), limit);
     cluster.must(put("password", FIRST, SecretWrite::Set));
 }

@@ -19,7 +19,7 @@ fn revoke(cluster: &mut Cluster, slot: &SlotId) -> Placement {
 }
 
 #[test]
-fn a_service_that_is_stopped_stays_and_one_that_is_removed_goes_with_its_last_instance() {
+fn only_a_removed_service_is_deleted_when_its_last_instance_stops() {
     let mut cluster = Cluster::new(1);
     cluster.put(spec("db", Mode::Exclusive));
     let (id, node) = (slot("db", 0), cluster.nodes[0]);
@@ -30,10 +30,10 @@ fn a_service_that_is_stopped_stays_and_one_that_is_removed_goes_with_its_last_in
         cluster.must(if remove { Command::RemoveService { service: db() } } else { wanted(false) });
         let placement = revoke(&mut cluster, &id);
         assert!(cluster.state.services.contains_key(&db()));
-        let told = cluster.tells(Command::Stopped(stopped(&id, &placement, StopCause::Revoked)));
-        assert_eq!(told[0], "InstanceStopped n1 db db/0: instance db/0 stopped on n1");
+        let events = cluster.events_of(Command::Stopped(stopped(&id, &placement, StopCause::Revoked)));
+        assert_eq!(events[0], "InstanceStopped n1 db db/0: instance db/0 stopped on n1");
         assert_eq!(
-            told.get(1).map(String::as_str),
+            events.get(1).map(String::as_str),
             remove.then_some("ServiceRemoved - db -: service db was removed")
         );
         assert_eq!(cluster.state.services.contains_key(&db()), !remove);
@@ -43,7 +43,7 @@ fn a_service_that_is_stopped_stays_and_one_that_is_removed_goes_with_its_last_in
 
 /// Otherwise the service would remain forever, and could be neither applied nor removed again.
 #[test]
-fn a_service_that_is_removed_goes_also_when_its_last_instance_is_lost() {
+fn a_removed_service_is_deleted_when_its_last_instance_is_lost() {
     for (mode, comes_back) in [
         (Mode::Exclusive, false),
         (Mode::Replicated { count: 1 }, true),
@@ -67,13 +67,13 @@ fn a_service_that_is_removed_goes_also_when_its_last_instance_is_lost() {
 }
 
 #[test]
-fn what_is_so_already_changes_nothing() {
+fn start_stop_and_clear_failures_are_idempotent() {
     let mut cluster = Cluster::new(1);
     cluster.put(spec("db", Mode::Exclusive));
     assert!(!cluster.changes(wanted(true)));
-    assert_eq!(cluster.tells(wanted(false)), ["ServiceStopped - db -: service db is being stopped"]);
+    assert_eq!(cluster.events_of(wanted(false)), ["ServiceStopped - db -: service db is being stopped"]);
     assert!(!cluster.changes(wanted(false)));
-    assert_eq!(cluster.tells(wanted(true)), ["ServiceStarted - db -: service db is being started"]);
+    assert_eq!(cluster.events_of(wanted(true)), ["ServiceStarted - db -: service db is being started"]);
     assert!(!cluster.changes(Command::ClearFailures { service: db() }));
 }
 
@@ -88,7 +88,7 @@ fn failed(cluster: &mut Cluster) -> SlotId {
 }
 
 #[test]
-fn failures_are_forgotten_when_an_operator_says_so_or_the_service_stops() {
+fn failures_are_cleared_on_request_or_when_the_service_stops() {
     let mut cluster = Cluster::new(1);
     cluster.put(spec("db", Mode::Exclusive));
     let id = failed(&mut cluster);
@@ -101,8 +101,8 @@ fn failures_are_forgotten_when_an_operator_says_so_or_the_service_stops() {
     assert!(!cluster.state.slots.contains_key(&id));
     cluster.must(wanted(true));
     failed(&mut cluster);
-    let told = cluster.tells(Command::RemoveService { service: db() });
-    assert_eq!(told.len(), 2, "it is gone at once: {told:?}");
+    let events = cluster.events_of(Command::RemoveService { service: db() });
+    assert_eq!(events.len(), 2, "it is gone at once: {events:?}");
 }
 
 #[test]
@@ -111,15 +111,15 @@ fn a_replicated_service_is_scaled_up_to_the_limit() {
     cluster.put(spec("db", Mode::Replicated { count: 2 }));
     let scale = |count| Command::ScaleService { service: db(), count };
     assert!(!cluster.changes(scale(2)));
-    assert_eq!(cluster.tells(scale(MAX_COUNT)).len(), 1);
+    assert_eq!(cluster.events_of(scale(MAX_COUNT)).len(), 1);
     assert_eq!(cluster.state.services[&db()].spec.mode, Mode::Replicated { count: MAX_COUNT });
-    let limit = Refusal::Limit { what: "instances of a service", limit: MAX_COUNT as usize };
+    let limit = Refusal::Limit { resource: "instances of a service", limit: MAX_COUNT as usize };
     assert_eq!(cluster.refuses(scale(MAX_COUNT + 1)), limit);
     cluster.must(scale(1));
 }
 
 #[test]
-fn annotations_keep_to_their_limits() {
+fn annotation_limits_are_enforced() {
     let mut cluster = Cluster::new(1);
     cluster.put(spec("db", Mode::Exclusive));
     let note = |key: &str, value: Option<String>| Command::AnnotateService {

@@ -7,7 +7,7 @@ use crate::state::node::LostCause;
 use crate::state::slot::InstanceState;
 
 #[test]
-fn a_session_ends_by_the_promises_of_a_majority_and_not_by_fewer() {
+fn closing_a_session_needs_promises_from_a_majority() {
     let mut cluster = Cluster::new(4);
     let node = cluster.nodes[3];
     let session = cluster.session(node).expect("a session");
@@ -23,22 +23,22 @@ fn a_session_ends_by_the_promises_of_a_majority_and_not_by_fewer() {
         })
     };
     assert!(matches!(cluster.refuses(close(&cluster, 1)), Refusal::CloseRefused { .. }));
-    let told = cluster.tells(close(&cluster, 2));
+    let events = cluster.events_of(close(&cluster, 2));
     let lost = format!(
         "NodeLost n4 - -: node n4 is lost: its lease expired on a majority of voters (session {session})"
     );
-    assert_eq!(told, [lost]);
+    assert_eq!(events, [lost]);
     assert_eq!(cluster.session(node), None);
     assert!(!cluster.state.sessions.contains_key(&session));
 }
 
 #[test]
-fn a_session_that_is_taken_back_voids_the_promises_about_it() {
+fn reopening_a_session_voids_its_promises() {
     let mut cluster = Cluster::new(3);
     let session = cluster.session(cluster.nodes[2]).expect("a session");
-    let told = cluster.tells(Command::Reopen { session, to: Reopens(1) });
+    let events = cluster.events_of(Command::Reopen { session, to: Reopens(1) });
     assert_eq!(
-        told,
+        events,
         ["NodeTakenBack n3 - -: node n3 was reinstated: only a minority of voters missed its heartbeats"]
     );
     assert_eq!(cluster.state.sessions[&session].reopens, Reopens(1));
@@ -50,9 +50,9 @@ fn a_session_that_is_taken_back_voids_the_promises_about_it() {
 fn only_an_open_session_is_ended_by_its_guard() {
     let mut cluster = Cluster::new(1);
     let session = cluster.session(cluster.nodes[0]).expect("a session");
-    let told = cluster.lose(cluster.nodes[0]);
+    let events = cluster.lose(cluster.nodes[0]);
     assert_eq!(
-        told,
+        events,
         [format!(
             "NodeLost n1 - -: node n1 gave up its lease, and runs no exclusive task (session {session})"
         )]
@@ -87,8 +87,8 @@ fn a_replica_is_taken_over_only_by_its_slot_and_its_generation() {
         cluster.put(spec("web", Mode::Replicated { count: 2 }));
         let (id, node) = (slot("web", 0), cluster.nodes[0]);
         let placement = cluster.place(&id, node);
-        let told = cluster.lose(node);
-        assert_eq!(told[1], "InstanceLost n1 web web/0: instance web/0 was lost with node n1");
+        let events = cluster.lose(node);
+        assert_eq!(events[1], "InstanceLost n1 web web/0: instance web/0 was lost with node n1");
         assert!(cluster.current(&id).is_orphaned());
         let runs = (slot("web", index), Generation(placement.generation.0 + later));
         let session = cluster.open(node, vec![runs]);
@@ -101,7 +101,7 @@ fn a_replica_is_taken_over_only_by_its_slot_and_its_generation() {
 }
 
 #[test]
-fn what_was_to_end_when_its_node_was_lost_is_still_to_end() {
+fn a_revocation_survives_the_loss_and_return_of_its_node() {
     let mut cluster = Cluster::new(1);
     cluster.put(spec("web", Mode::Replicated { count: 1 }));
     let (id, node) = (slot("web", 0), cluster.nodes[0]);

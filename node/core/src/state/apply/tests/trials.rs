@@ -46,7 +46,7 @@ impl Trial {
 }
 
 #[test]
-fn a_new_instance_that_fails_before_it_has_run_for_long_enough_ends_the_rollout() {
+fn a_new_instance_that_fails_during_its_trial_halts_the_rollout() {
     let cases = [
         (vec![(9, Unhealthy, 0)], true),
         (vec![(9, Running, 1)], true),
@@ -63,7 +63,7 @@ fn a_new_instance_that_fails_before_it_has_run_for_long_enough_ends_the_rollout(
 }
 
 #[test]
-fn what_has_passed_is_not_judged_again_when_its_node_comes_back() {
+fn a_passed_trial_is_not_repeated_when_the_node_returns() {
     for (seconds, ends) in [(9, true), (10, false)] {
         let mut trial = Trial::new();
         trial.sees(1, Running, 0);
@@ -76,7 +76,7 @@ fn what_has_passed_is_not_judged_again_when_its_node_comes_back() {
 }
 
 #[test]
-fn an_instance_goes_on_by_the_declaration_that_it_was_placed_with() {
+fn an_instance_keeps_the_spec_that_it_was_placed_with() {
     let mut cluster = Cluster::new(1);
     let (id, node) = (slot("web", 0), cluster.nodes[0]);
     cluster.put(web("/bin/old"));

@@ -213,7 +213,7 @@ impl State {
             ));
         }
         if self.volumes.imports.len() >= MAX_SETS {
-            return Err(Refusal::Limit { what: "pending imports of volumes", limit: MAX_SETS });
+            return Err(Refusal::Limit { resource: "pending imports of volumes", limit: MAX_SETS });
         }
         let message =
             format!("volume {id} will be filled from {source} on {name} when its service first starts");

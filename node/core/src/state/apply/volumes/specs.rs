@@ -24,7 +24,7 @@ impl State {
         let is_new =
             |spec: &&ServiceSpec| !spec.volumes.is_empty() && !self.volumes.sets.contains_key(&spec.name);
         if self.volumes.sets.len() + specs.iter().filter(is_new).count() > MAX_SETS {
-            return Err(Refusal::Limit { what: "services with volumes", limit: MAX_SETS });
+            return Err(Refusal::Limit { resource: "services with volumes", limit: MAX_SETS });
         }
         for spec in specs.iter().filter(|spec| !spec.volumes.is_empty()) {
             let declares = |name: &VolumeName| spec.volumes.iter().any(|volume| volume.name == *name);

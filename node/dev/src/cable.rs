@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::netns::Network;
 use super::registry::{self, Entry};
-use super::{Cable, DevError, paths, say};
+use super::{Cable, DevError, paths, print_line};
 
 /// Disconnects or reconnects the node, and prints how to observe the effect.
 ///
@@ -13,7 +13,7 @@ use super::{Cable, DevError, paths, say};
 pub(super) fn run(cable: &Cable, is_cut: bool) -> Result<(), DevError> {
     if !nix::unistd::geteuid().is_root() {
         return Err(DevError::NeedsRoot {
-            what: "disconnecting or reconnecting a node of a development cluster",
+            operation: "disconnecting or reconnecting a node of a development cluster",
         });
     }
     let cluster = registry::find(cable.dir.as_deref())?;
@@ -22,7 +22,7 @@ pub(super) fn run(cable: &Cable, is_cut: bool) -> Result<(), DevError> {
     if was_cut != is_cut {
         if is_cut { network.cut(&cable.node)? } else { network.heal(&cable.node)? }
     }
-    tell(&cluster, &cable.node, is_cut, was_cut)
+    print_outcome(&cluster, &cable.node, is_cut, was_cut)
 }
 
 fn network_of(cluster: &Entry, cable: &Cable) -> Result<Network, DevError> {
@@ -36,20 +36,20 @@ fn network_of(cluster: &Entry, cable: &Cable) -> Result<Network, DevError> {
     Ok(Network::named(prefix))
 }
 
-fn tell(cluster: &Entry, node: &str, is_cut: bool, was_cut: bool) -> Result<(), DevError> {
+fn print_outcome(cluster: &Entry, node: &str, is_cut: bool, was_cut: bool) -> Result<(), DevError> {
     let exe = std::env::current_exe().map_err(DevError::io("finding the path of this program"))?;
     let ctl = paths::musterctl(&exe);
     let context = paths::context(&cluster.dir);
     let ctl = format!("{ctl} --context {}", context.display());
     let dir = &cluster.dir;
-    say(&match (is_cut, was_cut) {
+    print_line(&match (is_cut, was_cut) {
         (true, false) => format!("{node} is cut off: all its network traffic is blocked in both directions"),
         (true, true) => format!("{node} is already cut off; nothing was changed"),
         (false, true) => format!("{node} is connected again"),
         (false, false) => format!("{node} is not cut off; nothing was changed"),
     });
     if is_cut {
-        say(&format!(
+        print_line(&format!(
             "\nwatch the failover (exclusive services are suspended or killed on {node} before its lease expires, then \
              start on another node if a majority of the voters is still connected):\n  {ctl} status\n  {ctl} events --since 1m\n  {}      # as {node} \
              sees it\n\nreconnect it:\n  {} dev heal {node}{}",
@@ -58,7 +58,9 @@ fn tell(cluster: &Entry, node: &str, is_cut: bool, was_cut: bool) -> Result<(), 
             dir_option(dir)
         ));
     } else if was_cut {
-        say(&format!("\nwatch it rejoin (services that failed over do not move back):\n  {ctl} status"));
+        print_line(&format!(
+            "\nwatch it rejoin (services that failed over do not move back):\n  {ctl} status"
+        ));
     }
     Ok(())
 }

@@ -57,7 +57,7 @@ impl Client {
     }
 
     /// Returns the first response from any agent; unreachable agents are skipped.
-    async fn ask<T, F, Fut>(&self, what: &'static str, call: F) -> Result<T, DevError>
+    async fn ask<T, F, Fut>(&self, operation: &'static str, call: F) -> Result<T, DevError>
     where
         F: Fn(ClusterClient<Channel>) -> Fut,
         Fut: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
@@ -70,7 +70,7 @@ impl Client {
                 Err(_) => "no response".clone_into(&mut last),
             }
         }
-        Err(DevError::Refused { what, message: last })
+        Err(DevError::Refused { operation, message: last })
     }
 
     pub(super) async fn status(&self) -> Result<v1::ClusterStatus, DevError> {
@@ -81,7 +81,7 @@ impl Client {
     pub(super) async fn until(
         &self,
         limit: Duration,
-        what: &str,
+        awaited: &str,
         is_so: impl Fn(&v1::ClusterStatus) -> bool,
     ) -> Result<v1::ClusterStatus, DevError> {
         let until = clock::monotonic() + limit;
@@ -98,7 +98,7 @@ impl Client {
                     Err(error) => format!("; {error}"),
                 };
                 return Err(DevError::TimedOut {
-                    what: format!("{what}{causes}"),
+                    awaited: format!("{awaited}{causes}"),
                     waited_s: limit.as_secs(),
                 });
             }
@@ -117,8 +117,8 @@ impl Client {
                 return Ok(());
             }
             if clock::monotonic() > until {
-                let what = "the first agent's join token".to_owned();
-                return Err(DevError::TimedOut { what, waited_s: limit.as_secs() });
+                let awaited = "the first agent's join token".to_owned();
+                return Err(DevError::TimedOut { awaited, waited_s: limit.as_secs() });
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }

@@ -16,7 +16,7 @@ use super::node::{self, DevNode, STOP_TIMEOUT, Settings};
 use super::ports::Reservation;
 use super::registry::{Entry, Place};
 use super::{Dev, Enrollment, Example};
-use super::{DevError, earlier, enforcement, paths, say};
+use super::{DevError, earlier, enforcement, paths, print_line};
 use muster_base::clock;
 
 /// The polling interval for the agent processes.
@@ -56,7 +56,7 @@ impl DevCluster {
     /// Creates only the directory of a cluster.
     pub(super) fn create(args: &Dev, enrollment: &'static dyn Enrollment) -> Result<Self, DevError> {
         if args.netns && !nix::unistd::geteuid().is_root() {
-            return Err(DevError::NeedsRoot { what: "creating network namespaces" });
+            return Err(DevError::NeedsRoot { operation: "creating network namespaces" });
         }
         let exe = std::env::current_exe().map_err(DevError::io("finding the path of this program"))?;
         let own_dir = args.dir.is_none();
@@ -152,7 +152,7 @@ impl DevCluster {
             Err(error) if self.network.is_some() => return Err(error),
             // On loopback, the registry is used only for the messages of 'muster dev cut'.
             Err(error) => {
-                say(&format!("cannot register this cluster in the list of running clusters: {error}"))
+                print_line(&format!("cannot register this cluster in the list of running clusters: {error}"))
             }
         }
         Ok(())
@@ -306,7 +306,7 @@ impl DevCluster {
     }
 
     /// Waits until an agent exits unexpectedly, and returns the error.
-    pub(super) async fn first_end(&mut self) -> DevError {
+    pub(super) async fn wait_for_agent_exit(&mut self) -> DevError {
         loop {
             if let Err(ended) = self.check() {
                 return ended;

@@ -13,7 +13,7 @@ use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
 
 use super::cluster::DevCluster;
-use super::{DevError, say};
+use super::{DevError, print_line};
 
 /// The number of requests to crash or restart a node that are queued. Further ones wait for room.
 const REQUEST_QUEUE: usize = 16;
@@ -70,7 +70,7 @@ impl Dashboard {
     /// Prints a new link.
     pub(super) fn print_link(&self) -> Result<(), DevError> {
         let link = self.server.link().map_err(failed)?;
-        say(&format!("dashboard:  {}\n  {}", link.url, self.links.instructions()));
+        print_line(&format!("dashboard:  {}\n  {}", link.url, self.links.instructions()));
         Ok(())
     }
 
@@ -102,7 +102,7 @@ fn perform(cluster: &mut DevCluster, name: String, action: Action) -> Result<Nod
     result.map_err(|error| Failure::Ended { message: error.to_string(), hint: None })?;
     let message = format!("node {name} {outcome}");
     if changed {
-        say(&format!("requested from the dashboard: {message}"));
+        print_line(&format!("requested from the dashboard: {message}"));
     }
     Ok(NodeReply { node: name, changed, message })
 }

@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn two_copies_at_once_are_seen_and_one_after_the_other_is_not() {
+    fn overlapping_runs_are_detected_and_sequential_ones_are_not() {
         assert_eq!(longest_overlap(&[run(0, 10), run(11, 20)]), Duration::ZERO);
         assert_eq!(longest_overlap(&[run(0, 10), run(11, 20), run(15, 30)]), Duration::from_nanos(5));
     }

@@ -48,8 +48,8 @@ pub(super) fn end_processes(node: &Path) -> Result<(), DevError> {
             return Ok(());
         }
         if clock::monotonic() > until {
-            let what = format!("the processes of an earlier run in {} to exit", node.display());
-            return Err(DevError::TimedOut { what, waited_s: KILL_TIMEOUT.as_secs() });
+            let awaited = format!("the processes of an earlier run in {} to exit", node.display());
+            return Err(DevError::TimedOut { awaited, waited_s: KILL_TIMEOUT.as_secs() });
         }
         left.into_iter().for_each(|pid| end(pid, Signal::SIGKILL));
         std::thread::sleep(Duration::from_millis(10));

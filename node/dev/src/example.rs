@@ -18,7 +18,7 @@ use writer::Writer;
 
 use super::client::Client;
 use super::cluster::DevCluster;
-use super::{Dev, DevError, Example, paths, say};
+use super::{Dev, DevError, Example, paths, print_line};
 
 /// A failover needs a majority of the nodes to survive.
 const MIN_NODES: u16 = 3;
@@ -61,44 +61,44 @@ pub(super) async fn play(
     client: &Client,
     installation: &Installation,
 ) -> Result<Vec<String>, DevError> {
-    say(&format!(
+    print_line(&format!(
         "\ncreating the service {SERVICE} with the PostgreSQL in {} ...",
         installation.bin.display()
     ));
     let database = Database::create(cluster, client, installation).await?;
     let old = until_in_sync(client).await?;
-    say(&format!("  {old} is the primary; a commit waits for one of the two standbys"));
+    print_line(&format!("  {old} is the primary; a commit waits for one of the two standbys"));
 
-    say("starting a client that inserts one row after another through the published port ...");
+    print_line("starting a client that inserts one row after another through the published port ...");
     let writer = Writer::start(database.servers.clone()).await?;
     show(&writer, tokio::time::sleep(WRITE_TIME)).await;
     let old = show(&writer, writer.next_row(|_| true)).await?;
 
-    say(&format!("killing the agent, the guard and the primary on {old} ..."));
+    print_line(&format!("killing the agent, the guard and the primary on {old} ..."));
     let crashed = clock::monotonic();
     cluster.node_mut(&old)?.crash()?;
     let new = show(&writer, writer.next_row(|node| node != old)).await?;
     let outage = writer.longest_gap_since(crashed);
-    say(&format!("  {new} is the new primary; writes resumed after {} ms", outage.as_millis()));
+    print_line(&format!("  {new} is the new primary; writes resumed after {} ms", outage.as_millis()));
     show(&writer, tokio::time::sleep(WRITE_TIME)).await;
 
-    say(&format!("starting {old} again ..."));
+    print_line(&format!("starting {old} again ..."));
     let restarted = clock::monotonic();
     cluster.start_again(&old)?;
     show(&writer, until_in_sync(client)).await?;
-    say(&format!(
+    print_line(&format!(
         "  {old} has rejoined as a standby after {} ms",
         (clock::monotonic() - restarted).as_millis()
     ));
 
     let (acknowledged, lost) = writer.finish().await?;
     cluster.check()?;
-    say(&format!("\n  write outage: {} ms", outage.as_millis()));
-    say(&format!("  {acknowledged} rows acknowledged, {lost} acknowledged rows lost"));
+    print_line(&format!("\n  write outage: {} ms", outage.as_millis()));
+    print_line(&format!("  {acknowledged} rows acknowledged, {lost} acknowledged rows lost"));
     if lost > 0 {
         return Err(DevError::Broken(format!("the failover of {SERVICE} lost {lost} acknowledged rows")));
     }
-    say(&format!("\nconnection string for the published port:\n  {}", database.connection_string));
+    print_line(&format!("\nconnection string for the published port:\n  {}", database.connection_string));
     Ok(suggestions(cluster, installation, &database))
 }
 
@@ -119,13 +119,13 @@ async fn until_in_sync(client: &Client) -> Result<String, DevError> {
     let deadline = clock::monotonic() + STEP_TIMEOUT;
     loop {
         let state = client.status().await.map_err(|error| error.to_string());
-        let obstacle = match state.and_then(|status| service::primary_if_in_sync(&status)) {
+        let blocker = match state.and_then(|status| service::primary_if_in_sync(&status)) {
             Ok(primary) => return Ok(primary),
-            Err(obstacle) => obstacle,
+            Err(blocker) => blocker,
         };
         if clock::monotonic() > deadline {
-            let what = format!("a primary and two standbys of {SERVICE} ({obstacle})");
-            return Err(DevError::TimedOut { what, waited_s: STEP_TIMEOUT.as_secs() });
+            let awaited = format!("a primary and two standbys of {SERVICE} ({blocker})");
+            return Err(DevError::TimedOut { awaited, waited_s: STEP_TIMEOUT.as_secs() });
         }
         tokio::time::sleep(5 * POLL_INTERVAL).await;
     }
@@ -149,7 +149,7 @@ async fn show_progress<T>(
         match tokio::time::timeout(interval, &mut work).await {
             Ok(result) => break result,
             Err(_) if is_terminal => replace_line(&progress()),
-            Err(_) => say(&progress()),
+            Err(_) => print_line(&progress()),
         }
     };
     if is_terminal {

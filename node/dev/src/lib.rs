@@ -61,10 +61,10 @@ pub trait Enrollment: Sync {
 #[derive(Debug, thiserror::Error)]
 pub enum DevError {
     /// An operation on a file or process failed.
-    #[error("{what}: {source}")]
+    #[error("{operation}: {source}")]
     Io {
         /// The operation.
-        what: String,
+        operation: String,
         source: std::io::Error,
     },
     /// An agent exited unexpectedly.
@@ -79,24 +79,24 @@ pub enum DevError {
         tail: String,
     },
     /// A wait timed out.
-    #[error("timed out after {waited_s} s waiting for {what}")]
+    #[error("timed out after {waited_s} s waiting for {awaited}")]
     TimedOut {
         /// The awaited condition.
-        what: String,
+        awaited: String,
         waited_s: u64,
     },
     /// The API returned an error.
-    #[error("{what}: {message}")]
+    #[error("{operation}: {message}")]
     Refused {
         /// The request.
-        what: &'static str,
+        operation: &'static str,
         message: String,
     },
     /// The operation requires root.
-    #[error("{what} requires root: use sudo")]
+    #[error("{operation} requires root: use sudo")]
     NeedsRoot {
         /// The operation.
-        what: &'static str,
+        operation: &'static str,
     },
     /// iproute2 is not installed.
     #[error(
@@ -160,9 +160,9 @@ pub enum DevError {
 }
 
 impl DevError {
-    pub(crate) fn io(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> Self {
-        let what = what.into();
-        move |source| Self::Io { what, source }
+    pub(crate) fn io(operation: impl Into<String>) -> impl FnOnce(std::io::Error) -> Self {
+        let operation = operation.into();
+        move |source| Self::Io { operation, source }
     }
 
     /// The stable exit status.
@@ -213,37 +213,37 @@ async fn dispatch(args: &Dev, enrollment: &'static dyn Enrollment) -> Result<(),
         _ = interrupted.recv() => Ok(()),
     };
     if cluster.is_shop() {
-        say("\nstopping the shop ...");
+        print_line("\nstopping the shop ...");
     }
     let stopped = cluster.stop().await;
     if args.keep || cluster.is_earlier() || (outcome.is_err() && !args.tour) {
-        say(&format!("the files are kept in {}", cluster.dir().display()));
+        print_line(&format!("the files are kept in {}", cluster.dir().display()));
     } else if let Err(error) = cluster.remove_files() {
-        say(&error.to_string());
+        print_line(&error.to_string());
     }
     outcome.and(stopped)
 }
 
 fn signals() -> std::io::Result<tokio::sync::mpsc::Receiver<()>> {
     use tokio::signal::unix::{SignalKind, signal};
-    let (tell, told) = tokio::sync::mpsc::channel(1);
+    let (sender, receiver) = tokio::sync::mpsc::channel(1);
     for kind in [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()] {
-        let (mut stream, tell) = (signal(kind)?, tell.clone());
+        let (mut stream, sender) = (signal(kind)?, sender.clone());
         tokio::spawn(async move {
             stream.recv().await;
             // The first signal is enough; later ones have no receiver.
-            let _told = tell.send(()).await;
+            let _sent = sender.send(()).await;
         });
     }
-    Ok(told)
+    Ok(receiver)
 }
 
 async fn play(cluster: &mut DevCluster, args: &Dev, postgres: Option<&Installation>) -> Result<(), DevError> {
     let dir = cluster.dir().display().to_string();
     if cluster.is_earlier() {
-        say(&format!("resuming the cluster of an earlier run in {dir}"));
+        print_line(&format!("resuming the cluster of an earlier run in {dir}"));
     } else {
-        say(&format!("starting {} agents under {dir}", args.nodes));
+        print_line(&format!("starting {} agents under {dir}", args.nodes));
     }
     let client = form(cluster, postgres).await?;
     let suggestions = match postgres {
@@ -268,7 +268,7 @@ async fn play(cluster: &mut DevCluster, args: &Dev, postgres: Option<&Installati
     let dashboard = Dashboard::start(cluster).await?;
     invite(cluster, &context, &suggestions)?;
     dashboard.print_link()?;
-    say("\nPress Ctrl-C to stop the cluster.");
+    print_line("\nPress Ctrl-C to stop the cluster.");
     dashboard.run(cluster).await
 }
 
@@ -304,9 +304,9 @@ async fn form(cluster: &mut DevCluster, postgres: Option<&Installation>) -> Resu
     })
     .await?;
     let took_ms = (muster_base::clock::monotonic() - started).as_millis();
-    say(&format!("{nodes} agents, {voters} of them voters, are up after {took_ms} ms"));
+    print_line(&format!("{nodes} agents, {voters} of them voters, are up after {took_ms} ms"));
     cluster.enforcement = enforcement::of_cluster(&status);
-    say(enforcement::describe(cluster.enforcement));
+    print_line(enforcement::describe(cluster.enforcement));
     Ok(client)
 }
 
@@ -314,12 +314,12 @@ async fn form(cluster: &mut DevCluster, postgres: Option<&Installation>) -> Resu
 async fn until(
     cluster: &mut DevCluster,
     client: &Client,
-    what: &str,
+    awaited: &str,
     is_so: impl Fn(&muster_proto::v1::ClusterStatus) -> bool,
 ) -> Result<muster_proto::v1::ClusterStatus, DevError> {
     tokio::select! {
-        reached = client.until(FORM_TIMEOUT, what, is_so) => reached,
-        ended = cluster.first_end() => Err(ended),
+        reached = client.until(FORM_TIMEOUT, awaited, is_so) => reached,
+        ended = cluster.wait_for_agent_exit() => Err(ended),
     }
 }
 
@@ -333,27 +333,27 @@ fn through_sockets(sockets: &[PathBuf]) -> String {
 fn invite(cluster: &DevCluster, context: &str, suggestions: &[String]) -> Result<(), DevError> {
     let context = cluster.write_context(context)?;
     let ctl = paths::musterctl(cluster.exe());
-    say(&format!(
+    print_line(&format!(
         "\nconnect to it:\n  {ctl} --context {} status\n\nmetrics and health:  {}",
         context.display(),
         metrics(&cluster.nodes()[0])
     ));
-    say(&format!("{}\ntry next:", discovery(&cluster.nodes()[0])));
-    say(&format!("  export MUSTER_CONTEXT={}", context.display()));
+    print_line(&format!("{}\ntry next:", discovery(&cluster.nodes()[0])));
+    print_line(&format!("  export MUSTER_CONTEXT={}", context.display()));
     for line in suggestions {
-        say(&format!("  {line}"));
+        print_line(&format!("  {line}"));
     }
-    say(&format!("  {ctl} status"));
-    say(&format!("  {ctl} events --follow      # in a second terminal"));
+    print_line(&format!("  {ctl} status"));
+    print_line(&format!("  {ctl} events --follow      # in a second terminal"));
     if cluster.network().is_some() {
         let dev = format!("{} dev", cluster.exe().display());
         let dir = cluster.dir().display();
-        say(&format!("  {dev} cut n1 --dir {dir}      # disconnect n1 from the network"));
-        say(&format!("  {dev} heal n1 --dir {dir}"));
+        print_line(&format!("  {dev} cut n1 --dir {dir}      # disconnect n1 from the network"));
+        print_line(&format!("  {dev} heal n1 --dir {dir}"));
     }
-    say(&format!("  {ctl} drain n1"));
+    print_line(&format!("  {ctl} drain n1"));
     for node in cluster.nodes() {
-        say(&format!(
+        print_line(&format!(
             "  kill -9 {}      # the agent and the guard of {}",
             node.pids().join(" "),
             node.name()
@@ -361,9 +361,9 @@ fn invite(cluster: &DevCluster, context: &str, suggestions: &[String]) -> Result
     }
     if let Some(network) = cluster.network() {
         let middle = network.middle();
-        say(&format!("  ip netns exec {middle} bash      # a shell on the cluster's client network"));
+        print_line(&format!("  ip netns exec {middle} bash      # a shell on the cluster's client network"));
     }
-    say("");
+    print_line("");
     Ok(())
 }
 
@@ -393,7 +393,7 @@ fn discovery(node: &DevNode) -> String {
 }
 
 /// Prints a line for the user.
-fn say(text: &str) {
+fn print_line(text: &str) {
     use std::io::Write;
     // A closed stdout must not cause processes to be left behind.
     let _written = writeln!(std::io::stdout(), "{text}");

@@ -113,8 +113,8 @@ impl Network {
                 return Ok(());
             }
             if clock::monotonic() > until {
-                let what = format!("the processes in {}-* to exit", self.prefix);
-                return Err(DevError::TimedOut { what, waited_s: KILL_TIMEOUT.as_secs() });
+                let awaited = format!("the processes in {}-* to exit", self.prefix);
+                return Err(DevError::TimedOut { awaited, waited_s: KILL_TIMEOUT.as_secs() });
             }
             for pid in left {
                 // It may have exited already.

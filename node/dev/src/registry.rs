@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_one_is_found_or_the_one_with_that_directory() {
+    fn cluster_is_found_by_directory_or_defaults_to_the_latest() {
         let registry = tempfile::tempdir().unwrap();
         assert!(matches!(find_in(registry.path(), None), Err(DevError::NoCluster { dir: None })));
         let first = Place::take_in(registry.path(), &entry(1, "/nowhere/a")).unwrap();
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_was_killed_is_not_found_and_is_swept_away() {
+    fn entry_of_a_killed_cluster_is_ignored_and_removed() {
         let registry = tempfile::tempdir().unwrap();
         let place = Place::take_in(registry.path(), &entry(1, "/nowhere/a")).unwrap();
         let path = place.path.clone();

@@ -10,7 +10,7 @@ use muster_view::state::{HasState, InstanceState, NodeState};
 
 use super::client::Client;
 use super::cluster::DevCluster;
-use super::{DevError, say};
+use super::{DevError, print_line};
 use crate::demo_service::{self, Run};
 use muster_base::clock;
 
@@ -22,7 +22,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 /// The result of one step's measurement.
 struct Gap {
-    what: String,
+    event: String,
     gap: Duration,
 }
 
@@ -31,7 +31,7 @@ pub(super) async fn play(cluster: &mut DevCluster, client: &Client) -> Result<()
     client.apply(example(cluster)?).await?;
     let mut host = wait_running(client).await?;
     wait_stamped(cluster, &host).await?;
-    say(&format!("\nservice {SERVICE} (exclusive: at most one instance) runs on {host}"));
+    print_line(&format!("\nservice {SERVICE} (exclusive: at most one instance) runs on {host}"));
     let mut gaps = Vec::new();
     for leads in [true, false] {
         host = crash_round(cluster, client, &host, leads, &mut gaps).await?;
@@ -75,18 +75,18 @@ async fn crash_round(
 ) -> Result<String, DevError> {
     make_leader(cluster, client, host, leads).await?;
     let role = if leads { "the Raft leader" } else { "a follower" };
-    say(&format!("killing the agent and the guard of {host}, {role} ..."));
+    print_line(&format!("killing the agent and the guard of {host}, {role} ..."));
     let before = runs(cluster)?.len();
     cluster.node_mut(host)?.crash()?;
     let (old, new) = next_run(cluster, before).await?;
     let gap = report(&format!("{host} ({role}) crashed"), &old, &new, gaps)?;
-    say(&format!("  {SERVICE} runs on {} {} ms later", new.node, gap.as_millis()));
+    print_line(&format!("  {SERVICE} runs on {} {} ms later", new.node, gap.as_millis()));
     cluster.start_again(host)?;
-    come_back(cluster, client, host).await
+    await_rejoin(cluster, client, host).await
 }
 
 /// Waits until the host has rejoined the cluster. Returns the node on which the service runs then.
-async fn come_back(cluster: &DevCluster, client: &Client, host: &str) -> Result<String, DevError> {
+async fn await_rejoin(cluster: &DevCluster, client: &Client, host: &str) -> Result<String, DevError> {
     let nodes = cluster.size();
     client
         .until(STEP_TIMEOUT, "the host to rejoin", |s| {
@@ -94,7 +94,7 @@ async fn come_back(cluster: &DevCluster, client: &Client, host: &str) -> Result<
                 && s.voters_alive == s.voters
         })
         .await?;
-    say(&format!("  {host} is back; {SERVICE} stays where it is"));
+    print_line(&format!("  {host} is back; {SERVICE} stays where it is"));
     let now = wait_running(client).await?;
     wait_stamped(cluster, &now).await?;
     Ok(now)
@@ -109,23 +109,23 @@ async fn cut_round(
     gaps: &mut Vec<Gap>,
 ) -> Result<String, DevError> {
     let Some(network) = cluster.network() else { return Ok(host.to_owned()) };
-    say(&format!("disconnecting {host} from all other nodes ..."));
+    print_line(&format!("disconnecting {host} from all other nodes ..."));
     let before = runs(cluster)?.len();
     let cut_ns = demo_service::monotonic_ns();
     network.cut(host)?;
     let (old, new) = next_run(cluster, before).await?;
     let outage = Duration::from_nanos(new.first_ns.saturating_sub(cut_ns));
-    gaps.push(Gap { what: format!("{host} cut off (from the cut)"), gap: outage });
-    say(&format!("  {SERVICE} runs on {} {} ms after the cut", new.node, outage.as_millis()));
+    gaps.push(Gap { event: format!("{host} cut off (from the cut)"), gap: outage });
+    print_line(&format!("  {SERVICE} runs on {} {} ms after the cut", new.node, outage.as_millis()));
     let margin = report("  margin between old and new instance", &old, &new, gaps)?;
     let alive = Duration::from_nanos(old.last_ns.saturating_sub(cut_ns));
-    say(&format!(
+    print_line(&format!(
         "  the instance on {host} stopped running {} ms after the cut, {:.1} ms before the new one started",
         alive.as_millis(),
         millis(margin)
     ));
     network.heal(host)?;
-    come_back(cluster, client, host).await
+    await_rejoin(cluster, client, host).await
 }
 
 /// Waits for the first stamp, because an instance that is killed before it leaves nothing to measure from.
@@ -133,8 +133,8 @@ async fn wait_stamped(cluster: &DevCluster, host: &str) -> Result<(), DevError> 
     let until = clock::monotonic() + STEP_TIMEOUT;
     while runs(cluster)?.last().is_none_or(|run| run.node != host) {
         if clock::monotonic() > until {
-            let what = format!("the first timestamp of {SERVICE} on {host}");
-            return Err(DevError::TimedOut { what, waited_s: STEP_TIMEOUT.as_secs() });
+            let awaited = format!("the first timestamp of {SERVICE} on {host}");
+            return Err(DevError::TimedOut { awaited, waited_s: STEP_TIMEOUT.as_secs() });
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
@@ -158,12 +158,12 @@ async fn drain_round(
     host: &str,
     gaps: &mut Vec<Gap>,
 ) -> Result<(), DevError> {
-    say(&format!("draining {host} ..."));
+    print_line(&format!("draining {host} ..."));
     let before = runs(cluster)?.len();
     client.drain(host).await?;
     let (old, new) = next_run(cluster, before).await?;
     let gap = report(&format!("{host} drained"), &old, &new, gaps)?;
-    say(&format!("  {SERVICE} moved to {}; it was down for {:.1} ms", new.node, millis(gap)));
+    print_line(&format!("  {SERVICE} moved to {}; it was down for {:.1} ms", new.node, millis(gap)));
     Ok(())
 }
 
@@ -182,30 +182,30 @@ async fn next_run(cluster: &DevCluster, before: usize) -> Result<(Run, Run), Dev
             return Ok((old, new));
         }
         if clock::monotonic() > until {
-            let what = format!("{SERVICE} to run on another node");
-            return Err(DevError::TimedOut { what, waited_s: STEP_TIMEOUT.as_secs() });
+            let awaited = format!("{SERVICE} to run on another node");
+            return Err(DevError::TimedOut { awaited, waited_s: STEP_TIMEOUT.as_secs() });
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }
 
-fn report(what: &str, old: &Run, new: &Run, gaps: &mut Vec<Gap>) -> Result<Duration, DevError> {
+fn report(event: &str, old: &Run, new: &Run, gaps: &mut Vec<Gap>) -> Result<Duration, DevError> {
     if new.first_ns <= old.last_ns {
-        return Err(DevError::Broken(format!("two instances of {SERVICE} overlapped: {what}")));
+        return Err(DevError::Broken(format!("two instances of {SERVICE} overlapped: {event}")));
     }
     let gap = Duration::from_nanos(new.first_ns - old.last_ns);
-    gaps.push(Gap { what: what.to_owned(), gap });
+    gaps.push(Gap { event: event.to_owned(), gap });
     Ok(gap)
 }
 
 fn conclude(cluster: &DevCluster, gaps: &[Gap]) -> Result<(), DevError> {
     let all = runs(cluster)?;
     let overlap = demo_service::longest_overlap(&all);
-    say("\n  event                                    downtime, from the service's timestamps");
+    print_line("\n  event                                    downtime, from the service's timestamps");
     for gap in gaps {
-        say(&format!("  {:<40} {:>8.1} ms", gap.what, millis(gap.gap)));
+        print_line(&format!("  {:<40} {:>8.1} ms", gap.event, millis(gap.gap)));
     }
-    say(&format!("  {:<40} {:>8.1} ms", "overlap of two instances (split brain)", millis(overlap)));
+    print_line(&format!("  {:<40} {:>8.1} ms", "overlap of two instances (split brain)", millis(overlap)));
     if overlap.is_zero() {
         Ok(())
     } else {

@@ -21,7 +21,7 @@ use super::writer::query;
 use super::{Installation, show_progress};
 use crate::client::Client;
 use crate::cluster::DevCluster;
-use crate::{DevError, paths, say};
+use crate::{DevError, paths, print_line};
 
 /// The zones of the nodes n1 to n5.
 pub(crate) const ZONES: [&str; 5] = ["a", "b", "c", "a", "b"];
@@ -59,22 +59,26 @@ pub(crate) async fn play(
     rounds: u16,
 ) -> Result<Vec<String>, DevError> {
     let files = paths::shop_example(cluster.dir());
-    say(&format!("\napplying the service files in {} ...", files.display()));
+    print_line(&format!("\napplying the service files in {} ...", files.display()));
     let deployment = Deployment::create(cluster, client, installation).await?;
     let shop = Shop { client, customers: Customers::new(), deployment };
     let status = shop.until_healthy(cluster).await?;
-    say(&health::layout(&status));
+    print_line(&health::layout(&status));
 
     let site = &shop.deployment.site;
     shop.until("the route", async || site.request("GET", "/", "").await).await?;
-    say(&format!("\nplacing {} orders per second at {}/ ...", customers::ORDERS_PER_SECOND, site.url()));
+    print_line(&format!(
+        "\nplacing {} orders per second at {}/ ...",
+        customers::ORDERS_PER_SECOND,
+        site.url()
+    ));
     let mut periods = vec![Period::begin("no fault".to_owned())];
     shop.customers.start(site.clone())?;
     shop.until_steady().await?;
     shop.until_processed().await?;
     for (round, zone) in (1..=rounds).zip(ZONES[..3].iter().copied().cycle()) {
         if rounds > 1 {
-            say(&format!("\nround {round} of {rounds}"));
+            print_line(&format!("\nround {round} of {rounds}"));
         }
         for fault in [Fault::VirtualIp, Fault::DatabasePrimary, Fault::Zone(zone)] {
             periods.push(shop.survive(cluster, fault).await?);
@@ -96,7 +100,10 @@ impl Shop<'_> {
             Fault::Zone(zone) => (health::nodes_in(&status, zone), format!("zone {zone}")),
         };
         let names = hosts.join(", ");
-        say(&format!("\nkilling {names} ({role}), with {} ...", health::instances_on(&status, &hosts)));
+        print_line(&format!(
+            "\nkilling {names} ({role}), with {} ...",
+            health::instances_on(&status, &hosts)
+        ));
         let period = Period::begin(format!("{role} ({names})"));
         let elapsed = || (clock::monotonic() - period.began).as_secs_f64();
         cluster.power_off(&hosts)?;
@@ -106,16 +113,19 @@ impl Shop<'_> {
         .await?;
         self.until_steady().await?;
         let gap = report::longest_gap(&self.customers.orders(), period.began, clock::monotonic());
-        say(&format!(
+        print_line(&format!(
             "  orders are acknowledged without {names}; the longest gap was {} ms",
             gap.as_millis()
         ));
         self.until_processed().await?;
-        say(&format!("  the workers have caught up after {:.1} s; starting {names} again ...", elapsed()));
+        print_line(&format!(
+            "  the workers have caught up after {:.1} s; starting {names} again ...",
+            elapsed()
+        ));
         hosts.iter().try_for_each(|host| cluster.power_on(host))?;
         self.until_healthy(cluster).await?;
         self.until_steady().await?;
-        say(&format!("  all services are healthy after {:.1} s", elapsed()));
+        print_line(&format!("  all services are healthy after {:.1} s", elapsed()));
         Ok(period)
     }
 
@@ -130,7 +140,7 @@ impl Shop<'_> {
         let unprocessed = self.select(UNPROCESSED).await?;
         let orders = self.customers.orders();
         let report = report::Report::new(periods, ended, &orders, &stored, &unprocessed);
-        say(&format!("\n{report}"));
+        print_line(&format!("\n{report}"));
         report.verdict().map_err(DevError::Broken).and(processed)
     }
 
@@ -141,7 +151,7 @@ impl Shop<'_> {
         };
         tokio::select! {
             status = self.until("all services to be healthy", is_healthy) => status,
-            ended = cluster.first_end() => Err(ended),
+            ended = cluster.wait_for_agent_exit() => Err(ended),
         }
     }
 
@@ -165,24 +175,28 @@ impl Shop<'_> {
     }
 
     /// Repeats `check`, whose error is the current obstacle, and shows the progress.
-    async fn until<T>(&self, what: &str, check: impl AsyncFn() -> Result<T, String>) -> Result<T, DevError> {
+    async fn until<T>(
+        &self,
+        awaited: &str,
+        check: impl AsyncFn() -> Result<T, String>,
+    ) -> Result<T, DevError> {
         let deadline = clock::monotonic() + STEP_TIMEOUT;
-        let (sender, obstacle) = tokio::sync::watch::channel("checking".to_owned());
+        let (sender, blocker) = tokio::sync::watch::channel("checking".to_owned());
         let waiting = async {
             loop {
                 match check().await {
                     Ok(value) => return Ok(value),
-                    Err(obstacle) if clock::monotonic() > deadline => {
-                        let what = format!("{what} ({obstacle})");
-                        return Err(DevError::TimedOut { what, waited_s: STEP_TIMEOUT.as_secs() });
+                    Err(blocker) if clock::monotonic() > deadline => {
+                        let awaited = format!("{awaited} ({blocker})");
+                        return Err(DevError::TimedOut { awaited, waited_s: STEP_TIMEOUT.as_secs() });
                     }
-                    Err(obstacle) => drop(sender.send_replace(obstacle)),
+                    Err(blocker) => drop(sender.send_replace(blocker)),
                 }
                 sleep(POLL_INTERVAL).await;
             }
         };
         let progress =
-            || format!("    {}waiting for {what}: {}", self.customers.progress(), *obstacle.borrow());
+            || format!("    {}waiting for {awaited}: {}", self.customers.progress(), *blocker.borrow());
         show_progress(PROGRESS_INTERVALS, progress, waiting).await
     }
 

@@ -19,7 +19,7 @@ use crate::client::Client;
 use crate::cluster::DevCluster;
 use crate::netns::Network;
 use crate::node::DevNode;
-use crate::{DevError, paths, say};
+use crate::{DevError, paths, print_line};
 
 const SERVICE: &str = "web";
 const INSTANCES: usize = 3;
@@ -36,16 +36,18 @@ pub(crate) async fn play(cluster: &mut DevCluster, client: &Client) -> Result<Ve
     let site = create(cluster, client, route).await?;
     let status = until_running(client).await?;
     let body = until_served(&site).await?;
-    say(&format!("  {}/ on {entry} responds: {}", site.url(), body.trim_end()));
+    print_line(&format!("  {}/ on {entry} responds: {}", site.url(), body.trim_end()));
 
     let victim = running_on(&status).into_iter().find(|node| *node != entry).unwrap_or_default().to_owned();
-    say(&format!("killing the agent, the guard and the instance on {victim}, and sending requests ..."));
+    print_line(&format!(
+        "killing the agent, the guard and the instance on {victim}, and sending requests ..."
+    ));
     cluster.node_mut(&victim)?.crash()?;
     let is_lost = |status: &ClusterStatus| {
         status.nodes.iter().any(|node| node.name == victim && node.state() == NodeState::Lost)
     };
-    let what = format!("the cluster to declare {victim} lost");
-    let mut lost = std::pin::pin!(client.until(STEP_TIMEOUT, &what, is_lost));
+    let awaited = format!("the cluster to declare {victim} lost");
+    let mut lost = std::pin::pin!(client.until(STEP_TIMEOUT, &awaited, is_lost));
     let (mut requests, mut failures, mut slowest) = (0_u32, Vec::new(), Duration::ZERO);
     loop {
         let began = clock::monotonic();
@@ -56,7 +58,7 @@ pub(crate) async fn play(cluster: &mut DevCluster, client: &Client) -> Result<Ve
             break;
         }
     }
-    say(&format!(
+    print_line(&format!(
         "  {requests} requests, {} failed; the slowest took {} ms",
         failures.len(),
         slowest.as_millis()
@@ -66,11 +68,11 @@ pub(crate) async fn play(cluster: &mut DevCluster, client: &Client) -> Result<Ve
         return Err(DevError::Broken(format!("a request to {} failed with {reason}", site.url())));
     }
 
-    say(&format!("starting {victim} again ..."));
+    print_line(&format!("starting {victim} again ..."));
     cluster.start_again(&victim)?;
     until_running(client).await?;
     cluster.check()?;
-    say(&format!("  {INSTANCES} instances are running"));
+    print_line(&format!("  {INSTANCES} instances are running"));
 
     let ctl = paths::musterctl(cluster.exe());
     let list = if route.is_some() { "route list" } else { "service endpoints" };
@@ -92,7 +94,7 @@ async fn create(
     let ips: Vec<_> = cluster.nodes().iter().map(DevNode::ip).collect();
     let port = cluster.reserve_port(INSTANCE_PORT)?;
     let (site, access) = if let Some(address) = route {
-        say(&format!(
+        print_line(&format!(
             "\ncreating the service {SERVICE} with a route for {HOST} and a self-signed certificate ..."
         ));
         let certificate = paths::web_certificate(cluster.dir());
@@ -100,10 +102,10 @@ async fn create(
         let access = format!("host = \"{HOST}\"\ncertificate = {{ secret = \"{CERTIFICATE_SECRET}\" }}");
         (site.with_certificate(client, CERTIFICATE_SECRET, &certificate).await?, access)
     } else {
-        say(
+        print_line(
             "\nHAProxy was not found. To see an HTTPS route, install the package haproxy and run this example again.",
         );
-        say(&format!("creating the service {SERVICE} with a published port ..."));
+        print_line(&format!("creating the service {SERVICE} with a published port ..."));
         let publish = cluster.reserve_port(PUBLISHED_PORT)?;
         (Site::new(HOST, SocketAddr::new(ips[0], publish), namespace), format!("publish = {publish}"))
     };
@@ -159,8 +161,8 @@ async fn until_served(site: &Site) -> Result<String, DevError> {
         match site.request("GET", "/", "").await {
             Ok(body) => return Ok(body),
             Err(reason) if clock::monotonic() > deadline => {
-                let what = format!("{} to respond ({reason})", site.url());
-                return Err(DevError::TimedOut { what, waited_s: STEP_TIMEOUT.as_secs() });
+                let awaited = format!("{} to respond ({reason})", site.url());
+                return Err(DevError::TimedOut { awaited, waited_s: STEP_TIMEOUT.as_secs() });
             }
             Err(_) => tokio::time::sleep(5 * POLL_INTERVAL).await,
         }

@@ -76,7 +76,7 @@ impl Writer {
             |rows: &[Row]| rows.get(known..)?.last().map(|row| row.node.clone()).filter(|node| accepts(node));
         let waited = timeout(STEP_TIMEOUT, rows.wait_for(|rows| node(rows).is_some())).await;
         waited.ok().and_then(Result::ok).and_then(|rows| node(&rows)).ok_or_else(|| DevError::TimedOut {
-            what: "a primary to acknowledge a row".to_owned(),
+            awaited: "a primary to acknowledge a row".to_owned(),
             waited_s: STEP_TIMEOUT.as_secs(),
         })
     }
@@ -127,19 +127,19 @@ impl Servers {
     pub async fn primary(&self) -> Result<(String, Client), DevError> {
         let deadline = clock::monotonic() + STEP_TIMEOUT;
         loop {
-            let mut obstacles = Vec::new();
+            let mut errors = Vec::new();
             for (node, address) in &self.nodes {
                 match self.connect_for_writing(*address).await {
                     Ok((ip, session)) => {
                         let server = self.nodes.iter().find(|(_, other)| other.ip().to_string() == ip);
                         return Ok((server.map_or(node, |(name, _)| name).clone(), session));
                     }
-                    Err(error) => obstacles.push(format!("{node}: {error}")),
+                    Err(error) => errors.push(format!("{node}: {error}")),
                 }
             }
             if clock::monotonic() > deadline {
-                let what = format!("a server that accepts writes ({})", obstacles.join("; "));
-                return Err(DevError::TimedOut { what, waited_s: STEP_TIMEOUT.as_secs() });
+                let awaited = format!("a server that accepts writes ({})", errors.join("; "));
+                return Err(DevError::TimedOut { awaited, waited_s: STEP_TIMEOUT.as_secs() });
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -167,7 +167,7 @@ impl Servers {
         if let Some(ip) = query(&session, if_writable).await?.pop() {
             return Ok((ip, session));
         }
-        Err(DevError::Refused { what: "writing", message: "the server is a standby".to_owned() })
+        Err(DevError::Refused { operation: "writing", message: "the server is a standby".to_owned() })
     }
 }
 
@@ -182,7 +182,7 @@ pub(super) async fn query(session: &Client, statement: &str) -> Result<Vec<Strin
 }
 
 async fn limited<T>(
-    what: &'static str,
+    operation: &'static str,
     call: impl Future<Output = Result<T, tokio_postgres::Error>>,
 ) -> Result<T, DevError> {
     let message = match timeout(RESPONSE_TIMEOUT, call).await {
@@ -190,5 +190,5 @@ async fn limited<T>(
         Ok(Err(error)) => error.as_db_error().map_or_else(|| error.to_string(), ToString::to_string),
         Err(_) => format!("no response within {} s", RESPONSE_TIMEOUT.as_secs()),
     };
-    Err(DevError::Refused { what, message })
+    Err(DevError::Refused { operation, message })
 }

@@ -81,7 +81,7 @@ fn invalid_queries_get_their_error_codes() {
         message[at] = value;
         message
     };
-    for (what, message, rcode) in [
+    for (case, message, rcode) in [
         ("UPDATE", changed(2, 5 << 3), OptRcode::NOTIMP),
         ("EDNS version 1", changed(opt + 6, 1), OptRcode::BADVERS),
         ("no question", vec![0; 12], OptRcode::FORMERR),
@@ -91,7 +91,7 @@ fn invalid_queries_get_their_error_codes() {
         ("a name that points to itself", [&valid[..12], &[0xc0, 12, 0, 1, 0, 1]].concat(), OptRcode::FORMERR),
     ] {
         let reply = send(&view, &message, Transport::Udp);
-        assert_eq!((reply.rcode, reply.answers.len()), (rcode, 0), "{what}");
+        assert_eq!((reply.rcode, reply.answers.len()), (rcode, 0), "{case}");
     }
 }
 

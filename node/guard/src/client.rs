@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_events_are_kept_and_no_answer_is_awaited_for_ever() {
+    fn client_keeps_the_newest_events_and_calls_time_out() {
         crate::fixture::apart(|| {
             let (stream, _guard) = UnixStream::pair().unwrap();
             let mut client =

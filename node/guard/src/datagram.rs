@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_no_key_reads_that_a_session_is_closed() {
+    fn closed_response_is_readable_without_the_session_key() {
         let tenure = SessionIdentity {
             cluster: ClusterId(1),
             incarnation: Incarnation(2),

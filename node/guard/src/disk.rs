@@ -12,7 +12,7 @@ use nix::sys::signal::Signal;
 use crate::kernel;
 
 /// The release signal, which tells a holder to shut down its file system. It has no other use in a task.
-pub const LET_GO: Signal = Signal::SIGPWR;
+pub const RELEASE_SIGNAL: Signal = Signal::SIGPWR;
 
 /// `XFS_IOC_GOINGDOWN`, which ext4 and other file systems also support.
 const SHUT_DOWN: libc::Ioctl = libc::_IOR::<u32>(0x58, 125);
@@ -61,13 +61,13 @@ mod tests {
     use crate::fixture::{as_root, kilobytes};
 
     #[test]
-    fn what_the_kernel_refuses_is_not_taken_for_done() {
+    fn failed_shutdown_and_sync_return_errors() {
         let only_named = OpenOptions::new().read(true).custom_flags(libc::O_PATH).open("/dev/null").unwrap();
         assert!(shut_down(&only_named).is_err() && write_out(&only_named).is_err());
     }
 
     #[test]
-    fn what_is_taken_later_stays_in_memory_too() {
+    fn later_allocations_are_locked_in_memory() {
         as_root(|| {
             stay_in_memory();
             let locked = || kilobytes(&std::fs::read_to_string("/proc/self/status").unwrap(), "VmLck:");

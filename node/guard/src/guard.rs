@@ -76,7 +76,7 @@ use watch::Watch;
 use watchdog::Watchdog;
 
 /// The polling interval while tasks are being killed or the guard is stopping.
-const KILLING_LOOK: Duration = Duration::from_millis(5);
+const KILL_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The complete state of the guard.
 #[derive(Debug, Serialize, Deserialize)]
@@ -144,7 +144,7 @@ enum Source {
 }
 
 /// The settings and resources that start-up prepares for the event loop.
-pub(crate) struct Foundation {
+pub(crate) struct Startup {
     pub(crate) options: Options,
     pub(crate) boot: BootId,
     pub(crate) isolation: Isolation,
@@ -156,8 +156,8 @@ pub(crate) struct Foundation {
 
 impl Guard {
     /// Creates a guard. Blocks until the processes of the previous guard have exited.
-    pub(crate) fn new(foundation: Foundation) -> Self {
-        let Foundation { options, boot, isolation, ordinary, realtime, locks, listener } = foundation;
+    pub(crate) fn new(startup: Startup) -> Self {
+        let Startup { options, boot, isolation, ordinary, realtime, locks, listener } = startup;
         let (crash_recovery, unclean, watchdog) = CrashRecovery::enter(&options.run_dir);
         let cgroups = Cgroups::find(&options.data_dir, crate::notify::is_wanted());
         leftovers::end(&options.data_dir, &cgroups);
@@ -201,13 +201,13 @@ impl Guard {
         loop {
             let now = clock::now();
             self.keep_lease(now);
-            self.tend_tasks(now);
-            self.tend_watchdog();
+            self.advance_tasks(now);
+            self.feed_watchdog_if_due();
             self.resets.repeat(now.boottime_ns, self.suspension.is_some());
             if self.inherited_end_due_ns().is_some() {
                 self.crash_recovery.send_due(now, &self.network);
             }
-            if self.tend_stopping(now) {
+            if self.advance_shutdown(now) {
                 return Ok(());
             }
             let stops = self
@@ -219,14 +219,14 @@ impl Guard {
             self.watchdog_ping.beat(now.boottime_ns, stops);
             self.forget_gone_clients();
             self.list_sources();
-            let timeout = self.next_look(clock::now());
+            let timeout = self.next_timeout(clock::now());
             self.watch.wait(timeout)?;
             // Check the lease before reading any input: a message that arrives after the expiry must have no effect.
             self.keep_lease(clock::now());
-            let mut heard = 0;
-            while let Some(source) = self.watch.ready(heard) {
-                self.hear(source);
-                heard += 1;
+            let mut index = 0;
+            while let Some(source) = self.watch.ready(index) {
+                self.handle_source(source);
+                index += 1;
             }
         }
     }
@@ -246,21 +246,21 @@ impl Guard {
         Ok(())
     }
 
-    fn hear(&mut self, source: Source) {
+    fn handle_source(&mut self, source: Source) {
         match source {
-            Source::Network => self.hear_voters(),
-            Source::Signals => self.hear_signals(),
+            Source::Network => self.receive_from_voters(),
+            Source::Signals => self.handle_signals(),
             Source::Listener => self.accept(),
-            Source::Client(number) => self.hear_client(number),
-            Source::Shim(number) => self.hear_shim(number),
-            Source::Wire(number) => self.hear_init(number),
+            Source::Client(number) => self.receive_from_client(number),
+            Source::Shim(number) => self.receive_from_shim(number),
+            Source::Wire(number) => self.receive_from_init(number),
             Source::TaskEnd(number) => self.task_ended(number),
-            Source::Freezer(number) => self.hear_freezer(number),
+            Source::Freezer(number) => self.handle_freezer_event(number),
         }
     }
 
     /// Handles pending signals: SIGTERM and SIGINT stop the guard, SIGHUP upgrades it, and SIGCHLD reaps children.
-    pub(super) fn hear_signals(&mut self) {
+    pub(super) fn handle_signals(&mut self) {
         while let Some(Ok(Some(signal))) = self.signals.as_ref().map(|signals| signals.read_signal()) {
             match i32::try_from(signal.ssi_signo).map(Signal::try_from) {
                 Ok(Ok(Signal::SIGTERM | Signal::SIGINT)) => self.begin_to_stop(None, None),
@@ -285,12 +285,12 @@ impl Guard {
         if timers_are_old {
             self.arm_bound_shims(now);
         }
-        self.tend_suspension(now);
+        self.advance_suspension(now);
         if self.phase(now) == LeasePhase::Killing {
             self.abandon_suspension(now);
             self.kill_bound(now);
         }
-        self.tell_phase(now);
+        self.report_phase(now);
     }
 
     /// The phase that clients see. A suspension lasts from the freeze to the thaw, and the lease is valid at both of its ends.
@@ -301,7 +301,7 @@ impl Guard {
         }
     }
 
-    fn tell_phase(&mut self, now: HostInstant) {
+    fn report_phase(&mut self, now: HostInstant) {
         let phase = self.phase(now);
         let Some(session) = &mut self.session else { return };
         let id = session.id();
@@ -318,7 +318,7 @@ impl Guard {
         self.renew_note();
     }
 
-    fn hear_voters(&mut self) {
+    fn receive_from_voters(&mut self) {
         let Self { network, session, crash_recovery, .. } = self;
         let (mut renewed, mut kill, mut adopted, mut release) = (false, false, false, false);
         network.receive(|bytes, from| {
@@ -389,7 +389,7 @@ impl Guard {
     }
 
     /// Returns the time until the next scheduled action, or `None` if there is none.
-    fn next_look(&mut self, now: HostInstant) -> Option<Duration> {
+    fn next_timeout(&mut self, now: HostInstant) -> Option<Duration> {
         let mut next = self.suspension_due_in(now);
         let mut sooner = |at: Option<Duration>| next = next.into_iter().chain(at).min();
         if let Some(session) = &mut self.session {
@@ -399,7 +399,7 @@ impl Guard {
                 sooner(session.lease.kill_at().map(|kill_at| kill_at.shortest_since(now)));
             }
             if phase == LeasePhase::Killing && !self.awaits_clean_up {
-                sooner(Some(KILLING_LOOK));
+                sooner(Some(KILL_POLL_INTERVAL));
             }
         }
         for task in self.tasks.with_cleaners().filter(|task| task.is_alive()) {
@@ -410,11 +410,11 @@ impl Guard {
         sooner(self.next_removal().map(|(due_ns, _)| clock::until(now, due_ns)));
         sooner(self.inherited_end_due_ns().map(|at_ns| clock::until(now, at_ns)));
         sooner(self.reload.as_ref().map(|reload| clock::until(now, reload.give_up_at_ns)));
-        sooner(self.stopping.as_ref().map(|_| KILLING_LOOK));
+        sooner(self.stopping.as_ref().map(|_| KILL_POLL_INTERVAL));
         sooner(self.resets.due_at_ns().map(|at_ns| clock::until(now, at_ns)));
         sooner(self.watchdog.due_at_ns().map(|at_ns| clock::until(now, at_ns)));
         sooner(self.watchdog_ping.due_at_ns().map(|at_ns| clock::until(now, at_ns)));
-        sooner(self.tasks.with_cleaners().any(tasks::Task::is_lost).then_some(KILLING_LOOK));
+        sooner(self.tasks.with_cleaners().any(tasks::Task::is_lost).then_some(KILL_POLL_INTERVAL));
         next
     }
 

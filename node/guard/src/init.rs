@@ -23,7 +23,7 @@
 //! Layers 1 to 3 work even if the guard hangs, but 2 and 3 rely on a PID namespace. The init acts before the kernel timer because
 //! the chain of exits in 2 can block on locks that other processes hold. No layer sends the stop signal or allows the task's grace
 //! period. However, a command with a release signal (a *holder*) has no PID namespace; it receives that signal, and the init waits
-//! up to a second for it to exit before SIGKILL ([`Init::let_go`]). If the init is killed first, the guard allows a second from
+//! up to a second for it to exit before SIGKILL ([`Init::release_resource`]). If the init is killed first, the guard allows a second from
 //! then. Once all exclusive tasks have exited and their clean-up has succeeded, the guard sends `Fenced` to the voters.
 //!
 //! To kill on time, the init blocks only in `poll` while the task runs. It leaves disk I/O and routine forks, which take
@@ -78,10 +78,10 @@ const LIFE_FD: i32 = 4;
 /// The interval between kill attempts. Without a PID namespace, processes are found and killed individually, which may take several passes.
 const KILL_AGAIN_AFTER: Duration = Duration::from_millis(5);
 
-/// Runs the init and exits. `file` contains the [`Launch`], `wire` is the socket to the guard, `who` is the guard's user and group,
+/// Runs the init and exits. `file` contains the [`Launch`], `wire` is the socket to the guard, `ids` is the guard's user and group,
 /// and `life` is a socket that hangs up when the shim dies.
-pub(crate) fn run(file: BorrowedFd<'_>, wire: BorrowedFd<'_>, who: (Uid, Gid), life: BorrowedFd<'_>) -> ! {
-    let code = match Init::begin(file, wire, who, life) {
+pub(crate) fn run(file: BorrowedFd<'_>, wire: BorrowedFd<'_>, ids: (Uid, Gid), life: BorrowedFd<'_>) -> ! {
+    let code = match Init::begin(file, wire, ids, life) {
         Ok(mut init) => init.live(),
         // Set-up failed, so there may be no socket on which to report the error. The guard sees the hang-up.
         Err(_) => 1,
@@ -189,36 +189,36 @@ impl Init {
         let taken = mounts_of.map_or(Ok(()), |pid| namespace::take_mounts_of(pid, self.launch.isolation));
         if let Err(error) = taken {
             let errno = error.raw_os_error().unwrap_or(libc::EIO);
-            self.tell(&FromInit::Failed { step: "attach the task's mounts".to_owned(), errno });
+            self.send(&FromInit::Failed { step: "attach the task's mounts".to_owned(), errno });
             return 0;
         }
         let mut notes: Vec<String> = namespace::own_proc(self.launch.isolation).into_iter().collect();
         self.has_own_proc = notes.is_empty();
-        notes.extend(namespace::begin_pids_anywhere(self.launch.isolation));
-        self.tell(&FromInit::Hello { notes, takes_deadline: true, takes_stop: true, takes_calls: true });
+        notes.extend(namespace::randomize_first_pid(self.launch.isolation));
+        self.send(&FromInit::Hello { notes, takes_deadline: true, takes_stop: true, takes_calls: true });
         if self.wait_for_go().is_none() {
             return 0;
         }
         let end = self.start_main().map_or_else(End::Failed, |()| self.run_to_the_end());
         let how = match end {
             End::Failed(Failure { step, errno }) => {
-                self.tell(&FromInit::Failed { step, errno: errno as i32 });
+                self.send(&FromInit::Failed { step, errno: errno as i32 });
                 return 0;
             }
             End::Abandoned => return 0,
             End::Exited(how) => how,
             End::Killed => ExitHow::Signal(Signal::SIGKILL as i32),
             End::Lapsed => {
-                self.tell(&FromInit::Lapsed);
+                self.send(&FromInit::Lapsed);
                 ExitHow::Signal(Signal::SIGKILL as i32)
             }
         };
         let unfinished = self.checks.give_up();
         while !matches!(waitpid(None, Some(WaitPidFlag::__WALL)), Err(Errno::ECHILD)) {}
-        unfinished.iter().for_each(|news| self.tell(news));
+        unfinished.iter().for_each(|news| self.send(news));
         let log_dropped_bytes = self.output.as_ref().map_or(0, Output::dropped_bytes);
         let killed = self.killed.take();
-        self.tell(&FromInit::Exited { how, log_dropped_bytes, killed });
+        self.send(&FromInit::Exited { how, log_dropped_bytes, killed });
         0
     }
 
@@ -231,7 +231,7 @@ impl Init {
                 Err(_) => break End::Abandoned,
             }
         };
-        self.let_go();
+        self.release_resource();
         // Kill before reporting to the guard: a report takes time, and the remaining processes may no longer run.
         while !self.signal_all(Some(Signal::SIGKILL)) {
             std::thread::sleep(KILL_AGAIN_AFTER);
@@ -240,7 +240,7 @@ impl Init {
     }
 
     /// Sends a message to the guard. Errors are ignored: if the guard has exited, this process is about to be killed.
-    fn tell(&self, message: &FromInit) {
+    fn send(&self, message: &FromInit) {
         let _guard_gone = link::send_json(self.wire.as_fd(), message);
     }
 
@@ -333,8 +333,8 @@ impl Init {
                 }
             }
         }
-        self.tell(&FromInit::Started);
-        memory::give_back_program();
+        self.send(&FromInit::Started);
+        memory::release_program_pages();
         kernel::lock_memory();
         // A dry run pages in the kill code, which then stays locked in memory: killing must not depend on the disk that holds the binary.
         self.signal_all(None);
@@ -346,10 +346,10 @@ impl Init {
     /// The kill time is checked after every wake-up, before any other event. A renewal does not wake the init: the alarm fires
     /// at the old kill time, the timer page shows a later one, and the next iteration sets the alarm again.
     fn turn(&mut self) -> nix::Result<Option<End>> {
-        self.alarm.set(self.next_look_ns())?;
+        self.alarm.set(self.next_wakeup_ns())?;
         let signals = self.signals.as_fd().as_raw_fd();
         let starting = self.starting.as_ref().map_or(-1, AsRawFd::as_raw_fd);
-        let log = self.output.as_ref().map_or(-1, Output::last_words_fd);
+        let log = self.output.as_ref().map_or(-1, Output::drop_count_fd);
         // Poll the exec pipe after the signals: a process closes it before exiting, so an exit is never seen before the exec's result.
         let (wire, life, checks) = (self.wire.as_raw_fd(), self.life.as_raw_fd(), self.checks.wire_fd());
         let fds = [signals, wire, life, starting, checks, log, self.alarm.fd()];
@@ -362,16 +362,16 @@ impl Init {
         if life {
             return Ok(Some(End::Abandoned));
         }
-        if wire && let Some(end) = self.obey()? {
+        if wire && let Some(end) = self.handle_message()? {
             return Ok(Some(end));
         }
         if starting && let Some(end) = self.note_exec() {
             return Ok(Some(end));
         }
-        let news = self.checks.tend(&self.launch, checks);
-        news.iter().for_each(|news| self.tell(news));
+        let news = self.checks.advance(&self.launch, checks);
+        news.iter().for_each(|news| self.send(news));
         if let Some(output) = &mut self.output {
-            output.tend(log);
+            output.advance(log);
         }
         if signals {
             while self.signals.read_signal()?.is_some() {}
@@ -381,7 +381,7 @@ impl Init {
     }
 
     /// Returns the next wake-up time on `CLOCK_BOOTTIME`: the kill time, or an earlier timeout.
-    fn next_look_ns(&self) -> Option<u64> {
+    fn next_wakeup_ns(&self) -> Option<u64> {
         let due_ns = [
             self.checks.due_ns(),
             self.timer.as_ref().and_then(TimerView::init_kills_at_ns),
@@ -398,7 +398,7 @@ impl Init {
     }
 
     /// Handles one message from the guard. Returns the reason if the task must be killed immediately.
-    fn obey(&mut self) -> nix::Result<Option<End>> {
+    fn handle_message(&mut self) -> nix::Result<Option<End>> {
         let Some(message) = link::receive(&self.wire, false)? else { return Ok(Some(End::Abandoned)) };
         match message.parse() {
             // Before the exec the command has no signal handlers, so a signal would terminate it.
@@ -411,9 +411,9 @@ impl Init {
                 }
             }
             Some(ToInit::Stop { signal, whom }) => self.stop(signal, whom),
-            Some(ToInit::SignalAll { signal }) => self.signal_everybody(signal),
+            Some(ToInit::SignalAll { signal }) => self.signal_task_processes(signal),
             // If forwarding fails, the agent notices that nothing connects to its socket.
-            Some(run @ ToInit::Run { .. }) => drop(self.checks.tell(&self.launch, &run)),
+            Some(run @ ToInit::Run { .. }) => drop(self.checks.forward(&self.launch, &run)),
             Some(ToInit::Kill) => {
                 if self.stopping {
                     self.killed = self.left_over();
@@ -424,7 +424,7 @@ impl Init {
             Some(ToInit::Deadline) if self.take_timer(&message).is_none() => return Ok(Some(End::Killed)),
             Some(ToInit::Check { id, argv, timeout_ms }) => {
                 if !self.checks.begin(&self.launch, id, argv, timeout_ms) {
-                    self.tell(&FromInit::Checked { id, how: None });
+                    self.send(&FromInit::Checked { id, how: None });
                 }
             }
             Some(ToInit::Deadline | ToInit::Go | ToInit::Input | ToInit::Flush) | None => {}
@@ -457,7 +457,7 @@ impl Init {
     fn signal_all(&self, signal: Option<Signal>) -> bool {
         if self.launch.isolation != Isolation::Nothing {
             // From PID 1, `kill(-1)` reaches every other process in the PID namespace. It takes no lock that is held for long.
-            let _nobody = kill(Pid::from_raw(-1), signal);
+            let _none_left = kill(Pid::from_raw(-1), signal);
             return true;
         }
         signal.is_none() || stray::kill_descendants(&[])

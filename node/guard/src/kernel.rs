@@ -336,7 +336,7 @@ mod tests {
     use crate::fixture::{SOON_MS, apart, ends_within, idle};
 
     #[test]
-    fn a_priority_stays_kept_from_children_when_it_is_taken() {
+    fn taking_a_priority_keeps_reset_on_fork() {
         apart(|| {
             keep_priority_from_children().unwrap();
             take_priority(THIS).unwrap();

@@ -83,7 +83,7 @@ pub fn open_socket(neighbours: Neighbours, interface: u32) -> io::Result<OwnedFd
     // SAFETY: as above.
     let socket = unsafe { OwnedFd::from_raw_fd(socket) };
     if neighbours == Neighbours::V6 {
-        hear_neighbours_only(&socket)?;
+        attach_ndp_filter(&socket)?;
     }
     let place = libc::sockaddr_ll {
         sll_family: u16::try_from(libc::AF_PACKET).expect("a small constant"),
@@ -101,7 +101,7 @@ pub fn open_socket(neighbours: Neighbours, interface: u32) -> io::Result<OwnedFd
 }
 
 /// Attaches a BPF filter that passes only NDP. Otherwise all of the host's IPv6 traffic would wake the holder.
-fn hear_neighbours_only(socket: &OwnedFd) -> io::Result<()> {
+fn attach_ndp_filter(socket: &OwnedFd) -> io::Result<()> {
     const NEXT_HEADER: u32 = 20;
     const ICMP_TYPE: u32 = 54;
     const LOAD_BYTE: u16 = 0x30;

@@ -201,8 +201,8 @@ pub(crate) fn receive(end: &impl AsFd, wait: bool) -> nix::Result<Option<Receive
                     // SAFETY: the kernel has just created these descriptors for this process, so nothing else owns them.
                     received.fds.extend(fds.into_iter().map(|fd| unsafe { OwnedFd::from_raw_fd(fd) }));
                 }
-                ControlMessageOwned::ScmCredentials(who) if who.pid() > 0 => {
-                    received.pid = Some(Pid::from_raw(who.pid()));
+                ControlMessageOwned::ScmCredentials(credentials) if credentials.pid() > 0 => {
+                    received.pid = Some(Pid::from_raw(credentials.pid()));
                 }
                 _ => {}
             }
@@ -222,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_does_not_read_holds_nobody_up() {
+    fn send_to_a_full_socket_does_not_block() {
         let (ours, _theirs) = pair().unwrap();
         let send = || send_bytes(ours.as_fd(), &[0; 1000]);
         let send_with = || send_fds(ours.as_fd(), &[0; 1000], &[ours.as_fd()]);
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_message_arrives_and_no_task_inherits_what_is_sent_along() {
+    fn largest_message_arrives_and_passed_fds_are_close_on_exec() {
         let (ours, theirs) = pair().unwrap();
         send_fds(ours.as_fd(), b"x", &[ours.as_fd()]).unwrap();
         assert!(crate::fixture::is_closed_by_exec(&receive(&theirs, false).unwrap().unwrap().fds[0]));

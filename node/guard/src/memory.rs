@@ -18,7 +18,7 @@ pub(crate) fn core_bytes() -> Option<u64> {
 /// dumpable flag.
 pub(crate) fn keep_out_of_core_dumps(isolation: Isolation) {
     let done = match isolation {
-        Isolation::Namespaces if !family_would_hide() => nix::sys::prctl::set_dumpable(false),
+        Isolation::Namespaces if !helpers_would_be_hidden() => nix::sys::prctl::set_dumpable(false),
         // A non-dumpable process does not own its `/proc` files, so without privileges it could not write its user namespace's ID
         // maps. Use the limit instead, although it does not apply when the kernel pipes dumps to a program.
         Isolation::Namespaces | Isolation::UserNamespace | Isolation::Nothing => {
@@ -32,7 +32,7 @@ pub(crate) fn keep_out_of_core_dumps(isolation: Isolation) {
 
 /// Whether non-dumpable shims and inits would be invisible to this process: with `hidepid`, `/proc` shows them only to processes
 /// that may trace them. The guard must read their start times, which it records for a successor to compare in crash recovery.
-fn family_would_hide() -> bool {
+fn helpers_would_be_hidden() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     hides(&mount_table::read().unwrap_or_default(), &status)
 }
@@ -48,11 +48,11 @@ fn hides(mounts: &[Mount], status: &str) -> bool {
 
 /// Releases the read-only, file-backed pages of this process, because code used at start-up is rarely needed again. Mappings that
 /// the loader or the program modified are kept.
-pub(crate) fn give_back_program() {
+pub(crate) fn release_program_pages() {
     let unchanged = unchanged_program(&std::fs::read_to_string("/proc/self/smaps").unwrap_or_default());
     // Release after parsing, so that few pages are faulted back in immediately.
     for (start, end) in unchanged {
-        give_back(start, end);
+        release_pages(start, end);
     }
 }
 
@@ -83,7 +83,7 @@ fn read_only_file(line: &str) -> Option<Option<(usize, usize)>> {
     Some((is_file && !permissions.contains('w')).then_some((start, end)))
 }
 
-fn give_back(start: usize, end: usize) {
+fn release_pages(start: usize, end: usize) {
     // SAFETY: the range is a read-only file mapping with no modified pages, so faulting it in again yields the same contents.
     let result = unsafe { libc::madvise(start as *mut libc::c_void, end - start, libc::MADV_DONTNEED) };
     // The call fails for locked pages, which stay resident.
@@ -96,7 +96,7 @@ mod tests {
     use crate::fixture::{apart, as_init, as_root, kilobytes};
 
     #[test]
-    fn only_pages_that_the_file_still_has_are_given_back() {
+    fn only_unmodified_file_backed_pages_are_released() {
         let mapping = |range: &str, permissions: &str, path: &str, anonymous: u8, swap: u8| {
             format!(
                 "{range} {permissions} 00000000 fd:00 42 {path}\nRss: 4 kB\nAnonymous: {anonymous} kB\nSwap: {swap} kB\n"
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_family_hides_where_proc_does_and_nobody_may_trace() {
+    fn helpers_are_hidden_under_hidepid_without_cap_sys_ptrace() {
         let mounts = |options: &str| {
             format!("20 1 0:19 / /sys rw - sysfs sysfs rw\n22 1 0:21 / /proc rw - proc proc rw{options}\n")
         };
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_family_that_would_hide_is_kept_out_of_core_dumps_by_the_limit() {
+    fn core_dumps_are_disabled_by_rlimit_under_hidepid() {
         as_root(|| {
             as_init(|| {
                 assert_eq!(crate::init::namespace::own_proc(Isolation::Namespaces), None);
@@ -155,13 +155,13 @@ mod tests {
     }
 
     #[test]
-    fn pages_of_the_program_that_were_read_once_are_given_back() {
+    fn program_pages_that_were_read_once_are_released() {
         static ONCE: [u8; 16 << 20] = [1; _];
         apart(|| {
             let resident = || kilobytes(&std::fs::read_to_string("/proc/self/smaps_rollup").unwrap(), "Rss:");
             assert!(std::hint::black_box(&ONCE).iter().step_by(4096).all(|byte| *byte == 1));
             let before = resident();
-            give_back_program();
+            release_program_pages();
             assert!(resident() + 8000 < before, "{before} kB, then {}", resident());
         });
     }

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn systemd_hears_of_the_guard_thrice_in_the_time_that_it_waits() {
+    fn systemd_watchdog_is_pinged_three_times_per_timeout() {
         let mut watchdog_ping = WatchdogPing { is_wanted: true, ..WatchdogPing::default() };
         assert_eq!(watchdog_ping.message(1, None).as_deref(), Some("WATCHDOG=1"));
         assert_eq!(watchdog_ping.message(PING_INTERVAL_NS, None), None);

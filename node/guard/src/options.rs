@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_look_is_asked_for_with_its_paths() {
+    fn path_probe_arguments_are_parsed() {
         let paths = vec![HostPath::Exists("/etc".into())];
         assert_eq!(
             Role::parse(&["--look".into(), serde_json::to_string(&paths).unwrap()]),

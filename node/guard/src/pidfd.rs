@@ -9,7 +9,7 @@ use nix::unistd::Pid;
 use crate::kernel;
 
 /// The timeout of a single `poll`. The process's exit wakes the caller immediately.
-const LOOK_EVERY_MS: i32 = 3_600_000;
+const POLL_INTERVAL_MS: i32 = 3_600_000;
 
 /// A process, identified by a pidfd.
 #[derive(Debug)]
@@ -28,8 +28,8 @@ impl Process {
     ///
     /// # Errors
     /// If `poll` fails.
-    pub fn until_its_end(&self) -> io::Result<()> {
-        while !kernel::wait_readable(self.0.as_fd(), LOOK_EVERY_MS)? {}
+    pub fn wait_for_exit(&self) -> io::Result<()> {
+        while !kernel::wait_readable(self.0.as_fd(), POLL_INTERVAL_MS)? {}
         Ok(())
     }
 
@@ -75,7 +75,7 @@ mod tests {
         let process = Process::open(pid.as_raw()).unwrap();
         assert_eq!(process.as_raw_fd(), process.0.as_raw_fd());
         std::thread::scope(|scope| {
-            let waiting = scope.spawn(|| process.until_its_end().unwrap());
+            let waiting = scope.spawn(|| process.wait_for_exit().unwrap());
             assert!(!ends_within(pid, A_MOMENT_MS) && !waiting.is_finished());
             process.signal(Signal::SIGTERM).unwrap();
         });

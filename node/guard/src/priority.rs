@@ -25,7 +25,7 @@ pub fn raise_this_thread() -> bool {
 pub fn protect_voter_process() {
     raise(VOTER);
     let _refused = std::fs::write("/proc/self/oom_score_adj", "-1000");
-    memory::give_back_program();
+    memory::release_program_pages();
     // Without its privileges, a process with locked memory could not allocate beyond this limit.
     if setrlimit(Resource::RLIMIT_MEMLOCK, RLIM_INFINITY, RLIM_INFINITY).is_ok() {
         kernel::lock_memory();
@@ -70,7 +70,7 @@ mod tests {
     use crate::fixture::{as_root, become_stranger};
 
     #[test]
-    fn real_time_priority_is_claimed_where_it_is_had_and_nowhere_else() {
+    fn realtime_priority_is_reported_only_if_granted() {
         as_root(|| {
             assert_eq!([raise_this_thread(), raise_guard()], [kernel::set_realtime(1); 2]);
             kernel::set_ordinary_priority(0).unwrap();

@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_whose_systemd_would_start_a_unit_lacks_what_the_unit_needs() {
+    fn unit_that_systemd_would_start_fails_the_path_probe() {
         crate::fixture::as_root(|| {
             crate::fixture::as_init(|| {
                 nix::mount::mount(

@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn who_can_not_look_takes_nothing_for_ended() {
+    fn descriptor_exhaustion_is_not_mistaken_for_an_exit() {
         let me = Process::read(nix::unistd::getpid()).expect("it can be read").expect("it runs");
         without_descriptors(|| me.try_to_end().is_err());
         without_descriptors(|| Process::read(me.pid()).is_err() && Process::all().is_err());
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_ended_is_known_without_descriptors() {
+    fn exit_is_detected_without_free_descriptors() {
         let pid = idle(0);
         let ended = Process::read(pid).expect("it can be read").expect("it runs");
         nix::sys::signal::kill(pid, Signal::SIGKILL).unwrap();
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn what_runs_is_killed_and_waited_for() {
+    fn running_process_is_killed_and_awaited() {
         let pid = idle(0);
         let process = Process::read(pid).expect("it can be read").expect("it runs");
         assert!(process.kill_and_wait());
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_may_look_like_the_fields_behind_it() {
+    fn stat_is_parsed_when_the_name_resembles_later_fields() {
         let fields: Vec<_> = (4..=52).map(|number| number.to_string()).collect();
         let stat = format!("7 (a) S 1 (b) Z {}", fields.join(" "));
         let process = Process::parse(Pid::from_raw(7), &stat).unwrap();
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_process_of_the_same_number_is_left_alone() {
+    fn process_with_a_reused_pid_is_not_killed() {
         let mut me = Process::read(nix::unistd::getpid()).expect("it can be read").expect("it runs");
         let now = me;
         me.started_ticks -= 1;

@@ -11,7 +11,7 @@ use crate::clock;
 static IN_JOURNAL: AtomicBool = AtomicBool::new(false);
 
 /// Detects whether standard error is connected to the journal.
-pub(crate) fn find_reader() {
+pub(crate) fn detect_journal() {
     let own = fstat(std::io::stderr()).map(|found| format!("{}:{}", found.st_dev, found.st_ino));
     // systemd passes the device and inode numbers of the journal stream.
     let journal = std::env::var("JOURNAL_STREAM");

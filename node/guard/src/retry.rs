@@ -8,19 +8,19 @@ use crate::report::report;
 /// Short enough not to delay start-up, and long enough not to load a host that is out of descriptors or memory.
 const AGAIN_AFTER: Duration = Duration::from_millis(20);
 
-/// Retries `attempt` until it succeeds, because an error must never be taken for a result. Logs the first error, with `what` as the
+/// Retries `attempt` until it succeeds, because an error must never be taken for a result. Logs the first error, with `subject` as the
 /// description of the missing information.
-pub(crate) fn until_known<T>(what: &str, mut attempt: impl FnMut() -> io::Result<T>) -> T {
-    let mut told = false;
+pub(crate) fn until_known<T>(subject: &str, mut attempt: impl FnMut() -> io::Result<T>) -> T {
+    let mut is_logged = false;
     loop {
         match attempt() {
             Ok(value) => return value,
-            Err(error) if !told => {
-                report!("cannot determine {what} yet; retrying before doing anything else: {error}")
+            Err(error) if !is_logged => {
+                report!("cannot determine {subject} yet; retrying before doing anything else: {error}")
             }
             Err(_) => {}
         }
-        told = true;
+        is_logged = true;
         std::thread::sleep(AGAIN_AFTER);
     }
 }

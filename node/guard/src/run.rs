@@ -15,7 +15,7 @@ use muster_core::id::BootId;
 use nix::errno::Errno;
 use nix::sys::stat::Mode;
 
-use crate::guard::{Foundation, Guard, handover};
+use crate::guard::{Guard, Startup, handover};
 use crate::kernel::{self, Fork};
 use crate::launch::{Isolation, Ordinary};
 use crate::log_file::RotatedFile;
@@ -42,9 +42,9 @@ const AFTER_FAILURE: Duration = Duration::from_secs(1);
 enum RunError {
     #[error("another guard holds {path}")]
     Locked { path: String },
-    #[error("{what} failed")]
+    #[error("{action} failed")]
     Io {
-        what: &'static str,
+        action: &'static str,
         #[source]
         source: io::Error,
     },
@@ -52,16 +52,16 @@ enum RunError {
     Handover(#[source] handover::HandoverError),
 }
 
-fn io_error<E: Into<io::Error>>(what: &'static str) -> impl FnOnce(E) -> RunError {
-    move |source| RunError::Io { what, source: source.into() }
+fn io_error<E: Into<io::Error>>(action: &'static str) -> impl FnOnce(E) -> RunError {
+    move |source| RunError::Io { action, source: source.into() }
 }
 
 /// See [`crate::run`].
 pub(crate) fn run(arguments: &[String]) -> ExitCode {
-    report::find_reader();
+    report::detect_journal();
     let begun = match Role::parse(arguments) {
         Some(Role::Guard(options)) => match begin(options) {
-            Err(error) => return not_begun(&error),
+            Err(error) => return report_failed_start(&error),
             begun => begun,
         },
         Some(Role::Resume(fd)) => resume(fd),
@@ -85,7 +85,7 @@ fn failed(error: &RunError) -> ExitCode {
 
 /// Reports a failed start. systemd restarts the guard almost at once, to recover quickly from a crash. A failed start would fail
 /// again, so the exit is delayed to avoid a tight restart loop.
-fn not_begun(error: &RunError) -> ExitCode {
+fn report_failed_start(error: &RunError) -> ExitCode {
     let code = failed(error);
     if crate::notify::is_wanted() {
         std::thread::sleep(AFTER_FAILURE);
@@ -104,7 +104,7 @@ fn begin(mut options: Options) -> Result<Guard, RunError> {
         Ordinary { nice: kernel::nice(), oom_score_adj: oom_score_adj(), core_bytes: memory::core_bytes() };
     if !options.foreground {
         options.log_writer = start_log_writer(&options.data_dir).map_err(io_error("starting the log"))?;
-        report::find_reader();
+        report::detect_journal();
     } else if !io::IsTerminal::is_terminal(&io::stderr()) {
         kernel::set_nonblocking(io::stderr().as_fd()).map_err(io_error("opening the log"))?;
     }
@@ -117,7 +117,7 @@ fn begin(mut options: Options) -> Result<Guard, RunError> {
     report!("starting: boot {boot}, isolation {isolation:?}, real-time priority: {realtime}");
     let socket = options.run_dir.join("guard.sock");
     let listener = listen(&socket).map_err(io_error("opening the socket"))?;
-    let guard = Guard::new(Foundation {
+    let guard = Guard::new(Startup {
         options,
         boot,
         isolation,
@@ -222,7 +222,7 @@ fn raise_priority() -> bool {
     // Each of these can fail without privileges; the guard then runs without it.
     let _refused = fs::write(OOM_SCORE_ADJ_PATH, OOM_SCORE_ADJ);
     let _refused = nix::sys::prctl::set_timerslack(TIMER_SLACK_NS);
-    memory::give_back_program();
+    memory::release_program_pages();
     kernel::lock_memory();
     priority::raise_guard()
 }
@@ -241,11 +241,11 @@ fn random_boot() -> io::Result<BootId> {
 /// Returns the strongest isolation available, by trying to fork a child with each.
 fn find_isolation() -> nix::Result<Isolation> {
     for isolation in [Isolation::Namespaces, Isolation::UserNamespace] {
-        let who = (nix::unistd::geteuid(), nix::unistd::getegid());
+        let ids = (nix::unistd::geteuid(), nix::unistd::getegid());
         match kernel::fork(isolation.clone_flags()) {
             Ok(Fork::Child) => {
                 let usable = isolation != Isolation::UserNamespace
-                    || crate::init::namespace::map_identity(who.0, who.1).is_ok();
+                    || crate::init::namespace::map_identity(ids.0, ids.1).is_ok();
                 kernel::exit_now(i32::from(!usable));
             }
             Ok(Fork::Parent(pid)) => {

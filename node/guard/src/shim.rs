@@ -68,7 +68,7 @@ fn run(wire: OwnedFd, guard: Pid, with_timer: bool) -> nix::Result<()> {
         socketpair(AddressFamily::Unix, SockType::Stream, None, SockFlag::SOCK_CLOEXEC)?;
     let timer = if with_timer { Some(kill_timer()?) } else { None };
     let mut shim = Shim { timer, armed: false, _life: life, life_of_inits };
-    memory::give_back_program();
+    memory::release_program_pages();
     kernel::lock_memory();
     while let Some(message) = link::receive(&wire, true)? {
         match ToShim::decode(&message.bytes) {
@@ -116,7 +116,7 @@ impl Shim {
     /// Forks an init. A failure is reported to the guard on `end`, the init's socket. On success, only the init keeps that socket.
     fn spawn(&self, isolation: Isolation, leased: bool, file: &OwnedFd, end: &OwnedFd) {
         // Read the IDs before the fork: they are unmapped in a new user namespace.
-        let who = (nix::unistd::geteuid(), nix::unistd::getegid());
+        let ids = (nix::unistd::geteuid(), nix::unistd::getegid());
         let forked = if leased && !self.armed {
             Err(("check that the kernel timer is armed", Errno::ETIME))
         } else {
@@ -124,7 +124,7 @@ impl Shim {
         };
         match forked {
             Ok(Fork::Parent(_)) => {}
-            Ok(Fork::Child) => init::run(file.as_fd(), end.as_fd(), who, self.life_of_inits.as_fd()),
+            Ok(Fork::Child) => init::run(file.as_fd(), end.as_fd(), ids, self.life_of_inits.as_fd()),
             Err((step, errno)) => {
                 let failed = FromInit::Failed { step: step.to_owned(), errno: errno as i32 };
                 // If the send fails, the guard still sees the socket close.

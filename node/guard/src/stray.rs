@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_left_only_after_two_looks_without_news() {
+    fn killing_completes_only_after_two_clean_scans() {
         let living = Process::of_child(idle(0)).unwrap();
         let mut zombie = living;
         zombie.zombie = true;

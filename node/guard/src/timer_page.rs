@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn inits_are_woken_when_the_moment_comes_nearer() {
+    fn inits_are_woken_when_the_deadline_moves_earlier() {
         let (page, _view) = both_sides();
         assert!(page.set(1000), "any moment is earlier than none");
         assert!(!page.set(2000));

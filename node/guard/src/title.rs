@@ -54,14 +54,14 @@ mod tests {
     }
 
     #[test]
-    fn the_words_take_the_place_of_the_arguments() {
+    fn title_replaces_the_arguments() {
         is_seen_as("init web/0 main", |line| line == "muster: init web/0 main");
         let own = std::fs::read("/proc/self/cmdline").expect("it can be read");
         assert!(!own.starts_with(b"muster: "), "those of the parent stay");
     }
 
     #[test]
-    fn long_words_go_on_in_the_environment_and_no_further() {
+    fn long_title_extends_into_the_environment_and_no_further() {
         let [begin, arguments_end, _, end] = places().expect("they are as usual");
         let behind_arguments = "x".repeat(arguments_end - begin);
         is_seen_as(&behind_arguments, |line| line == format!("muster: {behind_arguments}"));
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_written_unless_arguments_and_environment_are_one_piece() {
+    fn title_needs_contiguous_arguments_and_environment() {
         assert!(are_usual([1, 2, 2, 2]));
         assert_eq!([[0, 2, 2, 3], [2, 2, 2, 3], [1, 2, 3, 4], [1, 3, 3, 2]].map(are_usual), [false; 4]);
     }

@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_older_guard_is_told_by_a_signal() {
+    fn older_guard_is_upgraded_by_sighup() {
         // The child inherits the mask, so the signal stays pending and can be observed.
         nix::sys::signal::SigSet::from(Signal::SIGHUP).thread_block().unwrap();
         let (run, guard) = (tempfile::tempdir().unwrap(), crate::fixture::idle(0));

@@ -173,7 +173,7 @@ impl NotifySocket {
 
     /// Returns the next pending message without blocking. Messages from outside the task's PID namespace are skipped.
     #[must_use]
-    pub fn hear(&self) -> Option<String> {
+    pub fn receive(&self) -> Option<String> {
         loop {
             match link::receive(&self.socket, false) {
                 Ok(Some(message)) if message.pid.is_some() => {
@@ -203,22 +203,22 @@ mod tests {
     }
 
     #[test]
-    fn a_step_dies_with_who_started_it_or_says_why_it_does_not_start() {
+    fn step_dies_with_its_parent_and_reports_start_failures() {
         apart(|| {
             assert!(environment(&TaskSpec::default()).unwrap().contains_key("PATH"));
             assert_eq!(
                 step(&["/no/such"]).start(),
                 Err(Refusal::CommandNotFound { path: "/no/such".into() })
             );
-            let (said, output) = io::pipe().unwrap();
+            let (reader, output) = io::pipe().unwrap();
             step(&["setpriv", "--dump"]).start_into(output.as_fd()).unwrap();
             drop(output);
-            assert!(io::read_to_string(said).unwrap().contains("Parent death signal: KILL"));
+            assert!(io::read_to_string(reader).unwrap().contains("Parent death signal: KILL"));
         });
     }
 
     #[test]
-    fn children_are_known_until_they_are_ended() {
+    fn children_are_listed_and_can_be_killed_or_signalled() {
         apart(|| {
             for end in [kill_all, || signal_all(Signal::SIGTERM)] {
                 let child = idle(0);

@@ -110,7 +110,7 @@ fn sealed(message: &FromGuard, key: &SessionKey) -> Vec<u8> {
 
 proptest! {
     #[test]
-    fn what_a_guard_sends_is_read_back(message in from_guard(), key: [u8; 32]) {
+    fn guard_datagrams_round_trip(message in from_guard(), key: [u8; 32]) {
         let key = SessionKey(key);
         let bytes = sealed(&message, &key);
         prop_assert_eq!(datagram::open_from_guard(&bytes, &key), Ok(message));
@@ -118,7 +118,7 @@ proptest! {
     }
 
     #[test]
-    fn what_a_voter_answers_is_read_back(answer in answer(5, 4), key: [u8; 32]) {
+    fn voter_datagrams_round_trip(answer in answer(5, 4), key: [u8; 32]) {
         let key = SessionKey(key);
         let bytes = sealed_answer(&answer, &key);
         prop_assert_eq!(datagram::open_answer(&bytes, &key), Ok(answer));
@@ -186,7 +186,7 @@ proptest! {
     }
 
     #[test]
-    fn frames_survive_any_cut(ids in proptest::collection::vec(any::<u64>(), 1..20), cut in 1..50_usize) {
+    fn frames_are_decoded_from_chunks_of_any_size(ids in proptest::collection::vec(any::<u64>(), 1..20), cut in 1..50_usize) {
         let frames: Vec<RequestFrame> =
             ids.into_iter().map(|id| RequestFrame { id, request: Request::LeaseStatus }).collect();
         let bytes: Vec<u8> = frames.iter().flat_map(|frame| encode_frame(frame).expect("small")).collect();
@@ -219,7 +219,7 @@ fn the_longest_frame_is_read_and_a_longer_one_not_written() {
 }
 
 #[test]
-fn another_version_is_told_from_garbage() {
+fn unknown_version_is_distinguished_from_garbage() {
     let key = SessionKey([7; 32]);
     let tenure = SessionIdentity {
         cluster: ClusterId(1),
@@ -235,7 +235,7 @@ fn another_version_is_told_from_garbage() {
 }
 
 #[test]
-fn addresses_that_no_heartbeat_may_go_to_are_left_out() {
+fn unusable_voter_addresses_are_omitted() {
     let key = SessionKey([7; 32]);
     let addresses = ["169.254.1.1:7420", "[fe80::1]:7420", "224.0.0.1:7420", "10.0.0.1:0", "10.0.0.1:7420"];
     let addresses: Vec<SocketAddr> = addresses.iter().map(|text| text.parse().expect("an address")).collect();
@@ -288,7 +288,7 @@ fn an_environment_is_never_shown_and_not_kept_once_it_was_read() {
 
 /// This prevents traffic amplification through a spoofed source address.
 #[test]
-fn what_a_guard_sends_is_as_long_as_the_plain_answer() {
+fn guard_datagram_is_as_long_as_its_plain_response() {
     let key = SessionKey([7; 32]);
     let tenure = SessionIdentity {
         cluster: ClusterId(1),
@@ -318,7 +318,7 @@ fn what_a_guard_sends_is_as_long_as_the_plain_answer() {
 }
 
 #[test]
-fn two_faults_of_a_tag_do_not_make_up_for_each_other() {
+fn two_flipped_tag_bits_do_not_cancel_out() {
     let key = SessionKey([7; 32]);
     let tenure = SessionIdentity {
         cluster: ClusterId(1),

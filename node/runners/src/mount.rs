@@ -198,7 +198,7 @@ impl Held {
         let root = Arc::clone(&self.root);
         let waiting = move || {
             priority::raise_this_thread();
-            let _told = SigSet::from_iter([disk::LET_GO]).wait();
+            let _told = SigSet::from_iter([disk::RELEASE_SIGNAL]).wait();
             let root = root.lock().unwrap_or_else(PoisonError::into_inner);
             if let Some((root, device)) = root.as_ref().zip(shared_device) {
                 // File system types without shutdown support are written back as usual; the device counts as in use until that

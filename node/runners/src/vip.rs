@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use muster_core::spec::VipSpec;
 use muster_core::spec::driver::vip as status;
-use muster_guard::lan::frame::{self, Heard, Mac};
+use muster_guard::lan::frame::{self, Mac, NeighbourMessage};
 use nix::sys::signal::{SigSet, Signal};
 
 use self::holder::Holder;
@@ -257,7 +257,7 @@ fn is_free(link: &Link, vip: &VipSpec, orders: &Orders) -> Result<(), HoldError>
         let begin = clock::monotonic();
         link.send(&frame::question(address, link.interface.mac))?;
         while let Some(received) = link.receive(time.saturating_sub(begin.elapsed()), orders)? {
-            if let Received::Vip(Heard::Claim { by }) = received {
+            if let Received::Vip(NeighbourMessage::Claim { by }) = received {
                 return Err(HoldError::Taken { address, by });
             }
         }

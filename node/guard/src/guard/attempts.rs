@@ -167,7 +167,7 @@ impl Tasks {
     }
 
     /// Enforces time limits, and stops the tasks of attempts that have ended.
-    pub(super) fn tend_attempts(&mut self, now_ns: u64) {
+    pub(super) fn advance_attempts(&mut self, now_ns: u64) {
         for attempt in &mut self.attempts {
             attempt.check_deadline(now_ns);
             if attempt.verdict.is_some() {

@@ -25,7 +25,7 @@ impl Guard {
             return Err(Refusal::NoValidLease);
         }
         may_be_called(task)?;
-        task.tell(&message).map_err(|_| Refusal::NoSuchTask)
+        task.send(&message).map_err(|_| Refusal::NoSuchTask)
     }
 }
 

@@ -209,7 +209,7 @@ mod tests {
 
     /// A temporary directory stands in for the cgroup file system.
     #[test]
-    fn what_a_host_can_not_enforce_is_told() {
+    fn unenforceable_limits_are_reported() {
         let base = tempfile::tempdir().unwrap();
         let path = base.path().join("task-1");
         fs::create_dir(&path).unwrap();
@@ -217,8 +217,11 @@ mod tests {
         let memory_max_bytes = Some(1 << 30);
         let limits = Limits { memory_max_bytes, cpu_max_percent: Some(150), ..Limits::default() };
         assert_eq!(cgroup.limit(&Limits::default()), None);
-        let told = cgroup.limit(&limits).unwrap();
-        assert!(told.contains("memory_max is not enforced") && told.contains("cpu_max is not"), "{told}");
+        let warning = cgroup.limit(&limits).unwrap();
+        assert!(
+            warning.contains("memory_max is not enforced") && warning.contains("cpu_max is not"),
+            "{warning}"
+        );
         for file in ["memory.max", "cpu.max"] {
             fs::write(path.join(file), "").unwrap();
         }
@@ -231,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn members_are_found_or_it_is_said_that_they_can_not_be() {
+    fn members_are_listed_and_an_unreadable_cgroup_is_an_error() {
         let own = tempfile::tempdir().unwrap();
         let mut cgroups = Cgroups::below(own.path().to_owned(), Path::new("/data"), false);
         let [first, second] = [(); 2].map(|()| cgroups.make("db").unwrap().path.join("cgroup.procs"));
@@ -250,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cgroup_is_killed_and_nothing_of_it_stays() {
+    fn cgroup_is_killed_and_removed() {
         let own = tempfile::tempdir().unwrap();
         let mut cgroups = Cgroups::below(own.path().to_owned(), Path::new("/data"), false);
         let [first, _second] = [(); 2].map(|()| cgroups.make("db").unwrap());

@@ -22,21 +22,21 @@ const INIT_GRACE_NS: u64 = 2_000_000_000;
 
 impl Guard {
     /// Handles all queued messages from an init.
-    pub(super) fn hear_init(&mut self, number: u64) {
+    pub(super) fn receive_from_init(&mut self, number: u64) {
         loop {
             let Some(task) = self.tasks.numbered(number) else { return };
             let Some(wire) = &task.wire else { return };
             match link::receive(wire, false) {
                 Ok(Some(received)) => {
                     if let Some(message) = received.parse() {
-                        self.heed_init(number, message, received.pid);
+                        self.handle_init_message(number, message, received.pid);
                     }
                 }
                 Err(Errno::EAGAIN) => return,
                 // `ECONNRESET` means that the init exited with unread messages. The messages that it sent can still be read.
                 Err(Errno::EINTR | Errno::ECONNRESET) => {}
-                heard => {
-                    if heard.is_err() && matches!(task.traces, Traces::Possible) {
+                result => {
+                    if result.is_err() && matches!(task.traces, Traces::Possible) {
                         // An `Exec` message may have been lost, so assume that the command ran.
                         task.traces = Traces::Left;
                     }
@@ -51,7 +51,7 @@ impl Guard {
         }
     }
 
-    fn heed_init(&mut self, number: u64, message: FromInit, pid: Option<nix::unistd::Pid>) {
+    fn handle_init_message(&mut self, number: u64, message: FromInit, pid: Option<nix::unistd::Pid>) {
         match message {
             FromInit::Hello { notes, takes_deadline, takes_stop, takes_calls } => {
                 if let Some(task) = self.tasks.numbered(number) {
@@ -142,12 +142,12 @@ impl Guard {
     pub(super) fn task_ended(&mut self, number: u64) {
         // Read the init's remaining messages first. Finding the socket closed is harmless here.
         if self.tasks.numbered(number).is_some_and(|task| task.wire.is_some()) {
-            self.hear_init(number);
+            self.receive_from_init(number);
         }
         self.tasks.record_end(number);
         let now_ns = clock::now().boottime_ns;
         let Some(task) = self.tasks.numbered(number) else { return };
-        if task.lets_go(now_ns) {
+        if task.await_release(now_ns) {
             // The holder may wait for suspended writes, which must not complete while its users can acknowledge them (V6).
             return self.tasks.end_users_of(number, now_ns);
         }
@@ -234,7 +234,7 @@ impl Guard {
     }
 
     /// Enforces the tasks' timeouts and removes dead shims. Then advances job attempts, clean-ups, a release and an upgrade.
-    pub(super) fn tend_tasks(&mut self, now: HostInstant) {
+    pub(super) fn advance_tasks(&mut self, now: HostInstant) {
         let (mut late, mut hanging) = (Vec::new(), Vec::new());
         for task in self.tasks.with_cleaners_mut().filter(|task| task.is_alive()) {
             if task.grace_ends_ns().is_some_and(|at| at <= now.boottime_ns) {
@@ -245,7 +245,7 @@ impl Guard {
                     task.kill_init_at_ns = Some(now.boottime_ns + INIT_GRACE_NS);
                 }
                 // The init flushes the log before it exits. If the send fails, `kill_init_at_ns` still applies.
-                let _told_later = task.tell(&ToInit::Kill);
+                let _retried_later = task.send(&ToInit::Kill);
             }
             if task.kill_init_at_ns.is_some_and(|at| at <= now.boottime_ns) {
                 if task.cleans.is_some() {
@@ -279,10 +279,10 @@ impl Guard {
             let has_tasks = under_it.any(|task| task.is_alive() && !task.is_unclean());
             !shim.dead || has_tasks || !shim.is_gone()
         });
-        self.tasks.tend_attempts(now.boottime_ns);
-        self.tend_removals(now);
-        self.tend_release(now);
-        self.tend_reload(now);
+        self.tasks.advance_attempts(now.boottime_ns);
+        self.start_due_cleaners(now);
+        self.advance_release(now);
+        self.advance_reload(now);
     }
 
     pub(super) fn answer_revokes(&mut self) {
@@ -324,7 +324,7 @@ impl Guard {
     }
 
     /// Handles a shim's confirmation that its timer is set, or the closing of its socket.
-    pub(super) fn hear_shim(&mut self, number: u64) {
+    pub(super) fn receive_from_shim(&mut self, number: u64) {
         let Some(shim) = self.shims.all.iter_mut().find(|shim| shim.number == number) else { return };
         match link::receive(&shim.wire, false) {
             Ok(Some(_)) => {

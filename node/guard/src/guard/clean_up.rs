@@ -150,7 +150,7 @@ impl Guard {
             Some(task) if matches!(task.traces, Traces::Left) && task.may_leave_traces() => {
                 task.traces = Traces::Removing(Removal::default());
                 task.state = TaskState::Stopping { pid: 0 };
-                self.tend_removals(clock::now());
+                self.start_due_cleaners(clock::now());
                 true
             }
             _ => false,
@@ -158,7 +158,7 @@ impl Guard {
     }
 
     /// Starts the cleaners that are due.
-    pub(super) fn tend_removals(&mut self, now: HostInstant) {
+    pub(super) fn start_due_cleaners(&mut self, now: HostInstant) {
         while let Some((due_ns, number)) = self.next_removal()
             && due_ns <= now.boottime_ns
         {
@@ -218,7 +218,7 @@ impl Guard {
             cgroup.kill();
         }
         let Some(number) = cleaner.cleans else { return };
-        self.tell_failure(number, "it was killed but has not exited; it may be blocked on disk I/O");
+        self.report_failure(number, "it was killed but has not exited; it may be blocked on disk I/O");
         if let Some(Traces::Removing(removal)) = self.tasks.numbered(number).map(|task| &mut task.traces) {
             removal.given_up = true;
         }
@@ -239,7 +239,7 @@ impl Guard {
         }
         let Some(number) = cleaner.cleans.filter(|_| !cleaner.is_path_probe()) else { return };
         let output = self.output_of_cleaner(number);
-        let said = last_line(&output);
+        let output_line = last_line(&output);
         let _absent = std::fs::remove_file(&output);
         let clean_up = self.tasks.numbered(number).and_then(|task| task.order.spec.clean_up.as_ref());
         let timeout_ms = clean_up.map_or(0, |clean_up| clean_up.timeout_ms);
@@ -248,8 +248,8 @@ impl Guard {
             return self.try_removal_now(number);
         }
         let Some(reason) = failure_of(&cleaner, timeout_ms) else { return self.removal_succeeded(number) };
-        let said = said.map(|line| format!("; its last output line was: {line}"));
-        self.removal_failed(number, &format!("{reason}{}", said.unwrap_or_default()));
+        let output_line = output_line.map(|line| format!("; its last output line was: {line}"));
+        self.removal_failed(number, &format!("{reason}{}", output_line.unwrap_or_default()));
     }
 
     /// Replaces a failing clean-up command, which could otherwise block the slot forever. See
@@ -273,7 +273,7 @@ impl Guard {
         (own.argv, own.timeout_ms) = (declared.argv, declared.timeout_ms);
         (removal.failures, removal.again_at_ns) = (0, 0);
         self.renew_note();
-        self.tend_removals(clock::now());
+        self.start_due_cleaners(clock::now());
         Ok(())
     }
 
@@ -282,7 +282,7 @@ impl Guard {
             (removal.cleaner, removal.again_at_ns) = (None, 0);
             (removal.is_last, removal.given_up) = (false, false);
         }
-        self.tend_removals(clock::now());
+        self.start_due_cleaners(clock::now());
     }
 
     fn removal_succeeded(&mut self, number: u64) {
@@ -298,13 +298,13 @@ impl Guard {
     }
 
     fn removal_failed(&mut self, number: u64, reason: &str) {
-        self.tell_failure(number, reason);
+        self.report_failure(number, reason);
         if let Some(Traces::Removing(removal)) = self.tasks.numbered(number).map(|task| &mut task.traces) {
             removal.pause(clock::now().boottime_ns);
         }
     }
 
-    fn tell_failure(&mut self, number: u64, reason: &str) {
+    fn report_failure(&mut self, number: u64, reason: &str) {
         let Some(task) = self.tasks.numbered(number) else { return };
         let argv = task.order.spec.clean_up.as_ref().map(|clean_up| clean_up.argv.join(" "));
         let argv = argv.unwrap_or_default();
@@ -371,7 +371,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clean_up_that_fails_is_tried_again_ever_later() {
+    fn failed_clean_up_is_retried_with_backoff() {
         let mut removal = Removal::default();
         assert_eq!(removal.due_ns(false), Some(0));
         for pause_s in [1, 2, 4, 8, 16, 30, 30] {
@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_slot_the_last_started_is_cleaned_up_first() {
+    fn tasks_of_a_slot_are_cleaned_up_in_reverse_start_order() {
         let ending = |slot, number| {
             let mut task = task(slot, number);
             task.state = TaskState::Stopping { pid: 0 };
@@ -404,23 +404,23 @@ mod tests {
     }
 
     #[test]
-    fn who_uses_a_mount_is_named() {
+    fn task_that_keeps_a_mount_busy_is_named() {
         let mut user = task("web", 1);
         user.order.spec.mounts = vec!["/srv/x".to_owned()];
-        let told = |command: &str, user: &Task| user_of_mount(std::slice::from_ref(user), command);
+        let blame = |command: &str, user: &Task| user_of_mount(std::slice::from_ref(user), command);
         let expected = format!("of {} keeps /srv/x mounted", user.order.slot);
         for command in ["umount /srv/x", "/bin/sh -c umount '/srv/x/'; exit 0"] {
-            assert!(told(command, &user).is_some_and(|told| told.contains(&expected)), "{command}");
+            assert!(blame(command, &user).is_some_and(|blame| blame.contains(&expected)), "{command}");
         }
-        assert_eq!((told("umount /srv/xy", &user), told("umount /srv", &user)), (None, None));
+        assert_eq!((blame("umount /srv/xy", &user), blame("umount /srv", &user)), (None, None));
         user.order.spec.mounts.push("/".to_owned());
-        assert_eq!(told("cd /; false", &user), None, "nobody unmounts the root");
+        assert_eq!(blame("cd /; false", &user), None, "nobody unmounts the root");
         user.traces = Traces::Removing(Removal::default());
-        assert_eq!(told("umount /srv/x", &user), None, "nothing of it runs any more");
+        assert_eq!(blame("umount /srv/x", &user), None, "nothing of it runs any more");
     }
 
     #[test]
-    fn what_is_shown_is_one_line_of_bounded_length() {
+    fn displayed_output_is_sanitized_and_truncated() {
         assert_eq!(shown("a\tb\u{1b}[1m"), "a b [1m");
         let long = shown(&"ä".repeat(SHOWN_CHARS + 1));
         assert_eq!(long.chars().count(), SHOWN_CHARS + 1);
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_line_is_one_that_says_something() {
+    fn last_line_skips_blank_lines() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("output");
         assert_eq!(last_line(&path), None);

@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_asks_much_waits_for_the_next_turn_and_who_never_reads_is_dropped() {
+    fn reads_per_turn_are_bounded_and_a_stalled_client_is_dropped() {
         let (ours, theirs) = UnixStream::pair().unwrap();
         ours.set_nonblocking(true).unwrap();
         let mut client = Client::new(1, ours);

@@ -83,8 +83,8 @@ impl CrashRecovery {
     pub(crate) fn enter(run_dir: &Path) -> (Self, Vec<Unclean>, Option<WatchdogConfig>) {
         let path = run_dir.join(FILE);
         // The message includes the path, so that an operator who has verified that nothing is left can remove an unreadable file.
-        let what = format!("the previous guard's processes from {}", path.display());
-        let note = until_known(&what, || read(&path));
+        let subject = format!("the previous guard's processes from {}", path.display());
+        let note = until_known(&subject, || read(&path));
         for process in &note.processes {
             if process.kill_and_wait() {
                 report!("killed process {} of the previous guard", process.pid());
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_note_counts_until_the_host_starts_anew() {
+    fn recovery_file_is_valid_until_reboot() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join(FILE);
         assert_eq!(read(&path).unwrap(), Note::default(), "there is none");
@@ -258,8 +258,8 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_session_is_told_once_a_heartbeat() {
-        let nobody = Network { v4: None, v6: None, overflowed: 0 };
+    fn inherited_fenced_message_is_sent_once_per_heartbeat() {
+        let no_network = Network { v4: None, v6: None, overflowed: 0 };
         let mut crash_recovery = CrashRecovery {
             path: PathBuf::new(),
             written: Note::default(),
@@ -267,7 +267,7 @@ mod tests {
             next_send_ns: 0,
         };
         for (now_ms, next_ms) in [(100, 150), (149, 150), (150, 200), (201, 251)] {
-            crash_recovery.send_due(HostInstant::both(now_ms * MS), &nobody);
+            crash_recovery.send_due(HostInstant::both(now_ms * MS), &no_network);
             assert_eq!(crash_recovery.due_at_ns(), Some(next_ms * MS), "at {now_ms} ms");
         }
         crash_recovery.settle();

@@ -83,7 +83,7 @@ impl Guard {
 
     /// Handles a release that the controller has requested. If no agent is connected to do so, the guard stops the bound tasks
     /// gracefully and ends the session.
-    pub(super) fn tend_release(&mut self, now: HostInstant) {
+    pub(super) fn advance_release(&mut self, now: HostInstant) {
         // An agent that has just disconnected counts as present until `forget_gone_clients` has cleared any stale release request.
         let agent_present = self.clients.iter().any(super::Client::came_as_agent);
         let releasing = self
@@ -110,7 +110,7 @@ impl Guard {
     }
 
     /// Advances a shutdown. Returns true when the guard may exit.
-    pub(super) fn tend_stopping(&mut self, now: HostInstant) -> bool {
+    pub(super) fn advance_shutdown(&mut self, now: HostInstant) -> bool {
         let Some(grace_ms) = self.stopping.as_ref().map(|stopping| stopping.grace_ms) else { return false };
         if !self.stop_in_order(now, grace_ms, |task| !task.order.spec.stops_last) {
             self.tasks.all.iter_mut().for_each(|task| task.limit_writing(now.boottime_ns));
@@ -120,10 +120,11 @@ impl Guard {
         // The clean-up of any remaining task was given up. The crash recovery file passes it to the next guard, with the `Fenced` message.
         let unclean = self.tasks.all.iter().find(|task| task.is_alive() && task.is_bound());
         let unclean = unclean.map(|task| task.order.generation);
-        let is_told = self.session.as_mut().is_none_or(|session| session.phase(now) == LeasePhase::Ended);
+        let is_session_ended =
+            self.session.as_mut().is_none_or(|session| session.phase(now) == LeasePhase::Ended);
         let Some(stopping) = &mut self.stopping else { return false };
         let give_up_at_ns = *stopping.give_up_at_ns.get_or_insert(now.boottime_ns + FENCED_FOR_NS);
-        if !is_told && unclean.is_none() && now.boottime_ns < give_up_at_ns {
+        if !is_session_ended && unclean.is_none() && now.boottime_ns < give_up_at_ns {
             return false;
         }
         if !self.stop_in_order(now, Some(0), |_| true) {

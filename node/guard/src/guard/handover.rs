@@ -138,7 +138,7 @@ impl Guard {
         nix::unistd::execv(&arguments[0], arguments).map(|never| match never {})
     }
 
-    pub(super) fn tend_reload(&mut self, now: HostInstant) {
+    pub(super) fn advance_reload(&mut self, now: HostInstant) {
         if let Some(reload) = self.reload.take_if(|reload| reload.give_up_at_ns <= now.boottime_ns) {
             // It is reaped like any other child.
             let _ended = kill(reload.pid(), Signal::SIGKILL);
@@ -291,7 +291,7 @@ mod tests {
 
     /// This lets an older binary take over whenever it can.
     #[test]
-    fn a_state_has_the_oldest_form_that_says_all() {
+    fn handover_uses_the_oldest_sufficient_format() {
         let (_directory, mut guard) = tests::guard();
         assert_eq!(form_of(&guard), 1);
         guard.tasks.all.push(tasks::tests::task("db", 1));
@@ -313,9 +313,9 @@ mod tests {
         let pid = crate::fixture::idle(0);
         let exe = PathBuf::from("/bin/false");
         guard.reload = Some(Reload { exe, asked: None, pid: pid.as_raw(), give_up_at_ns: 1000, form: 1 });
-        guard.tend_reload(HostInstant::both(999));
+        guard.advance_reload(HostInstant::both(999));
         assert!(guard.reload.is_some());
-        guard.tend_reload(HostInstant::both(1000));
+        guard.advance_reload(HostInstant::both(1000));
         assert!(guard.reload.is_none());
         assert_eq!(waitpid(pid, None), Ok(WaitStatus::Signaled(pid, Signal::SIGKILL, false)));
     }

@@ -22,7 +22,7 @@ pub(crate) const MARK: &str = "MUSTER_GUARD";
 
 /// The marker variable of path probes ([`super::probe_paths`]). A probe that is blocked on an unresponsive file system cannot be
 /// killed, and belongs to no task, so the next guard does not wait for it.
-pub(crate) const LOOK_MARK: &str = "MUSTER_GUARD_LOOK";
+pub(crate) const PROBE_MARK: &str = "MUSTER_GUARD_LOOK";
 
 /// Returns an ID that distinguishes the guards of one host, which never share a data directory.
 pub(crate) fn name_of(data_dir: &Path) -> String {
@@ -36,8 +36,8 @@ pub(crate) fn end(data_dir: &Path, cgroups: &Cgroups) {
     let mark = format!("{MARK}={}", name_of(data_dir));
     let mut clean = 0;
     while clean < CLEAN_ROUNDS {
-        let what = "whether processes of the previous guard are still running";
-        let left = until_known(what, || find(mark.as_bytes(), cgroups));
+        let subject = "whether processes of the previous guard are still running";
+        let left = until_known(subject, || find(mark.as_bytes(), cgroups));
         clean = if left.is_empty() { clean + 1 } else { 0 };
         // Signal all of them first, so that none keeps running while the guard waits for another.
         for process in &left {
@@ -53,7 +53,7 @@ pub(crate) fn end(data_dir: &Path, cgroups: &Cgroups) {
 
 /// Kills leftover path probes without waiting. Any process that also had a task's marker or cgroup has already exited.
 fn kill_path_probes(data_dir: &Path) {
-    let mark = format!("{LOOK_MARK}={}", name_of(data_dir));
+    let mark = format!("{PROBE_MARK}={}", name_of(data_dir));
     // A probe that is missed here exits by itself once its file system responds.
     for process in Process::all().unwrap_or_default() {
         if has_variable(&process, mark.as_bytes()).unwrap_or(false) {
@@ -131,18 +131,18 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_could_not_be_looked_at_does_not_count_as_a_stranger() {
+    fn transient_read_error_does_not_rule_out_a_leftover() {
         let judged = |errno| is_in(Err(io::Error::from_raw_os_error(errno)), b"A=1").ok();
         assert_eq!([libc::ENOENT, libc::EACCES, libc::EMFILE].map(judged), [Some(false), Some(false), None]);
     }
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "it stands for a process of the guard before")]
-    fn a_look_that_the_guard_before_left_hanging_is_killed() {
+    fn hung_path_probe_of_the_previous_guard_is_killed() {
         let data_dir = tempfile::tempdir().unwrap();
         let mut look = std::process::Command::new("sleep")
             .arg("10")
-            .env(LOOK_MARK, name_of(data_dir.path()))
+            .env(PROBE_MARK, name_of(data_dir.path()))
             .spawn()
             .unwrap();
         // The environment becomes visible only shortly after the exec.

@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn voters_are_reached_by_either_family() {
+    fn voters_are_reached_over_ipv4_and_ipv6() {
         let mut network = Network::open();
         for (own, here) in [(&network.v4, "127.0.0.1:0"), (&network.v6, "[::1]:0")] {
             // A host may lack one.
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn what_found_no_room_is_counted() {
+    fn receive_buffer_overflows_are_counted() {
         const SENT: u64 = 5000;
         let mut network = Network { v6: None, ..Network::open() };
         let mut to = address_of(network.v4.as_ref().unwrap());

@@ -22,12 +22,12 @@ type Answer = Result<Option<Reply>, Refusal>;
 const CHECKS_MAX: usize = 8;
 
 impl Guard {
-    pub(super) fn hear_client(&mut self, number: u64) {
+    pub(super) fn receive_from_client(&mut self, number: u64) {
         let Some(client) = self.clients.iter_mut().find(|client| client.number == number) else { return };
         client.flush();
         for Incoming { id, request } in client.read() {
             let asked = Asked { client: number, request: id };
-            let answer = request.and_then(|request| self.obey(request, asked));
+            let answer = request.and_then(|request| self.handle_request(request, asked));
             match answer {
                 Ok(Some(reply)) => self.answer(Some(asked), Ok(reply)),
                 Ok(None) => {}
@@ -36,7 +36,7 @@ impl Guard {
         }
     }
 
-    fn obey(&mut self, request: Request, asked: Asked) -> Answer {
+    fn handle_request(&mut self, request: Request, asked: Asked) -> Answer {
         self.may_ask(&request, asked)?;
         let done = |()| Some(Reply::Ok);
         match request {
@@ -55,8 +55,8 @@ impl Guard {
                 check_signal("signal", Some(signal))?;
                 let task = self.tasks.find(&slot, &task)?;
                 let has_begun = !matches!(task.state, TaskState::Starting);
-                let told = has_begun && task.tell(&ToInit::Signal { signal }).is_ok();
-                if told { Ok(Some(Reply::Ok)) } else { Err(Refusal::NoSuchTask) }
+                let is_sent = has_begun && task.send(&ToInit::Signal { signal }).is_ok();
+                if is_sent { Ok(Some(Reply::Ok)) } else { Err(Refusal::NoSuchTask) }
             }
             Request::Call(call) => self.call(call).map(done),
             Request::Revoke { slot, generation } => {
@@ -266,7 +266,7 @@ impl Guard {
         if task.checks.len() >= CHECKS_MAX {
             return Err(Refusal::TooMany { what: "checks of one task".to_owned(), limit: CHECKS_MAX as u64 });
         }
-        task.tell(&ToInit::Check { id, argv, timeout_ms }).map_err(|errno| match errno {
+        task.send(&ToInit::Check { id, argv, timeout_ms }).map_err(|errno| match errno {
             nix::errno::Errno::EMSGSIZE => bad_spec("check command", "it is too long"),
             _ => Refusal::NoSuchTask,
         })?;

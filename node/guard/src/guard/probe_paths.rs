@@ -12,7 +12,7 @@ use crate::launch::Isolation;
 use crate::protocol::{Binding, ExitHow, LOOK_PATHS_MAX, Refusal, Reply, StartTask, TaskSpec};
 
 /// The maximum number of concurrent probes, including hung ones.
-const LOOKS_MAX: usize = 64;
+const PROBES_MAX: usize = 64;
 /// The value of `Task::cleans` that marks a path probe. Task numbers start at 1.
 pub(super) const NO_TASK: u64 = 0;
 
@@ -27,10 +27,11 @@ impl Guard {
         if paths.is_empty() || paths.len() > LOOK_PATHS_MAX {
             return Err(bad_spec("paths", &format!("a probe takes 1 to {LOOK_PATHS_MAX} paths")));
         }
-        if self.tasks.cleaners.iter().filter(|cleaner| cleaner.cleans == Some(NO_TASK)).count() >= LOOKS_MAX {
+        if self.tasks.cleaners.iter().filter(|cleaner| cleaner.cleans == Some(NO_TASK)).count() >= PROBES_MAX
+        {
             return Err(Refusal::TooMany {
                 what: "concurrent path probes".to_owned(),
-                limit: LOOKS_MAX as u64,
+                limit: PROBES_MAX as u64,
             });
         }
         let names = (ServiceName::new("muster"), TaskName::new("look"), serde_json::to_string(paths));
@@ -57,7 +58,7 @@ impl Guard {
             return Ok(());
         }
         // A probe gets no cgroup, because the next guard waits for all members of task cgroups to exit.
-        let mut probe = self.spawn_in(None, order, Isolation::Nothing, leftovers::LOOK_MARK)?;
+        let mut probe = self.spawn_in(None, order, Isolation::Nothing, leftovers::PROBE_MARK)?;
         (probe.cleans, probe.started_for) = (Some(NO_TASK), Some(asked));
         let time_ns = timeout_ms.saturating_mul(1_000_000);
         probe.kill_at_ns = Some(clock::now().boottime_ns.saturating_add(time_ns));

@@ -91,11 +91,11 @@ impl Session {
 
     /// Formats, for the log, the age of the newest heartbeat that each voter has acked.
     pub(crate) fn last_acks(&self, now: HostInstant) -> String {
-        let told = |(voter, ago): (NodeId, Option<Duration>)| match ago {
+        let describe = |(voter, ago): (NodeId, Option<Duration>)| match ago {
             Some(ago) => format!("voter {voter} {} ms ago", ago.as_millis()),
             None => format!("voter {voter} none recently"),
         };
-        self.lease.acked_ago(now).into_iter().map(told).collect::<Vec<_>>().join(", ")
+        self.lease.acked_ago(now).into_iter().map(describe).collect::<Vec<_>>().join(", ")
     }
 
     /// Computes the value for the shims' timers, and records it for [`Self::end_if_timer_fired`]. See [`HostLease::timer_boottime_ns`].
@@ -261,7 +261,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn what_is_no_answer_to_this_session_is_counted_by_kind_and_changes_nothing() {
+    fn invalid_datagrams_are_counted_by_kind_and_ignored() {
         let mut session = leased();
         let before = (session.lease.kill_at(), session.acked);
         let tenure = session.lease.tenure();
@@ -313,7 +313,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_kernels_timer_ends_a_young_lease_however_early_it_is() {
+    fn kernel_timer_ends_a_new_lease_even_when_it_fires_early() {
         let mut session = leased();
         let timer_ns = session.timer_boottime_ns(at(10)).expect("there is a lease");
         let early_ns = at(950).boottime_ns - timer_ns;
@@ -332,8 +332,8 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_log_is_told_when_each_voter_was_last_heard() {
-        let told = leased().last_acks(at(150));
-        assert!(told.starts_with("voter 1 1") && told.ends_with(" ms ago"), "{told}");
+    fn last_acks_lists_the_age_of_each_voters_ack() {
+        let summary = leased().last_acks(at(150));
+        assert!(summary.starts_with("voter 1 1") && summary.ends_with(" ms ago"), "{summary}");
     }
 }

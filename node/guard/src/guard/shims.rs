@@ -303,7 +303,7 @@ impl Shims {
     pub(crate) fn show_timer(&self, task: &Task) -> nix::Result<()> {
         let shim = self.all.iter().find(|shim| shim.number == task.shim);
         match shim.and_then(|shim| shim.timer_page.as_ref()) {
-            Some(page) => task.tell_with(&ToInit::Deadline, page.file()),
+            Some(page) => task.send_with_fd(&ToInit::Deadline, page.file()),
             None => Ok(()),
         }
     }

@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_not_be_started_is_named() {
+    fn invalid_spec_field_is_named() {
         for argv in [&[][..], &[""], &["a", "b\0"]] {
             let argv = argv.iter().map(|word| (*word).to_owned()).collect();
             assert_eq!(fault_of(|spec| spec.argv = argv).as_deref(), Some("command"));
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cleans_up_fits_into_a_note() {
+    fn clean_up_is_validated_and_must_fit_the_recovery_file() {
         let room = 16 * 1024 - "Abc".len();
         for (clean_up, fault) in [
             (clean_up(room, "A", "bc", 1), None),

@@ -181,7 +181,7 @@ impl Guard {
             return task.kill(now.boottime_ns);
         }
         // If the socket is closed, the init is exiting, and its pidfd will report that.
-        let _dying = task.tell(&ToInit::Go);
+        let _dying = task.send(&ToInit::Go);
     }
 
     /// Whether the lease allows a task that depends on it to start at `now` (R10).
@@ -193,7 +193,7 @@ impl Guard {
 /// Gives the init the socket on which its command receives the orders of [`crate::withdrawal`].
 fn connect_withdrawal(task: &mut Task) -> nix::Result<()> {
     let (ours, theirs) = link::pair()?;
-    task.tell_with(&ToInit::Input, theirs.as_fd())?;
+    task.send_with_fd(&ToInit::Input, theirs.as_fd())?;
     task.withdrawal = Some(ours.into());
     Ok(())
 }

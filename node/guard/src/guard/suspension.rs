@@ -24,7 +24,7 @@ use crate::report::report;
 
 const NS_PER_MS: u64 = 1_000_000;
 /// The polling interval while a proof, a confirmation or the exit of a shim is outstanding.
-const HURRIED_LOOK: Duration = Duration::from_millis(2);
+const FAST_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The interval at which frozen tasks are searched for processes that were moved, which causes no event, in nanoseconds.
 const VERIFY_EVERY_NS: u64 = 100_000_000;
 /// The searches take at most one part in this many of the guard's time.
@@ -63,7 +63,7 @@ impl Suspension {
 
 impl Guard {
     /// Begins, continues or ends a suspension. Does nothing while the lease has time left.
-    pub(super) fn tend_suspension(&mut self, now: HostInstant) {
+    pub(super) fn advance_suspension(&mut self, now: HostInstant) {
         let Some(session) = &mut self.session else { return };
         if session.lease.phase(now) >= Phase::Killing {
             return;
@@ -78,7 +78,7 @@ impl Guard {
         if may_resume { self.resume(now) } else { self.hold(now) }
     }
 
-    /// The time until [`Self::tend_suspension`] has something to do.
+    /// The time until [`Self::advance_suspension`] has something to do.
     pub(super) fn suspension_due_in(&mut self, now: HostInstant) -> Option<Duration> {
         let Some(suspension) = &self.suspension else {
             let has_tasks = self.has_suspendable_tasks();
@@ -91,7 +91,7 @@ impl Guard {
             || now.boottime_ns <= suspension.give_up_at_ns
             || self.tasks.all.iter().any(is_unsettled)
             || self.shims.bound().any(super::shims::Shim::is_ending);
-        Some(if is_hurried { HURRIED_LOOK } else { clock::until(now, suspension.verify_at_ns) })
+        Some(if is_hurried { FAST_POLL_INTERVAL } else { clock::until(now, suspension.verify_at_ns) })
     }
 
     pub(super) fn suspension_status(&self, now: HostInstant) -> Suspensions {
@@ -112,7 +112,7 @@ impl Guard {
     }
 
     /// Handles a change in one of the task's frozen cgroups.
-    pub(super) fn hear_freezer(&mut self, number: u64) {
+    pub(super) fn handle_freezer_event(&mut self, number: u64) {
         self.inspect(|task| task.number == number);
     }
 

@@ -24,7 +24,7 @@ pub(crate) const TASKS_MAX: usize = 1024;
 pub(crate) const SLOTS_MAX: usize = 16_384;
 
 /// How long a holder may take to release its resource after its init has exited, in nanoseconds. It is then killed.
-const LET_GO_NS: u64 = 1_000_000_000;
+const RELEASE_TIMEOUT_NS: u64 = 1_000_000_000;
 /// How long a stopping guard waits for a holder to flush its data to disk, in nanoseconds.
 const WRITTEN_WITHIN_NS: u64 = 300_000_000_000;
 
@@ -181,13 +181,13 @@ impl Task {
     }
 
     /// Sends a message to its init without blocking. Fails if the socket is closed or full.
-    pub(crate) fn tell(&self, message: &ToInit) -> nix::Result<()> {
+    pub(crate) fn send(&self, message: &ToInit) -> nix::Result<()> {
         let wire = self.wire.as_ref().ok_or(nix::errno::Errno::ENOTCONN)?;
         link::send_json(wire.as_fd(), message)
     }
 
-    /// Like [`Self::tell`], with a descriptor attached.
-    pub(crate) fn tell_with(&self, message: &ToInit, fd: BorrowedFd<'_>) -> nix::Result<()> {
+    /// Like [`Self::send`], with a descriptor attached.
+    pub(crate) fn send_with_fd(&self, message: &ToInit, fd: BorrowedFd<'_>) -> nix::Result<()> {
         let wire = self.wire.as_ref().ok_or(nix::errno::Errno::ENOTCONN)?;
         let bytes = serde_json::to_vec(message).map_err(|_| nix::errno::Errno::EINVAL)?;
         link::send_fds(wire.as_fd(), &bytes, &[fd])
@@ -199,14 +199,14 @@ impl Task {
     }
 
     /// Called when the init has exited. Returns true if a holder's command is still releasing its resource. The guard then watches
-    /// the command instead of the init, and kills it after [`LET_GO_NS`].
-    pub(crate) fn lets_go(&mut self, now_ns: u64) -> bool {
+    /// the command instead of the init, and kills it after [`RELEASE_TIMEOUT_NS`].
+    pub(crate) fn await_release(&mut self, now_ns: u64) -> bool {
         let Some(holder) = self.holder.take() else { return false };
         if matches!(kernel::wait_readable(holder.as_fd(), 0), Ok(true)) {
             return false;
         }
         (self.wire, self.pidfd, self.init) = (None, Some(holder), None);
-        (self.kill_at_ns, self.kill_init_at_ns) = (None, Some(now_ns.saturating_add(LET_GO_NS)));
+        (self.kill_at_ns, self.kill_init_at_ns) = (None, Some(now_ns.saturating_add(RELEASE_TIMEOUT_NS)));
         true
     }
 
@@ -222,14 +222,14 @@ impl Task {
         }
         if self.order.spec.release_signal.is_some() && self.wire.is_none() && self.pidfd.is_some() {
             // The kernel sent the holder its release signal when its init exited.
-            self.kill_init_at_ns.get_or_insert(now_ns.saturating_add(LET_GO_NS));
+            self.kill_init_at_ns.get_or_insert(now_ns.saturating_add(RELEASE_TIMEOUT_NS));
             return;
         }
         let last_resort_ns = now_ns.saturating_add(INIT_KILLS_WITHIN_NS);
         if self.kill_init_at_ns.is_some_and(|at_ns| at_ns <= last_resort_ns) {
             return;
         }
-        if self.takes_deadline && self.tell(&ToInit::KillNow).is_ok() {
+        if self.takes_deadline && self.send(&ToInit::KillNow).is_ok() {
             self.kill_init_at_ns = Some(last_resort_ns);
         } else {
             self.kill_init();
@@ -274,7 +274,7 @@ impl Task {
         } else {
             ToInit::Signal { signal }
         };
-        if !self.is_running() || self.tell(&stop).is_err() {
+        if !self.is_running() || self.send(&stop).is_err() {
             return self.kill(now_ns);
         }
         self.state = TaskState::Stopping { pid: self.pid };
@@ -437,7 +437,7 @@ impl Tasks {
     pub(crate) fn wake_inits(&self, shim: u64) {
         for task in self.all.iter().filter(|task| task.shim == shim && task.takes_deadline) {
             // The send fails only if the init has exited, or has unread messages that wake it anyway.
-            let _awake = task.tell(&ToInit::Deadline);
+            let _awake = task.send(&ToInit::Deadline);
         }
     }
 

@@ -20,7 +20,7 @@ pub(super) fn guard() -> (tempfile::TempDir, Guard) {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().to_owned();
     let lock = || tempfile::tempfile().unwrap();
-    let mut guard = Guard::new(Foundation {
+    let mut guard = Guard::new(Startup {
         listener: UnixListener::bind(path.join("guard.sock")).unwrap(),
         options: Options {
             run_dir: path.clone(),
@@ -44,47 +44,47 @@ pub(super) fn guard() -> (tempfile::TempDir, Guard) {
 }
 
 #[test]
-fn a_task_whose_end_nobody_tells_is_found_to_have_ended() {
+fn unreported_task_exit_is_detected() {
     let (_directory, mut guard) = guard();
     guard.tasks.all.push(tasks::tests::task("db", 1));
-    guard.tend_tasks(clock::now());
+    guard.advance_tasks(clock::now());
     assert!(matches!(guard.tasks.all[0].state, TaskState::Exited { .. }));
 }
 
 #[test]
-fn the_guard_wakes_at_the_deadline_and_looks_often_only_while_it_kills() {
+fn guard_wakes_at_the_deadline_and_polls_only_while_killing() {
     let (_directory, mut guard) = guard();
     guard.session = Some(leased());
-    assert!(guard.next_look(at(10)) > Some(KILLING_LOOK));
+    assert!(guard.next_timeout(at(10)) > Some(KILL_POLL_INTERVAL));
     guard.keep_lease(at(940));
-    assert!(guard.next_look(at(940)).unwrap() <= Duration::from_millis(10));
-    assert_eq!(guard.next_look(at(951)), Some(KILLING_LOOK));
+    assert!(guard.next_timeout(at(940)).unwrap() <= Duration::from_millis(10));
+    assert_eq!(guard.next_timeout(at(951)), Some(KILL_POLL_INTERVAL));
     guard.awaits_clean_up = true;
-    assert_eq!(guard.next_look(at(951)), None);
+    assert_eq!(guard.next_timeout(at(951)), None);
     guard
         .tasks
         .all
         .push(tasks::Task { kill_at_ns: Some(at(971).boottime_ns), ..tasks::tests::wired("db", 1).0 });
-    assert_eq!(guard.next_look(at(951)), Some(Duration::from_millis(20)));
+    assert_eq!(guard.next_timeout(at(951)), Some(Duration::from_millis(20)));
 }
 
 #[test]
-fn a_client_too_many_waits() {
+fn client_beyond_the_limit_waits() {
     let (directory, mut guard) = guard();
     let _waits = UnixStream::connect(directory.path().join("guard.sock")).unwrap();
-    for (clients, is_heard) in [(CLIENTS_MAX - 1, true), (CLIENTS_MAX, false)] {
+    for (clients, is_accepted) in [(CLIENTS_MAX - 1, true), (CLIENTS_MAX, false)] {
         guard.clients.resize_with(clients, || Client::new(2, UnixStream::pair().unwrap().0));
         guard.list_sources();
         guard.watch.wait(Some(Duration::ZERO)).unwrap();
         assert_eq!(
             (0..).map_while(|index| guard.watch.ready(index)).any(|it| it == Source::Listener),
-            is_heard
+            is_accepted
         );
     }
 }
 
 #[test]
-fn a_release_is_carried_out_only_if_it_was_asked_for_whoever_looks_meanwhile() {
+fn release_runs_only_on_request_regardless_of_observers() {
     for release in [false, true] {
         let (_directory, mut guard) = guard();
         guard.session.insert(leased()).release = release;
@@ -94,13 +94,13 @@ fn a_release_is_carried_out_only_if_it_was_asked_for_whoever_looks_meanwhile() {
             .push(tasks::Task { state: TaskState::Running { pid: 7 }, ..tasks::tests::task("db", 1) });
         (guard.clients[0].role, guard.clients[0].gone) = (Some(ClientRole::Observer), true);
         guard.forget_gone_clients();
-        guard.tend_release(at(20));
+        guard.advance_release(at(20));
         assert_eq!(guard.tasks.all[0].is_running(), !release);
     }
 }
 
 #[test]
-fn what_endangers_the_lease_is_told_with_it() {
+fn lease_status_reports_overflows_and_realtime_priority() {
     let (_directory, mut guard) = guard();
     (guard.network.overflowed, guard.realtime) = (7, true);
     let status = guard.lease_status(at(0));
@@ -138,7 +138,7 @@ fn a_successor_knows_the_new_address_of_a_voter() {
     assert!(
         kernel::wait_readable(guard.network.v4.as_ref().unwrap().as_fd(), crate::fixture::SOON_MS).unwrap()
     );
-    guard.hear_voters();
+    guard.receive_from_voters();
     assert!(
         std::fs::read_to_string(directory.path().join("guard.succession"))
             .unwrap()

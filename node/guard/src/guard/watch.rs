@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_ready_is_heard_in_every_turn_whoever_keeps_the_list() {
+    fn readiness_is_level_triggered_with_poll_and_epoll() {
         crate::fixture::apart(|| {
             let (mut a, mut a_far) = UnixStream::pair().unwrap();
             let (b, mut b_far) = UnixStream::pair().unwrap();
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn files_beside_the_list_come_and_go_without_a_new_one() {
+    fn busy_descriptors_change_without_rebuilding_the_epoll_set() {
         let (a, mut a_far) = UnixStream::pair().unwrap();
         let (b, mut b_far) = UnixStream::pair().unwrap();
         let mut watch = Watch::default();
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_takes_the_number_of_a_closed_one_is_another() {
+    fn reused_descriptor_number_is_registered_as_a_new_file() {
         let (a, a_far) = UnixStream::pair().unwrap();
         let (b, mut b_far) = UnixStream::pair().unwrap();
         let number = a.as_raw_fd();
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_that_the_kernel_does_not_take_is_polled() {
+    fn descriptors_that_epoll_rejects_fall_back_to_poll() {
         let (a, mut a_far) = UnixStream::pair().unwrap();
         let file = tempfile::tempfile().unwrap();
         let mut watch = Watch::default();

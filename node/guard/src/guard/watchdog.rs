@@ -46,7 +46,7 @@ impl Watchdog {
         self.config.as_ref()
     }
 
-    /// When [`Guard::tend_watchdog`] has work to do.
+    /// When [`Guard::feed_watchdog_if_due`] has work to do.
     pub(crate) fn due_at_ns(&self) -> Option<u64> {
         (self.config.is_some() && !self.is_suspended).then_some(self.due_ns)
     }
@@ -92,7 +92,7 @@ fn is_covered(task: &&Task) -> bool {
 
 impl Guard {
     /// Feeds the watchdog if that is due and allowed. Opening the device also restarts its timer, so the same rule applies.
-    pub(super) fn tend_watchdog(&mut self) {
+    pub(super) fn feed_watchdog_if_due(&mut self) {
         if self.watchdog.config.is_none() {
             return;
         }
@@ -124,7 +124,7 @@ impl Guard {
             return Err(Refusal::Stopping);
         }
         // A predecessor's device comes first: its timer is running.
-        self.tend_watchdog();
+        self.feed_watchdog_if_due();
         if self.watchdog.device.is_none() && !self.watchdog.is_suspended {
             self.watchdog.config = Some(config.clone());
             // A successor has to know about the device before its timer starts.
@@ -157,7 +157,7 @@ impl Guard {
             );
         }
         // A predecessor's device may not have been opened yet.
-        self.tend_watchdog();
+        self.feed_watchdog_if_due();
         match self.watchdog.device.take().map(WatchdogDevice::disarm) {
             Some(Ok(())) => {
                 self.watchdog.config = None;

@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_due_from_its_moment_on_until_another_is_set() {
+    fn alarm_stays_due_until_it_is_reset() {
         let mut alarm = Alarm::new().expect("a timer");
         assert!(!is_due(&alarm));
         for past_ns in [0, 1, clock::now().boottime_ns] {
@@ -81,7 +81,7 @@ mod tests {
 
     /// A wait with a relative timeout would resume with its remaining second.
     #[test]
-    fn who_stood_still_beyond_the_moment_goes_on_at_once() {
+    fn process_stopped_past_its_alarm_wakes_immediately() {
         let at_ns = clock::now().boottime_ns + SECOND_NS;
         let Fork::Parent(pid) = kernel::fork(0).expect("a process") else {
             let waited = Alarm::new().and_then(|mut alarm| {

@@ -53,7 +53,7 @@ impl Backstop {
         let now_ns = clock::now().boottime_ns;
         let is_due = self.due_ns().is_some_and(|due_ns| due_ns <= now_ns);
         if is_due {
-            let _nobody = kill(Pid::from_raw(-1), Signal::SIGKILL);
+            let _none_left = kill(Pid::from_raw(-1), Signal::SIGKILL);
         }
         is_due
     }

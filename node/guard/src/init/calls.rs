@@ -9,7 +9,7 @@ use crate::stray;
 
 impl Init {
     /// Sends a signal to all processes of the task. The init's helpers block all signals that can be blocked.
-    pub(super) fn signal_everybody(&self, signal: i32) {
+    pub(super) fn signal_task_processes(&self, signal: i32) {
         let Ok(signal) = Signal::try_from(signal) else { return };
         if signal == Signal::SIGKILL {
             // Kill only the main process, so that the log process can write the final output. The init then kills the rest.
@@ -17,7 +17,7 @@ impl Init {
         } else if self.launch.isolation == Isolation::Nothing {
             stray::signal_descendants(&[], signal);
         } else {
-            let _nobody = kill(Pid::from_raw(-1), signal);
+            let _none_left = kill(Pid::from_raw(-1), signal);
         }
         if signal == Signal::SIGSTOP {
             // SIGSTOP cannot be blocked, so resume the helpers. Otherwise the init would have to fork replacements while it

@@ -101,12 +101,12 @@ impl Checks {
         if self.under_way.len() >= CHECKS_MAX {
             return false;
         }
-        let told = self.tell(launch, &ToInit::Check { id, argv, timeout_ms });
-        if told {
+        let is_sent = self.forward(launch, &ToInit::Check { id, argv, timeout_ms });
+        if is_sent {
             let time_ns = timeout_ms.saturating_mul(1_000_000).saturating_add(SLACK_NS);
             self.under_way.push((id, clock::now().boottime_ns.saturating_add(time_ns)));
         }
-        told
+        is_sent
     }
 
     /// Asks the process for a readiness notification that it has not forwarded yet. This neither blocks nor forks.
@@ -130,7 +130,7 @@ impl Checks {
     }
 
     /// Forwards a request from the guard to the process, starting it if necessary. Returns false if the request cannot be sent.
-    pub(super) fn tell(&mut self, launch: &Launch, message: &ToInit) -> bool {
+    pub(super) fn forward(&mut self, launch: &Launch, message: &ToInit) -> bool {
         self.prepare(launch);
         let process = self.process.as_ref();
         process.is_some_and(|process| link::send_json(process.wire.as_fd(), message).is_ok())
@@ -141,7 +141,7 @@ impl Checks {
         self.process.as_ref().map_or(-1, |process| process.wire.as_raw_fd())
     }
 
-    /// Returns the time at which [`Self::tend`] must next be called.
+    /// Returns the time at which [`Self::advance`] must next be called.
     pub(super) fn due_ns(&self) -> Option<u64> {
         self.give_up_at_ns().into_iter().chain(self.again_at_ns).min()
     }
@@ -150,10 +150,10 @@ impl Checks {
         self.under_way.iter().map(|(_, give_up_at_ns)| *give_up_at_ns).min()
     }
 
-    /// Collects results, handles timeouts and restarts the process if needed. Returns the messages to send to the guard. `heard` is
+    /// Collects results, handles timeouts and restarts the process if needed. Returns the messages to send to the guard. `is_readable` is
     /// true if the socket is readable.
-    pub(super) fn tend(&mut self, launch: &Launch, heard: bool) -> Vec<FromInit> {
-        let mut news = if heard { self.hear() } else { Vec::new() };
+    pub(super) fn advance(&mut self, launch: &Launch, is_readable: bool) -> Vec<FromInit> {
+        let mut news = if is_readable { self.receive() } else { Vec::new() };
         if self.give_up_at_ns().is_some_and(|due_ns| due_ns <= clock::now().boottime_ns) {
             // The process is unresponsive, for example after SIGSTOP. The next check starts a new one.
             news.append(&mut self.give_up());
@@ -175,7 +175,7 @@ impl Checks {
         }
     }
 
-    fn hear(&mut self) -> Vec<FromInit> {
+    fn receive(&mut self) -> Vec<FromInit> {
         let mut news = Vec::new();
         while let Some(process) = &self.process {
             match link::receive(&process.wire, false) {
@@ -247,7 +247,7 @@ fn live(launch: &Launch, wire: OwnedFd, listening: Option<OwnedFd>) -> nix::Resu
     let mut mask = SigSet::empty();
     mask.add(Signal::SIGCHLD);
     let signals = SignalFd::with_flags(&mask, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
-    memory::give_back_program();
+    memory::release_program_pages();
     // Keep the mounts busy. A host shutdown unmounts idle file systems while the task still runs, and the task would then write to
     // the underlying directory. `O_PATH` opens nothing in the file system itself.
     let hold = |path: &String| open(path.as_str(), OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty()).ok();
@@ -330,8 +330,8 @@ impl Runner<'_> {
         }
         self.end_late();
         // Handled last because it may block: see `readiness`.
-        if (ready || must_flush) && self.readiness.as_mut().is_some_and(Readiness::hear) {
-            // Errors are ignored as in `tell`.
+        if (ready || must_flush) && self.readiness.as_mut().is_some_and(Readiness::receive) {
+            // Errors are ignored as in `send_result`.
             let _init_gone = link::send_json(self.wire.as_fd(), &FromInit::Ready);
         }
         if must_flush {
@@ -340,7 +340,7 @@ impl Runner<'_> {
         Ok(true)
     }
 
-    fn tell(&self, id: u64, how: Option<ExitHow>) {
+    fn send_result(&self, id: u64, how: Option<ExitHow>) {
         // If the init has exited, the send fails and this process is about to be killed.
         let _init_gone = link::send_json(self.wire.as_fd(), &FromInit::Checked { id, how });
     }
@@ -363,7 +363,7 @@ impl Runner<'_> {
                 let deadline_ns = now_ns.saturating_add(timeout_ms.saturating_mul(1_000_000));
                 self.running.push(Running { id, pid, deadline_ns });
             }
-            None => self.tell(id, None),
+            None => self.send_result(id, None),
         }
     }
 
@@ -375,7 +375,7 @@ impl Runner<'_> {
             // Kill the whole process group: a check is often a shell with children.
             let _ended = kill(Pid::from_raw(-late.pid.as_raw()), Signal::SIGKILL);
             let _ended = kill(late.pid, Signal::SIGKILL);
-            self.tell(late.id, None);
+            self.send_result(late.id, None);
         }
     }
 
@@ -384,7 +384,7 @@ impl Runner<'_> {
             self.exec_sessions.retain(|watcher| *watcher != pid);
             if let Some(index) = self.running.iter().position(|check| check.pid == pid) {
                 let check = self.running.swap_remove(index);
-                self.tell(check.id, Some(how));
+                self.send_result(check.id, Some(how));
             }
         }
         Ok(())
@@ -421,9 +421,9 @@ mod tests {
     fn a_process_that_the_task_needs_is_replaced_after_a_pause() {
         apart(|| {
             let (mut checks, now_ns) = (Checks::default(), clock::now().boottime_ns);
-            checks.tend(&launch(TaskSpec::default()), false);
+            checks.advance(&launch(TaskSpec::default()), false);
             assert_eq!((checks.due_ns(), checks.wire_fd()), (None, -1));
-            checks.tend(&launch(TaskSpec { notify: true, ..Default::default() }), false);
+            checks.advance(&launch(TaskSpec { notify: true, ..Default::default() }), false);
             assert!(checks.pid().is_none() && checks.due_ns() >= Some(now_ns + AGAIN_AFTER_NS));
         });
     }
@@ -433,7 +433,7 @@ mod tests {
         apart(|| {
             let (mut checks, page) = (Checks::default(), TimerPage::new().unwrap());
             checks.note_deadline(Some(&page.file().try_clone_to_owned().unwrap()));
-            checks.tend(&launch(TaskSpec::default()), false);
+            checks.advance(&launch(TaskSpec::default()), false);
             assert!(checks.due_ns().is_some());
         });
     }
@@ -444,11 +444,11 @@ mod tests {
         let process = Some(Process { pid: idle(0), wire });
         let mut checks = Checks { process, under_way: vec![(1, 10), (2, 20)], ..Default::default() };
         link::send_json(theirs.as_fd(), &FromInit::Checked { id: 1, how: None }).unwrap();
-        assert_eq!((checks.hear().len(), checks.due_ns()), (1, Some(20)));
+        assert_eq!((checks.receive().len(), checks.due_ns()), (1, Some(20)));
     }
 
     #[test]
-    fn the_process_sleeps_until_a_check_is_late_and_forgets_commands_that_ended() {
+    fn runner_wakes_at_a_check_timeout_and_reaps_exec_sessions() {
         apart(|| {
             let (launch, (wire, _init)) = (&launch(TaskSpec::default()), link::pair().unwrap());
             // As under a guard, standard output is always readable.

@@ -72,7 +72,7 @@ pub(crate) struct Command<'a> {
 impl Command<'_> {
     /// Forks the process and returns without waiting for the exec. The child writes any error up to and including the exec to `failure`.
     pub(crate) fn fork(&self, failure: BorrowedFd<'_>) -> Result<Pid, Failure> {
-        match self.fork_where_it_belongs().map_err(Failure::at("fork"))? {
+        match self.fork_in_cgroup().map_err(Failure::at("fork"))? {
             Fork::Parent(pid) => Ok(pid),
             Fork::Child => {
                 let failed = match self.become_task() {
@@ -90,7 +90,7 @@ impl Command<'_> {
     }
 
     /// Forks directly into the task's cgroup, because a later migration can block in the kernel for a long time.
-    fn fork_where_it_belongs(&self) -> nix::Result<Fork> {
+    fn fork_in_cgroup(&self) -> nix::Result<Fork> {
         let Some(path) = self.launch.cgroup.as_deref() else { return kernel::fork(0) };
         let directory = open(path, OFlag::O_DIRECTORY | OFlag::O_RDONLY | OFlag::O_CLOEXEC, Mode::empty());
         match directory.and_then(|directory| kernel::fork_into_cgroup(directory.as_fd())) {
@@ -158,7 +158,7 @@ impl Command<'_> {
     fn connect_output(&self) -> nix::Result<()> {
         if let Some(stdio) = self.stdio {
             (0..).zip(stdio).try_for_each(|(target, fd)| kernel::place_fd(fd, target))?;
-            return terminal::rule_session();
+            return terminal::set_controlling_terminal();
         }
         let null: OwnedFd = open("/dev/null", OFlag::O_RDWR | OFlag::O_CLOEXEC, Mode::empty())?;
         let output = self.output.unwrap_or(null.as_fd());
@@ -293,22 +293,22 @@ mod tests {
     use crate::fixture::{apart, as_init, as_root, write_program};
 
     #[test]
-    fn the_search_of_path_goes_on_and_tells_of_the_program_that_it_found() {
+    fn path_search_continues_and_reports_the_last_program_found() {
         apart(|| {
             let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
             let [first, second] = folders.each_ref().map(|folder| folder.path());
             let environment =
                 [("PATH".to_owned(), format!("{}:{}", first.display(), second.display()).into())].into();
-            let told = || execute(None, &["run".to_owned()], &environment).step;
+            let failure = || execute(None, &["run".to_owned()], &environment).step;
             write_program(&first.join("run"), "#!/no/shell\n", 0o755);
-            assert!(told().contains("'/no/shell'"), "{}", told());
+            assert!(failure().contains("'/no/shell'"), "{}", failure());
             write_program(&second.join("run"), "", 0o755);
-            assert!(told().ends_with("is empty"), "{}", told());
+            assert!(failure().ends_with("is empty"), "{}", failure());
         });
     }
 
     #[test]
-    fn a_task_is_told_where_its_directories_are() {
+    fn task_environment_names_its_directories() {
         as_root(|| {
             as_init(|| {
                 for base in ["/run", "/var/lib"] {

@@ -24,7 +24,7 @@ use crate::protocol::{ExitHow, RunOrder, RunOutcome};
 use crate::{stray, title};
 
 /// The maximum number of concurrent exec sessions per task.
-const BESIDE_MAX: usize = 16;
+const EXEC_SESSIONS_MAX: usize = 16;
 /// The lowest inherited descriptor that the watcher does not need.
 const INHERITED_FD: RawFd = 3;
 /// How long to wait for the agent to send the command.
@@ -61,10 +61,10 @@ fn watch(launch: &Launch, socket: &str, others: usize) -> io::Result<()> {
         Err(all) => all.try_into().map_err(|_| io::ErrorKind::InvalidData)?,
     };
     let order = receive_order(&mut caller)?;
-    let outcome = if others < BESIDE_MAX {
+    let outcome = if others < EXEC_SESSIONS_MAX {
         run(launch, &order, stdio, &caller)?
     } else {
-        let reason = format!("{BESIDE_MAX} exec sessions are already running in this task");
+        let reason = format!("{EXEC_SESSIONS_MAX} exec sessions are already running in this task");
         Some(RunOutcome::Failed { reason, status: NOT_EXECUTABLE })
     };
     match outcome {
@@ -142,7 +142,7 @@ fn end_rest(main: Pid) {
             std::thread::sleep(KILL_AGAIN_AFTER);
         }
     } else {
-        let _nobody = kill(Pid::from_raw(-main.as_raw()), Signal::SIGKILL);
+        let _none_left = kill(Pid::from_raw(-main.as_raw()), Signal::SIGKILL);
     }
 }
 
@@ -203,7 +203,7 @@ mod tests {
     use crate::fixture::{SOON_MS, as_init, as_root, ends_within, idle};
 
     #[test]
-    fn without_a_proc_of_its_own_the_group_of_a_command_is_ended() {
+    fn process_group_of_a_command_is_killed_without_a_private_proc() {
         as_root(|| {
             as_init(|| {
                 let main = idle(0);

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_alone_leaves_the_user_and_a_user_without_an_entry_has_no_home() {
+    fn group_alone_keeps_the_user_and_an_unknown_uid_has_no_home() {
         crate::fixture::apart(|| {
             let found = find(None, Some(STRANGER)).unwrap();
             assert_eq!(
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guard_without_privileges_may_be_told_its_own_user() {
+    fn unprivileged_guard_accepts_its_own_user() {
         as_root(|| {
             become_stranger();
             assert_eq!(find(Some(STRANGER), None).unwrap().assume(false), Ok(()));

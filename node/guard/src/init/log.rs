@@ -80,15 +80,15 @@ impl Output {
         Ok(output)
     }
 
-    /// Returns the time at which [`Self::tend`] must next be called.
+    /// Returns the time at which [`Self::advance`] must next be called.
     pub(crate) const fn due_ns(&self) -> Option<u64> {
         self.again_at_ns
     }
 
-    /// Reads a drop count from the exiting process if `last_words` is set, and restarts the process if a restart is due.
-    pub(crate) fn tend(&mut self, last_words: bool) {
-        if last_words {
-            self.hear();
+    /// Reads a drop count from the exiting process if `has_drop_count` is set, and restarts the process if a restart is due.
+    pub(crate) fn advance(&mut self, has_drop_count: bool) {
+        if has_drop_count {
+            self.receive();
         }
         if self.again_at_ns.is_some_and(|at_ns| at_ns <= clock::now().boottime_ns) {
             self.start(true);
@@ -106,7 +106,7 @@ impl Output {
     }
 
     /// Returns the descriptor on which the drop counts arrive, or -1 before [`Self::end`] and after the last count.
-    pub(crate) fn last_words_fd(&self) -> i32 {
+    pub(crate) fn drop_count_fd(&self) -> i32 {
         self.process.as_ref().filter(|_| self.ending).map_or(-1, |process| process.wire.as_raw_fd())
     }
 
@@ -120,11 +120,11 @@ impl Output {
         self.dropped_bytes
     }
 
-    fn hear(&mut self) {
+    fn receive(&mut self) {
         let Some(process) = &self.process else { return };
-        let mut told = [0; 8];
-        if nix::unistd::read(&process.wire, &mut told) == Ok(told.len()) {
-            self.dropped_bytes += u64::from_be_bytes(told);
+        let mut count = [0; 8];
+        if nix::unistd::read(&process.wire, &mut count) == Ok(count.len()) {
+            self.dropped_bytes += u64::from_be_bytes(count);
         } else {
             self.process = None;
         }
@@ -146,7 +146,7 @@ impl Output {
         self.again_at_ns = None;
         self.process = LogProcess::start(self, again).ok();
         if self.process.is_none() {
-            self.drop_what_waits();
+            self.drain_pipe();
             self.start_later();
         }
     }
@@ -156,7 +156,7 @@ impl Output {
     }
 
     /// Drains the pipe, so that the task does not block even if no log process can be started.
-    fn drop_what_waits(&mut self) {
+    fn drain_pipe(&mut self) {
         let mut chunk = [0; CHUNK_BYTES];
         for _ in 0..LAST_CHUNKS {
             let Ok(count @ 1..) = nix::unistd::read(&self.from_task, &mut chunk) else { return };
@@ -204,18 +204,18 @@ fn live(
     if again {
         nix::unistd::write(&to_disk, b"\n[muster: the log process was killed; output may be missing]\n")?;
     }
-    memory::give_back_program();
+    memory::release_program_pages();
     let mut file = RotatedFile::new(spec, lines)?;
     let unwritten = AtomicU64::new(0);
     let relay = Relay { from_task, wire: &wire, to_disk, dropped_now: 0, dropped: 0 };
-    let tell = |bytes: u64| nix::unistd::write(&wire, &bytes.to_be_bytes());
+    let send_count = |bytes: u64| nix::unistd::write(&wire, &bytes.to_be_bytes());
     std::thread::scope(|scope| {
         let write = || file.write_all_from(&waiting, &unwritten);
         std::thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, write)?;
         let dropped = relay.run()?;
-        tell(dropped).map_err(io::Error::from)
+        send_count(dropped).map_err(io::Error::from)
     })?;
-    tell(unwritten.load(Ordering::Relaxed))?;
+    send_count(unwritten.load(Ordering::Relaxed))?;
     Ok(())
 }
 
@@ -280,7 +280,7 @@ mod tests {
     use crate::fixture::{apart, launch};
 
     #[test]
-    fn what_was_dropped_is_told_where_it_is_missing() {
+    fn dropped_output_is_marked_at_the_gap() {
         let (from_task, _task) = nix::unistd::pipe().unwrap();
         let (wire, _init) = nix::unistd::pipe().unwrap();
         let (waiting, to_disk) = nix::unistd::pipe2(OFlag::O_NONBLOCK).unwrap();
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn the_relay_ends_when_it_is_asked_to_though_somebody_could_write_on() {
+    fn relay_exits_on_request_while_a_writer_is_open() {
         let ((from_task, _task), (wire, init)) =
             (nix::unistd::pipe2(OFlag::O_NONBLOCK).unwrap(), nix::unistd::pipe().unwrap());
         nix::unistd::write(&init, b"x").unwrap();

@@ -58,7 +58,7 @@ pub(crate) fn own_proc(isolation: Isolation) -> Option<String> {
 /// Starts the namespace's PIDs at a random value, so that they are unlikely to match those of an earlier run. A killed task leaves
 /// its PID file behind, possibly on a shared disk. If that PID is in use again, even by the program that checks the file, the
 /// program refuses to start. Returns a warning if the kernel refuses the change.
-pub(crate) fn begin_pids_anywhere(isolation: Isolation) -> Option<String> {
+pub(crate) fn randomize_first_pid(isolation: Isolation) -> Option<String> {
     let begin = || {
         let mut random = [0; 4];
         getrandom::fill(&mut random).map_err(|error| io::Error::other(error.to_string()))?;
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_user_stays_who_it_is_in_its_namespace() {
+    fn user_namespace_preserves_uid_and_gid() {
         as_root(|| {
             unshare(CloneFlags::CLONE_NEWUSER).unwrap();
             map_identity(0.into(), 0.into()).unwrap();
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn the_proc_of_a_task_is_mounted_as_warily_as_the_hosts() {
+    fn task_proc_is_mounted_nosuid_nodev_noexec() {
         as_root(|| {
             as_init(|| {
                 assert_eq!(own_proc(Isolation::Namespaces), None);

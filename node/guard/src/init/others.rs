@@ -13,7 +13,7 @@ use crate::launch::Isolation;
 use crate::stray;
 
 /// The maximum number of processes inspected for their names. The init must not be busy for long.
-const LOOKED_AT_MAX: usize = 128;
+const INSPECTED_MAX: usize = 128;
 /// The maximum number of programs listed, each with its process count.
 const NAMED_MAX: usize = 5;
 /// The init's own PID.
@@ -30,7 +30,7 @@ pub(super) fn signal(isolation: Isolation, signal: Signal, helpers: &[Pid]) {
     if isolation == Isolation::Nothing {
         stray::signal_descendants(helpers, signal);
     } else {
-        let _nobody = kill(Pid::from_raw(-1), signal);
+        let _none_left = kill(Pid::from_raw(-1), signal);
     }
 }
 
@@ -42,7 +42,7 @@ pub(super) fn named(helpers: &[Pid]) -> Option<String> {
     let pids =
         entries.filter_map(pid_of).filter(|pid| *pid != INIT && !helpers.contains(&Pid::from_raw(*pid)));
     let mut programs: BTreeMap<String, usize> = BTreeMap::new();
-    for pid in pids.take(LOOKED_AT_MAX).filter(|pid| !has_ended(*pid)) {
+    for pid in pids.take(INSPECTED_MAX).filter(|pid| !has_ended(*pid)) {
         if let Ok(name) = std::fs::read(format!("/proc/{pid}/comm")) {
             *programs.entry(String::from_utf8_lossy(&name).trim_end().to_owned()).or_default() += 1;
         }
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn those_that_still_run_are_counted() {
+    fn only_running_processes_are_counted() {
         as_root(|| {
             as_init(|| {
                 assert_eq!(super::super::namespace::own_proc(Isolation::Namespaces), None);

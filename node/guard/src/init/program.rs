@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_that_can_not_be_executed_is_named_as_what_it_is() {
+    fn exec_failure_is_explained_by_its_cause() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("run");
         let plain = directory.path().join("plain");
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn what_env_looks_up_is_found_before_it_is_asked() {
+    fn env_shebang_interpreter_is_checked_before_exec() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("run");
         let fault = |first_line: &str| {

@@ -14,18 +14,18 @@ use crate::link;
 pub(super) const VARIABLE: &str = "NOTIFY_SOCKET";
 
 /// The maximum number of messages read in one iteration of the event loop.
-const HEARD_AT_ONCE: usize = 16;
+const MESSAGES_PER_TURN: usize = 16;
 
 /// The notification socket, and whether `READY=1` has been received on it.
 pub(super) struct Readiness {
     socket: OwnedFd,
-    is_told: bool,
+    is_ready: bool,
 }
 
 impl Readiness {
     /// Wraps a socket returned by [`open`].
     pub(super) const fn at(socket: OwnedFd) -> Self {
-        Self { socket, is_told: false }
+        Self { socket, is_ready: false }
     }
 
     pub(super) fn fd(&self) -> i32 {
@@ -33,18 +33,20 @@ impl Readiness {
     }
 
     /// Reads pending messages. Returns true the first time that the task reports readiness.
-    pub(super) fn hear(&mut self) -> bool {
-        let was_told = self.is_told;
+    pub(super) fn receive(&mut self) -> bool {
+        let was_ready = self.is_ready;
         // Bounded, because any process that knows the name can flood the socket, and checks must still time out promptly.
-        for _ in 0..HEARD_AT_ONCE {
+        for _ in 0..MESSAGES_PER_TURN {
             match link::receive(&self.socket, false) {
                 // The kernel reports no PID for a sender outside the PID namespace; such messages are ignored.
-                Ok(Some(message)) if message.pid.is_some() => self.is_told |= says_ready(&message.bytes),
+                Ok(Some(message)) if message.pid.is_some() => {
+                    self.is_ready |= is_ready_message(&message.bytes)
+                }
                 Ok(_) | Err(Errno::EINTR) => {}
                 Err(_) => break,
             }
         }
-        self.is_told && !was_told
+        self.is_ready && !was_ready
     }
 }
 
@@ -65,7 +67,7 @@ pub(crate) fn open(name: &str) -> nix::Result<OwnedFd> {
     Ok(socket)
 }
 
-fn says_ready(message: &[u8]) -> bool {
+fn is_ready_message(message: &[u8]) -> bool {
     message.split(|byte| *byte == b'\n').any(|line| line == b"READY=1")
 }
 
@@ -78,41 +80,44 @@ mod tests {
     use crate::fixture::{as_init, as_root, is_closed_by_exec};
 
     #[test]
-    fn a_task_is_ready_once_it_says_so() {
+    fn task_is_ready_after_its_ready_notification() {
         let name = new_name().expect("a name");
         let mut readiness = Readiness::at(open(&name).expect("a socket"));
         let address = SocketAddr::from_abstract_name(name.strip_prefix('@').expect("an abstract name"))
             .expect("a name");
-        let say = |words: &[u8]| {
+        let notify = |words: &[u8]| {
             UnixDatagram::unbound().expect("a socket").send_to_addr(words, &address).expect("it is heard");
         };
-        assert!(!readiness.hear());
-        say(b"STATUS=reading READY=1");
-        say(b"");
-        assert!(!readiness.hear());
-        say(b"STATUS=up\nREADY=1\nMAINPID=7");
-        assert!(readiness.hear());
-        say(b"READY=1");
-        assert!(!readiness.hear(), "told once");
+        assert!(!readiness.receive());
+        notify(b"STATUS=reading READY=1");
+        notify(b"");
+        assert!(!readiness.receive());
+        notify(b"STATUS=up\nREADY=1\nMAINPID=7");
+        assert!(readiness.receive());
+        notify(b"READY=1");
+        assert!(!readiness.receive(), "told once");
     }
 
     #[test]
-    fn nobody_outside_of_a_task_speaks_for_it() {
+    fn notifications_from_outside_the_task_are_ignored() {
         as_root(|| {
             let (name, notify_socket) = (new_name().unwrap(), crate::within::NotifySocket::open().unwrap());
             let mut readiness = Readiness::at(open(&name).unwrap());
             assert!(is_closed_by_exec(crate::kernel::borrowed(&readiness.fd())));
-            let say = || {
+            let notify = || {
                 for name in [&name, &notify_socket.name] {
                     let address = SocketAddr::from_abstract_name(&name[1..]).unwrap();
                     UnixDatagram::unbound().unwrap().send_to_addr(b"READY=1", &address).unwrap();
                 }
             };
-            say();
+            notify();
             as_init(|| {
-                assert_eq!((readiness.hear(), notify_socket.hear()), (false, None));
-                say();
-                assert_eq!((readiness.hear(), notify_socket.hear().unwrap().as_str()), (true, "READY=1"));
+                assert_eq!((readiness.receive(), notify_socket.receive()), (false, None));
+                notify();
+                assert_eq!(
+                    (readiness.receive(), notify_socket.receive().unwrap().as_str()),
+                    (true, "READY=1")
+                );
             });
         });
     }

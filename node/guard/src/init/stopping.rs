@@ -17,8 +17,8 @@ use crate::protocol::{ExitHow, KillMode};
 /// How long to wait for an exited task's final output and readiness notification, in nanoseconds.
 const LAST_OUTPUT_NS: u64 = 1_000_000_000;
 /// How long a command has to release its resource after the release signal, in nanoseconds, followed by the polling interval.
-const LET_GO_NS: u64 = 1_000_000_000;
-const LOOK_EVERY: Duration = Duration::from_millis(1);
+const RELEASE_TIMEOUT_NS: u64 = 1_000_000_000;
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Reported in place of the remaining programs' names when these are unavailable.
 const UNNAMED: &str = "its processes";
 
@@ -41,7 +41,7 @@ impl Ended {
 
 impl Init {
     /// Starts a graceful stop by sending the stop signal.
-    pub(super) fn stop(&mut self, signal: i32, whom: KillMode) {
+    pub(super) fn stop(&mut self, signal: i32, kill_mode: KillMode) {
         let Ok(signal) = Signal::try_from(signal) else { return };
         if signal == Signal::SIGKILL {
             // Sent to all processes, SIGKILL would also kill the log process before it has written the final output.
@@ -50,7 +50,7 @@ impl Init {
         self.stopping = true;
         // A stopped process needs SIGCONT to handle the stop signal.
         for signal in [signal, Signal::SIGCONT] {
-            match (whom, self.main) {
+            match (kill_mode, self.main) {
                 (KillMode::All, _) => others::signal(self.launch.isolation, signal, &self.helpers()),
                 (KillMode::Main, Some(main)) => {
                     // The process may have just exited.
@@ -75,17 +75,17 @@ impl Init {
 
     /// Sends the command its release signal, if it has one, and waits up to a second for it to release its resource and exit. If
     /// the init is killed meanwhile, the kernel sends the signal again as the parent-death signal.
-    pub(super) fn let_go(&self) {
+    pub(super) fn release_resource(&self) {
         let (Some(main), Some(signal)) = (self.main, self.release_signal()) else { return };
         for signal in [signal, Signal::SIGCONT] {
             // The process may have just exited.
             let _ended = kill(main, signal);
         }
-        let until_ns = clock::now().boottime_ns.saturating_add(LET_GO_NS);
+        let until_ns = clock::now().boottime_ns.saturating_add(RELEASE_TIMEOUT_NS);
         let look = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
         while waitid(Id::Pid(main), look) == Ok(WaitStatus::StillAlive) && clock::now().boottime_ns < until_ns
         {
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -124,7 +124,7 @@ impl Init {
         let ended = self.ended.as_ref()?;
         let wait_until_ns = ended.wait_until_ns?;
         // A readiness notification is no reason to postpone the kill of remaining processes.
-        let waits = self.output.as_ref().is_some_and(|output| output.last_words_fd() >= 0)
+        let waits = self.output.as_ref().is_some_and(|output| output.drop_count_fd() >= 0)
             || (self.checks.is_flushing() && !others::are_left());
         (!waits || wait_until_ns <= clock::now().boottime_ns).then_some(End::Exited(ended.how))
     }
@@ -139,14 +139,14 @@ mod tests {
     use super::*;
     use crate::fixture::{apart, idle};
     use crate::init::readiness;
-    use crate::init::tests::told;
+    use crate::init::tests::init_with_messages;
     use crate::link::{self, FromInit};
 
     const FAILURE: ExitHow = ExitHow::Code(241);
 
     /// Returns an init whose command has sent `message` and exited, and the guard's end of its socket. Its wait has no limit.
     fn after_exit(message: &str, how: ExitHow) -> (Init, OwnedFd) {
-        let ((mut init, guard), name) = (told(&[]), readiness::new_name().unwrap());
+        let ((mut init, guard), name) = (init_with_messages(&[]), readiness::new_name().unwrap());
         let address = SocketAddr::from_abstract_name(&name[1..]).unwrap();
         // Like the socket of a live shim, this one never becomes readable.
         init.life = init.wire.try_clone().unwrap();

@@ -23,7 +23,7 @@ pub(super) fn take(terminal: OwnedFd, launch: &Launch, caller: &mut UnixStream) 
 }
 
 /// If standard input is a terminal, makes it the session's controlling terminal, so that keys such as Ctrl-C send signals.
-pub(super) fn rule_session() -> nix::Result<()> {
+pub(super) fn set_controlling_terminal() -> nix::Result<()> {
     if !io::stdin().is_terminal() {
         return Ok(());
     }

@@ -8,7 +8,7 @@ use crate::protocol::TaskSpec;
 use crate::timer_page::TimerPage;
 
 /// Returns an init with these messages queued, and the guard's end of its socket.
-pub(super) fn told(messages: &[ToInit]) -> (Init, OwnedFd) {
+pub(super) fn init_with_messages(messages: &[ToInit]) -> (Init, OwnedFd) {
     let launch = launch(TaskSpec::default());
     let (guard, wire) = link::pair().unwrap();
     for message in messages {
@@ -19,9 +19,9 @@ pub(super) fn told(messages: &[ToInit]) -> (Init, OwnedFd) {
 }
 
 #[test]
-fn nothing_starts_unless_the_guard_says_so() {
+fn init_starts_the_task_only_after_go() {
     let starts = |messages: &[ToInit]| {
-        let (mut init, guard) = told(messages);
+        let (mut init, guard) = init_with_messages(messages);
         drop(guard);
         init.wait_for_go().is_some()
     };
@@ -33,24 +33,25 @@ fn nothing_starts_unless_the_guard_says_so() {
 
 #[test]
 fn a_deadline_that_can_not_be_read_ends_the_task() {
-    let (mut init, guard) = told(&[ToInit::Deadline]);
-    assert!(matches!(init.obey(), Ok(Some(End::Killed))));
+    let (mut init, guard) = init_with_messages(&[ToInit::Deadline]);
+    assert!(matches!(init.handle_message(), Ok(Some(End::Killed))));
     let (page, deadline) = (TimerPage::new().unwrap(), serde_json::to_vec(&ToInit::Deadline).unwrap());
     link::send_fds(guard.as_fd(), &deadline, &[page.file()]).unwrap();
-    assert!(matches!(init.obey(), Ok(None)));
+    assert!(matches!(init.handle_message(), Ok(None)));
     link::send_bytes(guard.as_fd(), &deadline).unwrap();
-    assert!(matches!(init.obey(), Ok(None)), "it has come nearer on the page that is known");
+    assert!(matches!(init.handle_message(), Ok(None)), "it has come nearer on the page that is known");
 }
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "somebody has to get the signals")]
-fn a_signal_before_the_exec_is_not_passed_on() {
-    let (mut init, guard) = told(&[libc::SIGKILL, libc::SIGUSR1].map(|signal| ToInit::Signal { signal }));
+fn signal_before_exec_is_not_forwarded() {
+    let (mut init, guard) =
+        init_with_messages(&[libc::SIGKILL, libc::SIGUSR1].map(|signal| ToInit::Signal { signal }));
     let mut main = std::process::Command::new("sleep").arg("20").spawn().unwrap();
     init.main = Some(Pid::from_raw(main.id().cast_signed()));
     for starting in [guard.try_clone().ok(), None] {
         init.starting = starting;
-        assert!(matches!(init.obey(), Ok(None)));
+        assert!(matches!(init.handle_message(), Ok(None)));
     }
     assert_eq!(main.wait().unwrap().signal(), Some(libc::SIGUSR1));
 }
@@ -58,7 +59,7 @@ fn a_signal_before_the_exec_is_not_passed_on() {
 #[test]
 fn an_init_wakes_at_its_deadline_by_itself() {
     crate::fixture::apart(|| {
-        let ((mut init, guard), page) = (told(&[]), TimerPage::new().unwrap());
+        let ((mut init, guard), page) = (init_with_messages(&[]), TimerPage::new().unwrap());
         init.life = guard;
         init.timer = TimerView::map(&page.file().try_clone_to_owned().unwrap()).ok();
         page.set(clock::now().boottime_ns + 20_000_000);
@@ -67,11 +68,11 @@ fn an_init_wakes_at_its_deadline_by_itself() {
 }
 
 #[test]
-fn a_holder_that_does_not_let_go_is_waited_for_a_second() {
+fn holder_that_ignores_the_release_signal_gets_one_second() {
     crate::fixture::apart(|| {
-        let (mut init, main, begun_ns) = (told(&[]).0, idle(0), clock::now().boottime_ns);
+        let (mut init, main, begun_ns) = (init_with_messages(&[]).0, idle(0), clock::now().boottime_ns);
         (init.main, init.launch.spec.release_signal) = (Some(main), Some(libc::SIGURG));
-        init.let_go();
+        init.release_resource();
         assert!(clock::now().boottime_ns >= begun_ns + 1_000_000_000 && !ends_within(main, 0));
     });
 }

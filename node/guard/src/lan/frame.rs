@@ -8,8 +8,8 @@ pub type Mac = [u8; 6];
 /// A buffer size that is sufficient for these frames.
 pub const BYTES_MAX: usize = 256;
 
-const EVERYBODY: Mac = [0xff; 6];
-const NOBODY: Mac = [0; 6];
+const BROADCAST_MAC: Mac = [0xff; 6];
+const ZERO_MAC: Mac = [0; 6];
 const ARP: [u8; 2] = [0x08, 0x06];
 const IPV6: [u8; 2] = [0x86, 0xdd];
 /// Ethernet and IPv4, with addresses of 6 and 4 bytes.
@@ -31,9 +31,9 @@ const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 
 /// The meaning of a received frame for one IP address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Heard {
+pub enum NeighbourMessage {
     /// An ARP request or neighbour solicitation for the address.
-    Question {
+    Request {
         /// The sender's MAC address.
         by: Mac,
         /// The sender's IP address. Unspecified if the sender is probing for duplicates before taking the address.
@@ -52,33 +52,33 @@ pub fn text(mac: Mac) -> String {
 }
 
 /// Parses a frame. Returns `None` if it does not concern `address`, or was sent from one of the `own` MAC addresses.
-pub fn read(frame: &[u8], address: IpAddr, own: &[Mac]) -> Option<Heard> {
+pub fn read(frame: &[u8], address: IpAddr, own: &[Mac]) -> Option<NeighbourMessage> {
     let (kind, payload) = (frame.get(12..14)?, frame.get(14..)?);
-    let heard = match address {
+    let message = match address {
         IpAddr::V4(address) if kind == ARP => read_arp(payload, address),
         IpAddr::V6(address) if kind == IPV6 => read_ndp(frame.get(6..12)?.try_into().ok()?, payload, address),
         IpAddr::V4(_) | IpAddr::V6(_) => None,
     };
-    heard.filter(|heard| match heard {
-        Heard::Question { by, .. } | Heard::Claim { by } => !own.contains(by),
+    message.filter(|message| match message {
+        NeighbourMessage::Request { by, .. } | NeighbourMessage::Claim { by } => !own.contains(by),
     })
 }
 
-fn read_arp(arp: &[u8], address: Ipv4Addr) -> Option<Heard> {
+fn read_arp(arp: &[u8], address: Ipv4Addr) -> Option<NeighbourMessage> {
     let by = arp.get(8..14)?.try_into().ok()?;
     let (from, about) = (arp.get(14..18)?, arp.get(24..28)?);
     if arp.get(..6)? != ARP_HEAD {
         return None;
     }
     if from == address.octets() {
-        return Some(Heard::Claim { by });
+        return Some(NeighbourMessage::Claim { by });
     }
     let from = <[u8; 4]>::try_from(from).ok()?;
     let is_asked = arp.get(6..8)? == [0, REQUEST] && about == address.octets();
-    is_asked.then_some(Heard::Question { by, from: from.into() })
+    is_asked.then_some(NeighbourMessage::Request { by, from: from.into() })
 }
 
-fn read_ndp(by: Mac, packet: &[u8], address: Ipv6Addr) -> Option<Heard> {
+fn read_ndp(by: Mac, packet: &[u8], address: Ipv6Addr) -> Option<NeighbourMessage> {
     let (header, icmp) = packet.split_at_checked(40)?;
     let is_of_this_link = header.get(6..8)? == [ICMPV6, HOPS];
     if !is_of_this_link || icmp.get(8..24)? != address.octets() {
@@ -87,9 +87,9 @@ fn read_ndp(by: Mac, packet: &[u8], address: Ipv6Addr) -> Option<Heard> {
     match *icmp.first()? {
         SOLICITATION => {
             let from = <[u8; 16]>::try_from(header.get(8..24)?).ok()?;
-            Some(Heard::Question { by, from: from.into() })
+            Some(NeighbourMessage::Request { by, from: from.into() })
         }
-        ADVERTISEMENT => Some(Heard::Claim { by }),
+        ADVERTISEMENT => Some(NeighbourMessage::Claim { by }),
         _ => None,
     }
 }
@@ -97,7 +97,7 @@ fn read_ndp(by: Mac, packet: &[u8], address: Ipv6Addr) -> Option<Heard> {
 /// Builds a duplicate address probe, which asks for the address without claiming it.
 pub fn question(address: IpAddr, own: Mac) -> Vec<u8> {
     match address {
-        IpAddr::V4(address) => arp(EVERYBODY, REQUEST, (own, Ipv4Addr::UNSPECIFIED), (NOBODY, address)),
+        IpAddr::V4(address) => arp(BROADCAST_MAC, REQUEST, (own, Ipv4Addr::UNSPECIFIED), (ZERO_MAC, address)),
         IpAddr::V6(address) => {
             let group = group_of(address);
             ndp((own, Ipv6Addr::UNSPECIFIED), (mac_of(group), group), &solicitation(address))
@@ -108,7 +108,9 @@ pub fn question(address: IpAddr, own: Mac) -> Vec<u8> {
 /// Builds a request that resolves `target`, with `source` as the sender's address. Both must be of one family.
 pub fn request(target: IpAddr, own: Mac, source: IpAddr) -> Vec<u8> {
     match (target, source) {
-        (IpAddr::V4(target), IpAddr::V4(source)) => arp(EVERYBODY, REQUEST, (own, source), (NOBODY, target)),
+        (IpAddr::V4(target), IpAddr::V4(source)) => {
+            arp(BROADCAST_MAC, REQUEST, (own, source), (ZERO_MAC, target))
+        }
         (IpAddr::V6(target), IpAddr::V6(source)) => {
             let (group, body) = (group_of(target), [&solicitation(target)[..], &SOURCE_MAC, &own].concat());
             ndp((own, source), (mac_of(group), group), &body)
@@ -120,7 +122,7 @@ pub fn request(target: IpAddr, own: Mac, source: IpAddr) -> Vec<u8> {
 /// Builds a gratuitous ARP or an unsolicited neighbour advertisement for the address.
 pub fn claim(address: IpAddr, own: Mac) -> Vec<u8> {
     match address {
-        IpAddr::V4(address) => arp(EVERYBODY, REQUEST, (own, address), (NOBODY, address)),
+        IpAddr::V4(address) => arp(BROADCAST_MAC, REQUEST, (own, address), (ZERO_MAC, address)),
         IpAddr::V6(address) => {
             let body = advertisement(address, own, OVERRIDE);
             ndp((own, address), (mac_of(ALL_NODES), ALL_NODES), &body)
@@ -208,27 +210,36 @@ mod tests {
     }
 
     #[test]
-    fn what_one_says_the_other_understands() {
+    fn arp_and_ndp_frames_round_trip() {
         for (address, neighbour) in addresses() {
-            let hears = |frame: Vec<u8>| read(&frame, address, &[OWN]);
-            let nobody = if address.is_ipv4() {
+            let parse = |frame: Vec<u8>| read(&frame, address, &[OWN]);
+            let unspecified = if address.is_ipv4() {
                 Ipv4Addr::UNSPECIFIED.into()
             } else {
                 IpAddr::from(Ipv6Addr::UNSPECIFIED)
             };
-            assert_eq!(hears(question(address, OTHER)), Some(Heard::Question { by: OTHER, from: nobody }));
-            assert_eq!(hears(claim(address, OTHER)), Some(Heard::Claim { by: OTHER }));
-            assert_eq!(hears(answer(address, OTHER, OWN, neighbour)), Some(Heard::Claim { by: OTHER }));
-            assert_eq!(hears(answer(address, OTHER, OWN, nobody)), Some(Heard::Claim { by: OTHER }));
-            assert_eq!(hears(claim(address, OWN)), None, "its own words");
+            assert_eq!(
+                parse(question(address, OTHER)),
+                Some(NeighbourMessage::Request { by: OTHER, from: unspecified })
+            );
+            assert_eq!(parse(claim(address, OTHER)), Some(NeighbourMessage::Claim { by: OTHER }));
+            assert_eq!(
+                parse(answer(address, OTHER, OWN, neighbour)),
+                Some(NeighbourMessage::Claim { by: OTHER })
+            );
+            assert_eq!(
+                parse(answer(address, OTHER, OWN, unspecified)),
+                Some(NeighbourMessage::Claim { by: OTHER })
+            );
+            assert_eq!(parse(claim(address, OWN)), None, "its own words");
             let second_card = read(&claim(address, OTHER), address, &[OWN, OTHER]);
             assert_eq!(second_card, None, "the kernel answers on each interface in the network");
-            assert_eq!(hears(claim(neighbour, OTHER)), None, "another address");
+            assert_eq!(parse(claim(neighbour, OTHER)), None, "another address");
         }
     }
 
     #[test]
-    fn frames_are_those_of_the_standards() {
+    fn frames_match_the_arp_and_ndp_standards() {
         let arp = answer("10.0.0.50".parse().unwrap(), OWN, OTHER, "10.0.0.9".parse().unwrap());
         let expected = [
             2, 0, 0, 0, 0, 9, 2, 0, 0, 0, 0, 1, 8, 6, 0, 1, 8, 0, 6, 4, 0, 2, 2, 0, 0, 0, 0, 1, 10, 0, 0, 50,
@@ -244,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_off_or_from_another_link_says_nothing() {
+    fn truncated_and_routed_frames_are_ignored() {
         for (address, _) in addresses() {
             let frame = claim(address, OTHER);
             for end in 0..frame.len().min(14 + 40 + 24) {

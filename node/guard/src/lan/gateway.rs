@@ -10,7 +10,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{MsgFlags, recv, send};
 use serde::{Deserialize, Serialize};
 
-use super::frame::{self, Heard, Mac};
+use super::frame::{self, Mac, NeighbourMessage};
 use super::{Neighbours, open_socket};
 use crate::clock;
 
@@ -62,8 +62,8 @@ impl GatewayProbe {
                     break;
                 }
                 let length = recv(socket.as_raw_fd(), &mut bytes, MsgFlags::empty())?;
-                let heard = frame::read(bytes.get(..length).unwrap_or_default(), self.gateway, &[self.mac]);
-                if matches!(heard, Some(Heard::Claim { .. })) {
+                let message = frame::read(bytes.get(..length).unwrap_or_default(), self.gateway, &[self.mac]);
+                if matches!(message, Some(NeighbourMessage::Claim { .. })) {
                     return Ok(true);
                 }
             }

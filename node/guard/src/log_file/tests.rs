@@ -26,7 +26,7 @@ impl Log {
 }
 
 #[test]
-fn each_line_has_its_time_however_it_comes() {
+fn each_line_is_timestamped_across_partial_writes() {
     let mut log = Log::new(1 << 20, true);
     for output in ["one\ntw", "o", "\n", "\nunfinished"] {
         assert_eq!(log.file.write(output.as_bytes()), 0);
@@ -40,7 +40,7 @@ fn each_line_has_its_time_however_it_comes() {
 }
 
 #[test]
-fn a_file_ends_with_a_line() {
+fn rotation_happens_at_line_boundaries() {
     let mut log = Log::new(20, false);
     for output in ["first line\nsec", "ond line that is long\n", "third\n"] {
         log.file.write(output.as_bytes());
@@ -51,7 +51,7 @@ fn a_file_ends_with_a_line() {
 }
 
 #[test]
-fn a_line_without_end_is_ended() {
+fn overlong_line_is_terminated() {
     let mut log = Log::new(1, false);
     for _ in 0..2 * LINE_BYTES_MAX / 1000 {
         log.file.write(&[b'x'; 1000]);
@@ -60,7 +60,7 @@ fn a_line_without_end_is_ended() {
 }
 
 #[test]
-fn a_file_that_was_renamed_removed_or_emptied_is_begun_anew() {
+fn renamed_removed_or_truncated_file_is_reopened() {
     let mut log = Log::new(20, false);
     log.file.write(b"before\n");
     fs::rename(log.path("main.log"), log.path("kept")).unwrap();
@@ -75,7 +75,7 @@ fn a_file_that_was_renamed_removed_or_emptied_is_begun_anew() {
 }
 
 #[test]
-fn a_line_that_was_cut_off_is_not_gone_on_with() {
+fn existing_partial_line_is_terminated_before_appending() {
     let mut log = Log::new(1 << 20, false);
     fs::create_dir_all(log.path("")).unwrap();
     fs::write(log.path("main.log"), "cut o").unwrap();
@@ -84,7 +84,7 @@ fn a_line_that_was_cut_off_is_not_gone_on_with() {
 }
 
 #[test]
-fn what_a_full_disk_does_not_take_is_counted() {
+fn bytes_lost_to_a_full_disk_are_counted() {
     let spec = LogSpec { path: "/dev/full".to_owned(), max_bytes: 1, keep: 0 };
     let mut file = RotatedFile::new(&spec, &LogLines::default()).unwrap();
     assert_eq!([file.write(b"one\n"), file.write(b"two\nthree\n")], [4, 10]);
@@ -101,7 +101,7 @@ fn a_file_is_filled_to_its_limit_and_an_empty_one_takes_any_line() {
 }
 
 #[test]
-fn a_file_without_predecessors_is_emptied() {
+fn file_is_truncated_if_no_rotated_files_are_kept() {
     let mut log = Log::new(1, false);
     log.file.names.truncate(1);
     log.file.write(b"one\ntwo\n");

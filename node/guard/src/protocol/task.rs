@@ -269,7 +269,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_usual_kill_mode_is_not_sent() {
+    fn default_kill_mode_is_not_serialized() {
         let is_sent = |kill_mode| {
             serde_json::json!(TaskSpec { kill_mode, ..Default::default() }).get("kill_mode").is_some()
         };

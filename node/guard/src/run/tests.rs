@@ -4,7 +4,7 @@ use super::*;
 use crate::fixture::{apart, is_closed_by_exec, write_program};
 
 #[test]
-fn the_files_of_an_agent_are_private_and_its_guard_has_the_umask_of_before() {
+fn agent_files_are_private_and_the_guard_gets_the_original_umask() {
     apart(|| {
         let folder = tempfile::tempdir().unwrap();
         let [exe, own, data] = ["exe", "own", "data"].map(|name| folder.path().join(name));
@@ -19,7 +19,7 @@ fn the_files_of_an_agent_are_private_and_its_guard_has_the_umask_of_before() {
 }
 
 #[test]
-fn a_process_of_its_own_writes_the_guards_log() {
+fn separate_process_writes_the_guard_log() {
     apart(|| {
         let data = tempfile::tempdir().unwrap();
         let writer = start_log_writer(data.path()).unwrap();
@@ -31,19 +31,19 @@ fn a_process_of_its_own_writes_the_guards_log() {
 }
 
 #[test]
-fn a_state_that_is_not_understood_is_not_taken_over() {
+fn unreadable_handover_state_is_rejected() {
     assert_eq!(check_handover(tempfile::tempfile().unwrap().into_raw_fd()), ExitCode::FAILURE);
 }
 
 #[test]
-fn the_socket_is_the_guards_alone_and_what_is_in_its_way_is_named() {
+fn listener_is_close_on_exec_and_a_blocked_path_is_an_error() {
     let run = tempfile::tempdir().unwrap();
     assert!(is_closed_by_exec(listen(&run.path().join("guard.sock")).unwrap()));
     assert_eq!(listen(run.path()).unwrap_err().kind(), io::ErrorKind::IsADirectory);
 }
 
 #[test]
-fn the_place_before_the_out_of_memory_killer_is_read_for_tasks() {
+fn oom_score_adj_is_read_for_tasks() {
     apart(|| {
         fs::write(OOM_SCORE_ADJ_PATH, "1000").unwrap();
         assert_eq!(oom_score_adj(), 1000);

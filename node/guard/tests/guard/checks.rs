@@ -15,7 +15,7 @@ pub fn trials() -> Vec<Trial> {
     vec![
         trial("checks_run_inside_the_namespaces", false, checks_run_inside_the_namespaces),
         trial("a_stopped_process_for_checks_is_replaced", false, a_stopped_process_for_checks_is_replaced),
-        trial("checks_side_by_side_are_told_apart", false, checks_side_by_side_are_told_apart),
+        trial("concurrent_checks_get_their_own_results", false, concurrent_checks_get_their_own_results),
     ]
 }
 
@@ -63,7 +63,7 @@ fn a_stopped_process_for_checks_is_replaced() -> TestResult {
     Ok(())
 }
 
-fn checks_side_by_side_are_told_apart() -> TestResult {
+fn concurrent_checks_get_their_own_results() -> TestResult {
     let mut host = Host::start()?;
     let order = host.order("web", 3, Binding::Free, shell("exec sleep 1000"));
     host.start_task(order)?;

@@ -23,15 +23,15 @@ pub fn trials() -> Vec<Trial> {
     vec![
         trial("an_address_is_gone_before_fenced_is_sent", true, an_address_is_gone_before_fenced_is_sent),
         trial("a_clean_up_is_tried_until_it_succeeds", false, a_clean_up_is_tried_until_it_succeeds),
-        trial("a_clean_up_that_fails_is_mended_for_the_same_task_only", false, a_clean_up_is_mended),
-        trial("a_mended_clean_up_is_the_one_that_counts", false, a_mended_clean_up_is_the_one_that_counts),
-        trial("a_slot_ends_with_its_last_task_first", false, a_slot_ends_with_its_last_task_first),
+        trial("failing_clean_up_is_replaced_for_the_same_task_only", false, failing_clean_up_is_replaced),
+        trial("only_the_replacement_clean_up_counts", false, only_the_replacement_clean_up_counts),
+        trial("slot_is_cleaned_up_in_reverse_order", false, slot_is_cleaned_up_in_reverse_order),
         trial("a_clean_up_that_hangs_is_killed", false, a_clean_up_that_hangs_is_killed),
         // It uses the same address as the first test.
         alone("a_successor_cleans_up_before_it_sends_fenced", true, a_successor_cleans_up),
-        trial("a_guard_told_to_end_tries_once_more", false, a_guard_told_to_end_tries_once_more),
+        trial("stopping_guard_retries_a_clean_up_once", false, stopping_guard_retries_a_clean_up_once),
         trial("only_its_own_slot_waits_for_a_clean_up", false, only_its_own_slot_waits_for_a_clean_up),
-        trial("what_never_ran_is_not_cleaned_up", false, what_never_ran_is_not_cleaned_up),
+        trial("task_that_never_ran_is_not_cleaned_up", false, task_that_never_ran_is_not_cleaned_up),
         trial("an_agent_of_protocol_1_is_served", false, an_agent_of_protocol_1_is_served),
     ]
 }
@@ -136,7 +136,7 @@ fn a_clean_up_is_tried_until_it_succeeds() -> TestResult {
     host.start_task(next).map(drop)
 }
 
-fn a_clean_up_is_mended() -> TestResult {
+fn failing_clean_up_is_replaced() -> TestResult {
     let mut host = Host::start()?;
     host.open_session()?;
     let mut spec = cleaned("exec sleep 1000", "exit 3");
@@ -164,7 +164,7 @@ fn a_clean_up_is_mended() -> TestResult {
 }
 
 /// An attempt that finishes after its command was replaced does not count: the new command has to succeed.
-fn a_mended_clean_up_is_the_one_that_counts() -> TestResult {
+fn only_the_replacement_clean_up_counts() -> TestResult {
     let mut host = Host::start()?;
     host.open_session()?;
     let [first, fail, early, begun, go, done] =
@@ -201,7 +201,7 @@ fn a_mended_clean_up_is_the_one_that_counts() -> TestResult {
 }
 
 /// A task may use resources that earlier tasks have set up. Each clean-up has its own environment.
-fn a_slot_ends_with_its_last_task_first() -> TestResult {
+fn slot_is_cleaned_up_in_reverse_order() -> TestResult {
     let mut host = Host::start()?;
     let log = host.path("log").display().to_string();
     let start = |host: &mut Host, generation| -> TestResult {
@@ -282,7 +282,7 @@ fn a_successor_cleans_up() -> TestResult {
     Ok(())
 }
 
-fn a_guard_told_to_end_tries_once_more() -> TestResult {
+fn stopping_guard_retries_a_clean_up_once() -> TestResult {
     let mut host = Host::start()?;
     host.open_session()?;
     let order = exclusive(&host, cleaned("exec sleep 1000", &only_with(&host, "may")));
@@ -318,7 +318,7 @@ fn only_its_own_slot_waits_for_a_clean_up() -> TestResult {
     Ok(())
 }
 
-fn what_never_ran_is_not_cleaned_up() -> TestResult {
+fn task_that_never_ran_is_not_cleaned_up() -> TestResult {
     let mut host = Host::start()?;
     host.open_session()?;
     let mut spec = cleaned("", &only_with(&host, "may"));

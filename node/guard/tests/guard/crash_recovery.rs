@@ -13,13 +13,13 @@ use crate::harness::{
 
 pub fn trials() -> Vec<Trial> {
     vec![
-        trial("nothing_starts_that_is_not_in_the_note", false, nothing_starts_that_is_not_in_the_note),
+        trial("start_needs_a_recovery_file_entry", false, start_needs_a_recovery_file_entry),
         trial("a_session_without_tasks_is_ended_too", false, a_session_without_tasks_is_ended_too),
-        trial("a_note_that_can_not_be_read_is_waited_for", false, a_note_that_can_not_be_read_is_waited_for),
-        trial("a_guard_sees_its_family_in_a_hidden_proc", true, a_guard_sees_its_family_in_a_hidden_proc),
-        trial("what_went_to_the_background_is_found_by_its_cgroup", true, found_by_its_cgroup),
-        trial("what_went_to_the_background_is_found_by_its_mark", true, found_by_its_mark),
-        trial("what_another_user_has_in_the_background_is_found_too", true, found_in_another_users_name),
+        trial("unreadable_recovery_file_is_retried", false, unreadable_recovery_file_is_retried),
+        trial("guard_sees_its_helpers_under_hidepid", true, guard_sees_its_helpers_under_hidepid),
+        trial("background_process_is_found_by_its_cgroup", true, found_by_its_cgroup),
+        trial("background_process_is_found_by_its_marker_variable", true, found_by_its_mark),
+        trial("background_process_of_another_user_is_found", true, found_under_another_user),
     ]
 }
 
@@ -27,7 +27,7 @@ const NOTE: &str = "run/guard.succession";
 /// The temporary file to which the note is written before it replaces the old one.
 const NEW_NOTE: &str = "run/guard.new";
 
-fn nothing_starts_that_is_not_in_the_note() -> TestResult {
+fn start_needs_a_recovery_file_entry() -> TestResult {
     let mut host = Host::start()?;
     host.open_session()?;
     let first = host.start_stamping("a", "stamp")?;
@@ -65,7 +65,7 @@ fn a_session_without_tasks_is_ended_too() -> TestResult {
     eventually("the successor sends Fenced", || (host.voter.fenced.load(Ordering::Relaxed) > 0).then_some(()))
 }
 
-fn a_note_that_can_not_be_read_is_waited_for() -> TestResult {
+fn unreadable_recovery_file_is_retried() -> TestResult {
     let mut host = Host::start()?;
     host.open_session()?;
     host.start_stamping("db", "stamp")?;
@@ -89,7 +89,7 @@ fn a_note_that_can_not_be_read_is_waited_for() -> TestResult {
 }
 
 /// A hardened host, and a guard with only the capabilities of its unit.
-fn a_guard_sees_its_family_in_a_hidden_proc() -> TestResult {
+fn guard_sees_its_helpers_under_hidepid() -> TestResult {
     let script = "mount -t proc -o hidepid=2 proc /proc && exec setpriv --bounding-set=-sys_ptrace \"$@\"";
     let wrapper = ["unshare", "-m", "/bin/sh", "-c", script, "sh"].map(str::to_owned).to_vec();
     let mut host = Host::start_through(wrapper)?;
@@ -107,17 +107,17 @@ fn a_guard_sees_its_family_in_a_hidden_proc() -> TestResult {
 fn found_by_its_cgroup() -> TestResult {
     let Some(host) = Host::start_without_namespaces()? else { return Ok(()) };
     let Some(other) = Host::start_without_namespaces()? else { return Ok(()) };
-    a_successor_ends_what_is_its_own(host, other, None)
+    successor_kills_only_its_own_leftovers(host, other, None)
 }
 
 fn found_by_its_mark() -> TestResult {
     let Some(container) = Container::start()? else { return Ok(()) };
-    a_successor_ends_what_is_its_own(container.start_host()?, container.start_host()?, None)
+    successor_kills_only_its_own_leftovers(container.start_host()?, container.start_host()?, None)
 }
 
-fn found_in_another_users_name() -> TestResult {
+fn found_under_another_user() -> TestResult {
     let Some(container) = Container::start_with_users()? else { return Ok(()) };
-    a_successor_ends_what_is_its_own(container.start_host()?, container.start_host()?, Some("nobody"))
+    successor_kills_only_its_own_leftovers(container.start_host()?, container.start_host()?, Some("nobody"))
 }
 
 /// Killed at the end of its test, regardless of the result.
@@ -132,7 +132,7 @@ impl Drop for Daemon {
 }
 
 /// Without namespaces, only the guard's successor kills orphaned processes. It does so before it accepts any request.
-fn a_successor_ends_what_is_its_own(mut host: Host, mut other: Host, user: Option<&str>) -> TestResult {
+fn successor_kills_only_its_own_leftovers(mut host: Host, mut other: Host, user: Option<&str>) -> TestResult {
     let start_daemon = |host: &mut Host| {
         assert_eq!(host.prepare()?.enforcement, Enforcement::User);
         host.open_session()?;

@@ -29,10 +29,14 @@ use crate::harness::{
 
 pub fn trials() -> Vec<Trial> {
     vec![
-        alone("a_crowd_delays_the_death_of_processes", true, a_crowd_delays_the_death_of_processes),
-        alone("a_crowd_keeps_no_task_of_a_frozen_guard_alive", true, || ends_with_lease(&freeze)),
-        alone("a_crowd_keeps_no_checked_task_alive", true, || ends_with_lease(&check_and_lose_acks)),
-        alone("a_crowd_keeps_no_revoked_task_alive", true, a_crowd_keeps_no_revoked_task_alive),
+        alone("lock_contention_delays_process_exit", true, lock_contention_delays_process_exit),
+        alone("lock_contention_keeps_no_task_of_a_frozen_guard_alive", true, || ends_with_lease(&freeze)),
+        alone("lock_contention_keeps_no_checked_task_alive", true, || ends_with_lease(&check_and_lose_acks)),
+        alone(
+            "lock_contention_keeps_no_revoked_task_alive",
+            true,
+            lock_contention_keeps_no_revoked_task_alive,
+        ),
     ]
 }
 
@@ -165,7 +169,7 @@ fn last_of_all_stamps_ns(path: &Path) -> Result<u64, Failed> {
 }
 
 /// The premise of the other tests: without contention, the same kill takes no time.
-fn a_crowd_delays_the_death_of_processes() -> TestResult {
+fn lock_contention_delays_process_exit() -> TestResult {
     let directory = tempfile::tempdir()?;
     let mut crowd = Crowd::new(directory.path())?;
     let mut host = Host::start_through(crowd.wrapper())?;
@@ -220,7 +224,7 @@ fn check_and_lose_acks(host: &mut Host) -> TestResult {
 }
 
 /// A task whose generation is revoked must be killed immediately, because its successor is waiting.
-fn a_crowd_keeps_no_revoked_task_alive() -> TestResult {
+fn lock_contention_keeps_no_revoked_task_alive() -> TestResult {
     let revoke = |host: &mut Host| {
         let mut agent = host.agent.take().ok_or("no agent")?;
         let revoke = Request::Revoke { slot: slot("db"), generation: Generation(5) };

@@ -19,27 +19,27 @@ use crate::harness::{
 pub fn trials() -> Vec<Trial> {
     vec![
         trial("a_lease_that_ends_kills_and_fences", false, a_lease_that_ends_kills_and_fences),
-        trial("tasks_that_are_free_outlive_the_lease", false, tasks_that_are_free_outlive_the_lease),
+        trial("unbound_tasks_outlive_the_lease", false, unbound_tasks_outlive_the_lease),
         trial("a_primary_dies_with_the_lease", false, a_primary_dies_with_the_lease),
         trial("a_forgotten_primary_leaves_no_shim", false, a_forgotten_primary_leaves_no_shim),
         trial("a_closed_session_kills_at_once", false, a_closed_session_kills_at_once),
         trial("an_agent_ends_its_own_session", false, an_agent_ends_its_own_session),
         trial("a_frozen_guard_does_not_save_its_tasks", false, a_frozen_guard_does_not_save_its_tasks),
         trial("a_frozen_shim_does_not_save_its_tasks", false, a_frozen_shim_does_not_save_its_tasks),
-        trial("frozen_together_they_do_not_save_them", false, frozen_together_they_do_not_save_them),
+        trial("tasks_die_with_guard_and_shim_frozen", false, tasks_die_with_guard_and_shim_frozen),
         trial("a_task_that_changed_its_user_dies_too", true, a_task_that_changed_its_user_dies_too),
         trial("a_daemon_dies_too", false, a_daemon_dies_too),
         trial("an_init_that_kills_ends_the_lease", false, an_init_that_kills_ends_the_lease),
         trial("an_init_kills_without_the_kernels_timer", true, an_init_kills_without_the_kernels_timer),
         trial("tasks_die_with_their_guard", false, tasks_die_with_their_guard),
-        trial("frozen_too_a_family_dies_with_its_guard", false, frozen_too_a_family_dies_with_its_guard),
+        trial("frozen_helpers_die_with_their_guard", false, frozen_helpers_die_with_their_guard),
         trial("a_frozen_init_keeps_no_revoked_task_alive", false, a_frozen_init_keeps_no_revoked_task_alive),
-        trial("a_guard_told_to_end_ends_in_order", false, a_guard_told_to_end_ends_in_order),
+        trial("guard_stops_gracefully_on_request", false, guard_stops_gracefully_on_request),
         trial("a_release_without_an_agent_is_carried_out", false, a_release_without_an_agent_is_carried_out),
         trial(
-            "a_release_asked_for_while_an_agent_was_there_is_forgotten",
+            "release_requested_while_an_agent_was_connected_is_dropped",
             false,
-            a_release_asked_for_while_an_agent_was_there_is_forgotten,
+            release_requested_while_an_agent_was_connected_is_dropped,
         ),
         trial("a_new_session_waits_for_the_old_ones_end", false, a_new_session_waits_for_the_old_ones_end),
         trial("unprivileged_tasks_die_too", true, unprivileged_tasks_die_too),
@@ -90,7 +90,7 @@ fn a_lease_that_ends_kills_and_fences() -> TestResult {
     Ok(())
 }
 
-fn tasks_that_are_free_outlive_the_lease() -> TestResult {
+fn unbound_tasks_outlive_the_lease() -> TestResult {
     let mut host = Host::start()?;
     host.open_session()?;
     let order = host.order("free", 5, Binding::Free, shell("exec sleep 1000"));
@@ -207,7 +207,7 @@ fn a_frozen_shim_does_not_save_its_tasks() -> TestResult {
     host.start_stamping("db", "stamp").map(drop)
 }
 
-fn frozen_together_they_do_not_save_them() -> TestResult {
+fn tasks_die_with_guard_and_shim_frozen() -> TestResult {
     let mut host = Host::start()?;
     host.open_session()?;
     let pid = host.start_stamping("db", "stamp")?;
@@ -291,7 +291,7 @@ fn tasks_die_with_their_guard() -> TestResult {
 }
 
 /// Stopped processes cannot react, and these tasks are not bound to a lease, so the kernel has to kill them.
-fn frozen_too_a_family_dies_with_its_guard() -> TestResult {
+fn frozen_helpers_die_with_their_guard() -> TestResult {
     let mut host = Host::start()?;
     let order = host.order("free", 5, Binding::Free, shell("exec sleep 1000"));
     let free = host.start_task(order)?;
@@ -327,7 +327,7 @@ fn without_namespaces_a_killed_init_leaves_nothing() -> TestResult {
     Ok(())
 }
 
-fn a_guard_told_to_end_ends_in_order() -> TestResult {
+fn guard_stops_gracefully_on_request() -> TestResult {
     let mut host = Host::start()?;
     host.open_session()?;
     let file = host.path("said");
@@ -347,9 +347,9 @@ fn a_guard_told_to_end_ends_in_order() -> TestResult {
     assert_dead(pid, "its session has ended");
     assert_eq!(std::fs::read_to_string(file)?, "goodbye\n");
     host.voter.closed.store(true, Ordering::Relaxed);
-    let told_ns = boottime_ns();
+    let requested_ns = boottime_ns();
     assert!(host.wait_for_guard()?);
-    assert!(boottime_ns() - told_ns < 2000 * MS, "a host that shuts down does not wait for it");
+    assert!(boottime_ns() - requested_ns < 2000 * MS, "a host that shuts down does not wait for it");
     Ok(())
 }
 
@@ -369,7 +369,7 @@ fn a_release_without_an_agent_is_carried_out() -> TestResult {
     Ok(())
 }
 
-fn a_release_asked_for_while_an_agent_was_there_is_forgotten() -> TestResult {
+fn release_requested_while_an_agent_was_connected_is_dropped() -> TestResult {
     let mut host = Host::start()?;
     host.open_session()?;
     let pid = host.start_stamping("db", "stamp")?;
@@ -380,7 +380,7 @@ fn a_release_asked_for_while_an_agent_was_there_is_forgotten() -> TestResult {
     eventually("the wish is withdrawn", || {
         (host.voter.heartbeats.load(Ordering::Relaxed) > acked + 2).then_some(())
     })?;
-    let _who_only_looks = host.client(ClientRole::Observer)?;
+    let _observer = host.client(ClientRole::Observer)?;
     host.agent = None;
     eventually("the guard says so", || (!host.voter.agent_present.load(Ordering::Relaxed)).then_some(()))?;
     let acked = host.voter.heartbeats.load(Ordering::Relaxed);

@@ -41,8 +41,8 @@ fn terms(epoch: u64, lease_ms: u32) -> AckTerms {
     }
 }
 
-fn reported(host: &Host, what: &str, is_it: impl Fn(LeaseReport) -> bool) -> TestResult {
-    eventually(what, || host.voter.report().filter(|report| is_it(*report))).map(drop)
+fn reported(host: &Host, description: &str, is_it: impl Fn(LeaseReport) -> bool) -> TestResult {
+    eventually(description, || host.voter.report().filter(|report| is_it(*report))).map(drop)
 }
 
 /// Returns a host with a long lease in epoch 1, and the PID of its exclusive task. The task starts under the long lease, so

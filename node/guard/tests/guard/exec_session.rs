@@ -24,14 +24,14 @@ use crate::harness::{
 
 pub fn trials() -> Vec<Trial> {
     vec![
-        trial("a_command_has_the_tasks_surroundings", false, a_command_has_the_tasks_surroundings),
+        trial("a_command_has_the_tasks_environment", false, a_command_has_the_tasks_environment),
         trial("a_command_runs_as_the_tasks_user", true, a_command_runs_as_the_tasks_user),
         trial(
             "a_terminal_belongs_to_the_command_and_its_user",
             true,
             a_terminal_belongs_to_the_command_and_its_user,
         ),
-        trial("a_command_that_is_not_there_says_so", false, a_command_that_is_not_there_says_so),
+        trial("missing_command_is_reported", false, missing_command_is_reported),
         trial("a_command_ends_with_all_that_it_started", false, a_command_ends_with_all_that_it_started),
         trial("a_command_ends_when_its_caller_leaves", false, a_command_ends_when_its_caller_leaves),
         trial("sixteen_commands_run_beside_a_task", false, sixteen_commands_run_beside_a_task),
@@ -68,11 +68,11 @@ impl ExecSession {
 
     /// Returns the command's complete stdout and stderr, and its outcome.
     fn finish(mut self) -> Result<(String, String, RunOutcome), Failed> {
-        let (mut said, mut complained) = (String::new(), String::new());
+        let (mut stdout, mut stderr) = (String::new(), String::new());
         self.stdin = None;
-        self.stdout.read_to_string(&mut said)?;
-        self.stderr.read_to_string(&mut complained)?;
-        Ok((said, complained, outcome(&mut self.socket)?))
+        self.stdout.read_to_string(&mut stdout)?;
+        self.stderr.read_to_string(&mut stderr)?;
+        Ok((stdout, stderr, outcome(&mut self.socket)?))
     }
 }
 
@@ -121,7 +121,7 @@ fn with_task(spec: TaskSpec) -> Result<Host, Failed> {
     Ok(host)
 }
 
-fn a_command_has_the_tasks_surroundings() -> TestResult {
+fn a_command_has_the_tasks_environment() -> TestResult {
     let spec = TaskSpec {
         env: [("A".to_owned(), "b c".into())].into(),
         directory: Some("/usr".to_owned()),
@@ -131,8 +131,8 @@ fn a_command_has_the_tasks_surroundings() -> TestResult {
     let script = "echo $A; pwd; cat /proc/1/comm; read line; echo \"$line\" >&2; exit 7";
     let mut session = ExecSession::shell(&mut host, script)?;
     session.stdin.as_mut().ok_or("no input")?.write_all(b"a line\n")?;
-    let (said, complained, outcome) = session.finish()?;
-    assert_eq!((said.as_str(), complained.as_str()), ("b c\n/usr\nmuster-init\n", "a line\n"));
+    let (stdout, stderr, outcome) = session.finish()?;
+    assert_eq!((stdout.as_str(), stderr.as_str()), ("b c\n/usr\nmuster-init\n", "a line\n"));
     assert_eq!(outcome, RunOutcome::Ended(ExitHow::Code(7)));
     Ok(())
 }
@@ -140,8 +140,8 @@ fn a_command_has_the_tasks_surroundings() -> TestResult {
 fn a_command_runs_as_the_tasks_user() -> TestResult {
     let spec = TaskSpec { user: Some("nobody".to_owned()), ..shell("exec sleep 1000") };
     let mut host = with_task(spec)?;
-    let (said, _, outcome) = ExecSession::shell(&mut host, "id -un")?.finish()?;
-    assert_eq!((said.as_str(), outcome), ("nobody\n", RunOutcome::Ended(ExitHow::Code(0))));
+    let (stdout, _, outcome) = ExecSession::shell(&mut host, "id -un")?.finish()?;
+    assert_eq!((stdout.as_str(), outcome), ("nobody\n", RunOutcome::Ended(ExitHow::Code(0))));
     Ok(())
 }
 
@@ -171,7 +171,7 @@ fn a_terminal_belongs_to_the_command_and_its_user() -> TestResult {
     Ok(())
 }
 
-fn a_command_that_is_not_there_says_so() -> TestResult {
+fn missing_command_is_reported() -> TestResult {
     let mut host = with_task(shell("exec sleep 1000"))?;
     for (command, expected) in [("no-such-command", 127), ("/etc/passwd", 126)] {
         let (_, _, outcome) = ExecSession::run(&mut host, &[command])?.finish()?;
@@ -201,10 +201,10 @@ fn a_command_ends_with_all_that_it_started() -> TestResult {
     let script =
         format!("{} while ! test -s {}; do sleep 0.01; done", daemon(&host, "stamps"), file.display());
     let (_, _, outcome) = ExecSession::shell(&mut host, &script)?.finish()?;
-    let told_ns = boottime_ns();
+    let requested_ns = boottime_ns();
     assert_eq!(outcome, RunOutcome::Ended(ExitHow::Code(0)));
     let violation = safety_violation("a process of the command ran after its exit was reported");
-    assert!(last_of_all_ns(&file)? <= told_ns, "{violation}");
+    assert!(last_of_all_ns(&file)? <= requested_ns, "{violation}");
     Ok(())
 }
 

@@ -52,7 +52,7 @@ pub fn trial(name: &'static str, needs_root: bool, test: fn() -> TestResult) -> 
 /// Defines a test that runs alone on the machine. It is never repeated, because it may stall the machine on purpose.
 pub fn alone(name: &'static str, needs_root: bool, test: fn() -> TestResult) -> Trial {
     Trial::ignorable_test(name, move || {
-        let _nobody = MACHINE.write().unwrap_or_else(PoisonError::into_inner);
+        let _exclusive = MACHINE.write().unwrap_or_else(PoisonError::into_inner);
         run(needs_root, test)
     })
     .with_kind(ALONE)
@@ -107,15 +107,15 @@ pub fn last_stamp_ns(path: &Path) -> Option<u64> {
     Some(u64::from_be_bytes(bytes))
 }
 
-/// Waits until `reached` returns a value; fails with `what` on timeout.
-pub fn eventually<T>(what: &str, mut reached: impl FnMut() -> Option<T>) -> Result<T, Failed> {
+/// Waits until `reached` returns a value; fails with `description` on timeout.
+pub fn eventually<T>(description: &str, mut reached: impl FnMut() -> Option<T>) -> Result<T, Failed> {
     let start = Instant::now();
     loop {
         if let Some(value) = reached() {
             return Ok(value);
         }
         if start.elapsed() > PATIENCE {
-            return Err(format!("waited in vain until {what}").into());
+            return Err(format!("waited in vain until {description}").into());
         }
         std::thread::sleep(Duration::from_millis(2));
     }
@@ -450,11 +450,11 @@ impl Host {
         }
     }
 
-    pub fn wait_for_event(&mut self, what: impl Fn(&Event) -> bool) -> Result<Event, Failed> {
+    pub fn wait_for_event(&mut self, is_wanted: impl Fn(&Event) -> bool) -> Result<Event, Failed> {
         let agent = self.agent.as_mut().expect("an agent is connected");
         loop {
             let event = agent.next_event()?;
-            if what(&event) {
+            if is_wanted(&event) {
                 return Ok(event);
             }
         }

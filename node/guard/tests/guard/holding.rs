@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use libtest_mimic::{Failed, Trial};
 use muster_core::id::TaskName;
-use muster_guard::disk::LET_GO;
+use muster_guard::disk::RELEASE_SIGNAL;
 use muster_guard::protocol::{
     Binding, CleanUp, Event, ExitHow, Refusal, Reply, Request, StartTask, TaskSpec,
 };
@@ -16,14 +16,14 @@ use crate::harness::{
 
 pub fn trials() -> Vec<Trial> {
     vec![
-        trial("what_is_held_is_let_go", true, what_is_held_is_let_go),
+        trial("holder_releases_on_every_fault", true, holder_releases_on_every_fault),
         trial(
-            "only_who_holds_something_is_cleaned_up_after",
+            "only_a_holder_that_became_ready_is_cleaned_up",
             false,
-            only_who_holds_something_is_cleaned_up_after,
+            only_a_holder_that_became_ready_is_cleaned_up,
         ),
-        trial("what_is_held_is_written_however_long_it_takes", false, what_is_held_is_written),
-        trial("who_uses_what_is_held_ends_with_its_holder", true, who_uses_what_is_held_ends_with_its_holder),
+        trial("holder_may_flush_beyond_the_grace_period", false, holder_may_flush),
+        trial("mount_users_exit_with_their_holder", true, mount_users_exit_with_their_holder),
         trial("a_holder_without_its_init_is_waited_for", false, a_holder_without_its_init_is_waited_for),
         trial("users_are_killed_before_a_lingering_holder", true, users_are_killed_before_a_lingering_holder),
     ]
@@ -44,9 +44,9 @@ const FAULTS: [(&str, Fault); 3] = [
     ("the guard is killed", Host::kill_guard),
 ];
 
-fn what_is_held_is_let_go() -> TestResult {
-    for (what, fault) in FAULTS {
-        holds_until(fault).map_err(|error| Failed::from(format!("{what}: {error:?}")))?;
+fn holder_releases_on_every_fault() -> TestResult {
+    for (description, fault) in FAULTS {
+        holds_until(fault).map_err(|error| Failed::from(format!("{description}: {error:?}")))?;
     }
     Ok(())
 }
@@ -70,7 +70,7 @@ fn holds_until(fault: Fault) -> TestResult {
          while :; do sleep 0.01; done"
     );
     let holder = shell(&format!("exec unshare -m --propagation slave /bin/sh -c \"{holds}\""));
-    let holder = TaskSpec { release_signal: Some(LET_GO as i32), ..holder };
+    let holder = TaskSpec { release_signal: Some(RELEASE_SIGNAL as i32), ..holder };
     let holder = host.start_task(order(&host, "holder", holder))?;
     let is_there = |path: &str| std::path::Path::new(path).exists().then_some(());
     eventually("something is held", || is_there(&ready))?;
@@ -88,7 +88,7 @@ const READY: &str = "python3 -c 'import os, socket; s = socket.socket(socket.AF_
 
 /// Starts a holder, and returns once it has reported that it is ready.
 fn start_holder(host: &mut Host, script: &str, spec: TaskSpec) -> Result<i32, Failed> {
-    let spec = TaskSpec { notify: true, release_signal: Some(LET_GO as i32), ..spec };
+    let spec = TaskSpec { notify: true, release_signal: Some(RELEASE_SIGNAL as i32), ..spec };
     let pid =
         host.start_task(host.order("db", 5, Binding::Free, TaskSpec { argv: shell(script).argv, ..spec }))?;
     let ask = Request::IsReady { slot: slot("db"), task: task_name() };
@@ -97,7 +97,7 @@ fn start_holder(host: &mut Host, script: &str, spec: TaskSpec) -> Result<i32, Fa
 }
 
 /// The holder can still flush its data after the tasks before it have used up the grace period.
-fn what_is_held_is_written() -> TestResult {
+fn holder_may_flush() -> TestResult {
     let mut host = Host::start()?;
     let written = host.path("written");
     let script = format!(
@@ -114,7 +114,7 @@ fn what_is_held_is_written() -> TestResult {
 }
 
 /// Its users still see the resource, but no process would release it in time. The clean-up runs only after they have exited.
-fn who_uses_what_is_held_ends_with_its_holder() -> TestResult {
+fn mount_users_exit_with_their_holder() -> TestResult {
     let mut host = Host::start()?;
     let argv = ["/bin/sh", "-c", "exit 0"].map(str::to_owned).to_vec();
     let clean_up = Some(CleanUp { argv, timeout_ms: 10_000, ..CleanUp::default() });
@@ -161,7 +161,7 @@ fn users_are_killed_before_a_lingering_holder() -> TestResult {
 }
 
 /// If the holder never became ready, others may be using the resource indefinitely.
-fn only_who_holds_something_is_cleaned_up_after() -> TestResult {
+fn only_a_holder_that_became_ready_is_cleaned_up() -> TestResult {
     let mut host = Host::start()?;
     let cleaned = host.path("cleaned");
     let argv = ["/bin/sh", "-c", &format!("echo > {}", cleaned.display())].map(str::to_owned).to_vec();
@@ -170,7 +170,8 @@ fn only_who_holds_something_is_cleaned_up_after() -> TestResult {
     let ready = format!("{READY}; while [ ! -e {} ]; do sleep 0.01; done; exit 7", go_on.display());
     for (script, holds) in [("exit 7", false), (ready.as_str(), true)] {
         let clean_up = Some(clean_up.clone());
-        let spec = TaskSpec { release_signal: Some(LET_GO as i32), notify: true, clean_up, ..shell(script) };
+        let spec =
+            TaskSpec { release_signal: Some(RELEASE_SIGNAL as i32), notify: true, clean_up, ..shell(script) };
         host.start_task(host.order("db", 5, Binding::Free, spec))?;
         if holds {
             let ask = Request::IsReady { slot: slot("db"), task: task_name() };

@@ -14,7 +14,7 @@ use crate::harness::{TestResult, eventually, skipped, trial};
 pub fn trials() -> Vec<Trial> {
     vec![
         trial("a_device_ends_with_its_descriptor", true, || apart(a_device_ends_with_its_descriptor)),
-        trial("a_socket_hears_neighbours_only", true, || apart(a_socket_hears_neighbours_only)),
+        trial("socket_receives_only_arp_and_ndp", true, || apart(socket_receives_only_arp_and_ndp)),
     ]
 }
 
@@ -42,7 +42,7 @@ fn a_device_ends_with_its_descriptor() -> TestResult {
     Ok(())
 }
 
-fn a_socket_hears_neighbours_only() -> TestResult {
+fn socket_receives_only_arp_and_ndp() -> TestResult {
     let frame = |kind: u16, next_header, icmp_type| {
         let mut frame = [0; 60];
         frame[12..14].copy_from_slice(&kind.to_be_bytes());
@@ -62,8 +62,8 @@ fn a_socket_hears_neighbours_only() -> TestResult {
         let mut frame = [0; 60];
         eventually("a frame comes", || nix::unistd::read(socket, &mut frame).ok().map(|_| frame))
     };
-    let mut heard = [next(&v6)?, next(&v6)?];
-    heard.sort_unstable();
-    assert_eq!((heard, next(&v4)?), ([question, answer], arp));
+    let mut received = [next(&v6)?, next(&v6)?];
+    received.sort_unstable();
+    assert_eq!((received, next(&v4)?), ([question, answer], arp));
     Ok(())
 }

@@ -12,12 +12,12 @@ use crate::harness::{Host, TestResult, descendants, eventually, shell, trial};
 
 pub fn trials() -> Vec<Trial> {
     vec![
-        trial("missing_paths_are_told_by_their_bits", false, missing_paths_are_told_by_their_bits),
-        trial("what_a_task_needs_stays_mounted", true, what_a_task_needs_stays_mounted),
+        trial("missing_paths_are_reported_as_a_bitmask", false, missing_paths_are_reported_as_a_bitmask),
+        trial("file_systems_of_a_task_stay_mounted", true, file_systems_of_a_task_stay_mounted),
     ]
 }
 
-fn missing_paths_are_told_by_their_bits() -> TestResult {
+fn missing_paths_are_reported_as_a_bitmask() -> TestResult {
     let mut host = Host::start()?;
     let here = host.path("here").display().to_string();
     std::fs::create_dir(&here)?;
@@ -52,7 +52,7 @@ impl Drop for Mounted {
 }
 
 /// Simulates a shutdown, which unmounts unused file systems before the guard has stopped its tasks.
-fn what_a_task_needs_stays_mounted() -> TestResult {
+fn file_systems_of_a_task_stay_mounted() -> TestResult {
     let mut host = Host::start()?;
     // As under systemd, an unmount on the host propagates to the namespaces of tasks.
     let outer = Mounted::at(&host.path("outer"))?;

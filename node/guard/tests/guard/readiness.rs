@@ -10,16 +10,12 @@ use crate::harness::{
 
 pub fn trials() -> Vec<Trial> {
     vec![
-        trial("a_task_says_when_it_is_ready", false, a_task_says_when_it_is_ready),
-        trial(
-            "a_descriptor_that_lingers_holds_no_init_up",
-            false,
-            a_descriptor_that_lingers_holds_no_init_up,
-        ),
+        trial("task_readiness_is_reported", false, task_readiness_is_reported),
+        trial("lingering_socket_does_not_block_the_init", false, lingering_socket_does_not_block_the_init),
     ]
 }
 
-fn a_task_says_when_it_is_ready() -> TestResult {
+fn task_readiness_is_reported() -> TestResult {
     let mut host = Host::start()?;
     let go_on = host.path("go-on");
     // Equivalent to systemd-notify, which is not installed everywhere.
@@ -44,7 +40,7 @@ fn a_task_says_when_it_is_ready() -> TestResult {
 }
 
 /// Closing the last descriptor of a lingering connection blocks until its data is delivered or the linger time expires.
-const SENDS_WHAT_LINGERS: &str = r#"
+const SENDS_LINGERING_SOCKET: &str = r#"
 import array, fcntl, os, signal, socket, struct, termios, time
 signal.signal(signal.SIGUSR1, lambda *_: os._exit(7))
 listener = socket.create_server(("127.0.0.1", 0))
@@ -67,9 +63,9 @@ open("received", "w").close()
 while True: time.sleep(1)
 "#;
 
-fn a_descriptor_that_lingers_holds_no_init_up() -> TestResult {
+fn lingering_socket_does_not_block_the_init() -> TestResult {
     let mut host = Host::start()?;
-    let argv = ["/usr/bin/env", "python3", "-c", SENDS_WHAT_LINGERS].map(str::to_owned).to_vec();
+    let argv = ["/usr/bin/env", "python3", "-c", SENDS_LINGERING_SOCKET].map(str::to_owned).to_vec();
     let directory = Some(host.path("").display().to_string());
     let spec = TaskSpec { argv, directory, notify: true, ..TaskSpec::default() };
     host.start_task(host.order("web", 3, Binding::Free, spec))?;

@@ -14,7 +14,7 @@ use crate::harness::{
 pub fn trials() -> Vec<Trial> {
     vec![
         alone("a_runaway_task_keeps_nothing_alive", true, a_runaway_task_keeps_nothing_alive),
-        alone("an_upgrade_raises_what_ran_before", true, an_upgrade_raises_what_ran_before),
+        alone("upgrade_raises_priority_of_old_helpers", true, upgrade_raises_priority_of_old_helpers),
     ]
 }
 
@@ -64,7 +64,7 @@ fn a_runaway_task_keeps_nothing_alive() -> TestResult {
     in_time
 }
 
-fn an_upgrade_raises_what_ran_before() -> TestResult {
+fn upgrade_raises_priority_of_old_helpers() -> TestResult {
     let mut host = Host::start()?;
     let order = host.order("web", 3, Binding::Free, shell("exec sleep 1000"));
     let task = host.start_task(order)?;

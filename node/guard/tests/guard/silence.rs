@@ -54,8 +54,8 @@ pub fn trials() -> Vec<Trial> {
         an_upgraded_guard_filters_packets,
         a_task_that_waits_for_a_local_disk_is_suspended,
     ];
-    trials.push(trial("a_guard_without_bpf_suspends_and_says_so", true, || {
-        with_wrapped_host(&["unshare", "-Ur"], a_guard_without_bpf_suspends_and_says_so)
+    trials.push(trial("guard_without_bpf_suspends_and_reports_no_filter", true, || {
+        with_wrapped_host(&["unshare", "-Ur"], guard_without_bpf_suspends_and_reports_no_filter)
     }));
     trials
 }
@@ -208,7 +208,7 @@ fn an_upgraded_guard_filters_packets(host: &mut Host) -> TestResult {
     Ok(())
 }
 
-fn a_guard_without_bpf_suspends_and_says_so(host: &mut Host) -> TestResult {
+fn guard_without_bpf_suspends_and_reports_no_filter(host: &mut Host) -> TestResult {
     if std::fs::read_to_string("/proc/sys/kernel/unprivileged_bpf_disabled")?.trim() == "0" {
         return skipped("every user may call bpf() here");
     }

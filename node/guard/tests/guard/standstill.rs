@@ -10,7 +10,7 @@ use crate::harness::{
 };
 
 pub fn trials() -> Vec<Trial> {
-    vec![alone("who_stood_still_ends_at_once", true, who_stood_still_ends_at_once)]
+    vec![alone("task_thawed_after_its_lease_dies_at_once", true, task_thawed_after_its_lease_dies_at_once)]
 }
 
 /// The cgroup v1 freezer: no signal reaches a frozen process, not even SIGKILL.
@@ -51,7 +51,7 @@ impl Drop for Freezer {
     }
 }
 
-fn who_stood_still_ends_at_once() -> TestResult {
+fn task_thawed_after_its_lease_dies_at_once() -> TestResult {
     let mut host = Host::start()?;
     // Dropped before the guard is killed and waited for.
     let Some(freezer) = Freezer::new() else {

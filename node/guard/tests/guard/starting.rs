@@ -18,17 +18,17 @@ use crate::harness::{
 
 pub fn trials() -> Vec<Trial> {
     vec![
-        trial("a_task_runs_and_its_exit_is_told", false, a_task_runs_and_its_exit_is_told),
-        trial("what_can_not_start_says_why", false, what_can_not_start_says_why),
-        trial("a_task_gets_what_its_spec_says", false, a_task_gets_what_its_spec_says),
-        trial("process_ids_begin_anew_nowhere", false, process_ids_begin_anew_nowhere),
+        trial("task_runs_and_its_exit_is_reported", false, task_runs_and_its_exit_is_reported),
+        trial("failed_start_reports_its_cause", false, failed_start_reports_its_cause),
+        trial("task_gets_the_settings_of_its_spec", false, task_gets_the_settings_of_its_spec),
+        trial("namespace_pids_start_at_a_random_value", false, namespace_pids_start_at_a_random_value),
         trial("a_task_runs_as_its_user", true, a_task_runs_as_its_user),
         trial("a_user_may_open_low_ports_and_no_more", true, a_user_may_open_low_ports_and_no_more),
         trial("a_task_gets_ordinary_priority_back", true, a_task_gets_ordinary_priority_back),
         trial("an_init_has_the_priority_of_its_guard", false, an_init_has_the_priority_of_its_guard),
-        trial("the_family_is_locked_in_memory", true, the_family_is_locked_in_memory),
-        trial("nobody_looks_into_the_memory_of_the_family", true, nobody_looks_into_the_memory_of_the_family),
-        trial("who_reads_late_misses_nothing", false, who_reads_late_misses_nothing),
+        trial("guard_and_helpers_are_locked_in_memory", true, guard_and_helpers_are_locked_in_memory),
+        trial("guard_and_helpers_are_not_dumpable", true, guard_and_helpers_are_not_dumpable),
+        trial("slow_client_loses_no_reply", false, slow_client_loses_no_reply),
         trial(
             "exclusive_tasks_need_the_lease_of_their_session",
             false,
@@ -40,12 +40,12 @@ pub fn trials() -> Vec<Trial> {
             revoked_generations_and_busy_slots_are_refused,
         ),
         trial(
-            "a_signal_reaches_the_task_and_a_wrong_one_nobody",
+            "signal_reaches_the_task_and_an_invalid_one_is_refused",
             false,
-            a_signal_reaches_the_task_and_a_wrong_one_nobody,
+            signal_reaches_the_task_and_an_invalid_one_is_refused,
         ),
         trial("an_orderly_stop_ends_in_a_kill", false, an_orderly_stop_ends_in_a_kill),
-        trial("the_family_is_known_by_its_names", false, the_family_is_known_by_its_names),
+        trial("helpers_have_descriptive_process_names", false, helpers_have_descriptive_process_names),
         trial(
             "without_namespaces_a_task_dies_with_its_init",
             false,
@@ -56,7 +56,7 @@ pub fn trials() -> Vec<Trial> {
     ]
 }
 
-fn a_task_runs_and_its_exit_is_told() -> TestResult {
+fn task_runs_and_its_exit_is_reported() -> TestResult {
     let mut host = Host::start()?;
     let argv = ["sh", "-c", "echo nobody reads this || exit 1; exit 7"].map(str::to_owned).to_vec();
     let order = host.order("web", 3, Binding::Free, TaskSpec { argv, ..TaskSpec::default() });
@@ -72,7 +72,7 @@ fn a_task_runs_and_its_exit_is_told() -> TestResult {
     Ok(())
 }
 
-fn what_can_not_start_says_why() -> TestResult {
+fn failed_start_reports_its_cause() -> TestResult {
     let mut host = Host::start()?;
     let path_of_script = host.path("script");
     let mut refused = |spec: TaskSpec| {
@@ -126,7 +126,7 @@ fn output_of(host: &mut Host, spec: TaskSpec) -> Result<String, libtest_mimic::F
     Ok(std::fs::read_to_string(path)?)
 }
 
-fn a_task_gets_what_its_spec_says() -> TestResult {
+fn task_gets_the_settings_of_its_spec() -> TestResult {
     let mut host = Host::start()?;
     let script = "echo $A $HOME $B; pwd; ulimit -n; umask; grep -e SigBlk -e SigIgn /proc/self/status; \
         ls /proc/self/fd | wc -l; echo $MUSTER_GUARD";
@@ -156,7 +156,7 @@ fn a_task_gets_what_its_spec_says() -> TestResult {
 }
 
 /// The process ID in a stale PID file must not match the restarted task or one of its other processes.
-fn process_ids_begin_anew_nowhere() -> TestResult {
+fn namespace_pids_start_at_a_random_value() -> TestResult {
     let mut host = Host::start()?;
     let mut pids = || -> Result<i32, libtest_mimic::Failed> {
         let output = output_of(&mut host, shell("echo $$"))?;
@@ -211,7 +211,7 @@ fn a_task_gets_ordinary_priority_back() -> TestResult {
 }
 
 /// The memory contains the session's key and the environments of tasks, which a core dump would expose.
-fn nobody_looks_into_the_memory_of_the_family() -> TestResult {
+fn guard_and_helpers_are_not_dumpable() -> TestResult {
     // A process with this capability can inspect any other.
     let without_right = ["setpriv", "--bounding-set=-sys_ptrace"];
     let mut host = Host::start_through(without_right.map(str::to_owned).to_vec())?;
@@ -229,7 +229,7 @@ fn nobody_looks_into_the_memory_of_the_family() -> TestResult {
     Ok(())
 }
 
-fn who_reads_late_misses_nothing() -> TestResult {
+fn slow_client_loses_no_reply() -> TestResult {
     let mut host = Host::start()?;
     let agent = host.agent.as_mut().ok_or("no agent")?;
     // More than the socket can buffer.
@@ -258,7 +258,7 @@ fn an_init_has_the_priority_of_its_guard() -> TestResult {
 }
 
 /// A process that waits for a page of its program cannot kill its task.
-fn the_family_is_locked_in_memory() -> TestResult {
+fn guard_and_helpers_are_locked_in_memory() -> TestResult {
     let mut host = Host::start()?;
     let order = host.order("web", 3, Binding::Free, shell("exec sleep 1000"));
     host.start_task(order)?;
@@ -274,7 +274,7 @@ fn the_family_is_locked_in_memory() -> TestResult {
 }
 
 /// An operator who looks for a service's processes finds them in `ps`, and in the tree of cgroups.
-fn the_family_is_known_by_its_names() -> TestResult {
+fn helpers_have_descriptive_process_names() -> TestResult {
     let mut host = Host::start()?;
     let log = LogSpec { path: host.path("log").display().to_string(), max_bytes: 1 << 20, keep: 1 };
     let spec = TaskSpec { log: Some(log), checks: true, ..shell("exec sleep 1000") };
@@ -346,7 +346,7 @@ fn revoked_generations_and_busy_slots_are_refused() -> TestResult {
     Ok(())
 }
 
-fn a_signal_reaches_the_task_and_a_wrong_one_nobody() -> TestResult {
+fn signal_reaches_the_task_and_an_invalid_one_is_refused() -> TestResult {
     let mut host = Host::start()?;
     let script = "trap 'exit 7' USR1; while :; do sleep 0.01; done";
     let order = host.order("web", 3, Binding::Free, shell(script));

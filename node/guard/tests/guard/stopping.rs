@@ -15,17 +15,17 @@ const LONG_MS: u64 = 1_000_000;
 
 pub fn trials() -> Vec<Trial> {
     vec![
-        trial("a_stop_is_over_with_the_last_process", false, a_stop_is_over_with_the_last_process),
-        trial("without_namespaces_it_is_too", true, without_namespaces_it_is_too),
+        trial("stop_awaits_the_last_process", false, stop_awaits_the_last_process),
+        trial("stop_awaits_all_without_namespaces", true, stop_awaits_all_without_namespaces),
         trial(
             "a_stop_of_the_main_process_reaches_no_other",
             false,
             a_stop_of_the_main_process_reaches_no_other,
         ),
-        trial("what_did_not_end_in_time_is_named", false, what_did_not_end_in_time_is_named),
-        trial("what_goes_to_the_background_is_told", false, what_goes_to_the_background_is_told),
-        trial("a_stop_that_goes_on_may_get_less_time", false, a_stop_that_goes_on_may_get_less_time),
-        trial("a_marked_task_outlives_the_session", false, a_marked_task_outlives_the_session),
+        trial("processes_killed_after_grace_are_named", false, processes_killed_after_grace_are_named),
+        trial("killed_background_process_is_reported", false, killed_background_process_is_reported),
+        trial("stop_uses_the_shortest_grace_period", false, stop_uses_the_shortest_grace_period),
+        trial("stops_last_task_outlives_the_session", false, stops_last_task_outlives_the_session),
     ]
 }
 
@@ -66,11 +66,11 @@ fn ends_in_order(host: &mut Host) -> TestResult {
     Ok(())
 }
 
-fn a_stop_is_over_with_the_last_process() -> TestResult {
+fn stop_awaits_the_last_process() -> TestResult {
     ends_in_order(&mut Host::start()?)
 }
 
-fn without_namespaces_it_is_too() -> TestResult {
+fn stop_awaits_all_without_namespaces() -> TestResult {
     Host::start_without_namespaces()?.map_or(Ok(()), |mut host| ends_in_order(&mut host))
 }
 
@@ -85,7 +85,7 @@ fn a_stop_of_the_main_process_reaches_no_other() -> TestResult {
     Ok(())
 }
 
-fn what_did_not_end_in_time_is_named() -> TestResult {
+fn processes_killed_after_grace_are_named() -> TestResult {
     let mut host = Host::start()?;
     let spec = server(&host.path(""), "");
     start(&mut host, spec)?;
@@ -97,19 +97,21 @@ fn what_did_not_end_in_time_is_named() -> TestResult {
     Ok(())
 }
 
-fn what_goes_to_the_background_is_told() -> TestResult {
+fn killed_background_process_is_reported() -> TestResult {
     let mut host = Host::start()?;
-    for (line, is_told) in [("sleep 1000 & exit 0", true), ("true", false), ("sleep 1000 & exit 3", false)] {
+    for (line, is_reported) in
+        [("sleep 1000 & exit 0", true), ("true", false), ("sleep 1000 & exit 3", false)]
+    {
         let order = host.order("db", 3, Binding::Free, shell(line));
         host.start_task(order)?;
         let exited = host.wait_for_event(|event| matches!(event, Event::TaskExited { .. }))?;
         let Event::TaskExited { killed, .. } = exited else { return Err("no end".into()) };
-        assert_eq!(killed.is_some(), is_told, "{line}");
+        assert_eq!(killed.is_some(), is_reported, "{line}");
     }
     Ok(())
 }
 
-fn a_stop_that_goes_on_may_get_less_time() -> TestResult {
+fn stop_uses_the_shortest_grace_period() -> TestResult {
     let mut host = Host::start()?;
     let spec = server(&host.path(""), "");
     start(&mut host, spec)?;
@@ -120,7 +122,7 @@ fn a_stop_that_goes_on_may_get_less_time() -> TestResult {
 }
 
 /// A voter process must respond to the `Fenced` of its own host.
-fn a_marked_task_outlives_the_session() -> TestResult {
+fn stops_last_task_outlives_the_session() -> TestResult {
     let mut host = Host::start()?;
     host.open_session()?;
     let exclusive = host.start_stamping("db", "stamp")?;

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use libtest_mimic::{Failed, Trial};
 use muster_core::id::TaskName;
-use muster_guard::disk::LET_GO;
+use muster_guard::disk::RELEASE_SIGNAL;
 use muster_guard::protocol::{
     Binding, CleanUp, Enforcement, LeasePhase, Reply, Request, StartTask, TaskSpec,
 };
@@ -72,7 +72,7 @@ fn start_holder(host: &mut Host) -> Result<i32, Failed> {
         ["unshare", "-m", "--propagation", "slave"].map(str::to_owned).into_iter().chain(spec.argv).collect();
     let argv = script(host, "echo > $0/cleaned").argv;
     let clean_up = Some(CleanUp { argv, timeout_ms: 10_000, ..CleanUp::default() });
-    let spec = TaskSpec { notify: true, release_signal: Some(LET_GO as i32), clean_up, ..spec };
+    let spec = TaskSpec { notify: true, release_signal: Some(RELEASE_SIGNAL as i32), clean_up, ..spec };
     let pid =
         host.start_task(StartTask { task: holder_name(), ..host.order(DB, 5, Binding::Exclusive, spec) })?;
     let ask = Request::IsReady { slot: slot(DB), task: holder_name() };

@@ -13,7 +13,7 @@ use crate::upgrading::own_exe;
 
 pub fn trials() -> Vec<Trial> {
     vec![
-        trial("systemd_hears_how_its_guard_is", true, systemd_hears_how_its_guard_is),
+        trial("guard_notifies_systemd_of_its_state", true, guard_notifies_systemd_of_its_state),
         trial("the_journal_gets_bare_lines_and_is_never_waited_for", false, the_journal_gets_bare_lines),
     ]
 }
@@ -25,30 +25,30 @@ fn monotonic_us() -> Result<i64, Failed> {
     Ok(now.tv_sec() * 1_000_000 + now.tv_nsec() / 1000)
 }
 
-fn systemd_hears_how_its_guard_is() -> TestResult {
+fn guard_notifies_systemd_of_its_state() -> TestResult {
     let directory = tempfile::tempdir()?;
     let path = directory.path().join("notify");
     let socket = UnixDatagram::bind(&path)?;
     socket.set_read_timeout(Some(PATIENCE))?;
-    let hear = || -> Result<String, Failed> {
-        let mut said = [0; 200];
-        let count = socket.recv(&mut said)?;
-        Ok(String::from_utf8_lossy(&said[..count]).into_owned())
+    let receive = || -> Result<String, Failed> {
+        let mut message = [0; 200];
+        let count = socket.recv(&mut message)?;
+        Ok(String::from_utf8_lossy(&message[..count]).into_owned())
     };
     // With cgroups, the guard would treat its current cgroup as its own, because systemd delegates one to it.
     let script = format!("umount -l -a -t cgroup2; NOTIFY_SOCKET={} exec \"$@\"", path.display());
     let wrapper = ["unshare", "-m", "/bin/sh", "-c", &script, "sh"].map(str::to_owned).to_vec();
     let mut host = Host::start_through(wrapper)?;
-    assert_eq!([hear()?, hear()?], [READY, "WATCHDOG=1"]);
+    assert_eq!([receive()?, receive()?], [READY, "WATCHDOG=1"]);
     let before_us = monotonic_us()?;
     assert_eq!(host.call(Request::Reload { exe: own_exe() })?, Reply::Ok);
-    let reloading = hear()?;
+    let reloading = receive()?;
     let at_us = reloading
         .strip_prefix("RELOADING=1\nMONOTONIC_USEC=")
         .and_then(|rest| rest.strip_suffix("\nWATCHDOG_USEC=0"))
         .ok_or_else(|| reloading.clone())?;
     assert!((before_us..=monotonic_us()?).contains(&at_us.parse()?), "{before_us} {at_us}");
-    assert_eq!([hear()?, hear()?], [READY, "WATCHDOG=1"]);
+    assert_eq!([receive()?, receive()?], [READY, "WATCHDOG=1"]);
     let up = host.path("up");
     let script =
         format!("trap 'sleep 0.1; exit' TERM; echo > {}; while :; do sleep 0.01; done", up.display());
@@ -56,7 +56,7 @@ fn systemd_hears_how_its_guard_is() -> TestResult {
     host.start_task(order)?;
     eventually("the task hears signals", || up.exists().then_some(()))?;
     signal(host.pid(), Signal::SIGTERM);
-    assert_eq!([hear()?, hear()?], ["STOPPING=1", "EXTEND_TIMEOUT_USEC=60000000"]);
+    assert_eq!([receive()?, receive()?], ["STOPPING=1", "EXTEND_TIMEOUT_USEC=60000000"]);
     assert!(host.wait_for_guard()?);
     Ok(())
 }

@@ -19,17 +19,17 @@ use crate::harness::{
 
 pub fn trials() -> Vec<Trial> {
     vec![
-        trial("a_look_that_hangs_holds_nobody_up", true, a_look_that_hangs_holds_nobody_up),
+        trial("hung_path_probe_blocks_nothing_else", true, hung_path_probe_blocks_nothing_else),
         trial("a_clean_up_that_hangs_holds_up_its_slot_only", true, a_clean_up_that_hangs),
     ]
 }
 
 /// A file system that accepts every request and responds to none, like one whose server is down.
-struct Unanswering {
+struct HungFileSystem {
     mounted: PathBuf,
 }
 
-impl Unanswering {
+impl HungFileSystem {
     fn mount(host: &Host) -> Result<Self, Failed> {
         let mounted = host.path("unanswering");
         std::fs::create_dir(&mounted)?;
@@ -51,7 +51,7 @@ impl Unanswering {
     }
 }
 
-impl Drop for Unanswering {
+impl Drop for HungFileSystem {
     fn drop(&mut self) {
         if let Err(error) = umount2(&self.mounted, MntFlags::MNT_FORCE | MntFlags::MNT_DETACH) {
             eprintln!("cleaning up: {error}");
@@ -63,9 +63,9 @@ fn is_stuck(pid: &i32) -> bool {
     std::fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| stat.contains(") D "))
 }
 
-fn a_look_that_hangs_holds_nobody_up() -> TestResult {
+fn hung_path_probe_blocks_nothing_else() -> TestResult {
     let mut host = Host::start()?;
-    let file_system = Unanswering::mount(&host)?;
+    let file_system = HungFileSystem::mount(&host)?;
     let path = HostPath::Exists(file_system.mounted.join("file").display().to_string());
     let look = Request::Look { paths: vec![path], timeout_ms: 500 };
     assert_eq!(host.call(look)?, Reply::Checked { how: None });
@@ -83,7 +83,7 @@ fn a_look_that_hangs_holds_nobody_up() -> TestResult {
 fn a_clean_up_that_hangs() -> TestResult {
     let mut host = Host::start()?;
     host.open_session()?;
-    let file_system = Unanswering::mount(&host)?;
+    let file_system = HungFileSystem::mount(&host)?;
     let script = format!("cat {}; exit 0", file_system.mounted.join("file").display());
     let clean_up = CleanUp { argv: shell(&script).argv, timeout_ms: 300, ..CleanUp::default() };
     let spec = TaskSpec { clean_up: Some(clean_up), ..shell("exec sleep 1000") };

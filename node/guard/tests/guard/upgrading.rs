@@ -30,10 +30,10 @@ pub fn trials() -> Vec<Trial> {
         ),
         trial("a_binary_that_vanishes_after_its_trial", false, a_binary_that_vanishes_after_its_trial),
         trial("a_hangup_signal_upgrades", false, a_hangup_signal_upgrades),
-        trial("who_asks_for_an_upgrade_hears_its_outcome", false, who_asks_for_an_upgrade_hears_its_outcome),
+        trial("upgrade_requester_gets_the_outcome", false, upgrade_requester_gets_the_outcome),
         trial("a_successor_fences_the_session_of_a_crashed_guard", false, a_successor_fences),
         trial("a_second_guard_is_refused", false, a_second_guard_is_refused),
-        alone("a_family_of_seven_tasks_is_small", false, a_family_of_seven_tasks_is_small),
+        alone("memory_use_with_seven_tasks_is_small", false, memory_use_with_seven_tasks_is_small),
     ]
 }
 
@@ -126,7 +126,7 @@ fn a_hangup_signal_upgrades() -> TestResult {
     Ok(())
 }
 
-fn who_asks_for_an_upgrade_hears_its_outcome() -> TestResult {
+fn upgrade_requester_gets_the_outcome() -> TestResult {
     let mut host = Host::start()?;
     let run_dir = host.path("run");
     let ask = || Command::new(own_exe()).args(["guard", "--upgrade", "--run-dir"]).arg(&run_dir).status();
@@ -194,7 +194,7 @@ fn a_second_guard_is_refused() -> TestResult {
     Ok(())
 }
 
-fn a_family_of_seven_tasks_is_small() -> TestResult {
+fn memory_use_with_seven_tasks_is_small() -> TestResult {
     let mut host = Host::start()?;
     host.open_session()?;
     for number in 0..7 {

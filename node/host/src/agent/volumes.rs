@@ -26,7 +26,7 @@ use muster_core::problem::MAX_MESSAGE_BYTES;
 use muster_core::state::State;
 use muster_core::state::apply::Reply;
 use muster_core::volume::{CopyId, HostCommand, VolumeCommand};
-use muster_guard::disk::LET_GO;
+use muster_guard::disk::RELEASE_SIGNAL;
 use muster_guard::protocol::{self as guard, Request, TaskState};
 use muster_runners::volume::protocol::Provisioned;
 use serde::Serialize;
@@ -200,7 +200,8 @@ impl Host {
         // The guard lets a stopped holder flush without a time limit, and that flush waits for the suspended writes. The release
         // signal ends a holder at once; the other tasks are being killed already.
         for task in tasks {
-            let request = Request::Signal { slot: slot.clone(), task: task.task, signal: LET_GO as i32 };
+            let request =
+                Request::Signal { slot: slot.clone(), task: task.task, signal: RELEASE_SIGNAL as i32 };
             guard.order(request, ORDER_TIME).await.ok();
         }
     }

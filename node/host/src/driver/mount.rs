@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use muster_core::spec::mount::Device;
 use muster_core::spec::{HeldMount, Mount, ServiceSpec, TaskSpec};
-use muster_guard::disk::LET_GO;
+use muster_guard::disk::RELEASE_SIGNAL;
 use muster_guard::protocol as guard;
 
 use super::StartOrder;
@@ -33,7 +33,7 @@ pub(super) fn work(held: &HeldMount, order: &StartOrder, muster: &Path) -> guard
     guard::TaskSpec {
         argv,
         env: environment(order, std::iter::empty()),
-        release_signal: Some(LET_GO as i32),
+        release_signal: Some(RELEASE_SIGNAL as i32),
         among_held: held.is_further,
         clean_up,
         ..guard::TaskSpec::default()
@@ -154,7 +154,7 @@ mod tests {
         assert_eq!(memory.argv.join(" "), "muster hold-mount tmpfs /db/tmp --type tmpfs --options=size=1m");
         assert_eq!(
             (disk.release_signal, disk.among_held, memory.among_held),
-            (Some(LET_GO as i32), false, true)
+            (Some(RELEASE_SIGNAL as i32), false, true)
         );
         let after = disk.clean_up.unwrap();
         assert_eq!(after.argv, ["muster", "await-device", "/dev/sdb1"]);

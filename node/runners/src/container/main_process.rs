@@ -44,7 +44,7 @@ impl MainProcess {
     /// Waits for its exit.
     pub async fn until_its_end(&self) -> io::Result<()> {
         let process = Arc::clone(&self.process);
-        tokio::task::spawn_blocking(move || process.until_its_end()).await.map_err(io::Error::other)?
+        tokio::task::spawn_blocking(move || process.wait_for_exit()).await.map_err(io::Error::other)?
     }
 
     /// Sends it a signal, and continues it if it is stopped.

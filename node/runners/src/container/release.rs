@@ -107,7 +107,7 @@ fn kill_process(pid: i32, start: &str) -> io::Result<()> {
     let process = process?;
     // It may have exited just now.
     let _exited = process.signal(Signal::SIGKILL);
-    process.until_its_end()
+    process.wait_for_exit()
 }
 
 async fn kill_with_engine(engine: order::Engine, name: &str) -> Result<(), EngineError> {

@@ -93,7 +93,7 @@ impl Children {
             // A notification sent before an exit must be returned before it, so the socket is read after the check.
             let has_ended = one_has_ended();
             self.relay.copy();
-            if let Some(said) = self.notify_socket.hear() {
+            if let Some(said) = self.notify_socket.receive() {
                 return Ok(News::Said(said));
             }
             if has_ended && let Some((pid, how)) = within::ended_child()? {

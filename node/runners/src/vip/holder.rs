@@ -6,7 +6,7 @@ mod tests;
 use std::time::Duration;
 
 use muster_core::spec::VipSpec;
-use muster_guard::lan::frame::{self, Heard, Mac};
+use muster_guard::lan::frame::{self, Mac, NeighbourMessage};
 use muster_guard::withdrawal::Order;
 use tokio::time::Instant;
 
@@ -148,10 +148,10 @@ impl<'a> Holder<'a> {
             match self.link.receive(limit, self.orders)? {
                 None => {}
                 Some(Received::Gateway) => self.probes_lost = 0,
-                Some(Received::Vip(Heard::Question { by, from })) => {
+                Some(Received::Vip(NeighbourMessage::Request { by, from })) => {
                     self.link.send(&frame::answer(self.vip.address, self.link.interface.mac, by, from))?;
                 }
-                Some(Received::Vip(Heard::Claim { by })) => self.defend(by)?,
+                Some(Received::Vip(NeighbourMessage::Claim { by })) => self.defend(by)?,
             }
         }
     }

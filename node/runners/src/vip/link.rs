@@ -5,7 +5,7 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::time::Duration;
 
 use muster_core::spec::VipSpec;
-use muster_guard::lan::frame::{self, Heard, Mac};
+use muster_guard::lan::frame::{self, Mac, NeighbourMessage};
 use muster_guard::lan::{self, Neighbours};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -36,7 +36,7 @@ pub(super) struct Link {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Received {
     /// It is about the virtual IP.
-    Vip(Heard),
+    Vip(NeighbourMessage),
     /// It shows that the gateway is reachable.
     Gateway,
 }
@@ -99,7 +99,7 @@ impl Link {
     fn read(&self, bytes: &[u8]) -> Option<Received> {
         frame::read(bytes, self.address, &self.own).map(Received::Vip).or_else(|| {
             let heard = frame::read(bytes, self.gateway?, &self.own)?;
-            matches!(heard, Heard::Claim { .. }).then_some(Received::Gateway)
+            matches!(heard, NeighbourMessage::Claim { .. }).then_some(Received::Gateway)
         })
     }
 }

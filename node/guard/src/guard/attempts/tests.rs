@@ -23,7 +23,7 @@ fn end(tasks: &mut Tasks, how: ExitHow) {
 }
 
 #[test]
-fn a_task_is_spent_even_after_a_hand_over() {
+fn finished_job_task_cannot_rerun_after_a_handover() {
     let mut tasks = begun();
     end(&mut tasks, ExitHow::Code(0));
     tasks.forget_attempt(&slot("job"));
@@ -56,13 +56,13 @@ fn a_repeated_order_does_not_extend_the_time_limit() {
     let mut tasks = begun();
     assert_eq!(tasks.attempt(order(5, None), NS_PER_MS - 1).unwrap().verdict, None);
     assert_eq!(tasks.next_timeout_ns(), Some(NS_PER_MS));
-    tasks.tend_attempts(NS_PER_MS);
+    tasks.advance_attempts(NS_PER_MS);
     assert!(!tasks.all[0].is_running());
     assert_eq!(tasks.attempt(order(5, None), NS_PER_MS).unwrap().verdict, Some(Verdict::TimedOut));
 }
 
 #[test]
-fn a_slot_has_one_record_and_a_dropped_one_is_not_opened_again() {
+fn slot_has_one_attempt_and_a_dropped_attempt_cannot_reopen() {
     let mut tasks = begun();
     assert_eq!(tasks.attempt(order(6, None), 0), Err(Refusal::SlotBusy { running: Generation(5) }));
     end(&mut tasks, ExitHow::Code(0));

@@ -27,7 +27,7 @@ pub(in crate::guard) fn grant(session: u64) -> SessionGrant {
 }
 
 #[test]
-fn a_session_that_could_not_be_held_is_refused() {
+fn invalid_session_grant_is_refused() {
     let (_directory, mut guard) = guard();
     let bad = |refused: Result<(), Refusal>| matches!(refused, Err(Refusal::BadGrant { .. }));
     assert!(bad(guard.open_session(grant(10))), "no key was asked for");
@@ -37,9 +37,9 @@ fn a_session_that_could_not_be_held_is_refused() {
         (grant.grant.ttl_ms, grant.grant.heartbeat_ms) = (ttl_ms, heartbeat_ms);
         assert!(bad(guard.open_session(grant)), "{ttl_ms} {heartbeat_ms}");
     }
-    let mut nobody = grant(10);
-    nobody.grant.list.voters.clear();
-    assert!(bad(guard.open_session(nobody)));
+    let mut no_voters = grant(10);
+    no_voters.grant.list.voters.clear();
+    assert!(bad(guard.open_session(no_voters)));
     let other_boot = SessionGrant { guard_boot: BootId(2), ..grant(10) };
     assert_eq!(guard.open_session(other_boot), Err(Refusal::WrongBoot { boot: BootId(1) }));
     assert_eq!(guard.open_session(grant(10)), Ok(()));
@@ -50,37 +50,37 @@ fn a_session_that_could_not_be_held_is_refused() {
 }
 
 #[test]
-fn revokes_of_several_slots_wait_side_by_side() {
+fn revocations_of_several_slots_wait_concurrently() {
     let (_directory, mut guard) = guard();
     guard.tasks.all = vec![task("db", 1), task("web", 2)];
     let waiting =
         |guard: &Guard| -> Vec<u64> { guard.tasks.revoking.iter().map(|(_, asked)| asked.request).collect() };
     for (request, name, expected) in [(1, "db", &[1][..]), (2, "web", &[1, 2]), (3, "db", &[2, 3])] {
         let revoke = Request::Revoke { slot: slot(name), generation: Generation(5) };
-        assert_eq!(guard.obey(revoke, asked(request)), Ok(None));
+        assert_eq!(guard.handle_request(revoke, asked(request)), Ok(None));
         assert_eq!(waiting(&guard), expected, "whoever asks anew has given up on the answer before");
     }
 }
 
 #[test]
-fn what_a_lost_quorum_means_is_changed_for_one_slot() {
+fn quorum_loss_policy_is_set_per_slot() {
     let (_directory, mut guard) = guard();
     guard.tasks.all = vec![task("db", 1), task("web", 2)];
     let order = Request::SetQuorumLossPolicy { slot: slot("web"), stop: true };
-    assert_eq!(guard.obey(order, asked(1)), Ok(Some(Reply::Ok)));
+    assert_eq!(guard.handle_request(order, asked(1)), Ok(Some(Reply::Ok)));
     let stops = guard.tasks.all.iter().map(|task| task.order.stop_on_quorum_loss);
     assert_eq!(stops.collect::<Vec<_>>(), [false, true]);
 }
 
 #[test]
-fn a_task_gets_no_signal_before_it_runs_and_no_call_that_its_init_does_not_know() {
+fn signal_before_start_and_call_to_an_old_init_are_refused() {
     let ((_directory, mut guard), (task, _init)) = (guard(), wired("db", 1));
     let (slot, name) = (slot("db"), task.order.task.clone());
     guard.tasks.all.push(task);
     let signal = Request::Signal { slot: slot.clone(), task: name.clone(), signal: 1 };
-    assert_eq!(guard.obey(signal.clone(), asked(1)), Err(Refusal::NoSuchTask));
+    assert_eq!(guard.handle_request(signal.clone(), asked(1)), Err(Refusal::NoSuchTask));
     guard.tasks.all[0].state = TaskState::Running { pid: 7 };
-    assert_eq!(guard.obey(signal, asked(2)), Ok(Some(Reply::Ok)));
+    assert_eq!(guard.handle_request(signal, asked(2)), Ok(Some(Reply::Ok)));
     let call = TaskCall { slot, task: name, call: Call::SignalAll { signal: 1 } };
     assert_eq!(guard.call(call), Err(Refusal::TaskTooOld));
 }

@@ -22,7 +22,7 @@ pub(in crate::guard) fn shim(kind: ShimKind, pid: i32) -> Shim {
 }
 
 #[test]
-fn inits_have_a_moment_before_their_shim_is_killed() {
+fn inits_get_a_grace_period_before_their_shim_is_killed() {
     let mut shim_with_inits = shim(ShimKind::Leased, idle(0).as_raw());
     shim_with_inits.end(1, true);
     shim_with_inits.end(INIT_KILLS_WITHIN_NS, true);
@@ -68,7 +68,7 @@ fn shims_of_older_guards_get_no_more_tasks() {
 }
 
 #[test]
-fn a_promoted_slot_keeps_its_shim_and_the_lease_waits_for_that() {
+fn promoted_slot_keeps_its_shim_and_binds_it_to_the_lease() {
     let kind = ShimKind::of(Binding::Promotable, &super::super::tasks::tests::slot("db"));
     let mut shims = Shims { all: vec![shim(kind.clone(), idle(0).as_raw())], made: 1 };
     assert!(shims.bound_are_gone());
@@ -84,14 +84,14 @@ fn a_shim_is_killed_also_before_it_leads_its_group() {
 }
 
 #[test]
-fn inits_are_woken_when_the_timer_comes_nearer() {
+fn inits_are_woken_when_the_timer_moves_earlier() {
     let (wire, _shims) = link::pair().unwrap();
     let shim = Shim { wire: wire.into(), ..shim(ShimKind::Leased, i32::MAX) };
     assert_eq!([100, 200, 150, 0].map(|at_ns| shim.arm(at_ns, false).unwrap()), [true, false, true, false]);
 }
 
 #[test]
-fn replies_for_an_epoch_and_for_a_role_change_are_told_apart() {
+fn epoch_and_role_change_replies_are_distinguished() {
     let (wire, _shims) = link::pair().unwrap();
     let mut shim = Shim { wire: wire.into(), ..shim(ShimKind::Leased, i32::MAX) };
     shim.arm_for_epoch(100, Epoch(3)).unwrap();

@@ -40,7 +40,7 @@ fn all(tasks: impl Into<Vec<Task>>) -> Tasks {
 }
 
 #[test]
-fn a_kill_takes_the_time_that_an_orderly_stop_gave() {
+fn kill_cancels_the_grace_period_of_a_stop() {
     let mut task = task("db", 1);
     task.kill_init_at_ns = Some(INIT_KILLS_WITHIN_NS + 2);
     task.kill(1);
@@ -51,7 +51,7 @@ fn a_kill_takes_the_time_that_an_orderly_stop_gave() {
 }
 
 #[test]
-fn who_is_stopped_before_the_start_never_runs() {
+fn task_stopped_before_its_start_never_runs() {
     let (ours, _init) = link::pair().unwrap();
     let mut task = Task::new(1, order("db", "main", 5), 1, Some(ours.into()));
     task.stop(1, 60_000);
@@ -67,7 +67,7 @@ fn holder(service: &str, number: u64) -> (Task, impl Sized) {
 }
 
 #[test]
-fn who_holds_data_has_all_the_time_that_the_disk_takes() {
+fn mount_holder_is_not_killed_while_flushing() {
     let (mut task, _init) = holder("db", 1);
     for grace_ms in [60_000, 0] {
         task.stop(1, grace_ms);
@@ -83,7 +83,7 @@ fn who_holds_data_has_all_the_time_that_the_disk_takes() {
 }
 
 #[test]
-fn who_uses_what_is_held_ends_with_its_holder() {
+fn mount_users_are_stopped_when_their_holder_exits() {
     let (first, _wire) = holder("db", 1);
     let (mut second, _init) = holder("db", 3);
     second.order.spec.among_held = true;
@@ -106,7 +106,7 @@ fn who_uses_what_is_held_ends_with_its_holder() {
 }
 
 #[test]
-fn a_slot_is_revoked_up_to_a_generation_and_no_other_with_it() {
+fn revocation_covers_one_slot_up_to_a_generation() {
     let mut tasks = all([task("db", 1), task("web", 2)]);
     for (name, generation) in [("db", 5), ("db", 4), ("idle", 7)] {
         tasks.revoke(1, &slot(name), Generation(generation)).unwrap();
@@ -125,7 +125,7 @@ fn a_slot_is_revoked_up_to_a_generation_and_no_other_with_it() {
 }
 
 #[test]
-fn in_a_slot_run_different_tasks_of_one_generation() {
+fn slot_admits_only_distinct_tasks_of_one_generation() {
     let mut tasks = all([task("db", 1)]);
     let busy = Err(Refusal::SlotBusy { running: Generation(5) });
     for (name, generation, judged) in
@@ -152,7 +152,7 @@ fn the_inventory_names_each_slot_once() {
 }
 
 #[test]
-fn a_nearer_deadline_wakes_the_inits_under_its_shim() {
+fn earlier_deadline_wakes_the_inits_of_its_shim() {
     let (mut tasks, mut inits) = (all([]), Vec::new());
     for (shim, takes_deadline) in [(1, true), (2, true), (1, false)] {
         let (ours, init) = link::pair().unwrap();
@@ -161,8 +161,8 @@ fn a_nearer_deadline_wakes_the_inits_under_its_shim() {
         inits.push(init);
     }
     tasks.wake_inits(1);
-    let told = |init| matches!(link::receive(init, false), Ok(Some(_)));
-    assert_eq!(inits.iter().map(told).collect::<Vec<_>>(), [true, false, false]);
+    let is_woken = |init| matches!(link::receive(init, false), Ok(Some(_)));
+    assert_eq!(inits.iter().map(is_woken).collect::<Vec<_>>(), [true, false, false]);
 }
 
 #[test]
@@ -172,20 +172,20 @@ fn a_shim_waits_only_for_inits_of_its_own_that_know_the_deadline() {
 }
 
 #[test]
-fn only_a_holder_without_its_init_gets_time_to_let_go() {
+fn only_a_holder_without_its_init_gets_the_release_timeout() {
     let waits_ns = |mut task: Task| {
         task.pidfd = some_handle();
         task.kill(0);
         task.kill_init_at_ns
     };
     let ((with_init, _wire), (of_old_guard, _init)) = (holder("db", 1), wired("db", 1));
-    assert_eq!(waits_ns(Task { wire: None, ..holder("db", 1).0 }), Some(LET_GO_NS));
+    assert_eq!(waits_ns(Task { wire: None, ..holder("db", 1).0 }), Some(RELEASE_TIMEOUT_NS));
     assert_eq!(waits_ns(Task { takes_deadline: true, ..with_init }), Some(INIT_KILLS_WITHIN_NS));
     assert_eq!(waits_ns(of_old_guard), None, "its init would not understand");
 }
 
 #[test]
-fn the_limit_for_writing_lengthens_no_other() {
+fn flush_timeout_extends_no_other_deadline() {
     let stopping = || Task { state: TaskState::Stopping { pid: 7 }, ..holder("db", 1).0 };
     for mut task in [
         holder("db", 1).0,

@@ -19,16 +19,16 @@ fn with_guard(test: impl FnOnce(&mut Guard)) {
 }
 
 #[test]
-fn an_init_that_hangs_up_without_a_word_has_executed_nothing() {
+fn init_that_disconnects_silently_has_executed_nothing() {
     with_guard(|guard| {
         guard.tasks.all.push(Task { traces: Traces::Possible, pidfd: some_handle(), ..wired("db", 1).0 });
-        guard.hear_init(1);
+        guard.receive_from_init(1);
         assert!(matches!(guard.tasks.all[0], Task { traces: Traces::Possible, wire: None, .. }));
     });
 }
 
 #[test]
-fn a_successor_cleans_up_only_after_what_may_have_left_something() {
+fn successor_cleans_up_only_tasks_that_may_have_left_state() {
     let left = || Task { traces: Traces::Left, ..task("db", 1) };
     let tasks = [left(), task("db", 1), Task { state: EXITED, ..left() }];
     assert_eq!(tasks.map(|task| Unclean::of(&task).is_some()), [true, false, false]);
@@ -43,14 +43,14 @@ fn only_the_init_of_a_bound_task_ends_the_lease() {
         guard.tasks.all = vec![free, bound];
         for (number, init, phase) in [(1, &first, LeasePhase::Waiting), (2, &second, LeasePhase::Killing)] {
             link::send_json(init.as_fd(), &FromInit::Lapsed).unwrap();
-            guard.hear_init(number);
+            guard.receive_from_init(number);
             assert_eq!(guard.lease_status(clock::now()).phase, phase);
         }
     });
 }
 
 #[test]
-fn strays_are_killed_after_a_task_that_no_namespace_and_no_init_has_ended() {
+fn strays_are_killed_unless_a_namespace_or_an_init_did_it() {
     let cleaner = || Task { cleans: Some(probe_paths::NO_TASK), ..task("db", 1) };
     for (isolation, task, is_killed) in [
         (Isolation::Nothing, task("db", 1), true),
@@ -90,17 +90,17 @@ fn a_task_ends_once() {
 #[test]
 fn a_dead_shim_is_forgotten_when_its_tasks_and_inits_are_gone() {
     with_guard(|guard| {
-        let (nobody, somebody) = (i32::MAX, idle(0).as_raw());
+        let (empty_group, live_group) = (i32::MAX, idle(0).as_raw());
         for (dead, state, group, is_kept) in [
-            (true, EXITED, nobody, false),
-            (false, EXITED, nobody, true),
-            (true, TaskState::Starting, nobody, true),
-            (true, EXITED, somebody, true),
+            (true, EXITED, empty_group, false),
+            (false, EXITED, empty_group, true),
+            (true, TaskState::Starting, empty_group, true),
+            (true, EXITED, live_group, true),
         ] {
             guard.tasks.all = vec![Task { state, ..wired("db", 1).0 }];
             guard.shims.all = vec![shim(ShimKind::Leased, group)];
             guard.shims.all[0].dead = dead;
-            guard.tend_tasks(clock::now());
+            guard.advance_tasks(clock::now());
             assert_eq!(guard.shims.all.len(), usize::from(is_kept), "{dead} {state:?} {group}");
         }
     });
@@ -108,7 +108,7 @@ fn a_dead_shim_is_forgotten_when_its_tasks_and_inits_are_gone() {
 
 /// A dead shim's PID may have been reused by an unrelated process, which the next guard would kill.
 #[test]
-fn after_an_upgrade_only_living_shims_are_noted() {
+fn only_live_shims_are_recorded_after_an_upgrade() {
     with_guard(|guard| {
         guard.shims.all = [idle(0), idle(0)].map(|pid| shim(ShimKind::Free, pid.as_raw())).into();
         guard.shims.all[1].dead = true;
@@ -118,7 +118,7 @@ fn after_an_upgrade_only_living_shims_are_noted() {
 }
 
 #[test]
-fn looks_are_limited_and_one_that_hangs_is_not_repeated() {
+fn path_probes_are_limited_and_a_hung_one_is_not_repeated() {
     with_guard(|guard| {
         let look = |guard: &mut Guard, paths| {
             let (paths, asked) =
@@ -135,7 +135,7 @@ fn looks_are_limited_and_one_that_hangs_is_not_repeated() {
 }
 
 #[test]
-fn a_task_keeps_its_cgroup_and_is_told_of_limits_that_do_not_hold() {
+fn task_keeps_its_cgroup_and_reports_unenforced_limits() {
     with_guard(|guard| {
         let (mut order, folder) = (task("db", 1).order, guard.options.run_dir.clone());
         (order.binding, order.spec.limits.cpu_max_percent) = (Binding::Free, Some(50));

@@ -13,7 +13,7 @@ use muster_guard::protocol::{
     PROTOCOL_LOWEST, Reply, Request, RequestFrame, TaskReport, TaskState,
 };
 use muster_host::agent::daemons::Daemon;
-use muster_host::guard_link::door::{GuardDoor, GuardStream, LocalGuard};
+use muster_host::guard_link::door::{GuardConnector, GuardStream, LocalGuard};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The time limit for one response of the guard.
@@ -29,13 +29,13 @@ pub(crate) fn local_guard(config: &Config) -> LocalGuard {
 }
 
 /// Returns whether a guard is running and has ever held a session.
-pub(crate) async fn has_session(guard: &dyn GuardDoor) -> io::Result<bool> {
+pub(crate) async fn has_session(guard: &dyn GuardConnector) -> io::Result<bool> {
     let Some(mut connection) = Connection::open(guard, ClientRole::Observer).await? else { return Ok(false) };
     Ok(matches!(connection.call(Request::LeaseStatus).await?, Reply::Lease(lease) if lease.session.is_some()))
 }
 
 /// Returns the guard's links to the voters; none if no guard is running.
-pub(crate) async fn links(guard: &dyn GuardDoor) -> io::Result<Vec<LinkStatus>> {
+pub(crate) async fn links(guard: &dyn GuardConnector) -> io::Result<Vec<LinkStatus>> {
     let Some(mut connection) = Connection::open(guard, ClientRole::Observer).await? else {
         return Ok(Vec::new());
     };
@@ -47,7 +47,7 @@ pub(crate) async fn links(guard: &dyn GuardDoor) -> io::Result<Vec<LinkStatus>> 
 
 /// Has the guard kill its exclusive tasks, and waits up to `limit` until they are cleaned up. Other tasks keep running.
 /// Without a guard there are no tasks.
-pub(crate) async fn end(guard: &dyn GuardDoor, limit: Duration) -> io::Result<()> {
+pub(crate) async fn end(guard: &dyn GuardConnector, limit: Duration) -> io::Result<()> {
     let Some(mut connection) = Connection::open(guard, ClientRole::Agent).await? else { return Ok(()) };
     let ending = async {
         loop {
@@ -71,7 +71,7 @@ pub(crate) async fn end(guard: &dyn GuardDoor, limit: Duration) -> io::Result<()
 }
 
 /// Stops the voter process, which would otherwise keep renewing the leases of this host's cluster.
-pub(crate) async fn stop_voter(guard: &dyn GuardDoor) -> io::Result<()> {
+pub(crate) async fn stop_voter(guard: &dyn GuardConnector) -> io::Result<()> {
     let Some(path) = guard.run_dir().map(|run_dir| run_dir.join(crate::node::VOTER_SOCKET)) else {
         return Ok(());
     };
@@ -91,12 +91,12 @@ pub(crate) async fn stop_voter(guard: &dyn GuardDoor) -> io::Result<()> {
 }
 
 /// Stops the load balancer and the ingress, which no agent will update any more.
-pub(crate) async fn stop_balancer(guard: &dyn GuardDoor) -> io::Result<()> {
+pub(crate) async fn stop_balancer(guard: &dyn GuardConnector) -> io::Result<()> {
     let grace_ms = 2 * u64::from(muster_balancer::program::STOP_TIME_MS);
     stop_daemons(guard, &[Daemon::Balancer.slot(), Daemon::Ingress.slot()], grace_ms).await
 }
 
-async fn stop_daemons(guard: &dyn GuardDoor, slots: &[SlotId], grace_ms: u64) -> io::Result<()> {
+async fn stop_daemons(guard: &dyn GuardConnector, slots: &[SlotId], grace_ms: u64) -> io::Result<()> {
     let Some(mut connection) = Connection::open(guard, ClientRole::Agent).await? else { return Ok(()) };
     let Reply::Tasks(tasks) = connection.call(Request::ListTasks).await? else {
         return Err(io::Error::other("the guard's response does not match the request"));
@@ -130,7 +130,7 @@ struct Connection {
 
 impl Connection {
     /// Returns `None` if no guard is running.
-    async fn open(guard: &dyn GuardDoor, role: ClientRole) -> io::Result<Option<Self>> {
+    async fn open(guard: &dyn GuardConnector, role: ClientRole) -> io::Result<Option<Self>> {
         let stream = match guard.connect().await {
             Ok(stream) => stream,
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) => {

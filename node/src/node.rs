@@ -27,7 +27,7 @@ use muster_config::Config;
 use muster_core::id::{BootId, ClusterId, Incarnation, NodeId, NodeName};
 use muster_core::lease::voter::VoterIdentity;
 use muster_core::time::Timing;
-use muster_host::guard_link::door::GuardDoor;
+use muster_host::guard_link::door::GuardConnector;
 use muster_storage::directory::{DataDirectory, Identity};
 use muster_storage::keys::{self, KeyError};
 use muster_storage::seed::Seed;
@@ -159,7 +159,7 @@ async fn run_from(
 async fn run_until_stopped(
     parts: &Parts,
     started: Started,
-    guard: &dyn GuardDoor,
+    guard: &dyn GuardConnector,
     running: &CancellationToken,
     tasks: &TaskTracker,
     stop: &CancellationToken,
@@ -203,7 +203,7 @@ async fn run_until_stopped(
     notice.map_or(ended, |notice| Err(NodeError::Superseded(notice.superseded)))
 }
 
-async fn stop_voter(guard: &dyn GuardDoor) {
+async fn stop_voter(guard: &dyn GuardConnector) {
     if let Err(error) = crate::guard_session::stop_voter(guard).await {
         tracing::error!(%error, "cannot confirm that the voter process has stopped; stop the guard");
     }

@@ -65,7 +65,7 @@ pub use self::watchdog::WatchdogState;
 use crate::driver::files::TaskFiles;
 use crate::driver::under_guard::{Logs, UnderGuard};
 use crate::driver::{Driver, LookError, SecretSource};
-use crate::guard_link::door::GuardDoor;
+use crate::guard_link::door::GuardConnector;
 use crate::guard_link::{GuardError, GuardLink};
 use crate::task_logs::{self, LogLine, LogQuery, Past};
 use muster_base::problems::Problems;
@@ -94,7 +94,7 @@ pub struct Options {
     /// This agent's DNS server, for containers.
     pub dns: Option<ClusterDns>,
     /// The connector to this host's guard.
-    pub guard: Arc<dyn GuardDoor>,
+    pub guard: Arc<dyn GuardConnector>,
     /// Supplies the secrets of tasks.
     pub secrets: Arc<dyn SecretSource>,
     /// The load balancers and DNS servers, for connection draining.

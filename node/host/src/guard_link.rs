@@ -25,7 +25,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use self::door::{GuardDoor, GuardStream};
+use self::door::{GuardConnector, GuardStream};
 use muster_base::clock;
 
 /// The capacity of the queue of unsent calls. Each slot has at most a few calls outstanding; further callers wait.
@@ -86,7 +86,7 @@ pub struct GuardLink {
 impl GuardLink {
     /// Returns a handle, the receiver of events, and the link itself, which the caller must run.
     #[must_use]
-    pub fn new(door: Arc<dyn GuardDoor>) -> (Self, mpsc::Receiver<LinkEvent>, Link) {
+    pub fn new(door: Arc<dyn GuardConnector>) -> (Self, mpsc::Receiver<LinkEvent>, Link) {
         let (calls, incoming) = mpsc::channel(CALLS_MAX);
         let (events, receiver) = mpsc::channel(EVENTS_MAX);
         let version = Arc::new(AtomicU32::new(0));
@@ -174,7 +174,7 @@ enum Broken {
 
 /// Owns the connection to the guard.
 pub struct Link {
-    door: Arc<dyn GuardDoor>,
+    door: Arc<dyn GuardConnector>,
     calls: mpsc::Receiver<Call>,
     events: mpsc::Sender<LinkEvent>,
     /// When a guard was last started here.
@@ -294,10 +294,10 @@ impl Link {
     }
 
     fn ensure_guard(&mut self, why: &Broken) {
-        let nobody = matches!(why, Broken::Io(e)
+        let is_absent = matches!(why, Broken::Io(e)
             if matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused));
         let recently = self.spawned.is_some_and(|at| at.elapsed() < GUARD_START_TIME);
-        if !nobody || recently {
+        if !is_absent || recently {
             return;
         }
         self.spawned = Some(clock::monotonic());

@@ -88,7 +88,7 @@ pub enum Past {
 }
 
 impl Past {
-    fn is_told_of(&self, index: u64) -> bool {
+    fn includes(&self, index: u64) -> bool {
         match self {
             Self::Of(these) => these.contains(&index),
             Self::All => true,
@@ -234,7 +234,7 @@ impl Reader {
         let (query, tasks) = (&self.query, &mut self.tasks);
         if query.follow.is_none() {
             tasks.retain(|(slot, task), _| {
-                past.is_told_of(slot.index) || query.after.contains_key(&(slot.index, task.clone()))
+                past.includes(slot.index) || query.after.contains_key(&(slot.index, task.clone()))
             });
         }
         for ((slot, task), log) in tasks.iter_mut() {
@@ -247,7 +247,7 @@ impl Reader {
                     Some(Ordering::Equal) | None => *log = TaskLog::resume(path, *behind)?,
                 },
                 Some(behind) => *log = TaskLog::resume(path, *behind)?,
-                None if past.is_told_of(slot.index) => *log = TaskLog::open(path, query.tail)?,
+                None if past.includes(slot.index) => *log = TaskLog::open(path, query.tail)?,
                 None => {}
             }
         }

@@ -22,7 +22,7 @@ use muster_base::blocking;
 use muster_cluster::lease_voter::LeaseVoter;
 use muster_cluster::raft::{self, StartError};
 use muster_controller::planner::{BackgroundPlanner, Planner};
-use muster_host::guard_link::door::{GuardDoor, LocalGuard};
+use muster_host::guard_link::door::{GuardConnector, LocalGuard};
 use muster_storage::directory::DataDirectory;
 use muster_storage::history::History;
 use muster_storage::log::{EntryLog, Log};
@@ -50,7 +50,7 @@ pub struct NodeIo {
     /// How all other calls reach other agents.
     pub agent_dialer: Arc<dyn Dial>,
     /// The connection to the guard.
-    pub guard: Arc<dyn GuardDoor>,
+    pub guard: Arc<dyn GuardConnector>,
     /// Connections for gRPC.
     pub incoming: LetIn,
     /// The connections that were rejected.

@@ -31,7 +31,7 @@ use muster_core::problem::{HostReport, Problem};
 use muster_core::state::features;
 use muster_core::time::Timestamp;
 use muster_host::agent;
-use muster_host::guard_link::door::GuardDoor;
+use muster_host::guard_link::door::GuardConnector;
 use muster_storage::directory::DataDirectory;
 use muster_storage::history::History;
 use muster_storage::seed;
@@ -352,7 +352,7 @@ impl Parts {
         }
     }
 
-    fn agent_options(&self, guard: Arc<dyn GuardDoor>, peers: &Peers) -> agent::Options {
+    fn agent_options(&self, guard: Arc<dyn GuardConnector>, peers: &Peers) -> agent::Options {
         let secrets = Fetcher {
             me: self.origin.me,
             keyring: self.keyring.clone(),

@@ -7,7 +7,7 @@ use futures::StreamExt;
 use muster_auth::notice::{self, VerifiedNotice};
 use muster_auth::store::Store;
 use muster_config::Config;
-use muster_host::guard_link::door::GuardDoor;
+use muster_host::guard_link::door::GuardConnector;
 use muster_storage::superseded::Superseded;
 
 use super::{NodeError, Origin};
@@ -44,7 +44,7 @@ pub(super) async fn check_at_start(config: &Config, origin: &Origin) -> Result<(
 /// cluster does not. The agent stops even if a step fails.
 pub(super) async fn accept(
     data_dir: &Path,
-    guard: &dyn GuardDoor,
+    guard: &dyn GuardConnector,
     notice: &VerifiedNotice,
     peers: Vec<String>,
 ) {
@@ -55,7 +55,7 @@ pub(super) async fn accept(
     tokio::join!(end_session(guard), relaying);
 }
 
-async fn end_session(guard: &dyn GuardDoor) {
+async fn end_session(guard: &dyn GuardConnector) {
     super::stop_voter(guard).await;
     if let Err(error) = guard_session::end(guard, CLEAN_UP_TIMEOUT).await {
         tracing::error!(%error, "cannot confirm that the guard has ended its session");

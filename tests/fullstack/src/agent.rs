@@ -24,7 +24,7 @@ use muster_core::command::NodeDescription;
 use muster_core::id::SessionId;
 use muster_core::state::features;
 use muster_core::time::Timing;
-use muster_host::guard_link::door::{GuardDoor, GuardStream};
+use muster_host::guard_link::door::{GuardConnector, GuardStream};
 use muster_proto::v1;
 use muster_proto::v1::joining_client::JoiningClient;
 use muster_storage::directory::{DataDirectory, Identity};
@@ -232,7 +232,7 @@ struct Door {
     place: Place,
 }
 
-impl GuardDoor for Door {
+impl GuardConnector for Door {
     fn connect(&self) -> BoxFuture<'_, std::io::Result<Box<dyn GuardStream>>> {
         async {
             let connecting = self.network.connect(self.place.ip(), self.place.guard());

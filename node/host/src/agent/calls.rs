@@ -53,15 +53,15 @@ impl AgentHandle {
             let limit = RELOAD_TIME.as_secs();
             return Err(CallError::ReloadFailed(format!("the command did not exit within {limit} s")));
         };
-        let (outcome, said) = ended?;
+        let (outcome, last_output) = ended?;
         let failed = match outcome {
             RunOutcome::Ended(ExitHow::Code(0)) => return Ok(()),
             RunOutcome::Ended(ExitHow::Code(status)) => format!("exited with status {status}"),
             RunOutcome::Ended(ExitHow::Signal(signal)) => format!("was killed by signal {signal}"),
             RunOutcome::Failed { reason, .. } => format!("can't be executed: {reason}"),
         };
-        let said = said.map(|line| format!(": {line}")).unwrap_or_default();
-        Err(CallError::ReloadFailed(format!("the command {failed}{said}")))
+        let last_output = last_output.map(|line| format!(": {line}")).unwrap_or_default();
+        Err(CallError::ReloadFailed(format!("the command {failed}{last_output}")))
     }
 
     /// Reloads a `unit` or `ocf` task through its runner, and waits at most `limit` for the result. `node` is this host.

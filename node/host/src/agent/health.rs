@@ -203,9 +203,9 @@ struct Tally<'a> {
     failures: u32,
     began: Instant,
     /// The earliest time of the next report about a slow start, the pause after that report, and the last reported reason.
-    tell_at: Instant,
-    tell_pause: Duration,
-    told: Option<String>,
+    report_at: Instant,
+    report_pause: Duration,
+    last_reported: Option<String>,
 }
 
 impl<'a> Tally<'a> {
@@ -215,16 +215,16 @@ impl<'a> Tally<'a> {
             healthy: was_healthy,
             failures: 0,
             began: now,
-            tell_at: now + SLOW_AFTER,
-            tell_pause: SLOW_AFTER,
-            told: None,
+            report_at: now + SLOW_AFTER,
+            report_pause: SLOW_AFTER,
+            last_reported: None,
         }
     }
 
     /// Excludes a suspension from the start. Failures are forgotten, because the last may have been caused by the freeze.
     fn exclude(&mut self, duration: Duration) {
         self.began += duration;
-        self.tell_at += duration;
+        self.report_at += duration;
         self.failures = 0;
     }
 
@@ -254,12 +254,12 @@ impl<'a> Tally<'a> {
 
     /// Each report is an entry in the Raft log, so the pause between reports doubles.
     fn not_yet(&mut self, why: String, now: Instant) -> Option<Verdict> {
-        if now < self.tell_at || self.told.as_ref() == Some(&why) {
+        if now < self.report_at || self.last_reported.as_ref() == Some(&why) {
             return None;
         }
-        self.tell_pause *= 2;
-        self.tell_at = now + self.tell_pause;
-        self.told = Some(why.clone());
+        self.report_pause *= 2;
+        self.report_at = now + self.report_pause;
+        self.last_reported = Some(why.clone());
         Some(Verdict::NotYet(why))
     }
 
@@ -302,17 +302,17 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_start_has_its_own_time_and_says_ever_more_rarely_what_it_waits_for() {
+    fn slow_start_is_reported_with_backoff_until_its_timeout() {
         let spec = spec();
         let begin = Instant::now();
         let mut tally = Tally::new(&spec, None, begin);
         let pace_ms = |ms| tally.pace(begin + Duration::from_millis(ms)).as_millis();
         assert_eq!([0, 40, 200, 900].map(pace_ms), [4, 10, 50, 50]);
-        let (mut now, mut told) = (begin + STARTUP_PACE * EAGER.0, Vec::new());
+        let (mut now, mut reported_at) = (begin + STARTUP_PACE * EAGER.0, Vec::new());
         loop {
             let why = format!("refused {}", (now - begin).as_millis());
             if let Some(verdict) = tally.count(Err(why), now) {
-                told.push((now - begin).as_secs());
+                reported_at.push((now - begin).as_secs());
                 if let Verdict::Unhealthy(why) = verdict {
                     assert_eq!(why, "did not become healthy within 60 s; refused 60000");
                     break;
@@ -320,17 +320,18 @@ pub(super) mod tests {
             }
             now += tally.pace(now);
         }
-        assert_eq!(told, [1, 3, 7, 15, 31, 60]);
+        assert_eq!(reported_at, [1, 3, 7, 15, 31, 60]);
         assert_eq!(tally.pace(now), spec.interval);
     }
 
     #[test]
-    fn the_same_cause_is_told_once() {
+    fn repeated_failure_cause_is_reported_once() {
         let spec = spec();
         let begin = Instant::now();
         let mut tally = Tally::new(&spec, None, begin);
-        let told = (0..50).filter(|s| tally.count(bad(), begin + Duration::from_secs(*s)).is_some()).count();
-        assert_eq!(told, 1);
+        let reports =
+            (0..50).filter(|s| tally.count(bad(), begin + Duration::from_secs(*s)).is_some()).count();
+        assert_eq!(reports, 1);
     }
 
     #[test]
@@ -351,7 +352,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn what_was_healthy_before_the_agent_came_does_not_start_again() {
+    fn adopted_healthy_task_gets_no_startup_grace() {
         let spec = spec();
         let now = Instant::now();
         let mut tally = Tally::new(&spec, Some(true), now);

@@ -28,7 +28,7 @@ use crate::guard_link::GuardLink;
 use login::{Login, Logins};
 use muster_base::clock;
 use muster_runners::engine::{Engine, EngineError, Kind, Sockets};
-use pull::{has, pull, resolve, said};
+use pull::{has, pull, resolve, short_reason};
 use pulled::Pulled;
 
 /// The interval at which a present image is checked again, because it may have been removed. `check` must show that
@@ -41,7 +41,7 @@ const RETRY: Backoff = Backoff::new(Duration::from_secs(15), Duration::from_secs
 
 /// An image that one engine needs, and how to obtain it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Wish {
+pub(super) struct RequiredImage {
     /// The tag, or the pinned reference.
     image: String,
     engine: Wanted,
@@ -56,7 +56,7 @@ pub(super) struct Wish {
     login: Option<SecretName>,
 }
 
-impl Wish {
+impl RequiredImage {
     /// Whether the secret of its login has been set since this was derived from the state.
     pub(super) fn has_newer_login(&self, state: &State) -> bool {
         login_revision(state, self.login.as_ref()) > self.declared
@@ -96,13 +96,13 @@ fn login_revision(state: &State, login: Option<&SecretName>) -> Revision {
 }
 
 /// The images that this host should have, by image and engine.
-pub(super) type Wishes = BTreeMap<String, Wish>;
+pub(super) type RequiredImages = BTreeMap<String, RequiredImage>;
 
 /// The images of all containers that may be placed on this node, including those of a version that a rollout falls back to.
-pub(super) fn wishes(state: &State, node: NodeId) -> Wishes {
+pub(super) fn required_images(state: &State, node: NodeId) -> RequiredImages {
     let Some(node) = state.nodes.get(&node) else { return BTreeMap::new() };
     let (labels, session) = (node.all_labels(), state.session_of(node.id));
-    let mut all = Wishes::new();
+    let mut all = RequiredImages::new();
     for service in state.services.values() {
         let mut required = service.spec.placement.require.iter();
         if !required.all(|required| required.holds(node.name.as_str(), &labels)) {
@@ -124,18 +124,20 @@ pub(super) fn wishes(state: &State, node: NodeId) -> Wishes {
                 let resolves = is_new && state.accepts_pin(node, service, container);
                 let login = container.registry_login.clone();
                 let declared = declared.max(login_revision(state, login.as_ref()));
-                let wish = Wish { image, engine, pull, declared, resolves, names_engine: false, login };
-                all.entry(in_engine(&wish.image, engine))
-                    .and_modify(|known| known.merge(&wish))
-                    .or_insert(wish);
+                let requirement =
+                    RequiredImage { image, engine, pull, declared, resolves, names_engine: false, login };
+                all.entry(in_engine(&requirement.image, engine))
+                    .and_modify(|known| known.merge(&requirement))
+                    .or_insert(requirement);
             }
         }
     }
     // An older leader would not recognise a name with an engine.
     if state.has_features(features::LEVEL_8_SAFE_ROLLOUTS) {
         let mut engines = BTreeMap::<String, usize>::new();
-        all.values().for_each(|wish| *engines.entry(wish.image.clone()).or_default() += 1);
-        all.values_mut().for_each(|wish| wish.names_engine = engines.get(&wish.image) > Some(&1));
+        all.values().for_each(|requirement| *engines.entry(requirement.image.clone()).or_default() += 1);
+        all.values_mut()
+            .for_each(|requirement| requirement.names_engine = engines.get(&requirement.image) > Some(&1));
     }
     all
 }
@@ -202,18 +204,20 @@ impl Known {
     }
 
     /// The last failure, if its backoff has not expired yet.
-    fn backoff(&self, wish: &Wish) -> Option<&Failure> {
-        self.failure.as_ref().filter(|f| f.declared >= wish.declared && clock::monotonic() < f.at + f.pause)
+    fn backoff(&self, requirement: &RequiredImage) -> Option<&Failure> {
+        self.failure
+            .as_ref()
+            .filter(|f| f.declared >= requirement.declared && clock::monotonic() < f.at + f.pause)
     }
 
     /// Whether the cached result is still valid.
-    fn is_settled(&self, wish: &Wish) -> bool {
+    fn is_settled(&self, requirement: &RequiredImage) -> bool {
         let is_valid = self.valid_until.is_some_and(|until| clock::monotonic() < until);
         match self.image {
             Image::Fetched(_) => true,
-            Image::There => is_valid && !wish.is_stale(self),
+            Image::There => is_valid && !requirement.is_stale(self),
             Image::Missing(_) => {
-                is_valid && self.failure.as_ref().is_none_or(|f| f.declared >= wish.declared)
+                is_valid && self.failure.as_ref().is_none_or(|f| f.declared >= requirement.declared)
             }
         }
     }
@@ -231,15 +235,15 @@ impl Images {
     }
 
     /// Returns the images that are absent, or whose digests are not pinned yet. Starts a pull for those that can be pulled.
-    pub async fn missing(&self, wishes: &Wishes) -> BTreeSet<HostPath> {
-        self.with(|known| known.retain(|key, _| wishes.contains_key(key)));
+    pub async fn missing(&self, required_images: &RequiredImages) -> BTreeSet<HostPath> {
+        self.with(|known| known.retain(|key, _| required_images.contains_key(key)));
         let (mut missing, mut engines) = (BTreeSet::new(), Engines::default());
-        for (key, wish) in wishes {
+        for (key, requirement) in required_images {
             let mut known = self.edit(key, |_| ());
-            if !known.is_settled(wish) {
-                known = self.look(key, wish, &known, &mut engines).await;
+            if !known.is_settled(requirement) {
+                known = self.look(key, requirement, &known, &mut engines).await;
             }
-            missing.extend(wish.report(&known));
+            missing.extend(requirement.report(&known));
         }
         missing
     }
@@ -257,44 +261,51 @@ impl Images {
         })
     }
 
-    async fn look(&self, key: &str, wish: &Wish, known: &Known, engines: &mut Engines) -> Known {
+    async fn look(
+        &self,
+        key: &str,
+        requirement: &RequiredImage,
+        known: &Known,
+        engines: &mut Engines,
+    ) -> Known {
         // A removal that began before this image was needed may be about to delete it.
         let is_new = known.valid_until.is_none() && known.image != Image::There;
         if is_new && self.pulled.as_ref().is_some_and(|pulled| pulled.is_removing()) {
             return Known { image: Image::Fetched(0), ..known.clone() };
         }
         let set = |image| self.edit(key, |known| known.set(image));
-        let (engine, is_there) = match engines.look(self.sockets, wish.engine, &wish.image).await {
-            Ok(found) => found,
-            Err(why) => return set(Image::Missing(why)),
-        };
-        if is_there && !wish.is_stale(known) {
+        let (engine, is_there) =
+            match engines.look(self.sockets, requirement.engine, &requirement.image).await {
+                Ok(found) => found,
+                Err(why) => return set(Image::Missing(why)),
+            };
+        if is_there && !requirement.is_stale(known) {
             return set(Image::There);
         }
-        if wish.pull == Pull::Never {
+        if requirement.pull == Pull::Never {
             return set(Image::default());
         }
-        if let Some(failure) = known.backoff(wish).filter(|_| !is_there) {
+        if let Some(failure) = known.backoff(requirement).filter(|_| !is_there) {
             return set(Image::Missing(failure.why.clone()));
         }
         let known = set(Image::Fetched(0));
-        let (images, key, wish) = (self.clone(), key.to_owned(), wish.clone());
-        tokio::spawn(async move { images.fetch(engine, &key, &wish, is_there).await });
+        let (images, key, requirement) = (self.clone(), key.to_owned(), requirement.clone());
+        tokio::spawn(async move { images.fetch(engine, &key, &requirement, is_there).await });
         known
     }
 
-    async fn fetch(self, engine: Engine, key: &str, wish: &Wish, was_there: bool) {
-        let (image, mut is_fresh) = (wish.image.as_str(), false);
-        let login = match (&self.logins, &wish.login) {
+    async fn fetch(self, engine: Engine, key: &str, requirement: &RequiredImage, was_there: bool) {
+        let (image, mut is_fresh) = (requirement.image.as_str(), false);
+        let login = match (&self.logins, &requirement.login) {
             (Some(logins), Some(secret)) => logins.of_secret(secret, image).await,
             (Some(logins), None) if engine.kind == Kind::Docker => logins.find(image).await,
             _ => Login::Anonymous,
         };
         let before = if self.pulled.is_some() { pulled::inventory(engine).await } else { None };
-        if !was_there || wish.pull == Pull::Always {
+        if !was_there || requirement.pull == Pull::Always {
             tracing::info!(image, "{} is pulling an image", engine.kind.name());
-            let tell = |percent| drop(self.edit(key, |known| known.set(Image::Fetched(percent))));
-            match pull(engine, image, &login, tell).await {
+            let on_progress = |percent| drop(self.edit(key, |known| known.set(Image::Fetched(percent))));
+            match pull(engine, image, &login, on_progress).await {
                 Ok(()) => {
                     tracing::info!(image, "the image is present");
                     is_fresh = true;
@@ -304,23 +315,23 @@ impl Images {
                 }
                 Err(why) => {
                     tracing::warn!(image, "cannot pull the image: {why}");
-                    self.edit(key, |known| known.fail(why, wish.declared));
+                    self.edit(key, |known| known.fail(why, requirement.declared));
                     return self.news.notify_one();
                 }
             }
         }
-        let digest = if wish.resolves { resolve(engine, image, &login, is_fresh).await } else { None };
+        let digest = if requirement.resolves { resolve(engine, image, &login, is_fresh).await } else { None };
         if is_fresh && was_there {
             // The tag may have moved away from an image that was known by its digest only through that tag.
             self.with(|all| all.values_mut().for_each(|known| known.valid_until = None));
         }
         self.edit(key, |known| {
             known.set(Image::There);
-            (known.fetched_for, known.digest, known.failure) = (Some(wish.declared), digest, None);
+            (known.fetched_for, known.digest, known.failure) = (Some(requirement.declared), digest, None);
         });
         self.news.notify_one();
         if let (Some(pulled), Some(before)) = (&self.pulled, &before) {
-            pulled.note(engine, wish, before).await;
+            pulled.note(engine, requirement, before).await;
         }
     }
 }
@@ -336,7 +347,7 @@ impl Engines {
         let engine = match known {
             Some(engine) => engine?,
             None => {
-                let engine = Engine::find_at(sockets, wanted).await.map_err(|error| said(&error));
+                let engine = Engine::find_at(sockets, wanted).await.map_err(|error| short_reason(&error));
                 self.0.push((wanted, engine.clone()));
                 engine?
             }
@@ -344,9 +355,9 @@ impl Engines {
         let found = has(engine, name).await;
         if let Err(error @ EngineError::Silent { .. }) = &found {
             self.0.retain(|(known, _)| *known != wanted);
-            self.0.push((wanted, Err(said(error))));
+            self.0.push((wanted, Err(short_reason(error))));
         }
-        found.map(|is_there| (engine, is_there)).map_err(|error| said(&error))
+        found.map(|is_there| (engine, is_there)).map_err(|error| short_reason(&error))
     }
 }
 

@@ -80,8 +80,8 @@ pub(super) struct Instance {
     waits_since: Option<Instant>,
     /// The latest status from the life cycle, and the last status and stop that were reported to the cluster.
     seen: Option<Seen>,
-    told: Option<Seen>,
-    told_stopped: Option<Generation>,
+    reported: Option<Seen>,
+    reported_stopped: Option<Generation>,
     /// The reason why the guard's clean-up fails.
     unclean: Option<String>,
     /// The latest report of its database.
@@ -89,7 +89,7 @@ pub(super) struct Instance {
     /// The step that starts its database is in progress.
     is_starting_database: bool,
     /// The timeline whose primary was reported to have exited.
-    told_exit: Option<u64>,
+    reported_exit: Option<u64>,
 }
 
 impl Instance {
@@ -109,12 +109,12 @@ impl Instance {
             shortest_queue: None,
             waits_since: None,
             seen: None,
-            told: None,
-            told_stopped: None,
+            reported: None,
+            reported_stopped: None,
             unclean: None,
             replica: None,
             is_starting_database: false,
-            told_exit: None,
+            reported_exit: None,
         }
     }
 
@@ -127,7 +127,7 @@ impl Instance {
     pub fn take_state(&mut self, wanted: Wanted) -> bool {
         let recorded = |w: &Wanted| w.placed.as_ref().and_then(|p| p.recorded.clone());
         if recorded(&self.wanted) != recorded(&wanted) {
-            self.told = None;
+            self.reported = None;
         }
         if let (Some(life), Some(placed)) = (&mut self.life, &wanted.placed)
             && life.generation == placed.generation
@@ -153,7 +153,7 @@ impl Instance {
         if self.guard_boot.replace(boot) != Some(boot) {
             // All tasks of the previous guard exited with it.
             self.life = None;
-            self.told_stopped = None;
+            self.reported_stopped = None;
         }
         self.is_known = true;
         self.retry_at = None;
@@ -302,7 +302,7 @@ impl Instance {
         let life = self.life.as_ref()?;
         let placed = self.placed_now()?.clone();
         if life.is_revoked || life.attempt.cause.is_some() {
-            if self.told_stopped.replace(placed.generation) == Some(placed.generation) {
+            if self.reported_stopped.replace(placed.generation) == Some(placed.generation) {
                 return None;
             }
             let late = [life.drain.timeout_message(), life.killed()].into_iter().flatten();
@@ -326,10 +326,10 @@ impl Instance {
         let recorded = placed.recorded?;
         let recorded = Seen { state: recorded.state, restarts: recorded.restarts, message: recorded.message };
         let seen = self.seen()?;
-        if seen == *self.told.as_ref().unwrap_or(&recorded) {
+        if seen == *self.reported.as_ref().unwrap_or(&recorded) {
             return None;
         }
-        self.told = Some(seen.clone());
+        self.reported = Some(seen.clone());
         Some(Report::Observed(Observation {
             slot: self.slot.clone(),
             node,

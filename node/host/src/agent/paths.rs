@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use self::timeouts::{MAX_LIMIT, PROBLEM_AFTER, Timeouts, UNUSABLE_AFTER};
 use self::vips::VipChecks;
-use super::images::{self, Images, Wishes};
+use super::images::{self, Images, RequiredImages};
 use super::{AgentHandle, Options};
 use crate::driver::{LookError, StartOrder};
 use crate::guard_link::{GuardError, GuardLink};
@@ -39,12 +39,12 @@ const CONCURRENT_RETRIES: usize = 4;
 /// The time for the guard's response, in addition to the limit of a check.
 const LOOK_SLACK: Duration = Duration::from_secs(2);
 /// Flapping paths are reported with a growing backoff, which is reset after `QUIET` without a change.
-const TELL_PAUSE: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
+const REPORT_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 const QUIET: Duration = Duration::from_secs(300);
 /// The interval between reports of image pull progress.
 const PROGRESS_PAUSE: Duration = Duration::from_secs(3);
 /// The maximum number of missing paths that are reported to the cluster.
-const TOLD_MAX: usize = 256;
+const REPORTED_PATHS_MAX: usize = 256;
 
 /// Probes the paths of this host; cheap to clone.
 #[derive(Clone)]
@@ -188,7 +188,7 @@ async fn report_needs(
     mut state: watch::Receiver<Arc<State>>,
     submit: &dyn Submit,
 ) {
-    let (mut wanted, mut manners) = (Wanted::default(), ReportThrottle::default());
+    let (mut wanted, mut throttle) = (Wanted::default(), ReportThrottle::default());
     let mut look_at = clock::monotonic();
     loop {
         if wanted.follow(&state.borrow_and_update(), node) {
@@ -202,7 +202,7 @@ async fn report_needs(
             let (missing, looked) = match missing_paths {
                 Ok(findings) => {
                     let (missing, looked) = wanted.report_of(findings);
-                    (missing.into_iter().chain(others).take(TOLD_MAX).collect(), looked)
+                    (missing.into_iter().chain(others).take(REPORTED_PATHS_MAX).collect(), looked)
                 }
                 // A host that cannot probe starts no task that needs a path.
                 Err(error @ LookError::GuardTooOld) => {
@@ -210,7 +210,7 @@ async fn report_needs(
                         tracing::warn!("tasks that require a path cannot start on this host: {error}");
                     }
                     let all = wanted.needs.iter().cloned().chain(others);
-                    (all.take(TOLD_MAX).collect(), wanted.declared)
+                    (all.take(REPORTED_PATHS_MAX).collect(), wanted.declared)
                 }
                 Err(error) => {
                     tracing::debug!("cannot probe the paths that tasks require on this host: {error}");
@@ -219,7 +219,9 @@ async fn report_needs(
             };
             // An update is waiting for this result. Reports about flapping paths can be throttled.
             let is_awaited = looked > wanted.looked;
-            if is_awaited || (missing != wanted.missing && manners.may_tell_of(&missing, &wanted.missing)) {
+            if is_awaited
+                || (missing != wanted.missing && throttle.may_report_change(&missing, &wanted.missing))
+            {
                 let command = Command::NotePaths { node, session, missing: missing.clone(), looked };
                 match submit.submit(command).await {
                     Ok(_) => {
@@ -247,7 +249,7 @@ struct Wanted {
     seen: Option<Revision>,
     needs: BTreeSet<HostPath>,
     /// The images, each with its engine and pull policy.
-    images: Wishes,
+    images: RequiredImages,
     /// The virtual IPs that the host must be able to serve.
     vips: Vec<VipSpec>,
     /// The newest service spec that has any of these requirements.
@@ -281,7 +283,7 @@ impl Wanted {
     /// Applies a new state. Returns whether there is something new to probe.
     fn follow(&mut self, state: &State, node: NodeId) -> bool {
         self.stores_timeouts = state.has_features(features::LEVEL_14_SAFE_PLACEMENT);
-        let has_newer_login = self.images.values().any(|wish| wish.has_newer_login(state));
+        let has_newer_login = self.images.values().any(|requirement| requirement.has_newer_login(state));
         if self.seen.replace(state.topology) == Some(state.topology) && !has_newer_login {
             return false;
         }
@@ -292,7 +294,7 @@ impl Wanted {
         let previous = state.services.values().filter_map(|service| service.fallback());
         let all = all.chain(previous.flat_map(|version| version.spec.needs()));
         let needs: BTreeSet<HostPath> = all.map(Cow::into_owned).filter(is_path).collect();
-        let (images, vips) = (images::wishes(state, node), vips::declared(state));
+        let (images, vips) = (images::required_images(state, node), vips::declared(state));
         // Older agents do not record which spec was probed.
         let declared = services().filter(|_| state.has_features(features::LEVEL_5_HOST_PROBES));
         let declared = declared.map(|service| service.declared).max().unwrap_or_default();
@@ -316,33 +318,33 @@ impl Wanted {
 /// Limits how often reports are sent to the cluster.
 #[derive(Default)]
 struct ReportThrottle {
-    told_at: Option<Instant>,
+    reported_at: Option<Instant>,
     pause: Duration,
     progress_at: Option<Instant>,
 }
 
 impl ReportThrottle {
     /// Image pull progress has its own rate limit, so that it does not delay the report that the image has arrived.
-    fn may_tell_of(&mut self, missing: &BTreeSet<HostPath>, told: &BTreeSet<HostPath>) -> bool {
+    fn may_report_change(&mut self, missing: &BTreeSet<HostPath>, reported: &BTreeSet<HostPath>) -> bool {
         let now = clock::monotonic();
         let is_in = |all: &BTreeSet<HostPath>, path: &HostPath| all.iter().any(|other| other.concerns(path));
-        let is_progress = missing.len() == told.len() && missing.iter().all(|path| is_in(told, path));
+        let is_progress = missing.len() == reported.len() && missing.iter().all(|path| is_in(reported, path));
         if !is_progress {
-            return self.may_tell(now);
+            return self.may_report(now);
         }
         let may = self.progress_at.is_none_or(|at| now - at >= PROGRESS_PAUSE);
         self.progress_at = if may { Some(now) } else { self.progress_at };
         may
     }
 
-    fn may_tell(&mut self, now: Instant) -> bool {
-        let since = self.told_at.map(|told_at| now - told_at);
+    fn may_report(&mut self, now: Instant) -> bool {
+        let since = self.reported_at.map(|reported_at| now - reported_at);
         if since.is_some_and(|since| since < self.pause) {
             return false;
         }
         let is_new = since.is_none_or(|since| since >= QUIET);
-        self.pause = if is_new { TELL_PAUSE.first } else { TELL_PAUSE.after(self.pause) };
-        self.told_at = Some(now);
+        self.pause = if is_new { REPORT_BACKOFF.first } else { REPORT_BACKOFF.after(self.pause) };
+        self.reported_at = Some(now);
         true
     }
 }
@@ -356,31 +358,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_comes_and_goes_is_told_ever_more_rarely() {
+    fn flapping_paths_are_reported_with_backoff() {
         let begin = Instant::now();
-        let mut manners = ReportThrottle::default();
-        let mut told = |range: std::ops::Range<u64>| -> Vec<u64> {
-            range.filter(|s| manners.may_tell(begin + Duration::from_secs(*s))).collect()
+        let mut throttle = ReportThrottle::default();
+        let mut report_times = |range: std::ops::Range<u64>| -> Vec<u64> {
+            range.filter(|s| throttle.may_report(begin + Duration::from_secs(*s))).collect()
         };
-        assert_eq!(told(0..200), [0, 1, 3, 7, 15, 31, 63, 123, 183]);
-        assert_eq!(told(600..603), [600, 601]);
+        assert_eq!(report_times(0..200), [0, 1, 3, 7, 15, 31, 63, 123, 183]);
+        assert_eq!(report_times(600..603), [600, 601]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn progress_is_told_every_three_seconds_and_holds_up_no_other_news() {
-        let images = |told: &[&str]| told.iter().map(|told| HostPath::Image((*told).to_owned())).collect();
-        let mut manners = ReportThrottle::default();
-        for (seconds, missing, is_told) in
+    async fn pull_progress_is_throttled_without_delaying_other_reports() {
+        let images =
+            |entries: &[&str]| entries.iter().map(|entries| HostPath::Image((*entries).to_owned())).collect();
+        let mut throttle = ReportThrottle::default();
+        for (seconds, missing, is_reported) in
             [(0, "a 10%", true), (0, "b 0%", true), (2, "a 20%", false), (1, "a 30%", true)]
         {
             tokio::time::advance(Duration::from_secs(seconds)).await;
-            assert_eq!(manners.may_tell_of(&images(&[missing]), &images(&["a 0%"])), is_told, "{missing}");
+            assert_eq!(
+                throttle.may_report_change(&images(&[missing]), &images(&["a 0%"])),
+                is_reported,
+                "{missing}"
+            );
         }
-        assert!(manners.may_tell_of(&images(&[]), &images(&["a 0%"])), "it has come");
+        assert!(throttle.may_report_change(&images(&[]), &images(&["a 0%"])), "it has come");
     }
 
     #[test]
-    fn each_change_of_what_is_needed_is_looked_for_at_once() {
+    fn changed_requirements_are_probed_immediately() {
         let (mut state, node) = (muster_fixtures::newest(), NodeId(1));
         let (session, mut db) = (muster_fixtures::open_session(&mut state), muster_fixtures::service("db"));
         db.tasks[0].needs = [HostPath::Exists("/etc".to_owned())].into();

@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_an_instance_goes_first_and_what_it_was_before_nowhere() {
+    fn stop_report_has_priority_and_replaces_earlier_reports() {
         let reporter = Reporter::default();
         for report in [observed("a", 0), observed("b", 0), stopped("b")] {
             reporter.report(report);
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn one_report_of_an_instance_is_under_way_and_the_newest_is_next() {
+    fn one_report_per_instance_is_in_flight_and_the_newest_is_next() {
         let reporter = Reporter::default();
         let (shared, key) = (&reporter.shared, observed("a", 0).key());
         reporter.report(observed("a", 0));
@@ -252,11 +252,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_leader_is_told_so_many_things_at_once() {
+    async fn reports_in_flight_are_bounded() {
         let (reporter, leader) = (Reporter::default(), Arc::new(Silent::default()));
         (0..99).for_each(|number| reporter.report(observed(&format!("s{number}"), 0)));
-        let telling = reporter.run(Arc::clone(&leader) as Arc<dyn Submit>);
-        assert!(tokio::time::timeout(Duration::from_secs(60), telling).await.is_err());
+        let reporting = reporter.run(Arc::clone(&leader) as Arc<dyn Submit>);
+        assert!(tokio::time::timeout(Duration::from_secs(60), reporting).await.is_err());
         assert_eq!(*leader.0.lock().unwrap(), IN_FLIGHT_MAX);
     }
 }

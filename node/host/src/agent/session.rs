@@ -167,10 +167,10 @@ impl SessionKeeper {
     pub(super) async fn run(mut self) {
         let (mut backoff, mut patience) = (BACKOFF_MIN, CATCH_UP_TIME);
         let mut granted: Option<(BootId, SessionId)> = None;
-        let mut in_vain = SessionBackoff::default();
+        let mut session_backoff = SessionBackoff::default();
         loop {
             let view = self.view.borrow_and_update().clone();
-            in_vain.see(&view);
+            session_backoff.see(&view);
             let view = with_grant(view, granted);
             let step = next_step(&self.state.borrow_and_update(), self.node, &view);
             let outcome = match step {
@@ -181,7 +181,7 @@ impl SessionKeeper {
                     continue;
                 }
                 Step::Open => {
-                    self.hold_back(in_vain.pause()).await;
+                    self.hold_back(session_backoff.pause()).await;
                     self.open(patience).await.map(|next| patience = next)
                 }
                 Step::NoteRestart { session, holder, is_noted } => {
@@ -198,7 +198,7 @@ impl SessionKeeper {
                 Step::Close(session) => self.close(session).await,
                 Step::Grant(grant) => self.grant(*grant).await.map(|held| {
                     granted = Some(held);
-                    in_vain.count();
+                    session_backoff.count();
                 }),
             };
             match outcome {

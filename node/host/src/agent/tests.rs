@@ -50,7 +50,7 @@ impl World {
         self.start_agent_with(door(self.dir.path()))
     }
 
-    fn start_agent_with(&self, guard: Arc<dyn GuardDoor>) -> AgentHandle {
+    fn start_agent_with(&self, guard: Arc<dyn GuardConnector>) -> AgentHandle {
         let options = Options {
             node: NODE,
             node_name: NodeName::new("n1").unwrap(),
@@ -91,13 +91,13 @@ impl World {
 }
 
 /// Waits for a condition, and panics on timeout.
-async fn until(what: &str, is_so: impl Fn() -> bool) {
+async fn until(awaited: &str, is_so: impl Fn() -> bool) {
     let wait = async {
         while !is_so() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    assert!(tokio::time::timeout(PATIENCE, wait).await.is_ok(), "not within {PATIENCE:?}: {what}");
+    assert!(tokio::time::timeout(PATIENCE, wait).await.is_ok(), "not within {PATIENCE:?}: {awaited}");
 }
 
 #[tokio::test]
@@ -144,7 +144,7 @@ fn left_of_calls(world: &World) -> usize {
 }
 
 #[tokio::test]
-async fn a_task_waits_for_its_secrets_and_fails_for_no_lack_of_them() {
+async fn task_waits_for_unavailable_secrets_without_failing() {
     let (world, _agent) = World::with_session().await;
     let mut spec = service("db", Mode::Exclusive, &["server"]);
     let exec = spec.tasks[0].driver.as_exec_mut().unwrap();
@@ -154,8 +154,8 @@ async fn a_task_waits_for_its_secrets_and_fails_for_no_lack_of_them() {
     world.cluster.declare(spec);
     world.cluster.place(&slot("db"));
     let waits = || {
-        let told = world.cluster.placement(&slot("db")).and_then(|p| p.observed.message);
-        told.is_some_and(|m| m == "task server is waiting for its secrets: the safe is locked")
+        let message = world.cluster.placement(&slot("db")).and_then(|p| p.observed.message);
+        message.is_some_and(|m| m == "task server is waiting for its secrets: the safe is locked")
     };
     until("the lack to be told", waits).await;
     assert_eq!(world.guard.starts("server"), 0);
@@ -169,7 +169,7 @@ async fn a_task_waits_for_its_secrets_and_fails_for_no_lack_of_them() {
 }
 
 #[tokio::test]
-async fn what_ran_once_does_not_run_again_for_a_new_agent() {
+async fn finished_one_shot_task_is_not_rerun_after_an_agent_restart() {
     let (world, agent) = World::with_session().await;
     let mut spec = service("db", Mode::Exclusive, &["migrate", "server"]);
     spec.tasks[0].restart = Restart::Once;
@@ -190,7 +190,7 @@ async fn what_ran_once_does_not_run_again_for_a_new_agent() {
 }
 
 #[tokio::test]
-async fn what_can_not_be_cleaned_up_is_told_until_it_is() {
+async fn failed_clean_up_is_reported_until_it_succeeds() {
     let (world, _agent) = World::with_session().await;
     let with_clean_up = |program: &str| {
         let mut spec = service("db", Mode::Exclusive, &["server"]);
@@ -220,8 +220,8 @@ async fn a_dead_task_is_restarted_without_the_cluster() {
     world.guard.exit(&slot("db"), "server", ExitHow::Code(1));
     until("a second start", || world.guard.starts("server") == 2).await;
     world.cluster.set_reachable(true);
-    let is_told = || world.cluster.placement(&slot("db")).is_some_and(|p| p.observed.restarts == 1);
-    until("the restart to be told", is_told).await;
+    let is_reported = || world.cluster.placement(&slot("db")).is_some_and(|p| p.observed.restarts == 1);
+    until("the restart to be told", is_reported).await;
     world.until_state(&slot("db"), InstanceState::Running).await;
 }
 
@@ -244,7 +244,7 @@ async fn after_too_many_failures_the_instance_is_given_up_with_its_cause() {
 }
 
 #[tokio::test]
-async fn a_revoked_instance_is_stopped_in_order_and_then_told() {
+async fn revoked_instance_is_stopped_in_reverse_order_and_then_reported() {
     let (world, _agent) = World::with_session().await;
     let generation = world.run(service("db", Mode::Exclusive, &["address", "server"])).await;
     world.cluster.revoke(&slot("db"));
@@ -269,7 +269,7 @@ async fn a_task_that_does_not_stop_is_killed_in_time() {
 }
 
 #[tokio::test]
-async fn a_new_agent_takes_over_what_runs() {
+async fn restarted_agent_adopts_running_tasks() {
     let (world, agent) = World::with_session().await;
     world.run(service("db", Mode::Exclusive, &["server"])).await;
     world.run(service("web", Mode::Replicated { count: 1 }, &["nginx"])).await;
@@ -291,7 +291,7 @@ async fn a_new_agent_takes_over_what_runs() {
 }
 
 #[tokio::test]
-async fn what_ended_while_no_agent_looked_is_restarted() {
+async fn task_that_exited_while_the_agent_was_down_is_restarted() {
     let (world, agent) = World::with_session().await;
     world.run(service("db", Mode::Exclusive, &["server"])).await;
     agent.stop().await;
@@ -302,7 +302,7 @@ async fn what_ended_while_no_agent_looked_is_restarted() {
 }
 
 #[tokio::test]
-async fn what_the_state_does_not_place_here_is_ended() {
+async fn task_without_a_placement_is_stopped() {
     let world = World::new();
     let unknown = slot("ghost");
     world.guard.adopt(&unknown, "server", Generation(1));
@@ -346,7 +346,7 @@ async fn an_unhealthy_task_is_restarted_and_the_check_is_named() {
 }
 
 #[tokio::test]
-async fn an_end_that_could_not_be_told_is_told_later() {
+async fn stop_is_reported_once_the_cluster_is_reachable_again() {
     let (world, _agent) = World::with_session().await;
     let generation = world.run(service("db", Mode::Exclusive, &["server"])).await;
     world.cluster.revoke(&slot("db"));
@@ -373,7 +373,7 @@ async fn an_instance_given_up_before_a_restart_of_the_agent_is_not_started_again
 
 /// The guard would ignore the settings that it does not know. After an in-place upgrade, its version is checked again.
 #[tokio::test]
-async fn a_guard_of_an_older_version_starts_nothing_that_it_does_not_heed() {
+async fn older_guard_starts_no_task_with_unsupported_settings() {
     let world = World::new();
     world.guard.set_version(2);
     let agent = world.start_agent();
@@ -384,11 +384,11 @@ async fn a_guard_of_an_older_version_starts_nothing_that_it_does_not_heed() {
     exec.umask = Some(0o27);
     world.cluster.declare(spec);
     world.cluster.place(&slot("db"));
-    let is_told = || {
-        let told = world.cluster.placement(&slot("db")).and_then(|p| p.observed.message);
-        told.is_some_and(|m| m.contains("is an older version"))
+    let is_reported = || {
+        let message = world.cluster.placement(&slot("db")).and_then(|p| p.observed.message);
+        message.is_some_and(|m| m.contains("is an older version"))
     };
-    until("the reason to be told", is_told).await;
+    until("the reason to be told", is_reported).await;
     assert_eq!(world.guard.starts("server"), 0);
     world.guard.set_version(3);
     world.until_state(&slot("db"), InstanceState::Running).await;
@@ -412,7 +412,7 @@ async fn a_guard_that_was_upgraded_in_place_is_asked_again_before_a_start_is_ref
 }
 
 #[tokio::test]
-async fn a_new_connection_is_made_when_asked_for_and_answers_find_their_callers() {
+async fn guard_link_reconnects_on_request_and_matches_replies_to_calls() {
     let world = World::new();
     let (guard, mut events, link) = GuardLink::new(door(world.dir.path()));
     let running = tokio::spawn(link.run());
@@ -432,11 +432,11 @@ async fn a_new_connection_is_made_when_asked_for_and_answers_find_their_callers(
 }
 
 #[tokio::test]
-async fn a_host_that_leaves_has_its_guard_end_and_says_so_when_there_is_none() {
+async fn leave_stops_the_guard_or_reports_it_unreachable() {
     let (world, agent) = World::with_session().await;
     agent.leave(Duration::from_secs(1)).await.unwrap();
     assert_eq!(world.guard.ends_within_ms(), Some(1000));
-    let nobody = World { dir: tempfile::tempdir().unwrap(), ..World::new() };
-    let alone = nobody.start_agent().leave(Duration::from_secs(1)).await;
+    let without_guard = World { dir: tempfile::tempdir().unwrap(), ..World::new() };
+    let alone = without_guard.start_agent().leave(Duration::from_secs(1)).await;
     assert_eq!(alone, Err(GuardError::Unreachable));
 }

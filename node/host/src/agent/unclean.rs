@@ -25,10 +25,10 @@ pub(super) async fn watch(
     guard: GuardLink,
     changes: mpsc::Sender<Unclean>,
 ) {
-    let mut told = Unclean::new();
+    let mut published = Unclean::new();
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
-        if told.is_empty() && !names_clean_up(&state.borrow()) {
+        if published.is_empty() && !names_clean_up(&state.borrow()) {
             continue;
         }
         // Without a response, the last result stands.
@@ -39,8 +39,8 @@ pub(super) async fn watch(
             let _answered = guard.call(mended, ANSWER_TIME).await;
         }
         let unclean = of(reports);
-        if unclean != told {
-            told.clone_from(&unclean);
+        if unclean != published {
+            published.clone_from(&unclean);
             if changes.send(unclean).await.is_err() {
                 return;
             }

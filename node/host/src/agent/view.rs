@@ -34,9 +34,9 @@ impl GuardView {
     /// Applies a lease event, and ignores other events. Returns whether the view changed.
     pub fn take(&mut self, event: &Event) -> bool {
         let Event::LeasePhase { session, phase } = event else { return false };
-        let told = (Some(*session), *phase);
-        let changed = (self.session, self.phase) != told;
-        (self.session, self.phase) = told;
+        let latest = (Some(*session), *phase);
+        let changed = (self.session, self.phase) != latest;
+        (self.session, self.phase) = latest;
         changed
     }
 
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_view_tells_only_what_is_new() {
+    fn guard_view_reports_only_changes() {
         let mut view = GuardView::default();
         let phase = |session, phase| Event::LeasePhase { session: SessionId(session), phase };
         let events =

@@ -42,10 +42,10 @@ pub(super) fn work(
     addresses: &[IpAddr],
 ) -> Result<guard::TaskSpec, Cause> {
     let value = |(file, name): (&String, _)| Some((file.clone(), secrets.get(name)?.as_str().to_owned()));
-    let company = NetworkMode::of(&order.service, &order.id.task);
+    let network_mode = NetworkMode::of(&order.service, &order.id.task);
     let (instance, task) = (order.id.slot.to_string(), order.id.to_string());
     // Later containers depend on this one's network, and are removed first.
-    let leftovers = if company == NetworkMode::Host {
+    let leftovers = if network_mode == NetworkMode::Host {
         format!("{NETWORK_LABEL}={instance}")
     } else {
         format!("{TASK_LABEL}={task}")
@@ -55,7 +55,7 @@ pub(super) fn work(
     };
     let guests = order.service.tasks.iter().filter(is_guest).map(|task| name_of(&order.id.slot, &task.name));
     let (binds, loan) = binds(container, order);
-    let told = Order {
+    let runner_input = Order {
         name: name_of(&order.id.slot, &order.id.task),
         engine: container.engine.into(),
         leftovers: vec![leftovers],
@@ -63,16 +63,16 @@ pub(super) fn work(
         secrets: container.secrets.iter().filter_map(value).collect(),
         secret_env: container.secret_env.iter().filter_map(value).collect(),
         loan,
-        container: description(container, order, &company, &binds, addresses),
+        container: description(container, order, &network_mode, &binds, addresses),
         pid_namespace: container.options.pid_namespace,
-        group: network::group(container, order, &company, addresses),
+        group: network::group(container, order, &network_mode, addresses),
         dns: dns.filter(|_| network::has_resolver(container, &order.service)).cloned(),
     };
-    let clean_up = clean_up(&told, order, muster).map_err(|error| Cause::Guard(error.to_string()))?;
-    let told = told.variables().map_err(|error| Cause::Guard(error.to_string()))?;
+    let clean_up = clean_up(&runner_input, order, muster).map_err(|error| Cause::Guard(error.to_string()))?;
+    let runner_input = runner_input.variables().map_err(|error| Cause::Guard(error.to_string()))?;
     Ok(guard::TaskSpec {
         argv: vec![muster.display().to_string(), "hold-container".to_owned()],
-        env: environment(order, told.into_iter().map(|(name, piece)| (name, EnvText::from(piece)))),
+        env: environment(order, runner_input.into_iter().map(|(name, piece)| (name, EnvText::from(piece)))),
         // The runner forwards the signal to the container's main process, as engines do.
         kill_mode: guard::KillMode::Main,
         clean_up,
@@ -86,12 +86,16 @@ pub(super) fn needed_version(container: &ContainerSpec) -> u32 {
 }
 
 /// The command that removes the task's traces from the host, also after it was killed.
-fn clean_up(told: &Order, order: &StartOrder, muster: &Path) -> serde_json::Result<Option<guard::CleanUp>> {
+fn clean_up(
+    runner_input: &Order,
+    order: &StartOrder,
+    muster: &Path,
+) -> serde_json::Result<Option<guard::CleanUp>> {
     let mut clean_up = mount::clean_up(order, muster, "take-back-mounts", &loan_folder(order));
-    if told.pid_namespace != PidNamespace::Engine {
-        return Ok(told.loan.is_some().then_some(clean_up));
+    if runner_input.pid_namespace != PidNamespace::Engine {
+        return Ok(runner_input.loan.is_some().then_some(clean_up));
     }
-    let work = Release { engine: told.engine, container: told.name.clone() };
+    let work = Release { engine: runner_input.engine, container: runner_input.name.clone() };
     clean_up.env.insert(release::VARIABLE.to_owned(), serde_json::to_string(&work)?.into());
     Ok(Some(clean_up))
 }
@@ -140,7 +144,7 @@ fn name_of(slot: &SlotId, task: &TaskName) -> String {
 fn description(
     container: &ContainerSpec,
     order: &StartOrder,
-    company: &NetworkMode,
+    network_mode: &NetworkMode,
     binds: &[String],
     addresses: &[IpAddr],
 ) -> Value {
@@ -150,7 +154,7 @@ fn description(
     let env = environment(order, texts).into_iter();
     let env = env.filter(|(name, _)| !base.contains(&name.as_str()) || container.env.contains_key(name));
     let env: Vec<String> = env.map(|(name, text)| format!("{name}={}", text.as_str())).collect();
-    let mut all = network::description(container, order, company, addresses);
+    let mut all = network::description(container, order, network_mode, addresses);
     let host = &mut all["HostConfig"];
     host["AutoRemove"] = json!(true);
     host["RestartPolicy"] = json!({ "Name": "no" });
@@ -165,7 +169,7 @@ fn description(
     all["Image"] = json!(container.image);
     all["Env"] = json!(env);
     all["Labels"] = json!({ INSTANCE_LABEL: order.id.slot.to_string(), TASK_LABEL: order.id.to_string() });
-    if matches!(company, NetworkMode::Host | NetworkMode::Guest(_)) {
+    if matches!(network_mode, NetworkMode::Host | NetworkMode::Guest(_)) {
         all["Labels"][NETWORK_LABEL] = json!(order.id.slot.to_string());
     }
     // In seconds; it applies when the engine itself stops the container.
@@ -205,7 +209,7 @@ pub(super) fn health(task: &TaskSpec, muster: &Path) -> Option<HealthSpec> {
 }
 
 /// Whether a check failed because the engine did not respond, which says nothing about the container.
-pub(super) fn says_nothing(command: &[String], how: Option<ExitHow>) -> bool {
+pub(super) fn is_inconclusive(command: &[String], how: Option<ExitHow>) -> bool {
     let is_inside = command.get(1).is_some_and(|word| word == INSIDE);
     let is_silent = |status| [NO_ENGINE, PODMAN_SILENT, DOCKER_SILENT].contains(&status);
     is_inside && how.is_none_or(|how| matches!(how, ExitHow::Code(status) if is_silent(status)))

@@ -66,7 +66,7 @@ impl ExecSession {
         let term = terminal.as_ref().map(|terminal| terminal.name.clone());
         let order = encode_frame(&RunOrder { argv, term });
         let order = order.map_err(|error| CallError::System(error.to_string()))?;
-        let door = Door::open(run_dir)?;
+        let door = OneShotSocket::open(run_dir)?;
         let TaskId { slot, task } = id;
         let call = Call::Run { socket: door.path.display().to_string() };
         guard.order(Request::Call(TaskCall { slot, task, call }), ORDER_TIME).await?;
@@ -94,7 +94,7 @@ impl ExecSession {
         argv: Vec<String>,
         terminal: Option<Terminal>,
     ) -> Result<Self, CallError> {
-        let door = Door::open(run_dir)?;
+        let door = OneShotSocket::open(run_dir)?;
         let (program, socket) = (guard.program().display().to_string(), door.path.display().to_string());
         let runner = [program, session::SUBCOMMAND.to_owned(), socket, "--".to_owned()];
         let mut started =
@@ -141,8 +141,8 @@ impl ExecSession {
     pub async fn finish(self) -> Result<(RunOutcome, Option<String>), CallError> {
         let Self { stdin, stdout, stderr, mut watcher, .. } = self;
         drop(stdin);
-        let (said, complained) = futures::future::join(last_line(stdout), last_line(stderr)).await;
-        Ok((watcher.outcome().await?, complained.or(said)))
+        let (last_stdout, last_stderr) = futures::future::join(last_line(stdout), last_line(stderr)).await;
+        Ok((watcher.outcome().await?, last_stderr.or(last_stdout)))
     }
 }
 
@@ -195,12 +195,12 @@ impl Watcher {
 }
 
 /// A socket for one connection from a process under the guard.
-pub(super) struct Door {
+pub(super) struct OneShotSocket {
     pub path: PathBuf,
     pub listener: UnixListener,
 }
 
-impl Door {
+impl OneShotSocket {
     pub fn open(run_dir: &Path) -> io::Result<Self> {
         let number = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
         let path = run_dir.join(format!("exec-{number:016x}"));
@@ -211,7 +211,7 @@ impl Door {
     }
 }
 
-impl Drop for Door {
+impl Drop for OneShotSocket {
     fn drop(&mut self) {
         // The peer has either connected already or never will.
         let _absent = std::fs::remove_file(&self.path);
@@ -235,17 +235,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn of_what_a_command_says_the_last_line_is_kept() {
+    async fn last_line_of_command_output_is_kept() {
         let long = "x".repeat(3 * READ_BYTES) + "\nc";
-        for (said, last) in
+        for (output, last) in
             [("", None), ("\n \n", None), ("a\n b \n\n", Some("b")), (long.as_str(), Some("c"))]
         {
             let (mut its, stdout) = pipe::pipe().unwrap();
-            let saying = async {
-                its.write_all(said.as_bytes()).await.unwrap();
+            let writing = async {
+                its.write_all(output.as_bytes()).await.unwrap();
                 drop(its);
             };
-            let (kept, ()) = tokio::join!(last_line(stdout), saying);
+            let (kept, ()) = tokio::join!(last_line(stdout), writing);
             assert_eq!(kept.as_deref(), last);
         }
     }

@@ -142,13 +142,13 @@ mod tests {
     }
 
     #[test]
-    fn a_guard_that_can_not_hold_it_starts_neither_holder_nor_user() {
+    fn all_tasks_require_a_guard_that_supports_mounts() {
         let run = held(Driver::Exec(ExecSpec::default()), false);
         assert_eq!(run.tasks.iter().map(needed_version).collect::<Vec<_>>(), [HOLDS; 3]);
     }
 
     #[test]
-    fn a_holder_is_told_to_let_go_and_its_device_is_waited_for() {
+    fn mount_holder_gets_a_release_signal_and_its_device_is_awaited() {
         let [disk, memory] = holders(&held(Driver::Exec(ExecSpec::default()), false));
         assert_eq!(disk.argv.join(" "), "muster hold-mount /dev/sdb1 /db --type ext4 --shared");
         assert_eq!(memory.argv.join(" "), "muster hold-mount tmpfs /db/tmp --type tmpfs --options=size=1m");
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_holder_leaves_a_container_the_way_to_the_host() {
+    fn first_mount_holder_links_the_host_namespace_for_containers() {
         let [disk, memory] = holders(&held(Driver::Container(Box::default()), true));
         assert_eq!(disk.argv[6..], ["--shared", "--fenced", "--way-to-host=/run/muster-db-0.mounts"]);
         assert_eq!(memory.argv[6..], ["--options=size=1m"]);

@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::StartOrder;
 use super::calls::ORDER_TIME;
-use super::exec_session::Door;
+use super::exec_session::OneShotSocket;
 use super::under_guard::START_TIME;
 use crate::guard_link::{GuardError, GuardLink};
 
@@ -74,7 +74,7 @@ impl OneShot<'_> {
         release_signal: Option<i32>,
         request: &(impl Serialize + Sync),
     ) -> Result<io::Result<T>, NotStarted> {
-        let door = Door::open(self.run_dir)
+        let door = OneShotSocket::open(self.run_dir)
             .map_err(|source| NotStarted::Socket { directory: self.run_dir.display().to_string(), source })?;
         let name = format!("{}-{:.16}", self.kind, blake3::hash(self.subject.as_bytes()).to_hex().as_str());
         let slot = self.among_mounts.map_or_else(own_slot, |order| order.id.slot.clone());
@@ -122,7 +122,10 @@ impl OneShot<'_> {
     }
 }
 
-async fn exchange<T: DeserializeOwned>(door: Door, request: &(impl Serialize + Sync)) -> io::Result<T> {
+async fn exchange<T: DeserializeOwned>(
+    door: OneShotSocket,
+    request: &(impl Serialize + Sync),
+) -> io::Result<T> {
     let (mut program, _) = tokio::time::timeout(START_TIME, door.listener.accept()).await??;
     drop(door);
     program.write_all(&serde_json::to_vec(request)?).await?;

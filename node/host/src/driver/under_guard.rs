@@ -114,7 +114,7 @@ impl UnderGuard {
     async fn start_task(&self, order: StartOrder) -> Result<(), DriverError> {
         let (task, node) = (order.id.task.clone(), order.node.clone());
         let cannot = |cause| DriverError::Cannot(StartProblem { task: task.clone(), cause });
-        if !self.speaks(needed_version(&order.spec)).await {
+        if !self.supports_version(needed_version(&order.spec)).await {
             return Err(cannot(Cause::GuardTooOld { node }));
         }
         self.record_secret_revision(&order).await;
@@ -177,7 +177,7 @@ impl UnderGuard {
 
     /// Whether the guard supports this protocol version. A guard that was upgraded in place keeps its connection, and reports its
     /// new version only on a new one.
-    async fn speaks(&self, version: u32) -> bool {
+    async fn supports_version(&self, version: u32) -> bool {
         if self.guard.version() < version {
             self.guard.reconnect().await;
             let end = clock::monotonic() + ORDER_TIME;
@@ -275,7 +275,7 @@ impl Driver for UnderGuard {
         let request = Request::RunCheck { slot: id.slot, task: id.task, argv: argv.clone(), timeout_ms };
         async move {
             match self.guard.call(request, timeout + CHECK_SLACK).await {
-                Ok(Reply::Checked { how }) if container::says_nothing(&argv, how) => {
+                Ok(Reply::Checked { how }) if container::is_inconclusive(&argv, how) => {
                     Err(DriverError::Unknown(GuardError::TimedOut))
                 }
                 Ok(Reply::Checked { how }) => Ok(how),

@@ -40,7 +40,7 @@ mod tests {
     use crate::driver::under_guard::{HEEDS_ALL, needed_version};
 
     #[test]
-    fn its_guard_is_one_that_hears_that_the_address_is_there() {
+    fn vip_requires_a_guard_with_readiness_notification() {
         let vip = VipSpec::new("10.0.0.50".parse().unwrap());
         let task = TaskSpec::new(TaskName::new("address").unwrap(), Driver::Vip(vip));
         assert_eq!(needed_version(&task), HEEDS_ALL);

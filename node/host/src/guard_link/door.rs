@@ -15,7 +15,7 @@ pub trait GuardStream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> GuardStream for S {}
 
 /// The connector to this host's guard.
-pub trait GuardDoor: Debug + Send + Sync + 'static {
+pub trait GuardConnector: Debug + Send + Sync + 'static {
     /// Connects to the guard. The errors `NotFound` and `ConnectionRefused` mean that no guard is running.
     fn connect(&self) -> BoxFuture<'_, io::Result<Box<dyn GuardStream>>>;
 
@@ -49,7 +49,7 @@ pub struct LocalGuard {
     pub autostart_guard: bool,
 }
 
-impl GuardDoor for LocalGuard {
+impl GuardConnector for LocalGuard {
     fn connect(&self) -> BoxFuture<'_, io::Result<Box<dyn GuardStream>>> {
         async {
             let stream = UnixStream::connect(self.run_dir.join("guard.sock")).await?;
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_guard_is_started_here_only_where_nobody_else_does() {
+    fn guard_is_spawned_only_with_autostart() {
         let directory = tempfile::tempdir().unwrap();
         let start = |autostart_guard| {
             let (run_dir, data_dir) = (directory.path().to_owned(), directory.path().to_owned());

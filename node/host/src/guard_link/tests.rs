@@ -8,13 +8,13 @@ use super::*;
 
 /// A host whose guards never come up.
 #[derive(Debug, Default)]
-struct Deserted {
+struct HostWithoutGuard {
     connects: AtomicUsize,
     starts: AtomicUsize,
     is_forbidden: bool,
 }
 
-impl GuardDoor for Deserted {
+impl GuardConnector for HostWithoutGuard {
     fn connect(&self) -> BoxFuture<'_, io::Result<Box<dyn GuardStream>>> {
         self.connects.fetch_add(1, Ordering::Relaxed);
         let kind = if self.is_forbidden {
@@ -32,10 +32,10 @@ impl GuardDoor for Deserted {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_guard_that_is_not_there_is_started_now_and_then_and_nobody_waits_for_it() {
+async fn absent_guard_is_started_periodically_and_calls_fail_fast() {
     for (is_forbidden, starts) in [(false, 5), (true, 0)] {
-        let host = Arc::new(Deserted { is_forbidden, ..Deserted::default() });
-        let (guard, _events, link) = GuardLink::new(Arc::clone(&host) as Arc<dyn GuardDoor>);
+        let host = Arc::new(HostWithoutGuard { is_forbidden, ..HostWithoutGuard::default() });
+        let (guard, _events, link) = GuardLink::new(Arc::clone(&host) as Arc<dyn GuardConnector>);
         let running = tokio::spawn(link.run());
         assert_eq!(
             guard.call(Request::LeaseStatus, Duration::from_secs(10)).await,

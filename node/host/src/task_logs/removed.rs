@@ -76,7 +76,7 @@ mod tests {
     const DAY_MS: u64 = 24 * 3600 * 1000;
 
     #[test]
-    fn logs_go_a_week_after_their_service() {
+    fn logs_are_deleted_a_week_after_their_service() {
         let logs = tempfile::tempdir().unwrap();
         let (web, guard) = (logs.path().join("web"), logs.path().join("guard.log"));
         std::fs::create_dir_all(web.join("0")).unwrap();
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_agent_tidies_up_once_it_knows_its_cluster() {
+    async fn logs_are_pruned_only_once_the_cluster_state_is_known() {
         let directory = tempfile::tempdir().unwrap();
         let web = directory.path().join("logs/web");
         std::fs::create_dir_all(&web).unwrap();

@@ -120,7 +120,7 @@ impl TaskLog {
         // Looked up before the read: once the file has been rotated, its content is final.
         let newer = newer_than(current, &self.path)?;
         let read = (&current.file).take(READ_BYTES_MAX as u64).read_to_end(&mut self.partial)?;
-        hand_out(current, &mut self.partial, &mut line);
+        emit_lines(current, &mut self.partial, &mut line);
         if read == READ_BYTES_MAX {
             return Ok(true);
         }
@@ -149,7 +149,7 @@ fn number(inode: u64, born_ns: u64) -> u64 {
     (inode.rotate_left(40) ^ born_ns).max(1)
 }
 
-fn hand_out(from: &mut Opened, partial: &mut Vec<u8>, line: &mut impl FnMut(&[u8], Position)) {
+fn emit_lines(from: &mut Opened, partial: &mut Vec<u8>, line: &mut impl FnMut(&[u8], Position)) {
     let mut done = 0;
     loop {
         let rest = &partial[done..];
@@ -224,13 +224,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_that_are_made_in_one_moment_have_different_numbers() {
+    fn files_with_the_same_creation_time_have_different_numbers() {
         assert_ne!(number(1, u64::MAX), number(2, u64::MAX));
         assert_ne!(number(1, 0), number(2, 0));
     }
 
     #[test]
-    fn a_file_that_is_gone_is_followed_by_one_of_the_same_moment_and_not_by_its_predecessor() {
+    fn successor_of_a_deleted_file_may_share_its_creation_time() {
         let folder = tempfile::tempdir().unwrap();
         let [gone, path, _] = ["gone", "main.log", "main.log.1"].map(|name| {
             File::create(folder.path().join(name)).unwrap();

@@ -97,7 +97,7 @@ async fn the_tail_of_a_large_log_is_found_from_its_end() {
 }
 
 #[tokio::test]
-async fn one_task_is_read_alone_and_what_never_ran_here_says_nothing() {
+async fn logs_are_filtered_by_task_and_empty_for_unknown_services() {
     let logs = Logs::new();
     logs.write("a\n");
     fs::write(logs.path.with_file_name("proxy.log"), "b\n").unwrap();
@@ -116,7 +116,7 @@ async fn one_task_is_read_alone_and_what_never_ran_here_says_nothing() {
 
 /// The guard may rotate in the middle of an unfinished line.
 #[tokio::test]
-async fn a_line_of_two_files_ends_in_the_second_one() {
+async fn line_split_by_rotation_has_its_position_in_the_second_file() {
     let logs = Logs::new();
     logs.write("a\npar");
     logs.rotate();
@@ -154,7 +154,7 @@ async fn a_follower_sees_each_line_once_across_rotations() {
 }
 
 #[tokio::test]
-async fn a_follower_is_told_all_that_was_written_before_the_end() {
+async fn follower_receives_all_output_before_the_stream_ends() {
     let logs = Logs::new();
     logs.write("first\n");
     let end = CancellationToken::new();
@@ -168,7 +168,7 @@ async fn a_follower_is_told_all_that_was_written_before_the_end() {
 }
 
 #[tokio::test]
-async fn a_follower_goes_on_when_somebody_removes_the_file() {
+async fn follower_continues_after_the_file_is_deleted() {
     let logs = Logs::new();
     logs.write("old\n");
     logs.rotate();
@@ -181,7 +181,7 @@ async fn a_follower_goes_on_when_somebody_removes_the_file() {
 }
 
 #[tokio::test]
-async fn lines_have_their_times_and_can_be_told_since_one() {
+async fn lines_have_timestamps_and_can_be_filtered_by_time() {
     let logs = Logs::new();
     logs.write("2025-12-31T23:59:59.999Z a\nof an older guard\n2026-01-01T00:00:00.000Z b\n");
     let service = ServiceName::new("web").unwrap();
@@ -208,7 +208,7 @@ async fn lines_have_their_times_and_can_be_told_since_one() {
 }
 
 #[tokio::test]
-async fn a_line_without_end_is_cut() {
+async fn overlong_line_is_split() {
     let logs = Logs::new();
     logs.write(&"x".repeat(200 * 1024));
     let lines = logs.all(None).await;
@@ -231,7 +231,7 @@ fn following() -> LogQuery {
 }
 
 #[tokio::test]
-async fn a_follower_sees_what_an_instance_writes_that_is_placed_here_later() {
+async fn follower_sees_output_of_instances_placed_later() {
     let logs = Logs::new();
     logs.write("of a former run\n");
     let query = following();
@@ -249,7 +249,7 @@ async fn a_follower_sees_what_an_instance_writes_that_is_placed_here_later() {
 }
 
 #[tokio::test]
-async fn the_past_of_all_is_told_although_none_is_placed_here() {
+async fn retained_logs_are_readable_without_a_placement() {
     let logs = Logs::new();
     logs.write("a\n");
     let service = ServiceName::new("web").unwrap();
@@ -273,7 +273,7 @@ async fn the_past_of_all_is_told_although_none_is_placed_here() {
 }
 
 #[tokio::test]
-async fn a_stream_goes_on_where_another_one_broke_off() {
+async fn stream_resumes_from_the_position_of_an_interrupted_one() {
     let logs = Logs::new();
     logs.write("a\nb\nc\nunfin");
     let service = ServiceName::new("web").unwrap();
@@ -310,7 +310,7 @@ async fn a_stream_goes_on_where_another_one_broke_off() {
 }
 
 #[tokio::test]
-async fn what_is_placed_between_the_first_look_and_the_answer_is_told_from_its_first_line() {
+async fn instance_placed_during_the_query_is_followed_from_its_first_line() {
     let logs = Logs::new();
     logs.write("of a former run\n");
     let path = logs.path.clone();
@@ -326,7 +326,7 @@ async fn what_is_placed_between_the_first_look_and_the_answer_is_told_from_its_f
 }
 
 #[test]
-fn what_can_not_be_read_is_not_taken_for_absent() {
+fn unreadable_log_is_an_error_and_not_absent() {
     let logs = Logs::new();
     assert!(
         task_log::open_if_there(&logs.path).unwrap().is_none() && names_in(&logs.path).unwrap().is_empty()

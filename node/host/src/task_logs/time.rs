@@ -32,7 +32,7 @@ mod tests {
     use super::split;
 
     #[test]
-    fn a_time_is_told_apart_from_what_was_written() {
+    fn timestamp_is_split_from_the_line() {
         assert_eq!(split(b"1970-01-01T00:00:00.000Z "), (Some(0), &b""[..]));
         assert_eq!(split(b"2000-02-29T00:00:00.001Z  a"), (Some(951_782_400_001), &b" a"[..]));
         assert_eq!(split(b"2025-12-31T23:59:59.999Z b"), (Some(1_767_225_599_999), &b"b"[..]));

@@ -244,10 +244,11 @@ impl Keeper {
         let (mut replaced, mut restarted, mut is_complete) = (Vec::new(), Vec::new(), true);
         for (index, (file, rendered)) in wanted.files.iter().zip(rendered).enumerate() {
             let used = record.as_ref().and_then(|record| record.files.get(&file.path)?.digest.as_ref());
-            let obstacle = self.secrets.obstacle(file.secrets.iter(), &wanted.secrets, wanted.is_ending);
+            let blocked_state =
+                self.secrets.blocked_state(file.secrets.iter(), &wanted.secrets, wanted.is_ending);
             let failure = rendered.as_ref().err().cloned().map(FileState::Failed);
             is_complete &= failure.is_none() || !file.is_live();
-            round.states.push(obstacle.or(failure).unwrap_or(FileState::Current));
+            round.states.push(blocked_state.or(failure).unwrap_or(FileState::Current));
             let changed = rendered.ok().filter(|rendered| used != Some(&rendered.digest));
             match &changed {
                 // Without a record, nothing is known that would justify a restart.

@@ -65,7 +65,7 @@ impl Secrets {
 
     /// The state of a file that uses these secrets, if their current values are unknown. That is no problem for an
     /// instance that is about to be replaced.
-    pub fn obstacle<'a>(
+    pub fn blocked_state<'a>(
         &self,
         mut names: impl Iterator<Item = &'a SecretName>,
         wanted: &Revisions,

@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_check_tells_no_token() {
+    fn failed_check_redacts_credentials_in_its_url() {
         assert_eq!(without_secrets("http://web:80/ok"), "http://web:80/ok");
         assert_eq!(without_secrets("http://me:word@web/ok?token=abc&x=@"), "http://web/ok?…");
         assert_eq!(without_secrets("http://web?t=1"), "http://web?…");
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_listening_is_unhealthy() {
+    async fn refused_connection_is_unhealthy() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let try_it = async |check| {

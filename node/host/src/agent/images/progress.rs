@@ -26,22 +26,22 @@ impl Progress {
         for byte in bytes {
             if *byte == b'\n' {
                 let line = std::mem::take(&mut self.line);
-                self.understand(&line)?;
+                self.parse_line(&line)?;
             } else if self.line.len() < LINE_BYTES_MAX {
                 self.line.push(*byte);
             }
         }
         // The last line may lack a newline.
         let line = self.line.clone();
-        self.understand(&line)
+        self.parse_line(&line)
     }
 
-    fn understand(&mut self, line: &[u8]) -> Result<(), String> {
-        let Ok(told) = serde_json::from_slice::<Value>(line) else { return Ok(()) };
-        if let Some(error) = told["errorDetail"]["message"].as_str().or(told["error"].as_str()) {
+    fn parse_line(&mut self, line: &[u8]) -> Result<(), String> {
+        let Ok(message) = serde_json::from_slice::<Value>(line) else { return Ok(()) };
+        if let Some(error) = message["errorDetail"]["message"].as_str().or(message["error"].as_str()) {
             return Err(error.to_owned());
         }
-        match (told["id"].as_str(), told["status"].as_str()) {
+        match (message["id"].as_str(), message["status"].as_str()) {
             (Some(layer), Some("Pulling fs layer" | "Waiting" | "Downloading")) => {
                 self.pending.insert(layer.to_owned());
             }
@@ -51,9 +51,9 @@ impl Progress {
             }
             _ => {}
         }
-        let detail = &told["progressDetail"];
+        let detail = &message["progressDetail"];
         if let (Some(layer), Some(come), Some(all)) =
-            (told["id"].as_str(), detail["current"].as_u64(), detail["total"].as_u64())
+            (message["id"].as_str(), detail["current"].as_u64(), detail["total"].as_u64())
         {
             self.layers.insert(layer.to_owned(), (come.min(all), all));
         }
@@ -81,7 +81,7 @@ mod tests {
 
     use super::*;
 
-    const TOLD: &str = r#"{"status":"Pulling from library/redis","id":"7"}
+    const PULL_OUTPUT: &str = r#"{"status":"Pulling from library/redis","id":"7"}
 {"status":"Downloading","progressDetail":{"current":50,"total":100},"id":"a"}
 {"status":"Downloading","progressDetail":{"current":10,"total":100},"id":"b"}
 {"status":"Downloading","progressDetail":{"current":99,"total":100},"id":"a"}
@@ -91,7 +91,7 @@ mod tests {
     fn layers_are_counted_wherever_lines_are_cut() {
         for cut in [1, 7, 999] {
             let mut progress = Progress::default();
-            TOLD.as_bytes().chunks(cut).for_each(|part| progress.take(part).unwrap());
+            PULL_OUTPUT.as_bytes().chunks(cut).for_each(|part| progress.take(part).unwrap());
             assert_eq!(progress.percent(), 50);
         }
         let refused = Progress::default().take(br#"{"errorDetail":{},"error":"manifest unknown"}"#);
@@ -108,7 +108,7 @@ mod tests {
     fn the_download_is_over_when_every_layer_is_complete() {
         let mut progress = Progress::default();
         assert!(!progress.is_downloaded());
-        progress.take(TOLD.as_bytes()).unwrap();
+        progress.take(PULL_OUTPUT.as_bytes()).unwrap();
         for (layer, is_downloaded) in [("a", false), ("b", true)] {
             progress
                 .take(format!("{{\"status\":\"Download complete\",\"id\":\"{layer}\"}}\n").as_bytes())
@@ -119,9 +119,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_an_engine_tells_is_taken(told in r#"[{}\[\]":,0-9a-d\n]{0,80}"#) {
+        fn arbitrary_pull_output_does_not_panic(output in r#"[{}\[\]":,0-9a-d\n]{0,80}"#) {
             let mut progress = Progress::default();
-            let _refused = progress.take(told.as_bytes());
+            let _refused = progress.take(output.as_bytes());
             prop_assert!(progress.percent() < 100);
         }
     }

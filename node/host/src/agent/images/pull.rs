@@ -21,7 +21,7 @@ const CONFIRM_TIME: Duration = Duration::from_secs(5);
 pub(super) const WHY_CHARS_MAX: usize = 400;
 
 /// A failure as one short line that cannot be mistaken for progress.
-pub(super) fn said(why: &dyn std::fmt::Display) -> String {
+pub(super) fn short_reason(why: &dyn std::fmt::Display) -> String {
     let line: String = why.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
     line.chars().take(WHY_CHARS_MAX).collect::<String>().trim_end_matches('%').to_owned()
 }
@@ -39,12 +39,12 @@ pub(super) async fn has(engine: Engine, name: &str) -> Result<bool, EngineError>
     }
 }
 
-/// Asks the engine to pull an image. `tell` receives the percentage whenever it grows.
+/// Asks the engine to pull an image. `on_progress` receives the percentage whenever it grows.
 pub(super) async fn pull(
     engine: Engine,
     name: &str,
     login: &Login,
-    tell: impl Fn(u64),
+    on_progress: impl Fn(u64),
 ) -> Result<(), String> {
     let (image, tag) = repository_and_tag(name);
     let path = format!("/images/create?fromImage={}&tag={}", escaped(image), escaped(tag));
@@ -55,19 +55,19 @@ pub(super) async fn pull(
         body: None,
         limit: FETCH_SILENCE,
     };
-    let explain = |error: String| said(&login.explain(engine.kind, name, &error));
+    let explain = |error: String| short_reason(&login.explain(engine.kind, name, &error));
     let opened = engine.open_as(question, login.credentials()).await;
     let mut stream = opened.map_err(|error| explain(error.to_string()))?;
-    let (mut progress, mut told) = (Progress::default(), 0);
+    let (mut progress, mut reported) = (Progress::default(), 0);
     loop {
         let limit = if progress.is_downloaded() { UNPACK_SILENCE } else { FETCH_SILENCE };
         let silent = |_| format!("the pull made no progress for {} s", limit.as_secs());
         let part = tokio::time::timeout(limit, stream.next()).await.map_err(silent)?;
-        let Some(part) = part.map_err(|error| said(&error))? else { break };
+        let Some(part) = part.map_err(|error| short_reason(&error))? else { break };
         progress.take(&part).map_err(explain)?;
-        if progress.percent() > told {
-            told = progress.percent();
-            tell(told);
+        if progress.percent() > reported {
+            reported = progress.percent();
+            on_progress(reported);
         }
     }
     match has(engine, name).await {
@@ -75,7 +75,7 @@ pub(super) async fn pull(
         Ok(false) => {
             Err("the engine finished the pull without an error, but the image is missing".to_owned())
         }
-        Err(error) => Err(said(&error)),
+        Err(error) => Err(short_reason(&error)),
     }
 }
 

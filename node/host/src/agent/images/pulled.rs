@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::Mutex;
 
-use super::Wish;
+use super::RequiredImage;
 use super::pull::inspect;
 
 const FILE: &str = "pulled-images.json";
@@ -94,14 +94,14 @@ impl Pulled {
     }
 
     /// Records the result of a pull. `before` is the engine's inventory before the pull.
-    pub async fn note(&self, engine: Engine, wish: &Wish, before: &Inventory) {
-        let Ok(image) = inspect(engine, &format!("/images/{}/json", wish.image)).await else { return };
+    pub async fn note(&self, engine: Engine, requirement: &RequiredImage, before: &Inventory) {
+        let Ok(image) = inspect(engine, &format!("/images/{}/json", requirement.image)).await else { return };
         let pulled = Record {
-            engine: wish.engine.into(),
+            engine: requirement.engine.into(),
             is_podman: engine.kind == Kind::Podman,
             id: id_of(&image["Id"]),
             names: names_of(&image),
-            declared: wish.declared,
+            declared: requirement.declared,
         };
         self.edit(|records| add(records, pulled, before)).await;
     }

@@ -44,9 +44,10 @@ impl Docker {
             }
             ["images", "create?fromImage", name, ..] => {
                 self.fetched.lock().unwrap().push(name.to_owned());
-                let told =
+                let progress_line =
                     |come| serde_json::json!({"id": "a", "progressDetail": {"current": come, "total": 100}});
-                let lines = [5, 30, 35, 10, 100].map(|come| Ok::<_, Infallible>(format!("{}\n", told(come))));
+                let lines = [5, 30, 35, 10, 100]
+                    .map(|come| Ok::<_, Infallible>(format!("{}\n", progress_line(come))));
                 Body::from_stream(futures::stream::iter(lines)).into_response()
             }
             ["images", name, "json"] if name.starts_with("pushed") => {
@@ -68,8 +69,8 @@ impl Docker {
     }
 }
 
-fn wish(image: &str, engine: Wanted, pull: Pull) -> Wish {
-    Wish {
+fn requirement(image: &str, engine: Wanted, pull: Pull) -> RequiredImage {
+    RequiredImage {
         image: image.to_owned(),
         engine,
         pull,
@@ -80,12 +81,12 @@ fn wish(image: &str, engine: Wanted, pull: Pull) -> Wish {
     }
 }
 
-fn lacks(told: &[&str]) -> BTreeSet<HostPath> {
-    told.iter().map(|told| HostPath::Image((*told).to_owned())).collect()
+fn lacks(entries: &[&str]) -> BTreeSet<HostPath> {
+    entries.iter().map(|entries| HostPath::Image((*entries).to_owned())).collect()
 }
 
 #[tokio::test]
-async fn an_image_is_fetched_as_its_service_says() {
+async fn image_is_pulled_according_to_the_pull_policy() {
     let cases: [(&str, Pull, &[&str], usize); 7] = [
         ("old", Pull::Missing, &[], 0),
         ("old", Pull::Always, &[], 1),
@@ -97,28 +98,30 @@ async fn an_image_is_fetched_as_its_service_says() {
     ];
     for (name, pull, missing, fetches) in cases {
         let (docker, images) = Docker::start();
-        let wishes = [(name.to_owned(), wish(name, Wanted::Auto, pull))].into();
-        if images.missing(&wishes).await == lacks(&[&format!("{name} 0%")]) {
+        let required_images = [(name.to_owned(), requirement(name, Wanted::Auto, pull))].into();
+        if images.missing(&required_images).await == lacks(&[&format!("{name} 0%")]) {
             tokio::time::timeout(Duration::from_secs(20), images.news.notified()).await.expect("it ends");
         }
-        let found = (images.missing(&wishes).await, docker.fetches(name));
+        let found = (images.missing(&required_images).await, docker.fetches(name));
         assert_eq!(found, (lacks(missing), fetches), "{name}, {pull:?}");
     }
 }
 
 #[tokio::test]
-async fn progress_is_told_when_it_has_grown() {
+async fn pull_progress_is_reported_only_when_it_increases() {
     let engine = Engine::find_at(Docker::start().1.sockets, Wanted::Docker).await.unwrap();
-    let told = Mutex::new(Vec::new());
-    pull(engine, "new", &Login::Anonymous, |percent| told.lock().unwrap().push(percent)).await.unwrap();
-    assert_eq!(told.into_inner().unwrap(), [30, 90]);
+    let reported = Mutex::new(Vec::new());
+    pull(engine, "new", &Login::Anonymous, |percent| reported.lock().unwrap().push(percent)).await.unwrap();
+    assert_eq!(reported.into_inner().unwrap(), [30, 90]);
 }
 
 #[tokio::test]
-async fn an_engine_that_hangs_is_waited_for_once_and_says_nothing_of_the_other() {
+async fn hung_engine_times_out_once_and_does_not_affect_the_other() {
     let (docker, images) = Docker::start();
-    let wishes = [("hangs", Wanted::Docker), ("old", Wanted::Docker), ("older", Wanted::Podman)];
-    let wishes = wishes.map(|(name, engine)| (name.to_owned(), wish(name, engine, Pull::Missing))).into();
+    let required_images = [("hangs", Wanted::Docker), ("old", Wanted::Docker), ("older", Wanted::Podman)];
+    let required_images = required_images
+        .map(|(name, engine)| (name.to_owned(), requirement(name, engine, Pull::Missing)))
+        .into();
     let time_passes = async {
         docker.hangs.notified().await;
         tokio::time::pause();
@@ -128,7 +131,7 @@ async fn an_engine_that_hangs_is_waited_for_once_and_says_nothing_of_the_other()
     let silent = |name| format!("{name} Docker does not respond: inspecting an image took longer than 5 s");
     let missing =
         lacks(&[&silent("hangs"), &silent("old"), "older no container engine is listening on this host"]);
-    assert_eq!(tokio::join!(images.missing(&wishes), time_passes).0, missing);
+    assert_eq!(tokio::join!(images.missing(&required_images), time_passes).0, missing);
 }
 
 fn declare(state: &mut State, name: &str, container: ContainerSpec) -> Revision {
@@ -165,9 +168,11 @@ fn a_tag_is_pulled_and_resolved_until_the_host_has_reported_it() {
     for (looked, missing, expected) in cases {
         let note = Command::NotePaths { node, session, missing: lacks(missing), looked };
         muster_fixtures::write(&mut state, Timestamp(0), note);
-        let wishes = wishes(&state, node);
-        let found: Vec<_> =
-            wishes.values().map(|wish| (wish.image.as_str(), wish.pull, wish.resolves)).collect();
+        let required_images = required_images(&state, node);
+        let found: Vec<_> = required_images
+            .values()
+            .map(|requirement| (requirement.image.as_str(), requirement.pull, requirement.resolves))
+            .collect();
         assert_eq!(found, expected, "{missing:?}");
     }
 }
@@ -178,7 +183,7 @@ async fn each_engine_gets_its_own_copy_of_an_image() {
     muster_fixtures::open_session(&mut state);
     declare(&mut state, "a", container("new", Wanted::Docker, Pull::Missing));
     declare(&mut state, "b", container("new", Wanted::Podman, Pull::Missing));
-    let missing = Docker::start().1.missing(&wishes(&state, NodeId(1))).await;
+    let missing = Docker::start().1.missing(&required_images(&state, NodeId(1))).await;
     assert_eq!(
         missing,
         lacks(&["new(docker) 0%", "new(podman) no container engine is listening on this host"])
@@ -191,20 +196,20 @@ async fn an_image_is_looked_for_again_within_a_minute() {
     known.set(Image::There);
     for (seconds, is_settled) in [(39, true), (1, false)] {
         tokio::time::advance(Duration::from_secs(seconds)).await;
-        assert_eq!(known.is_settled(&wish("a", Wanted::Auto, Pull::Missing)), is_settled);
+        assert_eq!(known.is_settled(&requirement("a", Wanted::Auto, Pull::Missing)), is_settled);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn pauses_between_failed_pulls_grow_until_the_service_changes() {
-    let (mut known, wish) = (Known::default(), wish("a", Wanted::Auto, Pull::Missing));
+    let (mut known, requirement) = (Known::default(), requirement("a", Wanted::Auto, Pull::Missing));
     for pause in [15, 30, 60, 120, 240, 480, 900, 900] {
-        known.fail("denied".to_owned(), wish.declared);
+        known.fail("denied".to_owned(), requirement.declared);
         tokio::time::advance(Duration::from_secs(pause - 1)).await;
-        assert!(known.backoff(&wish).is_some(), "{pause}");
-        assert!(known.backoff(&Wish { declared: Revision(2), ..wish.clone() }).is_none());
+        assert!(known.backoff(&requirement).is_some(), "{pause}");
+        assert!(known.backoff(&RequiredImage { declared: Revision(2), ..requirement.clone() }).is_none());
         tokio::time::advance(Duration::from_secs(1)).await;
-        assert!(known.backoff(&wish).is_none(), "{pause}");
+        assert!(known.backoff(&requirement).is_none(), "{pause}");
     }
 }
 
@@ -233,7 +238,7 @@ fn only_digests_of_the_same_repository_count() {
 }
 
 #[test]
-fn one_tag_is_fetched() {
+fn image_name_splits_into_repository_and_tag() {
     for (name, parts) in [
         ("redis", ("redis", "latest")),
         ("redis:7", ("redis", "7")),
@@ -246,24 +251,30 @@ fn one_tag_is_fetched() {
 }
 
 #[test]
-fn reasons_are_short_and_no_progress() {
-    assert_eq!(said(&"disk full:\n  100%"), "disk full: 100");
-    assert_eq!(said(&"x".repeat(999)).len(), WHY_CHARS_MAX);
+fn pull_errors_are_truncated_and_never_look_like_progress() {
+    assert_eq!(short_reason(&"disk full:\n  100%"), "disk full: 100");
+    assert_eq!(short_reason(&"x".repeat(999)).len(), WHY_CHARS_MAX);
 }
 
 #[tokio::test]
-async fn what_is_known_holds_for_a_while() {
+async fn image_status_is_cached() {
     let images = Images::new(Arc::default(), NOWHERE);
-    let wish = |pull, declared| Wish { declared: Revision(declared), ..wish("a", Wanted::Podman, pull) };
+    let requirement = |pull, declared| RequiredImage {
+        declared: Revision(declared),
+        ..requirement("a", Wanted::Podman, pull)
+    };
     images.edit("a", |known| known.set(Image::Fetched(30)));
-    assert_eq!(images.missing(&[("a".to_owned(), wish(Pull::Missing, 1))].into()).await, lacks(&["a 30%"]));
+    assert_eq!(
+        images.missing(&[("a".to_owned(), requirement(Pull::Missing, 1))].into()).await,
+        lacks(&["a 30%"])
+    );
     let known = images.edit("a", |known| {
         known.set(Image::There);
         known.fetched_for = Some(Revision(1));
     });
-    assert!(known.is_settled(&wish(Pull::Always, 1)));
-    assert!(!known.is_settled(&wish(Pull::Always, 2)), "each declaration has it fetched anew");
-    assert!(known.is_settled(&wish(Pull::Missing, 2)));
+    assert!(known.is_settled(&requirement(Pull::Always, 1)));
+    assert!(!known.is_settled(&requirement(Pull::Always, 2)), "each declaration has it fetched anew");
+    assert!(known.is_settled(&requirement(Pull::Missing, 2)));
     assert!(images.missing(&BTreeMap::new()).await.is_empty());
     assert!(images.with(|known| known.is_empty()), "nobody needs it any more");
 }

@@ -366,11 +366,11 @@ impl Life {
     /// Describes the processes that did not stop in time and were killed, for the last run of each task.
     pub fn killed(&self) -> Option<String> {
         let tasks = self.spec.tasks.iter().zip(&self.tasks);
-        let told = tasks.filter_map(|(spec, known)| {
+        let messages = tasks.filter_map(|(spec, known)| {
             let killed = known.killed.as_ref()?;
             Some(format!("task {} did not exit within its stop timeout; killed: {killed}", spec.name))
         });
-        Some(told.collect::<Vec<_>>().join("; ")).filter(|told| !told.is_empty())
+        Some(messages.collect::<Vec<_>>().join("; ")).filter(|messages| !messages.is_empty())
     }
 
     /// Extends a message of the life cycle with the health check's message, if it concerns health, and with the cause of a failed

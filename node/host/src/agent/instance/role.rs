@@ -66,7 +66,9 @@ impl Instance {
     /// P3: reports once that the run which was elected has exited, with every task of the primary.
     pub fn primary_exit(&mut self, node: NodeId, view: &GuardView) -> Option<Command> {
         let (life, primary) = (self.life.as_ref()?, self.placed_now()?.primary?);
-        if !self.is_known || view.session != Some(primary.session) || self.told_exit == Some(primary.timeline)
+        if !self.is_known
+            || view.session != Some(primary.session)
+            || self.reported_exit == Some(primary.timeline)
         {
             return None;
         }
@@ -84,7 +86,7 @@ impl Instance {
         {
             return None;
         }
-        self.told_exit = Some(primary.timeline);
+        self.reported_exit = Some(primary.timeline);
         let command = PromotionCommand::PrimaryExited {
             node,
             timeline: primary.timeline,

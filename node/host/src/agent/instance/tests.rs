@@ -91,7 +91,7 @@ fn leased() -> GuardView {
 
 /// A starting agent connects to its guard immediately, but may reach the cluster later, for example on a worker. The service spec
 /// may also be newer than the agent's stale copy of the state.
-fn guard_heard_before(the_state: Wanted) -> Instance {
+fn adopted_before_state(the_state: Wanted) -> Instance {
     let now = Instant::now();
     let mut instance = Instance::new(slot(), None);
     instance.take_state(the_state);
@@ -103,12 +103,12 @@ fn guard_heard_before(the_state: Wanted) -> Instance {
 }
 
 #[test]
-fn what_the_guard_runs_goes_by_its_declaration_once_that_is_known() {
+fn adopted_task_follows_its_spec_once_the_state_arrives() {
     let old = declared("/bin/old-server");
     let knows_an_older_one =
         Wanted { judged_at: Revision(20), declared: Some(std::sync::Arc::new(old)), ..Wanted::default() };
     for known in [Wanted::default(), knows_an_older_one] {
-        let mut instance = guard_heard_before(known);
+        let mut instance = adopted_before_state(known);
         let (now, node) = (Instant::now(), NodeName::new("n1").unwrap());
         assert!(matches!(instance.next(now, &leased(), &node), Next::Wait), "it runs");
         let life = instance.life.as_ref().unwrap();
@@ -152,7 +152,7 @@ fn a_task_starts_only_under_the_lease_or_session_of_its_placement() {
     let waiting = GuardView { phase: LeasePhase::Waiting, ..leased() };
     let unheard = GuardView { boot: None, ..leased() };
     for hangs in [&exclusive, &bound] {
-        assert!(hangs.hangs_on_lease() && hangs.may_start(&leased(), false));
+        assert!(hangs.is_lease_bound() && hangs.may_start(&leased(), false));
         for view in [&other, &waiting, &unheard] {
             assert!(!hangs.may_start(view, true), "{view:?}");
         }
@@ -165,7 +165,7 @@ fn a_task_starts_only_under_the_lease_or_session_of_its_placement() {
         [&exclusive, &bound, &free].map(|placed| placed.binding(&placed.spec.tasks[0])),
         [Binding::Exclusive, Binding::Free, Binding::Free]
     );
-    assert!(!free.hangs_on_lease());
+    assert!(!free.is_lease_bound());
     assert!(
         free.may_start(&waiting, false) && !free.may_start(&other, false) && free.may_start(&other, true)
     );
@@ -177,7 +177,7 @@ fn a_task_starts_only_under_the_lease_or_session_of_its_placement() {
 
 /// The stop report names the processes that did not exit in time.
 #[test]
-fn what_had_to_be_killed_is_told_with_the_end() {
+fn stop_report_names_the_killed_processes() {
     for (killed, why) in [
         (None, StopCause::Revoked),
         (
@@ -187,7 +187,7 @@ fn what_had_to_be_killed_is_told_with_the_end() {
             },
         ),
     ] {
-        let mut instance = guard_heard_before(Wanted::default());
+        let mut instance = adopted_before_state(Wanted::default());
         let (now, node) = (Instant::now(), NodeName::new("n1").unwrap());
         let mut ends = placed(declared("/bin/server"));
         ends.placed.as_mut().unwrap().is_revoked = true;
@@ -216,7 +216,7 @@ fn what_had_to_be_killed_is_told_with_the_end() {
 
 /// Guard reports that arrive before the state show only that the task has exited.
 #[test]
-fn what_ran_once_is_over_also_when_its_declaration_is_learnt_later() {
+fn finished_one_shot_task_is_not_rerun_when_its_spec_arrives_late() {
     let mut spec = declared("/bin/server");
     let migrate = TaskSpec { name: TaskName::new("migrate").unwrap(), health: None, ..spec.tasks[0].clone() };
     spec.tasks.insert(0, TaskSpec { restart: Restart::Once, ..migrate });
@@ -244,7 +244,7 @@ fn starts(instance: &mut Instance, now: Instant, result: Result<(), DriverError>
 
 /// The paths of the first task determine the host; a path that a later task needs may never appear.
 #[test]
-fn the_first_task_waits_for_its_path_for_ever_and_the_others_for_a_minute() {
+fn only_the_first_task_waits_for_its_path_without_a_timeout() {
     let mut spec = declared("/bin/server");
     spec.tasks[0].health = None;
     spec.tasks.push(TaskSpec { name: TaskName::new("second").unwrap(), ..spec.tasks[0].clone() });
@@ -257,8 +257,11 @@ fn the_first_task_waits_for_its_path_for_ever_and_the_others_for_a_minute() {
     for hours in 0..9 {
         assert_eq!(starts(&mut instance, at(hours * 3600), missing()).as_str(), "server");
     }
-    let told = instance.seen.clone().unwrap();
-    assert_eq!(told.message.unwrap(), "task server is waiting for its host: it has nothing mounted at /srv");
+    let status = instance.seen.clone().unwrap();
+    assert_eq!(
+        status.message.unwrap(),
+        "task server is waiting for its host: it has nothing mounted at /srv"
+    );
     assert_eq!(starts(&mut instance, at(40_000), Ok(())).as_str(), "server");
     for seconds in [0, 30, 59, 60] {
         assert_eq!(restarts(&instance), 2, "as recorded");
@@ -294,8 +297,8 @@ fn an_update_fails_when_its_path_does_not_come_within_a_minute() {
 
 /// The first restart is immediate, so no report is sent between the failure and the restart.
 #[test]
-fn what_led_to_a_restart_is_told_with_it() {
-    let mut instance = guard_heard_before(Wanted::default());
+fn restart_is_reported_with_its_cause() {
+    let mut instance = adopted_before_state(Wanted::default());
     let now = Instant::now();
     let (slot, task) = (slot(), TaskName::new("server").unwrap());
     let how = ExitHow::Code(3);

@@ -161,7 +161,7 @@ impl Placed {
 
     /// Whether the guard may kill it when the lease expires. The state may no longer say that it was the primary.
     pub fn may_end_with_lease(&self) -> bool {
-        self.hangs_on_lease() || self.spec.mode.is_promotable()
+        self.is_lease_bound() || self.spec.mode.is_promotable()
     }
 
     /// Whether a non-exclusive instance nevertheless stops when the lease expires (R13).
@@ -170,7 +170,7 @@ impl Placed {
     }
 
     /// Whether it is bound to the lease.
-    pub fn hangs_on_lease(&self) -> bool {
+    pub fn is_lease_bound(&self) -> bool {
         self.is_exclusive() || self.stops_on_quorum_loss()
     }
 
@@ -181,7 +181,7 @@ impl Placed {
 
     /// Whether one of its tasks may be started now. `has_run`: this guard has already run one of them.
     pub fn may_start(&self, view: &GuardView, has_run: bool) -> bool {
-        if self.hangs_on_lease() {
+        if self.is_lease_bound() {
             return self.has_lease(view);
         }
         // The first start requires the placement's own session, because a rebooted host may have a stale copy of the state. An

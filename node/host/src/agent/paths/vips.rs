@@ -15,7 +15,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::timeouts::MIN_LIMIT;
-use super::{HostPaths, TOLD_MAX};
+use super::{HostPaths, REPORTED_PATHS_MAX};
 use crate::driver::{LookError, StartOrder};
 use muster_base::blocking;
 use muster_base::clock;
@@ -218,10 +218,10 @@ fn report_of(state: &State, node: NodeId, unusable: &BTreeSet<HostPath>) -> Opti
     let session = state.session_of(node)?;
     let is_new = |vip: &&HostPath| !session.missing.iter().any(|known| known.concerns(vip));
     let new: Vec<&HostPath> = unusable.iter().filter(is_new).collect();
-    if new.is_empty() || session.missing.len() >= TOLD_MAX {
+    if new.is_empty() || session.missing.len() >= REPORTED_PATHS_MAX {
         return None;
     }
-    let missing = session.missing.iter().chain(new).take(TOLD_MAX).cloned().collect();
+    let missing = session.missing.iter().chain(new).take(REPORTED_PATHS_MAX).cloned().collect();
     Some(Command::NotePaths { node, session: session.id, missing, looked: session.looked })
 }
 

@@ -33,7 +33,7 @@ fn view(session: Option<SessionId>, phase: LeasePhase) -> GuardView {
 }
 
 #[test]
-fn a_session_is_asked_for_only_when_the_one_before_is_over_for_guard_and_state() {
+fn session_opens_only_after_guard_and_state_ended_the_previous_one() {
     let state = founded();
     let old = Some(SessionId(1));
     let cases = [
@@ -100,29 +100,30 @@ fn another_guard_is_reported_once_the_session_is_overdue() {
 }
 
 #[test]
-fn a_host_that_gets_no_lease_asks_for_sessions_ever_more_seldom() {
-    let mut in_vain = SessionBackoff::default();
+fn session_requests_back_off_without_a_lease() {
+    let mut session_backoff = SessionBackoff::default();
     let pauses: Vec<u64> = (0..9)
         .map(|_| {
-            let pause = in_vain.pause().as_secs();
-            in_vain.count();
-            in_vain.see(&view(Some(SessionId(1)), LeasePhase::Waiting));
+            let pause = session_backoff.pause().as_secs();
+            session_backoff.count();
+            session_backoff.see(&view(Some(SessionId(1)), LeasePhase::Waiting));
             pause
         })
         .collect();
     assert_eq!(pauses, [0, 0, 1, 2, 4, 8, 16, 30, 30]);
-    in_vain.see(&view(Some(SessionId(1)), LeasePhase::Valid));
-    assert_eq!(in_vain.pause(), Duration::ZERO);
+    session_backoff.see(&view(Some(SessionId(1)), LeasePhase::Valid));
+    assert_eq!(session_backoff.pause(), Duration::ZERO);
 }
 
 /// A different set of voters may be reachable.
 #[tokio::test(start_paused = true)]
-async fn a_host_without_a_lease_waits_for_its_time_or_for_other_voters() {
+async fn session_backoff_ends_early_when_the_voters_change() {
     for (changes_voters, waited) in [(false, 30), (true, 3)] {
         let (states, state) = watch::channel(Arc::new(founded()));
         let (guard, (_views, view)) = (crate::guard_link::no_guard(), watch::channel(GuardView::default()));
         let lock = GuardLock::in_directory(std::path::Path::new("/nonexistent"));
-        let mut keeper = SessionKeeper { node: NODE, guard, lock, state, view, submit: Arc::new(Nobody) };
+        let mut keeper =
+            SessionKeeper { node: NODE, guard, lock, state, view, submit: Arc::new(UnresponsiveCluster) };
         let began = tokio::time::Instant::now();
         keeper.hold_back(Duration::ZERO).await;
         assert!(began.elapsed().is_zero());
@@ -145,16 +146,16 @@ async fn a_host_without_a_lease_waits_for_its_time_or_for_other_voters() {
 }
 
 /// A cluster that never responds.
-struct Nobody;
+struct UnresponsiveCluster;
 
-impl Submit for Nobody {
+impl Submit for UnresponsiveCluster {
     fn submit(&self, _: Command) -> BoxFuture<'_, Result<muster_core::state::apply::Reply, SubmitError>> {
         Box::pin(std::future::pending())
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_copy_that_is_behind_gets_ever_more_time_until_it_has_caught_up() {
+async fn catch_up_timeout_doubles_until_the_replica_has_caught_up() {
     let (_writer, mut state) = watch::channel(Arc::new(founded()));
     for (patience_s, revision, next_s) in [(5, 99, 10), (160, 99, 160), (40, 1, 5)] {
         let next = catch_up(&mut state, Duration::from_secs(patience_s), Revision(revision)).await;

@@ -15,7 +15,7 @@ use tokio::net::UnixListener;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
-use crate::guard_link::door::{GuardDoor, GuardStream};
+use crate::guard_link::door::{GuardConnector, GuardStream};
 
 const FRAMES_MAX: usize = 1024;
 
@@ -61,7 +61,7 @@ pub struct FakeGuard {
 #[derive(Debug)]
 struct InMemory(Arc<Mutex<Inner>>);
 
-impl GuardDoor for InMemory {
+impl GuardConnector for InMemory {
     fn connect(&self) -> BoxFuture<'_, std::io::Result<Box<dyn GuardStream>>> {
         let (ours, theirs) = tokio::io::duplex(1 << 20);
         tokio::spawn(serve(ours, Arc::clone(&self.0)));
@@ -108,7 +108,7 @@ impl FakeGuard {
     }
 
     /// An in-memory connector for tests on a paused clock, which does not wait for sockets.
-    pub fn in_memory(&self) -> Arc<dyn GuardDoor> {
+    pub fn in_memory(&self) -> Arc<dyn GuardConnector> {
         Arc::new(InMemory(Arc::clone(&self.inner)))
     }
 
@@ -245,7 +245,7 @@ impl FakeGuard {
 }
 
 impl Inner {
-    fn tell(&self, event: Event) {
+    fn emit(&self, event: Event) {
         if let Some(out) = &self.out {
             out.try_send(GuardFrame::Event(event)).ok();
         }
@@ -254,7 +254,7 @@ impl Inner {
     fn set_phase(&mut self, phase: LeasePhase) {
         self.lease.phase = phase;
         let session = self.lease.session.unwrap();
-        self.tell(Event::LeasePhase { session, phase });
+        self.emit(Event::LeasePhase { session, phase });
     }
 
     fn lapse(&mut self) {
@@ -317,7 +317,7 @@ impl Inner {
         report.state = TaskState::Exited { how, at_boottime_ns };
         let (generation, lapsed) = (report.generation, report.lapsed);
         let (slot, task) = key.clone();
-        self.tell(Event::TaskExited {
+        self.emit(Event::TaskExited {
             slot,
             generation,
             task,
@@ -442,7 +442,7 @@ impl Inner {
         }
         let pid = self.run(&start.slot, &start.task, start.generation, start.binding);
         let StartTask { slot, task, generation, .. } = start;
-        self.tell(Event::TaskStarted { slot, generation, task, pid });
+        self.emit(Event::TaskStarted { slot, generation, task, pid });
         Ok(Reply::Started { pid, notes: Vec::new() })
     }
 }

@@ -7,7 +7,7 @@ use super::*;
 use crate::driver::DriverError;
 
 #[tokio::test]
-async fn a_task_waits_for_its_file_system_and_the_cluster_knows() {
+async fn task_waits_for_its_file_system_and_reports_it() {
     let (world, _agent) = World::with_session().await;
     let mut spec = service("db", Mode::Exclusive, &["server"]);
     let mount = HostPath::Mounted("/srv".to_owned());
@@ -18,8 +18,8 @@ async fn a_task_waits_for_its_file_system_and_the_cluster_knows() {
     let missing = || world.cluster.state().session_of(NODE).unwrap().missing.clone();
     until("the lack to be noted", || missing() == [mount.clone()].into()).await;
     let waits = || {
-        let told = world.cluster.placement(&slot("db")).and_then(|p| p.observed.message);
-        told.is_some_and(|m| m == "task server is waiting for its host: it has nothing mounted at /srv")
+        let message = world.cluster.placement(&slot("db")).and_then(|p| p.observed.message);
+        message.is_some_and(|m| m == "task server is waiting for its host: it has nothing mounted at /srv")
     };
     until("the instance to say so", waits).await;
     assert_eq!(world.guard.starts("server"), 0);
@@ -71,21 +71,21 @@ async fn a_file_system_that_does_not_answer_is_the_only_one_that_is_reported() {
     let missing = || world.cluster.state().session_of(NODE).unwrap().missing.clone();
     tokio::time::sleep(Duration::from_secs(50)).await;
     assert_eq!((missing(), world.guard.starts("server")), ([hangs.timed_out()].into(), 0));
-    let told = world.cluster.placement(&slot("db")).and_then(|p| p.observed.message).unwrap();
-    assert!(told.ends_with("the check of /srv timed out"), "{told}");
+    let message = world.cluster.placement(&slot("db")).and_then(|p| p.observed.message).unwrap();
+    assert!(message.ends_with("the check of /srv timed out"), "{message}");
 
     // An invalid probe result says nothing about the host.
     world.guard.set_strange(&there, Some(ExitHow::Code(127)));
     let waits = || {
-        let told = world.cluster.placement(&slot("db")).and_then(|p| p.observed.message);
-        told.is_some_and(|m| m.ends_with("the guard's response does not match the request"))
+        let message = world.cluster.placement(&slot("db")).and_then(|p| p.observed.message);
+        message.is_some_and(|m| m.ends_with("the guard's response does not match the request"))
     };
     until("the instance to say so", waits).await;
     assert_eq!(missing(), [hangs.timed_out()].into());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_host_that_has_everything_says_so_once_and_looks_every_five_seconds() {
+async fn satisfied_paths_are_reported_once_and_probed_every_five_seconds() {
     for (look_seconds, looks) in [(0, 3), (4, 2)] {
         let world = World::new();
         world.guard.set_look_time(Duration::from_secs(look_seconds));
@@ -95,13 +95,13 @@ async fn a_host_that_has_everything_says_so_once_and_looks_every_five_seconds() 
         spec.tasks[0].needs = [HostPath::Exists("/etc".to_owned())].into();
         world.cluster.declare(spec);
         tokio::time::sleep(Duration::from_secs(12)).await;
-        let told = world.cluster.count(|command| matches!(command, Command::NotePaths { .. }));
-        assert_eq!((world.guard.looks(), told), (looks, 1));
+        let reports = world.cluster.count(|command| matches!(command, Command::NotePaths { .. }));
+        assert_eq!((world.guard.looks(), reports), (looks, 1));
     }
 }
 
 #[tokio::test]
-async fn a_task_runs_among_what_the_guards_program_has_mounted_for_it() {
+async fn task_runs_in_the_mount_namespace_of_its_holder() {
     let (world, _agent) = World::with_session().await;
     let mut spec = service("db", Mode::Exclusive, &["server"]);
     let [device, path, kind, options] = ["tmpfs", "/db", "tmpfs", ""].map(str::to_owned);

@@ -47,7 +47,7 @@ async fn the_end_of_a_lease_is_no_failure_and_leads_to_a_new_session() {
 }
 
 #[tokio::test]
-async fn without_a_leader_what_is_not_exclusive_goes_on_and_is_restarted() {
+async fn replicated_task_is_restarted_without_a_leader() {
     let (world, _agent) = World::with_session().await;
     world.run(service("web", Mode::Replicated { count: 1 }, &["nginx"])).await;
     world.cluster.set_reachable(false);
@@ -57,7 +57,7 @@ async fn without_a_leader_what_is_not_exclusive_goes_on_and_is_restarted() {
 }
 
 #[tokio::test]
-async fn what_is_to_stop_without_quorum_needs_a_lease_to_start() {
+async fn task_that_stops_on_quorum_loss_needs_a_lease_to_start() {
     let (world, _agent) = World::with_session().await;
     let mut spec = service("web", Mode::Replicated { count: 1 }, &["nginx"]);
     spec.on_quorum_loss = OnQuorumLoss::Stop;

@@ -252,7 +252,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_hangs_only_by_the_time_that_drbd_does_not_explain() {
+    fn hung_write_timer_excludes_drbd_suspensions() {
         let (start, mut stopwatch) = (clock::monotonic(), Stopwatch::default());
         let mut is_hung = |seconds, pending, is_excused| {
             let writes = [WriteProbe::default(), WriteProbe { pending, ..WriteProbe::default() }];

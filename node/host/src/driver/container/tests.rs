@@ -38,7 +38,7 @@ fn order(containers: &[ContainerSpec], which: usize, once: &[usize]) -> StartOrd
     }
 }
 
-fn told(order: &StartOrder, secrets: &SecretValues) -> Order {
+fn runner_order(order: &StartOrder, secrets: &SecretValues) -> Order {
     let container = order.spec.driver.as_container().unwrap();
     let addresses = [IpAddr::from([10, 0, 0, 1])];
     let work = work(container, order, secrets, Path::new("/usr/bin/muster"), None, &addresses).unwrap();
@@ -48,7 +48,7 @@ fn told(order: &StartOrder, secrets: &SecretValues) -> Order {
 }
 
 #[test]
-fn an_engine_is_told_what_is_declared() {
+fn container_spec_is_translated_for_the_engine() {
     let spec = ContainerSpec {
         command: vec!["serve".to_owned()],
         env: [("A".to_owned(), "b c".to_owned())].into(),
@@ -63,7 +63,7 @@ fn an_engine_is_told_what_is_declared() {
         ..container("web")
     };
     let values = [(SecretName::new("db-word").unwrap(), EnvText::from("s3cret"))].into();
-    let order = told(&order(&[spec], 0, &[]), &values);
+    let order = runner_order(&order(&[spec], 0, &[]), &values);
     assert_eq!((order.name.as_str(), order.secrets["word"].as_str()), ("muster-shop-2-web", "s3cret"));
     assert_eq!(order.secret_env["WORD"], "s3cret");
     let container = order.container;
@@ -91,8 +91,9 @@ fn the_containers_of_an_instance_share_the_network_of_the_first_that_stays() {
         |image, port: &str| ContainerSpec { ports: vec![port.parse().unwrap()], ..container(image) };
     let apart = ContainerSpec { network: Some("host".to_owned()), ..container("probe") };
     let all = [container("prepare"), container("db"), container("migrate"), publishes("web", "80:80"), apart];
-    let host =
-        |which| told(&order(&all, which, &[0, 2]), &SecretValues::new()).container["HostConfig"].clone();
+    let host = |which| {
+        runner_order(&order(&all, which, &[0, 2]), &SecretValues::new()).container["HostConfig"].clone()
+    };
     assert_eq!(host(0)["NetworkMode"], Value::Null, "it is over before there is a network to share");
     let first = host(1);
     assert_eq!(first["NetworkMode"], Value::Null);
@@ -114,7 +115,7 @@ fn a_shared_network_has_a_holder_if_its_first_container_may_be_absent() {
     let holder = |change: fn(&mut [TaskSpec])| {
         let mut order = order(&all, 0, &[]);
         change(&mut Arc::make_mut(&mut order.service).tasks);
-        told(&order, &SecretValues::new()).group.and_then(|group| group.holder)
+        runner_order(&order, &SecretValues::new()).group.and_then(|group| group.holder)
     };
     assert!(holder(|_| ()).is_none());
     assert!(holder(|tasks| tasks[1].restart = Restart::Never).is_none());
@@ -125,14 +126,21 @@ fn a_shared_network_has_a_holder_if_its_first_container_may_be_absent() {
 }
 
 #[test]
-fn what_is_left_of_others_stays() {
+fn leftover_removal_spares_unrelated_containers() {
     let apart = ContainerSpec { network: Some("host".to_owned()), ..container("probe") };
     let all = [apart, container("db"), container("web")];
-    let told = |which| told(&order(&all, which, &[]), &SecretValues::new());
-    assert_eq!(told(1).leftovers, ["muster.network=shop/2"], "those that need its network go with it");
-    assert_eq!((told(1).guests, told(2).guests), (vec!["muster-shop-2-web".to_owned()], Vec::new()));
-    assert_eq!(told(2).leftovers, ["muster.task=shop/2/web"]);
-    let network = |which: usize| told(which).container["Labels"]["muster.network"].clone();
+    let runner_order = |which| runner_order(&order(&all, which, &[]), &SecretValues::new());
+    assert_eq!(
+        runner_order(1).leftovers,
+        ["muster.network=shop/2"],
+        "those that need its network go with it"
+    );
+    assert_eq!(
+        (runner_order(1).guests, runner_order(2).guests),
+        (vec!["muster-shop-2-web".to_owned()], Vec::new())
+    );
+    assert_eq!(runner_order(2).leftovers, ["muster.task=shop/2/web"]);
+    let network = |which: usize| runner_order(which).container["Labels"]["muster.network"].clone();
     assert_eq!([network(0), network(2)], [Value::Null, json!("shop/2")], "the first one runs already");
 }
 
@@ -153,16 +161,16 @@ fn commands_check_a_container_from_inside() {
     let tcp = Check::Tcp("127.0.0.1:80".to_owned());
     assert_eq!(check(tcp.clone()).check, tcp);
 
-    assert!(says_nothing(command, Some(ExitHow::Code(PODMAN_SILENT))) && says_nothing(command, None));
-    assert!(!says_nothing(command, Some(ExitHow::Code(1))));
-    assert!(!says_nothing(&["/bin/a".to_owned()], Some(ExitHow::Code(PODMAN_SILENT))));
+    assert!(is_inconclusive(command, Some(ExitHow::Code(PODMAN_SILENT))) && is_inconclusive(command, None));
+    assert!(!is_inconclusive(command, Some(ExitHow::Code(1))));
+    assert!(!is_inconclusive(&["/bin/a".to_owned()], Some(ExitHow::Code(PODMAN_SILENT))));
 }
 
 #[test]
-fn what_lies_on_its_mounts_is_lent_and_taken_back() {
+fn volumes_on_instance_mounts_use_temporary_bind_mounts() {
     let volumes = ["/srv/a/db:/data:ro", "/srv/ab:/more", "/srv/b/in:/srv/b"].map(str::to_owned).into();
     let mut order = order(&[ContainerSpec { volumes, ..container("db") }], 0, &[]);
-    assert_eq!(told(&order, &SecretValues::new()).loan, None);
+    assert_eq!(runner_order(&order, &SecretValues::new()).loan, None);
     let mount = |path: &str| spec::Mount {
         device: spec::mount::Device::new("tmpfs".to_owned()),
         path: path.to_owned(),
@@ -171,12 +179,12 @@ fn what_lies_on_its_mounts_is_lent_and_taken_back() {
         is_local: false,
     };
     order.spec.mounts = vec![mount("/srv/a"), mount("/srv/b")];
-    let (told, folder) = (told(&order, &SecretValues::new()), "/run/muster-shop-2.mounts+db");
+    let (runner_order, folder) = (runner_order(&order, &SecretValues::new()), "/run/muster-shop-2.mounts+db");
     let lent = |rest| format!("{folder}/{rest}");
     let binds = json!([lent("1:/data:ro"), "/srv/ab:/more", lent("2:/srv/b"), lent("3:/srv/a")]);
-    assert_eq!(told.container["HostConfig"]["Binds"], binds);
+    assert_eq!(runner_order.container["HostConfig"]["Binds"], binds);
     assert_eq!(
-        json!(told.loan.unwrap().parts),
+        json!(runner_order.loan.unwrap().parts),
         json!([["/srv/a", "/db"], ["/srv/b", "/in"], ["/srv/a", ""]])
     );
     let work = work(
@@ -191,7 +199,7 @@ fn what_lies_on_its_mounts_is_lent_and_taken_back() {
 }
 
 #[test]
-fn a_replicated_volume_is_lent_from_the_path_of_its_holder() {
+fn replicated_volume_is_bind_mounted_from_its_holder() {
     let volumes = vec!["/data:/data:ro".to_owned()];
     let mut order = order(&[ContainerSpec { volumes, ..container("db") }], 0, &[]);
     let mount = |name: &str, path: &str| spec::Mount {
@@ -202,7 +210,7 @@ fn a_replicated_volume_is_lent_from_the_path_of_its_holder() {
         is_local: false,
     };
     order.spec.mounts = vec![mount("db", "/data/db"), mount("files", "/data")];
-    let loan = told(&order, &SecretValues::new()).loan.unwrap();
+    let loan = runner_order(&order, &SecretValues::new()).loan.unwrap();
     assert_eq!(
         json!(loan.parts),
         json!([["/run/muster-volumes/shop/files", ""], ["/run/muster-volumes/shop/db", ""]])

@@ -23,7 +23,7 @@ fn digest_after(change: impl FnOnce(&mut ExecSpec)) -> u32 {
 }
 
 #[test]
-fn a_clean_up_tells_whose_work_it_undoes() {
+fn clean_up_digest_identifies_the_task() {
     let same = digest_after(|_| {});
     assert_eq!(digest_after(|exec| exec.clean_up.as_mut().unwrap().command.push("all".to_owned())), same);
     assert_ne!(digest_after(|exec| exec.command[1] = "10.0.0.51".to_owned()), same);
@@ -35,7 +35,7 @@ fn a_clean_up_tells_whose_work_it_undoes() {
 }
 
 #[test]
-fn signals_go_by_both_of_their_names() {
+fn signal_names_are_accepted_with_and_without_sig() {
     assert_eq!((stop_signal("TERM"), stop_signal("SIGQUIT")), (Ok(15), Ok(3)));
     assert_eq!(stop_signal("STOPP"), Err(Cause::NoSuchSignal("STOPP".to_owned())));
 }
@@ -60,7 +60,7 @@ fn order_of(exec: ExecSpec) -> StartOrder {
 }
 
 #[test]
-fn a_task_gets_what_it_declares_and_muster_s_own_variables() {
+fn task_environment_has_declared_and_built_in_variables() {
     let password = SecretName::new("db").unwrap();
     let text = |key: &str, value: &str| (key.to_owned(), value.to_owned());
     let exec = ExecSpec {
@@ -85,9 +85,9 @@ fn a_task_gets_what_it_declares_and_muster_s_own_variables() {
 }
 
 /// Knows no secrets.
-struct Nobody;
+struct EmptySecretSource;
 
-impl SecretSource for Nobody {
+impl SecretSource for EmptySecretSource {
     fn fetch<'a>(&'a self, _: &'a StartOrder) -> BoxFuture<'a, Result<SecretValues, NoSecrets>> {
         std::future::ready(Err(NoSecrets(String::new()))).boxed()
     }
@@ -181,8 +181,12 @@ fn each_key_of_a_task_reaches_the_guard() {
         clean_up: None,
     };
     let logs = Logs { data_dir: "/data".into(), journal: true };
-    let driver =
-        UnderGuard::new(crate::guard_link::no_guard(), logs, Arc::new(Nobody), "/usr/bin/muster".into());
+    let driver = UnderGuard::new(
+        crate::guard_link::no_guard(),
+        logs,
+        Arc::new(EmptySecretSource),
+        "/usr/bin/muster".into(),
+    );
     assert_eq!(driver.task_spec(&order, &SecretValues::new()).unwrap(), expected);
     order.spec.health = health(spec::Check::Exec(vec!["/bin/ping-me".to_owned()]));
     let checked = driver.task_spec(&order, &SecretValues::new()).unwrap();
@@ -191,7 +195,7 @@ fn each_key_of_a_task_reaches_the_guard() {
 
 /// A guard that does not know a key would run the task without it.
 #[test]
-fn a_key_asks_for_a_guard_that_heeds_it() {
+fn task_settings_determine_the_required_guard_version() {
     let needed = |exec: ExecSpec, check: Option<spec::Check>| {
         let mut task = order_of(exec.clone()).spec;
         task.health = check.and_then(health);
@@ -217,9 +221,10 @@ fn a_key_asks_for_a_guard_that_heeds_it() {
 }
 
 #[test]
-fn units_resource_agents_and_addresses_are_held_by_this_hosts_program() {
+fn units_resource_agents_and_vips_run_under_the_local_binary() {
     let logs = Logs { data_dir: "/data".into(), journal: false };
-    let guard = UnderGuard::new(crate::guard_link::no_guard(), logs, Arc::new(Nobody), "muster".into());
+    let guard =
+        UnderGuard::new(crate::guard_link::no_guard(), logs, Arc::new(EmptySecretSource), "muster".into());
     let work = |driver| {
         let mut order = order_of(ExecSpec::default());
         order.spec.driver = driver;
@@ -227,14 +232,14 @@ fn units_resource_agents_and_addresses_are_held_by_this_hosts_program() {
         assert_eq!(work.env["MUSTER_GENERATION"].as_str(), "9");
         (work.argv.join(" "), work.kill_mode, work.env)
     };
-    let (command, whom, _) = work(spec::Driver::Unit(spec::UnitSpec::new("db.service".into())));
-    assert_eq!((command.as_str(), whom), ("muster run-unit db.service", KillMode::Main));
+    let (command, kill_mode, _) = work(spec::Driver::Unit(spec::UnitSpec::new("db.service".into())));
+    assert_eq!((command.as_str(), kill_mode), ("muster run-unit db.service", KillMode::Main));
 
     let (parameters, interval) = ([("port".into(), "1".into())].into(), Some(Duration::from_secs(2)));
-    let (command, whom, env) =
+    let (command, kill_mode, env) =
         work(spec::Driver::Ocf(spec::OcfSpec::new("a:b".into(), parameters, interval)));
     assert_eq!(
-        (command.as_str(), whom),
+        (command.as_str(), kill_mode),
         ("muster run-resource-agent a:b --interval-ms=2000 --stop-ms=1000", KillMode::Main)
     );
     assert_eq!(

@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_is_typed_comes_out_at_the_other_end_and_back() {
+    async fn terminal_relays_input_output_and_size() {
         let (screen, theirs) = Screen::open(Size { rows: 30, columns: 100 }).unwrap();
         let flags = rustix::io::fcntl_getfd(&screen.0).unwrap();
         assert_eq!(flags, rustix::io::FdFlags::CLOEXEC, "a guard that is started meanwhile does not get it");

@@ -132,13 +132,13 @@ pub(crate) fn shortened(text: &str) -> String {
 mod tests {
     use super::*;
 
-    fn told(summary: &str, log: &str) -> Option<String> {
+    fn message_for(summary: &str, log: &str) -> Option<String> {
         let lines: Vec<String> = log.lines().map(str::to_owned).collect();
         explained(&format!("{summary}: {POINTER} tells why"), &lines, &[])
     }
 
     #[test]
-    fn the_words_that_introduce_the_reference_to_the_log_are_removed_with_it() {
+    fn log_reference_is_removed_with_its_lead_in() {
         let log = ["error: port in use".to_owned()];
         for reference in [format!("; see {POINTER} for the reason"), format!(" ({POINTER} shows why)")] {
             let text = explained(&format!("rejected{reference}"), &log, &[]);
@@ -149,23 +149,26 @@ mod tests {
     #[test]
     fn the_last_error_replaces_the_reference_to_the_log() {
         let log = "error: earlier\noutput of the program\nerror: podman: bind:\n  address in use";
-        assert_eq!(told("refused", log).unwrap(), "refused: podman: bind: address in use");
+        assert_eq!(message_for("refused", log).unwrap(), "refused: podman: bind: address in use");
         assert_eq!(
-            told("a can't be run", "error: a can't be run: Type=dbus").unwrap(),
+            message_for("a can't be run", "error: a can't be run: Type=dbus").unwrap(),
             "a can't be run: Type=dbus"
         );
         let repeated = format!("error: no mount: {POINTER} tells why: Invalid argument");
-        assert_eq!(told("no mount", &repeated).unwrap(), "no mount: Invalid argument");
-        assert_eq!(told("refused", "output of the program"), None);
+        assert_eq!(message_for("no mount", &repeated).unwrap(), "no mount: Invalid argument");
+        assert_eq!(message_for("refused", "output of the program"), None);
     }
 
     #[test]
     fn a_resource_agent_gives_its_own_reason() {
         let failed = "error: it did not come up: start exited with status 1";
         let log = format!("ocf-exit-reason:no such pool\nstopping\n{failed}");
-        assert_eq!(told("no start", &log).unwrap(), "no start: start exited with status 1: no such pool");
         assert_eq!(
-            told("no start", &format!("{log}\n{failed}")).unwrap(),
+            message_for("no start", &log).unwrap(),
+            "no start: start exited with status 1: no such pool"
+        );
+        assert_eq!(
+            message_for("no start", &format!("{log}\n{failed}")).unwrap(),
             "no start: start exited with status 1"
         );
     }
@@ -180,16 +183,19 @@ mod tests {
     #[test]
     fn a_cause_is_short_and_has_no_credentials_or_control_characters() {
         let log = "error: -o user=me,Password=s3cret,ro\u{1b}[2J\u{202e}\u{9b}x";
-        assert_eq!(told("refused", log).unwrap(), "refused: -o user=me,Password=***,ro [2J x");
+        assert_eq!(message_for("refused", log).unwrap(), "refused: -o user=me,Password=***,ro [2J x");
         for (error, shown) in [
             ("a.service: SetCredential=db:s3cret: unsupported", "a.service: SetCredential=***: unsupported"),
             ("Environment=A=1 B=s3cret%z: unknown specifier", "Environment=***: unknown specifier"),
             ("ExecStart=/bin/db -p 's3cret: a quote is open", "ExecStart=***: a quote is open"),
             ("--opt=password=s3cret at https://me:s3cret@host/x", "--opt=password=*** at https://***@host/x"),
         ] {
-            assert_eq!(told("refused", &format!("error: {error}")).unwrap(), format!("refused: {shown}"));
+            assert_eq!(
+                message_for("refused", &format!("error: {error}")).unwrap(),
+                format!("refused: {shown}")
+            );
         }
-        let long = told("refused", &format!("error: {} the cause", "ü".repeat(9000))).unwrap();
+        let long = message_for("refused", &format!("error: {} the cause", "ü".repeat(9000))).unwrap();
         assert!(long.chars().count() < 400 && long.ends_with(" the cause"), "{long}");
     }
 }

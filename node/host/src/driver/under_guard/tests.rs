@@ -5,7 +5,7 @@ use muster_core::id::{Generation, NodeName, SessionId};
 use super::*;
 
 #[test]
-fn what_the_guard_refuses_is_told_in_an_operators_words() {
+fn guard_refusals_have_readable_messages() {
     let text = str::to_owned;
     let cases = [
         (Refusal::CommandNotFound { path: text("/bin/x") }, "/bin/x: no such file"),
@@ -34,8 +34,8 @@ fn what_the_guard_refuses_is_told_in_an_operators_words() {
 }
 
 #[test]
-fn what_may_pass_is_no_fault_of_the_task() {
-    let told = |error| refused(error, |refusal| DriverError::Unknown(GuardError::Refused(refusal)));
+fn transient_guard_errors_are_not_task_failures() {
+    let driver_error = |error| refused(error, |refusal| DriverError::Unknown(GuardError::Refused(refusal)));
     let (session, generation) = (SessionId(7), Generation(9));
     let without_lease = [
         Refusal::NoValidLease,
@@ -45,14 +45,14 @@ fn what_may_pass_is_no_fault_of_the_task() {
         Refusal::Stopping,
     ];
     for refusal in without_lease {
-        assert_eq!(told(GuardError::Refused(refusal)), DriverError::NoLease);
+        assert_eq!(driver_error(GuardError::Refused(refusal)), DriverError::NoLease);
     }
     let revoked = Refusal::GenerationRevoked { revoked: generation };
-    assert_eq!(told(GuardError::Refused(revoked)), DriverError::Revoked(generation));
+    assert_eq!(driver_error(GuardError::Refused(revoked)), DriverError::Revoked(generation));
     let busy = Refusal::SlotBusy { running: generation };
-    assert_eq!(told(GuardError::Refused(busy)), DriverError::Busy(generation));
-    assert_eq!(told(GuardError::Refused(Refusal::NoSuchTask)), DriverError::NotRunning);
-    assert_eq!(told(GuardError::TimedOut), DriverError::Unknown(GuardError::TimedOut));
+    assert_eq!(driver_error(GuardError::Refused(busy)), DriverError::Busy(generation));
+    assert_eq!(driver_error(GuardError::Refused(Refusal::NoSuchTask)), DriverError::NotRunning);
+    assert_eq!(driver_error(GuardError::TimedOut), DriverError::Unknown(GuardError::TimedOut));
     let other = GuardError::Refused(Refusal::NotPromotable);
-    assert_eq!(told(other.clone()), DriverError::Unknown(other));
+    assert_eq!(driver_error(other.clone()), DriverError::Unknown(other));
 }

@@ -48,7 +48,7 @@ fn tasks(instance: &Instance) -> &[TaskState] {
 
 /// An instance that was recorded as running is healthy until its check fails; any other must pass the check first.
 #[test]
-fn what_ran_before_is_taken_over_as_the_cluster_knows_it() {
+fn adopted_task_keeps_its_recorded_health_and_restart_count() {
     for (state, healthy) in [(InstanceState::Running, Some(true)), (InstanceState::Starting, None)] {
         let mut wanted = placed(declared("/bin/server"));
         wanted.placed.as_mut().unwrap().recorded.as_mut().unwrap().state = state;
@@ -63,7 +63,7 @@ fn what_ran_before_is_taken_over_as_the_cluster_knows_it() {
 }
 
 #[test]
-fn a_placement_is_ended_only_by_a_state_that_knows_of_it() {
+fn stale_state_does_not_stop_a_newer_placement() {
     let cases = [
         (Some(40), 40, false),
         (Some(41), 41, true),
@@ -88,7 +88,7 @@ fn a_placement_is_ended_only_by_a_state_that_knows_of_it() {
 
 /// The guard repeats all reports on each connection, including those that the agent already has.
 #[test]
-fn an_end_is_counted_once_however_often_the_guard_is_heard() {
+fn exit_is_counted_once_across_guard_reconnects() {
     let now = Instant::now();
     let mut instance = taken_over(placed(declared("/bin/server")), &[running()], now);
     instance.take_event(&exit(ExitHow::Code(1), 7), &leased(), now);
@@ -119,7 +119,7 @@ fn a_start_whose_answer_was_lost_is_found() {
 }
 
 #[test]
-fn what_ended_before_its_declaration_was_known_is_started_again() {
+fn task_that_exited_before_its_spec_arrived_is_restarted() {
     let now = Instant::now();
     let mut instance = taken_over(Wanted::default(), &[exited(ExitHow::Code(1), 3)], now);
     instance.take_state(placed(declared("/bin/server")));
@@ -128,7 +128,7 @@ fn what_ended_before_its_declaration_was_known_is_started_again() {
 
 /// R13: without a lease, only instances that this guard has already run may continue.
 #[test]
-fn a_new_guard_has_run_nothing() {
+fn task_missing_from_the_guard_restarts_only_under_the_same_boot() {
     let now = Instant::now();
     let without_session = |boot| GuardView { boot: Some(boot), ..GuardView::default() };
     for (boot, may_start) in [(BOOT, true), (BootId(BOOT.0 + 1), false)] {
@@ -140,7 +140,7 @@ fn a_new_guard_has_run_nothing() {
 }
 
 #[test]
-fn what_is_newer_than_this_agent_knows_is_taken_over_too() {
+fn task_of_a_newer_generation_is_adopted() {
     let now = Instant::now();
     let mut instance = taken_over(placed(declared("/bin/server")), &[running()], now);
     let newer = Generation(PLACED_AT.0 + 1);
@@ -150,7 +150,7 @@ fn what_is_newer_than_this_agent_knows_is_taken_over_too() {
 
 /// The task's name may not be in the current spec.
 #[test]
-fn what_is_not_wanted_is_stopped_in_order_also_when_nobody_declares_it_any_more() {
+fn unplaced_task_is_stopped_gracefully_even_without_a_spec() {
     let now = Instant::now();
     let wanted = Wanted { placed: None, ..placed(declared("/bin/server")) };
     let old = TaskName::new("old").unwrap();
@@ -161,7 +161,7 @@ fn what_is_not_wanted_is_stopped_in_order_also_when_nobody_declares_it_any_more(
 
 /// A lease-bound task is killed when the lease expires; any other exit is a failure.
 #[test]
-fn an_end_with_the_lease_is_no_failure() {
+fn exit_on_lease_expiry_is_not_a_failure() {
     let lapsed = GuardView { phase: LeasePhase::Lapsed, ..leased() };
     for (spec, view, failures) in
         [(declared("/bin/server"), &lapsed, 0), (declared("/bin/server"), &leased(), 1), (free(), &lapsed, 1)]

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_report_is_of_one_task_and_each_task_is_known_once() {
+fn guard_reports_are_matched_to_tasks_without_duplicates() {
     let mut spec = declared("/bin/server");
     spec.tasks.push(TaskSpec { name: TaskName::new("proxy").unwrap(), ..spec.tasks[0].clone() });
     let life = Life::leftover(&slot().service, Some(&spec.into()), &[running()], PLACED_AT, Instant::now());
@@ -32,7 +32,7 @@ fn only_a_container_without_a_check_waits_for_its_engine() {
 }
 
 #[test]
-fn a_program_that_fails_has_not_gone_to_the_background() {
+fn failed_exit_is_not_reported_as_daemonizing() {
     let mut spec = declared("/bin/server");
     spec.tasks[0].restart = Restart::OnFailure;
     for (status, is_in_background) in [(0, true), (1, false)] {
@@ -40,7 +40,7 @@ fn a_program_that_fails_has_not_gone_to_the_background() {
         let mut life = Life::new(PLACED_AT, spec.clone().into(), 0, now);
         life.starting(0, now);
         life.ended(0, ExitHow::Code(status), Some("server (7)".to_owned()), 1, now);
-        let told = life.cycle.failure_of(0).unwrap();
-        assert_eq!(told.contains("background"), is_in_background, "{told}");
+        let failure = life.cycle.failure_of(0).unwrap();
+        assert_eq!(failure.contains("background"), is_in_background, "{failure}");
     }
 }

@@ -16,7 +16,7 @@ fn new(wanted: Wanted) -> Instance {
 }
 
 #[test]
-fn what_is_refused_for_now_is_tried_again_and_has_not_failed() {
+fn transient_start_error_is_retried_and_not_counted_as_a_failure() {
     let (soon, later) = (Duration::from_millis(50), Duration::from_secs(1));
     for (refusal, pause) in [
         (DriverError::NoLease, soon),
@@ -37,7 +37,7 @@ fn what_is_refused_for_now_is_tried_again_and_has_not_failed() {
 }
 
 #[test]
-fn an_end_is_ordered_once_and_again_if_the_guard_refuses() {
+fn revoke_is_requested_once_and_retried_after_a_guard_error() {
     let now = Instant::now();
     let mut ends = placed(declared("/bin/server"));
     ends.placed.as_mut().unwrap().is_revoked = true;
@@ -57,7 +57,7 @@ fn an_end_is_ordered_once_and_again_if_the_guard_refuses() {
 }
 
 #[test]
-fn times_and_limits_follow_the_newest_declaration_of_the_same_tasks() {
+fn timeouts_follow_the_newest_spec_with_the_same_tasks() {
     let now = Instant::now();
     let mut instance = new(placed(declared("/bin/server")));
     starts(&mut instance, now, Ok(()));
@@ -71,7 +71,7 @@ fn times_and_limits_follow_the_newest_declaration_of_the_same_tasks() {
 
 /// For a hung task, the reports give the reason for the restart, the killed processes, and the recovery.
 #[test]
-fn a_restart_tells_its_reason_and_what_had_to_be_killed() {
+fn restart_reports_its_reason_and_the_killed_processes() {
     let now = Instant::now();
     let (id, task) = (TaskId { slot: slot(), task: running().task }, running().task);
     let mut instance = new(placed(declared("/bin/server")));
@@ -79,19 +79,19 @@ fn a_restart_tells_its_reason_and_what_had_to_be_killed() {
     let judge = |instance: &mut Instance, run, verdict| {
         instance.take_health(&HealthReport { id: id.clone(), run, verdict }, now);
     };
-    let says = |instance: &Instance| instance.seen().map(|seen| (seen.state, seen.message));
+    let status_of = |instance: &Instance| instance.seen().map(|seen| (seen.state, seen.message));
     let run = instance.life.as_ref().unwrap().tasks[0].run;
     judge(&mut instance, run, Verdict::Healthy);
     judge(&mut instance, run - 1, Verdict::Unhealthy("the run before".to_owned()));
     assert!(matches!(next(&mut instance, now), Next::Wait));
-    assert_eq!(says(&instance), Some((InstanceState::Running, None)));
+    assert_eq!(status_of(&instance), Some((InstanceState::Running, None)));
 
     judge(&mut instance, run, Verdict::Unhealthy("status 503".to_owned()));
     assert!(matches!(next(&mut instance, now), Next::Do(PLACED_AT, Step::Stop { .. })));
     instance.take_result(PLACED_AT, StepResult::Stop(task.clone(), Ok(())), now);
     assert!(matches!(next(&mut instance, now), Next::Wait));
     let reason = "task server is unhealthy (status 503)".to_owned();
-    assert_eq!(says(&instance), Some((InstanceState::Unhealthy, Some(reason))));
+    assert_eq!(status_of(&instance), Some((InstanceState::Unhealthy, Some(reason))));
 
     let (how, killed) = (ExitHow::Signal(9), Some("sh".to_owned()));
     let exited = Event::TaskExited {
@@ -108,15 +108,15 @@ fn a_restart_tells_its_reason_and_what_had_to_be_killed() {
     starts(&mut instance, now, Ok(()));
     assert!(matches!(next(&mut instance, now), Next::Wait));
     let killed = "task server did not exit within its stop timeout; killed: sh".to_owned();
-    assert_eq!(says(&instance), Some((InstanceState::Starting, Some(killed))));
+    assert_eq!(status_of(&instance), Some((InstanceState::Starting, Some(killed))));
     judge(&mut instance, run + 1, Verdict::Healthy);
     assert!(matches!(next(&mut instance, now), Next::Wait));
-    assert_eq!(says(&instance), Some((InstanceState::Running, None)));
+    assert_eq!(status_of(&instance), Some((InstanceState::Running, None)));
 }
 
 /// A server may bind to the virtual IP only.
 #[test]
-fn what_comes_after_an_address_is_started_once_that_is_there() {
+fn task_after_a_vip_starts_once_the_vip_is_ready() {
     let now = Instant::now();
     let (mut spec, name) = (declared("/bin/server"), TaskName::new("address").unwrap());
     let vip = VipSpec::new("10.0.0.50".parse().unwrap());
@@ -132,7 +132,7 @@ fn what_comes_after_an_address_is_started_once_that_is_there() {
 
 /// The guard's version is checked over a new connection, whose welcome first reports that no task is running.
 #[test]
-fn what_can_not_be_started_has_failed_also_when_the_guard_was_heard_anew_meanwhile() {
+fn start_failure_counts_even_across_a_guard_reconnect() {
     let now = Instant::now();
     let mut instance = new(placed(declared("/bin/server")));
     assert!(matches!(next(&mut instance, now), Next::Do(PLACED_AT, Step::Start(_))));
@@ -150,7 +150,7 @@ fn what_can_not_be_started_has_failed_also_when_the_guard_was_heard_anew_meanwhi
 
 /// The exit status indicates success, but the process that the task left behind was meant to keep running.
 #[test]
-fn a_program_that_went_to_the_background_has_not_ended_in_order() {
+fn daemonized_program_is_not_a_clean_exit() {
     let over = TaskState::Over { well: true };
     for (restart, left, seconds, state) in [
         (Restart::OnFailure, Some("nginx"), 1, TaskState::Stopped),
@@ -187,7 +187,7 @@ fn a_program_that_went_to_the_background_has_not_ended_in_order() {
 
 /// The first of several tasks keeps running while the others are stopped; a failed check during that time is ignored.
 #[tokio::test(start_paused = true)]
-async fn what_is_to_end_is_checked_no_more() {
+async fn revoked_instance_is_no_longer_health_checked() {
     for is_revoked in [false, true] {
         let (sender, mut reports) = tokio::sync::mpsc::channel(9);
         let driver = std::sync::Arc::new(crate::agent::health::tests::Checks::default());

@@ -51,7 +51,7 @@ use output::Output;
 use populate::Volumes;
 use prepare::Preparation;
 use release::PidFile;
-use running::{Begun, Place};
+use running::{Place, StartedContainer};
 use secret_files::SecretFiles;
 use signals::Signals;
 
@@ -206,7 +206,7 @@ async fn begin(
     mut order: Order,
     namespace: &Namespace,
     volumes: Arc<Volumes>,
-) -> Result<(Begun, Membership), HoldError> {
+) -> Result<(StartedContainer, Membership), HoldError> {
     let engine = Engine::find(order.engine.into()).await?;
     leftovers::remove_earlier(&engine, &order).await?;
     let path = format!("/images/{}/json", order.container["Image"].as_str().unwrap_or_default());
@@ -291,12 +291,12 @@ fn place(order: &Order, image: &Value, namespace: &Namespace) -> Result<(Place, 
 async fn start(
     engine: Engine,
     name: &str,
-    told: Value,
+    description: Value,
     place: Place,
     preparation: Option<Preparation>,
     membership: &Membership,
-) -> Result<Begun, EngineError> {
-    let id = leftovers::create(&engine, name, &told).await?;
+) -> Result<StartedContainer, EngineError> {
+    let id = leftovers::create(&engine, name, &description).await?;
     let output = Output::attach(engine, &id).await?;
     let status = tokio::spawn(running::status(engine, id.clone()));
     let started = async {
@@ -311,12 +311,12 @@ async fn start(
         running::remove_ended(&engine, &id).await;
     }
     started?;
-    Ok(Begun { engine, id, told, output, status, place })
+    Ok(StartedContainer { engine, id, description, output, status, place })
 }
 
 /// Redirects the UDP flows of earlier containers to the ports of this description, in the background.
-fn forget_udp_flows(told: &Value) {
-    let ports = udp_flows::published(told);
+fn forget_udp_flows(description: &Value) {
+    let ports = udp_flows::published(description);
     if !ports.is_empty() {
         tokio::task::spawn_blocking(move || {
             if let Err(error) = udp_flows::forget(&ports) {

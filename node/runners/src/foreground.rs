@@ -91,7 +91,7 @@ pub(crate) fn after(time: Option<Duration>) -> Option<Instant> {
     time.and_then(|time| task_clock::now().checked_add(time))
 }
 
-pub(crate) fn told(how: ExitHow) -> String {
+pub(crate) fn describe_exit(how: ExitHow) -> String {
     match how {
         ExitHow::Code(status) => format!("exited with status {status}"),
         ExitHow::Signal(signal) => format!("was killed by signal {signal}"),

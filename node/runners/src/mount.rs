@@ -32,7 +32,7 @@ const FREE_WITHIN: Duration = Duration::from_secs(5);
 /// The polling interval during that wait.
 const LOOKED_EVERY: Duration = Duration::from_millis(2);
 /// How long a device may be in use before that is logged.
-const SAID_AFTER: Duration = Duration::from_secs(1);
+const LOG_BUSY_AFTER: Duration = Duration::from_secs(1);
 
 /// The description of a mount.
 #[derive(Clone, Debug, clap::Args)]
@@ -60,50 +60,52 @@ pub struct Order {
 
 /// Why a file system cannot be held.
 #[derive(Debug, thiserror::Error)]
-#[error("{what}")]
+#[error("{message}")]
 pub struct MountError {
-    obstacle: Obstacle,
-    what: String,
+    cause: Obstacle,
+    message: String,
 }
 
 impl MountError {
     /// The exit status from which the agent determines the cause.
     #[must_use]
     pub fn exit_status(&self) -> u8 {
-        u8::try_from(self.obstacle.status()).unwrap_or(1)
+        u8::try_from(self.cause.status()).unwrap_or(1)
     }
 }
 
-/// Holds the file system until this process is signalled to exit. `said` receives messages for operators.
+/// Holds the file system until this process is signalled to exit. `log` receives messages for operators.
 ///
 /// # Errors
 /// [`MountError`].
-pub fn run(order: &Order, said: impl Fn(&str)) -> Result<(), MountError> {
-    hold(order, said, || Ok(()))
+pub fn run(order: &Order, log: impl Fn(&str)) -> Result<(), MountError> {
+    hold(order, log, || Ok(()))
 }
 
 /// Like [`run`]. `when_mounted` is called in the new mount namespace, before the holder reports that it is ready.
 pub(crate) fn hold(
     order: &Order,
-    said: impl Fn(&str),
+    log: impl Fn(&str),
     when_mounted: impl FnOnce() -> io::Result<()>,
 ) -> Result<(), MountError> {
-    let _way = order.way_to_host.as_deref().map(WayToHost::open).transpose().map_err(|error| MountError {
-        obstacle: Obstacle::NotAllowed,
-        what: format!(
-            "cannot make {} available to containers: cannot create a link in /run: {error}",
-            order.path
-        ),
+    let _way = order.way_to_host.as_deref().map(HostNamespaceLink::open).transpose().map_err(|error| {
+        MountError {
+            cause: Obstacle::NotAllowed,
+            message: format!(
+                "cannot make {} available to containers: cannot create a link in /run: {error}",
+                order.path
+            ),
+        }
     })?;
-    order.mount().map_err(|(obstacle, errno)| {
+    order.mount().map_err(|(cause, errno)| {
         let reason = errno.map(|errno| format!(": {}", errno.desc())).unwrap_or_default();
-        MountError { obstacle, what: obstacle.describe(&order.device, &order.path, &order.kind) + &reason }
+        MountError { cause, message: cause.describe(&order.device, &order.path, &order.kind) + &reason }
     })?;
     // Up to here, the exit of this process undoes everything, because nothing has been written.
     let root = File::open(&order.path);
     let no_shutdown = |part: &str, error: &io::Error| MountError {
-        obstacle: Obstacle::Refused,
-        what: format!("{} could not be shut down in time: {part} can't be opened: {error}", order.device),
+        cause: Obstacle::Refused,
+        message: format!("{} could not be shut down in time: {part} can't be opened: {error}", order.device),
     };
     if let (true, Err(error)) = (order.shared, &root) {
         return Err(no_shutdown("its root", error));
@@ -113,35 +115,35 @@ pub(crate) fn hold(
     let held = Held { root: Arc::new(Mutex::new(root.ok())) };
     // Ignore other signals, which operators may send to all tasks of a service.
     let blocked = SigSet::all().thread_block();
-    if blocked.and_then(|()| held.let_go_when_told(shared_device)).is_err() {
-        said("cannot wait for signals");
+    if blocked.and_then(|()| held.release_on_signal(shared_device)).is_err() {
+        log("cannot wait for signals");
         return Ok(());
     }
-    when_mounted().map_err(|error| MountError { obstacle: Obstacle::Refused, what: error.to_string() })?;
+    when_mounted().map_err(|error| MountError { cause: Obstacle::Refused, message: error.to_string() })?;
     disk::stay_in_memory();
     // Locked pages are resident only after their first use, so run the shutdown code once, on a file where it has no effect.
     let _no_file_system = File::open("/dev/null").and_then(disk::shut_down);
-    said(&format!("{} is mounted at {}", order.device, order.path));
+    log(&format!("{} is mounted at {}", order.device, order.path));
     notify::ready();
-    let _told = SigSet::from_iter([Signal::SIGTERM]).wait();
+    let _signal = SigSet::from_iter([Signal::SIGTERM]).wait();
     held.close();
     match umount(order.path.as_str()) {
-        Ok(()) => said(&format!("{} is unmounted", order.device)),
+        Ok(()) => log(&format!("{} is unmounted", order.device)),
         // It is unmounted when the last process of this mount namespace exits.
-        Err(errno) => said(&format!("{} is not unmounted yet: {}", order.path, errno.desc())),
+        Err(errno) => log(&format!("{} is not unmounted yet: {}", order.path, errno.desc())),
     }
     Ok(())
 }
 
 /// Returns once the device is unused on this host, so that the kernel will write nothing more to it.
-pub fn await_device(device: &Path, said: impl Fn(&str)) {
+pub fn await_device(device: &Path, log: impl Fn(&str)) {
     if !is_free_within(device, Duration::ZERO) {
         // On a slow disk the holder may have been killed between the shutdown and its own flush.
         let _failed = File::open(device).and_then(|device| device.sync_all());
     }
-    if !is_free_within(device, SAID_AFTER) {
-        said(&format!("{} is still in use", device.display()));
-        while !is_free_within(device, SAID_AFTER) {}
+    if !is_free_within(device, LOG_BUSY_AFTER) {
+        log(&format!("{} is still in use", device.display()));
+        while !is_free_within(device, LOG_BUSY_AFTER) {}
     }
 }
 
@@ -162,12 +164,12 @@ fn is_busy(error: &io::Error) -> bool {
 }
 
 /// A link to the host's mount namespace that is valid while this process runs. Tasks may not inspect the host's own processes.
-struct WayToHost<'a> {
+struct HostNamespaceLink<'a> {
     link: &'a Path,
     _namespace: File,
 }
 
-impl<'a> WayToHost<'a> {
+impl<'a> HostNamespaceLink<'a> {
     fn open(link: &'a Path) -> io::Result<Self> {
         let namespace = File::open("/proc/self/ns/mnt")?;
         // Remove the link of a killed holder.
@@ -180,7 +182,7 @@ impl<'a> WayToHost<'a> {
     }
 }
 
-impl Drop for WayToHost<'_> {
+impl Drop for HostNamespaceLink<'_> {
     fn drop(&mut self) {
         let _absent = std::fs::remove_file(self.link);
     }
@@ -194,11 +196,11 @@ struct Held {
 
 impl Held {
     /// Starts a thread that waits for the release signal, because the main thread may be blocked on the disk when it arrives.
-    fn let_go_when_told(&self, shared_device: Option<File>) -> nix::Result<()> {
+    fn release_on_signal(&self, shared_device: Option<File>) -> nix::Result<()> {
         let root = Arc::clone(&self.root);
         let waiting = move || {
             priority::raise_this_thread();
-            let _told = SigSet::from_iter([disk::RELEASE_SIGNAL]).wait();
+            let _signal = SigSet::from_iter([disk::RELEASE_SIGNAL]).wait();
             let root = root.lock().unwrap_or_else(PoisonError::into_inner);
             if let Some((root, device)) = root.as_ref().zip(shared_device) {
                 // File system types without shutdown support are written back as usual; the device counts as in use until that
@@ -259,8 +261,7 @@ impl Order {
         file.take(content::LOOKED_AT_BYTES)
             .read_to_end(&mut start)
             .map_err(|error| (Obstacle::Refused, errno_of(&error)))?;
-        content::validate(&start, &self.kind, self.shared && !self.fenced)
-            .map_err(|obstacle| (obstacle, None))
+        content::validate(&start, &self.kind, self.shared && !self.fenced).map_err(|cause| (cause, None))
     }
 
     fn bind(&self) -> Result<(), Failed> {
@@ -314,12 +315,12 @@ fn errno_of(error: &io::Error) -> Option<Errno> {
 
 /// The caller has already checked that the device is unused on this host.
 fn failure_of(errno: Errno) -> Failed {
-    let obstacle = match errno {
+    let cause = match errno {
         Errno::EBUSY => Obstacle::InUseElsewhere,
         Errno::EUCLEAN | Errno::EBADMSG => Obstacle::Damaged,
         Errno::ENOENT | Errno::ENXIO | Errno::ENOMEDIUM => Obstacle::NoDevice,
         Errno::EPERM => Obstacle::NotAllowed,
         _ => Obstacle::Refused,
     };
-    (obstacle, Some(errno))
+    (cause, Some(errno))
 }

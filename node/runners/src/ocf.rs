@@ -17,7 +17,7 @@ use nix::unistd::Pid;
 use self::environment::ProcessEnvironment;
 use crate::foreground::children::{Children, News};
 use crate::foreground::reloads::Reloads;
-use crate::foreground::{ForegroundError, after, failed, told};
+use crate::foreground::{ForegroundError, after, describe_exit, failed};
 use crate::task_clock::{self, Instant};
 use muster_base::notify;
 
@@ -40,7 +40,7 @@ const DEGRADED_PROMOTED: i32 = 191;
 const UNFIT: [i32; 5] = [2, 3, 4, 5, 6];
 
 /// Starts the resource, monitors it, and stops it when this process is asked to stop. `interval` is the monitor interval, by
-/// default the agent's advice. `stop_time` is the minimum timeout of `stop`. `said` receives messages for operators.
+/// default the agent's advice. `stop_time` is the minimum timeout of `stop`. `log` receives messages for operators.
 ///
 /// # Errors
 /// [`ForegroundError`].
@@ -48,7 +48,7 @@ pub fn run(
     name: &str,
     interval: Option<Duration>,
     stop_time: Duration,
-    said: fn(&str),
+    log: fn(&str),
 ) -> Result<(), ForegroundError> {
     let children = Children::begin().map_err(failed("monitor child processes"))?;
     let environment =
@@ -57,7 +57,7 @@ pub fn run(
         path: path_of(name),
         environment,
         children,
-        reloads: Reloads::listen(said),
+        reloads: Reloads::listen(log),
         meta: MetaData::default(),
         interval: Duration::ZERO,
         monitor_timeout: std::env::var(MONITOR_TIMEOUT)
@@ -65,7 +65,7 @@ pub fn run(
             .and_then(|ms| ms.parse().ok())
             .map(Duration::from_millis),
         stop_time,
-        said,
+        log,
         stops: false,
     };
     let outcome = agent.learn(interval).and_then(|()| agent.live());
@@ -75,7 +75,7 @@ pub fn run(
         Err(Halt::Unfit(why)) => Err(ForegroundError::Misused { agent: name.to_owned(), why }),
         Err(Halt::NotUp(why)) => Err(ForegroundError::NotUp(why)),
         Err(Halt::Ended(why)) => {
-            said(&why);
+            log(&why);
             Err(ForegroundError::Ended(1))
         }
         Err(Halt::System(source)) => Err(failed("monitor child processes")(source)),
@@ -110,7 +110,7 @@ struct Agent {
     interval: Duration,
     monitor_timeout: Option<Duration>,
     stop_time: Duration,
-    said: fn(&str),
+    log: fn(&str),
     /// Whether a stop is in progress; further stop requests are then ignored.
     stops: bool,
 }
@@ -148,7 +148,7 @@ impl Agent {
         self.stops = true;
         match self.act("stop")? {
             Some(ExitHow::Code(SUCCESS)) => {}
-            how => (self.said)(&failure("stop", how)),
+            how => (self.log)(&failure("stop", how)),
         }
         outcome
     }
@@ -162,7 +162,7 @@ impl Agent {
         }
         self.environment.look_every(self.interval);
         notify::ready();
-        (self.said)(&format!("started; monitoring it every {:?}", self.interval));
+        (self.log)(&format!("started; monitoring it every {:?}", self.interval));
         Ok(())
     }
 
@@ -181,7 +181,7 @@ impl Agent {
                         Some(ExitHow::Code(SUCCESS | RUNNING_PROMOTED)) => was_degraded = false,
                         how @ Some(ExitHow::Code(DEGRADED | DEGRADED_PROMOTED)) => {
                             if !std::mem::replace(&mut was_degraded, true) {
-                                (self.said)(&format!("running, but degraded: {}", failure("monitor", how)));
+                                (self.log)(&format!("running, but degraded: {}", failure("monitor", how)));
                             }
                         }
                         Some(ExitHow::Code(NOT_RUNNING)) => {
@@ -214,7 +214,7 @@ impl Agent {
                 self.reloads.signal();
                 Ok(())
             }
-            News::Asked(_) | News::Ended(..) | News::Said(_) | News::Readable | News::Nothing => Ok(()),
+            News::Asked(_) | News::Ended(..) | News::Notified(_) | News::Readable | News::Nothing => Ok(()),
         }
     }
 
@@ -273,5 +273,5 @@ impl Agent {
 
 /// Describes how an action ended.
 fn failure(action: &str, how: Option<ExitHow>) -> String {
-    format!("{action} {}", how.map_or("timed out".to_owned(), told))
+    format!("{action} {}", how.map_or("timed out".to_owned(), describe_exit))
 }

@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_code_with_a_successor_on_disk_is_replaced() {
+    fn only_code_with_a_new_file_on_disk_counts_as_replaced() {
         let directory = tempfile::tempdir().unwrap();
         let at = |name: &str| directory.path().join(name).display().to_string();
         for name in ["lib ssl.so.3", "libz.so.1", "libold.so", "cache"] {

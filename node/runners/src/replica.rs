@@ -67,7 +67,7 @@ pub enum Database {
 }
 
 /// Writes a line to the task's log.
-pub fn say(line: impl std::fmt::Display) {
+pub fn log_line(line: impl std::fmt::Display) {
     use std::io::Write;
     // A full or closed log must not end the database. One write keeps the line apart from the server's.
     let _unwritten = std::io::stderr().write_all(format!("muster: {line}\n").as_bytes());

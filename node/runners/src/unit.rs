@@ -20,7 +20,7 @@ use nix::unistd::Pid;
 use crate::foreground::children::{Children, News};
 use crate::foreground::environment::ProcessEnvironment;
 use crate::foreground::reloads::Reloads;
-use crate::foreground::{ForegroundError, after, failed, status_of, told};
+use crate::foreground::{ForegroundError, after, describe_exit, failed, status_of};
 use crate::signal::signal_number;
 use crate::task_clock::{self, Instant};
 use muster_base::notify;
@@ -32,11 +32,11 @@ const JOB_RUN: &str = "MUSTER_RUN";
 /// The polling interval for the PID file of a forking program.
 const PID_FILE_PAUSE: Duration = Duration::from_millis(10);
 
-/// Runs the unit until it exits or this process is asked to stop. `said` receives messages for operators.
+/// Runs the unit until it exits or this process is asked to stop. `log` receives messages for operators.
 ///
 /// # Errors
 /// [`ForegroundError`].
-pub fn run(name: &str, said: fn(&str)) -> Result<(), ForegroundError> {
+pub fn run(name: &str, log: fn(&str)) -> Result<(), ForegroundError> {
     let is_sandboxed = std::env::var_os(WITHOUT_SANDBOX).is_none();
     let unread = |source| ForegroundError::NoUnit { unit: name.to_owned(), source };
     let found = load::find(name).map_err(unread)?;
@@ -48,11 +48,11 @@ pub fn run(name: &str, said: fn(&str)) -> Result<(), ForegroundError> {
         return Err(ForegroundError::HandsOver { unit: name.to_owned(), call, to });
     }
     if !work.left_out.is_empty() {
-        said(&format!("{} runs without these settings: {}", work.name, work.left_out_in_short()));
+        log(&format!("{} runs without these settings: {}", work.name, work.left_out_in_short()));
     }
     host::check_mounts(&work).map_err(ForegroundError::NotUp)?;
     let children = Children::begin().map_err(failed("monitor child processes"))?;
-    let reloads = Reloads::listen(said);
+    let reloads = Reloads::listen(log);
     let environment =
         ProcessEnvironment::make(&work, &children.notify_socket.name).map_err(ForegroundError::NotUp)?;
     let mut life = Life {
@@ -60,12 +60,12 @@ pub fn run(name: &str, said: fn(&str)) -> Result<(), ForegroundError> {
         children,
         reloads,
         environment,
-        said,
+        log,
         is_job,
         main: None,
         end: None,
         stops: false,
-        more_time: None,
+        requested_deadline: None,
     };
     let outcome = life.live().map_err(failed("monitor child processes"))?;
     match outcome {
@@ -74,12 +74,12 @@ pub fn run(name: &str, said: fn(&str)) -> Result<(), ForegroundError> {
         }
         Outcome::Stopped => Ok(()),
         Outcome::Skipped(why) => {
-            said(&format!("{why}; the unit is skipped"));
+            log(&format!("{why}; the unit is skipped"));
             Ok(())
         }
         Outcome::Ended(how) if life.is_clean(how) => Ok(()),
         Outcome::Ended(how) => {
-            said(&format!("the main process {}", told(how)));
+            log(&format!("the main process {}", describe_exit(how)));
             Err(ForegroundError::Ended(status_of(how)))
         }
         Outcome::NotUp(why) => Err(ForegroundError::NotUp(why)),
@@ -120,7 +120,7 @@ struct Life {
     children: Children,
     reloads: Reloads,
     environment: ProcessEnvironment,
-    said: fn(&str),
+    log: fn(&str),
     is_job: bool,
     main: Option<Pid>,
     /// How the main process exited.
@@ -128,17 +128,17 @@ struct Life {
     /// Whether a stop is in progress; further stop requests are then ignored.
     stops: bool,
     /// The extended deadline that the unit has requested.
-    more_time: Option<Instant>,
+    requested_deadline: Option<Instant>,
 }
 
 impl Life {
     fn live(&mut self) -> io::Result<Outcome> {
-        let started = self.come_up();
+        let started = self.activate();
         let is_up = started.is_ok();
         if is_up {
             host::notice(&self.work.name, "started");
         }
-        let outcome = match started.and_then(|()| self.stay()) {
+        let outcome = match started.and_then(|()| self.wait_for_exit()) {
             Ok(how) => Outcome::Ended(how),
             Err(Halt::Exited(how)) => {
                 // The program ran, so this is its result and not a failed start.
@@ -152,7 +152,7 @@ impl Life {
             Err(Halt::System(error)) => return Err(error),
         };
         self.stops = true;
-        self.more_time = None;
+        self.requested_deadline = None;
         self.export_result(&outcome);
         if is_up {
             self.run_all(|work| &work.stop, self.work.stop_timeout)?;
@@ -167,7 +167,7 @@ impl Life {
         Ok(outcome)
     }
 
-    fn come_up(&mut self) -> Result<(), Halt> {
+    fn activate(&mut self) -> Result<(), Halt> {
         let time = self.work.start_timeout;
         for line in self.work.before.clone() {
             self.complete(&line, time)?;
@@ -196,7 +196,7 @@ impl Life {
     }
 
     /// Waits until the unit exits.
-    fn stay(&mut self) -> Result<ExitHow, Halt> {
+    fn wait_for_exit(&mut self) -> Result<ExitHow, Halt> {
         loop {
             let is_over = self.work.kind == Kind::Oneshot || !self.children.are_left();
             let end = self.end.or(is_over.then_some(ExitHow::Code(0)));
@@ -224,7 +224,7 @@ impl Life {
 
     /// Extends a deadline if the unit has requested that.
     fn extended(&self, deadline: Option<Instant>) -> Option<Instant> {
-        deadline.map(|deadline| self.more_time.map_or(deadline, |until| until.max(deadline)))
+        deadline.map(|deadline| self.requested_deadline.map_or(deadline, |until| until.max(deadline)))
     }
 
     fn start(&self, line: &Line, output: BorrowedFd<'_>) -> Result<Pid, Halt> {
@@ -252,9 +252,9 @@ impl Life {
                 Some(how) if is_main && self.is_listed(how) => return Ok(()),
                 Some(how) if is_main && self.is_job && !line.may_fail => return Err(Halt::Exited(how)),
                 Some(how @ ExitHow::Code(1..=254)) if line.key == "ExecCondition" && !line.may_fail => {
-                    return Err(Halt::Skip(format!("{}: {} {}", line.key, line.program, told(how))));
+                    return Err(Halt::Skip(format!("{}: {} {}", line.key, line.program, describe_exit(how))));
                 }
-                Some(how) => format!("{}: {} {}", line.key, line.program, told(how)),
+                Some(how) => format!("{}: {} {}", line.key, line.program, describe_exit(how)),
                 None => format!("{}: {} timed out and was killed", line.key, line.program),
             },
             Err(Halt::Failed(why)) => why,
@@ -296,11 +296,11 @@ impl Life {
                 // It may have just exited.
                 let _ended = self.main.map(|main| kill(main, signal));
             }
-            News::Said(text) => {
+            News::Notified(text) => {
                 let named =
                     text.lines().filter_map(|line| line.strip_prefix("MAINPID=")?.parse().ok()).next_back();
                 self.main = named.and_then(process).or(self.main);
-                self.more_time = more_time(&text).or(self.more_time);
+                self.requested_deadline = requested_deadline(&text).or(self.requested_deadline);
             }
             News::Ended(..) | News::Asked(_) | News::Readable | News::Nothing => {}
         }
@@ -310,14 +310,17 @@ impl Life {
     fn until_ready(&mut self, deadline: Option<Instant>) -> Result<(), Halt> {
         loop {
             let news = self.next(deadline)?;
-            let is_ready = matches!(&news, News::Said(text) if text.lines().any(|line| line == "READY=1"));
+            let is_ready =
+                matches!(&news, News::Notified(text) if text.lines().any(|line| line == "READY=1"));
             if news == News::Nothing {
                 return Err(Halt::Failed("it did not report readiness in time".to_owned()));
             }
             self.take(news)?;
             match self.end {
                 _ if is_ready => return Ok(()),
-                Some(how) => return Err(Halt::Failed(format!("it {} before it was ready", told(how)))),
+                Some(how) => {
+                    return Err(Halt::Failed(format!("it {} before it was ready", describe_exit(how))));
+                }
                 None => {}
             }
         }
@@ -368,7 +371,7 @@ impl Life {
             })?;
         }
         match self.end.filter(|how| !(self.work.remain_after_exit && self.is_clean(*how))) {
-            Some(how) => Err(Halt::Failed(format!("the main process {}", told(how)))),
+            Some(how) => Err(Halt::Failed(format!("the main process {}", describe_exit(how)))),
             None => Ok(()),
         }
     }
@@ -385,7 +388,7 @@ fn process(pid: i32) -> Option<Pid> {
 }
 
 /// The deadline that a notification message requests.
-fn more_time(message: &str) -> Option<Instant> {
+fn requested_deadline(message: &str) -> Option<Instant> {
     let mut asked =
         message.lines().filter_map(|line| line.strip_prefix("EXTEND_TIMEOUT_USEC=")?.parse().ok());
     after(asked.next_back().map(Duration::from_micros))

@@ -176,19 +176,19 @@ fn failed<E: Into<io::Error>>(step: &'static str) -> impl Fn(E) -> HoldError {
     move |source| HoldError::System { step, source: source.into() }
 }
 
-/// Holds the address until this process is terminated. `said` receives messages for operators.
+/// Holds the address until this process is terminated. `log` receives messages for operators.
 ///
 /// # Errors
 /// [`HoldError`].
-pub fn run(vip: &VipSpec, said: impl Fn(&str)) -> Result<(), HoldError> {
+pub fn run(vip: &VipSpec, log: impl Fn(&str)) -> Result<(), HoldError> {
     let orders = Orders::from_standard_input()?;
     if !vip.announce {
-        return unannounced::hold(vip.address, &orders, &said);
+        return unannounced::hold(vip.address, &orders, &log);
     }
     let (interfaces, address) = (Interfaces::read()?, vip.address);
     let link = Link::open(vip, interfaces.check(vip)?, interfaces.macs())?;
     if vip.prefix_length.is_none() && !interfaces.is_on_link(&link.interface.name, address) {
-        said(&format!(
+        log(&format!(
             "{} is not in the subnet of {address}: replies follow the host's other routes; set prefix_length to \
              reach that subnet directly",
             link.interface.name
@@ -196,7 +196,7 @@ pub fn run(vip: &VipSpec, said: impl Fn(&str)) -> Result<(), HoldError> {
     }
     let look = || orders.check_before_start(|| is_free(&link, vip, &orders), || link.discard(&orders));
     until_free(GONE_WITHIN, look, || pass(&link, LOOKED_EVERY, &orders))?;
-    let mut holder = Holder::take(vip, link, &orders, &said)?;
+    let mut holder = Holder::take(vip, link, &orders, &log)?;
     notify::ready();
     let stop = SigSet::from(STOP);
     stop.thread_block().map_err(failed("install signal handlers"))?;
@@ -206,7 +206,7 @@ pub fn run(vip: &VipSpec, said: impl Fn(&str)) -> Result<(), HoldError> {
         // process.
         let device = holder.into_device();
         if let Err(error) = connections::reset(address) {
-            said(&format!(
+            log(&format!(
                 "cannot reset all connections to {address}, so some clients will wait for their timeouts: {error}"
             ));
         }
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_killed_may_have_the_address_for_a_moment() {
+    fn address_conflict_is_retried_until_the_deadline() {
         const LONG: Duration = Duration::from_secs(3600);
         assert_eq!(looks(LONG, 0, own), (1, true));
         assert_eq!(looks(LONG, 3, own), (4, true));
@@ -307,23 +307,24 @@ mod tests {
     }
 
     #[test]
-    fn operators_are_told_what_was_in_the_way() {
-        let told = |interface: Option<&str>, error: HoldError| {
+    fn vip_errors_name_their_cause() {
+        let message = |interface: Option<&str>, error: HoldError| {
             let vip = VipSpec { interface: interface.map(str::to_owned), ..VipSpec::new(address()) };
             vip.meaning(error.exit_status().into()).unwrap()
         };
         assert!(
-            told(None, own()).starts_with("10.0.0.50 is already configured on the host; use a free address")
+            message(None, own())
+                .starts_with("10.0.0.50 is already configured on the host; use a free address")
         );
-        assert!(told(None, taken()).starts_with("another machine has 10.0.0.50"));
+        assert!(message(None, taken()).starts_with("another machine has 10.0.0.50"));
         let elsewhere = HoldError::NoNetwork(address());
-        assert_eq!(told(None, elsewhere), "the host is not on a network that contains 10.0.0.50");
+        assert_eq!(message(None, elsewhere), "the host is not on a network that contains 10.0.0.50");
         let misnamed = HoldError::NoInterface("eth9".to_owned());
-        assert_eq!(told(Some("eth9"), misnamed), "the host has no interface eth9 with a hardware address");
+        assert_eq!(message(Some("eth9"), misnamed), "the host has no interface eth9 with a hardware address");
         let eth1 = || "eth1".to_owned();
-        assert_eq!(told(Some("eth1"), HoldError::Down(eth1())), "eth1 is down");
-        assert_eq!(told(None, HoldError::NoCarrier(eth1())), "the interface of 10.0.0.50 has no carrier");
-        let no_tun = |kind: io::ErrorKind| told(None, HoldError::NoTun(kind.into()));
+        assert_eq!(message(Some("eth1"), HoldError::Down(eth1())), "eth1 is down");
+        assert_eq!(message(None, HoldError::NoCarrier(eth1())), "the interface of 10.0.0.50 has no carrier");
+        let no_tun = |kind: io::ErrorKind| message(None, HoldError::NoTun(kind.into()));
         assert!(no_tun(io::ErrorKind::NotFound).contains("/dev/net/tun"));
         assert!(no_tun(io::ErrorKind::PermissionDenied).contains("CAP_NET_ADMIN"));
     }

@@ -16,7 +16,7 @@ use super::restic::{Meter, Restic, supervise};
 use crate::replica::backend::{Error, Progress};
 use crate::replica::external::External;
 use crate::replica::parked::{self, Staging};
-use crate::replica::{process, say};
+use crate::replica::{log_line, process};
 use crate::task_clock;
 
 /// The only file of a snapshot. Its name is a stored format.
@@ -136,7 +136,7 @@ impl Job<'_> {
             self.secrets.iter().map(String::as_str),
         );
         // A line that was cut may begin with the end of a secret.
-        text.lines().skip(usize::from(ended.stderr.len() == MAX_LOGGED_BYTES)).for_each(say);
+        text.lines().skip(usize::from(ended.stderr.len() == MAX_LOGGED_BYTES)).for_each(log_line);
         let cause = text.lines().map(str::trim).rfind(|line| !line.is_empty()).unwrap_or("no message");
         Err(Error::Failed(format!("{name} failed ({status}): {cause}")))
     }

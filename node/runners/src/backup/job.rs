@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use super::{ORDER_VARIABLE, redact};
 use crate::replica::backend::{Error, Progress};
 use crate::replica::channel::Connection;
-use crate::replica::say;
+use crate::replica::log_line;
 use crate::task_clock;
 
 /// How long an outcome waits for the agent and a leader. It covers a restart or an upgrade of the agent.
@@ -70,7 +70,7 @@ async fn attempt(order: &JobOrder, listener: UnixListener, agent_user: u32) -> R
             let step = steps.wait_for(|step| *step != last).await.map(|step| step.clone());
             last = step.unwrap_or_default();
             if let Some(text) = last.as_deref().map(clean) {
-                say(&text);
+                log_line(&text);
                 reports.send_replace(Some(JobReport::Progress(text)));
             }
             tokio::time::sleep(PROGRESS_INTERVAL).await;
@@ -92,7 +92,7 @@ async fn attempt(order: &JobOrder, listener: UnixListener, agent_user: u32) -> R
     };
     reports.send_replace(Some(JobReport::Ended(outcome)));
     let receipt = task_clock::timeout(RECEIPT_TIME, receipt).await;
-    say(summary?);
+    log_line(summary?);
     match receipt {
         Ok(Ok(receipt)) => receipt.map_err(|cause| format!("the cluster has refused the result: {cause}")),
         _ => Err("the agent has not recorded the result; see 'musterctl check'".to_owned()),

@@ -164,12 +164,12 @@ mod tests {
 
     #[test]
     fn reasons_contain_no_secret() {
-        let said = "sent s3cr3t-longer, s3cr3t and first\nsecond";
+        let output = "sent s3cr3t-longer, s3cr3t and first\nsecond";
         assert_eq!(
-            provider().interpret(&Call::Read, Some(1), "", said),
+            provider().interpret(&Call::Read, Some(1), "", output),
             failed("read: sent ***, *** and ***", 0)
         );
-        let printed = format!("{:?}", provider().interpret(&Call::Read, Some(0), said, ""));
+        let printed = format!("{:?}", provider().interpret(&Call::Read, Some(0), output, ""));
         assert!(printed.contains("sent ***, *** and ***"), "{printed}");
     }
 

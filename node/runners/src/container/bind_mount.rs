@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_link_leads_out_of_a_mount() {
+    fn symlinks_cannot_escape_a_mount() {
         let mount = tempfile::tempdir().unwrap();
         fs::create_dir_all(mount.path().join("db/main")).unwrap();
         std::os::unix::fs::symlink("/", mount.path().join("link")).unwrap();
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn taking_back_removes_no_data() {
+    fn removing_bind_mounts_deletes_no_data() {
         let parent = tempfile::tempdir().unwrap();
         let folder = parent.path().join("lent");
         take_back(&folder).unwrap();

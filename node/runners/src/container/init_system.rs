@@ -43,7 +43,7 @@ pub(super) fn is_started_by(container: &Value, image: &Value) -> bool {
 }
 
 /// Whether a container's last output says that it must be PID 1.
-pub(super) fn complains(output: &[u8]) -> bool {
+pub(super) fn demands_pid_1(output: &[u8]) -> bool {
     let output = String::from_utf8_lossy(output).to_lowercase();
     COMPLAINTS.iter().any(|complaint| output.contains(complaint))
 }
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_program_that_actually_starts_decides() {
+    fn init_system_is_detected_from_the_effective_command() {
         let is_init = |container: Value, image: Value| is_started_by(&container, &json!({ "Config": image }));
         assert!(is_init(json!({ "Cmd": ["serve"] }), json!({ "Entrypoint": ["/usr/bin/tini", "--"] })));
         assert!(is_init(json!({}), json!({ "Cmd": ["/sbin/init"] })));
@@ -69,9 +69,9 @@ mod tests {
     }
 
     #[test]
-    fn a_warning_is_not_a_complaint() {
-        assert!(complains(b"s6-overlay-suexec: fatal: can only run as pid 1\n"));
-        assert!(!complains(
+    fn pid_1_warning_is_not_taken_for_a_fatal_error() {
+        assert!(demands_pid_1(b"s6-overlay-suexec: fatal: can only run as pid 1\n"));
+        assert!(!demands_pid_1(
             b"[WARN  tini (7)] Tini is not running as PID 1 and isn't registered as a child subreaper."
         ));
     }

@@ -36,9 +36,9 @@ pub fn run(inside: &Inside) -> Result<i32, HoldError> {
 
 async fn execute(Inside { command, limit }: &Inside, order: &Order) -> Result<i32, HoldError> {
     let engine = Engine::find(order.engine.into()).await?;
-    let wish =
+    let request =
         json!({ "Cmd": launcher::command(order, command), "AttachStdout": true, "AttachStderr": true });
-    let id = create(&engine, &order.name, &wish).await?;
+    let id = create(&engine, &order.name, &request).await?;
     let start = format!("/exec/{id}/start");
     let how = json!({ "Detach": false, "Tty": false });
     let question = EngineRequest {

@@ -48,8 +48,8 @@ pub(super) fn relax(container: &mut Value, refusal: &str) -> Option<String> {
 }
 
 /// Notes for the log on the limits that the engine left out by itself.
-pub(super) fn dropped(told: &Value, known: &Value) -> Vec<String> {
-    let is_dropped = |limit: &&Limit| limit.of(told) > 0 && limit.of(known) == 0;
+pub(super) fn dropped(requested: &Value, known: &Value) -> Vec<String> {
+    let is_dropped = |limit: &&Limit| limit.of(requested) > 0 && limit.of(known) == 0;
     [MEMORY, CPU].iter().filter(is_dropped).map(not_enforced).collect()
 }
 
@@ -63,9 +63,9 @@ mod tests {
 
     #[test]
     fn a_limit_that_an_engine_left_out_is_noticed() {
-        let told = json!({ "HostConfig": { "Memory": 64, "NanoCpus": 5 } });
+        let requested = json!({ "HostConfig": { "Memory": 64, "NanoCpus": 5 } });
         let known = json!({ "HostConfig": { "Memory": 0, "NanoCpus": 5 } });
-        assert_eq!(dropped(&told, &known), [not_enforced(&MEMORY)]);
+        assert_eq!(dropped(&requested, &known), [not_enforced(&MEMORY)]);
         assert!(dropped(&json!({}), &known).is_empty());
     }
 

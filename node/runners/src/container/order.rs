@@ -202,12 +202,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_longer_than_a_variable_is_handed_over_in_pieces() {
+    fn large_order_is_split_across_environment_variables() {
         let secret = |number: usize| (format!("s{number}"), "ü\n".repeat(10 << 10));
         let order = Order { secrets: (0..5).map(secret).collect(), ..Order::default() };
-        let told = order.variables().unwrap();
-        assert!(told.len() > 1 && told.iter().all(|(_, piece)| piece.len() <= VARIABLE_BYTES_MAX));
-        let find = |name: &str| told.iter().find(|(known, _)| known == name).map(|(_, piece)| piece.clone());
+        let variables = order.variables().unwrap();
+        assert!(variables.len() > 1 && variables.iter().all(|(_, piece)| piece.len() <= VARIABLE_BYTES_MAX));
+        let find =
+            |name: &str| variables.iter().find(|(known, _)| known == name).map(|(_, piece)| piece.clone());
         assert_eq!(Order::read(find).unwrap().secrets, order.secrets);
         assert!(Order::read(|_| None).is_err());
     }

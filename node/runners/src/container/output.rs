@@ -22,7 +22,7 @@ const TAIL_BYTES: usize = 512;
 pub struct Output {
     passing: AbortHandle,
     /// Whether the container's output is currently attached.
-    is_heard: watch::Receiver<bool>,
+    is_attached: watch::Receiver<bool>,
     /// The last [`TAIL_BYTES`] of the output.
     tail: watch::Receiver<Vec<u8>>,
 }
@@ -31,18 +31,18 @@ impl Output {
     /// Call this before the container starts, so that no output is missed.
     pub async fn attach(engine: Engine, id: &str) -> Result<Self, EngineError> {
         let first = attach(engine, id).await?;
-        let (heard, is_heard) = watch::channel(true);
+        let (attached, is_attached) = watch::channel(true);
         let (last, tail) = watch::channel(Vec::new());
         let id = id.to_owned();
         let passing = tokio::spawn(async move {
             pass_on(first, &last).await;
             loop {
-                heard.send_replace(false);
+                attached.send_replace(false);
                 // Output is not received while the engine restarts.
                 task_clock::sleep(ATTACH_PAUSE).await;
                 match attach(engine, &id).await {
                     Ok(stream) => {
-                        heard.send_replace(true);
+                        attached.send_replace(true);
                         pass_on(stream, &last).await;
                     }
                     // The container is gone.
@@ -51,12 +51,12 @@ impl Output {
                 }
             }
         });
-        Ok(Self { passing: passing.abort_handle(), is_heard, tail })
+        Ok(Self { passing: passing.abort_handle(), is_attached, tail })
     }
 
     /// Waits at most `limit` for the remaining output. Returns its last lines.
     pub async fn finish(mut self, limit: Duration) -> Vec<u8> {
-        let _late = task_clock::timeout(limit, self.is_heard.wait_for(|is_heard| !is_heard)).await;
+        let _late = task_clock::timeout(limit, self.is_attached.wait_for(|is_attached| !is_attached)).await;
         self.passing.abort();
         self.tail.borrow().clone()
     }
@@ -128,22 +128,22 @@ mod tests {
 
     proptest! {
         #[test]
-        fn pieces_are_put_together_wherever_they_are_cut(
-            said in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..20), 0..6),
+        fn frames_are_reassembled_at_any_chunk_boundary(
+            payloads in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..20), 0..6),
             cut in 1_usize..9,
         ) {
             let piece = |text: &Vec<u8>| {
                 let length = u32::try_from(text.len()).unwrap().to_be_bytes();
                 [&[1, 0, 0, 0][..], &length, text].concat()
             };
-            let sent: Vec<u8> = said.iter().flat_map(piece).collect();
+            let sent: Vec<u8> = payloads.iter().flat_map(piece).collect();
             let mut pieces = Pieces::default();
-            let heard: Vec<u8> = sent.chunks(cut).flat_map(|part| pieces.take(part)).collect();
-            prop_assert_eq!(heard, said.concat());
+            let received: Vec<u8> = sent.chunks(cut).flat_map(|part| pieces.take(part)).collect();
+            prop_assert_eq!(received, payloads.concat());
         }
 
         #[test]
-        fn whatever_an_engine_sends_is_taken(sent in prop::collection::vec(any::<u8>(), 0..64)) {
+        fn arbitrary_engine_output_does_not_panic(sent in prop::collection::vec(any::<u8>(), 0..64)) {
             prop_assert!(Pieces::default().take(&sent).len() <= sent.len());
         }
     }

@@ -43,11 +43,11 @@ pub(super) enum Place {
 }
 
 /// A container that was started.
-pub(super) struct Begun {
+pub(super) struct StartedContainer {
     pub engine: Engine,
     pub id: String,
     /// The description that was sent to the engine.
-    pub told: Value,
+    pub description: Value,
     pub output: Output,
     /// Its exit status, if the engine reports it.
     pub status: JoinHandle<Option<i32>>,
@@ -59,7 +59,7 @@ pub(super) async fn remove_ended(engine: &Engine, id: &str) {
     let _left = task_clock::timeout(STATUS_TIME, remove(engine, id)).await;
 }
 
-impl Begun {
+impl StartedContainer {
     /// Returns its exit status. `holder` is the container whose network it uses.
     pub async fn until_its_end(self, signals: &mut Signals, holder: Option<&str>) -> Result<i32, HoldError> {
         // A job's run reports its exit status unchanged. The readiness notification lets the agent distinguish it from a failure
@@ -69,7 +69,7 @@ impl Begun {
             notify::ready();
         }
         let has_lost_network = self.watch(signals, holder).await?;
-        let Self { engine, id, told, output, status, place } = self;
+        let Self { engine, id, description, output, status, place } = self;
         let last_lines = output.finish(STATUS_TIME).await;
         // The container has exited even if its status is unknown.
         let Ok(Ok(Some(status))) = task_clock::timeout(STATUS_TIME, status).await else {
@@ -80,7 +80,7 @@ impl Begun {
             }
             return Ok(UNKNOWN);
         };
-        if told["HostConfig"]["AutoRemove"] == json!(false) {
+        if description["HostConfig"]["AutoRemove"] == json!(false) {
             remove_ended(&engine, &id).await;
         }
         if has_lost_network {
@@ -91,7 +91,7 @@ impl Begun {
             Place::TaskOnOldKernel => Some(HoldError::NoNestedNamespace),
             Place::Nested | Place::Engine(_) => None,
         };
-        match advice.filter(|_| status != 0 && init_system::complains(&last_lines)) {
+        match advice.filter(|_| status != 0 && init_system::demands_pid_1(&last_lines)) {
             Some(advice) if is_job => eprintln!("muster: {advice}"),
             Some(advice) => return Err(advice),
             None => {}
@@ -106,7 +106,7 @@ impl Begun {
 
     /// Waits for its exit. Returns whether it was stopped because the holder of its network had stopped.
     async fn watch(&self, signals: &mut Signals, holder: Option<&str>) -> Result<bool, HoldError> {
-        let Self { engine, id, told, .. } = self;
+        let Self { engine, id, description, .. } = self;
         let known = match ask(
             engine,
             "inspecting the container",
@@ -123,7 +123,7 @@ impl Begun {
         if known["State"]["Running"] != json!(true) {
             return Ok(false);
         }
-        for note in limits::dropped(told, &known) {
+        for note in limits::dropped(description, &known) {
             eprintln!("muster: {note}");
         }
         let number = known["State"]["Pid"].as_i64().unwrap_or_default();
@@ -145,7 +145,7 @@ impl Begun {
             }
         };
         notify::ready();
-        forget_udp_flows(told);
+        forget_udp_flows(description);
         if engine.kind == Kind::Docker {
             tokio::spawn(leftovers::remove_exited(*engine));
         }
@@ -174,7 +174,7 @@ impl Begun {
                 None => pending().await,
             }
         };
-        let grace = Duration::from_secs(self.told["StopTimeout"].as_u64().unwrap_or_default().max(1));
+        let grace = Duration::from_secs(self.description["StopTimeout"].as_u64().unwrap_or_default().max(1));
         tokio::pin!(exit, holder_exit);
         let mut has_lost_network = false;
         loop {
@@ -258,7 +258,14 @@ mod tests {
         });
         let (engine, _folder) = crate::engine::stand_in(routes).await;
         let (output, status) = (Output::attach(engine, "a").await.unwrap(), tokio::spawn(async { None }));
-        let begun = Begun { engine, id: "a".into(), told: Value::Null, output, status, place: Place::Task };
+        let begun = StartedContainer {
+            engine,
+            id: "a".into(),
+            description: Value::Null,
+            output,
+            status,
+            place: Place::Task,
+        };
         let ended = begun.until_its_end(&mut Signals::default(), None).await;
         other.wait().unwrap();
         assert!(matches!(ended, Err(HoldError::Astray(_))), "{ended:?}");

@@ -28,10 +28,10 @@ pub fn is_missing(error: &str) -> bool {
 /// # Errors
 /// Also if the container names no valid namespace; it is then not started.
 pub fn run(arguments: &[String]) -> io::Result<std::convert::Infallible> {
-    if let Some(bundle) = bundle_to_make(arguments) {
+    if let Some(bundle) = bundle_to_create(arguments) {
         let path = bundle.join("config.json");
         let mut description = serde_json::from_slice(&std::fs::read(&path)?)?;
-        let namespace = lead(&mut description)
+        let namespace = set_pid_namespace(&mut description)
             .ok_or_else(|| io::Error::other("only Muster can start containers with this runtime"))?;
         std::fs::write(&path, description.to_string())?;
         if arguments.iter().any(|word| word == "create")
@@ -74,7 +74,7 @@ pub(super) fn socket_of(namespace: &str) -> String {
 }
 
 /// The bundle directory, if the arguments create a container.
-fn bundle_to_make(arguments: &[String]) -> Option<PathBuf> {
+fn bundle_to_create(arguments: &[String]) -> Option<PathBuf> {
     let verb = arguments.iter().position(|word| ["create", "run"].contains(&word.as_str()))?;
     let mut options = arguments.iter().skip(verb);
     let bundle = options.find_map(|word| match word.as_str() {
@@ -89,13 +89,13 @@ fn bundle_to_make(arguments: &[String]) -> Option<PathBuf> {
 }
 
 /// Puts the container into the namespace that its environment names, and returns its path.
-fn lead(description: &mut Value) -> Option<String> {
+fn set_pid_namespace(description: &mut Value) -> Option<String> {
     let env = description["process"]["env"].as_array_mut()?;
     let named = |word: &Value| word.as_str()?.strip_prefix(VARIABLE)?.strip_prefix('=').map(str::to_owned);
     // The image may set the variable too, so the last one applies.
     let path = env.iter().rev().find_map(named)?;
     env.retain(|word| named(word).is_none());
-    if !is_a_tasks(&path) {
+    if !is_task_namespace(&path) {
         return None;
     }
     let namespaces = description["linux"]["namespaces"].as_array_mut()?;
@@ -105,7 +105,7 @@ fn lead(description: &mut Value) -> Option<String> {
 }
 
 /// `/proc/NUMBER/root/tmp/TOKEN`: any other namespace may outlive the task.
-fn is_a_tasks(path: &str) -> bool {
+fn is_task_namespace(path: &str) -> bool {
     let parts: Vec<&str> = path.split('/').collect();
     let ["", "proc", number, "root", "tmp", token] = parts.as_slice() else { return false };
     let is = |text: &str, of: fn(&u8) -> bool| !text.is_empty() && text.bytes().all(|byte| of(&byte));
@@ -117,31 +117,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_container_is_led_into_its_namespace() {
+    fn container_joins_the_pid_namespace_of_its_task() {
         let mut description = json!({
             "process": { "env": ["A=1", "MUSTER_PID_NAMESPACE=/proc/7/root/tmp/1f"] },
             "linux": { "namespaces": [{ "type": "pid" }, { "type": "mount" }] },
         });
-        lead(&mut description).unwrap();
+        set_pid_namespace(&mut description).unwrap();
         assert_eq!(description["process"]["env"], json!(["A=1"]));
         let expected = json!([{ "type": "mount" }, { "type": "pid", "path": "/proc/7/root/tmp/1f" }]);
         assert_eq!(description["linux"]["namespaces"], expected);
-        assert_eq!(lead(&mut description), None, "without one nothing is started");
+        assert_eq!(set_pid_namespace(&mut description), None, "without one nothing is started");
         for path in
             ["/proc/1/ns/pid", "/proc/7/root/tmp/../../ns/pid", "/proc/7/root/tmp/", "/proc//root/tmp/1f"]
         {
             let env = [format!("MUSTER_PID_NAMESPACE={path}")];
             let mut elsewhere = json!({ "process": { "env": env }, "linux": { "namespaces": [] } });
-            assert_eq!(lead(&mut elsewhere), None, "{path}");
+            assert_eq!(set_pid_namespace(&mut elsewhere), None, "{path}");
         }
-        assert_eq!(lead(&mut json!({})), None);
+        assert_eq!(set_pid_namespace(&mut json!({})), None);
     }
 
     #[test]
-    fn only_what_makes_a_container_is_changed() {
+    fn only_runtime_commands_that_create_a_container_are_changed() {
         let bundle = |line: &str| {
             let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-            bundle_to_make(&words).map(|path| path.display().to_string())
+            bundle_to_create(&words).map(|path| path.display().to_string())
         };
         assert_eq!(bundle("--root /r --log l create --bundle /b --pid-file p id").as_deref(), Some("/b"));
         assert_eq!(bundle("create --bundle=/b id").as_deref(), Some("/b"));

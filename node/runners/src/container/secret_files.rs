@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_killed_one_left_is_removed_and_nothing_else() {
+    fn only_abandoned_secret_directories_are_removed() {
         let place = tempfile::tempdir().unwrap();
         let at = |name: &str| place.path().join(name);
         let held = make(&at("muster-shop-0-web.secrets")).unwrap();

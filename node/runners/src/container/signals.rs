@@ -5,7 +5,7 @@ use std::task::Poll;
 
 use nix::sys::signal::Signal;
 use serde_json::Value;
-use tokio::signal::unix::{Signal as Heard, SignalKind, signal};
+use tokio::signal::unix::{Signal as SignalStream, SignalKind, signal};
 
 const PASSED_ON: [Signal; 7] = [
     Signal::SIGTERM,
@@ -19,13 +19,14 @@ const PASSED_ON: [Signal; 7] = [
 
 /// The handlers of the forwarded signals.
 #[cfg_attr(test, derive(Default))]
-pub struct Signals(Vec<(Signal, Heard)>);
+pub struct Signals(Vec<(Signal, SignalStream)>);
 
 impl Signals {
     /// Installs the handlers, so that these signals no longer terminate this process.
     pub fn listen() -> io::Result<Self> {
-        let hear = |kind: Signal| -> io::Result<_> { Ok((kind, signal(SignalKind::from_raw(kind as i32))?)) };
-        PASSED_ON.into_iter().map(hear).collect::<io::Result<_>>().map(Self)
+        let subscribe =
+            |kind: Signal| -> io::Result<_> { Ok((kind, signal(SignalKind::from_raw(kind as i32))?)) };
+        PASSED_ON.into_iter().map(subscribe).collect::<io::Result<_>>().map(Self)
     }
 
     /// Waits for the next signal.
@@ -34,7 +35,7 @@ impl Signals {
             let came = self
                 .0
                 .iter_mut()
-                .find_map(|(kind, heard)| heard.poll_recv(context).is_ready().then_some(*kind));
+                .find_map(|(kind, stream)| stream.poll_recv(context).is_ready().then_some(*kind));
             came.map_or(Poll::Pending, Poll::Ready)
         })
         .await
@@ -75,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn images_name_their_signal_in_many_ways() {
+    fn stop_signal_of_an_image_is_parsed_in_any_notation() {
         for word in [json!("SIGQUIT"), json!("QUIT"), json!("3"), json!(3)] {
             assert_eq!(of_image(&word), Ok(Signal::SIGQUIT));
         }

@@ -125,8 +125,9 @@ async fn receive(engine: Engine, answer: Response<Incoming>) -> Result<Stream, E
         return Ok(stream);
     }
     let bytes = stream.whole().await?;
-    let said: Option<Value> = serde_json::from_slice(&bytes).ok();
-    let message = said.as_ref().and_then(|said| said["message"].as_str()).map(str::to_owned);
+    let error_body: Option<Value> = serde_json::from_slice(&bytes).ok();
+    let message =
+        error_body.as_ref().and_then(|error_body| error_body["message"].as_str()).map(str::to_owned);
     let message = message.unwrap_or_else(|| String::from_utf8_lossy(&bytes).trim().to_owned());
     Err(EngineError::Refused { engine: engine.kind, status: status.as_u16(), message })
 }

@@ -17,7 +17,7 @@ use super::relay::Relay;
 use crate::task_clock::{self, Instant};
 
 /// The signals that this process handles.
-const HEARD: [Signal; 7] = [
+const HANDLED_SIGNALS: [Signal; 7] = [
     Signal::SIGTERM,
     Signal::SIGHUP,
     Signal::SIGINT,
@@ -38,7 +38,7 @@ pub(crate) enum News {
     /// This process was sent a signal.
     Asked(Signal),
     /// A descendant sent this notification message.
-    Said(String),
+    Notified(String),
     /// The socket given to [`Children::next_or_readable`] is readable.
     Readable,
     /// The deadline has passed.
@@ -62,7 +62,7 @@ impl Children {
     fn listen() -> io::Result<Self> {
         let mut mask = SigSet::empty();
         mask.add(Signal::SIGCHLD);
-        HEARD.into_iter().for_each(|signal| mask.add(signal));
+        HANDLED_SIGNALS.into_iter().for_each(|signal| mask.add(signal));
         mask.thread_block()?;
         let signals = SignalFd::with_flags(&mask, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
         Ok(Self { signals, notify_socket: NotifySocket::open()?, relay: Relay::open()? })
@@ -93,14 +93,14 @@ impl Children {
             // A notification sent before an exit must be returned before it, so the socket is read after the check.
             let has_ended = one_has_ended();
             self.relay.copy();
-            if let Some(said) = self.notify_socket.receive() {
-                return Ok(News::Said(said));
+            if let Some(message) = self.notify_socket.receive() {
+                return Ok(News::Notified(message));
             }
             if has_ended && let Some((pid, how)) = within::ended_child()? {
                 return Ok(News::Ended(pid, how));
             }
-            if let Some(told) = self.signals.read_signal()? {
-                match i32::try_from(told.ssi_signo).map(Signal::try_from) {
+            if let Some(info) = self.signals.read_signal()? {
+                match i32::try_from(info.ssi_signo).map(Signal::try_from) {
                     Ok(Ok(signal)) if signal != Signal::SIGCHLD => return Ok(News::Asked(signal)),
                     // A child may have exited since the check, and nothing else would report it.
                     _ => continue,
@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_child_that_ends_just_after_the_look_is_looked_for_again() {
+    fn child_that_exits_just_after_a_poll_is_polled_again() {
         let (children, mut looks) = (Children::listen().unwrap(), 0);
         let news = children.next_by(Some(task_clock::now()), None, || {
             looks += 1;
@@ -174,13 +174,13 @@ mod tests {
     }
 
     #[test]
-    fn the_last_words_of_a_child_come_before_its_end() {
+    fn last_notification_of_a_child_precedes_its_exit() {
         let children = Children::listen().unwrap();
         let notify_socket =
             SocketAddr::from_abstract_name(children.notify_socket.name.trim_start_matches('@')).unwrap();
-        let says_and_ends =
+        let notifies_and_exits =
             || UnixDatagram::unbound().unwrap().send_to_addr(b"READY=1", &notify_socket).is_ok();
-        let news = children.next_by(Some(task_clock::now()), None, says_and_ends);
-        assert_eq!(news.unwrap(), News::Said("READY=1".to_owned()));
+        let news = children.next_by(Some(task_clock::now()), None, notifies_and_exits);
+        assert_eq!(news.unwrap(), News::Notified("READY=1".to_owned()));
     }
 }

@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_is_removed_and_nothing_else() {
+    fn leftover_removal_stays_inside_its_directory() {
         let base = tempfile::tempdir().unwrap();
         let at = |path: &str| base.path().join(path);
         create_dir_all(at("run/app/a/b")).unwrap();

@@ -9,26 +9,26 @@ use crate::reload_socket::{self, Listener, Request};
 pub(crate) struct Reloads {
     listener: Option<Listener>,
     is_signalled: bool,
-    said: fn(&str),
+    log: fn(&str),
 }
 
 /// A reload to perform.
 pub(crate) struct Reload {
     request: Option<Request>,
-    said: fn(&str),
+    log: fn(&str),
 }
 
 impl Reloads {
-    /// Listens on the socket that the agent named, if any. `said` writes to the task's log.
-    pub fn listen(said: fn(&str)) -> Self {
+    /// Listens on the socket that the agent named, if any. `log` writes to the task's log.
+    pub fn listen(log: fn(&str)) -> Self {
         let bound = std::env::var(reload_socket::VARIABLE).ok().map(|name| Listener::bind(&name));
         let listener = bound.transpose().unwrap_or_else(|error| {
-            said(&format!(
+            log(&format!(
                 "'musterctl service reload' cannot report results: cannot bind its socket: {error}"
             ));
             None
         });
-        Self { listener, is_signalled: false, said }
+        Self { listener, is_signalled: false, log }
     }
 
     /// Becomes readable when the agent sends a request.
@@ -45,7 +45,7 @@ impl Reloads {
     pub fn take(&mut self) -> Option<Reload> {
         let request = self.listener.as_ref().and_then(Listener::accept);
         let is_signalled = std::mem::take(&mut self.is_signalled);
-        (is_signalled || request.is_some()).then_some(Reload { request, said: self.said })
+        (is_signalled || request.is_some()).then_some(Reload { request, log: self.log })
     }
 }
 
@@ -53,8 +53,8 @@ impl Reload {
     /// Reports the result to the task's log and to the agent.
     pub fn finish(self, result: &Result<(), String>) {
         match result {
-            Ok(()) => (self.said)("reloaded"),
-            Err(why) => (self.said)(&format!("the reload failed: {why}")),
+            Ok(()) => (self.log)("reloaded"),
+            Err(why) => (self.log)(&format!("the reload failed: {why}")),
         }
         if let Some(request) = self.request {
             request.reply(result);

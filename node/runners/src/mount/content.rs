@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_be_told_before_the_mount_is() {
+    fn validate_rejects_damaged_or_unprotected_file_systems() {
         for (start, kind, needs_mmp, expected) in [
             (ext4(1, 0x03), "ext4", true, Ok(())),
             (ext4(1, 0x02), "ext4", false, Ok(())),
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn a_device_that_ends_early_or_is_full_of_anything_is_judged_all_the_same() {
+    fn validate_handles_truncated_or_arbitrary_content() {
         let mut random = 7_u32;
         let mut bytes = ext4(1, 0x03);
         for length in (0..bytes.len()).step_by(37) {

@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_option_goes_where_it_is_understood() {
+    fn mount_options_are_split_into_flags_and_data() {
         let (ro, noatime) = (MsFlags::MS_RDONLY, MsFlags::MS_NOATIME);
         for (text, flags, data) in [
             ("", MsFlags::empty(), ""),

@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn either_side_may_know_no_probes() {
+    async fn reports_are_compatible_with_peers_without_probes() {
         let (runner, agent) = UnixStream::pair().unwrap();
         let (mut runner, mut agent) = (Connection::new(runner), Connection::new(agent));
         let report = Report { run: 7, standbys: Some([(1, 0)].into()), ..Report::default() };

@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use super::backend::Error;
 use super::external::{External, Locks};
-use super::say;
+use super::log_line;
 
 pub(super) const RECORD: &str = "instance.json";
 pub(super) const INCOMING: &str = "incoming";
@@ -168,7 +168,7 @@ impl DataDir {
             this.data = if stored.is_partial { Data::Partial } else { Data::Present };
             (this.is_disposable, this.record) = (stored.is_partial, stored);
         } else {
-            say(format_args!(
+            log_line(format_args!(
                 "{} was restored or moved; it does not count in elections until it has caught up",
                 path.display()
             ));
@@ -299,7 +299,7 @@ impl DataDir {
         let Some(keep) = self.keep else { return Ok(()) };
         let old = self.old_directories();
         for path in old.iter().take((old.len() + coming).saturating_sub(keep as usize)) {
-            say(format_args!("removing {} (keep_old_data = {keep})", path.display()));
+            log_line(format_args!("removing {} (keep_old_data = {keep})", path.display()));
             self.external.remove_aside(path).await?;
             remove(path).await?;
             fs::remove_file(self.marker(path)).map_err(Error::io("remove", &self.marker(path)))?;
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_untouched_data_keeps_its_copy() {
+    async fn only_untouched_data_keeps_its_copy_number() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("db");
         let mut dir = open(&path, "a", None);

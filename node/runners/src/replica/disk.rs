@@ -24,7 +24,7 @@ use super::backend::Error;
 use super::external::{self, External};
 use super::probes::{Outcomes, Test};
 use super::process;
-use super::{data_dir, device, process_tree, say};
+use super::{data_dir, device, log_line, process_tree};
 use crate::task_clock::{self, timeout};
 
 /// The pause between two test writes.
@@ -202,7 +202,7 @@ impl Monitor {
         if is_due {
             process_tree::kill_descendants(None);
             self.change(Disk::Working, Disk::Failed);
-            say(format_args!(
+            log_line(format_args!(
                 "killed the server, because its write probe has failed for {} s",
                 FAILING_TIME.as_secs()
             ));
@@ -259,7 +259,7 @@ impl Monitor {
             }
             let waited = task_clock::now() - started;
             if waited >= SLOW_WRITE && self.change(Disk::Working, Disk::Stalled) {
-                say(format_args!("a write to {} is overdue", file.display()));
+                log_line(format_args!("a write to {} is overdue", file.display()));
             }
             if waited >= HUNG_WRITE {
                 let (shown, seconds) = (file.display(), HUNG_WRITE.as_secs());
@@ -272,7 +272,7 @@ impl Monitor {
                 // The server is killed first: the report of the new run is the statement that it no longer runs.
                 process_tree::kill_descendants(pid_of(&job.0));
                 self.change(Disk::Stalled, Disk::Abandoned);
-                say(format_args!(
+                log_line(format_args!(
                     "killed the server, because its disk has completed no write for {} s",
                     waited.as_secs()
                 ));

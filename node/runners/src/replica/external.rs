@@ -25,7 +25,7 @@ pub(super) use links::{Link, entries, major_version, tablespace_links, wal_entry
 
 use super::backend::Error;
 use super::data_dir::{INCOMING, is_empty, remove, rename_durably, sync_directory};
-use super::say;
+use super::log_line;
 
 /// `pg_rewind` copies everything in a tablespace's directory, except names with PostgreSQL's prefix for temporary files.
 const WORK: &str = "pgsql_tmp.muster";
@@ -173,7 +173,7 @@ impl External {
                 let kept = work(directory).join(format!("foreign-{time}"));
                 create(&kept)?;
                 move_entry(&name, directory, &kept)?;
-                say(format_args!("the previous {} is kept in {}", name.display(), kept.display()));
+                log_line(format_args!("the previous {} is kept in {}", name.display(), kept.display()));
             }
         }
         Ok(())
@@ -221,7 +221,7 @@ fn take_lost_and_found(directory: &Path) {
         && let Err(error) =
             fs::remove_dir(&path).map_err(Error::io("replace", &path)).and_then(|()| create(&path))
     {
-        say(format_args!(
+        log_line(format_args!(
             "{error}; standbys are copied instead of rewound while this instance is the primary"
         ));
     }

@@ -14,7 +14,7 @@ use nix::sys::socket::{getsockopt, setsockopt, sockopt};
 use nix::sys::stat::fstat;
 use nix::unistd::{Pid, geteuid};
 
-use super::{process_tree, say};
+use super::{log_line, process_tree};
 use crate::task_clock::{self, Instant};
 
 /// The pause between two readings of the kernel's connection tables.
@@ -39,7 +39,7 @@ pub(super) async fn watch() {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     if status.lines().any(|line| line == "Seccomp:\t2") {
         // The filter may kill a process that calls pidfd_getfd.
-        return say("this task has a system call filter, so only keepalives detect lost clients");
+        return log_line("this task has a system call filter, so only keepalives detect lost clients");
     }
     let (mut known, mut has_failed) = (Silences::new(), false);
     loop {
@@ -59,7 +59,7 @@ pub(super) async fn watch() {
         if let Err(error) = result
             && !std::mem::replace(&mut has_failed, true)
         {
-            say(format_args!(
+            log_line(format_args!(
                 "cannot close the connection of a lost peer: {error}; this needs Linux 5.6, and kernel.yama.ptrace_scope below 2"
             ));
         }
@@ -134,7 +134,7 @@ fn close_if_expired(socket: &TcpStream, silence: Duration) -> io::Result<()> {
     if !has_limit || silence < Duration::from_secs(limit.into()) {
         return Ok(());
     }
-    say(format_args!(
+    log_line(format_args!(
         "closing the connection with {}, which has not responded for {limit} s",
         socket.peer_addr()?
     ));
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_silence_lasts_until_the_peer_responds() {
+    fn peer_counts_as_silent_until_it_responds() {
         let (mut known, begin) = (Silences::new(), task_clock::now());
         // The time, the queued bytes, the retransmissions, the probes, and the start of the silence.
         for (second, queued, retransmissions, probes, expected) in [

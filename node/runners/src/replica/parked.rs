@@ -33,8 +33,8 @@ use self::transfer::Transfer;
 use super::backend::{Backend, Error};
 use super::data_dir::{self, Anchor, DataDir, RECORD, read_anchor, remove, state_dir};
 use super::external::{self, External};
+use super::log_line;
 use super::postgres::lock_file;
-use super::say;
 use crate::task_clock::sleep;
 
 /// Takes the place of a set's ID in a restore test.
@@ -120,7 +120,7 @@ impl Parked {
         }
         let _lock = self.lock()?;
         self.remove(external).await?;
-        say(format_args!("removed {}", self.0.display()));
+        log_line(format_args!("removed {}", self.0.display()));
         Ok(())
     }
 }
@@ -219,7 +219,7 @@ pub(super) async fn sweep(
         // The worker thread must serve the agent while the disk hangs.
         let work = move || runtime.block_on(delete_all(&data, &external, &sets.unwrap_or_default()));
         let failures = tokio::task::spawn_blocking(work).await.unwrap_or_default();
-        failures.iter().filter(|failure| !reported.contains(*failure)).for_each(say);
+        failures.iter().filter(|failure| !reported.contains(*failure)).for_each(log_line);
         reported = failures;
     }
 }

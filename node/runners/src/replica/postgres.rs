@@ -58,7 +58,7 @@ use super::backend::{Backend, Error, Observation, Progress, Response};
 use super::external::External;
 use super::probes::{Outcomes, Test};
 use super::process::Server;
-use super::{Config, PASSWORD_VARIABLE, SUPERUSER_PASSWORD_VARIABLE, data_dir, say};
+use super::{Config, PASSWORD_VARIABLE, SUPERUSER_PASSWORD_VARIABLE, data_dir, log_line};
 use crate::task_clock;
 use config::Role;
 
@@ -295,7 +295,7 @@ impl Backend for Postgres {
     }
 
     async fn follow(&mut self, directive: &Directive) -> Result<(), Error> {
-        self.take_passwords(directive).unwrap_or_else(say);
+        self.take_passwords(directive).unwrap_or_else(log_line);
         self.start_receiving(directive).await
     }
 

@@ -16,7 +16,7 @@ use super::backend::{Backend, Error, Observation, Progress, Response};
 use super::data_dir::write_durably;
 use super::probes::Outcomes;
 use super::process::Server;
-use super::{Config, say};
+use super::{Config, log_line};
 use crate::task_clock::{self, Instant};
 use commands::{Commands, Outcome, Verb};
 use output::Reading;
@@ -157,7 +157,7 @@ impl RoleCommands {
     }
 
     fn request_copy(&mut self, reason: String) {
-        say(format_args!("a full copy is needed: {reason}"));
+        log_line(format_args!("a full copy is needed: {reason}"));
         self.copy_request = Some(reason);
     }
 
@@ -352,7 +352,7 @@ impl Backend for RoleCommands {
 
     async fn stop(&mut self) {
         if !self.server.stop(self.stop_signal, self.stop_timeout).await {
-            say("the server has not stopped within stop_timeout");
+            log_line("the server has not stopped within stop_timeout");
         }
     }
 }

@@ -23,7 +23,7 @@ use super::channel::Endpoint;
 use super::data_dir::{self, DataDir};
 use super::disk::{self, Disk};
 use super::probes::Outcomes;
-use super::{Config, parked, say};
+use super::{Config, log_line, parked};
 use crate::task_clock::{self, Instant, sleep};
 
 /// The time between two measurements.
@@ -184,7 +184,7 @@ async fn open<B: Backend>(
         match attempt.await {
             Err(Error::Failed(problem)) => {
                 if reports.borrow().problem.as_ref() != Some(&problem) {
-                    say(&problem);
+                    log_line(&problem);
                     reports.send_modify(|report| report.problem = Some(problem));
                 }
                 sleep(Duration::from_secs(1)).await;
@@ -287,7 +287,7 @@ impl<B: Backend> Supervisor<B> {
     /// P7: data whose disk has returned to an earlier time is a new copy.
     fn check_rollback(&mut self) -> Result<(), Error> {
         if self.instance.directive().shows_rollback(self.disk_mark()) {
-            say(
+            log_line(
                 "the disk was restored from an earlier image; this copy does not count in elections until it has caught up",
             );
             self.dir.renumber()?;
@@ -334,7 +334,7 @@ impl<B: Backend> Supervisor<B> {
         let mut notes = self.dir.notes().clone();
         let result = edit(&mut notes);
         if let (None, Some(doubt)) = (&self.dir.notes().doubt, &notes.doubt) {
-            say(format_args!("this copy no longer counts in elections: {doubt}"));
+            log_line(format_args!("this copy no longer counts in elections: {doubt}"));
         }
         self.dir.note(|stored| *stored = notes)?;
         self.take_record();
@@ -453,7 +453,7 @@ impl<B: Backend> Supervisor<B> {
             }
             Err(Error::Failed(problem)) if step != Step::Promote => {
                 if report.problem.as_ref() != Some(&problem) {
-                    say(&problem);
+                    log_line(&problem);
                 }
                 (report.message, report.problem) = (None, Some(problem.clone()));
                 // Clients may be waiting for these steps.
@@ -510,7 +510,7 @@ impl<B: Backend> Supervisor<B> {
             Step::Adopt => {
                 self.backend.adopt(directive).await?;
                 self.dir.claim(self.backend.identity().await, false)?;
-                say("adopted the existing data");
+                log_line("adopted the existing data");
             }
             Step::Start => self.backend.start(directive).await?,
             Step::Detach => {
@@ -527,14 +527,14 @@ impl<B: Backend> Supervisor<B> {
             Step::Follow => {
                 self.backend.follow(directive).await?;
                 let (member, address) = directive.upstream().unwrap_or_default();
-                say(format_args!(
+                log_line(format_args!(
                     "following instance {member} at {address} on timeline {}",
                     directive.timeline
                 ));
             }
             Step::Promote => {
                 self.backend.promote(directive).await?;
-                say(format_args!("promoted to timeline {}", directive.timeline));
+                log_line(format_args!("promoted to timeline {}", directive.timeline));
             }
             Step::Barrier => return self.backend.barrier(directive).await.map(Some),
             Step::Upgrade | Step::Exit => {
@@ -550,7 +550,7 @@ impl<B: Backend> Supervisor<B> {
         self.backend.stop().await;
         self.backend.prepare_resync(directive).await?;
         if rewinds {
-            say("the data has diverged from the primary's; rewinding it");
+            log_line("the data has diverged from the primary's; rewinding it");
             self.progress.send_replace(Some("keeping a copy of the diverged data".to_owned()));
             self.dir.verify()?;
             self.dir.keep_copy().await?;
@@ -558,7 +558,7 @@ impl<B: Backend> Supervisor<B> {
             self.dir.claim(self.backend.identity().await, true)?;
             return self.backend.rewind(directive).await;
         }
-        say("copying the primary's data");
+        log_line("copying the primary's data");
         self.dir.make_room().await?;
         let incoming = self.dir.incoming().await?;
         if let Err(error) = self.backend.copy(directive, &incoming, &self.progress).await {

@@ -27,7 +27,7 @@ impl Life {
     ) -> io::Result<()> {
         for line in lines(&self.work).clone() {
             match self.complete(&line, time) {
-                Err(Halt::Failed(why)) => (self.said)(&why),
+                Err(Halt::Failed(why)) => (self.log)(&why),
                 Err(Halt::System(error)) => return Err(error),
                 Ok(()) | Err(Halt::Stop | Halt::Skip(_) | Halt::Exited(_)) => {}
             }

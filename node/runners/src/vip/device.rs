@@ -149,10 +149,15 @@ impl Kernel {
         Ok(Self(socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, protocol)?))
     }
 
-    pub(super) fn send(&self, what: u16, flags: u16, body: &[u8]) -> io::Result<()> {
+    pub(super) fn send(&self, message_type: u16, flags: u16, body: &[u8]) -> io::Result<()> {
         let length = u32::try_from(16 + body.len()).unwrap_or(u32::MAX);
-        let header: [&[u8]; 5] =
-            [&length.to_ne_bytes(), &what.to_ne_bytes(), &(FLAGS | flags).to_ne_bytes(), &[0; 8], body];
+        let header: [&[u8]; 5] = [
+            &length.to_ne_bytes(),
+            &message_type.to_ne_bytes(),
+            &(FLAGS | flags).to_ne_bytes(),
+            &[0; 8],
+            body,
+        ];
         sendto(self.0.as_raw_fd(), &header.concat(), &NetlinkAddr::new(0, 0), MsgFlags::empty())?;
         Ok(())
     }
@@ -163,8 +168,8 @@ impl Kernel {
     }
 
     /// Sends one request, and waits for its acknowledgement.
-    pub(super) fn ask(&self, what: u16, flags: u16, body: &[u8]) -> io::Result<()> {
-        self.send(what, flags, body)?;
+    pub(super) fn ask(&self, message_type: u16, flags: u16, body: &[u8]) -> io::Result<()> {
+        self.send(message_type, flags, body)?;
         let mut answer = [0; 256];
         let error = self.receive(&mut answer)?.get(16..ANSWER_BYTES).and_then(|bytes| bytes.try_into().ok());
         match error.map(i32::from_ne_bytes) {

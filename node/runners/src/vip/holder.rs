@@ -31,7 +31,7 @@ const PROBES_LOST_MAX: u32 = 6;
 /// A host that replies after the conflict check, but within this time, already had the address.
 const LATE_ANSWER: Duration = Duration::from_secs(1);
 /// The times of the announcements. A neighbour that updated its cache within the last second may ignore the first ones.
-const TOLD_AT: [Duration; 7] = [
+const ANNOUNCE_AT: [Duration; 7] = [
     Duration::ZERO,
     Duration::from_millis(100),
     Duration::from_millis(300),
@@ -41,7 +41,7 @@ const TOLD_AT: [Duration; 7] = [
     Duration::from_secs(10),
 ];
 /// The interval of all later announcements, in case a switch has expired its entry.
-const TOLD_EVERY: Duration = Duration::from_secs(30);
+const ANNOUNCE_EVERY: Duration = Duration::from_secs(30);
 /// The minimum interval between announcements against another host that claims the address, so that two hosts do not flood the
 /// LAN.
 const DEFENDED_EVERY: Duration = Duration::from_secs(10);
@@ -76,7 +76,7 @@ pub(super) struct Holder<'a> {
     silent_since: Instant,
 }
 
-/// A series of announcements according to [`TOLD_AT`].
+/// A series of announcements according to [`ANNOUNCE_AT`].
 struct Announcements {
     begin: Instant,
     sent: usize,
@@ -93,7 +93,7 @@ impl Announcements {
         let is_due = now >= self.next;
         if is_due {
             self.sent += 1;
-            self.next = TOLD_AT.get(self.sent).map_or(now + TOLD_EVERY, |at| self.begin + *at);
+            self.next = ANNOUNCE_AT.get(self.sent).map_or(now + ANNOUNCE_EVERY, |at| self.begin + *at);
         }
         is_due
     }

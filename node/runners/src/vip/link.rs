@@ -98,8 +98,8 @@ impl Link {
 
     fn read(&self, bytes: &[u8]) -> Option<Received> {
         frame::read(bytes, self.address, &self.own).map(Received::Vip).or_else(|| {
-            let heard = frame::read(bytes, self.gateway?, &self.own)?;
-            matches!(heard, NeighbourMessage::Claim { .. }).then_some(Received::Gateway)
+            let parsed = frame::read(bytes, self.gateway?, &self.own)?;
+            matches!(parsed, NeighbourMessage::Claim { .. }).then_some(Received::Gateway)
         })
     }
 }

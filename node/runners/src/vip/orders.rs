@@ -139,7 +139,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_end_of_the_orders_does_not_restore_the_address() {
+    fn closed_guard_socket_does_not_restore_the_address() {
         let (guard, orders) = connected();
         nix::sys::socket::shutdown(std::os::fd::AsRawFd::as_raw_fd(&guard), nix::sys::socket::Shutdown::Both)
             .unwrap();

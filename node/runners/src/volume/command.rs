@@ -54,23 +54,23 @@ pub(super) fn service_name(text: &str) -> Result<ServiceName, String> {
     ServiceName::new(text).map_err(|error| error.to_string())
 }
 
-/// Runs a program and returns its exit status. `said` receives the lines for the task's log.
+/// Runs a program and returns its exit status. `log` receives the lines for the task's log.
 ///
 /// # Errors
 /// [`VolumeError`].
-pub fn run(command: &Command, said: fn(&str)) -> Result<u8, VolumeError> {
+pub fn run(command: &Command, log: fn(&str)) -> Result<u8, VolumeError> {
     match command {
         Command::Pool { socket } => answer(socket, |request| provision(&request)),
         Command::Step { socket } => answer(socket, |change: Change| {
             converge::change(&change, &socket.with_file_name(SOCKET)).map_err(|error| error.0)
         }),
-        Command::Hold(order) => order.run(said),
+        Command::Hold(order) => order.run(log),
         Command::Release { service } => converge::release(service),
         Command::ReleaseSnapshots { service, job } => {
             // A failure would keep the job from running on any host. The next inspection of the pool deletes them instead.
             let remove = |record: Record| snapshot::remove_for_job(&record.pool, job);
             if let Err(error) = Record::read(service).and_then(|record| record.map_or(Ok(()), remove)) {
-                said(&format!("cannot delete the snapshots of {job}: {error}"));
+                log(&format!("cannot delete the snapshots of {job}: {error}"));
             }
             Ok(())
         }

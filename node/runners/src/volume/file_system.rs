@@ -39,11 +39,11 @@ pub(super) fn format(
     device: &Path,
     volume: &Volume,
     owner: Option<&str>,
-    said: &dyn Fn(&str),
+    log: &dyn Fn(&str),
 ) -> Result<(), VolumeError> {
     let source = volume.import.as_deref().map(import::find).transpose()?;
     let owner = owner.filter(|_| source.is_none()).map(find_owner).transpose()?;
-    said(&format!("formatting volume {} as {}", volume.name, volume.file_system.as_str()));
+    log(&format!("formatting volume {} as {}", volume.name, volume.file_system.as_str()));
     let (program, options): (_, &[&str]) = match volume.file_system {
         // The layout for small file systems, with blocks of 1 KiB, would not suit a volume that grows.
         FileSystem::Ext4 => {
@@ -60,7 +60,7 @@ pub(super) fn format(
     };
     mount(Some(device), &root, Some(volume.file_system.as_str()), flags, None::<&str>)
         .map_err(|errno| failed("mount", errno))?;
-    let filled = fill(&root, source.as_deref(), owner, said);
+    let filled = fill(&root, source.as_deref(), owner, log);
     let unmounted = unmount(&root).map_err(|errno| failed("unmount", errno));
     let _in_use = fs::remove_dir(&root);
     filled.and(unmounted)
@@ -81,7 +81,7 @@ fn fill(
     root: &Path,
     source: Option<&Path>,
     owner: Option<(u32, u32)>,
-    said: &dyn Fn(&str),
+    log: &dyn Fn(&str),
 ) -> Result<(), VolumeError> {
     let failed = || VolumeError::io("cannot write to the new file system");
     // Opened first, so that the flush reports every write error since then.
@@ -92,7 +92,7 @@ fn fill(
         chown(root, Some(user), Some(group)).map_err(failed())?;
     }
     if let Some(source) = source {
-        import::copy(source, root, said)?;
+        import::copy(source, root, log)?;
     }
     disk::write_out(directory).map_err(failed())
 }
@@ -112,7 +112,7 @@ fn find_owner(owner: &str) -> Result<(u32, u32), VolumeError> {
 
 /// Prepares a device for mounting. It reads only the superblock, unless ext4 has recorded errors there: the kernel replays the
 /// journal itself.
-pub(super) fn check(device: &Path, kind: FileSystem, said: &dyn Fn(&str)) -> Result<(), VolumeError> {
+pub(super) fn check(device: &Path, kind: FileSystem, log: &dyn Fn(&str)) -> Result<(), VolumeError> {
     let shown = device.display();
     let header = File::open(device).and_then(|file| header(&file)).map_err(VolumeError::io(&shown))?;
     let Some(superblock) = Superblock::parse(&header, kind) else {
@@ -124,8 +124,8 @@ pub(super) fn check(device: &Path, kind: FileSystem, said: &dyn Fn(&str)) -> Res
     if !superblock.has_errors {
         return Ok(());
     }
-    said(&format!("the file system on {shown} has recorded errors; running e2fsck"));
-    match run_checker("e2fsck", &["-p"], device, said)? {
+    log(&format!("the file system on {shown} has recorded errors; running e2fsck"));
+    match run_checker("e2fsck", &["-p"], device, log)? {
         Some(0..=E2FSCK_REPAIRED) => Ok(()),
         _ => Err(VolumeError(format!(
             "the file system on {shown} is damaged, and 'e2fsck -p' cannot repair it; {REMEDY}"
@@ -139,7 +139,7 @@ pub(super) fn repair_on_request(
     device: &Path,
     kind: FileSystem,
     options: &str,
-    said: &dyn Fn(&str),
+    log: &dyn Fn(&str),
 ) -> Result<(), VolumeError> {
     let has = |wanted| options.split(',').any(|option| option.trim() == wanted);
     let (program, arguments, repaired): (_, &[&str], _) = match kind {
@@ -148,11 +148,11 @@ pub(super) fn repair_on_request(
         FileSystem::Xfs => ("xfs_repair", &[], 0),
         FileSystem::Ext4 => ("e2fsck", &["-f", "-y"], E2FSCK_REPAIRED),
     };
-    said(&format!("running {program}, as the mount options request; remove that option afterwards"));
-    match run_checker(program, arguments, device, said)? {
+    log(&format!("running {program}, as the mount options request; remove that option afterwards"));
+    match run_checker(program, arguments, device, log)? {
         Some(status) if status <= repaired => Ok(()),
         Some(XFS_REPAIR_DIRTY_LOG) if kind == FileSystem::Xfs => {
-            said(
+            log(
                 "the log must be replayed first: restart the service, or use x-repair-zero-log if the mount fails",
             );
             Ok(())
@@ -166,13 +166,13 @@ fn run_checker(
     program: &str,
     arguments: &[&str],
     device: &Path,
-    said: &dyn Fn(&str),
+    log: &dyn Fn(&str),
 ) -> Result<Option<i32>, VolumeError> {
     let output = run_unlimited(tool::command(program)?.args(arguments).arg(device))
         .map_err(VolumeError::io(program))?;
     for report in [output.stdout, output.stderr] {
         let report = String::from_utf8_lossy(&report);
-        report.lines().filter(|line| !line.trim().is_empty()).take(REPORT_LINES_MAX).for_each(said);
+        report.lines().filter(|line| !line.trim().is_empty()).take(REPORT_LINES_MAX).for_each(log);
     }
     Ok(output.status.code())
 }

@@ -56,14 +56,14 @@ pub struct Order {
 /// The result of one attempt: a value, or the reason to try again.
 type Attempt<T> = Result<Result<T, String>, VolumeError>;
 
-fn repeat<T>(said: fn(&str), mut attempt: impl FnMut() -> Attempt<T>) -> Result<T, VolumeError> {
+fn repeat<T>(log: fn(&str), mut attempt: impl FnMut() -> Attempt<T>) -> Result<T, VolumeError> {
     let (begin, mut pause, mut last) = (clock::monotonic(), FIRST_PAUSE, String::new());
     loop {
         match attempt()? {
             Ok(value) => return Ok(value),
             Err(why) if begin.elapsed() > WAIT_TIME => return Err(VolumeError(why)),
             Err(why) if why != last => {
-                said(&format!("waiting: {why}"));
+                log(&format!("waiting: {why}"));
                 last = why;
             }
             Err(_) => {}
@@ -86,7 +86,7 @@ fn find_copy(service: &ServiceName) -> Attempt<(Record, Resource)> {
 }
 
 impl Order {
-    pub(super) fn run(&self, said: fn(&str)) -> Result<(), VolumeError> {
+    pub(super) fn run(&self, log: fn(&str)) -> Result<(), VolumeError> {
         let service = &self.volume.service;
         if let Some(job) = &self.snapshot_for {
             let intact = |(_, resource): (Record, Resource)| {
@@ -94,36 +94,36 @@ impl Order {
                     self.volume_in(&resource).is_ok_and(|it| it.is_restoring || !it.is_formatted);
                 if is_restoring { Err("the volume is being restored".to_owned()) } else { Ok(resource) }
             };
-            let resource = repeat(said, || Ok(find_copy(service)?.and_then(intact)))?;
+            let resource = repeat(log, || Ok(find_copy(service)?.and_then(intact)))?;
             let volume = self.volume_in(&resource)?;
             let taken = snapshot::take_for_job(&resource, volume, job)?;
             let options = format!("{},{}", self.options, taken.options);
-            return self.mount(&taken.device, volume, options.trim_start_matches(','), said, || Ok(()));
+            return self.mount(&taken.device, volume, options.trim_start_matches(','), log, || Ok(()));
         }
         presence::announce(service, Generation(self.generation))?;
-        let (record, resource) = repeat(said, || self.promote(said))?;
+        let (record, resource) = repeat(log, || self.promote(log))?;
         if !may_mount(&resource.directive) {
             let is_recorded = |(_, now): (Record, Resource)| may_mount(&now.directive).then_some(());
             let why = || "the cluster has not recorded the promotion yet".to_owned();
-            repeat(said, || Ok(find_copy(service)?.and_then(|copy| is_recorded(copy).ok_or_else(why))))?;
+            repeat(log, || Ok(find_copy(service)?.and_then(|copy| is_recorded(copy).ok_or_else(why))))?;
         }
         let volume = self.volume_in(&resource)?;
         let device = drbd::device(volume.minor);
         record::forget_write_probe(volume.minor);
         if !volume.is_formatted {
-            self.format(&record, &device, volume, said)?;
+            self.format(&record, &device, volume, log)?;
         }
         if volume.is_restoring {
-            self.restore(&record, &snapshot::source(&resource, volume)?, &device, said)?;
+            self.restore(&record, &snapshot::source(&resource, volume)?, &device, log)?;
         }
-        file_system::repair_on_request(&device, volume.file_system, &self.options, &said)?;
-        file_system::check(&device, volume.file_system, &said)?;
-        let monitor = Monitor { record, volume: volume.clone(), path: PathBuf::from(&self.path), said };
+        file_system::repair_on_request(&device, volume.file_system, &self.options, &log)?;
+        file_system::check(&device, volume.file_system, &log)?;
+        let monitor = Monitor { record, volume: volume.clone(), path: PathBuf::from(&self.path), log };
         let start = || {
             write_probe::start(monitor.record.clone(), volume.minor, &monitor.path)?;
             std::thread::Builder::new().name("monitor".to_owned()).spawn(|| monitor.run()).map(drop)
         };
-        self.mount(&device, volume, &self.options, said, start)
+        self.mount(&device, volume, &self.options, log, start)
     }
 
     fn volume_in<'a>(&self, resource: &'a Resource) -> Result<&'a Volume, VolumeError> {
@@ -132,7 +132,7 @@ impl Order {
     }
 
     /// V1, V5.
-    fn promote(&self, said: fn(&str)) -> Attempt<(Record, Resource)> {
+    fn promote(&self, log: fn(&str)) -> Attempt<(Record, Resource)> {
         let service = &self.volume.service;
         let resource = match find_copy(service)? {
             Ok((_, resource)) => resource,
@@ -147,7 +147,7 @@ impl Order {
             Ok(promotion::<Sound>(&resource.directive, &record.observe_now()?, Generation(self.generation)))
         };
         if decide()? == Promotion::Disconnect {
-            said("disconnecting from the previous primary");
+            log("disconnecting from the previous primary");
             drbd::disconnect(&record)?;
         }
         Ok(match decide()? {
@@ -166,17 +166,17 @@ impl Order {
         record: &Record,
         device: &Path,
         volume: &Volume,
-        said: fn(&str),
+        log: fn(&str),
     ) -> Result<(), VolumeError> {
-        self.commit(record, Question::BeginFormat, said)?;
+        self.commit(record, Question::BeginFormat, log)?;
         // The thread gives the temporary mount a namespace of its own.
         let format = || {
             mount::enter_new_namespace().map_err(|errno| VolumeError::io("cannot mount")(errno.into()))?;
-            file_system::format(device, volume, self.owner.as_deref(), &said)
+            file_system::format(device, volume, self.owner.as_deref(), &log)
         };
         std::thread::scope(|scope| scope.spawn(format).join())
             .map_err(|_| VolumeError("formatting was interrupted".to_owned()))??;
-        self.commit(record, Question::FinishFormat, said)
+        self.commit(record, Question::FinishFormat, log)
     }
 
     /// V12. The grant follows the exclusive open, so that no other holder has mounted the volume since an earlier restore.
@@ -185,14 +185,14 @@ impl Order {
         record: &Record,
         source: &Path,
         device: &Path,
-        said: fn(&str),
+        log: fn(&str),
     ) -> Result<(), VolumeError> {
         let devices = restore::Devices::open(source, device)?;
-        self.commit(record, Question::BeginRestore, said)?;
-        said(&format!("restoring volume {} from its snapshot", self.volume));
-        let written = devices.copy(&said).map_err(VolumeError::io("cannot restore the volume"))?;
-        said(&format!("the volume is restored; {} KiB differed from the snapshot", written >> 10));
-        self.commit(record, Question::FinishRestore, said)
+        self.commit(record, Question::BeginRestore, log)?;
+        log(&format!("restoring volume {} from its snapshot", self.volume));
+        let written = devices.copy(&log).map_err(VolumeError::io("cannot restore the volume"))?;
+        log(&format!("the volume is restored; {} KiB differed from the snapshot", written >> 10));
+        self.commit(record, Question::FinishRestore, log)
     }
 
     /// Has the agent commit a command about this volume.
@@ -200,11 +200,11 @@ impl Order {
         &self,
         record: &Record,
         question: fn(ServiceName, Generation, VolumeName) -> Question,
-        said: fn(&str),
+        log: fn(&str),
     ) -> Result<(), VolumeError> {
         let question =
             question(self.volume.service.clone(), Generation(self.generation), self.volume.volume.clone());
-        repeat(said, || match agent::ask(record, &question, || true) {
+        repeat(log, || match agent::ask(record, &question, || true) {
             Answer::Done => Ok(Ok(())),
             Answer::Wait(why) => Ok(Err(why)),
             Answer::Refused(why) => Err(VolumeError(why)),
@@ -217,7 +217,7 @@ impl Order {
         device: &Path,
         volume: &Volume,
         options: &str,
-        said: fn(&str),
+        log: fn(&str),
         when_mounted: impl FnOnce() -> std::io::Result<()>,
     ) -> Result<(), VolumeError> {
         std::fs::create_dir_all(&self.path)
@@ -231,7 +231,7 @@ impl Order {
             fenced: false,
             way_to_host: self.way_to_host.clone(),
         };
-        mount::hold(&order, said, when_mounted).map_err(|error| VolumeError(error.to_string()))
+        mount::hold(&order, log, when_mounted).map_err(|error| VolumeError(error.to_string()))
     }
 }
 
@@ -240,7 +240,7 @@ struct Monitor {
     record: Record,
     volume: Volume,
     path: PathBuf,
-    said: fn(&str),
+    log: fn(&str),
 }
 
 impl Monitor {
@@ -265,17 +265,15 @@ impl Monitor {
         loop {
             if self.record.observe_now().is_ok_and(|seen| seen.disk == Disk::Diskless) {
                 self.await_report();
-                (self.said)(
-                    "error: the disk of this copy has failed or refuses writes; see the kernel's log",
-                );
+                (self.log)("error: the disk of this copy has failed or refuses writes; see the kernel's log");
                 std::process::exit(1);
             }
             rounds_to_growth = rounds_to_growth.saturating_sub(1);
             if rounds_to_growth == 0 && !file_system::fills_device(&device, &self.path, kind) {
                 match file_system::grow(&device, &self.path, kind) {
-                    Ok(()) => (self.said)("the file system has grown"),
+                    Ok(()) => (self.log)("the file system has grown"),
                     Err(error) => {
-                        (self.said)(&format!("cannot grow the file system: {error}"));
+                        (self.log)(&format!("cannot grow the file system: {error}"));
                         rounds_to_growth = GROWTH_RETRY_ROUNDS;
                     }
                 }

@@ -113,7 +113,7 @@ pub(super) fn disk_usage(directory: &Path) -> Result<u64, VolumeError> {
 }
 
 /// Copies the contents and the attributes of the directory `source` to the root of an empty file system.
-pub(super) fn copy(source: &Path, root: &Path, said: &dyn Fn(&str)) -> Result<(), VolumeError> {
+pub(super) fn copy(source: &Path, root: &Path, log: &dyn Fn(&str)) -> Result<(), VolumeError> {
     let shown = source.display();
     let failed = |why: String| VolumeError(format!("cannot import {shown}: {why}"));
     if root.starts_with(source) {
@@ -128,7 +128,7 @@ pub(super) fn copy(source: &Path, root: &Path, said: &dyn Fn(&str)) -> Result<()
             "it has {total_mib} MiB, but the volume holds {free_mib} MiB; apply a larger size"
         )));
     }
-    said(&format!("importing {total_mib} MiB from {shown}"));
+    log(&format!("importing {total_mib} MiB from {shown}"));
     // A copy that outlived a killed caller would keep the device in use.
     let mut command = tool::command("setpriv")?;
     command
@@ -141,7 +141,7 @@ pub(super) fn copy(source: &Path, root: &Path, said: &dyn Fn(&str)) -> Result<()
     let progress = || {
         let copied =
             file_system::usage(root).map_or(0, |now| now.used_bytes.saturating_sub(empty.used_bytes));
-        said(&format!("imported {} of {total_mib} MiB from {shown}", (copied / MIB).min(total_mib)));
+        log(&format!("imported {} of {total_mib} MiB from {shown}", (copied / MIB).min(total_mib)));
     };
     let errors = error_output(&mut child, &progress).unwrap_or_else(|error| error.to_string());
     if !errors.is_empty() {
@@ -154,7 +154,7 @@ pub(super) fn copy(source: &Path, root: &Path, said: &dyn Fn(&str)) -> Result<()
         return Err(failed(format!("{first}{remedy}")));
     }
     let owner = root.metadata().map_err(VolumeError::io(root.display()))?;
-    said(&format!("imported {shown}, which belongs to {}:{}", owner.uid(), owner.gid()));
+    log(&format!("imported {shown}, which belongs to {}:{}", owner.uid(), owner.gid()));
     Ok(())
 }
 

@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_holder_sees_its_own_lock_and_does_not_release_it_by_looking() {
+    fn holder_can_query_its_own_lock_without_releasing_it() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let look = || holder_in(&File::open(file.path()).unwrap()).unwrap();
         assert_eq!(look(), None);

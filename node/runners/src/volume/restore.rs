@@ -32,11 +32,11 @@ impl Devices {
     }
 
     /// Writes the blocks that differ, durably, and returns their total size. A volume that has grown keeps its further space.
-    pub(super) fn copy(&self, said: &dyn Fn(&str)) -> io::Result<u64> {
+    pub(super) fn copy(&self, log: &dyn Fn(&str)) -> io::Result<u64> {
         let size = |mut file: &File| file.seek(SeekFrom::End(0));
         let total = size(&self.snapshot)?.min(size(&self.volume)?);
         let (mut wanted, mut present) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
-        let (mut written, mut told) = (0, clock::monotonic());
+        let (mut written, mut logged_at) = (0, clock::monotonic());
         for start in (0..total).step_by(CHUNK_BYTES) {
             let length = usize::try_from(total - start).unwrap_or(usize::MAX).min(CHUNK_BYTES);
             self.snapshot.read_exact_at(&mut wanted[..length], start)?;
@@ -48,9 +48,9 @@ impl Devices {
                     written += wanted.len() as u64;
                 }
             }
-            if told.elapsed() >= PROGRESS_INTERVAL {
-                said(&format!("restored {} of {} MiB", start >> 20, total >> 20));
-                told = clock::monotonic();
+            if logged_at.elapsed() >= PROGRESS_INTERVAL {
+                log(&format!("restored {} of {} MiB", start >> 20, total >> 20));
+                logged_at = clock::monotonic();
             }
         }
         self.volume.sync_all().map(|()| written)

@@ -77,9 +77,9 @@ fn result(program: &str, status: ExitStatus, stdout: &[u8], stderr: &[u8]) -> Re
     if status.success() {
         return Ok(String::from_utf8_lossy(stdout).into_owned());
     }
-    let said = String::from_utf8_lossy(if stderr.is_empty() { stdout } else { stderr });
-    let said: Vec<&str> = said.split_whitespace().collect();
-    Err(VolumeError(format!("{program} failed ({status}): {}", said.join(" "))))
+    let output = String::from_utf8_lossy(if stderr.is_empty() { stdout } else { stderr });
+    let output: Vec<&str> = output.split_whitespace().collect();
+    Err(VolumeError(format!("{program} failed ({status}): {}", output.join(" "))))
 }
 
 #[cfg(test)]

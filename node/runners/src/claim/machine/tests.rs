@@ -198,7 +198,7 @@ fn outcome_of(call: &Call, choice: u8) -> Outcome {
 
 proptest! {
     #[test]
-    fn no_api_causes_a_busy_loop_and_any_recovered_one_a_confirmation(
+    fn api_errors_cause_no_busy_loop_and_recovery_confirms_the_claim(
         choices in proptest::collection::vec(0_u8..3, 0..60), is_conditional: bool
     ) {
         let (mut run, mut unpaused) = (Run::on(1), 0);

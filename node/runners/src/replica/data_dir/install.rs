@@ -19,7 +19,7 @@ use super::{
 };
 use crate::replica::backend::Error;
 use crate::replica::external::{self, External};
-use crate::replica::{process, say};
+use crate::replica::{log_line, process};
 
 const JOURNAL: &str = "journal.json";
 /// Free space that must remain after a copy of the old data was made, for the WAL that follows.
@@ -120,8 +120,8 @@ impl DataDir {
 
     /// Frees the space of a copy that has failed.
     pub async fn discard_incoming(&self) {
-        remove(&state_dir(&self.path).join(INCOMING)).await.unwrap_or_else(say);
-        self.external.discard_incoming().await.unwrap_or_else(say);
+        remove(&state_dir(&self.path).join(INCOMING)).await.unwrap_or_else(log_line);
+        self.external.discard_incoming().await.unwrap_or_else(log_line);
     }
 
     /// Sets the present data aside, and moves the new data into its place. It must be claimed next.
@@ -181,7 +181,7 @@ impl DataDir {
             self.write_journal(&Journal::SettingAside(old.clone()))?;
             rename_durably(&self.path, &old).map_err(Error::io("rename", &self.path))?;
             (self.data, self.is_disposable) = (Data::Empty, false);
-            say(format_args!("the previous data is kept in {}", old.display()));
+            log_line(format_args!("the previous data is kept in {}", old.display()));
             self.recover().await?;
         }
         (self.data, self.is_disposable) = (Data::Empty, false);
@@ -212,7 +212,7 @@ impl DataDir {
             link.point_to(&kept)?;
         }
         rename_durably(&incoming, &old).map_err(Error::io("create", &old))?;
-        say(format_args!("the diverged data is kept in {}", old.display()));
+        log_line(format_args!("the diverged data is kept in {}", old.display()));
         self.clear_journal()
     }
 

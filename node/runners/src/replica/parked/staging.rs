@@ -12,7 +12,7 @@ use super::{Parked, RECEIPT, Receipt};
 use crate::replica::backend::Error;
 use crate::replica::data_dir::{self, read_anchor, remove, write_durably};
 use crate::replica::external::{self, External};
-use crate::replica::{device, process, say};
+use crate::replica::{device, log_line, process};
 use crate::task_clock::{self, sleep};
 
 /// The free space that is left to the running database on each disk, unless that is more than a tenth of the disk.
@@ -149,6 +149,6 @@ impl Staging {
 
     /// Deletes everything. A failure is logged.
     pub async fn discard(self) {
-        self.parked.remove(&self.external).await.unwrap_or_else(say);
+        self.parked.remove(&self.external).await.unwrap_or_else(log_line);
     }
 }

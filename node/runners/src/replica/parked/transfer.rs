@@ -11,7 +11,7 @@ use super::{Parked, RECEIPT, exists};
 use crate::replica::backend::Error;
 use crate::replica::data_dir::{RECORD, rename_durably, state_dir, sync_directory, write_durably};
 use crate::replica::external::{self, External, Link};
-use crate::replica::say;
+use crate::replica::log_line;
 
 /// The files in the state directory that describe the data. The others describe the instance or its disks.
 const RECORDS: [&str; 4] = [RECEIPT, RECORD, "unlogged-hidden", "restored-backup"];
@@ -92,7 +92,7 @@ fn park(parked: &Parked, data: &Path, external: &External) -> Result<(), Error> 
     } else if move_record(&state_dir(data), &parked.0)? {
         Ok(())
     } else {
-        say(format_args!("moved the previous data to {}", parked.data().display()));
+        log_line(format_args!("moved the previous data to {}", parked.data().display()));
         remove_durably(&journal(data))
     }
 }
@@ -109,7 +109,7 @@ fn unpark(parked: &Parked, data: &Path, external: &External) -> Result<(), Error
         for directory in external.directories().map(place).chain([parked.0.clone()]) {
             let _is_absent = fs::remove_dir(directory);
         }
-        say(format_args!("moved {} to {}", parked.data().display(), data.display()));
+        log_line(format_args!("moved {} to {}", parked.data().display(), data.display()));
         remove_durably(&journal(data))
     }
 }

@@ -9,7 +9,7 @@ use super::tools::{self, ControlData};
 use super::{Layout, config, lock_file, remove_file, replace_file, tablespaces, unlogged, wal_directory};
 use crate::replica::backend::Error;
 use crate::replica::data_dir::write_durably;
-use crate::replica::{external, parked, say};
+use crate::replica::{external, log_line, parked};
 
 /// Debian and Ubuntu keep the configuration of each cluster in `VERSION/NAME` below this directory.
 const DEBIAN_CLUSTERS: &str = "/etc/postgresql";
@@ -63,11 +63,11 @@ pub(super) async fn prepare(layout: &Layout, settings: &Settings) -> Result<(), 
         let ident = data.join("pg_ident.conf");
         let maps = fs::read(source.with_file_name("pg_ident.conf")).or_else(|_| fs::read(&ident));
         write_durably(&ident, &maps.unwrap_or_default())?;
-        say(format_args!("copied the settings of {} to {}", source.display(), own.display()));
+        log_line(format_args!("copied the settings of {} to {}", source.display(), own.display()));
     }
     // After a crash, PostgreSQL must empty the unlogged tables.
     if control.state() == "shut down" { unlogged::hide(layout) } else { unlogged::reveal(layout) }?;
-    say("the previous pg_hba.conf is no longer used; clients need hba lines in the service file");
+    log_line("the previous pg_hba.conf is no longer used; clients need hba lines in the service file");
     Ok(())
 }
 

@@ -18,7 +18,7 @@ use muster_core::promotion::Position;
 use super::{history, remove_file};
 use crate::replica::backend::Error;
 use crate::replica::data_dir::write_durably;
-use crate::replica::say;
+use crate::replica::log_line;
 
 /// The length of the timeline in the name of a segment.
 pub(super) const TIMELINE_DIGITS: usize = 8;
@@ -76,7 +76,7 @@ fn is_queued(wal: &Path, name: &str) -> bool {
 }
 
 fn enqueue(wal: &Path, name: &str) -> Result<(), Error> {
-    say(format_args!("the archive lacks {name}; archiving it"));
+    log_line(format_args!("the archive lacks {name}; archiving it"));
     let ready = wal.join(format!("archive_status/{name}.ready"));
     remove_file(&ready.with_extension("done"))?;
     fs::write(&ready, "").map_err(Error::io("create", &ready))

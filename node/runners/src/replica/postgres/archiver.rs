@@ -17,7 +17,7 @@ use super::config::{ALL_WAL_MB, Role};
 use super::tools::ControlData;
 use super::{Postgres, REPLICATION_ROLE, history};
 use crate::replica::backend::Error;
-use crate::replica::{process_tree, say};
+use crate::replica::{log_line, process_tree};
 use crate::task_clock::{self, Instant};
 
 /// How long the archiver may continue after the shutdown checkpoint, if the next primary can archive its backlog.
@@ -123,7 +123,7 @@ impl Postgres {
             "SELECT split_part(entry, ':', 2) AS segment FROM pg_roles, unnest(rolconfig) entry \
              WHERE rolname = '{REPLICATION_ROLE}' AND entry ~ '^{BACKLOG_SETTING}={timeline}:[0-9A-F]{{16}}$'"
         );
-        let rows = self.session.rows(&query).await.map_err(say).ok()?;
+        let rows = self.session.rows(&query).await.map_err(log_line).ok()?;
         rows.first().map(|row| row.text("segment").to_owned())
     }
 
@@ -164,7 +164,7 @@ impl Postgres {
             "SET LOCAL lock_timeout = '500ms'; ALTER ROLE {REPLICATION_ROLE} SET {BACKLOG_SETTING} = {value}"
         );
         if let Err(error) = self.session.rows_within(&statement, RECORD_TIME).await {
-            say(format_args!(
+            log_line(format_args!(
                 "cannot record the unarchived WAL for the next primary: {error}; check the archive for a gap"
             ));
         }
@@ -180,7 +180,7 @@ impl Postgres {
         {
             return Ok(());
         }
-        say(
+        log_line(
             "leaving the last WAL segment to the next primary; PostgreSQL may warn that archiving is not configured",
         );
         // The file is generated again at the next start.
@@ -235,15 +235,18 @@ impl Postgres {
         let wal = self.layout.wal();
         let backlog = Backlog::read(&wal);
         if !backlog.can_hand_over(self.archiver.max_segments) {
-            return say(format_args!(
+            return log_line(format_args!(
                 "{} WAL segments in {} are not archived, and the next primary may lack them; repair the archive, and take a new base backup",
                 backlog.segments,
                 wal.display()
             ));
         }
-        say(format_args!("WAL segments that are left to the next primary's archiver: {}", backlog.segments));
+        log_line(format_args!(
+            "WAL segments that are left to the next primary's archiver: {}",
+            backlog.segments
+        ));
         for name in backlog.files.iter().filter(|name| !name.contains('.') || name.ends_with(".history")) {
-            archive::dequeue(&wal, name).unwrap_or_else(say);
+            archive::dequeue(&wal, name).unwrap_or_else(log_line);
         }
     }
 }
@@ -267,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn an_archiver_that_advances_keeps_a_backlog_that_nobody_else_has() {
+    fn shutdown_awaits_an_advancing_archiver_unless_it_can_hand_over() {
         let begin = task_clock::now();
         let due = |can_hand_over| {
             let mut shutdown = Shutdown::default();

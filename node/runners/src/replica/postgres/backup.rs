@@ -19,8 +19,8 @@ use self::repository::Repository;
 use self::restore::Restore;
 use super::Layout;
 use crate::replica::backend::{Error, Progress};
+use crate::replica::log_line;
 use crate::replica::parked::{self, Staging};
-use crate::replica::say;
 use crate::task_clock;
 
 /// Does the work of one attempt.
@@ -114,7 +114,7 @@ impl Job<'_> {
         let duration_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         staging.discard().await;
         match result {
-            Err(Error::Full(obstacle)) => Ok(JobOutcome::Untested(obstacle)),
+            Err(Error::Full(reason)) => Ok(JobOutcome::Untested(reason)),
             result => result.map(|_| JobOutcome::Tested { label, duration_ms }),
         }
     }
@@ -136,7 +136,7 @@ impl Job<'_> {
         if let Some(primary) = primary {
             self.report("archiving the current WAL segment");
             // The fault of the primary may be the reason for the restore.
-            let skip = |error| say(format_args!("continuing without the primary's latest WAL: {error}"));
+            let skip = |error| log_line(format_args!("continuing without the primary's latest WAL: {error}"));
             request.marker = marker::write(&primary).await.map_err(skip).ok();
         }
         let staging = self.stage(set).await?;

@@ -15,8 +15,8 @@ use super::{Layout, Postgres, config, pgbackrest, tablespaces, upstream};
 use crate::replica::backend::{Error, Progress};
 use crate::replica::data_dir::remove;
 use crate::replica::external::{self, Link};
+use crate::replica::log_line;
 use crate::replica::process::{self, Output};
-use crate::replica::say;
 use crate::task_clock::timeout;
 
 /// The time limit of `pg_rewind`.
@@ -39,17 +39,17 @@ impl Postgres {
                 Err(Error::Failed(reason)) => note = format!("; pgBackRest was not used: {reason}"),
                 result => return result,
             }
-            say(format_args!("copying from the primary{note}"));
+            log_line(format_args!("copying from the primary{note}"));
             clear(layout, target).await?;
         }
-        let mut hold = Hold::begin(layout, host, directive.member).await.map_err(say).ok();
+        let mut hold = Hold::begin(layout, host, directive.member).await.map_err(log_line).ok();
         let report = |text: &str| drop(progress.send_replace(Some(format!("copying: {text}{note}"))));
         match base_backup(layout, directive, hold.as_ref(), target, &report).await {
             // The primary may have room for `pg_basebackup` alone.
             Err(Error::Failed(cause))
                 if hold.is_some() && EXHAUSTED.iter().any(|text| cause.contains(text)) =>
             {
-                say(format_args!("{cause}; copying without a reservation of WAL"));
+                log_line(format_args!("{cause}; copying without a reservation of WAL"));
                 hold = None;
                 clear(layout, target).await?;
                 base_backup(layout, directive, None, target, &report).await?;
@@ -79,7 +79,7 @@ impl Postgres {
     pub(super) async fn rewind_data(&mut self, directive: &Directive) -> Result<(), Error> {
         let (layout, host) = (&self.layout, upstream(directive)?);
         check_rewindable(layout).await?;
-        let hold = Hold::begin(layout, host, directive.member).await.map_err(say).ok();
+        let hold = Hold::begin(layout, host, directive.member).await.map_err(log_line).ok();
         // pg_rewind deletes every file in a tablespace's directory that the primary lacks, so it is shown a private one.
         layout.external.prepare_incoming().await?;
         let links = layout.external.links(&layout.data, Path::to_owned)?;
@@ -91,7 +91,7 @@ impl Postgres {
         let mut command = tools::client(layout, "pg_rewind", "--source-server", host);
         command.args(["--no-ensure-shutdown", "--target-pgdata"]).arg(&layout.data);
         let output = process::run(&mut command, REWIND_TIME).await?;
-        output.stderr.lines().for_each(say);
+        output.stderr.lines().for_each(log_line);
         output.success("pg_rewind")?;
         if !layout.data.join("backup_label").exists() {
             return Err(Error::Failed(

@@ -13,7 +13,7 @@ use super::sql::Row;
 use super::tools::ControlData;
 use super::{Postgres, history, remove_file};
 use crate::replica::backend::Error;
-use crate::replica::say;
+use crate::replica::log_line;
 
 /// The wait event of a startup process that holds back a commit.
 const DELAYING: &str = "RecoveryApplyDelay";
@@ -54,7 +54,7 @@ impl Postgres {
         else {
             return Ok(());
         };
-        say(format_args!(
+        log_line(format_args!(
             "keeping the delay: removing the WAL after the end of timeline {}",
             applied.timeline
         ));

@@ -10,7 +10,7 @@ use nix::unistd::Pid;
 
 use super::remove_file;
 use crate::replica::backend::Error;
-use crate::replica::say;
+use crate::replica::log_line;
 use crate::task_clock;
 
 const LOCK_FILE: &str = "postmaster.pid";
@@ -74,7 +74,7 @@ pub(super) async fn release_socket(socket: &Path) {
         .is_err_and(|error| [ErrorKind::ConnectionRefused, ErrorKind::NotFound].contains(&error.kind()))
         && let Err(error) = remove_file(Path::new(&format!("{}.lock", socket.display())))
     {
-        say(error);
+        log_line(error);
     }
 }
 

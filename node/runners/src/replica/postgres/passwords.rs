@@ -17,7 +17,7 @@ use ring::hmac;
 
 use super::{Layout, Postgres, REPLICATION_ROLE};
 use crate::replica::backend::Error;
-use crate::replica::say;
+use crate::replica::log_line;
 use crate::task_clock::{self, Instant};
 
 /// The start of the comment.
@@ -131,7 +131,7 @@ impl Postgres {
             );
             self.session.rows(&transaction).await?;
             for (role, _) in changed.iter().filter(|_| recorded.is_some()) {
-                say(format_args!("changed the password of the role {role}"));
+                log_line(format_args!("changed the password of the role {role}"));
             }
         }
         self.passwords.applied = Some(revisions(passwords));

@@ -21,7 +21,7 @@ use super::{Layout, history, remove_file, upstream};
 use crate::replica::backend::{Error, Progress};
 use crate::replica::data_dir::{remove, write_durably};
 use crate::replica::process;
-use crate::replica::{external, say};
+use crate::replica::{external, log_line};
 use crate::task_clock;
 use catalog::Backup;
 pub(super) use catalog::{Choice, Primary, Tablespace, share};
@@ -89,7 +89,7 @@ pub(super) async fn restore(
             "the standby has not caught up from backup {label}; check the WAL archive"
         )));
     }
-    say(format_args!("restoring the pgBackRest backup {label}"));
+    log_line(format_args!("restoring the pgBackRest backup {label}"));
     this.restore_files(&choice.backup, |share| report(format!("restoring backup {label}: {share}"))).await?;
     this.compare_history(&choice, &primary).await?;
     let (wal, bytes) = (target.join("pg_wal"), primary.segment_bytes);

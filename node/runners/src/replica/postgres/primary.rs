@@ -17,7 +17,7 @@ use super::{
     Background, Layout, POLL_INTERVAL, Postgres, REPLICATION_ROLE, archive, history, tools, unlogged,
 };
 use crate::replica::backend::{Error, Observation};
-use crate::replica::say;
+use crate::replica::log_line;
 use crate::task_clock::{self, sleep, timeout};
 
 /// The time limit of the end of recovery, and of the start that may follow it.
@@ -68,9 +68,9 @@ impl Postgres {
         let wal = self.layout.wal();
         history::reserve(&wal, directive.timeline)?;
         history::recycle_segments(&wal, response, directive.timeline, self.running.segment_bytes)
-            .unwrap_or_else(say);
+            .unwrap_or_else(log_line);
         if self.layout.spec.archive.is_some() {
-            archive::mark_inherited(&wal, response, self.running.segment_bytes).unwrap_or_else(say);
+            archive::mark_inherited(&wal, response, self.running.segment_bytes).unwrap_or_else(log_line);
         }
         let promotion = async {
             if accepts_connections {
@@ -109,7 +109,7 @@ impl Postgres {
 
     /// Only a server that starts as a primary can have a lower capacity than its predecessor.
     async fn restart_as_primary(&mut self, directive: &Directive) -> Result<(), Error> {
-        say(format_args!("restarting PostgreSQL, to lower {}", self.running.raised.join(", ")));
+        log_line(format_args!("restarting PostgreSQL, to lower {}", self.running.raised.join(", ")));
         self.shut_down().await;
         self.wait_until_ready(directive).await
     }
@@ -217,11 +217,11 @@ impl Postgres {
         self.archive = archive::status::State::default();
         self.read_kept_segments().await;
         if std::mem::take(&mut self.primary).is_flushed {
-            self.suspend_archiving().await.unwrap_or_else(say);
+            self.suspend_archiving().await.unwrap_or_else(log_line);
         } else if self.server.is_started()
             && let Err(error) = self.session.rows_within("CHECKPOINT", self.stop_timeout / 2).await
         {
-            say(format_args!("the checkpoint before the shutdown failed: {error}"));
+            log_line(format_args!("the checkpoint before the shutdown failed: {error}"));
         }
         self.record_backlog().await;
     }

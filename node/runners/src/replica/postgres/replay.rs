@@ -12,7 +12,7 @@ use super::standby::waits_for_query;
 use super::{Postgres, history};
 use crate::replica::backend::Error;
 use crate::replica::probes::Test;
-use crate::replica::{process_tree, say};
+use crate::replica::{log_line, process_tree};
 use crate::task_clock::{self, Instant};
 
 /// The probe `replay` fails if received WAL waits this long without any progress.
@@ -80,7 +80,7 @@ impl Postgres {
         self.replay.idle = unchanged.or(activity.map(|activity| (activity, now)));
         if self.replay.idle.take_if(|(_, since)| now >= *since + HUNG_AFTER).is_some() {
             // The server then exits, and the next run replays its WAL.
-            say(
+            log_line(
                 "killing the startup process, because it hangs and the replay is needed for a change of the primary",
             );
             let _already_gone = kill(startup, Signal::SIGKILL);

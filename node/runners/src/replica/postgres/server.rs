@@ -16,7 +16,7 @@ use super::{
 };
 use crate::replica::backend::Error;
 use crate::replica::data_dir::write_durably;
-use crate::replica::{process_tree, say};
+use crate::replica::{log_line, process_tree};
 use crate::task_clock;
 
 /// The time limit of an immediate shutdown.
@@ -113,7 +113,7 @@ impl Postgres {
         {
             unlogged::reveal(&layout)?;
         }
-        self.prepare_for_restores().unwrap_or_else(say);
+        self.prepare_for_restores().unwrap_or_else(log_line);
         self.configure_offline(directive).await?;
         for directory in config::socket_dirs(&layout, self.settings.parameters()) {
             lock_file::release_socket(&layout.socket_in(&directory)).await;
@@ -145,7 +145,7 @@ impl Postgres {
             *used =
                 if self.role == Role::Primary { configured } else { configured.max(control.number(label)?) };
             if *used > configured {
-                say(format_args!(
+                log_line(format_args!(
                     "starting with {name} = {used} instead of {configured}, to match the primary"
                 ));
                 self.running.raised.push(name);
@@ -186,7 +186,7 @@ impl Postgres {
         if self.role == Role::Primary && self.running.is_ready && self.server.is_started() {
             self.refresh_dispensable_senders().await;
         }
-        self.close_gate().unwrap_or_else(say);
+        self.close_gate().unwrap_or_else(log_line);
         self.session.close();
         self.running.is_ready = false;
         for (sender, _) in self.processes("walsender") {
@@ -211,7 +211,7 @@ impl Postgres {
                 return;
             }
         }
-        say("the fast shutdown has exceeded stop_timeout; shutting down immediately");
+        log_line("the fast shutdown has exceeded stop_timeout; shutting down immediately");
         if !self.server.stop(Signal::SIGQUIT, ABORT_TIME).await {
             self.server.stop(Signal::SIGKILL, ABORT_TIME).await;
         }

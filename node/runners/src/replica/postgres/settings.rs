@@ -13,7 +13,7 @@ use super::config::{self, Inputs};
 use super::{POLL_INTERVAL, Postgres, replace_file, restore_gate, tools};
 use crate::replica::backend::Error;
 use crate::replica::data_dir::write_durably;
-use crate::replica::{process_tree, say};
+use crate::replica::{log_line, process_tree};
 use crate::task_clock::{self, Instant, sleep, timeout};
 
 /// The last valid settings, in the state directory.
@@ -158,7 +158,7 @@ impl Postgres {
             text.split_inclusive(|byte| *byte == b'\n').partition(|line| config::is_reserved(line));
         for line in &reserved {
             let name = config::parameter_name(&String::from_utf8_lossy(line));
-            say(format_args!("removing {name} from {}: Muster sets this parameter", path.display()));
+            log_line(format_args!("removing {name} from {}: Muster sets this parameter", path.display()));
         }
         if reserved.is_empty() { Ok(()) } else { write_durably(&path, &kept.concat()) }
     }
@@ -189,7 +189,7 @@ impl Postgres {
                 let problem = format!(
                     "the parameters are invalid, so the previous ones remain in effect: {reason}; correct the service file"
                 );
-                say(&problem);
+                log_line(&problem);
                 self.settings.invalid_parameters = Some((declared.clone(), problem));
             }
         }
@@ -222,7 +222,7 @@ impl Postgres {
             line.join(" "),
             row.text("error")
         );
-        say(&problem);
+        log_line(&problem);
         self.settings.invalid_hba = Some((declared.clone(), problem));
         Ok(())
     }

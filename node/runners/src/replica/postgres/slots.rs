@@ -16,7 +16,7 @@ use super::config::{Role, STANDBY_PREFIX};
 use super::sql::Row;
 use super::{Postgres, tools};
 use crate::replica::backend::{Error, Observation};
-use crate::replica::say;
+use crate::replica::log_line;
 use crate::task_clock::{self, Instant};
 
 /// The first version that synchronizes slots.
@@ -225,7 +225,7 @@ impl Postgres {
         for slot in &obsolete {
             let name = slot.text("slot_name");
             if member_of(slot).is_none() {
-                say(format_args!("replacing the replication slot {name} with a copy of the primary's"));
+                log_line(format_args!("replacing the replication slot {name} with a copy of the primary's"));
             }
             let query = format!(
                 "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = {} AND NOT active",

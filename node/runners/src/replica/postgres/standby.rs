@@ -14,7 +14,7 @@ use super::{
     Background, POLL_INTERVAL, Postgres, history, pgbackrest, restore_gate, unlogged, upstream, wal_end,
 };
 use crate::replica::backend::{Backend, Error, Observation};
-use crate::replica::say;
+use crate::replica::log_line;
 use crate::task_clock::{self, Instant, sleep};
 
 /// How long the short retry interval applies after a change of role.
@@ -119,7 +119,7 @@ impl Postgres {
     /// Restarts the server if it has paused its replay because a parameter is lower than the primary's.
     async fn restart_if_too_small(&mut self, directive: &Directive) -> Result<(), Error> {
         let Some(name) = self.insufficient_capacity().await? else { return Ok(()) };
-        say(format_args!("restarting PostgreSQL, because the primary has a higher {name}"));
+        log_line(format_args!("restarting PostgreSQL, because the primary has a higher {name}"));
         self.standby.has_restore_command = false;
         self.shut_down().await;
         self.require_ready(directive).await
@@ -152,7 +152,7 @@ impl Postgres {
         if history::has_later(&self.layout.wal(), position.timeline)? {
             // The server aims for a timeline that it has not reached. It could neither follow a primary on another branch,
             // nor record the correct parent when promoted.
-            say(format_args!("restarting PostgreSQL, to keep it on timeline {}", position.timeline));
+            log_line(format_args!("restarting PostgreSQL, to keep it on timeline {}", position.timeline));
             self.shut_down().await;
             history::remove_later(&self.layout.wal(), position.timeline)?;
             self.launch(directive).await?;
@@ -179,7 +179,7 @@ impl Postgres {
         let unchanged = self.standby.asleep.filter(|(before, _)| Some(*before) == sleeps);
         self.standby.asleep = unchanged.or(sleeps.map(|sleeps| (sleeps, now)));
         if self.standby.asleep.take_if(|(_, since)| now >= *since + ASLEEP_TIME).is_some() {
-            say(
+            log_line(
                 "PostgreSQL accepts no connections until it receives more WAL; reading its position with pg_waldump",
             );
             self.standby.wal_end = Some(Background::spawn(wal_end::find(self.layout.clone())));
@@ -392,7 +392,7 @@ impl Postgres {
             (is_removed && is_stalled).then_some("the primary has removed WAL that this standby needs")
         };
         if let Some(cause) = cause.filter(|_| !self.standby.needs_copy) {
-            say(cause);
+            log_line(cause);
         }
         (self.standby.needs_copy, self.standby.problem) = (cause.is_some(), None);
         self.standby.stalled_at = is_removed.then_some(offset);

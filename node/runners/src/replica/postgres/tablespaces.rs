@@ -7,7 +7,7 @@ use super::tools::{self, ControlData};
 use super::{Layout, history};
 use crate::replica::backend::Error;
 use crate::replica::external::{entries, tablespace_links};
-use crate::replica::{process, say};
+use crate::replica::{log_line, process};
 
 /// The remedy for a tablespace in a directory that the service file does not list.
 pub(super) fn undeclared(location: &Path) -> String {
@@ -40,7 +40,7 @@ pub(super) fn check_present(layout: &Layout, version: u32) -> Result<(), Error> 
 /// prevent the start: the check only explains why the server would exit.
 pub(super) async fn check_pending(layout: &Layout, control: &ControlData) -> Result<(), Error> {
     let unusable = find_unusable(layout, control).await.unwrap_or_else(|error| {
-        say(format_args!("cannot search the WAL for new tablespaces: {error}; if the server exits, check that their directories exist"));
+        log_line(format_args!("cannot search the WAL for new tablespaces: {error}; if the server exits, check that their directories exist"));
         None
     });
     let Some(location) = unusable else { return Ok(()) };

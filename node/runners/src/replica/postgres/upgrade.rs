@@ -21,7 +21,7 @@ use super::config::{self, Role};
 use super::tools::ControlData;
 use super::{Background, Layout, Postgres};
 use crate::replica::backend::{Backend, Error, Progress};
-use crate::replica::{data_dir, process, say};
+use crate::replica::{data_dir, log_line, process};
 use crate::task_clock::{self, Instant};
 
 /// The time limit of `pgbackrest stanza-upgrade`.
@@ -127,7 +127,7 @@ impl Postgres {
             Some(Err(error)) => {
                 // A host that has joined since the upgrade has no old data.
                 if order.task != UpgradeTask::Watch && report.text != error.to_string() {
-                    say(&error);
+                    log_line(&error);
                 }
                 self.upgrade.failed_at = Some(task_clock::now());
                 (report.result, report.text) = (UpgradeResult::Failed, error.to_string());
@@ -167,8 +167,8 @@ impl Postgres {
                 .await
                 .and_then(|output| output.success("pgbackrest stanza-upgrade"))
             {
-                Ok(_) => say("the pgBackRest stanza is up to date"),
-                Err(error) => say(error),
+                Ok(_) => log_line("the pgBackRest stanza is up to date"),
+                Err(error) => log_line(error),
             }
             Ok(())
         }));

@@ -15,7 +15,7 @@ use super::{Layout, remove_file};
 use crate::replica::backend::Error;
 use crate::replica::data_dir::{is_empty, remove, sync_directory};
 use crate::replica::external::{self, wal_entry};
-use crate::replica::say;
+use crate::replica::log_line;
 
 /// The other side of the exchange: the new place before it, and the previous one after it.
 fn spare(layout: &Layout) -> PathBuf {
@@ -80,7 +80,7 @@ pub(super) async fn place(layout: &Layout, version: u32) -> Result<(), Error> {
     } else {
         external::create(&spare)?;
     }
-    say(format_args!("moving the WAL to {}", wanted.as_ref().unwrap_or(&wal).display()));
+    log_line(format_args!("moving the WAL to {}", wanted.as_ref().unwrap_or(&wal).display()));
     if let Err(error) = duplicate(&wal, &spare, !wal.is_symlink()) {
         clear_spare(layout).await?;
         return Err(Error::io("move", &wal)(error));

@@ -16,7 +16,7 @@ use super::sql::parse_lsn;
 use super::{Layout, tools};
 use crate::replica::backend::Error;
 use crate::replica::process;
-use crate::replica::{data_dir, say};
+use crate::replica::{data_dir, log_line};
 use crate::task_clock::{sleep, timeout};
 
 /// The most WAL that is kept for one copy if the primary has no `max_slot_wal_keep_size`.
@@ -59,7 +59,7 @@ impl Hold {
         let keeper = Keeper { session, slot, application: application.clone(), margin, received: progress };
         let task = tokio::spawn(async move {
             if let Err(error) = keeper.run().await {
-                say(format_args!("the primary no longer keeps WAL for this copy: {error}"));
+                log_line(format_args!("the primary no longer keeps WAL for this copy: {error}"));
             }
         });
         Ok(Self { application, received, _task: AbortOnDropHandle::new(task) })

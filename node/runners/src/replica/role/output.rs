@@ -148,7 +148,7 @@ mod tests {
         }
 
         #[test]
-        fn no_output_yields_control_characters(
+        fn parsed_output_never_contains_control_characters(
             text in "(1 2\n)?((problem |standbys |streaming)?[\\x00-\\x7f\\x{80}-\\x{a0}é]{0,20}\n){0,3}",
         ) {
             let shown = parse(&text).map_or_else(Some, |reading| reading.problem).unwrap_or_default();

@@ -182,7 +182,7 @@ async fn a_promotion_by_the_runner_is_no_evidence_even_if_it_is_interrupted() {
 }
 
 #[tokio::test]
-async fn the_first_doubt_of_the_database_is_stored() {
+async fn first_reason_to_distrust_the_data_is_stored() {
     let (host, mut run) = standby().await;
     run.database().doubt = Some("first");
     run.obey(Directive { timeline: 4, ..respond() }).await.unwrap();

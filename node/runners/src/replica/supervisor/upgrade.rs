@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::Supervisor;
 use crate::replica::backend::{Backend, Progress};
-use crate::replica::say;
+use crate::replica::log_line;
 
 impl<B: Backend> Supervisor<B> {
     /// Continues the work that is done beside the server.
@@ -33,7 +33,7 @@ impl<B: Backend> Supervisor<B> {
             Err(error) => Err(error),
         };
         let report = result.unwrap_or_else(|error| {
-            say(&error);
+            log_line(&error);
             UpgradeReport {
                 result: UpgradeResult::Failed,
                 text: error.to_string(),

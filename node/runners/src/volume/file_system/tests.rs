@@ -66,8 +66,11 @@ impl Disk {
 
     /// Returns the result of the check, and its messages.
     fn check(&self) -> (Result<(), VolumeError>, String) {
-        let said = RefCell::new(String::new());
-        (check(&self.device, self.volume.file_system, &|line| said.borrow_mut().push_str(line)), said.take())
+        let logged = RefCell::new(String::new());
+        (
+            check(&self.device, self.volume.file_system, &|line| logged.borrow_mut().push_str(line)),
+            logged.take(),
+        )
     }
 
     fn debugfs(&self, request: &str) {
@@ -175,8 +178,8 @@ fn ext4_is_checked_only_after_it_has_recorded_errors() {
     assert_eq!(disk.check(), (Ok(()), String::new()), "the journal is left to the kernel");
     unmount(&disk.mount()).unwrap();
     disk.debugfs("set_super_value state 3");
-    let (result, said) = disk.check();
-    assert!(result.is_ok() && said.contains("running e2fsck"), "{result:?} {said}");
+    let (result, logged) = disk.check();
+    assert!(result.is_ok() && logged.contains("running e2fsck"), "{result:?} {logged}");
     assert_eq!(disk.check(), (Ok(()), String::new()));
     disk.debugfs("clri <2>");
     disk.debugfs("set_super_value state 3");
@@ -196,10 +199,10 @@ fn xfs_is_repaired_on_request_and_loses_its_log_only_on_request() {
     disk::shut_down(File::open(&root).unwrap()).unwrap();
     unmount(&root).unwrap();
     for (options, needs_replay) in [("x-repair", true), ("x-repair-zero-log", false), ("x-repair", false)] {
-        let said = RefCell::new(String::new());
-        repair_on_request(&disk.device, FileSystem::Xfs, options, &|line| said.borrow_mut().push_str(line))
+        let logged = RefCell::new(String::new());
+        repair_on_request(&disk.device, FileSystem::Xfs, options, &|line| logged.borrow_mut().push_str(line))
             .unwrap();
-        assert_eq!(said.take().contains("the log must be replayed first"), needs_replay, "{options}");
+        assert_eq!(logged.take().contains("the log must be replayed first"), needs_replay, "{options}");
     }
 }
 

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_time_passes_no_unarchived_commit_and_advances_in_steps_without_commits() {
+    fn recovery_point_stops_at_unarchived_commits_and_advances_when_idle() {
         let mut point = RecoveryPoint::default();
         for (second, snapshot, inserted, archived, expected) in [
             (1, "5:5:", 1100, 1000, None),

@@ -18,8 +18,8 @@ use super::stanza::{self, Contents};
 use super::status::Queue;
 use super::{dequeue, enqueue};
 use crate::replica::backend::Error;
+use crate::replica::log_line;
 use crate::replica::probes::Test;
-use crate::replica::say;
 use crate::task_clock::{self, Instant};
 
 /// The pause between two listings.
@@ -124,7 +124,7 @@ impl Postgres {
     async fn limit_backlog(&mut self, queue: &Queue) {
         let (wal, state) = (self.layout.wal(), &mut self.archive.repository);
         if let Some(Err(error)) = Background::take(&mut state.checkpoint).await {
-            say(format_args!("cannot remove the dropped WAL: {error}"));
+            log_line(format_args!("cannot remove the dropped WAL: {error}"));
         }
         let Ok(disk) = nix::sys::statvfs::statvfs(&wal) else { return };
         let free = disk.blocks_available().saturating_mul(disk.fragment_size());
@@ -141,7 +141,7 @@ impl Postgres {
         }
         let dropped: Vec<_> = segments().filter(|name| dequeue(&wal, name).is_ok()).collect();
         let Some(last) = dropped.last() else { return };
-        say(format_args!(
+        log_line(format_args!(
             "dropped {} unarchived WAL segments up to {last}, because only {} MiB are free; check the backup repository",
             dropped.len(),
             free >> 20
@@ -205,7 +205,7 @@ impl Postgres {
                 repairs.push(segment);
                 continue;
             }
-            say(format_args!("the WAL archive has a gap up to {segment}"));
+            log_line(format_args!("the WAL archive has a gap up to {segment}"));
             let first = missing
                 .by_ref()
                 .fold(last, |first, at| if at.offset + bytes == first.offset { at } else { first });

@@ -10,7 +10,7 @@ use super::super::pgbackrest::{self, Choice, Primary};
 use crate::backup::pgbackrest::{PgBackRest, STANZA, success};
 use crate::backup::{check_mounted, redact};
 use crate::replica::backend::Error;
-use crate::replica::{process, say};
+use crate::replica::{log_line, process};
 
 /// The time limit of a command that transfers a few small files.
 const REQUEST_TIME: Duration = Duration::from_secs(60);
@@ -60,7 +60,7 @@ async fn remove_incomplete(program: &PgBackRest) -> Result<(), Error> {
     let stems = ["archive", "backup"].map(|part| format!("{part}/{STANZA}/{part}.info"));
     if files.iter().all(|name| stems.iter().any(|stem| name.starts_with(stem))) {
         for name in files {
-            say(format_args!("removing {name} of an incomplete stanza"));
+            log_line(format_args!("removing {name} of an incomplete stanza"));
             success(process::run(program.command("repo-rm").arg(name), REQUEST_TIME).await?)?;
         }
     }

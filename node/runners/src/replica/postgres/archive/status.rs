@@ -13,8 +13,8 @@ use super::completion::{Completion, Finding};
 use super::recovery_point::RecoveryPoint;
 use super::schedule::Schedule;
 use crate::replica::backend::{Backend, Error};
+use crate::replica::log_line;
 use crate::replica::probes::Test;
-use crate::replica::say;
 use crate::task_clock::{self, Instant};
 
 /// The least pause between two measurements.
@@ -69,7 +69,7 @@ impl Postgres {
             timeline,
             ancestors: ancestors.clone(),
             _partial_copy: copy
-                .map(|copy| Background::spawn(async { copy.await.inspect_err(|error| say(error)) })),
+                .map(|copy| Background::spawn(async { copy.await.inspect_err(|error| log_line(error)) })),
             ..State::default()
         };
         if self.layout.spec.archive.is_some() && self.lineage.path.is_none() {
@@ -125,12 +125,12 @@ impl Postgres {
             }
             // Only a later base backup is then known to be restorable.
             Err(error) => {
-                say(format_args!("cannot add the WAL of the previous primary to the archive: {error}"));
+                log_line(format_args!("cannot add the WAL of the previous primary to the archive: {error}"));
                 history::segments(&completion.ancestors, 0, completion.segment_bytes).next_back()
             }
         };
         if let Some(segment) = lost.map(|at| history::segment_name(at, self.running.segment_bytes)) {
-            say(format_args!("the WAL archive has a gap up to {segment}; take a new base backup"));
+            log_line(format_args!("the WAL archive has a gap up to {segment}; take a new base backup"));
             self.archive.gap = Some(Gap { segment, intact_until: None });
         }
         true

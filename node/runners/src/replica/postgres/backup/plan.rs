@@ -10,9 +10,9 @@ use muster_core::time::Timestamp;
 use super::catalog::{Backup, Catalog};
 use super::repository::Repository;
 use crate::replica::backend::Error;
+use crate::replica::log_line;
 use crate::replica::postgres::history::{self, segment_name, segment_start};
 use crate::replica::postgres::listing::Listing;
-use crate::replica::say;
 
 #[derive(Default)]
 pub(super) struct Request {
@@ -160,7 +160,7 @@ impl Plan {
         let (missing, mut gap_error) = (missing.or(lost_history), None);
         let marker = request.marker.as_ref().filter(|_| missing.is_none());
         if let Some(name) = missing.as_ref().filter(|_| request.accept_loss) {
-            say(format_args!("the WAL archive lacks {name}; the restore ends there at the latest"));
+            log_line(format_args!("the WAL archive lacks {name}; the restore ends there at the latest"));
         } else if let Some(name) = segments.last().filter(|_| marker.is_none() && !request.accept_loss) {
             let end = repository.archived_at(catalog, name).await?;
             gap_error = request.check_end(missing.as_deref(), end).map_err(Error::Failed)?;

@@ -238,7 +238,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn other_lines_hide_no_fact_of_the_log(noise in "(LOG:  |recovery stopping before |\\PC){0,30}", id: u32) {
+        fn unrelated_log_lines_do_not_affect_parsing(noise in "(LOG:  |recovery stopping before |\\PC){0,30}", id: u32) {
             let mut log = Log::default();
             log.take("P00  ERROR: [049]: unable to connect");
             log.take(&noise);

@@ -14,11 +14,11 @@ use tokio::process::Command;
 use super::catalog::{Backup, Catalog, Kind};
 use crate::backup::pgbackrest::{self, PROGRAM, PgBackRest, STANZA};
 use crate::replica::backend::Error;
+use crate::replica::log_line;
 use crate::replica::postgres::pgbackrest::share;
 use crate::replica::postgres::tools::MAX_LINE_BYTES;
 use crate::replica::postgres::{Layout, copy, history};
 use crate::replica::process::{self, Output};
-use crate::replica::say;
 use crate::task_clock::sleep;
 
 /// The time limit of a request for a list or a small file.
@@ -116,7 +116,7 @@ impl Repository {
     /// Deletes the backups and the WAL that precede `kept`.
     pub async fn expire(&self, primary: &Layout, kept: &[Backup]) -> Result<(), Error> {
         let count = kept.iter().filter(|backup| backup.kind == Kind::Full).count();
-        say(format_args!("deleting all but the last {} backups", kept.len()));
+        log_line(format_args!("deleting all but the last {} backups", kept.len()));
         let mut command = self.0.command("expire");
         command.args([path_option("lock-path", &primary.state), format!("--repo1-retention-full={count}")]);
         transfer(&mut command, drop).await

@@ -18,7 +18,7 @@ use crate::replica::postgres::sql::Row;
 use crate::replica::postgres::{
     Layout, config, databases, history, passwords, remove_file, tablespaces, tools,
 };
-use crate::replica::{external, process, say};
+use crate::replica::{external, log_line, process};
 
 /// The settings of `ALTER SYSTEM`. The private server runs without them.
 const OVERRIDES: &str = "postgresql.auto.conf";
@@ -164,7 +164,7 @@ impl<'a> Restore<'a> {
     /// A time ends the replay just before the next commit, but `DROP DATABASE` deletes its files before it commits. This restores
     /// again, and ends just after the previous commit.
     async fn repeat_until(&self, last_commit: Option<String>) -> Result<PrivateServer, Error> {
-        say("the replay has ended within a DROP DATABASE; restoring again, up to the commit before it");
+        log_line("the replay has ended within a DROP DATABASE; restoring again, up to the commit before it");
         self.staging.clear().await?;
         self.restore_files().await?;
         let mut target = Target::Consistent;

@@ -10,10 +10,10 @@ use postgres_protocol::escape::{escape_identifier, escape_literal};
 use super::catalog::{Attributes, Catalog, Found, Record};
 use super::{COMMENT, Role};
 use crate::replica::backend::Error;
+use crate::replica::log_line;
 use crate::replica::postgres::passwords::{is_verifier_of, verifier};
 use crate::replica::postgres::sql::{CHECKPOINT_TIME, Session};
 use crate::replica::probes::Finding;
-use crate::replica::say;
 
 /// The result of a comparison.
 #[derive(Default)]
@@ -87,7 +87,7 @@ impl Round {
                 let statement = format!("CREATE DATABASE {identifier} OWNER {identifier} TEMPLATE template0");
                 session.rows_within(&statement, CHECKPOINT_TIME).await?;
                 self.change(session, &Record::Created.statement(database)).await?;
-                say(format_args!("created the database {database}"));
+                log_line(format_args!("created the database {database}"));
             }
             (None, Record::Created) => {
                 let message = format!(
@@ -160,13 +160,13 @@ impl Round {
         }
         if was_set_up {
             for repair in repairs {
-                say(format_args!("the role {name} {repair}"));
+                log_line(format_args!("the role {name} {repair}"));
                 self.repairs.push(format!(
                     "the role {name} {repair}; change a declared role only through its secret"
                 ));
             }
         } else if sets_password {
-            say(format_args!("set the password of the role {name}"));
+            log_line(format_args!("set the password of the role {name}"));
         }
         Ok(())
     }

@@ -14,7 +14,7 @@ use super::{directories, next_transaction};
 use crate::replica::backend::{Backend, Error, Progress};
 use crate::replica::data_dir::{DataDir, remove};
 use crate::replica::postgres::{Layout, Postgres, remove_file, tools, unlogged};
-use crate::replica::{external, process, say};
+use crate::replica::{external, log_line, process};
 use crate::task_clock::sleep;
 
 /// The pause between two measurements of the new directory.
@@ -31,7 +31,7 @@ pub(super) async fn run(
     let report = |text: &str| drop(progress.send_replace(Some(text.to_owned())));
     report("creating the new data directory");
     let version = check::new_version(old, target).await?;
-    say(format_args!("converting the data for PostgreSQL {version}, into {}", target.data.display()));
+    log_line(format_args!("converting the data for PostgreSQL {version}, into {}", target.data.display()));
     directories::reserve(target, &directive.set, version)?;
     let work = target.state.join("upgrade");
     external::create(&work)?;
@@ -69,7 +69,7 @@ pub(super) async fn run(
     let identity = Postgres::with_layout(target.clone(), Duration::ZERO).identity().await;
     let mut dir = DataDir::open(&target.data, Postgres::ANCHOR, &order.other_set, identity.as_deref(), None)?;
     dir.claim(identity, false)?;
-    say("the data is converted");
+    log_line("the data is converted");
     let text = warning.unwrap_or_default();
     Ok(UpgradeReport {
         result: UpgradeResult::Done,

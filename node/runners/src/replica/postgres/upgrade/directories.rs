@@ -11,7 +11,7 @@ use nix::unistd::{AccessFlags, access};
 use crate::replica::backend::Error;
 use crate::replica::data_dir::{self, is_empty, remove, rename_durably, write_durably};
 use crate::replica::postgres::{Layout, adopt, lock_file};
-use crate::replica::{external, say};
+use crate::replica::{external, log_line};
 
 /// The file that remains in the old data directory. A restored cluster or an outdated service file would otherwise find the
 /// directory empty, and create a new database in it (P1).
@@ -81,7 +81,7 @@ pub(super) async fn discard(target: &Layout, set: &str) -> Result<(), Error> {
     if data_dir::owner(&target.data)?.is_some_and(|owner| owner.was_started) {
         return Ok(());
     }
-    say(format_args!("removing the unused conversion in {}", target.data.display()));
+    log_line(format_args!("removing the unused conversion in {}", target.data.display()));
     remove_data(target, Some(version)).await?;
     remove(&target.state).await
 }
@@ -104,7 +104,7 @@ pub(super) async fn delete(old: &Layout, set: &str) -> Result<(), Error> {
     if data_dir::owner(&old.data)?.is_none_or(|owner| owner.set != set) {
         return Ok(());
     }
-    say(format_args!("removing the data of the old version in {}", old.data.display()));
+    log_line(format_args!("removing the data of the old version in {}", old.data.display()));
     remove_data(old, external::major_version(&old.data)).await?;
     external::create(&old.data)?;
     write_durably(&old.data.join(NOTICE.0), NOTICE.1.as_bytes())?;
@@ -129,7 +129,7 @@ pub(super) async fn set_aside(new: &Layout, order: &UpgradeOrder) -> Result<(), 
     let kept = PathBuf::from(format!("{}.abandoned-{}", new.data.display(), order.request));
     if has_data {
         rename_durably(&new.data, &kept).map_err(Error::io("rename", &new.data))?;
-        say(format_args!("the data of the new version is kept in {}", kept.display()));
+        log_line(format_args!("the data of the new version is kept in {}", kept.display()));
     }
     new.external.set_aside(&kept)?;
     remove(&new.state).await

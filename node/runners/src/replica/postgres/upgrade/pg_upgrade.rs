@@ -8,9 +8,9 @@ use tokio::io::AsyncReadExt;
 
 use super::trial::{Trial, last_lines};
 use crate::replica::backend::Error;
+use crate::replica::log_line;
 use crate::replica::postgres::{Layout, lock_file, tools};
 use crate::replica::process;
-use crate::replica::say;
 use crate::task_clock::timeout;
 
 /// The time limit of `pg_upgrade`, which copies all data.
@@ -77,7 +77,7 @@ pub(super) async fn run(
     if status.success() {
         return Ok(());
     }
-    output.lines().for_each(say);
+    output.lines().for_each(log_line);
     Err(Error::Failed(format!("pg_upgrade failed ({status}): {}", explain(&output, work))))
 }
 

@@ -135,7 +135,7 @@ impl DataDirectory {
     /// As [`Self::open`].
     pub fn open_on(path: &Path, machine_id: &str) -> Result<Self, DirectoryError> {
         durable::create_directory(path)?;
-        keep_others_out(path)?;
+        restrict_to_owner(path)?;
         let lock = lock(path)?;
         let is_new = check_format(path)?;
         switch::complete(path)?;
@@ -289,7 +289,7 @@ pub fn machine_id() -> String {
 
 /// The directory holds keys, so any group and world permissions, as a package or a careless copy may set them, are removed. Other
 /// users then cannot reach its contents, whatever permissions those have.
-fn keep_others_out(path: &Path) -> Result<(), FileError> {
+fn restrict_to_owner(path: &Path) -> Result<(), FileError> {
     let metadata = fs::metadata(path).map_err(FileError::of("read the metadata of", path))?;
     let mode = metadata.permissions().mode() & 0o7777;
     if mode & 0o077 == 0 {

@@ -198,7 +198,7 @@ impl History {
     /// A history that keeps nothing, as when its thread can't be started: events are counted as dropped.
     #[must_use]
     pub fn nowhere() -> Self {
-        let (requests, _nobody) = sync_channel(1);
+        let (requests, _receiver) = sync_channel(1);
         let (waiting, dropped, losses) = Default::default();
         let inner = Inner { requests, waiting, dropped, losses, skips: watch::Sender::new(()), writer: None };
         Self { inner: Arc::new(inner) }
@@ -270,7 +270,7 @@ impl History {
         };
         // A full queue keeps the writer awake, and it looks for lines after each request.
         if waiting == 1 || waiting == MANY_LINES {
-            let _told = self.inner.requests.try_send(Request::LinesWait);
+            let _notified = self.inner.requests.try_send(Request::LinesWait);
         }
     }
 

@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_opens_with_its_key_at_its_place_and_unchanged_only() {
+    fn message_decrypts_only_unmodified_with_its_key_and_context() {
         let (key, other) = (SealingKey::generate().unwrap(), SealingKey::generate().unwrap());
         let sealed = key.seal(b"here", b"hunter2").unwrap();
         assert_eq!(key.open(b"here", &sealed).unwrap().as_slice(), b"hunter2");
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chunk_opens_at_its_place_only() {
+    fn chunk_decrypts_only_at_its_position() {
         let key = SealingKey::generate().unwrap();
         let (salt, cipher) = key.new_cipher().unwrap();
         let mut sealed = b"chunk".to_vec();

@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn contents_of_all_lengths_come_back_from_any_place() {
+    fn contents_of_any_length_are_read_back_from_any_offset() {
         for length in [0, 1, CHUNK_BYTES - 1, CHUNK_BYTES, CHUNK_BYTES + 1, 3 * CHUNK_BYTES, 200_001] {
             let content: Vec<u8> = (0..length).map(|at| u8::try_from(at % 251).unwrap()).collect();
             let (_directory, path) = written(&content);
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_cut_moved_or_written_with_another_key_is_refused() {
+    fn truncation_reordering_and_a_wrong_key_are_refused() {
         let (_directory, path) = written(&[5; 2 * CHUNK_BYTES + 9]);
         let whole = std::fs::read(&path).unwrap();
         let refused = |bytes: &[u8]| {
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_the_time_before_is_read_as_it_is() {
+    fn legacy_unencrypted_file_is_read_unchanged() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("plain");
         for content in [&b"MUSTSNAP and so on"[..], b"", &[3; 100_000]] {

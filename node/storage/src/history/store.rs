@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn events_about_a_node_are_found_whoever_wrote_them_and_whatever_was_indexed() {
+    fn node_events_are_found_even_if_the_index_was_incomplete() {
         let parent = tempfile::tempdir().unwrap();
         let path = parent.path().join("history");
         let mut store = Store::open(&path, 100).unwrap();

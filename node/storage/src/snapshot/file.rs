@@ -287,8 +287,8 @@ impl RecordReader {
         }
     }
 
-    fn damaged_record(&self, what: &str) -> SnapshotError {
-        damaged(&self.path, &format!("record {}: {what}", self.count))
+    fn damaged_record(&self, problem: &str) -> SnapshotError {
+        damaged(&self.path, &format!("record {}: {problem}", self.count))
     }
 }
 

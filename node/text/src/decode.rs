@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_text_is_named_with_its_line() {
+    fn invalid_encoding_is_reported_with_its_line() {
         let wrong = decode(b"a\nb = \"gr\xFCn\"\n").unwrap_err();
         let expected = "is not UTF-8 text (byte 0xFC); save the file as UTF-8";
         assert_eq!((wrong.line, wrong.to_string().as_str()), (2, expected));
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_loses_its_mark_alone() {
+    fn a_value_loses_only_its_byte_order_mark() {
         assert_eq!(&*without_mark(b"\xEF\xBB\xBFpass\r\nword\r\n"), b"pass\r\nword\r\n");
         assert_eq!(&*without_mark(&utf16_of("\u{feff}pässe\r\n", u16::to_le_bytes)), "pässe\r\n".as_bytes());
         for kept in [&b"\xEF\xBB"[..], b"\xFF\xFEp", b"pass\xFF", b""] {

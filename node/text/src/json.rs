@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everything_has_its_line() {
+    fn every_node_has_its_line_number() {
         let text = "{\n  \"a\": [1.10, \"x\\\"]\",\n    {\"name\": \"b\",\n\"c\" :null}], \"d\"\n:{} , \"e\": [ ], \"f\": true}";
         let tree = parse(text).unwrap();
         for (path, line) in [("a", 2), ("a.#2", 2), ("a.b", 3), ("a.b.c", 4), ("d", 4), ("e", 5), ("f", 5)] {
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_has_its_line() {
+    fn syntax_errors_have_line_numbers() {
         for (text, line, problem) in [
             ("{\"a\": 1,\n}", 2, "trailing comma"),
             ("{\"a\": 1,\n\"a\": 2}", 2, "the key 'a' appears twice, first on line 1; remove one of them"),
@@ -189,7 +189,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_tree_says_what_the_text_says(json in any_json()) {
+        fn parsed_tree_matches_any_json_input(json in any_json()) {
             for text in [json.to_string(), format!("{json:#}")] {
                 prop_assert_eq!(without_lines(parse(&text).unwrap()), expected(&json), "{}", text);
             }

@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_stands_outside_quotes_is_named() {
+    fn look_alike_characters_are_reported_only_outside_quotes() {
         assert_eq!(found("name = “web”").as_deref(), Some("“ is a typographic quote; write \""));
         assert_eq!(
             found("\u{a0} a = 1").as_deref(),

@@ -17,7 +17,7 @@ use decode_error::{Cause, DecodeError};
 const MAX_REPEATED_BYTES: usize = 80;
 
 pub(crate) fn read<'de, T: Deserialize<'de>>(root: &'de Node, syntax: Syntax) -> Result<T, ParseError> {
-    T::deserialize(Reader(root)).map_err(|error| error.at(root.line).told(syntax))
+    T::deserialize(Reader(root)).map_err(|error| error.at(root.line).into_parse_error(syntax))
 }
 
 /// Reads one value.
@@ -26,7 +26,7 @@ struct Reader<'de>(&'de Node);
 
 impl Reader<'_> {
     fn error(self, problem: impl Into<String>) -> DecodeError {
-        DecodeError::new(Cause::Said(problem.into())).at(self.0.line)
+        DecodeError::new(Cause::Message(problem.into())).at(self.0.line)
     }
 
     fn unexpected(self, expected: &dyn Expected) -> DecodeError {
@@ -44,10 +44,10 @@ impl Reader<'_> {
     fn number<T: TryFrom<i128>>(self, range: impl Display) -> Result<T, DecodeError> {
         let found = match &self.0.value {
             Value::Plain(text) | Value::Unclear(text) => {
-                let number = whole(text).and_then(|number| T::try_from(number).ok());
+                let number = parse_integer(text).and_then(|number| T::try_from(number).ok());
                 return number.ok_or_else(|| self.error(format!("{text} is not an integer from {range}")));
             }
-            Value::Text(text) if whole(text).is_some() => {
+            Value::Text(text) if parse_integer(text).is_some() => {
                 return Err(self.error(format!(
                     "{} is a string; write the number without quotes: {text}",
                     quoted(text)
@@ -65,7 +65,7 @@ impl Reader<'_> {
 
 /// Parses an integer with an optional sign, a base prefix, and `_` between digits. A leading 0 is rejected, because programs
 /// interpret it differently.
-fn whole(text: &str) -> Option<i128> {
+fn parse_integer(text: &str) -> Option<i128> {
     let (sign, digits) = match text.strip_prefix('-') {
         Some(digits) => (-1, digits),
         None => (1, text.strip_prefix('+').unwrap_or(text)),
@@ -169,7 +169,9 @@ impl<'de> Deserializer<'de> for Reader<'de> {
         visitor: V,
     ) -> Result<V::Value, DecodeError> {
         match &self.0.value {
-            Value::Plain(text) | Value::Unclear(text) if name == INTEGER_OR_TEXT && whole(text).is_some() => {
+            Value::Plain(text) | Value::Unclear(text)
+                if name == INTEGER_OR_TEXT && parse_integer(text).is_some() =>
+            {
                 self.deserialize_i64(visitor)
             }
             _ => visitor.visit_newtype_struct(self),

@@ -33,7 +33,7 @@ pub(crate) fn parse(text: &str) -> Result<Node, ParseError> {
         return Err(ParseError::at(line, format!("the key '{key}' appears twice; remove one of them")));
     }
     let written = text.lines().nth(line - 1).unwrap_or_default();
-    let problem = meant(written).unwrap_or_else(|| error.message().to_owned());
+    let problem = suggest_fix(written).unwrap_or_else(|| error.message().to_owned());
     Err(ParseError::syntax(text, line, &problem))
 }
 
@@ -70,7 +70,7 @@ fn value(value: &Spanned<DeValue<'_>>, text: &str, lines: &Lines) -> Value {
 }
 
 /// Suggests a correction for a line that is not valid TOML.
-fn meant(line: &str) -> Option<String> {
+fn suggest_fix(line: &str) -> Option<String> {
     let Some((key, value)) = line.split_once('=') else {
         let (key, value) = line.split_once(": ")?;
         let is_key = |key: &str| key.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everything_has_its_line() {
+    fn every_node_has_its_line_number() {
         let text =
             "b = 1\n[[s]]\nname = \"x.y\"\n[s.t]\nlist = [\n  1.10,\n  2024-01-31,\n]\n[[s]]\nname = \"z\"\n";
         let tree = parse(text).unwrap();
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_meant_is_said() {
+    fn syntax_errors_suggest_a_correction() {
         for (line, expected) in [
             ("name = nginx", "a string needs quotes: name = \"nginx\""),
             ("stop_timeout = 30s  # half a minute", "a string needs quotes: stop_timeout = \"30s\""),

@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_numbers_that_everybody_writes_so_are_clear_texts() {
+    fn only_plain_decimal_numbers_are_unambiguous_as_strings() {
         for clear in ["8080", "0", "-1", "1.10", "0.5"] {
             assert_eq!(Value::number(clear), Value::Plain(clear.to_owned()));
         }
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_set_where_keys_lead() {
+    fn set_creates_tables_along_the_key_path() {
         let path = |path: &str| path.split('.').map(str::to_owned).collect::<Vec<_>>();
         let mut root = Node { line: 1, value: Value::Table(Vec::new()) };
         root.set(&path("a.b"), Value::Plain("1".to_owned()));

@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_has_its_line_and_is_as_written() {
+    fn every_node_keeps_its_line_number_and_spelling() {
         let tree = one("# first\na:\n- name: b\n  c: 1.10\n- [x, 'y', null, ~, 0755]\nd: |\n  e\n\n  f\n");
         for (path, line) in [("a", 2), ("a.b", 3), ("a.b.c", 4), ("a.#2", 5), ("a.#2.#3", 5), ("d", 6)] {
             assert_eq!(tree.nearest(path).line, line, "{path}");
@@ -223,14 +223,14 @@ mod tests {
     }
 
     #[test]
-    fn there_may_be_several_documents_and_empty_ones() {
+    fn multiple_documents_are_read_and_empty_ones_skipped() {
         let texts: Vec<_> = parse("---\na\n---\n# nothing\n---\nb\n...\n").unwrap();
         assert_eq!(texts.iter().filter_map(Node::text).collect::<Vec<_>>(), ["a", "b"]);
         assert_eq!(parse("# nothing\n").unwrap(), []);
     }
 
     #[test]
-    fn merge_keys_take_over_what_is_not_there() {
+    fn merge_keys_add_only_missing_keys() {
         let tree = one("a: &a {x: 1, y: 2}\nb: &b {y: 3, z: 4}\nc:\n  <<: [*a, *b]\n  x: 5\nd: {<<: *a}\n");
         for (path, text) in [("c.x", "5"), ("c.y", "2"), ("c.z", "4"), ("d.x", "1")] {
             assert_eq!(tree.nearest(path).text(), Some(text), "{path}");
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_has_its_line() {
+    fn syntax_errors_have_line_numbers() {
         for (text, line, problem) in [
             ("a: 1\nb: 2\na: 3\n", 3, "the key 'a' appears twice, first on line 1; remove one of them"),
             ("a: 1\nb: !secret c\n", 2, "the tag !secret is not supported; remove it"),
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn anchors_cant_fill_the_memory() {
+    fn alias_expansion_is_bounded() {
         let mut text = "a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n".to_owned();
         for level in 1..20 {
             let names = vec![format!("*a{}", level - 1); 10].join(", ");

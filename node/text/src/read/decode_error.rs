@@ -28,7 +28,7 @@ pub(super) enum Step {
 #[derive(Debug)]
 pub(super) enum Cause {
     /// A message.
-    Said(String),
+    Message(String),
     /// A single table where a list of tables is expected.
     OneTable,
     /// A list of `KEY=VALUE` where a table is expected, with the first key.
@@ -56,20 +56,20 @@ impl DecodeError {
     /// Adds the rejected text to the message, unless it is already there or too long.
     pub(super) fn naming(self, text: &str, max_bytes: usize) -> Self {
         match self.cause {
-            Cause::Said(problem) if text.len() <= max_bytes && !problem.contains(text) => {
-                Self { cause: Cause::Said(format!("{}: {problem}", quoted(text))), ..self }
+            Cause::Message(problem) if text.len() <= max_bytes && !problem.contains(text) => {
+                Self { cause: Cause::Message(format!("{}: {problem}", quoted(text))), ..self }
             }
             cause => Self { cause, ..self },
         }
     }
 
-    pub(super) fn told(self, syntax: Syntax) -> ParseError {
+    pub(super) fn into_parse_error(self, syntax: Syntax) -> ParseError {
         let keys = self.path.iter().rev().filter_map(|step| match step {
             Step::Key(key) => Some(key.as_str()),
             Step::Item(_) => None,
         });
         let problem = match (&self.cause, syntax) {
-            (Cause::Said(problem), _) => problem.clone(),
+            (Cause::Message(problem), _) => problem.clone(),
             (Cause::OneTable, Syntax::Toml) => {
                 format!(
                     "is a table, expected a list of tables: write [[{}]]",
@@ -107,6 +107,6 @@ impl Display for DecodeError {
 
 impl de::Error for DecodeError {
     fn custom<T: Display>(problem: T) -> Self {
-        Self::new(Cause::Said(problem.to_string()))
+        Self::new(Cause::Message(problem.to_string()))
     }
 }

@@ -31,7 +31,7 @@ fn wrong(text: &str, syntax: Syntax) -> ParseError {
 }
 
 #[test]
-fn numbers_and_truths_are_texts_where_texts_are_meant() {
+fn numbers_and_booleans_are_accepted_as_strings() {
     let text = "text = 1.10\nnumber = 0x1_0\nsmall = -1\nyes = true\nlist = [\"a\", 60, false]\none_of = \"this\"\n\
                 table = { PORT = 8080 }\naddress = \"127.0.0.1:1\"\n";
     let expected = All {
@@ -49,7 +49,7 @@ fn numbers_and_truths_are_texts_where_texts_are_meant() {
 }
 
 #[test]
-fn nothing_is_the_default() {
+fn null_yields_the_default() {
     let text =
         "{\"number\": null, \"small\": null, \"yes\": null, \"list\": null, \"table\": null, \"more\": null}";
     assert_eq!(parse(text, Syntax::Json).unwrap()[0].read::<All>(), Ok(All::default()));
@@ -58,7 +58,7 @@ fn nothing_is_the_default() {
 }
 
 #[test]
-fn what_is_wrong_has_its_line_path_and_remedy() {
+fn errors_have_a_line_a_path_and_a_remedy() {
     for (text, line, path, expected) in [
         ("\ntext = 2024-01-31", 2, "text", "write \"2024-01-31\""),
         ("number = \"3\"", 1, "number", "write the number without quotes: 3"),
@@ -86,7 +86,10 @@ fn what_is_wrong_has_its_line_path_and_remedy() {
 }
 
 #[test]
-fn a_leading_zero_is_no_number() {
-    assert_eq!(["0", "-0", "+7", "0o17", "0b11", "1_000"].map(whole), [0, 0, 7, 15, 3, 1000].map(Some));
-    assert_eq!(["0755", "", "-", "--1", "0x-1", "1.0", "é", "0x"].map(whole), [None; 8]);
+fn an_integer_with_a_leading_zero_is_rejected() {
+    assert_eq!(
+        ["0", "-0", "+7", "0o17", "0b11", "1_000"].map(parse_integer),
+        [0, 0, 7, 15, 3, 1000].map(Some)
+    );
+    assert_eq!(["0755", "", "-", "--1", "0x-1", "1.0", "é", "0x"].map(parse_integer), [None; 8]);
 }

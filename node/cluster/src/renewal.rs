@@ -200,7 +200,7 @@ fn trusting(state: &State, credentials: &Credentials) -> Result<Option<Credentia
     if *credentials.trust() == trust && credentials.chain()[1..] == above[..] {
         return Ok(None);
     }
-    Ok(Some(credentials.amid(trust, above)?))
+    Ok(Some(credentials.with_trust_and_chain(trust, above)?))
 }
 
 /// Renews without a quorum, for example after the whole cluster was off for a long time. A Raft member holds the CA's key, and
@@ -304,7 +304,7 @@ mod tests {
         assert_eq!(trusted(&state(6, &[&old, &new]), &own), None, "it is older than the certificate 7");
         assert_eq!(trusted(&state(7, &[&old, &new]), &own), Some((both.clone(), both)));
         assert_eq!(trusted(&state(8, &[&old]), &own), None, "it is so already");
-        let alone = own.amid(own.trust().clone(), Vec::new()).unwrap();
+        let alone = own.with_trust_and_chain(own.trust().clone(), Vec::new()).unwrap();
         assert_eq!(trusted(&state(8, &[&old]), &alone), Some((vec![of_old.clone()], vec![of_old])));
     }
 

@@ -34,7 +34,7 @@ async fn a_ca_that_the_cluster_does_not_trust_is_forgotten() {
     let own = solo::between(&solo.authority, Subject::Node(NodeId(1)), 1, now, now.plus(day * 30));
     let former = Authority::generate(solo::CLUSTER, now).unwrap();
     let both = [&solo.authority, &former].map(|authority| authority.certificate().clone()).to_vec();
-    let own = own.amid(Trust::new(solo::CLUSTER, both), own.chain()[1..].to_vec()).unwrap();
+    let own = own.with_trust_and_chain(Trust::new(solo::CLUSTER, both), own.chain()[1..].to_vec()).unwrap();
     let (directory, live) = (tempfile::tempdir().unwrap(), ReloadableCredentials::new(own).unwrap());
     let (store, stop) = (Store::new(directory.path()), CancellationToken::new());
     let renewing = tokio::spawn(renewal(&solo, NodeId(1), &live, &store).run(stop.clone()));

@@ -214,7 +214,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_tells_for_how_long_it_was_issued() {
+    fn issued_lifetime_is_derived_from_the_validity_period() {
         for seconds in [1, 60, 299, 300, 301, 600, 86_399, 86_400, 86_401, 90 * 86_400] {
             let issued = Duration::from_secs(seconds);
             let (begins, ends) =

@@ -121,7 +121,7 @@ impl SecureConnector {
             let found = Certificate::from_der(shown)?.identity()?.subject;
             if found != Subject::Node(expected) {
                 let expected = format!("node #{expected}");
-                return Err(ConnectError::SomebodyElse { expected, found: found.to_string() });
+                return Err(ConnectError::UnexpectedPeer { expected, found: found.to_string() });
             }
         }
         Ok(stream)

@@ -83,7 +83,11 @@ impl Credentials {
     ///
     /// # Errors
     /// As [`Self::new`].
-    pub fn amid(&self, trust: Trust, above: Vec<Certificate>) -> Result<Self, CertificateError> {
+    pub fn with_trust_and_chain(
+        &self,
+        trust: Trust,
+        above: Vec<Certificate>,
+    ) -> Result<Self, CertificateError> {
         let chain = self.chain.iter().take(1).cloned().chain(above).collect();
         Self::new(KeyPair::from_der(&self.key.to_der())?, chain, trust)
     }

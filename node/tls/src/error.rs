@@ -4,10 +4,10 @@
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateError {
     /// It cannot be parsed.
-    #[error("invalid {what}: {detail}")]
+    #[error("invalid {kind}: {detail}")]
     Unreadable {
         /// The expected kind of object.
-        what: &'static str,
+        kind: &'static str,
         detail: String,
     },
     /// It has no Muster identity.
@@ -52,8 +52,8 @@ impl CertificateError {
         }
     }
 
-    pub(crate) fn unreadable(what: &'static str, detail: impl std::fmt::Display) -> Self {
-        Self::Unreadable { what, detail: detail.to_string() }
+    pub(crate) fn unreadable(kind: &'static str, detail: impl std::fmt::Display) -> Self {
+        Self::Unreadable { kind, detail: detail.to_string() }
     }
 
     pub(crate) fn not_made(error: impl std::fmt::Display) -> Self {
@@ -80,17 +80,17 @@ impl From<webpki::Error> for CertificateError {
 /// Converts to the TLS error that is reported to the peer.
 impl From<&CertificateError> for rustls::Error {
     fn from(error: &CertificateError) -> Self {
-        use rustls::CertificateError as Told;
+        use rustls::CertificateError as RustlsError;
         Self::InvalidCertificate(match error {
-            CertificateError::Unreadable { .. } => Told::BadEncoding,
-            CertificateError::Expired => Told::Expired,
-            CertificateError::NotYetValid => Told::NotValidYet,
-            CertificateError::Untrusted | CertificateError::OtherCluster => Told::UnknownIssuer,
+            CertificateError::Unreadable { .. } => RustlsError::BadEncoding,
+            CertificateError::Expired => RustlsError::Expired,
+            CertificateError::NotYetValid => RustlsError::NotValidYet,
+            CertificateError::Untrusted | CertificateError::OtherCluster => RustlsError::UnknownIssuer,
             CertificateError::Nameless
             | CertificateError::Unusable(_)
             | CertificateError::KeyMismatch
             | CertificateError::NoProof
-            | CertificateError::NotMade(_) => Told::ApplicationVerificationFailure,
+            | CertificateError::NotMade(_) => RustlsError::ApplicationVerificationFailure,
         })
     }
 }
@@ -112,7 +112,7 @@ pub enum ConnectError {
     Tls(String),
     /// The peer at that address is not the expected one.
     #[error("the address belongs to {found}, not {expected}")]
-    SomebodyElse { expected: String, found: String },
+    UnexpectedPeer { expected: String, found: String },
     /// The peer's certificate was rejected.
     #[error("the remote agent's certificate was rejected: {0}")]
     Certificate(#[from] CertificateError),

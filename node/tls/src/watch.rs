@@ -67,7 +67,7 @@ impl Disconnect {
             ConnectError::Alert(alert) => Self::from_alert(*alert),
             ConnectError::Network(error) => Self::from_io(error),
             ConnectError::Tls(_)
-            | ConnectError::SomebodyElse { .. }
+            | ConnectError::UnexpectedPeer { .. }
             | ConnectError::Certificate(_)
             | ConnectError::TooSlow => None,
         }

@@ -31,7 +31,7 @@ async fn nodes_and_users_are_known_by_their_certificates() {
 }
 
 #[tokio::test]
-async fn a_stranger_with_the_pin_gets_in_without_a_name() {
+async fn client_with_only_the_pin_connects_unauthenticated() {
     let scene = Scene::new();
     let server = scene.serve(&scene.credentials(node(1), 1)).await;
     let pinned = Pinned::new(scene.authority.certificate().pin()).unwrap();

@@ -22,7 +22,7 @@ async fn refusal(server: &Server, credentials: Credentials) -> CertificateError 
 }
 
 #[tokio::test]
-async fn a_certificate_out_of_its_time() {
+async fn certificate_outside_its_validity_period() {
     let scene = Scene::new();
     let server = server(&scene).await;
     let yesterday = Timestamp(now().0 - 86_400_000);
@@ -62,7 +62,7 @@ async fn a_node_that_is_not_the_expected_one() {
 }
 
 #[tokio::test]
-async fn a_user_in_the_place_of_an_agent() {
+async fn user_certificate_presented_by_a_server() {
     use muster_core::command::UserRole;
     use muster_core::id::UserName;
     let scene = Scene::new();
@@ -116,15 +116,15 @@ async fn tls_1_2_and_plain_http_and_garbage() {
         ("plain HTTP/2", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec()),
         ("garbage", (0..=255).cycle().take(4096).collect()),
     ];
-    for (what, talk) in talks {
+    for (case, talk) in talks {
         let mut stream = server.plain().await;
         stream.write_all(&talk).await.unwrap();
         let refused = server.next().await.unwrap_err();
-        assert!(matches!(refused, Refused::Protocol(_)), "{what}: {refused}");
+        assert!(matches!(refused, Refused::Protocol(_)), "{case}: {refused}");
         let mut answer = Vec::new();
         // At most an alert, followed by end of file, or by a reset because of unread data.
         let _ended = stream.read_to_end(&mut answer).await;
-        assert!(answer.len() <= 7, "{what}: {answer:?}");
+        assert!(answer.len() <= 7, "{case}: {answer:?}");
     }
 }
 
@@ -152,7 +152,7 @@ fn a_key_and_a_certificate_that_do_not_match() {
 }
 
 #[test]
-fn a_request_whose_signature_is_not_its_key_s() {
+fn signing_request_with_an_invalid_signature() {
     let scene = Scene::new();
     let mut request = muster_tls::KeyPair::generate().unwrap().request().unwrap();
     let identity = scene.credentials(node(2), 2).identity().clone();

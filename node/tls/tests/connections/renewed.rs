@@ -8,7 +8,7 @@ use muster_tls::{
 use crate::scene::{Scene, Server, node, now};
 
 #[tokio::test]
-async fn a_renewal_drops_no_connection_and_counts_for_the_next() {
+async fn renewal_keeps_open_connections_and_applies_to_new_ones() {
     let scene = Scene::new();
     let server = scene.serve(&scene.credentials(node(1), 1)).await;
     let client = scene.live(node(2), 2);
@@ -29,7 +29,7 @@ async fn a_renewal_drops_no_connection_and_counts_for_the_next() {
 }
 
 #[tokio::test]
-async fn a_session_is_resumed_without_forgetting_who_it_is() {
+async fn resumed_session_keeps_the_peer_identity() {
     let scene = Scene::new();
     let server = scene.serve(&scene.credentials(node(1), 1)).await;
     let client = scene.live(node(2), 2);
@@ -59,7 +59,7 @@ fn signed(
 }
 
 #[tokio::test]
-async fn while_the_ca_is_replaced_old_and_new_know_each_other() {
+async fn old_and_new_certificates_interoperate_during_ca_rotation() {
     let scene = Scene::new();
     let old = &scene.authority;
     let new = Authority::generate(scene.cluster, now()).unwrap();

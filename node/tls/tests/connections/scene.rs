@@ -76,13 +76,13 @@ impl Scene {
     }
 }
 
-type Told = Result<Option<Identity>, Refused>;
+type AcceptResult = Result<Option<Identity>, Refused>;
 
 /// Accepts all valid peers, and echoes their data.
 pub struct Server {
     pub address: String,
     pub live: ReloadableCredentials,
-    told: Mutex<mpsc::Receiver<Told>>,
+    results: Mutex<mpsc::Receiver<AcceptResult>>,
     task: tokio::task::JoinHandle<()>,
 }
 
@@ -97,31 +97,31 @@ impl Server {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let acceptor = Acceptor::new(live.clone()).within(HANDSHAKE);
-        let (tell, told) = mpsc::channel(16);
+        let (sender, results) = mpsc::channel(16);
         let task = tokio::spawn(async move {
             loop {
                 let (tcp, _) = listener.accept().await.unwrap();
-                let (acceptor, tell) = (acceptor.clone(), tell.clone());
+                let (acceptor, sender) = (acceptor.clone(), sender.clone());
                 tokio::spawn(async move {
                     match acceptor.accept(tcp, now()).await {
                         Ok(accepted) => {
-                            tell.send(Ok(accepted.identity)).await.unwrap();
+                            sender.send(Ok(accepted.identity)).await.unwrap();
                             let (mut read, mut write) = tokio::io::split(accepted.stream);
                             // The client closes the connection.
                             let _ended = tokio::io::copy(&mut read, &mut write).await;
                         }
-                        Err(refused) => tell.send(Err(refused)).await.unwrap(),
+                        Err(refused) => sender.send(Err(refused)).await.unwrap(),
                     }
                 });
             }
         });
-        Self { address, live, told: Mutex::new(told), task }
+        Self { address, live, results: Mutex::new(results), task }
     }
 
     /// The outcome of the next connection.
-    pub async fn next(&self) -> Told {
-        let mut told = self.told.lock().await;
-        tokio::time::timeout(PATIENCE, told.recv()).await.expect("a connection in time").unwrap()
+    pub async fn next(&self) -> AcceptResult {
+        let mut results = self.results.lock().await;
+        tokio::time::timeout(PATIENCE, results.recv()).await.expect("a connection in time").unwrap()
     }
 
     /// Connects and reads an echo, because with TLS 1.3 a client learns of a refusal only when it reads.

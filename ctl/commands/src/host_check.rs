@@ -103,7 +103,7 @@ pub fn warnings_before_apply(spec: &ServiceSpec) -> Vec<String> {
 
 /// The first few ignored settings of each task.
 pub fn remarks_in_short(spec: &ServiceSpec) -> Vec<String> {
-    lines(spec, RunPlan::left_out_in_short)
+    lines(spec, RunPlan::ignored_summary)
 }
 
 fn lines(spec: &ServiceSpec, describe: fn(&RunPlan) -> String) -> Vec<String> {

@@ -121,7 +121,7 @@ impl Agent {
         let path = self.environment.folder.join("meta-data");
         let pid = self.begin("meta-data", &File::create(&path)?)?;
         self.until_ended(pid, after(Some(DEFAULT_TIMEOUT)))?;
-        let unfit = |error: muster_unit_ocf::agent::Misfit| Halt::Unfit(error.to_string());
+        let unfit = |error: muster_unit_ocf::agent::MetaDataError| Halt::Unfit(error.to_string());
         self.meta = MetaData::parse(&String::from_utf8_lossy(&fs::read(&path)?)).map_err(unfit)?;
         self.meta.check(self.environment.parameters.iter().map(String::as_str)).map_err(unfit)?;
         let advised = self.meta.action("monitor").and_then(|action| action.interval);

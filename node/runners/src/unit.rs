@@ -48,7 +48,7 @@ pub fn run(name: &str, log: fn(&str)) -> Result<(), ForegroundError> {
         return Err(ForegroundError::HandsOver { unit: name.to_owned(), call, to });
     }
     if !work.left_out.is_empty() {
-        log(&format!("{} runs without these settings: {}", work.name, work.left_out_in_short()));
+        log(&format!("{} runs without these settings: {}", work.name, work.ignored_summary()));
     }
     host::check_mounts(&work).map_err(ForegroundError::NotUp)?;
     let children = Children::begin().map_err(failed("monitor child processes"))?;

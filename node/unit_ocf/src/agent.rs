@@ -47,7 +47,7 @@ pub struct Action {
 
 /// An error in meta-data, or in the parameters for an agent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Misfit {
+pub enum MetaDataError {
     /// The meta-data is not valid XML.
     #[error("cannot read its meta-data: {0}")]
     Unreadable(String),
@@ -67,14 +67,14 @@ impl MetaData {
     /// Parses the output of an agent's `meta-data` action.
     ///
     /// # Errors
-    /// [`Misfit::Unreadable`].
-    pub fn parse(text: &str) -> Result<Self, Misfit> {
+    /// [`MetaDataError::Unreadable`].
+    pub fn parse(text: &str) -> Result<Self, MetaDataError> {
         let options = ParsingOptions { allow_dtd: true, ..ParsingOptions::default() };
         // Some agents print other text around the XML.
         let text = text.get(text.find('<').unwrap_or_default()..).unwrap_or_default();
         let text = text.rfind('>').and_then(|end| text.get(..=end)).unwrap_or_default();
         let document = Document::parse_with_options(text, options);
-        let document = document.map_err(|error| Misfit::Unreadable(error.to_string()))?;
+        let document = document.map_err(|error| MetaDataError::Unreadable(error.to_string()))?;
         let named = |kind: &'static str| {
             let nodes = document.descendants().filter(move |node| node.has_tag_name(kind));
             nodes.filter_map(|node| Some((node.attribute("name")?.to_owned(), node)))
@@ -94,17 +94,17 @@ impl MetaData {
     ///
     /// # Errors
     /// The first parameter that is unknown, or required and missing.
-    pub fn check<'a>(&self, given: impl IntoIterator<Item = &'a str>) -> Result<(), Misfit> {
+    pub fn check<'a>(&self, given: impl IntoIterator<Item = &'a str>) -> Result<(), MetaDataError> {
         let given: Vec<&str> = given.into_iter().collect();
         let is_known =
             |name: &str| TRACING.contains(&name) || self.parameters.iter().any(|known| known.name == name);
         if let Some(name) = given.iter().find(|name| !is_known(name)) {
             let known: Vec<&str> = self.parameters.iter().map(|parameter| parameter.name.as_str()).collect();
-            return Err(Misfit::Unknown { name: (*name).to_owned(), known: known.join(", ") });
+            return Err(MetaDataError::Unknown { name: (*name).to_owned(), known: known.join(", ") });
         }
         let mut needed = self.parameters.iter().filter(|parameter| parameter.is_required);
         match needed.find(|parameter| !given.contains(&parameter.name.as_str())) {
-            Some(parameter) => Err(Misfit::Missing(parameter.name.clone())),
+            Some(parameter) => Err(MetaDataError::Missing(parameter.name.clone())),
             None => Ok(()),
         }
     }
@@ -134,7 +134,7 @@ mod tests {
 </actions></resource-agent>"#;
 
     #[test]
-    fn an_agent_says_what_it_takes_and_does() {
+    fn meta_data_lists_parameters_and_actions() {
         let web = MetaData::parse(WEB).unwrap();
         let seconds = |seconds| Some(Duration::from_secs(seconds));
         let monitor = web.action("monitor").unwrap();
@@ -142,7 +142,7 @@ mod tests {
         assert_eq!((web.action("stop").unwrap().timeout, web.action("reload")), (seconds(60), None));
         assert_eq!(web.check(["config", "port"]), Ok(()));
         assert_eq!(web.check(["config", "trace_ra", "trace_dir"]), Ok(()));
-        assert_eq!(web.check(["port"]), Err(Misfit::Missing("config".to_owned())));
+        assert_eq!(web.check(["port"]), Err(MetaDataError::Missing("config".to_owned())));
         let refused = web.check(["config", "prot"]).unwrap_err().to_string();
         assert_eq!(refused, "it has no parameter 'prot'; its parameters are: config, port");
         assert!(MetaData::parse("usage: web start").is_err());

@@ -46,13 +46,13 @@ impl Life {
                     // It may have just exited.
                     let _ended = kill(main, signal);
                 }
-                (KillMode::Main, None) | (KillMode::Nobody, _) => {}
+                (KillMode::Main, None) | (KillMode::None, _) => {}
             }
         }
         let deadline = after(self.work.stop_timeout);
         let waits = |life: &Self| match life.work.kill_mode {
             // If no signal is sent, 'ExecStop' has asked them to exit.
-            KillMode::All | KillMode::Nobody => life.children.are_left(),
+            KillMode::All | KillMode::None => life.children.are_left(),
             // Its parent may be another process, in which case its exit is not reported here.
             KillMode::Main => life.main.is_some() && life.children.are_left(),
         };

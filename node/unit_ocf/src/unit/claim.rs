@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_systemd_runs_or_would_start_is_its_own() {
+    fn active_or_enabled_unit_is_claimed_by_systemd() {
         let root = tempfile::tempdir().unwrap();
         let at = |path: &str| root.path().join(path);
         let link = |to: &str, from: &str| {

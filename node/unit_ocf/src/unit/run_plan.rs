@@ -19,7 +19,7 @@ pub use unsupported::Unsupported;
 /// systemd's default, for a unit that sets none.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(90);
 /// The placeholder programs of a unit that has nothing to run.
-const STAND_INS: [&str; 2] = ["/bin/true", "/usr/bin/true"];
+const PLACEHOLDER_PROGRAMS: [&str; 2] = ["/bin/true", "/usr/bin/true"];
 /// The number of ignored settings that a log line names.
 const MOST_NAMED: usize = 5;
 /// The one capability that can be given to a program.
@@ -46,7 +46,7 @@ pub enum KillMode {
     /// The main process. The remaining ones are killed.
     Main,
     /// No process: `ExecStop` has to stop them.
-    Nobody,
+    None,
 }
 
 /// A directory that is created for the unit's user.
@@ -212,7 +212,7 @@ impl RunPlan {
             left_out: Vec::new(),
         };
         if reader.is_true("PermissionsStartOnly")? {
-            work.have_root_prepare();
+            work.apply_permissions_start_only();
         }
         work.left_out = unsupported::left_out(&mut reader.settings);
         Ok(work)
@@ -235,7 +235,7 @@ impl RunPlan {
 
     /// The ignored settings, or the first few of many.
     #[must_use]
-    pub fn left_out_in_short(&self) -> String {
+    pub fn ignored_summary(&self) -> String {
         match self.left_out.split_at_checked(MOST_NAMED) {
             Some((first, more)) if more.len() > 1 => {
                 format!(
@@ -249,7 +249,7 @@ impl RunPlan {
     }
 
     /// Applies `PermissionsStartOnly`, the legacy equivalent of `+` before all commands except the main program's.
-    fn have_root_prepare(&mut self) {
+    fn apply_permissions_start_only(&mut self) {
         let others =
             [&mut self.before, &mut self.after, &mut self.reload, &mut self.stop, &mut self.after_stop];
         others.into_iter().flatten().for_each(|line| (line.as_root, line.is_unconfined) = (true, true));
@@ -268,7 +268,7 @@ fn start_lines(reader: &mut Reader, kind: Kind) -> Result<Vec<Line>, Unsupported
             "only a unit with Type=oneshot may have more than one",
         ));
     }
-    if start.iter().all(|line| STAND_INS.contains(&line.program.as_str())) {
+    if start.iter().all(|line| PLACEHOLDER_PROGRAMS.contains(&line.program.as_str())) {
         let why = "the unit only groups other units, such as postgresql@15-main.service: use one of those";
         return Err(Unsupported::new("ExecStart", "/bin/true", why));
     }
@@ -325,7 +325,7 @@ fn kill_mode(reader: &mut Reader) -> Result<KillMode, Unsupported> {
     Ok(match reader.one("KillMode")?.as_deref() {
         None | Some("control-group") => KillMode::All,
         Some("mixed" | "process") => KillMode::Main,
-        Some("none") => KillMode::Nobody,
+        Some("none") => KillMode::None,
         Some(other) => return Err(Unsupported::new("KillMode", other, "this mode is not supported")),
     })
 }

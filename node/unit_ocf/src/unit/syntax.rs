@@ -150,12 +150,12 @@ mod tests {
     }
 
     #[test]
-    fn lines_go_on_behind_a_backslash_and_comments_between_them_are_left_out() {
+    fn continuation_lines_are_joined_and_comments_skipped() {
         let text = "# a\n[Service]\nExecStart = /bin/a \\\n  one \\\n; not this\n# nor this\n  two\n\n[Install]\nAlias=\n";
         let found = settings(text).unwrap();
-        let told: Vec<String> =
+        let lines: Vec<String> =
             found.iter().map(|s| format!("{} {}={}", s.section, s.key, s.value)).collect();
-        assert_eq!(told, ["Service ExecStart=/bin/a    one    two", "Install Alias="]);
+        assert_eq!(lines, ["Service ExecStart=/bin/a    one    two", "Install Alias="]);
         // Saved on Windows, and last edited without a line end.
         let odd = settings("\u{feff}[Service]\r\nExecStart=/bin/a \\\r\n  one\r\n\r\n[Install]").unwrap();
         assert_eq!(odd.iter().map(|s| s.value.as_str()).collect::<Vec<_>>(), ["/bin/a    one"]);

@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_those_of_systemd() {
+    fn time_spans_are_parsed_as_in_systemd() {
         for (text, ms) in [
             ("90", 90_000),
             ("1min 30s", 90_000),

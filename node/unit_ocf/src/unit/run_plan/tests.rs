@@ -48,7 +48,7 @@ WantedBy=multi-user.target
 ";
 
 #[test]
-fn a_unit_says_how_it_is_run() {
+fn unit_file_is_read_into_a_run_plan() {
     let work = read("web@a.service", NGINX).unwrap();
     assert_eq!(
         (work.kind, work.kill_mode, work.kill_signal.as_str()),
@@ -72,25 +72,25 @@ fn a_unit_says_how_it_is_run() {
     let first = work.commands().next().unwrap_or_default();
     assert_eq!(first, ["/usr/sbin/nginx", "-t", "-q", "-g", "daemon on;"]);
     assert_eq!(work.left_out, ["ConditionPathExists", "BindsTo"]);
-    assert_eq!(work.left_out_in_short(), "ConditionPathExists, BindsTo");
+    assert_eq!(work.ignored_summary(), "ConditionPathExists, BindsTo");
     assert_eq!(work.sandbox, SandboxSpec { private_tmp: true, ..SandboxSpec::default() });
     assert!(work.reloads() && work.directories.iter().all(|directory| !directory.outlasts));
 }
 
 #[test]
-fn of_many_settings_that_are_left_out_the_first_are_told() {
+fn summary_of_ignored_settings_lists_only_the_first() {
     let text = "[Service]\nExecStart=/bin/a\nPrivateTmp=yes\nPrivateIPC=yes\nProtectHome=yes\nProtectClock=yes\n\
                 RemoveIPC=yes\nRestrictRealtime=yes\nMemoryMax=1G\nRuntimeDirectory=a\nRuntimeDirectoryPreserve=restart\n";
     assert_eq!(read("a.service", text).unwrap().left_out, ["MemoryMax", "PrivateIPC", "RemoveIPC"]);
     let found = Found { name: "a.service".to_owned(), files: vec![(PathBuf::new(), text.to_owned())] };
     let work = RunPlan::read_with(&found, BTreeMap::new(), false).unwrap();
-    let told = "MemoryMax, PrivateTmp, PrivateIPC, ProtectHome, ProtectClock and 2 more, listed by";
-    assert!(work.left_out_in_short().starts_with(told), "{}", work.left_out_in_short());
+    let expected = "MemoryMax, PrivateTmp, PrivateIPC, ProtectHome, ProtectClock and 2 more, listed by";
+    assert!(work.ignored_summary().starts_with(expected), "{}", work.ignored_summary());
     assert!(!work.reloads() && work.directories.iter().all(|directory| directory.outlasts));
 }
 
 #[test]
-fn variables_become_words_as_systemd_has_it() {
+fn variables_are_expanded_and_split_as_in_systemd() {
     let text = "[Service]\nEnvironment=A=1 \"B=two words\" nothing\nEnvironment=C='\n";
     assert!(refusal(&format!("{text}ExecStart=/bin/a")).starts_with("Environment=C='"));
     let start = |line: &str, known: &[(&str, &str)]| {
@@ -108,7 +108,7 @@ fn variables_become_words_as_systemd_has_it() {
 }
 
 #[test]
-fn a_drop_in_takes_back_what_was_said() {
+fn drop_in_resets_earlier_settings() {
     let file = |name: &str, text: &str| (PathBuf::from(name), text.to_owned());
     let files = vec![
         file("a.service", "[Service]\nType=dbus\nBusName=a.b\nExecStart=/bin/a\nEnvironment=A=1\n"),
@@ -123,8 +123,8 @@ fn a_drop_in_takes_back_what_was_said() {
 }
 
 #[test]
-fn what_needs_systemd_is_refused_by_its_key() {
-    for (lines, told) in [
+fn settings_that_need_systemd_are_refused_by_key() {
+    for (lines, expected) in [
         ("Type=dbus", "Type=dbus: the unit is ready once it acquires its D-Bus name"),
         ("BusName=org.a", "Type=dbus: "),
         ("Type=new", "Type=new: this type is not supported"),
@@ -147,8 +147,8 @@ fn what_needs_systemd_is_refused_by_its_key() {
         ),
         ("[nonsense", "/etc/systemd/system/a.service:3: '[nonsense' is neither"),
     ] {
-        let said = refusal(&format!("[Service]\nExecStart=/bin/a\n{lines}\n"));
-        assert!(said.starts_with(told), "{lines}: {said}");
+        let message = refusal(&format!("[Service]\nExecStart=/bin/a\n{lines}\n"));
+        assert!(message.starts_with(expected), "{lines}: {message}");
     }
     assert!(refusal("[Service]\n").starts_with("ExecStart=: it runs no program"));
     assert!(

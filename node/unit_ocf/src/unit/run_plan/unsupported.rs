@@ -63,7 +63,7 @@ const OF_UNIT: [&str; 8] = [
 ];
 
 /// Settings that the service file replaces, or that only systemd needs.
-const MUSTERS_OWN: [&str; 20] = [
+const SUPERSEDED_SETTINGS: [&str; 20] = [
     "Restart",
     "RestartSec",
     "RestartSteps",
@@ -148,7 +148,7 @@ pub(super) fn left_out(settings: &mut Settings) -> Vec<String> {
                 || value.split_whitespace().all(|unit| unit.ends_with(".target"))
         };
         let matters = match section.as_str() {
-            "Service" => !MUSTERS_OWN.contains(&key.as_str()),
+            "Service" => !SUPERSEDED_SETTINGS.contains(&key.as_str()),
             "Unit" => {
                 OF_UNIT.contains(&key.as_str()) || key.starts_with("Condition") || key.starts_with("Assert")
             }

@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_of_the_file_is_told_from_a_scale_and_a_rollback() {
+    fn drift_distinguishes_file_changes_from_scaling_and_rollbacks() {
         let at = |revision| pb::ServiceStatus { revision, ..Default::default() };
         assert!(kinds(at(10), 4, &["count"]).is_empty());
         assert_eq!(kinds(at(20), 4, &["count"]), ["scaled true"]);

@@ -42,7 +42,7 @@ fn finding(kind: &str, message: &str) -> Finding {
 }
 
 #[test]
-fn the_kind_decides_the_remedy_whatever_the_message() {
+fn the_remedy_depends_on_the_kind_and_not_on_the_message() {
     for message in ["it fails", "it fails; twice"] {
         let remedy = finding(kind::REPLICA_FAULT, message).remedy;
         assert_eq!(remedy.as_deref(), Some("see 'musterctl service logs db'"));

@@ -46,7 +46,7 @@ fn actor_from_proto(actor: v1::Actor) -> Result<Actor, DecodeError> {
     Ok(Actor { name: actor.name, role, from: actor.from, via: actor.via })
 }
 
-pub(crate) fn calls_to_proto(told: &RecordedCalls) -> v1::RecordedCalls {
+pub(crate) fn calls_to_proto(batch: &RecordedCalls) -> v1::RecordedCalls {
     let call = |call: &RecordedCall| v1::RecordedCall {
         time_ms: call.time.0,
         before: call.before.0,
@@ -56,10 +56,10 @@ pub(crate) fn calls_to_proto(told: &RecordedCalls) -> v1::RecordedCalls {
         refused: call.refused.clone().map(|(code, message)| v1::CallRefusal { code, message }),
         count: call.count,
     };
-    v1::RecordedCalls { node: told.node.0, calls: told.calls.iter().map(call).collect() }
+    v1::RecordedCalls { node: batch.node.0, calls: batch.calls.iter().map(call).collect() }
 }
 
-pub(crate) fn calls_from_proto(told: v1::RecordedCalls) -> Result<RecordedCalls, DecodeError> {
+pub(crate) fn calls_from_proto(batch: v1::RecordedCalls) -> Result<RecordedCalls, DecodeError> {
     let call = |call: v1::RecordedCall| {
         Ok(RecordedCall {
             time: Timestamp(call.time_ms),
@@ -71,8 +71,8 @@ pub(crate) fn calls_from_proto(told: v1::RecordedCalls) -> Result<RecordedCalls,
             count: call.count,
         })
     };
-    let calls = told.calls.into_iter().map(call).collect::<Result<_, DecodeError>>()?;
-    Ok(RecordedCalls { node: NodeId(told.node), calls })
+    let calls = batch.calls.into_iter().map(call).collect::<Result<_, DecodeError>>()?;
+    Ok(RecordedCalls { node: NodeId(batch.node), calls })
 }
 
 /// Encodes an audit record.

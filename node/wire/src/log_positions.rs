@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_goes_on_behind_the_last_line_of_each_task() {
+    fn a_stream_resumes_after_the_last_line_of_each_task() {
         let mut positions = LogPositions::default();
         for line in [line("n1", 10), line("n2", 5), line("n1", 20)] {
             positions.record(&line);

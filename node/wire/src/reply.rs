@@ -54,7 +54,8 @@ fn accepted_to_proto(reply: &Reply) -> v1::stored_reply::Result {
         ReplyValue::Node(id) => accepted.node = Some(id.0),
         ReplyValue::Session(id) => accepted.session = Some(id.0),
         ReplyValue::Services(services) => {
-            accepted.services = services.iter().map(|(name, what)| declared_to_proto(name, *what)).collect();
+            accepted.services =
+                services.iter().map(|(name, result)| declared_to_proto(name, *result)).collect();
         }
     }
     v1::stored_reply::Result::Accepted(accepted)

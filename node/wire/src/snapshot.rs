@@ -50,10 +50,10 @@ pub enum SnapshotError {
         kind: &'static str,
     },
     /// A record refers to an object that is not in the snapshot.
-    #[error("{what} refers to {target}, which is missing from the snapshot")]
+    #[error("{referrer} refers to {target}, which is missing from the snapshot")]
     Dangling {
         /// The record.
-        what: String,
+        referrer: String,
         /// The missing object.
         target: String,
     },

@@ -293,16 +293,16 @@ fn check_sessions(state: &State) -> Result<(), SnapshotError> {
 /// Slots belong to services, placements to nodes and to those nodes' open sessions.
 fn check_slots(state: &State) -> Result<(), SnapshotError> {
     for (id, slot) in &state.slots {
-        let what = || format!("slot {id}");
+        let referrer = || format!("slot {id}");
         if !state.services.contains_key(&id.service) {
-            return Err(dangling(what(), format!("service {}", id.service)));
+            return Err(dangling(referrer(), format!("service {}", id.service)));
         }
         for placement in &slot.placements {
             if !state.nodes.contains_key(&placement.node) {
-                return Err(dangling(what(), format!("node {}", placement.node)));
+                return Err(dangling(referrer(), format!("node {}", placement.node)));
             }
             if let Some(session) = placement.session {
-                check_session(state, session, placement.node, what)?;
+                check_session(state, session, placement.node, referrer)?;
             }
         }
     }
@@ -313,14 +313,14 @@ fn check_session(
     state: &State,
     id: SessionId,
     node: NodeId,
-    what: impl Fn() -> String,
+    referrer: impl Fn() -> String,
 ) -> Result<(), SnapshotError> {
     match state.sessions.get(&id) {
         Some(session) if session.node == node => Ok(()),
-        Some(_) | None => Err(dangling(what(), format!("session {id} of node {node}"))),
+        Some(_) | None => Err(dangling(referrer(), format!("session {id} of node {node}"))),
     }
 }
 
-fn dangling(what: String, target: String) -> SnapshotError {
-    SnapshotError::Dangling { what, target }
+fn dangling(referrer: String, target: String) -> SnapshotError {
+    SnapshotError::Dangling { referrer, target }
 }

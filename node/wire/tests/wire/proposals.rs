@@ -25,7 +25,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(10_000))]
 
     #[test]
-    fn a_proposal_comes_back_equal(proposal in proposal()) {
+    fn proposals_round_trip(proposal in proposal()) {
         let bytes = encode_proposal(&proposal);
         prop_assert_eq!(decode_proposal(&bytes).unwrap(), proposal);
     }
@@ -37,7 +37,7 @@ proptest! {
     }
 
     #[test]
-    fn redaction_takes_the_key_and_nothing_else(open in open_session()) {
+    fn redaction_removes_only_the_session_key(open in open_session()) {
         let mut proposal = opening(open);
         let bytes = encode_proposal(&proposal);
         prop_assert!(carries_secret(&bytes));
@@ -49,7 +49,7 @@ proptest! {
     }
 
     #[test]
-    fn redaction_takes_the_key_of_a_ca_too(new in new_authority()) {
+    fn redaction_removes_the_key_of_a_ca(new in new_authority()) {
         let mut proposal = Proposal {
             stamp: Timestamp(1),
             request: RequestId { client: 7, seq: 1 },
@@ -65,7 +65,7 @@ proptest! {
     }
 
     #[test]
-    fn redaction_takes_the_value_of_a_secret_too(put in put_secret()) {
+    fn redaction_removes_the_value_of_a_secret(put in put_secret()) {
         let command = Command::PutSecret(put.clone());
         let request = RequestId { client: 7, seq: 1 };
         let mut proposal = Proposal { stamp: Timestamp(1), request, actor: "n1".into(), command };
@@ -76,7 +76,7 @@ proptest! {
     }
 
     #[test]
-    fn redaction_takes_the_key_of_a_certificate_too(mut put in crate::ingress_strategy::put()) {
+    fn redaction_removes_the_key_of_a_certificate(mut put in crate::ingress_strategy::put()) {
         let command = Command::PutIngressSecret(put.clone());
         let request = RequestId { client: 7, seq: 1 };
         let mut proposal = Proposal { stamp: Timestamp(1), request, actor: "n1".into(), command };
@@ -100,14 +100,14 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_make_a_reader_panic(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
+    fn arbitrary_bytes_do_not_panic_the_decoder(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
         drop(decode_proposal(&bytes));
         prop_assert!(redact_proposal(&bytes).len() <= bytes.len());
     }
 
     /// Of an entry that was cut within the session's part nothing is left.
     #[test]
-    fn a_cut_entry_gives_no_key_away(open in open_session(), cut in any::<prop::sample::Index>()) {
+    fn a_truncated_entry_leaks_no_key(open in open_session(), cut in any::<prop::sample::Index>()) {
         let key = [0xa5; 32];
         let open = OpenSession { key: SessionKey(key), ..open };
         let bytes = encode_proposal(&opening(open));
@@ -133,7 +133,7 @@ fn a_command_of_a_newer_version_stops_the_agent() {
 }
 
 #[test]
-fn what_is_malformed_is_named() {
+fn decode_errors_name_the_malformed_field() {
     use v1::proposal::Command as Wire;
     let unknown_state = v1::Observe {
         slot: Some(v1::SlotId { service: "a".to_owned(), index: 0 }),
@@ -169,7 +169,7 @@ fn what_is_malformed_is_named() {
 }
 
 #[test]
-fn redaction_keeps_what_a_newer_version_added() {
+fn redaction_keeps_unknown_fields() {
     let open = v1::OpenSession { node: 3, key: vec![9; 32].into(), ..Default::default() };
     let mut inner = open.encode_to_vec();
     // Field 50 of OpenSession, number 7.
@@ -184,7 +184,7 @@ fn redaction_keeps_what_a_newer_version_added() {
 
 /// At the old feature level, this agent would reach a different state from the others.
 #[test]
-fn rules_that_are_not_known_stop_an_agent() {
+fn an_unknown_feature_level_stops_the_agent() {
     let raise = v1::RaiseFeatures { to: features::HIGHEST + 1 };
     let raised = message(v1::proposal::Command::RaiseRules(raise));
     assert!(matches!(fails(&raised), DecodeError::UnknownRules));

@@ -9,7 +9,7 @@ use muster_proto::v1;
 use muster_wire::{event_to_proto, reply_from_proto, reply_to_proto};
 
 #[test]
-fn answers_come_back_equal() {
+fn replies_round_trip() {
     let service = ServiceName::new("db").unwrap();
     for value in [
         ReplyValue::Nothing,
@@ -31,16 +31,16 @@ fn a_refusal_keeps_its_code_text_and_class() {
         (Refusal::ClusterExists, RefusalClass::Exists),
         (Refusal::DuplicateService(ServiceName::new("db").unwrap()), RefusalClass::Invalid),
     ] {
-        let told = reply_from_proto(reply_to_proto(&Err(refusal.clone()))).unwrap().unwrap_err();
-        assert_eq!((told.code(), told.class()), (refusal.code(), class));
-        assert_eq!(told.to_string(), refusal.to_string());
+        let decoded = reply_from_proto(reply_to_proto(&Err(refusal.clone()))).unwrap().unwrap_err();
+        assert_eq!((decoded.code(), decoded.class()), (refusal.code(), class));
+        assert_eq!(decoded.to_string(), refusal.to_string());
         // It is unchanged when it is forwarded.
-        assert_eq!(reply_from_proto(reply_to_proto(&Err(told.clone()))).unwrap(), Err(told));
+        assert_eq!(reply_from_proto(reply_to_proto(&Err(decoded.clone()))).unwrap(), Err(decoded));
     }
 }
 
 #[test]
-fn a_refusal_without_a_class_is_not_understood() {
+fn a_refusal_without_a_class_fails_to_decode() {
     let refused = v1::stored_reply::Result::Refused(v1::Refused::default());
     assert!(reply_from_proto(v1::StoredReply { result: Some(refused) }).is_err());
     assert!(reply_from_proto(v1::StoredReply { result: None }).is_err());

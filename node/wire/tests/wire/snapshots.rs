@@ -38,7 +38,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(500))]
 
     #[test]
-    fn a_state_comes_back_equal(state in state()) {
+    fn states_round_trip(state in state()) {
         prop_assert_eq!(read(records(&state, SessionKeys::Include)).unwrap(), state);
     }
 
@@ -63,7 +63,7 @@ proptest! {
 
     /// A snapshot of any state that `apply` produces is accepted by the reader.
     #[test]
-    fn every_applied_state_comes_back_equal(proposals in prop::collection::vec(proposal(), 0..20)) {
+    fn every_applied_state_round_trips(proposals in prop::collection::vec(proposal(), 0..20)) {
         let mut state = State::default();
         for (at, proposal) in golden::life_of_a_service().iter().chain(&proposals).enumerate() {
             state.apply(Revision(at as u64 + 1), proposal);
@@ -73,7 +73,7 @@ proptest! {
 
     /// The same for the commands of feature level 9, which a cluster at a lower level refuses.
     #[test]
-    fn every_state_of_the_control_plane_comes_back_equal(
+    fn every_control_plane_state_round_trips(
         proposals in prop::collection::vec(proposal_of(control_command()), 0..20),
     ) {
         let mut state = State { features: features::HIGHEST, ..full_state() };
@@ -85,7 +85,7 @@ proptest! {
 
     /// Whatever is left out of a snapshot's beginning or repeated within it, no record is taken twice or too late.
     #[test]
-    fn no_record_is_taken_twice(state in state(), which in any::<prop::sample::Index>()) {
+    fn a_duplicate_record_is_refused(state in state(), which in any::<prop::sample::Index>()) {
         let mut records = records(&state, SessionKeys::Include);
         // The histories of fences and failovers are lists without keys, so a repetition of their last record is legal.
         let has_key = |record: &&StateRecord| match &record.record {
@@ -131,7 +131,7 @@ fn a_newer_version_is_refused() {
 }
 
 #[test]
-fn an_older_agent_refuses_a_state_whose_rules_it_does_not_know() {
+fn the_snapshot_version_rises_with_the_feature_level() {
     let version = |features| {
         let records = records(&State { features, ..State::default() }, SessionKeys::Include);
         let Some(Record::Header(header)) = &records[0].record else { panic!("the header comes first") };
@@ -176,7 +176,7 @@ fn tables_in_another_order_are_refused() {
 }
 
 #[test]
-fn what_is_named_must_be_there() {
+fn dangling_references_are_refused() {
     let all = records(&full_state(), SessionKeys::Include);
     let without = |left_out: fn(&Record) -> bool| {
         let kept = all.iter().filter(|r| !r.record.as_ref().is_some_and(left_out)).cloned();

@@ -342,7 +342,7 @@ pub enum CommandError {
     #[error(
         "no agent responded ({tried}); check the addresses, and that the agents are running and listening on them"
     )]
-    NobodyAnswers {
+    NoAgent {
         /// The agents that were tried, and their errors.
         tried: String,
     },
@@ -409,10 +409,10 @@ pub enum CommandError {
     #[error("{0}")]
     Dev(#[from] DevError),
     /// A file operation failed.
-    #[error("{what}: {source}")]
+    #[error("{operation}: {source}")]
     Io {
         /// The operation.
-        what: String,
+        operation: String,
         source: std::io::Error,
     },
 }
@@ -437,7 +437,7 @@ impl CommandError {
         match self {
             Self::Node(error) => node_exit_status(error),
             Self::Recover(error) => error.exit_status(),
-            Self::NobodyAnswers { .. } => 69,
+            Self::NoAgent { .. } => 69,
             Self::Refused { exit, .. } => *exit,
             Self::MalformedToken => 78,
             Self::NoToken => 64,
@@ -474,14 +474,14 @@ fn node_exit_status(error: &NodeError) -> u8 {
 }
 
 /// Prints on stderr why a command failed, with the causes that the message does not repeat.
-pub fn complain(error: &CommandError) {
+pub fn print_error(error: &CommandError) {
     use std::io::Write;
     // If stderr is closed, the error cannot be reported.
-    let _written = writeln!(std::io::stderr(), "{}", shown(&complaint(error)));
+    let _written = writeln!(std::io::stderr(), "{}", shown(&format_error(error)));
 }
 
 /// Formats an error like `musterctl`: the message, its stable code if it has one, and the remedy.
-fn complaint(error: &CommandError) -> String {
+fn format_error(error: &CommandError) -> String {
     let mut text = format!("error: {error}");
     let mut cause = std::error::Error::source(error);
     while let Some(inner) = cause {
@@ -509,11 +509,11 @@ mod tests {
     use muster_core::refusal::Refusal;
 
     #[test]
-    fn what_the_cluster_refuses_is_told_with_its_code_and_remedy() {
+    fn cluster_refusal_is_printed_with_code_and_hint() {
         let refused = CommandError::from_status(&ApiError::from(Refusal::TokenUnknown).into());
-        let text = complaint(&refused);
+        let text = format_error(&refused);
         assert!(text.starts_with("error: ") && text.contains(" [MU1008]\nhint: "), "{text}");
-        let plain = complaint(&CommandError::TimedOut("the guard".to_owned()));
+        let plain = format_error(&CommandError::TimedOut("the guard".to_owned()));
         assert_eq!(plain, "error: timed out: the guard");
     }
 }

@@ -49,7 +49,7 @@ pub fn main() -> ExitCode {
     match run(cli.command) {
         Ok(status) => ExitCode::from(status),
         Err(error) => {
-            command::complain(&error);
+            command::print_error(&error);
             ExitCode::from(error.exit_status())
         }
     }
@@ -100,21 +100,22 @@ fn run_own(command: Command) -> Result<(), CommandError> {
         | Command::ExecInContainer { .. } => Ok(()),
         Command::ContainerRuntime { arguments } => match container::runtime::run(&arguments) {
             Ok(never) => match never {},
-            Err(source) => Err(CommandError::Io { what: "starting a container".to_owned(), source }),
+            Err(source) => Err(CommandError::Io { operation: "starting a container".to_owned(), source }),
         },
         Command::Completion { shell } => manual::print_completion(shell),
         Command::Man { directory } => manual::write_pages(&directory),
         Command::HoldAddress(vip) => Ok(vip::run(&vip.into(), command::print_line)?),
         Command::RunClaim(claim) => muster_runners::claim::run(&claim, command::print_line)
-            .map_err(|source| CommandError::Io { what: "running the claim".to_owned(), source }),
+            .map_err(|source| CommandError::Io { operation: "running the claim".to_owned(), source }),
         Command::Balance(arguments) => muster_balancer::program::run(arguments)
-            .map_err(|source| CommandError::Io { what: "running the load balancer".to_owned(), source }),
+            .map_err(|source| CommandError::Io { operation: "running the load balancer".to_owned(), source }),
         Command::RunVoter { socket } => {
-            muster_cluster::lease_voter::program::run(&socket, command::print_line)
-                .map_err(|source| CommandError::Io { what: "running the voter process".to_owned(), source })
+            muster_cluster::lease_voter::program::run(&socket, command::print_line).map_err(|source| {
+                CommandError::Io { operation: "running the voter process".to_owned(), source }
+            })
         }
         Command::RunIngress(arguments) => muster_runners::ingress::run(arguments)
-            .map_err(|source| CommandError::Io { what: "running the ingress".to_owned(), source }),
+            .map_err(|source| CommandError::Io { operation: "running the ingress".to_owned(), source }),
         Command::RunResourceAgent { agent, interval_ms, stop_ms } => {
             let interval = interval_ms.map(Duration::from_millis);
             Ok(muster_runners::ocf::run(
@@ -127,7 +128,7 @@ fn run_own(command: Command) -> Result<(), CommandError> {
         Command::RunReplica => Ok(muster_runners::replica::run()?),
         Command::RunBackup(arguments) => Ok(muster_runners::backup::job::run(&arguments)?),
         Command::UseStore { socket } => muster_runners::backup::store::run(&socket)
-            .map_err(|source| CommandError::Io { what: socket.display().to_string(), source }),
+            .map_err(|source| CommandError::Io { operation: socket.display().to_string(), source }),
         Command::RunUnit { unit } => Ok(muster_runners::unit::run(&unit, command::print_line)?),
         Command::HoldMount(order) => Ok(mount::run(&order, command::print_line)?),
         Command::AwaitDevice { device } => {
@@ -136,15 +137,15 @@ fn run_own(command: Command) -> Result<(), CommandError> {
         }
         Command::TakeBackMounts { folder } => Ok(container::release::run(&folder)?),
         Command::WriteFiles { socket } => muster_runners::files::run(&socket)
-            .map_err(|source| CommandError::Io { what: socket.display().to_string(), source }),
+            .map_err(|source| CommandError::Io { operation: socket.display().to_string(), source }),
         Command::FindReplacedFiles { socket } => muster_runners::replaced_files::run(&socket)
-            .map_err(|source| CommandError::Io { what: socket.display().to_string(), source }),
+            .map_err(|source| CommandError::Io { operation: socket.display().to_string(), source }),
         Command::ProbeContainer { socket } => container::probe::run(&socket)
-            .map_err(|source| CommandError::Io { what: socket.display().to_string(), source }),
+            .map_err(|source| CommandError::Io { operation: socket.display().to_string(), source }),
         Command::RegistryLogin { socket } => muster_runners::registry::run(&socket)
-            .map_err(|source| CommandError::Io { what: socket.display().to_string(), source }),
+            .map_err(|source| CommandError::Io { operation: socket.display().to_string(), source }),
         Command::Stamp { directory } => demo_service::run(&directory)
-            .map_err(|source| CommandError::Io { what: directory.display().to_string(), source }),
+            .map_err(|source| CommandError::Io { operation: directory.display().to_string(), source }),
     }
 }
 
@@ -153,7 +154,7 @@ fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
         .worker_threads(WORKER_THREADS)
         .enable_all()
         .build()
-        .map_err(|source| CommandError::Io { what: "starting the runtime".to_owned(), source })
+        .map_err(|source| CommandError::Io { operation: "starting the runtime".to_owned(), source })
 }
 
 fn agent(args: &Agent) -> Result<(), CommandError> {
@@ -172,8 +173,10 @@ fn agent(args: &Agent) -> Result<(), CommandError> {
         StartGuard::Always => true,
         StartGuard::Never => false,
     };
-    let guard_exe: PathBuf = std::env::current_exe()
-        .map_err(|source| CommandError::Io { what: "finding the path of this program".to_owned(), source })?;
+    let guard_exe: PathBuf = std::env::current_exe().map_err(|source| CommandError::Io {
+        operation: "finding the path of this program".to_owned(),
+        source,
+    })?;
     let options = RunOptions { config, guard_exe, autostart_guard };
     let runtime = runtime()?;
     let result = runtime.block_on(async {
@@ -189,8 +192,10 @@ fn agent(args: &Agent) -> Result<(), CommandError> {
 fn stop_on_signal(stop: &CancellationToken) -> Result<(), CommandError> {
     use tokio::signal::unix::{SignalKind, signal};
     for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
-        let mut stream = signal(kind)
-            .map_err(|source| CommandError::Io { what: "installing signal handlers".to_owned(), source })?;
+        let mut stream = signal(kind).map_err(|source| CommandError::Io {
+            operation: "installing signal handlers".to_owned(),
+            source,
+        })?;
         let stop = stop.clone();
         tokio::spawn(async move {
             stream.recv().await;

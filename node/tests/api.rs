@@ -255,7 +255,7 @@ async fn hosts_join_with_tokens_and_are_removed_when_gone() {
 }
 
 #[tokio::test]
-async fn a_watch_tells_the_past_then_the_present_once() {
+async fn watch_sends_past_then_live_events_without_duplicates() {
     let solo = Solo::start().await;
     let mut api = solo.cluster();
     let label = |value: &str| {
@@ -284,7 +284,7 @@ async fn a_watch_tells_the_past_then_the_present_once() {
 }
 
 #[tokio::test]
-async fn a_watch_is_told_of_what_it_asks_for_and_from_when() {
+async fn watch_filters_by_service_and_start_time() {
     let solo = Solo::start().await;
     let mut api = solo.cluster();
     let services = ["db", "web"].map(|name| exec_service(name, &[])).into();
@@ -309,7 +309,7 @@ async fn a_watch_is_told_of_what_it_asks_for_and_from_when() {
 }
 
 #[tokio::test]
-async fn the_timing_is_changed_for_new_sessions_if_machines_can_keep_it() {
+async fn set_timing_accepts_only_feasible_values() {
     let solo = Solo::start().await;
     let mut api = solo.cluster();
     let set = |timing: &Timing| v1::SetTimingRequest {
@@ -328,7 +328,7 @@ async fn the_timing_is_changed_for_new_sessions_if_machines_can_keep_it() {
 
 /// An operator asks this before a host is switched off.
 #[tokio::test]
-async fn what_the_loss_of_a_host_would_do_is_told_with_the_quorum() {
+async fn simulated_host_loss_reports_a_lost_quorum() {
     let solo = Solo::start().await;
     solo.open_session().await;
     let mut api = solo.cluster();
@@ -385,7 +385,7 @@ async fn agents_follow_and_forward_only_within_their_cluster() {
 
 /// Raft keeps reporting the last leader that it heard of. A node that trusted this would consider every other leader deposed.
 #[tokio::test]
-async fn a_node_that_was_taken_out_of_raft_knows_of_no_leader() {
+async fn node_removed_from_raft_reports_no_leader() {
     let solo = Solo::start().await;
     let (me, raft) = (solo.handles.me, solo.handles.raft.clone());
     let with_voters = |voters: &[NodeId]| {
@@ -429,8 +429,8 @@ async fn probes_and_metrics_answer() {
     }
     let (code, body) = solo.get("/v1/status").await;
     assert!(code == 200 && body.contains("\"quorum\""), "{body}");
-    let told: serde_json::Value = serde_json::from_str(&body).unwrap();
-    assert!(told["cluster"]["name"] == "solo" && told["cluster"]["stale"] == true, "{body}");
+    let status: serde_json::Value = serde_json::from_str(&body).unwrap();
+    assert!(status["cluster"]["name"] == "solo" && status["cluster"]["stale"] == true, "{body}");
     assert!(!body.contains("127.0.0.1:"), "nobody is told here where agents listen: {body}");
     assert_eq!(solo.get("/v1/services/none/leader").await.0, 404);
     assert_eq!(solo.get("/").await.0, 200);

@@ -271,11 +271,11 @@ fn is_stopped(pid: Pid) -> bool {
     })
 }
 
-fn wait_for(what: &str, mut is_so: impl FnMut() -> bool) {
+fn wait_for(description: &str, mut is_so: impl FnMut() -> bool) {
     let now = Instant::now;
     let deadline = now() + PATIENCE;
     while !is_so() {
-        assert!(now() < deadline, "still waiting: {what}");
+        assert!(now() < deadline, "still waiting: {description}");
         std::thread::sleep(Duration::from_millis(2));
     }
 }

@@ -29,7 +29,7 @@ use muster_proto::v1;
 use muster_proto::v1::raft_client::RaftClient;
 use muster_test_support::PATIENCE;
 use prost::Message;
-use toy::{GROUP, NO_ELECTIONS, Node, Setup, Told, UNKNOWN, hand_over, leader, propose, three, until};
+use toy::{GROUP, GateEvent, NO_ELECTIONS, Node, Setup, UNKNOWN, hand_over, leader, propose, three, until};
 
 fn directories() -> [tempfile::TempDir; 3] {
     std::array::from_fn(|_| tempfile::tempdir().unwrap())
@@ -89,7 +89,7 @@ async fn the_leadership_moves_on_request_and_when_the_leader_is_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_led_before_is_elected_again() {
+async fn former_leader_can_be_elected_again() {
     let directories = directories();
     let mut nodes = three(&directories, Timing::LAN, 10_000).await;
     for successor in [2, 3] {
@@ -115,15 +115,15 @@ struct Apart {
 
 impl Apart {
     fn start(id: u64, directory: std::path::PathBuf) -> Self {
-        let (tell, told) = std::sync::mpsc::sync_channel(1);
+        let (node_sender, node_receiver) = std::sync::mpsc::sync_channel(1);
         // A rendezvous channel: once a send returns, this thread is frozen.
-        let (freeze, wishes) = std::sync::mpsc::sync_channel::<std::sync::mpsc::Receiver<()>>(0);
+        let (freeze, freeze_requests) = std::sync::mpsc::sync_channel::<std::sync::mpsc::Receiver<()>>(0);
         std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
-                tell.send(without_elections(id, &directory).await).unwrap();
+                node_sender.send(without_elections(id, &directory).await).unwrap();
                 loop {
-                    match wishes.try_recv() {
+                    match freeze_requests.try_recv() {
                         Ok(thaw) => drop(thaw.recv()),
                         Err(std::sync::mpsc::TryRecvError::Empty) => {
                             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -133,7 +133,7 @@ impl Apart {
                 }
             });
         });
-        Self { node: told.recv().unwrap(), freeze }
+        Self { node: node_receiver.recv().unwrap(), freeze }
     }
 }
 
@@ -145,13 +145,13 @@ async fn writes_go_on_when_a_successor_freezes_before_it_takes_over() {
     let freeze = second.freeze.clone();
     let mut nodes = vec![without_elections(1, directories[0].path()).await, second.node];
     nodes.push(without_elections(3, directories[2].path()).await);
-    toy::unite(&nodes).await;
+    toy::form_cluster(&nodes).await;
     let frozen = nodes.remove(1);
     let transfer = async {
         loop {
             until("both can take over", || nodes[0].raft.successors().len() == 2).await;
-            let (thaw, wish) = std::sync::mpsc::sync_channel(1);
-            freeze.send(wish).unwrap();
+            let (thaw, thawed) = std::sync::mpsc::sync_channel(1);
+            freeze.send(thawed).unwrap();
             match nodes[0].raft.transfer_leader(frozen.id).await {
                 Ok(()) => return thaw,
                 // Its last response had become too old before the request was made.
@@ -171,7 +171,7 @@ fn leader_of(nodes: &[Node]) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_is_named_a_successor_who_has_fallen_silent() {
+async fn unresponsive_voter_is_not_chosen_as_successor() {
     let directories = directories();
     let mut nodes = three(&directories, NO_ELECTIONS, 10_000).await;
     until("both can take over", || nodes[0].raft.successors().len() == 2).await;
@@ -197,7 +197,7 @@ async fn a_leader_follows_its_peers_to_new_addresses() {
         node
     };
     let mut nodes = vec![start(1).await, start(2).await, start(3).await];
-    toy::unite(&nodes).await;
+    toy::form_cluster(&nodes).await;
     propose(&nodes, command(0)).await;
     let before = nodes[0].raft.leadership().now();
     for number in 1..=2 {
@@ -257,7 +257,7 @@ async fn a_leader_without_a_quorum_does_not_count_as_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_nodes_come_back_with_everything_acknowledged() {
+async fn acknowledged_entries_survive_a_restart_of_all_nodes() {
     let directories = directories();
     let mut nodes = three(&directories, Timing::LAN, 50).await;
     for number in 0..120 {
@@ -341,7 +341,7 @@ async fn an_unknown_command_stops_the_agent_and_is_never_skipped() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn strangers_are_refused() {
+async fn raft_calls_with_a_missing_or_wrong_origin_are_refused() {
     let directory = tempfile::tempdir().unwrap();
     let node = Node::start(1, directory.path(), None, 10_000).await.unwrap();
     let ours = v1::RaftOrigin {
@@ -403,7 +403,7 @@ async fn a_second_address_is_used_when_the_first_is_dead() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stranger_cannot_become_a_voter_and_a_voter_cannot_be_removed() {
+async fn non_member_cannot_become_a_voter_and_a_voter_cannot_be_removed() {
     let directories = directories();
     let nodes = three(&directories, NO_ELECTIONS, 10_000).await;
     let refused = nodes[0].raft.change_voters(BTreeSet::from([1, 2, 9])).await;
@@ -416,20 +416,20 @@ async fn a_stranger_cannot_become_a_voter_and_a_voter_cannot_be_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_gate_is_told_of_each_membership_entry_and_again_at_start() {
+async fn gate_is_notified_of_membership_entries_and_again_at_start() {
     let directories = directories();
     let nodes = three(&directories, NO_ELECTIONS, 10_000).await;
     for node in &nodes {
         until("the change is applied", || node.published().membership.configs == [BTreeSet::from([1, 2, 3])])
             .await;
         let at = node.published().membership.at.unwrap().index;
-        let told = node.gate.0.lock().unwrap().clone();
-        assert_eq!(told[0], Told::Truncated(None), "an empty log has no membership");
-        assert!(told.contains(&Told::Appended(at)), "{told:?}");
+        let events = node.gate.0.lock().unwrap().clone();
+        assert_eq!(events[0], GateEvent::Truncated(None), "an empty log has no membership");
+        assert!(events.contains(&GateEvent::Appended(at)), "{events:?}");
     }
     let at = nodes[1].published().membership.at.unwrap().index;
     let mut nodes = nodes;
     nodes.remove(1).stop().await;
     let again = Node::start(2, directories[1].path(), None, 10_000).await.unwrap();
-    assert_eq!(again.gate.0.lock().unwrap()[0], Told::Truncated(Some(at)));
+    assert_eq!(again.gate.0.lock().unwrap()[0], GateEvent::Truncated(Some(at)));
 }

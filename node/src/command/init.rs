@@ -29,7 +29,7 @@ const FIRST_NODE: NodeId = NodeId(1);
 
 /// The result of `init`.
 #[derive(Debug)]
-pub struct Made {
+pub struct Initialized {
     /// The node's name.
     pub node: String,
     pub data_dir: PathBuf,
@@ -43,7 +43,7 @@ pub struct Made {
 ///
 /// # Errors
 /// When the configuration or the directory can't be used, or the directory belongs to a cluster already.
-pub fn prepare(config: &Config, cluster_name: &str) -> Result<Made, NodeError> {
+pub fn prepare(config: &Config, cluster_name: &str) -> Result<Initialized, NodeError> {
     config.check()?;
     let timing = config.timing_of_new_cluster()?;
     let node = config.node_name()?.to_string();
@@ -82,7 +82,7 @@ pub fn prepare(config: &Config, cluster_name: &str) -> Result<Made, NodeError> {
         machine_id,
     })?;
     let addresses = config.advertised()?.iter().map(ToString::to_string).collect();
-    Ok(Made { node, data_dir: config.node.data_dir.clone(), token: token.text, addresses })
+    Ok(Initialized { node, data_dir: config.node.data_dir.clone(), token: token.text, addresses })
 }
 
 /// Issues a node's certificate before there is a Raft log through which it could be issued.

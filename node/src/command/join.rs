@@ -85,8 +85,8 @@ pub(super) fn claim(
     reply: v1::JoinReply,
 ) -> Result<Identity, CommandError> {
     let timing = reply.timing.as_ref().map(muster_wire::timing_from_proto);
-    if let Some(told) = timing.as_ref().and_then(|timing| config.timing_mismatch(timing)) {
-        super::note(&told);
+    if let Some(warning) = timing.as_ref().and_then(|timing| config.timing_mismatch(timing)) {
+        super::note(&warning);
     }
     let peers = reply.peers.iter().flat_map(|p| p.addresses.iter().cloned()).collect();
     let seed = Seed { timing: timing.unwrap_or(muster_core::time::Timing::LAN), peers, bootstrap: None };
@@ -223,7 +223,7 @@ where
         };
         tried.push(format!("{agent}: {why}"));
     }
-    Err(CommandError::NobodyAnswers { tried: tried.join("; ") })
+    Err(CommandError::NoAgent { tried: tried.join("; ") })
 }
 
 /// Describes a connection failure for an operator.
@@ -257,7 +257,7 @@ pub(super) fn prompt(question: &str) -> Result<String, CommandError> {
     }
     let mut line = String::new();
     let read = input.by_ref().take(MAX_TOKEN_LINE).read_line(&mut line);
-    read.map_err(|source| CommandError::Io { what: "reading standard input".to_owned(), source })?;
+    read.map_err(|source| CommandError::Io { operation: "reading standard input".to_owned(), source })?;
     Ok(line.trim().to_owned())
 }
 

@@ -94,8 +94,10 @@ pub async fn run(args: &Leave) -> Result<(), CommandError> {
         remove(&mut cluster, &name, until).await?;
     }
 
-    let old = directory::retire(&config.node.data_dir)
-        .map_err(|source| CommandError::Io { what: "archiving the node's identity".to_owned(), source })?;
+    let old = directory::retire(&config.node.data_dir).map_err(|source| CommandError::Io {
+        operation: "archiving the node's identity".to_owned(),
+        source,
+    })?;
     super::print_line(&format!("node {name} has left; its identity is kept as {}", old.display()));
     stop_units(args, &config)?;
     if remaining.is_empty() {
@@ -103,7 +105,7 @@ pub async fn run(args: &Leave) -> Result<(), CommandError> {
     }
     let source =
         std::io::Error::other("the node has left, but the files listed above remain; delete them manually");
-    Err(CommandError::Io { what: "removing the files of tasks".to_owned(), source })
+    Err(CommandError::Io { operation: "removing the files of tasks".to_owned(), source })
 }
 
 fn stop_units(args: &Leave, config: &Config) -> Result<(), CommandError> {
@@ -125,8 +127,8 @@ async fn drain(
 ) -> Result<(), CommandError> {
     warn_of_pinned_instances(cluster, name).await;
     super::print_line(&format!("draining {name}"));
-    let wish = v1::DrainRequest { node: name.to_owned(), ..v1::DrainRequest::default() };
-    cluster.drain(wish).await.map_err(|s| CommandError::from_status(&s))?;
+    let request = v1::DrainRequest { node: name.to_owned(), ..v1::DrainRequest::default() };
+    cluster.drain(request).await.map_err(|s| CommandError::from_status(&s))?;
     wait_empty(cluster, name, until).await?;
     // The other copy of a volume may have failed during the drain.
     act(cluster, name, false).await.map_err(|s| CommandError::from_status(&s))
@@ -282,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_shut_out_by_its_own_removal_has_left() {
+    fn rejection_after_own_removal_counts_as_having_left() {
         let mut state = muster_fixtures::newest();
         state.nodes.clear();
         let node = Principal::Node { id: NodeId(1), certificate: CertificateId(1), ends: Timestamp(1) };
@@ -290,12 +292,12 @@ mod tests {
         let unknown = ApiError::from(Refusal::NoSuchNode("n1".into()));
         let revoked =
             ApiError::NotAdmitted { caller: "n1".into(), why: "its certificate was revoked".into() };
-        let told = [removed, unknown, revoked, ApiError::Busy];
-        assert_eq!(told.map(|error| is_removed(&error.into())), [true, true, false, false]);
+        let errors = [removed, unknown, revoked, ApiError::Busy];
+        assert_eq!(errors.map(|error| is_removed(&error.into())), [true, true, false, false]);
     }
 
     #[test]
-    fn the_refusal_of_a_released_agent_counts_as_well() {
+    fn removal_is_recognized_in_the_error_of_a_released_agent() {
         let released =
             tonic::Status::permission_denied("node #1 is not let in: it was removed from the cluster");
         assert!(is_removed(&released));

@@ -25,7 +25,7 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) async fn local_agent(config: &Config) -> Result<Channel, CommandError> {
     let path = config.api_socket();
     let connected = local_socket::connect(&path).await;
-    connected.map_err(|e| CommandError::NobodyAnswers { tried: format!("{}: {e}", path.display()) })
+    connected.map_err(|e| CommandError::NoAgent { tried: format!("{}: {e}", path.display()) })
 }
 
 /// Waits until this host's node is alive in the cluster.

@@ -26,6 +26,6 @@ pub fn write_pages(directory: &Path) -> Result<(), CommandError> {
     clap_mangen::generate_to(Cli::command(), directory).map_err(failed("writing the man pages"))
 }
 
-fn failed(what: &'static str) -> impl FnOnce(std::io::Error) -> CommandError {
-    move |source| CommandError::Io { what: what.to_owned(), source }
+fn failed(operation: &'static str) -> impl FnOnce(std::io::Error) -> CommandError {
+    move |source| CommandError::Io { operation: operation.to_owned(), source }
 }

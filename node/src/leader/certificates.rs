@@ -35,7 +35,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use self::account::Sessions;
-use self::agenda::{Agenda, Due, NextCheck, Work};
+use self::agenda::{Due, NextCheck, OrderQueue, Work};
 use super::leadership::while_leading;
 
 /// The maximum number of hosts whose order or renewal information is in progress. Let's Encrypt allows bursts of ten requests.
@@ -85,7 +85,7 @@ impl Dispatcher {
     async fn lead(&mut self) {
         let proposer = self.context.handles.proposer.clone();
         let mut changes = self.context.handles.published.structural_changes.clone();
-        let mut agenda = Agenda::default();
+        let mut agenda = OrderQueue::default();
         let mut finished: Option<(Host, Option<NextCheck>)> = None;
         loop {
             let state = changes.borrow_and_update().clone();

@@ -24,7 +24,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use self::agenda::Agenda;
+use self::agenda::TickQueue;
 use self::reading::Reading;
 use super::leadership::while_leading;
 
@@ -54,7 +54,7 @@ pub(crate) async fn run(handles: Handles, stop: CancellationToken) {
 /// The timer of one term.
 struct Timer {
     handles: Handles,
-    agenda: Agenda,
+    agenda: TickQueue,
     loaded: Instant,
     reading: Option<Reading>,
     /// Nothing is fired before this instant.
@@ -70,7 +70,7 @@ impl Timer {
     fn new(handles: Handles) -> Self {
         Self {
             handles,
-            agenda: Agenda::default(),
+            agenda: TickQueue::default(),
             loaded: clock::monotonic(),
             reading: None,
             resumes: clock::monotonic(),
@@ -117,7 +117,7 @@ impl Timer {
 
     fn follow(&mut self, state: &State) {
         if clock::monotonic() - self.loaded > RELOAD_INTERVAL {
-            (self.agenda, self.loaded) = (Agenda::default(), clock::monotonic());
+            (self.agenda, self.loaded) = (TickQueue::default(), clock::monotonic());
         }
         if self.agenda.follow(state) {
             // A cursor that was rewound must not be advanced by a reading from before the clocks were corrected.

@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_boot_that_it_never_had_is_a_twin_s() {
+    async fn only_an_unknown_boot_id_indicates_a_clone() {
         let dir = tempfile::tempdir().unwrap();
         let begin = |boot| Boots::begin(dir.path(), ME, BootId(boot));
         let mut state = cluster();
@@ -161,7 +161,7 @@ mod tests {
         let first = begin(8);
         assert!(!first.has_twin(&state), "the boots before the first record are unknown");
         announce(&mut state, 8);
-        let (tell, states) = watch::channel(Arc::new(state.clone()));
+        let (publisher, states) = watch::channel(Arc::new(state.clone()));
         let watching = first.clone();
         let twin = tokio::spawn(async move { watching.twin(states, || BootId(8)).await });
         while begin(9).record.lock().unwrap().seen.is_none() {
@@ -177,7 +177,7 @@ mod tests {
         let went_back = begin(11);
         let older = State { features: 0, ..state.clone() };
         assert!(!went_back.has_twin(&older) && !went_back.has_twin(&state), "an older agent had that boot");
-        tell.send_replace(Arc::new(state));
+        publisher.send_replace(Arc::new(state));
         twin.await.unwrap();
     }
 }

@@ -33,7 +33,8 @@ pub type ServeHeartbeats =
     Box<dyn FnOnce(LeaseVoter, mpsc::Sender<SessionId>) -> std::io::Result<Box<dyn Send>> + Send>;
 
 /// Accepts connections, and closes those whose clients the state no longer admits.
-pub type LetIn = Box<dyn FnOnce(watch::Receiver<Arc<State>>, &CancellationToken) -> Incoming + Send>;
+pub type IncomingFactory =
+    Box<dyn FnOnce(watch::Receiver<Arc<State>>, &CancellationToken) -> Incoming + Send>;
 
 /// The agent's I/O dependencies.
 pub struct NodeIo {
@@ -52,7 +53,7 @@ pub struct NodeIo {
     /// The connection to the guard.
     pub guard: Arc<dyn GuardConnector>,
     /// Connections for gRPC.
-    pub incoming: LetIn,
+    pub incoming: IncomingFactory,
     /// The connections that were rejected.
     pub rejections: Rejections,
     /// This node's credentials, which must be renewed before they expire; `None` if no certificates are needed.

@@ -164,7 +164,7 @@ impl Parts {
         let details = self.options.config.http.details;
         tasks.spawn(muster_api::http::serve(handles, node_io.http, details, running.clone()));
         tasks.spawn(self.follower(follower, peers.clone(), leader_view, is_in_touch).run(running.clone()));
-        self.start_duties(&proposer, peers, running, tasks)?;
+        self.start_background_tasks(&proposer, peers, running, tasks)?;
         notify::ready();
         tracing::info!(node = name, id = %me, "the agent is listening");
         Ok(Started { agent, heartbeats, recorder, proposer })
@@ -249,14 +249,14 @@ impl Parts {
         is_in_touch: watch::Sender<bool>,
     ) -> follow::Follower {
         let (me, state) = (self.origin.me, self.published.structural_changes.clone());
-        let mut who = sender(&state.borrow(), me);
-        who.cluster_id = self.origin.cluster.0.to_be_bytes().to_vec().into();
-        who.incarnation = self.origin.incarnation.0;
+        let mut own_sender = sender(&state.borrow(), me);
+        own_sender.cluster_id = self.origin.cluster.0.to_be_bytes().to_vec().into();
+        own_sender.incarnation = self.origin.incarnation.0;
         let seeds = self.origin.seed.peers.clone();
         let configured_peers = self.options.config.node.peers.iter().map(ToString::to_string).collect();
         follow::Follower {
             me,
-            sender: who,
+            sender: own_sender,
             peers,
             address_book: self.address_book.clone(),
             seeds,
@@ -269,7 +269,7 @@ impl Parts {
         }
     }
 
-    fn start_duties(
+    fn start_background_tasks(
         &self,
         proposer: &Proposer,
         peers: Peers,

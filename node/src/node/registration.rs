@@ -56,7 +56,7 @@ pub(super) async fn announce_voter(
             })
         };
         tokio::select! {
-            () = tell(wanted, state.clone(), proposer.clone(), stop.clone()) => return,
+            () = submit_until_applied(wanted, state.clone(), proposer.clone(), stop.clone()) => return,
             _ = standing.wait_for(|standing| standing.boot != boot) => {}
         }
     }
@@ -97,10 +97,14 @@ impl Host {
                 );
                 is_warned = true;
             }
-            let telling =
-                tell(|state| news(state, me, &description), state.clone(), proposer.clone(), stop.clone());
+            let submitting = submit_until_applied(
+                |state| description_update(state, me, &description),
+                state.clone(),
+                proposer.clone(),
+                stop.clone(),
+            );
             tokio::select! {
-                () = telling => return,
+                () = submitting => return,
                 () = self.addresses.changed(&addresses) => tracing::info!("this host's addresses have changed"),
             }
         }
@@ -109,7 +113,7 @@ impl Host {
 
 /// Returns the command that updates this node's description, if the state differs. Loopback addresses are not published to other
 /// hosts, which would connect to themselves.
-fn news(state: &State, me: NodeId, description: &NodeDescription) -> Option<Command> {
+fn description_update(state: &State, me: NodeId, description: &NodeDescription) -> Option<Command> {
     let known = &state.nodes.get(&me)?.description;
     let mut description = description.clone();
     if are_loopback(&description.addresses) && has_remote_peers(state, me) {
@@ -133,15 +137,15 @@ pub(super) async fn compare_timing(
         () = stop.cancelled() => None,
         known = known => known.ok().and_then(|state| Some(state.cluster.as_ref()?.timing)),
     };
-    if let Some(told) = timing.and_then(|timing| config.timing_mismatch(&timing)) {
-        tracing::warn!("{told}");
+    if let Some(warning) = timing.and_then(|timing| config.timing_mismatch(&timing)) {
+        tracing::warn!("{warning}");
     }
 }
 
 /// Submits the command that `wanted` derives from the latest state, until it returns `None`. If the cluster has responded and the
 /// same command is still needed, as on a node whose copy of the state lags, the delay grows, because each submission may add a
 /// log entry.
-async fn tell(
+async fn submit_until_applied(
     wanted: impl Fn(&State) -> Option<Command>,
     mut state: watch::Receiver<Arc<State>>,
     submit: impl Submit,
@@ -153,15 +157,15 @@ async fn tell(
         let is_repeated = command.is_some() && command == answered;
         pause = if is_repeated { Backoff::new(PAUSE, LONGEST_PAUSE).after(pause) } else { PAUSE };
         let round = async {
-            let Some(wish) = &command else { return state.changed().await.is_err() };
-            let outcome = submit.submit(wish.clone()).await;
+            let Some(pending) = &command else { return state.changed().await.is_err() };
+            let outcome = submit.submit(pending.clone()).await;
             if let Err(error) = &outcome {
                 tracing::debug!(%error, "cannot update this node's registration yet");
             }
             answered = command.clone().filter(|_| !matches!(outcome, Err(SubmitError::Unavailable(_))));
             // The response may arrive before the entry is applied on this node.
-            let is_said = state.wait_for(|state| wanted(state) != command);
-            tokio::time::timeout(pause, is_said).await.is_ok_and(|seen| seen.is_err())
+            let applied = state.wait_for(|state| wanted(state) != command);
+            tokio::time::timeout(pause, applied).await.is_ok_and(|seen| seen.is_err())
         };
         tokio::select! {
             () = stop.cancelled() => return,
@@ -199,7 +203,7 @@ pub(super) struct Bootstrapping {
 
 /// Creates the cluster, at the first start after `muster init` or at a later one if that was interrupted.
 pub(super) async fn bootstrap(
-    wish: Bootstrapping,
+    setup: Bootstrapping,
     raft: RaftHandle,
     proposer: Proposer,
     state: watch::Receiver<Arc<State>>,
@@ -207,54 +211,54 @@ pub(super) async fn bootstrap(
 ) {
     tokio::select! {
         () = stop.cancelled() => {}
-        () = make_cluster(wish, raft, proposer, state) => {}
+        () = create_cluster(setup, raft, proposer, state) => {}
     }
 }
 
-async fn make_cluster(
-    wish: Bootstrapping,
+async fn create_cluster(
+    setup: Bootstrapping,
     raft: RaftHandle,
     proposer: Proposer,
     state: watch::Receiver<Arc<State>>,
 ) {
-    let mut description = wish.host.at(wish.host.addresses.known().await);
+    let mut description = setup.host.at(setup.host.addresses.known().await);
     // They are registered once their feature level is active.
     description.service_addresses.clear();
     if raft.status().peers.is_empty() {
-        let peer = Peer { name: wish.identity.node_name.clone(), addresses: description.addresses.clone() };
+        let peer = Peer { name: setup.identity.node_name.clone(), addresses: description.addresses.clone() };
         if let Err(error) = raft.initialize_single(peer).await {
             tracing::error!(%error, "cannot initialize the cluster");
             return;
         }
     }
-    let Ok(node_name) = NodeName::new(&wish.identity.node_name) else {
-        tracing::error!(name = wish.identity.node_name, "identity.json contains an invalid name");
+    let Ok(node_name) = NodeName::new(&setup.identity.node_name) else {
+        tracing::error!(name = setup.identity.node_name, "identity.json contains an invalid name");
         return;
     };
     let bootstrap = Command::Bootstrap(Bootstrap {
-        cluster: wish.cluster,
-        name: wish.identity.cluster_name.clone(),
-        incarnation: Incarnation(wish.identity.incarnation),
-        timing: wish.timing,
+        cluster: setup.cluster,
+        name: setup.identity.cluster_name.clone(),
+        incarnation: Incarnation(setup.identity.incarnation),
+        timing: setup.timing,
         node: description,
         node_name,
     });
     if !done(&proposer, bootstrap).await {
         return;
     }
-    if !hand_over_authority(&wish.store, &proposer, state).await {
+    if !hand_over_authority(&setup.store, &proposer, state).await {
         return;
     }
-    let Some(hash) = hash_from_hex(&wish.token.hash) else {
+    let Some(hash) = hash_from_hex(&setup.token.hash) else {
         tracing::error!("seed.json contains an invalid token hash: create another token");
         return;
     };
     let grant = TokenGrant {
-        id: wish.token.id,
+        id: setup.token.id,
         hash,
         role: command::Role::Auto,
-        expires: Timestamp(wish.token.expires_ms),
-        uses: wish.token.uses,
+        expires: Timestamp(setup.token.expires_ms),
+        uses: setup.token.uses,
     };
     done(&proposer, Command::CreateToken(grant)).await;
 }

@@ -67,7 +67,7 @@ async fn refusal_of<T: std::fmt::Debug, F: Future<Output = Result<T, tonic::Stat
 }
 
 #[tokio::test]
-async fn each_role_may_do_its_part_and_no_more() {
+async fn each_role_has_exactly_its_permissions() {
     let solo = Solo::start().await;
     for (role, may) in [
         (UserRole::Viewer, [true, false, false]),
@@ -96,7 +96,7 @@ async fn each_role_may_do_its_part_and_no_more() {
 }
 
 #[tokio::test]
-async fn without_a_certificate_there_is_only_joining() {
+async fn unauthenticated_client_may_only_join() {
     let solo = Solo::start().await;
     assert_eq!(code(status(solo.stranger()).await), "MU2030");
     assert_eq!(code(relabel(solo.stranger()).await), "MU2030");
@@ -123,7 +123,7 @@ async fn without_a_certificate_there_is_only_joining() {
 
 /// A token cannot be guessed at this rate.
 #[tokio::test]
-async fn strangers_may_try_to_join_now_and_then_only() {
+async fn unauthenticated_join_attempts_are_rate_limited() {
     let solo = Solo::start().await;
     let mut joining = solo.joining();
     let wrong = v1::JoinRequest { token: "muster1.x.y.z".into(), name: "n2".into(), ..Default::default() };
@@ -138,7 +138,7 @@ async fn strangers_may_try_to_join_now_and_then_only() {
 
 /// Unauthenticated clients are limited to 64 connections per address.
 #[tokio::test]
-async fn any_number_of_agents_and_users_come_from_one_address() {
+async fn authenticated_connections_have_no_per_address_limit() {
     let solo = Solo::start().await;
     let mut connected = Vec::new();
     for _ in 0..65 {
@@ -150,7 +150,7 @@ async fn any_number_of_agents_and_users_come_from_one_address() {
 }
 
 #[tokio::test]
-async fn a_token_is_good_for_a_month_and_a_thousand_hosts_at_most() {
+async fn join_token_is_limited_to_a_month_and_a_thousand_uses() {
     let solo = Solo::start().await;
     let month_ms = 30 * 24 * 3_600_000;
     let mut api = solo.cluster();
@@ -169,7 +169,7 @@ async fn a_token_is_good_for_a_month_and_a_thousand_hosts_at_most() {
 }
 
 #[tokio::test]
-async fn a_user_that_was_revoked_is_out_at_once_with_its_streams() {
+async fn revoked_user_loses_access_and_streams_immediately() {
     let solo = Solo::start().await;
     let alice = solo.user("alice", UserRole::Admin).await;
     let channel = solo.with(alice);
@@ -192,7 +192,7 @@ async fn a_user_that_was_revoked_is_out_at_once_with_its_streams() {
 }
 
 #[tokio::test]
-async fn what_an_admin_takes_back_is_good_for_nothing() {
+async fn revoked_tokens_certificates_and_users_are_rejected() {
     let solo = Solo::start().await;
     let mut api = solo.cluster();
     let token = api.create_token(v1::CreateTokenRequest { uses: 1, ..Default::default() }).await.unwrap();
@@ -241,7 +241,7 @@ async fn a_stream_ends_with_its_certificate_on_a_busy_cluster() {
 }
 
 #[tokio::test]
-async fn a_role_that_only_the_certificate_claims_counts_nothing() {
+async fn role_claimed_only_by_the_certificate_is_ignored() {
     let solo = Solo::start().await;
     let viewer = solo.user("bob", UserRole::Viewer).await;
     let id = viewer.identity().certificate.0;
@@ -257,7 +257,7 @@ async fn a_role_that_only_the_certificate_claims_counts_nothing() {
 }
 
 #[tokio::test]
-async fn certificates_out_of_time_or_of_another_ca_get_no_connection() {
+async fn expired_premature_or_foreign_certificates_cannot_connect() {
     let solo = Solo::start().await;
     let user = || Subject::User { name: UserName::new("alice").unwrap(), role: UserRole::Admin };
     let now = muster_base::clock::wall_now();
@@ -280,7 +280,7 @@ async fn certificates_out_of_time_or_of_another_ca_get_no_connection() {
 }
 
 #[tokio::test]
-async fn a_node_speaks_for_itself_only() {
+async fn node_cannot_act_as_another_node() {
     let solo = Solo::start().await;
     let (worker, of_worker) = solo.node("w1", Role::Worker).await;
     let (member, of_member) = solo.node("n2", Role::Auto).await;
@@ -292,14 +292,14 @@ async fn a_node_speaks_for_itself_only() {
         plan: muster_core::plan::Plan { base: muster_core::id::Revision(1), actions: Vec::new() },
         last_heartbeat: None,
     };
-    let wish = || Command::RevokeToken { id: "t".to_owned() };
+    let revoke_token = || Command::RevokeToken { id: "t".to_owned() };
     for (node, credentials, command, allowed) in [
         (worker, &of_worker, up(member), false),
-        (worker, &of_worker, wish(), false),
+        (worker, &of_worker, revoke_token(), false),
         (worker, &of_worker, fenced.clone(), false),
         (member, &of_member, up(worker), false),
         (member, &of_member, fenced, false),
-        (member, &of_member, wish(), true),
+        (member, &of_member, revoke_token(), true),
         (worker, &of_worker, up(worker), true),
     ] {
         let mut link =
@@ -329,7 +329,7 @@ async fn a_node_speaks_for_itself_only() {
 }
 
 #[tokio::test]
-async fn a_worker_passes_no_changes_on_but_its_own() {
+async fn worker_cannot_forward_the_writes_of_other_callers() {
     let solo = Solo::start().await;
     let (worker, credentials) = solo.node("w1", Role::Worker).await;
     let channel = solo.with(credentials);
@@ -373,7 +373,7 @@ async fn a_worker_passes_no_changes_on_but_its_own() {
 }
 
 #[tokio::test]
-async fn a_raft_peer_shows_the_certificate_of_the_node_that_it_is() {
+async fn raft_peer_must_present_its_own_certificate() {
     let solo = Solo::start().await;
     let (member, credentials) = solo.node("n2", Role::Auto).await;
     let mut raft = RaftClient::new(solo.with(credentials));
@@ -398,7 +398,7 @@ async fn a_raft_peer_shows_the_certificate_of_the_node_that_it_is() {
 }
 
 #[tokio::test]
-async fn a_removed_node_is_out_at_once() {
+async fn removed_node_loses_access_immediately() {
     let solo = Solo::start().await;
     let (id, credentials) = solo.node("w1", Role::Worker).await;
     let channel = solo.with(credentials);

@@ -13,14 +13,14 @@ use crate::solo::{Solo, exec_service, meta};
 
 /// No guard renews the session, so it may be closed once it is old enough.
 #[tokio::test]
-async fn a_voter_tells_the_age_of_sessions_and_promises_to_close_one_that_is_old_enough() {
+async fn voter_reports_session_ages_and_promises_to_close_expired_ones() {
     let solo = Solo::start().await;
     solo.announce_voter().await;
     let (session, mut link) = (solo.open_session().await, solo.link());
-    for (asked, told) in [(vec![], 1), (vec![session.0], 1), (vec![session.0 + 1], 0)] {
+    for (asked, expected_ages) in [(vec![], 1), (vec![session.0], 1), (vec![session.0 + 1], 0)] {
         let ask = v1::LeaseAgesRequest { sender: Some(solo.sender()), sessions: asked, release: Vec::new() };
         let reply = link.lease_ages(ask).await.unwrap().into_inner();
-        assert_eq!((reply.voter, reply.boot, reply.ages.len()), (1, 11, told));
+        assert_eq!((reply.voter, reply.boot, reply.ages.len()), (1, 11, expected_ages));
         assert!(reply.ages.iter().all(|age| age.session == session.0 && age.promised.is_none()));
     }
     let membership = solo.handles.published.state.borrow().membership.id.0;
@@ -55,7 +55,7 @@ async fn a_voter_tells_the_age_of_sessions_and_promises_to_close_one_that_is_old
 }
 
 #[tokio::test]
-async fn the_proof_of_a_guard_that_nothing_runs_reaches_the_leader() {
+async fn guard_fence_proof_reaches_the_leader() {
     let mut solo = Solo::start().await;
     let relay = v1::RelayFencedRequest { sender: Some(solo.sender()), session: 7 };
     solo.link().relay_fenced(relay).await.unwrap();
@@ -64,7 +64,7 @@ async fn the_proof_of_a_guard_that_nothing_runs_reaches_the_leader() {
 }
 
 #[tokio::test]
-async fn a_node_gets_the_secrets_of_what_it_runs_and_the_key_only_as_a_member_of_raft() {
+async fn node_gets_its_tasks_secrets_and_only_raft_members_get_the_key() {
     let solo = Solo::start().await;
     let mut api = solo.cluster();
     let value = b"correct horse".to_vec();
@@ -105,7 +105,7 @@ async fn a_node_gets_the_secrets_of_what_it_runs_and_the_key_only_as_a_member_of
 
 /// A node with an outdated copy of the state repeats the same report.
 #[tokio::test]
-async fn what_a_node_says_of_itself_is_written_once_and_under_its_own_name() {
+async fn node_description_is_written_once_and_audited_as_that_node() {
     let solo = Solo::start().await;
     let (node, credentials) = solo.node("w1", Role::Worker).await;
     let mut link = NodeLinkClient::new(solo.with(credentials));
@@ -137,7 +137,7 @@ async fn what_a_node_says_of_itself_is_written_once_and_under_its_own_name() {
 
 /// There is no guard here to confirm that no task runs.
 #[tokio::test]
-async fn a_host_leaves_only_when_its_guard_has_ended_everything() {
+async fn host_leaves_only_after_its_guard_has_stopped_all_tasks() {
     let solo = Solo::start().await;
     let refused = NodeLinkClient::new(solo.local()).leave(v1::LeaveRequest {}).await.unwrap_err();
     assert!(refused.message().starts_with("the guard did not close its session"), "{refused:?}");
@@ -145,7 +145,7 @@ async fn a_host_leaves_only_when_its_guard_has_ended_everything() {
 }
 
 #[tokio::test]
-async fn a_follower_of_a_quiet_cluster_hears_signs_of_life_and_no_flood() {
+async fn follower_of_an_idle_cluster_gets_only_periodic_keepalives() {
     let (solo, begun) = (Solo::start().await, muster_base::clock::monotonic());
     let request = v1::FollowRequest { sender: Some(solo.sender()), after_revision: solo.revision() };
     let mut items = solo.link().follow(request).await.unwrap().into_inner();
@@ -161,7 +161,7 @@ async fn a_follower_of_a_quiet_cluster_hears_signs_of_life_and_no_flood() {
 }
 
 #[tokio::test]
-async fn a_longer_wait_for_a_promise_than_the_callers_is_told_and_not_waited() {
+async fn promise_close_returns_early_if_the_wait_exceeds_the_callers_limit() {
     let solo = Solo::start().await;
     solo.announce_voter().await;
     solo.write(Command::SetTiming(muster_core::time::Timing::WAN)).await;

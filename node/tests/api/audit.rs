@@ -21,15 +21,16 @@ async fn read(channel: Channel, request: v1::ReadAuditRequest) -> v1::ReadAuditR
 
 /// Waits for the record with this operation, code and actor.
 async fn record(solo: &Solo, verb: &str, code: &str, actor: &str) -> AuditRecord {
-    let is_it =
-        |record: &AuditRecord| record.verb == verb && record.code == code && who(record).starts_with(actor);
+    let is_it = |record: &AuditRecord| {
+        record.verb == verb && record.code == code && describe_actor(record).starts_with(actor)
+    };
     found(&format!("the trail has '{verb}' {code} of {actor}"), async || {
         read(solo.local(), v1::ReadAuditRequest::default()).await.records.into_iter().rfind(is_it)
     })
     .await
 }
 
-fn who(record: &AuditRecord) -> String {
+fn describe_actor(record: &AuditRecord) -> String {
     let actor = record.actor.clone().unwrap_or_default();
     format!("{} {} {} {}", actor.name, actor.role().as_str_name(), actor.from, actor.via)
 }
@@ -39,7 +40,7 @@ fn apply(name: &str, if_revision: Option<u64>) -> v1::ApplyRequest {
 }
 
 #[tokio::test]
-async fn changes_conflicts_and_refusals_are_told_with_all_that_is_known() {
+async fn changes_conflicts_and_refusals_are_audited_with_full_details() {
     let solo = Solo::start().await;
     solo.record_calls();
     let uid = nix::unistd::geteuid().as_raw();
@@ -49,34 +50,37 @@ async fn changes_conflicts_and_refusals_are_told_with_all_that_is_known() {
     let change = record(&solo, "service apply", "", &local).await;
     assert_eq!((change.revision, change.before, change.target.as_str()), (applied, before, "db"));
     assert_eq!((change.outcome(), change.count), (AuditOutcome::Applied, 1));
-    assert_eq!(who(&change), format!("{local} ACTOR_ROLE_LOCAL local socket uid {uid} n1"));
+    assert_eq!(describe_actor(&change), format!("{local} ACTOR_ROLE_LOCAL local socket uid {uid} n1"));
 
     let alice = solo.with(solo.user("alice", UserRole::Operator).await);
     let conflict = ClusterClient::new(alice.clone()).apply(apply("db", Some(1))).await.unwrap_err();
     // An unchanged spec never conflicts; a different one does.
     assert_ne!(meta(&conflict, "muster-code"), "");
-    let told = record(&solo, "service apply", "MU1021", "user alice").await;
-    assert_eq!(told.outcome(), AuditOutcome::Refused);
-    assert_eq!(who(&told), "user alice ACTOR_ROLE_OPERATOR 127.0.0.1 n1");
-    assert!(told.target.contains("if-revision=1") && told.message.contains("since revision 1"), "{told:?}");
+    let entry = record(&solo, "service apply", "MU1021", "user alice").await;
+    assert_eq!(entry.outcome(), AuditOutcome::Refused);
+    assert_eq!(describe_actor(&entry), "user alice ACTOR_ROLE_OPERATOR 127.0.0.1 n1");
+    assert!(
+        entry.target.contains("if-revision=1") && entry.message.contains("since revision 1"),
+        "{entry:?}"
+    );
 
     let bad = v1::ApplyRequest { services: vec![v1::ServiceSpec::default()], ..Default::default() };
     let refused = ClusterClient::new(alice.clone()).apply(bad).await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
-    let told = record(&solo, "service apply", meta(&refused, "muster-code").as_str(), "user alice").await;
-    assert_eq!((told.outcome(), told.count), (AuditOutcome::Refused, 1));
-    assert_eq!(told.message, refused.message());
+    let entry = record(&solo, "service apply", meta(&refused, "muster-code").as_str(), "user alice").await;
+    assert_eq!((entry.outcome(), entry.count), (AuditOutcome::Refused, 1));
+    assert_eq!(entry.message, refused.message());
 
     let denied = ClusterClient::new(alice).create_token(v1::CreateTokenRequest::default()).await.unwrap_err();
     assert_eq!(denied.code(), Code::PermissionDenied);
-    let told = record(&solo, "token create", "MU2030", "user alice").await;
-    assert!(told.message.contains("requires the role admin"), "{told:?}");
-    assert_eq!(who(&told), "user alice ACTOR_ROLE_OPERATOR 127.0.0.1 n1");
+    let entry = record(&solo, "token create", "MU2030", "user alice").await;
+    assert!(entry.message.contains("requires the role admin"), "{entry:?}");
+    assert_eq!(describe_actor(&entry), "user alice ACTOR_ROLE_OPERATOR 127.0.0.1 n1");
     solo.stop().await;
 }
 
 #[tokio::test]
-async fn strangers_are_told_in_one_line_and_viewers_do_not_read_it() {
+async fn unauthenticated_calls_are_aggregated_and_viewers_cannot_read_audit() {
     let solo = Solo::start().await;
     solo.record_calls();
     for _ in 0..20 {
@@ -86,8 +90,8 @@ async fn strangers_are_told_in_one_line_and_viewers_do_not_read_it() {
     let wrong = v1::JoinRequest { token: "muster1.x.y.z".into(), name: "n2".into(), ..Default::default() };
     JoiningClient::new(solo.stranger()).join(wrong).await.unwrap_err();
     let stranger = "an unauthenticated client";
-    let told = record(&solo, "service apply", "MU2030", stranger).await;
-    assert!(told.count >= 1 && told.actor.as_ref().unwrap().role() == ActorRole::None);
+    let entry = record(&solo, "service apply", "MU2030", stranger).await;
+    assert!(entry.count >= 1 && entry.actor.as_ref().unwrap().role() == ActorRole::None);
     record(&solo, "join", "MU1008", stranger).await;
     let lines = read(solo.local(), v1::ReadAuditRequest::default()).await.records;
     let lines = lines.iter().filter(|record| record.verb == "service apply").count();
@@ -104,7 +108,7 @@ async fn strangers_are_told_in_one_line_and_viewers_do_not_read_it() {
 }
 
 #[tokio::test]
-async fn a_member_that_says_it_speaks_for_others_is_told_where_it_speaks_for_itself() {
+async fn impersonation_marked_as_forwarded_is_audited_under_the_sender() {
     let solo = Solo::start().await;
     solo.record_calls();
     let (_, credentials) = solo.node("n2", Role::Auto).await;
@@ -114,8 +118,8 @@ async fn a_member_that_says_it_speaks_for_others_is_told_where_it_speaks_for_its
     as_another.metadata_mut().insert("muster-forwarded", "1".parse().unwrap());
     let refused = link.get_secrets(as_another).await.unwrap_err();
     assert_eq!(meta(&refused, "muster-code"), "MU2033");
-    let told = record(&solo, "secret read", "MU2033", "node n2").await;
-    assert_eq!(told.actor.unwrap().via, "n1");
+    let entry = record(&solo, "secret read", "MU2033", "node n2").await;
+    assert_eq!(entry.actor.unwrap().via, "n1");
     solo.stop().await;
 }
 
@@ -163,7 +167,7 @@ async fn the_trail_is_read_in_pages_and_holds_no_secret() {
 }
 
 #[tokio::test]
-async fn what_only_the_history_has_comes_in_pages_and_what_nobody_has_is_counted() {
+async fn records_from_history_are_paged_and_missing_ones_counted() {
     let mut solo = Solo::start().await;
     let (mut api, copy) = solo.follower(NodeId(1)).await;
     for name in ["a", "b"] {
@@ -193,7 +197,7 @@ async fn what_only_the_history_has_comes_in_pages_and_what_nobody_has_is_counted
 async fn a_host_joins_and_renews_under_its_own_name() {
     let solo = Solo::start().await;
     let latest = v1::ReadAuditRequest { latest: true, limit: 1, ..Default::default() };
-    let actor = async || who(&read(solo.local(), latest).await.records[0]);
+    let actor = async || describe_actor(&read(solo.local(), latest).await.records[0]);
     let request = crate::renewal::join_request(&solo, "w1").await;
     let certificate_request = request.certificate_request.clone();
     let node = solo.joining().join(request).await.unwrap().into_inner().node;

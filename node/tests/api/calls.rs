@@ -28,7 +28,7 @@ fn order(service: &str, command: &[&str]) -> stream::Iter<std::array::IntoIter<v
 }
 
 #[tokio::test]
-async fn who_calls_what_does_not_run_is_told_why() {
+async fn invalid_calls_and_calls_to_absent_tasks_return_specific_errors() {
     let solo = Solo::start().await;
     let mut api = solo.cluster();
     let services = vec![exec_service("db", &[])];

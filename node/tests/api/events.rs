@@ -30,7 +30,7 @@ fn event_of_db(revision: u64) -> Event {
 }
 
 #[tokio::test]
-async fn who_follows_a_service_hears_of_no_other_and_misses_nothing_by_being_slow() {
+async fn slow_watcher_gets_all_events_of_its_service_and_no_others() {
     let solo = Solo::start().await;
     let mut api = solo.cluster();
     let watch = v1::WatchRequest { follow: true, service: Some("db".into()), ..Default::default() };
@@ -50,7 +50,7 @@ async fn who_follows_a_service_hears_of_no_other_and_misses_nothing_by_being_slo
 }
 
 #[tokio::test]
-async fn events_that_could_not_be_kept_are_warned_of() {
+async fn dropped_events_cause_a_warning() {
     let mut solo = Solo::start().await;
     solo.handles.history = History::nowhere();
     (1..=2).for_each(|revision| solo.handles.history.append(event_of_db(revision)));

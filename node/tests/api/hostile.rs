@@ -95,7 +95,7 @@ async fn probe(solo: &Solo, from: &str) -> String {
 }
 
 #[tokio::test]
-async fn slow_writers_of_http_take_no_places_of_others_and_are_cut() {
+async fn slow_http_clients_are_disconnected_and_do_not_starve_others() {
     let solo = Solo::start().await;
     let mut slow = Vec::new();
     for _ in 0..HTTP_CONNECTIONS_OF_ADDRESS {
@@ -120,7 +120,7 @@ async fn slow_writers_of_http_take_no_places_of_others_and_are_cut() {
 }
 
 #[tokio::test]
-async fn too_large_a_header_of_http_is_refused() {
+async fn oversized_http_header_is_refused() {
     let solo = Solo::start().await;
     let mut stream = http_from(&solo, "127.0.0.2").await;
     let header = format!("GET /metrics HTTP/1.1\r\nHost: m\r\nX-Long: {}\r\n\r\n", "x".repeat(64 << 10));
@@ -137,7 +137,7 @@ async fn too_large_a_header_of_http_is_refused() {
 }
 
 #[tokio::test]
-async fn too_large_messages_and_bytes_that_are_none_are_refused_by_every_method() {
+async fn every_method_refuses_oversized_and_malformed_messages() {
     let solo = Solo::start().await;
     let root = solo.with(solo.user("root", UserRole::Admin).await);
     let too_large = Bytes::from(vec![0x22; (4 << 20) + 1]);
@@ -165,7 +165,7 @@ async fn too_large_messages_and_bytes_that_are_none_are_refused_by_every_method(
 }
 
 #[tokio::test]
-async fn whoever_watches_too_often_keeps_no_node_from_following() {
+async fn exhausted_watch_limit_does_not_block_following_nodes() {
     let solo = Solo::start().await;
     let mut held = Vec::new();
     let refused = 'full: loop {

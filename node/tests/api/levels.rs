@@ -19,7 +19,7 @@ pub async fn raise(solo: &Solo) {
 }
 
 #[tokio::test]
-async fn a_key_and_a_decision_that_older_agents_do_not_know_wait_for_the_last_of_them() {
+async fn new_spec_keys_and_decisions_wait_until_all_agents_are_upgraded() {
     let solo = Solo::start().await;
     let mut api = solo.cluster();
     let apply = |umask| {
@@ -68,7 +68,7 @@ async fn a_key_and_a_decision_that_older_agents_do_not_know_wait_for_the_last_of
 }
 
 #[tokio::test]
-async fn a_drain_and_a_move_say_what_they_do_and_a_preview_does_nothing() {
+async fn drain_and_move_return_their_plan_and_a_dry_run_changes_nothing() {
     let solo = Solo::start().await;
     let mut api = solo.cluster();
     api.apply(v1::ApplyRequest { services: vec![exec_service("db", &[])], ..Default::default() })

@@ -31,7 +31,7 @@ async fn a_connection_has_1024_calls_and_16_kib_of_headers_at_most() {
 }
 
 #[tokio::test]
-async fn a_token_holds_for_30_days_at_most() {
+async fn token_is_valid_for_at_most_30_days() {
     let solo = Solo::start().await;
     let request = v1::CreateTokenRequest { ttl_ms: 31 * 86_400_000, ..Default::default() };
     let refused = solo.cluster().create_token(request).await.unwrap_err();
@@ -49,7 +49,7 @@ async fn a_second_rotation_of_the_ca_puts_no_key_into_the_log() {
 }
 
 #[tokio::test]
-async fn nothing_is_proposed_before_the_cluster_is_made() {
+async fn nothing_is_proposed_before_bootstrap() {
     let mut solo = Solo::start().await;
     let (mut api, copy) = solo.follower(NodeId(1)).await;
     copy.send_modify(|state| Arc::make_mut(state).cluster = None);

@@ -40,11 +40,11 @@ async fn next(lines: &mut Streaming<LogLine>) -> Result<Option<LogLine>, Status>
 }
 
 /// Returns all lines, followed by the code of the error that ends the stream.
-async fn told(solo: &Solo, request: LogsRequest) -> String {
-    told_by(&solo.cluster(), request).await
+async fn read_logs(solo: &Solo, request: LogsRequest) -> String {
+    read_logs_from(&solo.cluster(), request).await
 }
 
-async fn told_by(api: &ClusterClient<Channel>, request: LogsRequest) -> String {
+async fn read_logs_from(api: &ClusterClient<Channel>, request: LogsRequest) -> String {
     let mut all = Vec::new();
     let read = async {
         let mut lines = api.clone().logs(request).await?.into_inner();
@@ -59,11 +59,11 @@ async fn told_by(api: &ClusterClient<Channel>, request: LogsRequest) -> String {
 }
 
 #[tokio::test]
-async fn the_past_is_that_of_what_is_placed_or_failed_here_unless_nothing_is() {
+async fn past_output_is_limited_to_placed_or_failed_instances_if_any() {
     let mut solo = written().await;
-    assert_eq!(told(&solo, of_web()).await, "a b old");
-    assert_eq!(told(&solo, LogsRequest { index: Some(1), ..of_web() }).await, "old");
-    assert_eq!(told(&solo, LogsRequest { local_only: true, ..of_web() }).await, "");
+    assert_eq!(read_logs(&solo, of_web()).await, "a b old");
+    assert_eq!(read_logs(&solo, LogsRequest { index: Some(1), ..of_web() }).await, "old");
+    assert_eq!(read_logs(&solo, LogsRequest { local_only: true, ..of_web() }).await, "");
     let session = solo.open_session().await;
     let generation = Generation(solo.place("web", session).await);
     for (request, expected) in [
@@ -79,36 +79,40 @@ async fn the_past_is_that_of_what_is_placed_or_failed_here_unless_nothing_is() {
         (LogsRequest { service: "none".into(), ..of_web() }, "MU1004"),
         (LogsRequest { service: "none".into(), local_only: true, ..of_web() }, "MU1004"),
     ] {
-        assert_eq!(told(&solo, request.clone()).await, expected, "{request:?}");
+        assert_eq!(read_logs(&solo, request.clone()).await, expected, "{request:?}");
     }
     let slot = SlotId { service: ServiceName::new("web").unwrap(), index: 0 };
     let (node, session, why) =
         (NodeId(1), Some(session), StopCause::Failed { message: String::new(), restarts: 0 });
     solo.write(Command::Stopped(Stopped { slot, node, session, generation, guard_boot: None, why })).await;
-    assert_eq!(told(&solo, of_web()).await, "a b", "its last words");
+    assert_eq!(read_logs(&solo, of_web()).await, "a b", "its last words");
     let (other, _copy) = solo.follower(NodeId(99)).await;
-    assert_eq!(told_by(&other, LogsRequest { local_only: true, ..of_web() }).await, "");
+    assert_eq!(read_logs_from(&other, LogsRequest { local_only: true, ..of_web() }).await, "");
     write(&solo, 0, &"1970-01-01T00:00:03.000Z c\n".repeat(150));
     for (since_ms, count) in [(0, 100), (1, 152)] {
-        assert_eq!(told(&solo, LogsRequest { since_ms, ..of_web() }).await.split(' ').count(), count);
+        assert_eq!(read_logs(&solo, LogsRequest { since_ms, ..of_web() }).await.split(' ').count(), count);
     }
     solo.stop().await;
 }
 
 #[tokio::test]
-async fn a_host_that_can_not_be_asked_is_named_after_what_the_others_have() {
+async fn unreachable_host_is_reported_after_the_output_of_the_others() {
     let solo = written().await;
     solo.place("web", solo.open_session().await).await;
     solo.open_session_of(solo.node("n2", Role::Worker).await.0).await;
     for index in [None, Some(0)] {
-        assert_eq!(told(&solo, LogsRequest { index, ..of_web() }).await, "a b", "nothing of it is there");
+        assert_eq!(
+            read_logs(&solo, LogsRequest { index, ..of_web() }).await,
+            "a b",
+            "nothing of it is there"
+        );
     }
-    assert_eq!(told(&solo, LogsRequest { all_hosts: true, ..of_web() }).await, "a b old MU2011");
+    assert_eq!(read_logs(&solo, LogsRequest { all_hosts: true, ..of_web() }).await, "a b old MU2011");
     solo.stop().await;
 }
 
 #[tokio::test]
-async fn who_follows_hears_all_until_the_service_is_gone_and_can_go_on_behind_a_line() {
+async fn follow_streams_until_service_removal_and_can_resume_at_a_position() {
     let solo = written().await;
     let request = LogsRequest { index: Some(0), follow: true, tail: 1, ..of_web() };
     let mut lines = solo.cluster().logs(request).await.unwrap().into_inner();
@@ -122,12 +126,12 @@ async fn who_follows_hears_all_until_the_service_is_gone_and_can_go_on_behind_a_
     assert_eq!(next(&mut lines).await.unwrap().unwrap().line, "last");
     assert_eq!(next(&mut lines).await.unwrap(), None);
     let after = vec![v1::LogPosition { node, instance, task, file, offset }];
-    assert_eq!(told(&solo, LogsRequest { after, local_only: true, ..of_web() }).await, "c last");
+    assert_eq!(read_logs(&solo, LogsRequest { after, local_only: true, ..of_web() }).await, "c last");
     solo.stop().await;
 }
 
 #[tokio::test]
-async fn who_follows_is_told_when_the_agent_stops() {
+async fn follow_ends_with_an_error_when_the_agent_stops() {
     let solo = written().await;
     let request = LogsRequest { index: Some(1), follow: true, ..of_web() };
     let mut lines = solo.cluster().logs(request).await.unwrap().into_inner();
@@ -137,19 +141,19 @@ async fn who_follows_is_told_when_the_agent_stops() {
 }
 
 #[tokio::test]
-async fn another_host_asks_where_it_runs_and_does_not_call_unknown_what_it_has_not_heard_of_yet() {
+async fn remote_agent_fetches_logs_and_catches_up_before_reporting_not_found() {
     let mut solo = written().await;
     solo.place("web", solo.open_session().await).await;
     let (node, _) = solo.node("n2", Role::Worker).await;
     solo.open_session_of(node).await;
     let (api, copy) = solo.follower(node).await;
-    assert_eq!(told_by(&api, of_web()).await, "a b");
-    let of_both = told_by(&api, LogsRequest { all_hosts: true, index: Some(1), ..of_web() }).await;
+    assert_eq!(read_logs_from(&api, of_web()).await, "a b");
+    let of_both = read_logs_from(&api, LogsRequest { all_hosts: true, index: Some(1), ..of_web() }).await;
     assert_eq!(of_both, "old old");
 
     let request = v1::ApplyRequest { services: vec![exec_service("new", &[])], ..Default::default() };
     solo.cluster().apply(request).await.unwrap();
-    let of = |service: &str| told_by(&api, LogsRequest { service: service.into(), ..of_web() });
+    let of = |service: &str| read_logs_from(&api, LogsRequest { service: service.into(), ..of_web() });
     assert_eq!(tokio::join!(of("web"), of("new")), ("a b".to_owned(), "MU2010".to_owned()));
     copy.send_replace(solo.state());
     assert_eq!([of("new").await, of("none").await], ["", "MU1004"]);

@@ -26,7 +26,7 @@ async fn with_standby(solo: &Solo) -> NodeId {
 }
 
 #[tokio::test]
-async fn a_standby_that_is_gone_leaves_raft_and_the_cluster_unless_somebody_is_suspect() {
+async fn lost_standby_is_removed_unless_a_node_is_suspect() {
     let solo = Solo::start().await;
     let mut api = solo.cluster();
     let gone = with_standby(&solo).await;
@@ -61,7 +61,7 @@ async fn a_standby_that_is_gone_leaves_raft_and_the_cluster_unless_somebody_is_s
 }
 
 #[tokio::test]
-async fn a_leader_that_no_majority_hears_gives_only_old_answers() {
+async fn leader_without_a_quorum_serves_only_stale_reads() {
     let solo = Solo::start().await;
     let mut api = solo.cluster();
     let gone = with_standby(&solo).await;
@@ -80,7 +80,7 @@ async fn a_leader_that_no_majority_hears_gives_only_old_answers() {
 }
 
 #[tokio::test]
-async fn a_call_is_passed_on_once() {
+async fn call_is_forwarded_only_once() {
     let solo = Solo::start_as(NodeId(2)).await;
     let mut api =
         v1::cluster_client::ClusterClient::new(solo.with(solo.credentials(Subject::Node(NodeId(1)), 1)));
@@ -102,7 +102,7 @@ async fn a_call_is_passed_on_once() {
 }
 
 #[tokio::test]
-async fn who_knows_of_no_leader_asks_one_member_after_the_other() {
+async fn agent_without_a_known_leader_tries_each_member_in_turn() {
     let mut solo = Solo::start().await;
     let (gone, _) = solo.node("n2", Role::Auto).await;
     let (mut api, copy) = solo.follower(NodeId(99)).await;
@@ -116,7 +116,7 @@ async fn who_knows_of_no_leader_asks_one_member_after_the_other() {
 }
 
 #[tokio::test]
-async fn more_heartbeats_than_voters_answer_are_warned_of() {
+async fn heartbeat_load_beyond_voter_capacity_causes_a_warning() {
     let mut solo = Solo::start().await;
     let (mut api, copy) = solo.follower(NodeId(1)).await;
     copy.send_modify(|state| {
@@ -127,7 +127,7 @@ async fn more_heartbeats_than_voters_answer_are_warned_of() {
     let timing = Some(muster_wire::timing_to_proto(&muster_core::time::Timing::FASTEST));
     let reply = api.set_timing(v1::SetTimingRequest { request: None, timing }).await.unwrap().into_inner();
     assert!(
-        reply.warnings.iter().any(|told| told.starts_with("500 nodes send each voter 50000 ")),
+        reply.warnings.iter().any(|warning| warning.starts_with("500 nodes send each voter 50000 ")),
         "{reply:?}"
     );
     solo.stop().await;

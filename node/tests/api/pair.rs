@@ -14,7 +14,7 @@ async fn state_in_raft(mut api: v1::cluster_client::ClusterClient<tonic::transpo
 }
 
 #[tokio::test]
-async fn a_standby_is_told_from_a_worker() {
+async fn raft_status_distinguishes_a_standby_from_a_worker() {
     let [first, mut second] = Solo::pair().await;
     assert_eq!(state_in_raft(second.cluster()).await, "learner");
     assert_eq!(state_in_raft(second.follower(NodeId(99)).await.0).await, "worker");
@@ -29,7 +29,7 @@ async fn two_voters() -> [Solo; 2] {
 }
 
 #[tokio::test]
-async fn a_follower_passes_the_proof_of_a_guard_on() {
+async fn follower_forwards_a_guard_fence_proof() {
     let [mut first, second] = two_voters().await;
     let relay = v1::RelayFencedRequest { sender: Some(first.sender()), session: 7 };
     second.link().relay_fenced(relay).await.unwrap();
@@ -38,7 +38,7 @@ async fn a_follower_passes_the_proof_of_a_guard_on() {
 }
 
 #[tokio::test]
-async fn the_leadership_is_handed_over_and_a_voter_that_is_gone_is_missed() {
+async fn leadership_is_transferred_and_a_lost_voter_is_reported() {
     let [first, second] = two_voters().await;
     until("it could take over", async || !first.handles.raft.successors().is_empty()).await;
     let revision = first.revision();
@@ -59,7 +59,7 @@ async fn the_leadership_is_handed_over_and_a_voter_that_is_gone_is_missed() {
 
 /// If they were disconnected, they would try the lost leader's host, and learn late which instances to take over from it.
 #[tokio::test]
-async fn followers_stay_during_an_election_and_go_when_no_leader_comes_of_it() {
+async fn follow_streams_survive_an_election_and_end_if_it_fails() {
     let [first, second] = two_voters().await;
     let (sender, raft) = (Some(first.sender()), &second.handles.raft);
     first.stop().await;

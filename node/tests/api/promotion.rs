@@ -48,7 +48,7 @@ async fn a_promotable_service_runs_only_with_an_open_primary() {
     assert_eq!(db.problems().await, ["no_primary"]);
     assert_eq!(db.metric("muster_replication_has_primary{service=\"db\"}").await.unwrap(), "0");
 
-    db.obey().await;
+    db.follow_directives().await;
     db.report(0, |report| report.standbys = Some([(1, 0), (2, 4096)].into())).await;
     let (service, replication) = (db.service().await, db.replication().await);
     assert_eq!(
@@ -98,7 +98,7 @@ async fn every_loss_of_redundancy_is_a_problem() {
     .await;
     assert_eq!(db.problems().await, ["replica_fault", "(pending_restart)"]);
     assert_eq!(db.metric("muster_replica_problem{service=\"db\",node=\"n2\"}").await.unwrap(), "1");
-    db.obey().await;
+    db.follow_directives().await;
 
     let note = |gone| Command::NoteAgent { session: db.session("n3"), gone, not_replicating: false };
     db.solo.write(note(true)).await;
@@ -134,7 +134,7 @@ async fn a_standby_is_streaming_only_once_the_primary_lists_it() {
     assert_eq!(db.metric("muster_replica_streaming{service=\"db\",node=\"n4\"}").await.unwrap(), "0");
     assert_refused(db.act(switchover("n4")).await, "not streaming");
 
-    db.obey().await;
+    db.follow_directives().await;
     assert_eq!(db.replication().await.instances[2].state, "streaming");
     assert!(db.act(switchover("n4")).await.unwrap().changed);
     db.solo.stop().await;
@@ -189,7 +189,7 @@ async fn a_forced_promotion_names_the_writes_that_it_gives_up() {
     db.report(0, |report| report.position.as_mut().unwrap().offset = OFFSET + 0x100).await;
     db.lose("n4").await;
     db.lose("n2").await;
-    db.obey().await;
+    db.follow_directives().await;
     assert_eq!((db.service().await.state, db.problems().await), ("down".into(), vec!["no_primary".into()]));
     let explain = v1::ExplainRequest { service: "db".into(), ..Default::default() };
     let summary = db.solo.cluster().explain(explain).await.unwrap().into_inner().summary;
@@ -206,7 +206,7 @@ async fn a_forced_promotion_names_the_writes_that_it_gives_up() {
     }
     let again = db.act(promote("n3", true)).await.unwrap();
     assert!(!again.changed && again.warnings.is_empty(), "{again:?}");
-    db.obey().await;
+    db.follow_directives().await;
     assert_eq!(db.problems().await, ["confirmations_reduced", "cannot_fail_over"]);
     db.solo.stop().await;
 }
@@ -220,14 +220,14 @@ async fn a_switchover_and_a_reinit_are_checked_and_can_be_repeated() {
 
     assert!(db.act(switchover("n4")).await.unwrap().changed);
     assert_eq!(db.replication().await.switchover_to, "n4");
-    db.obey().await;
+    db.follow_directives().await;
     assert_eq!(db.replication().await.primary, "n4");
     assert!(!db.act(switchover("n4")).await.unwrap().changed);
 
     let failover =
         v1::MoveRequest { service: "db".into(), to: "n3".into(), failover: true, ..Default::default() };
     db.solo.cluster().r#move(failover).await.unwrap();
-    db.obey().await;
+    db.follow_directives().await;
     assert_eq!(db.replication().await.primary, "n3");
 
     let first = db.act(reinit("n2")).await.unwrap();

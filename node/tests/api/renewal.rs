@@ -75,7 +75,7 @@ async fn a_node_renews_its_certificate_by_itself() {
 }
 
 #[tokio::test]
-async fn only_near_its_end_a_certificate_is_extended_without_the_cluster() {
+async fn certificate_is_extended_locally_only_near_expiry() {
     let solo = Solo::start().await;
     let (now, day) = (muster_base::clock::wall_now(), Duration::from_secs(24 * 3600));
     let mut alone = solo.state();
@@ -96,7 +96,7 @@ async fn only_near_its_end_a_certificate_is_extended_without_the_cluster() {
 }
 
 #[tokio::test]
-async fn a_ca_is_replaced_without_shutting_anybody_out() {
+async fn ca_rotation_locks_out_no_client() {
     let solo = Solo::start().await;
     let mut alice = ClusterClient::new(solo.with(solo.user("alice", UserRole::Viewer).await));
     let mut api = solo.cluster();
@@ -108,7 +108,7 @@ async fn a_ca_is_replaced_without_shutting_anybody_out() {
     let listed = api.list_certificates(v1::ListCertificatesRequest::default()).await.unwrap().into_inner();
     assert_eq!((listed.authorities.len(), listed.old), (2, begun.old));
     let status = alice.get_status(v1::GetStatusRequest::default()).await.unwrap().into_inner();
-    assert!(status.warnings.iter().any(|told| told.contains("the CA is being replaced")), "{status:?}");
+    assert!(status.warnings.iter().any(|warning| warning.contains("the CA is being replaced")), "{status:?}");
     let early = api.rotate_authority(rotate(true, false)).await.unwrap_err();
     assert_eq!(meta(&early, "muster-code"), "MU1043");
     api.rotate_authority(rotate(true, true)).await.unwrap();
@@ -118,7 +118,7 @@ async fn a_ca_is_replaced_without_shutting_anybody_out() {
 }
 
 #[tokio::test]
-async fn a_node_renews_its_certificate_with_its_own_and_comes_back_with_a_token() {
+async fn node_renews_with_its_certificate_and_rejoins_with_a_token() {
     let solo = Solo::start().await;
     let (id, credentials) = solo.node("w1", Role::Worker).await;
     let key = KeyPair::generate().unwrap();
@@ -220,7 +220,7 @@ async fn a_user_gets_a_certificate_and_renews_it() {
 }
 
 #[tokio::test]
-async fn a_renewal_by_way_of_an_older_agent_lasts_as_long_as_what_the_user_has() {
+async fn renewal_forwarded_by_an_older_agent_keeps_the_users_validity() {
     let solo = Solo::start().await;
     solo.user("alice", UserRole::Viewer).await;
     let mut passed_on = tonic::Request::new(v1::RenewCertificateRequest {
@@ -259,14 +259,14 @@ pub async fn join_request(solo: &Solo, name: &str) -> v1::JoinRequest {
 }
 
 #[tokio::test]
-async fn who_comes_under_the_name_of_a_lost_host_is_told_how_to_replace_it() {
+async fn join_with_the_name_of_a_lost_node_gets_a_replacement_hint() {
     let solo = Solo::start().await;
     let session = solo.open_session_of(solo.node("w1", Role::Worker).await.0).await;
-    let told = async || solo.joining().join(join_request(&solo, "w1").await).await.unwrap_err();
+    let join_error = async || solo.joining().join(join_request(&solo, "w1").await).await.unwrap_err();
     let hint = |status| solo::meta(&status, "muster-hint");
     let how = hint(muster_auth::api_error::ApiError::NameOfLostNode("w1".into()).into());
-    assert_ne!(hint(told().await), how);
+    assert_ne!(hint(join_error().await), how);
     solo.write(Command::Fenced { session, plan: Default::default(), last_heartbeat: None }).await;
-    assert_eq!(hint(told().await), how);
+    assert_eq!(hint(join_error().await), how);
     solo.stop().await;
 }

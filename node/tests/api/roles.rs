@@ -14,7 +14,7 @@ use crate::solo::{Solo, meta};
 use crate::{bearer, levels, scopes};
 
 /// Each method, and the callers that may call it.
-const WHO_MAY: &[(&str, &str)] = &[
+const ALLOWED_CALLERS: &[(&str, &str)] = &[
     ("Joining/Join", "stranger viewer operator admin worker member voter local"),
     ("Joining/Rejoin", "stranger viewer operator admin worker member voter local"),
     ("Joining/ExchangeNotices", "stranger viewer operator admin worker member voter local"),
@@ -162,7 +162,7 @@ async fn may_call(channel: Transport, method: &str) -> bool {
 }
 
 #[tokio::test]
-async fn each_method_is_open_to_those_of_the_table_and_to_nobody_else() {
+async fn each_method_admits_exactly_the_callers_in_the_table() {
     let solo = Solo::start().await;
     let (_, worker) = solo.node("w1", Role::Worker).await;
     let (_, member) = solo.node("n2", Role::Auto).await;
@@ -178,9 +178,9 @@ async fn each_method_is_open_to_those_of_the_table_and_to_nobody_else() {
         ("local", solo.local()),
     ]);
     let before = solo.revision();
-    for (method, who) in WHO_MAY {
+    for (method, allowed) in ALLOWED_CALLERS {
         for (caller, channel) in &callers {
-            let expected = who.split(' ').any(|name| name == *caller);
+            let expected = allowed.split(' ').any(|name| name == *caller);
             assert_eq!(
                 may_call(Transport::new(channel.clone()), method).await,
                 expected,
@@ -188,7 +188,7 @@ async fn each_method_is_open_to_those_of_the_table_and_to_nobody_else() {
             );
         }
     }
-    assert_eq!(WHO_MAY.len(), muster_auth::access::METHODS.len(), "a method is missing here");
+    assert_eq!(ALLOWED_CALLERS.len(), muster_auth::access::METHODS.len(), "a method is missing here");
     assert_eq!(solo.revision(), before, "nothing was done");
     solo.stop().await;
 }
@@ -199,8 +199,9 @@ async fn a_bearer_token_has_the_rights_of_a_certificate_with_its_role() {
     levels::raise(&solo).await;
     for role in [UserRole::Viewer, UserRole::Operator, UserRole::Admin] {
         let transport = bearer::transport(&solo, &bearer::token(&solo, role.as_str(), role).await).await;
-        for (method, who) in WHO_MAY.iter().filter(|(method, _)| !method.starts_with("Joining/")) {
-            let expected = who.split(' ').any(|name| name == role.as_str());
+        for (method, allowed) in ALLOWED_CALLERS.iter().filter(|(method, _)| !method.starts_with("Joining/"))
+        {
+            let expected = allowed.split(' ').any(|name| name == role.as_str());
             assert_eq!(
                 may_call(Transport::new(transport.clone()), method).await,
                 expected,
@@ -216,7 +217,7 @@ async fn a_scoped_token_with_every_action_may_call_only_these_methods() {
     let open = "GetCaller GetStatus ListServices ListEndpoints ListFiles ListProcesses GetJob Watch Logs ActOnService ActOnJob";
     let solo = scopes::start().await;
     let transport = scopes::transport(&solo, &ScopeAction::ALL).await;
-    for (method, _) in WHO_MAY {
+    for (method, _) in ALLOWED_CALLERS {
         let expected = open.split(' ').any(|name| method.strip_prefix("Cluster/") == Some(name));
         assert_eq!(may_call(Transport::new(transport.clone()), method).await, expected, "{method}");
     }

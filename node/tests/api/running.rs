@@ -46,7 +46,7 @@ fn service(name: &str, count: u32, tasks: &[&str]) -> ServiceSpec {
 }
 
 #[tokio::test]
-async fn calls_reach_each_task_that_is_meant_once_wherever_it_runs() {
+async fn calls_reach_each_selected_task_once_on_any_host() {
     let [first, second] = Solo::pair().await;
     let guards = [&first, &second].map(Guard::start);
     crate::levels::raise(&first).await;
@@ -70,8 +70,8 @@ async fn calls_reach_each_task_that_is_meant_once_wherever_it_runs() {
     let reload = v1::ReloadRequest { service: service.clone(), task: task.clone(), ..Default::default() };
     let signal = v1::SignalRequest { service, task, signal: "CONT".into(), ..Default::default() };
     for reply in [api.signal(signal).await, api.reload(reload).await] {
-        let told = |it: &v1::CalledTask| format!("{} {} {}{}", it.node, it.instance, it.task, it.problem);
-        let called: Vec<_> = reply.unwrap().get_ref().tasks.iter().map(told).collect();
+        let describe = |it: &v1::CalledTask| format!("{} {} {}{}", it.node, it.instance, it.task, it.problem);
+        let called: Vec<_> = reply.unwrap().get_ref().tasks.iter().map(describe).collect();
         assert_eq!(called, ["n1 web/0 side", "n2 web/1 side"]);
     }
 

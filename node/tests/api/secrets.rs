@@ -34,7 +34,7 @@ fn refused<T: std::fmt::Debug>(result: Result<T, Status>) -> (String, String) {
     (meta(&status, "muster-code"), meta(&status, "muster-exit"))
 }
 
-fn says(code: &str, exit: &str) -> (String, String) {
+fn code_and_exit(code: &str, exit: &str) -> (String, String) {
     (code.to_owned(), exit.to_owned())
 }
 
@@ -43,19 +43,22 @@ async fn list(api: &mut ClusterClient<Channel>) -> v1::ListSecretsReply {
 }
 
 #[tokio::test]
-async fn a_secret_is_made_used_changed_and_removed() {
+async fn secret_is_created_used_changed_and_removed() {
     let solo = Solo::start().await;
     let mut api = solo.cluster();
-    assert_eq!(refused(api.put_secret(put("db", VALUE, false)).await), says("MU1060", "105"));
-    assert_eq!(refused(api.put_secret(put("Db", VALUE, true)).await), says("MU2003", "64"));
-    assert_eq!(refused(api.put_secret(put("db", &[VALUE; 2000].concat(), true)).await), says("MU2003", "64"));
-    assert_eq!(refused(api.put_secret(put("db", b"horse\0", true)).await), says("MU2003", "64"));
-    assert_eq!(refused(api.apply(with_secret("web", "db")).await), says("MU1061", "78"));
+    assert_eq!(refused(api.put_secret(put("db", VALUE, false)).await), code_and_exit("MU1060", "105"));
+    assert_eq!(refused(api.put_secret(put("Db", VALUE, true)).await), code_and_exit("MU2003", "64"));
+    assert_eq!(
+        refused(api.put_secret(put("db", &[VALUE; 2000].concat(), true)).await),
+        code_and_exit("MU2003", "64")
+    );
+    assert_eq!(refused(api.put_secret(put("db", b"horse\0", true)).await), code_and_exit("MU2003", "64"));
+    assert_eq!(refused(api.apply(with_secret("web", "db")).await), code_and_exit("MU1061", "78"));
     let dry = v1::ApplyRequest { dry_run: true, ..with_secret("web", "db") };
-    assert_eq!(refused(api.apply(dry).await), says("MU1061", "78"));
+    assert_eq!(refused(api.apply(dry).await), code_and_exit("MU1061", "78"));
 
     api.put_secret(put("db", VALUE, true)).await.unwrap();
-    assert_eq!(refused(api.put_secret(put("db", VALUE, true)).await), says("MU1062", "108"));
+    assert_eq!(refused(api.put_secret(put("db", VALUE, true)).await), code_and_exit("MU1062", "108"));
     api.apply(with_secret("web", "db")).await.unwrap();
     let numbered = |client, value| v1::PutSecretRequest {
         request: Some(v1::RequestId { client, seq: 1 }),
@@ -77,7 +80,7 @@ async fn a_secret_is_made_used_changed_and_removed() {
     let listed = list(&mut api).await;
     assert_eq!((listed.secrets[0].used_by.clone(), listed.secrets[0].revision), (set.used_by, set.revision));
     let (code, exit) = refused(api.remove_secret(remove("db", false)).await);
-    assert_eq!((code, exit), says("MU1063", "107"));
+    assert_eq!((code, exit), code_and_exit("MU1063", "107"));
     assert!(api.remove_secret(remove("db", true)).await.unwrap().into_inner().changed);
     assert!(list(&mut api).await.secrets.is_empty());
     solo.stop().await;
@@ -120,7 +123,7 @@ async fn a_value_is_in_no_file_and_no_event() {
 }
 
 #[tokio::test]
-async fn another_key_takes_over_and_the_old_one_leaves_the_disk() {
+async fn key_rotation_removes_the_old_key_from_disk() {
     let solo = Solo::start().await;
     let mut api = solo.cluster();
     for name in ["a", "b", "c"] {
@@ -142,7 +145,7 @@ async fn another_key_takes_over_and_the_old_one_leaves_the_disk() {
 }
 
 #[tokio::test]
-async fn each_role_may_do_its_part_of_secrets() {
+async fn each_role_has_exactly_its_permissions_for_secrets() {
     let solo = Solo::start().await;
     solo.cluster().put_secret(put("db", VALUE, true)).await.unwrap();
     for (role, may_run, may_rotate) in
@@ -240,7 +243,7 @@ async fn only_an_ingress_node_gets_certificates_and_only_those_of_routes() {
 }
 
 #[tokio::test]
-async fn values_are_taken_while_the_key_is_rotated() {
+async fn secret_writes_are_accepted_during_key_rotation() {
     let solo = Solo::start().await;
     let write = async |name| {
         let mut api = solo.cluster();

@@ -70,7 +70,7 @@ impl Task {
         std::fs::read_to_string(self.folder.path().join("log")).unwrap()
     }
 
-    fn says(&self, words: &str) {
+    fn wait_for_output(&self, words: &str) {
         assert!(until(|| self.log().find(words)).is_some(), "no '{words}' in: {}", self.log());
     }
 
@@ -104,19 +104,19 @@ impl Drop for Task {
 }
 
 #[test]
-fn a_unit_hears_signals_and_is_stopped_as_it_says() {
+fn unit_receives_signals_and_stops_as_configured() {
     let mut unit = Task::unit(
         "ExecStartPre=/bin/echo before\n\
          ExecStart=/bin/sh -c \"trap 'echo rotates' USR1; trap 'echo stays' USR2; echo runs; while :; do sleep 0.01; done\"\n\
          ExecStartPost=/bin/echo after\nExecReload=/bin/true\nExecStop=/bin/echo stop\nExecStopPost=/bin/echo over\n\
          KillMode=mixed\nKillSignal=SIGUSR2\nTimeoutStopSec=2",
     );
-    ["runs", "after"].into_iter().for_each(|words| unit.says(words));
+    ["runs", "after"].into_iter().for_each(|words| unit.wait_for_output(words));
     for (signal, words) in
         [(Signal::SIGUSR1, "rotates"), (Signal::SIGHUP, "reloaded"), (Signal::SIGTERM, "stop\nstays\nover\n")]
     {
         unit.signal(signal);
-        unit.says(words);
+        unit.wait_for_output(words);
     }
     assert!(unit.end() == 0 && unit.log().starts_with("before\n"), "{}", unit.log());
 }
@@ -130,7 +130,7 @@ fn a_unit_reports_the_result_of_each_reload() {
     );
     let failed = "ExecReload: /bin/sh exited with status 2: line 3 is wrong";
     assert_eq!(unit.reload(), Err(failed.to_owned()));
-    unit.says("line 3 is wrong\n");
+    unit.wait_for_output("line 3 is wrong\n");
     std::fs::write(unit.folder.path().join("it.service.good"), "").unwrap();
     assert_eq!(unit.reload(), Ok(()));
     assert_eq!(unit.reload_as(1), None, "a socket that another process holds is not used");
@@ -179,7 +179,7 @@ fn only_the_first_line_of_a_pid_file_counts() {
         "Type=forking\nPIDFile=@FILE@.pid\nExecStartPost=/bin/echo is up\n\
          ExecStart=/bin/sh -c 'sleep 1000 & (echo $$!; echo /srv/pg; echo 5432) > @FILE@.pid'",
     );
-    unit.says("is up");
+    unit.wait_for_output("is up");
     unit.signal(Signal::SIGTERM);
     assert_eq!(unit.end(), 0);
 }
@@ -191,7 +191,7 @@ fn a_degraded_resource_keeps_running_and_a_failed_reload_gives_the_reason() {
         start) touch up; (while kill -0 $$; do sleep 0.01; done) 2>/dev/null & ;;\n\
         reload) echo ocf-exit-reason:bad configuration >&2; exit 1 ;;";
     let Some(mut agent) = Task::agent(verbs) else { return };
-    agent.says("running, but degraded: monitor exited with status 190");
+    agent.wait_for_output("running, but degraded: monitor exited with status 190");
     assert_eq!(agent.reload(), Err("reload exited with status 1: bad configuration".to_owned()));
     agent.signal(Signal::SIGTERM);
     assert_eq!(agent.end(), 0);
@@ -205,40 +205,42 @@ fn a_real_time_signal_ends_only_the_process_of_a_unit_that_gets_it() {
 }
 
 #[test]
-fn a_unit_that_has_a_daemon_do_its_work_is_not_started() {
+fn unit_that_delegates_to_a_daemon_is_not_started() {
     let mut unit = Task::unit("ExecStart=/usr/bin/docker run --no-such-flag");
     assert_eq!(unit.end(), UNFIT);
-    unit.says("continues when this host loses its lease");
+    unit.wait_for_output("continues when this host loses its lease");
 }
 
 #[test]
-fn a_resource_agent_has_the_services_time_to_stop() {
+fn resource_agent_gets_the_stop_timeout_of_the_service() {
     let verbs = "monitor) exit 7 ;;\nstop) sleep 0.5; echo stopped within $OCF_RESKEY_CRM_meta_timeout ;;";
     let Some(mut agent) = Task::agent(verbs) else { return };
-    agent.says("started");
+    agent.wait_for_output("started");
     agent.signal(Signal::SIGTERM);
     assert_eq!(agent.end(), 0);
-    agent.says("stopped within 600000");
+    agent.wait_for_output("stopped within 600000");
 }
 
 #[test]
-fn a_resource_that_somebody_else_runs_is_left_alone() {
+fn already_running_resource_is_neither_started_nor_stopped() {
     let Some(mut agent) = Task::agent("start | stop) echo touched ;;") else { return };
     assert_eq!((agent.end(), agent.log().contains("touched")), (NOT_UP, false));
-    agent.says("is already running on this host");
+    agent.wait_for_output("is already running on this host");
 }
 
 #[test]
-fn a_resource_agent_learns_nothing_from_pacemaker_and_looks_when_a_process_ends() {
+fn pacemaker_tools_are_stubbed_and_a_process_exit_triggers_monitor() {
     let verbs = "monitor) exit 7 ;;\nstart) crm_master -v 1 && crm_attribute -G; echo asked $?\n\
         (while kill -0 $$; do sleep 0.01; done) & ;;";
     let Some(mut agent) = Task::agent(verbs) else { return };
     assert_eq!(agent.end(), 1);
-    ["asked 6", "the resource is no longer running"].into_iter().for_each(|words| agent.says(words));
+    ["asked 6", "the resource is no longer running"]
+        .into_iter()
+        .for_each(|words| agent.wait_for_output(words));
 }
 
 #[test]
-fn an_address_of_the_host_itself_is_not_held() {
+fn address_of_the_host_is_refused_as_a_vip() {
     let network =
         "ip link add one up type veth peer two; ip link set two up; ip address add 192.0.2.1/24 dev one";
     let Some(mut holder) = Task::apart("--net", network, r#"exec "$MUSTER" hold-address 192.0.2.1"#, "")
@@ -246,5 +248,5 @@ fn an_address_of_the_host_itself_is_not_held() {
         return;
     };
     assert_ne!(holder.end(), 0);
-    holder.says("192.0.2.1 is already configured on one");
+    holder.wait_for_output("192.0.2.1 is already configured on one");
 }

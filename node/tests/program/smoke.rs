@@ -15,7 +15,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 #[test]
-fn the_binary_tells_its_version() {
+fn binary_prints_its_version() {
     let output = Command::new(env!("CARGO_BIN_EXE_muster")).arg("--version").output().unwrap();
     assert!(output.status.success());
     let printed = String::from_utf8_lossy(&output.stdout);
@@ -43,7 +43,7 @@ fn files_in(directory: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn what_an_agent_writes_is_its_users_alone_however_it_is_started() {
+fn agent_writes_only_private_files_and_no_core_dump() {
     let directory = tempfile::tempdir().unwrap();
     let (data, run) = (directory.path().join("data"), directory.path().join("run"));
     let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();

@@ -10,7 +10,7 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::RwLock;
 
-use crate::toy::{Node, Setup, read_barrier, unite, until};
+use crate::toy::{Node, Setup, form_cluster, read_barrier, until};
 use crate::{command, directories};
 
 /// Traffic is blocked while this is locked for writing.
@@ -44,7 +44,7 @@ async fn pass(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, valve: Valve) -> 
 
 /// The followers may have elected another leader since they responded.
 #[tokio::test]
-async fn answers_to_what_was_sent_before_a_read_do_not_confirm_it() {
+async fn responses_to_earlier_appends_do_not_confirm_a_read() {
     // On a slow machine this time covers less, but that does not fail the test.
     const MOMENT: Duration = Duration::from_millis(10);
     // The read fails when the leader gives up on its followers, so the timeouts are long but can be reached.
@@ -59,7 +59,7 @@ async fn answers_to_what_was_sent_before_a_read_do_not_confirm_it() {
     }
     let locate = Arc::new(move |id: u64| vec![relays[id as usize % 2].clone()]);
     nodes.insert(0, Node::start_with(1, directories[0].path(), Setup { locate, ..setup() }).await.unwrap());
-    unite(&nodes).await;
+    form_cluster(&nodes).await;
     let raft = &nodes[0].raft;
     until("all have caught up", || {
         nodes.iter().all(|node| node.raft.status().applied == raft.status().applied)

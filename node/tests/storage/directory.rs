@@ -29,7 +29,7 @@ fn open(path: &Path) -> Result<DataDirectory, DirectoryError> {
 }
 
 #[test]
-fn a_directory_that_others_could_look_into_is_closed_to_them() {
+fn permissive_directory_is_made_private() {
     let parent = tempfile::tempdir().unwrap();
     for mode in [0o755, 0o750, 0o701, 0o777] {
         let path = parent.path().join(format!("{mode:o}"));

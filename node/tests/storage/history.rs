@@ -105,7 +105,7 @@ async fn several_subjects_are_found_in_order_and_together() {
 }
 
 #[tokio::test]
-async fn the_oldest_events_make_room() {
+async fn oldest_events_are_evicted_at_the_limit() {
     let parent = tempfile::tempdir().unwrap();
     let path = parent.path().join("history");
     for round in 0..2 {
@@ -235,7 +235,7 @@ async fn a_log_that_is_replayed_writes_no_line_twice() {
 }
 
 #[tokio::test]
-async fn the_oldest_lines_of_the_audit_trail_go_first() {
+async fn oldest_audit_records_are_evicted_first() {
     let parent = tempfile::tempdir().unwrap();
     let history = History::open(&parent.path().join("history"));
     let most = 100_000;

@@ -76,7 +76,7 @@ fn two_chunks(directory: &Path) -> u64 {
 }
 
 #[test]
-fn everything_is_there_after_an_orderly_stop() {
+fn log_is_complete_after_a_clean_shutdown() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("deep/log");
     let log = Log::open(&path).unwrap();
@@ -127,7 +127,7 @@ fn a_read_takes_at_least_one_entry_and_otherwise_keeps_to_its_limit() {
 }
 
 #[test]
-fn a_torn_tail_is_cut_off_and_told() {
+fn torn_tail_is_truncated_and_reported() {
     let directory = tempfile::tempdir().unwrap();
     let log = Log::open(directory.path()).unwrap();
     append(&log, 0..20);

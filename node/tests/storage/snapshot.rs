@@ -82,7 +82,7 @@ fn a_snapshot_is_read_back_and_the_newest_are_kept() {
 }
 
 #[test]
-fn nothing_of_a_snapshot_is_on_the_disk_in_clear_or_readable_with_another_key() {
+fn snapshot_is_encrypted_on_disk_and_unreadable_with_another_key() {
     let directory = tempfile::tempdir().unwrap();
     let store = Snapshots::open(directory.path(), key()).unwrap();
     write(&store, 10, &[b"the key of the cluster's CA", &[9; 70_000]]);
@@ -97,7 +97,7 @@ fn nothing_of_a_snapshot_is_on_the_disk_in_clear_or_readable_with_another_key() 
 }
 
 #[test]
-fn every_flipped_bit_and_every_cut_is_found() {
+fn every_bit_flip_and_truncation_is_detected() {
     let directory = tempfile::tempdir().unwrap();
     let store = Snapshots::open(directory.path(), key()).unwrap();
     write(&store, 10, &[b"one", b"two", &[3; 300]]);
@@ -195,7 +195,7 @@ fn in_own_runtime<T>(work: impl Future<Output = T>) -> T {
 }
 
 #[test]
-fn a_node_starts_from_what_is_left_or_refuses() {
+fn node_starts_from_an_intact_snapshot_or_refuses_to_start() {
     let directory = tempfile::tempdir().unwrap();
     let snapshots = directory.path().join("snapshots");
     in_own_runtime(async {

@@ -104,22 +104,22 @@ impl Frozen for FrozenToy {
 
 /// A notification from the log to the gate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Told {
+pub enum GateEvent {
     Appended(u64),
     Truncated(Option<u64>),
 }
 
 /// A gate that records its notifications.
 #[derive(Default)]
-pub struct Gate(pub Mutex<Vec<Told>>);
+pub struct Gate(pub Mutex<Vec<GateEvent>>);
 
 impl VoterGate for Gate {
     fn appended_membership(&self, index: u64) {
-        self.0.lock().unwrap().push(Told::Appended(index));
+        self.0.lock().unwrap().push(GateEvent::Appended(index));
     }
 
     fn truncated(&self, last_unapplied_membership: Option<u64>) {
-        self.0.lock().unwrap().push(Told::Truncated(last_unapplied_membership));
+        self.0.lock().unwrap().push(GateEvent::Truncated(last_unapplied_membership));
     }
 }
 
@@ -138,7 +138,7 @@ impl muster_auth::dial::Dial for PlainDial {
 }
 
 /// Trusts the identity that callers claim. Other tests cover authentication by certificate.
-fn believe(mut request: tonic::Request<()>) -> Result<tonic::Request<()>, tonic::Status> {
+fn trust_claimed_identity(mut request: tonic::Request<()>) -> Result<tonic::Request<()>, tonic::Status> {
     use muster_auth::principal::{Caller, Principal};
     use prost::Message;
     let origin = request.metadata().get_bin("muster-origin-bin").and_then(|value| value.to_bytes().ok());
@@ -219,7 +219,7 @@ impl Node {
         };
         let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
         let serving = Server::builder()
-            .add_service(InterceptedService::new(service.into_server(), believe))
+            .add_service(InterceptedService::new(service.into_server(), trust_claimed_identity))
             .serve_with_incoming_shutdown(
                 // Without this, every response waits for the peer's delayed acknowledgement.
                 TcpIncoming::from(listener).with_nodelay(Some(true)),
@@ -255,10 +255,10 @@ impl Node {
 }
 
 /// Waits for something to become true.
-pub async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
+pub async fn until(description: &str, mut is_so: impl FnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !is_so() {
-        assert!(Instant::now() < deadline, "still not so: {what}");
+        assert!(Instant::now() < deadline, "still not so: {description}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -285,12 +285,12 @@ pub async fn three(directories: &[tempfile::TempDir; 3], timing: Timing, snapsho
         let setup = Setup { timing, snapshot_every, ..Setup::default() };
         nodes.push(Node::start_with(id, directory.path(), setup).await.unwrap());
     }
-    unite(&nodes).await;
+    form_cluster(&nodes).await;
     nodes
 }
 
 /// Forms a cluster in which all nodes vote and the first leads.
-pub async fn unite(nodes: &[Node]) {
+pub async fn form_cluster(nodes: &[Node]) {
     let first = &nodes[0];
     first.raft.initialize_single(first.peer()).await.unwrap();
     for node in &nodes[1..] {

@@ -169,7 +169,7 @@ impl Witness {
     fn create_user(&self) -> Result<(), CommandError> {
         let line = format!("u {} - \"Muster witness {}\"", self.user(), self.name);
         super::run("systemd-sysusers", &["--inline", &line]).map_err(|detail| CommandError::Io {
-            what: format!("creating the user {} with systemd-sysusers", self.user()),
+            operation: format!("creating the user {} with systemd-sysusers", self.user()),
             source: std::io::Error::other(detail),
         })
     }
@@ -182,7 +182,7 @@ impl Witness {
     pub(super) fn reset_owner(&self) -> Result<(), CommandError> {
         let directory = self.data_dir();
         std::os::unix::fs::lchown(&directory, Some(0), Some(0)).map_err(|source| CommandError::Io {
-            what: format!("changing the owner of {}", directory.display()),
+            operation: format!("changing the owner of {}", directory.display()),
             source,
         })
     }

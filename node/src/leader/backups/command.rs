@@ -68,8 +68,8 @@ pub(super) async fn run(
         output.drain(..output.iter().position(|byte| *byte == b'\n').unwrap_or(OUTPUT_BYTES));
     }
     let quoted = quote(&output, &credentials_in_arguments(arguments));
-    let said = if quoted.is_empty() { String::new() } else { format!(": {quoted}") };
-    Err(format!("the backup command {program} {cause}{said}"))
+    let detail = if quoted.is_empty() { String::new() } else { format!(": {quoted}") };
+    Err(format!("the backup command {program} {cause}{detail}"))
 }
 
 /// Also returns the reading end of the input, because a small backup fits into a pipe even if it is never read.

@@ -59,7 +59,7 @@ struct Entry {
 
 /// It is empty while the cluster orders no certificates.
 #[derive(Default)]
-pub(super) struct Agenda {
+pub(super) struct OrderQueue {
     settings: Arc<IngressSettings>,
     clock_corrected: Revision,
     services: OrdMap<ServiceName, Arc<Service>>,
@@ -68,7 +68,7 @@ pub(super) struct Agenda {
     queue: BTreeSet<(Timestamp, Host)>,
 }
 
-impl Agenda {
+impl OrderQueue {
     /// Applies the changes since the previous state.
     pub(super) fn follow(&mut self, state: &State, now: Timestamp) {
         let (settings, clock_corrected) = (Arc::clone(&state.ingress.settings), state.clock_corrected);

@@ -72,7 +72,7 @@ pub(super) async fn carry_out(handles: Handles, node: NodeId, attempt: FenceAtte
     let job = Job { handles, node, attempt };
     let mut states = job.handles.published.state.clone();
     tokio::select! {
-        () = async { drop(states.wait_for(|state| !job.stands(state)).await) } => {}
+        () = async { drop(states.wait_for(|state| !job.is_current(state)).await) } => {}
         () = job.run(is_inherited) => {}
     }
 }
@@ -88,13 +88,13 @@ impl Job {
         self.handles.published.state.borrow().clone()
     }
 
-    fn stands(&self, state: &State) -> bool {
+    fn is_current(&self, state: &State) -> bool {
         state.fencing.attempts.get(&self.node).is_some_and(|attempt| attempt.id == self.attempt.id)
     }
 
     async fn run(&self, is_inherited: bool) {
         // A deposed leader must not switch anything.
-        if self.handles.raft.read_barrier().await.is_err() || !self.stands(&self.state()) {
+        if self.handles.raft.read_barrier().await.is_err() || !self.is_current(&self.state()) {
             return sleep(RETRY_PAUSE).await;
         }
         let outcome = match self.attempt.purpose {

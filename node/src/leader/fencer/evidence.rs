@@ -184,13 +184,13 @@ mod tests {
     }
 
     #[test]
-    fn one_heartbeat_at_one_voter_refutes() {
+    fn one_heartbeat_at_any_voter_refutes_the_fence() {
         let before = samples(&[(1, 5, 5); 3]);
         assert_eq!(silent_voters(FENCED, &before, &samples(&[(1, 5, 8), (1, 5, 8), (1, 6, 8)])), None);
     }
 
     #[test]
-    fn a_voter_that_restarted_or_hears_nobody_does_not_count() {
+    fn restarted_or_isolated_voter_gives_no_fence_evidence() {
         let (before, after) = (samples(&[(1, 5, 5); 3]), samples(&[(1, 5, 8), (2, 0, 8), (1, 5, 5)]));
         assert_eq!(silent_voters(FENCED, &before, &after), Some([NodeId(1)].into()));
     }

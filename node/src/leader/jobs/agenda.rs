@@ -19,7 +19,7 @@ use muster_cron::{Schedule, ScheduleError, next_firing};
 const CURSOR_TOLERANCE: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
-pub(super) struct Agenda {
+pub(super) struct TickQueue {
     /// The services from which it was computed.
     services: OrdMap<ServiceName, Arc<Service>>,
     entries: BTreeMap<ServiceName, Entry>,
@@ -36,7 +36,7 @@ struct Entry {
     next_tick: Option<Timestamp>,
 }
 
-impl Agenda {
+impl TickQueue {
     /// Returns whether any job has a new epoch.
     pub(super) fn follow(&mut self, state: &State) -> bool {
         let before = std::mem::replace(&mut self.services, state.services.clone());

@@ -24,7 +24,7 @@ use tokio::sync::watch;
 use super::services::eligible;
 use super::{Monitor, TICK};
 use demand::Demand;
-use engines::Unfit;
+use engines::EngineFailures;
 
 /// The state of a listening socket in `/proc/net/tcp`.
 const LISTEN: &str = "0A";
@@ -43,7 +43,7 @@ type AllNeeds = BTreeMap<ServiceName, Needs>;
 
 impl Monitor {
     pub(super) async fn probe_starts(&self) {
-        let (demand, unfit) = (watch::Sender::default(), <[watch::Sender<Unfit>; 2]>::default());
+        let (demand, unfit) = (watch::Sender::default(), <[watch::Sender<EngineFailures>; 2]>::default());
         let [podman, docker] = &unfit;
         tokio::join!(
             self.probe_engine(Kind::Podman, demand.subscribe(), podman),
@@ -52,8 +52,12 @@ impl Monitor {
         );
     }
 
-    async fn probe_services(&self, demand: &watch::Sender<Demand>, of_engines: &[watch::Sender<Unfit>]) {
-        let mut unfit = Unfit::new();
+    async fn probe_services(
+        &self,
+        demand: &watch::Sender<Demand>,
+        of_engines: &[watch::Sender<EngineFailures>],
+    ) {
+        let mut unfit = EngineFailures::new();
         let (mut seen, mut needs, mut was_late) = (None, AllNeeds::new(), false);
         let (mut previous, mut pause, mut due) = (BTreeMap::new(), TICK, clock::monotonic());
         let mut recorder = Recorder::new(&self.components.probes);
@@ -67,7 +71,8 @@ impl Monitor {
                 let current = Demand::of(&state, self.me);
                 demand.send_if_modified(|known| std::mem::replace(known, current) != *known);
             }
-            let current: Unfit = of_engines.iter().flat_map(|unfit| unfit.borrow().clone()).collect();
+            let current: EngineFailures =
+                of_engines.iter().flat_map(|unfit| unfit.borrow().clone()).collect();
             if current != unfit {
                 (unfit, due) = (current, begun);
             }
@@ -116,7 +121,7 @@ impl Monitor {
         state: &State,
         needs: &AllNeeds,
         unmet: &BTreeSet<Prerequisite>,
-        unfit: &Unfit,
+        unfit: &EngineFailures,
     ) -> Option<BTreeMap<ServiceName, String>> {
         let ports: BTreeSet<u16> = needs.values().flat_map(|needs| &needs.ports).copied().collect();
         let others: Vec<IpAddr> = state

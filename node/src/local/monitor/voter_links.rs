@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_remedy_that_shortens_the_lease_says_so() {
+    fn remedy_warns_if_it_shortens_the_lease() {
         let slow = |timing: Timing| {
             let finding = Finding::Slow { round_trip: Duration::from_millis(90) };
             describe(finding, timing, timing.max_round_trip())

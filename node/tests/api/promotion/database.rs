@@ -38,7 +38,7 @@ impl Database {
     /// Starts `count` instances. The primary is db/0 on n2.
     pub async fn serving(count: u64) -> Self {
         let database = Self::placed(count).await;
-        database.obey().await;
+        database.follow_directives().await;
         assert_eq!(database.replication().await.primary, "n2");
         database
     }
@@ -109,11 +109,11 @@ impl Database {
     pub async fn schedule(&self) {
         let state = self.solo.state();
         self.solo.write(Command::ApplyPlan(scheduler::plan(&state, state.now))).await;
-        self.obey().await;
+        self.follow_directives().await;
     }
 
     /// Writes the reports of instances that carry out their directives.
-    pub async fn obey(&self) {
+    pub async fn follow_directives(&self) {
         for _ in 0..ROUNDS {
             for command in scheduler::reports(&self.solo.state()) {
                 self.solo.write(command).await;

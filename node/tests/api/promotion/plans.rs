@@ -79,7 +79,7 @@ async fn services_that_start_after_the_database_survive_the_loss_of_its_primary(
         db.apply(application(service, &json!({"after": after}))).await;
         db.solo.place(service, db.session("n2")).await;
     }
-    db.obey().await;
+    db.follow_directives().await;
     let actions = losing(&db, &["n2"]).await;
     let survives =
         |line: &String| line.contains(if line.starts_with("db/") { " failover n" } else { " move n" });

@@ -3,12 +3,12 @@
 use super::*;
 
 /// Waits for a condition, and fails on timeout.
-pub async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
-    found(what, async || is_so().await.then_some(())).await;
+pub async fn until(description: &str, mut is_so: impl AsyncFnMut() -> bool) {
+    found(description, async || is_so().await.then_some(())).await;
 }
 
 /// Polls until `look` returns a value, and fails on timeout.
-pub async fn found<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
+pub async fn found<T>(description: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
     let wait = async {
         loop {
             match look().await {
@@ -17,7 +17,9 @@ pub async fn found<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T
             }
         }
     };
-    tokio::time::timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("waited in vain until {what}"))
+    tokio::time::timeout(PATIENCE, wait)
+        .await
+        .unwrap_or_else(|_| panic!("waited in vain until {description}"))
 }
 
 /// Changes the membership, and repeats the request after a retryable refusal.

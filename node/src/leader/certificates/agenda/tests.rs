@@ -13,16 +13,16 @@ fn shop() -> Host {
 }
 
 /// A state, and an agenda that follows it.
-struct Scene {
+struct Fixture {
     state: State,
-    agenda: Agenda,
+    agenda: OrderQueue,
     now: Timestamp,
 }
 
-impl Scene {
+impl Fixture {
     fn new() -> Self {
         let mut scene =
-            Self { state: muster_fixtures::newest(), agenda: Agenda::default(), now: Timestamp(1000) };
+            Self { state: muster_fixtures::newest(), agenda: OrderQueue::default(), now: Timestamp(1000) };
         scene.configure("acme.accept_terms", "true");
         scene
     }
@@ -83,7 +83,7 @@ impl Scene {
 
 #[test]
 fn a_host_is_due_once_while_any_service_routes_it_and_orders_are_allowed() {
-    let mut scene = Scene::new();
+    let mut scene = Fixture::new();
     let since = scene.now;
     scene.apply("web", 8080, true);
     scene.now = since.plus(DAY);
@@ -104,10 +104,10 @@ fn a_host_is_due_once_while_any_service_routes_it_and_orders_are_allowed() {
 
 #[test]
 fn a_new_leader_waits_for_the_recorded_backoff() {
-    let mut scene = Scene::new();
+    let mut scene = Fixture::new();
     scene.apply("web", 8080, true);
     scene.write(Command::Ingress(IngressCommand::StartOrder(shop())));
-    scene.agenda = Agenda::default();
+    scene.agenda = OrderQueue::default();
     scene.agenda.follow(&scene.state, scene.now);
     assert_eq!(scene.take(), None);
     scene.now = scene.state.next_order(&shop());
@@ -116,7 +116,7 @@ fn a_new_leader_waits_for_the_recorded_backoff() {
 
 #[test]
 fn a_certificate_is_checked_as_the_ca_asks_until_its_renewal_is_due() {
-    let mut scene = Scene::new();
+    let mut scene = Fixture::new();
     scene.apply("web", 8080, true);
     let (order, issued) = (scene.issue(), scene.now);
     assert_eq!(scene.take().map(|due| due.work), Some(Work::Check(order)));

@@ -28,7 +28,7 @@ const PAUSE_FACTOR: u32 = 2;
 const MAX_REPETITIONS: u32 = 6;
 
 /// The services that would not work with one engine, each with the cause.
-pub(super) type Unfit = BTreeMap<ServiceName, String>;
+pub(super) type EngineFailures = BTreeMap<ServiceName, String>;
 
 /// Turns the answers of single probes into findings that change rarely.
 #[derive(Default)]
@@ -81,7 +81,7 @@ impl History {
 struct Prober<'a> {
     monitor: &'a Monitor,
     kind: Kind,
-    unfit: &'a watch::Sender<Unfit>,
+    unfit: &'a watch::Sender<EngineFailures>,
     recorder: Recorder,
     history: History,
     /// The needs that the engine serves.
@@ -94,7 +94,7 @@ impl Monitor {
         &self,
         kind: Kind,
         mut all: watch::Receiver<Demand>,
-        unfit: &watch::Sender<Unfit>,
+        unfit: &watch::Sender<EngineFailures>,
     ) {
         let (recorder, history) = (Recorder::new(&self.components.probes), History::default());
         let mut prober = Prober { monitor: self, kind, unfit, recorder, history, demand: Demand::default() };

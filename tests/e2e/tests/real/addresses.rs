@@ -8,19 +8,19 @@ use muster_harness::{Cluster, HarnessError, stamps, tool, wait};
 use muster_proto::v1;
 use muster_test_support::PATIENCE;
 
-use crate::expect::says;
-use crate::stage::{Played, Stage};
+use crate::expect::check_output;
+use crate::stage::{Stage, TestResult};
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
     vec![
-        stage.own("addresses::hosts_move_and_are_found", 3, moving),
-        stage.own("addresses::loopback_is_refused_mended_and_left", 3, loopback),
+        stage.own("addresses::hosts_are_found_after_an_address_change", 3, moving),
+        stage.own("addresses::loopback_address_is_rejected_and_corrected", 3, loopback),
         stage.own("addresses::a_failed_redundant_link_is_reported", 3, redundant_links),
         stage.own("addresses::a_slow_witness_is_reported", 3, slow_witness),
     ]
 }
 
-fn moving(cluster: &mut Cluster) -> Played {
+fn moving(cluster: &mut Cluster) -> TestResult {
     cluster.form()?;
     let muster = cluster.binaries().muster.clone();
     let file = stamps::service(&muster, cluster.stamps().directory(), "moved", "stop_timeout = \"2s\"");
@@ -49,7 +49,7 @@ fn moving(cluster: &mut Cluster) -> Played {
 }
 
 /// All addresses change, so the hosts can find each other only through the configured peers.
-fn all_at_once(cluster: &mut Cluster) -> Played {
+fn all_at_once(cluster: &mut Cluster) -> TestResult {
     let names = cluster.others(&[]);
     for name in &names {
         cluster.host(name)?.stop_agent()?;
@@ -71,7 +71,7 @@ fn raft(cluster: &Cluster) -> Result<v1::RaftView, HarnessError> {
         .ask_until_answered("raft status", move |mut agent| async move { agent.get_raft(request).await })
 }
 
-fn follows(cluster: &Cluster, name: &str) -> Played {
+fn follows(cluster: &Cluster, name: &str) -> TestResult {
     cluster.api().until(PATIENCE, &format!("{name} to follow the log"), |_| {
         let raft = raft(cluster).map_err(|error| error.to_string())?;
         let member = raft.members.iter().find(|member| member.name == name);
@@ -80,7 +80,7 @@ fn follows(cluster: &Cluster, name: &str) -> Played {
     })
 }
 
-fn loopback(cluster: &mut Cluster) -> Played {
+fn loopback(cluster: &mut Cluster) -> TestResult {
     cluster.form()?;
     let (token, first) = (cluster.token().to_owned(), cluster.hosts()[0].endpoint());
     let outsider = cluster.outsider()?;
@@ -88,7 +88,11 @@ fn loopback(cluster: &mut Cluster) -> Played {
     let (own, here) = (host.endpoint(), "127.0.0.1:7420");
     host.reconfigure(&own, here)?;
     let refused = host.muster("join", &["--token", &token, &first])?;
-    says(&refused, 78, &["agent.toml:", "reachable only from this host", &format!("listen = [\"{own}\"]")])?;
+    check_output(
+        &refused,
+        78,
+        &["agent.toml:", "reachable only from this host", &format!("listen = [\"{own}\"]")],
+    )?;
 
     // A member that is started with a loopback address keeps advertising its old one. It rejoins once that is corrected.
     let leader = cluster.api().leader()?;
@@ -110,11 +114,11 @@ fn loopback(cluster: &mut Cluster) -> Played {
     restart_at(cluster, &own, here)?;
     unreachable(cluster, &lost)?;
     let left = cluster.host(&lost)?.muster("leave", &["--timeout", "40"])?;
-    says(&left, 0, &[&format!("node {lost} has left")])
+    check_output(&left, 0, &[&format!("node {lost} has left")])
 }
 
 /// Waits until the agent is running, but the others consider it down.
-fn unreachable(cluster: &mut Cluster, name: &str) -> Played {
+fn unreachable(cluster: &mut Cluster, name: &str) -> TestResult {
     let host = cluster.host(name)?;
     wait::until_with_backoff(PATIENCE, &format!("the agent of {name} to answer on its host"), || {
         host.get("/livez").map(|_| ())
@@ -129,7 +133,7 @@ fn unreachable(cluster: &mut Cluster, name: &str) -> Played {
 }
 
 /// Every host has a second address. Heartbeats to each address of another voter are dropped in turn.
-fn redundant_links(cluster: &mut Cluster) -> Played {
+fn redundant_links(cluster: &mut Cluster) -> TestResult {
     let second = |address: &str| address.replace("10.77.", "10.78.");
     for host in cluster.hosts() {
         tool::ip(&format!("-n {} addr add {}/24 dev eth0", host.namespace(), second(host.address())))?;
@@ -159,7 +163,7 @@ fn redundant_links(cluster: &mut Cluster) -> Played {
 }
 
 /// Waits until exactly these of the node's four links are down, each with a problem, and the others are up.
-fn links_are_down(cluster: &Cluster, name: &str, expected: &[&str]) -> Played {
+fn links_are_down(cluster: &Cluster, name: &str, expected: &[&str]) -> TestResult {
     cluster.api().until(PATIENCE, &format!("the links {expected:?} of {name} to be down"), |status| {
         let links = status.nodes.iter().find(|node| node.name == name).map_or(&[][..], |node| &node.links);
         let with = |state: &'static str| links.iter().filter(move |link| link.state == state);
@@ -171,7 +175,7 @@ fn links_are_down(cluster: &Cluster, name: &str, expected: &[&str]) -> Played {
 }
 
 /// A round trip of 80 ms exceeds the 75 ms that the default profile allows.
-fn slow_witness(cluster: &mut Cluster) -> Played {
+fn slow_witness(cluster: &mut Cluster) -> TestResult {
     if let Some(obstacle) = Relay::obstacle() {
         return muster_test_support::skip(&obstacle).map_err(HarnessError::broken);
     }

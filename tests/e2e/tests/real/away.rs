@@ -10,7 +10,7 @@ use muster_proto::v1::act_on_node_request::Act;
 use muster_test_support::PATIENCE;
 
 use crate::scene::moved_in_time;
-use crate::stage::{Played, Stage};
+use crate::stage::{Stage, TestResult};
 
 /// After this time, a host without an agent is asked to release its services (docs/concepts/overview.md). No timeout is longer.
 const GRACE: Duration = Duration::from_secs(60);
@@ -20,13 +20,13 @@ const LATE: Duration = Duration::from_secs(2);
 const LONGER: Duration = Duration::from_millis(2500);
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
-    vec![stage.own("agent::away_for_longer_than_anything_waits_for_it", 3, away)]
+    vec![stage.own("agent::stays_down_beyond_the_grace_period", 3, away)]
 }
 
 /// Two agents are killed and not restarted. A host in maintenance keeps its lease and all services indefinitely, and the agent
 /// takes them over when it returns. The other host releases its exclusive service gracefully when the grace period expires. That
 /// proves the expiry, so the case need not wait any longer.
-fn away(cluster: &mut Cluster) -> Played {
+fn away(cluster: &mut Cluster) -> TestResult {
     cluster.form()?;
     let worker = cluster.add_host()?;
     cluster.join(&worker, "worker")?;
@@ -97,7 +97,7 @@ fn session_of(cluster: &Cluster, host: &str) -> Result<Option<u64>, HarnessError
 }
 
 /// Checks that the service had exactly these runs, and that the last one is still running.
-fn only_runs(cluster: &Cluster, service: &str, expected: &[&Run]) -> Played {
+fn only_runs(cluster: &Cluster, service: &str, expected: &[&Run]) -> TestResult {
     let last = expected.last().ok_or_else(|| HarnessError::broken("no run is expected"))?;
     cluster.uninterrupted(service, last)?;
     cluster.stamps().only(service, expected)

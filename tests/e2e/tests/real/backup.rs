@@ -11,8 +11,8 @@ use muster_harness::{Cluster, HarnessError, wait};
 use muster_test_support::{PATIENCE, length};
 use serde_json::Value;
 
-use crate::expect::{says, until_timeout};
-use crate::stage::{Played, Stage};
+use crate::expect::{check_output, until_timeout};
+use crate::stage::{Stage, TestResult};
 
 const VOTERS: usize = 3;
 const PASSWORD: &str = "correct-horse-battery-staple";
@@ -41,7 +41,7 @@ impl Files {
     }
 }
 
-fn backups(cluster: &mut Cluster) -> Played {
+fn backups(cluster: &mut Cluster) -> TestResult {
     cluster.form()?;
     // Muster refuses to schedule backups to a tmpfs, and the cluster's directory may be on one.
     let disk = tempfile::tempdir_in("/var/tmp").map_err(HarnessError::io("a temporary directory"))?;
@@ -128,11 +128,15 @@ fn save_through_every_voter(cluster: &Cluster, files: &Files, services: u64) -> 
         files.recipient,
         files.key
     );
-    says(&cluster.hosts()[0].machine().run(Path::new("/bin/sh"), &["-c", &piped])?, 0, &["secrets: 1"])?;
+    check_output(
+        &cluster.hosts()[0].machine().run(Path::new("/bin/sh"), &["-c", &piped])?,
+        0,
+        &["secrets: 1"],
+    )?;
     Ok(file)
 }
 
-fn damaged_files_are_refused(cluster: &Cluster, files: &Files, saved: &str) -> Played {
+fn damaged_files_are_refused(cluster: &Cluster, files: &Files, saved: &str) -> TestResult {
     let inspect = |file: &str, key: &str| cluster.ctl(&["snapshot", "inspect", file, "--key", key]);
     let mut bytes = fs::read(saved).map_err(HarnessError::io("reading the backup"))?;
     cluster.ctl(&["snapshot", "inspect", saved]).prints(&["not verified", "--key"])?;
@@ -147,7 +151,7 @@ fn damaged_files_are_refused(cluster: &Cluster, files: &Files, saved: &str) -> P
 }
 
 /// Root on a worker has no access to the keys of the CA and the secrets, and a backup must not provide it.
-fn workers_get_no_backup(cluster: &mut Cluster, files: &Files) -> Played {
+fn workers_get_no_backup(cluster: &mut Cluster, files: &Files) -> TestResult {
     let worker = cluster.add_host()?;
     cluster.join(&worker, "worker")?;
     cluster.whole()?;
@@ -160,7 +164,7 @@ fn workers_get_no_backup(cluster: &mut Cluster, files: &Files) -> Played {
     ensure(is_refusal(&refused) && !Path::new(&file).exists(), &refused.text())
 }
 
-fn schedule_to_a_command(cluster: &Cluster, files: &Files) -> Played {
+fn schedule_to_a_command(cluster: &Cluster, files: &Files) -> TestResult {
     let schedule = |script: &str| {
         let line = ["snapshot", "schedule", "--every", "1h", "--keep", "7", "--recipient", &files.recipient];
         cluster.ctl(&[&line[..], &["--command", "/bin/sh", "-c", script]].concat())
@@ -200,7 +204,7 @@ fn schedule_to_a_command(cluster: &Cluster, files: &Files) -> Played {
     written.iter().try_for_each(|name| verify(cluster, files, &files.path(name)))
 }
 
-fn schedule_to_a_directory(cluster: &mut Cluster, files: &Files) -> Played {
+fn schedule_to_a_directory(cluster: &mut Cluster, files: &Files) -> TestResult {
     let (directory, path) = (files.root.join("scheduled"), files.path("scheduled"));
     let line = ["snapshot", "schedule", "--every", "1s", "--keep", "2", "--directory", &path];
     cluster.ctl(&line).exits(1, &["cannot write to", "create or mount the directory"])?;
@@ -239,7 +243,7 @@ fn schedule_to_a_directory(cluster: &mut Cluster, files: &Files) -> Played {
     ensure(Path::new(&foreign).exists(), "retention removed the backup of another cluster")
 }
 
-fn verify(cluster: &Cluster, files: &Files, file: &str) -> Played {
+fn verify(cluster: &Cluster, files: &Files, file: &str) -> TestResult {
     cluster.ctl(&["snapshot", "inspect", file, "--key", &files.key]).prints(&["secrets: 1"])
 }
 
@@ -269,12 +273,12 @@ fn metric(cluster: &Cluster, name: &str) -> Result<f64, HarnessError> {
     value.ok_or_else(|| HarnessError::broken(format!("there is no metric {name}")))
 }
 
-fn wait_for_metric(cluster: &Cluster, name: &str) -> Played {
+fn wait_for_metric(cluster: &Cluster, name: &str) -> TestResult {
     wait::unless_wrong_with_backoff(PATIENCE, &format!("{name} to be set"), || {
         Ok(if metric(cluster, name)? > 0.0 { Ok(()) } else { Err("it is 0".to_owned()) })
     })
 }
 
-fn ensure(holds: bool, otherwise: &str) -> Played {
+fn ensure(holds: bool, otherwise: &str) -> TestResult {
     if holds { Ok(()) } else { Err(HarnessError::broken(otherwise)) }
 }

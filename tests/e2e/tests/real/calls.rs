@@ -4,8 +4,8 @@ use libtest_mimic::Trial;
 use muster_harness::{Cluster, HarnessError, Host, wait};
 use muster_test_support::PATIENCE;
 
-use crate::expect::says;
-use crate::stage::{Played, Stage};
+use crate::expect::check_output;
+use crate::stage::{Stage, TestResult};
 
 /// Two instances on different hosts, so that at least one is remote to the contacted agent. Each logs the signals that it
 /// receives.
@@ -15,15 +15,15 @@ const REACHED: &str = "[[service]]\nname = \"reached\"\nmode = \"replicated\"\nc
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
     vec![
-        stage.shared("calls::an_operator_reaches_what_runs", reached),
+        stage.shared("calls::signal_reload_and_exec_reach_running_tasks", reached),
         stage.shared("calls::default_to_the_users_task_and_report_failed_reloads", with_virtual_ip),
     ]
 }
 
-fn reached(cluster: &mut Cluster) -> Played {
+fn reached(cluster: &mut Cluster) -> TestResult {
     cluster.api().apply(&format!("{REACHED}reload = \"HUP\"\n"))?;
     both_run(cluster, "reached")?;
-    let hosts = processes_are_told(cluster)?;
+    let hosts = check_reported_processes(cluster)?;
 
     cluster.ctl(&["service", "signal", "reached", "HUP"]).prints(&["reached/0", "reached/1"])?;
     written(cluster, "reached", "heard it", 2)?;
@@ -31,7 +31,7 @@ fn reached(cluster: &mut Cluster) -> Played {
     written(cluster, "reached", "heard it", 3)?;
 
     let beside =
-        |whom: &str, script: &str| cluster.ctl(&["service", "exec", whom, "--", "/bin/sh", "-c", script]);
+        |target: &str, script: &str| cluster.ctl(&["service", "exec", target, "--", "/bin/sh", "-c", script]);
     beside("reached", "echo beside $MUSTER_SERVICE; exit 3")
         .exits(3, &["using reached/", "beside reached"])?;
     for index in ["0", "1"] {
@@ -49,10 +49,10 @@ fn reached(cluster: &mut Cluster) -> Played {
 
     // The task keeps running, but cannot be reached without its agent.
     cluster.host(&hosts[1])?.stop_agent()?;
-    let said = cluster.ctl(&["service", "signal", "reached", "HUP"]).once().response()?;
+    let response = cluster.ctl(&["service", "signal", "reached", "HUP"]).once().response()?;
     cluster.host(&hosts[1])?.start()?;
     cluster.whole()?;
-    says(&said, 1, &["reached/0", "signal sent", "reached/1", "could not be reached"])?;
+    check_output(&response, 1, &["reached/0", "signal sent", "reached/1", "could not be reached"])?;
 
     failing_reload(cluster)?;
     cluster.api().remove_service("reached")?;
@@ -62,15 +62,15 @@ fn reached(cluster: &mut Cluster) -> Played {
         wait::unless_wrong_with_backoff(PATIENCE, &format!("'{verb}' in the audit trail"), || {
             let trail = cluster.musterctl(&["audit"])?;
             // A narrow table wraps its lines.
-            let told = trail.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
-            Ok(if told.contains(verb) { Ok(()) } else { Err(trail.text()) })
+            let normalized = trail.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
+            Ok(if normalized.contains(verb) { Ok(()) } else { Err(trail.text()) })
         })?;
     }
     Ok(())
 }
 
 /// A unit behind a virtual IP, called through every agent.
-fn with_virtual_ip(cluster: &mut Cluster) -> Played {
+fn with_virtual_ip(cluster: &mut Cluster) -> TestResult {
     let (unit, broken) = (cluster.dir().join("front.service"), cluster.dir().join("front.broken"));
     let write = |path, text: &str| std::fs::write(path, text).map_err(HarnessError::io("writing a file"));
     let text = format!(
@@ -88,13 +88,13 @@ fn with_virtual_ip(cluster: &mut Cluster) -> Played {
     written(cluster, "front", "is up", 1)?;
     cluster.ctl(&["service", "show", "front"]).eventually_prints(&["1 healthy"])?;
     let call = |host: &Host, words: &[&str], status| {
-        let said = host.ctl(&[&["-o", "json", "service"], words].concat()).response()?;
-        says(&said, status, &[])?;
-        let reply: serde_json::Value =
-            serde_json::from_str(&said.stdout).map_err(|error| HarnessError::broken(error.to_string()))?;
+        let response = host.ctl(&[&["-o", "json", "service"], words].concat()).response()?;
+        check_output(&response, status, &[])?;
+        let reply: serde_json::Value = serde_json::from_str(&response.stdout)
+            .map_err(|error| HarnessError::broken(error.to_string()))?;
         let tasks = reply["tasks"].as_array().into_iter().flatten();
         let tasks: Vec<_> = tasks.map(|task| format!("{} {}", task["task"], task["problem"])).collect();
-        Ok::<_, HarnessError>(tasks.join(", ") + &said.stderr)
+        Ok::<_, HarnessError>(tasks.join(", ") + &response.stderr)
     };
     let expect = |got: String, wanted: &str| {
         if got == wanted { Ok(()) } else { Err(HarnessError::broken(format!("{got} instead of {wanted}"))) }
@@ -115,7 +115,7 @@ fn with_virtual_ip(cluster: &mut Cluster) -> Played {
 }
 
 /// The error must include the command's output, which the operator needs for the fix.
-fn failing_reload(cluster: &Cluster) -> Played {
+fn failing_reload(cluster: &Cluster) -> TestResult {
     let command = "reload = [\"/bin/sh\", \"-c\", \"echo line 3 is wrong >&2; exit 1\"]\n";
     cluster.api().apply(&format!("{}{command}", REACHED.replace("reached", "faulty")))?;
     both_run(cluster, "faulty")?;
@@ -126,13 +126,13 @@ fn failing_reload(cluster: &Cluster) -> Played {
 }
 
 /// Waits until both instances have set their signal handlers, and the cluster knows that they run.
-fn both_run(cluster: &Cluster, service: &str) -> Played {
+fn both_run(cluster: &Cluster, service: &str) -> TestResult {
     written(cluster, service, "is up", 2)?;
     cluster.ctl(&["service", "show", service]).eventually_prints(&["2 healthy"])
 }
 
 /// Waits until the instances have logged this line `times` times.
-fn written(cluster: &Cluster, service: &str, line: &str, times: usize) -> Played {
+fn written(cluster: &Cluster, service: &str, line: &str, times: usize) -> TestResult {
     wait::unless_wrong_with_backoff(PATIENCE, &format!("'{line}' {times} times"), || {
         let logs = cluster.musterctl(&["service", "logs", service])?;
         Ok(if logs.stdout.matches(line).count() >= times { Ok(()) } else { Err(logs.text()) })
@@ -140,12 +140,12 @@ fn written(cluster: &Cluster, service: &str, line: &str, times: usize) -> Played
 }
 
 /// Checks the PIDs that `service show` reports, and returns the hosts of the instances.
-fn processes_are_told(cluster: &Cluster) -> Result<[String; 2], HarnessError> {
+fn check_reported_processes(cluster: &Cluster) -> Result<[String; 2], HarnessError> {
     // The agent omits the processes of a host that takes more than a second to respond.
     wait::unless_wrong_with_backoff(PATIENCE, "both hosts to report their processes", || {
-        let said = cluster.ctl(&["service", "show", "reached", "-o", "json"]).output()?;
-        let shown: serde_json::Value =
-            serde_json::from_str(&said.stdout).map_err(|error| HarnessError::broken(error.to_string()))?;
+        let response = cluster.ctl(&["service", "show", "reached", "-o", "json"]).output()?;
+        let shown: serde_json::Value = serde_json::from_str(&response.stdout)
+            .map_err(|error| HarnessError::broken(error.to_string()))?;
         Ok(verified_hosts(cluster, &shown)?.ok_or_else(|| shown.to_string()))
     })
 }

@@ -5,7 +5,7 @@ use muster_harness::wait::Moment;
 use muster_harness::{Cluster, HarnessError};
 
 use crate::scene::Scene;
-use crate::stage::{Played, Stage};
+use crate::stage::{Stage, TestResult};
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
     vec![
@@ -14,7 +14,7 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
     ]
 }
 
-fn crash(cluster: &mut Cluster, service: &'static str, leads: bool) -> Played {
+fn crash(cluster: &mut Cluster, service: &'static str, leads: bool) -> TestResult {
     let scene = Scene::open(cluster, service)?;
     let old = scene.run()?;
     scene.lead(&old.node, leads)?;

@@ -15,10 +15,10 @@ use muster_test_support::PATIENCE;
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
-use crate::expect::{said, says};
+use crate::expect::{check_captured, check_output};
 use crate::postgres;
 use crate::scene::failed_over_in_time;
-use crate::stage::{Played, Stage};
+use crate::stage::{Stage, TestResult};
 
 /// The time limit for a cluster to start, including the failover of an example.
 const UP_LIMIT: Duration = Duration::from_secs(120);
@@ -42,9 +42,9 @@ static KILLED: RwLock<()> = RwLock::new(());
 pub fn trials(stage: &Stage) -> Vec<Trial> {
     vec![
         stage.alone_serial("dev::a_node_is_cut_off_and_comes_back", cut_and_heal),
-        stage.alone("dev::on_loopback_no_cable_can_be_pulled", loopback),
-        stage.alone("dev::what_a_killed_one_left_is_removed_by_the_next", killed),
-        stage.alone("dev::an_earlier_cluster_is_gone_on_with", earlier),
+        stage.alone("dev::cut_is_rejected_in_loopback_mode", loopback),
+        stage.alone("dev::next_run_cleans_up_after_a_killed_one", killed),
+        stage.alone("dev::an_existing_cluster_is_resumed", earlier),
         postgres::support::stage(stage)
             .alone("dev::the_postgres_example_fails_over_and_stays_up", postgres_example),
         postgres::support::stage(stage)
@@ -52,8 +52,8 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
     ]
 }
 
-fn cut_and_heal() -> Played {
-    let _nobody_kills = KILLED.read().unwrap_or_else(PoisonError::into_inner);
+fn cut_and_heal() -> TestResult {
+    let _no_kills = KILLED.read().unwrap_or_else(PoisonError::into_inner);
     let mut dev = Dev::start(&["--netns"])?;
     // The bridge and the links must not be in the host's network namespace.
     for name in ["sw0", "n1"] {
@@ -71,13 +71,13 @@ fn cut_and_heal() -> Played {
         Ok(if finished.status == 0 { Ok(()) } else { Err(finished.text()) })
     })?;
 
-    says(&dev.cable("cut", "n9")?, 105, &["n9", "n1, n2, n3"])?;
-    says(&dev.cable("cut", &old.node)?, 0, &["is cut off", "musterctl", "events", "dev heal"])?;
+    check_output(&dev.cable("cut", "n9")?, 105, &["n9", "n1, n2, n3"])?;
+    check_output(&dev.cable("cut", &old.node)?, 0, &["is cut off", "musterctl", "events", "dev heal"])?;
     let (metronome, fault) = (Metronome::start(), wait::Moment::now());
-    says(&dev.cable("cut", &old.node)?, 0, &["already"])?;
+    check_output(&dev.cable("cut", &old.node)?, 0, &["already"])?;
     let (new, _gap) = stamps.next_run(SERVICE, &old, PATIENCE)?;
-    let what = format!("{} cut off: {SERVICE} runs on {}", old.node, new.node);
-    failed_over_in_time(&metronome, &what, &new, fault)?;
+    let label = format!("{} cut off: {SERVICE} runs on {}", old.node, new.node);
+    failed_over_in_time(&metronome, &label, &new, fault)?;
     // The request may use any agent, because the first one in the context may be cut off.
     dev.until_node(&old.node, "lost")?;
     let asked = wait::Moment::now();
@@ -85,18 +85,18 @@ fn cut_and_heal() -> Played {
     if asked.elapsed() > WRITE_LIMIT {
         return Err(HarnessError::broken("a leader that was cut off let its caller wait"));
     }
-    says(&dev.cable("heal", &old.node)?, 0, &["connected again"])?;
-    says(&dev.cable("heal", &old.node)?, 0, &["nothing was changed"])?;
+    check_output(&dev.cable("heal", &old.node)?, 0, &["connected again"])?;
+    check_output(&dev.cable("heal", &old.node)?, 0, &["nothing was changed"])?;
     dev.until_node(&old.node, "alive")?;
     stamps.never_two(SERVICE)?;
     stamps.untouched(SERVICE, &new)?;
 
     dev.end(Signal::SIGINT)?;
     dev.nothing_is_left()?;
-    says(&dev.cable("cut", "n1")?, 105, &["no development cluster", "muster dev --netns"])
+    check_output(&dev.cable("cut", "n1")?, 105, &["no development cluster", "muster dev --netns"])
 }
 
-fn killed() -> Played {
+fn killed() -> TestResult {
     let _alone = KILLED.write().unwrap_or_else(PoisonError::into_inner);
     let mut first = Dev::start(&["--netns", "--nodes", "1"])?;
     let example = first.dir().join("hello.toml").display().to_string();
@@ -115,17 +115,17 @@ fn killed() -> Played {
     second.nothing_is_left()
 }
 
-fn loopback() -> Played {
-    let _nobody_kills = KILLED.read().unwrap_or_else(PoisonError::into_inner);
+fn loopback() -> TestResult {
+    let _no_kills = KILLED.read().unwrap_or_else(PoisonError::into_inner);
     let mut dev = Dev::start(&["--nodes", "1"])?;
-    says(&dev.cable("cut", "n1")?, 107, &["loopback", "muster dev --netns"])?;
+    check_output(&dev.cable("cut", "n1")?, 107, &["loopback", "muster dev --netns"])?;
     dev.end(Signal::SIGINT)?;
     dev.nothing_is_left()
 }
 
 /// An earlier cluster is resumed, even if its `muster dev` was killed, its agents are still running, and more nodes are
 /// requested.
-fn earlier() -> Played {
+fn earlier() -> TestResult {
     let _alone = KILLED.write().unwrap_or_else(PoisonError::into_inner);
     let mut dev = Dev::start(&["--nodes", "1"])?;
     let example = dev.dir().join("hello.toml").display().to_string();
@@ -137,31 +137,31 @@ fn earlier() -> Played {
     dev.until_node("n2", "alive")?;
     let muster = dev.binaries.muster.display().to_string();
     let dir = dev.dir().display().to_string();
-    says(&tool::run(&muster, &["dev", "--dir", &dir])?, 107, &["another 'muster dev' is running"])?;
+    check_output(&tool::run(&muster, &["dev", "--dir", &dir])?, 107, &["another 'muster dev' is running"])?;
     dev.end(Signal::SIGINT)?;
     dev.nothing_is_left()?;
-    says(&tool::run(&muster, &["dev", "--dir", &dir, "--tour"])?, 107, &["cluster of an earlier run"])
+    check_output(&tool::run(&muster, &["dev", "--dir", &dir, "--tour"])?, 107, &["cluster of an earlier run"])
 }
 
 /// The printed connection string must reach the primary, also after a switchover.
-fn postgres_example() -> Played {
-    let _nobody_kills = KILLED.read().unwrap_or_else(PoisonError::into_inner);
+fn postgres_example() -> TestResult {
+    let _no_kills = KILLED.read().unwrap_or_else(PoisonError::into_inner);
     let mut dev = Dev::start(&["--example", "postgres", "--netns"])?;
     let log =
         std::fs::read_to_string(dev.parent.path().join("log")).map_err(HarnessError::io("the output"))?;
-    said("muster dev --example postgres", 0, &log, 0, &EXAMPLE_OUTPUT)?;
+    check_captured("muster dev --example postgres", 0, &log, 0, &EXAMPLE_OUTPUT)?;
     let connection = log.lines().map(str::trim).find(|line| line.starts_with("host=")).unwrap_or_default();
     dev.ctl(&["--yes", "service", "switchover", "db"]).succeeds()?;
     let (clients, psql) = (format!("muster-dev-{}-net", dev.pid), postgres::support::bin().join("psql"));
     let inserted =
         tool::run_inside(&clients, &psql, &["-Xw", connection, "-c", "INSERT INTO demo VALUES (0)"])?;
-    says(&inserted, 0, &["INSERT 0 1"])?;
+    check_output(&inserted, 0, &["INSERT 0 1"])?;
     dev.end(Signal::SIGINT)?;
     dev.nothing_is_left()
 }
 
 /// On loopback, with `--tour`.
-fn unprivileged_example() -> Played {
+fn unprivileged_example() -> TestResult {
     let parent = tempfile::Builder::new().prefix("muster-test-dev-").tempdir();
     let parent = parent.map_err(HarnessError::io("a directory"))?;
     postgres::support::create_owned(parent.path())?;
@@ -174,8 +174,8 @@ fn unprivileged_example() -> Played {
         let dev = [muster.as_str(), "dev", "--example", "postgres", "--dir", &path];
         tool::run("unshare", &[&own_network[..], &user, &dev, args].concat())
     };
-    says(&run(&["--nodes", "2"])?, 107, &["needs 3 nodes", "--nodes"])?;
-    says(&run(&["--tour"])?, 0, &EXAMPLE_OUTPUT)?;
+    check_output(&run(&["--nodes", "2"])?, 107, &["needs 3 nodes", "--nodes"])?;
+    check_output(&run(&["--tour"])?, 0, &EXAMPLE_OUTPUT)?;
     let left: Vec<_> =
         std::fs::read_dir(&dir).map_err(HarnessError::io("the directory"))?.flatten().collect();
     postgres::support::ensure(left.is_empty(), format!("left behind: {left:?}"))
@@ -282,7 +282,7 @@ impl Dev {
         names.filter(|name| name.starts_with(&format!("muster-dev-{}-", self.pid))).collect()
     }
 
-    fn nothing_is_left(&self) -> Played {
+    fn nothing_is_left(&self) -> TestResult {
         let entry = PathBuf::from(format!("/run/muster-dev/{}.json", self.pid));
         let mut left = self.processes()?;
         left.extend(self.namespaces());

@@ -10,9 +10,9 @@ use muster_proto::v1;
 use muster_test_support::{PATIENCE, length};
 use serde_json::Value;
 
-use crate::expect::{ensure_safe, says};
+use crate::expect::{check_output, ensure_safe};
 use crate::members::make_leader;
-use crate::stage::{Played, Stage};
+use crate::stage::{Stage, TestResult};
 
 const SERVICE: &str = "db";
 /// The health check of the service succeeds this long after the first one began.
@@ -28,8 +28,8 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
     ]
 }
 
-fn require(holds: bool, what: impl std::fmt::Display) -> Played {
-    if holds { Ok(()) } else { Err(HarnessError::broken(what.to_string())) }
+fn require(holds: bool, message: impl std::fmt::Display) -> TestResult {
+    if holds { Ok(()) } else { Err(HarnessError::broken(message.to_string())) }
 }
 
 fn parse(text: &str) -> Result<Value, HarnessError> {
@@ -39,7 +39,7 @@ fn parse(text: &str) -> Result<Value, HarnessError> {
 /// Runs `musterctl … -o json`, which must exit with `status`.
 fn json(cluster: &Cluster, args: &[&str], status: i32) -> Result<Value, HarnessError> {
     let finished = cluster.ctl(&[args, &["-o", "json"]].concat()).response()?;
-    says(&finished, status, &[])?;
+    check_output(&finished, status, &[])?;
     parse(&finished.stdout)
 }
 
@@ -75,7 +75,7 @@ fn declare(cluster: &Cluster, rto: &str) -> Result<Run, HarnessError> {
     cluster.stamps().running(SERVICE, PATIENCE)
 }
 
-fn wait_for_margin(cluster: &Cluster, target: &str) -> Played {
+fn wait_for_margin(cluster: &Cluster, target: &str) -> TestResult {
     wait::unless_wrong_with_backoff(PATIENCE, "the margin for a drill", || {
         let finished = cluster.musterctl(&["drill", target, "--dry-run"])?;
         Ok(if finished.status == 0 { Ok(()) } else { Err(finished.text()) })
@@ -90,7 +90,7 @@ fn wall_ms(moment: Moment) -> u64 {
 }
 
 /// Compares the phases of a lost host with the times of the fault and of the new instance's first stamp.
-fn check_phases(record: &v1::Recovery, fault: Moment, new: &Run) -> Played {
+fn check_phases(record: &v1::Recovery, fault: Moment, new: &Run) -> TestResult {
     let phases = [
         record.last_heartbeat_ms,
         Some(record.detected_ms),
@@ -118,7 +118,7 @@ fn check_phases(record: &v1::Recovery, fault: Moment, new: &Run) -> Played {
     require(healthy >= placed + WARM_UP_MS, format!("healthy before the health check ended; {seen}"))
 }
 
-fn crash_is_recorded(cluster: &mut Cluster) -> Played {
+fn crash_is_recorded(cluster: &mut Cluster) -> TestResult {
     cluster.form()?;
     let mut old = declare(cluster, "500ms")?;
     cluster.ctl(&["recoveries"]).prints(&["no matching failovers"])?;
@@ -143,12 +143,12 @@ fn crash_is_recorded(cluster: &mut Cluster) -> Played {
     cluster.stamps().never_two(SERVICE)
 }
 
-fn check_listing(cluster: &Cluster, host: &str) -> Played {
+fn check_listing(cluster: &Cluster, host: &str) -> TestResult {
     let table = cluster
         .ctl(&["recoveries", "--missed", "--service", SERVICE, "--node", host, "--since", "1h"])
         .response()?;
     println!("{}", table.stdout);
-    says(&table, 0, &["db/0", "host-lost", "500 ms", "missed"])?;
+    check_output(&table, 0, &["db/0", "host-lost", "500 ms", "missed"])?;
     cluster.ctl(&["recoveries", "--since", "2999-01-01"]).prints(&["no matching failovers"])?;
     cluster.ctl(&["recoveries", "--service", "bd"]).exits(105, &["there is no service bd"])?;
     let listed = json(cluster, &["recoveries", "--limit", "1"], 0)?;
@@ -164,7 +164,7 @@ fn check_listing(cluster: &Cluster, host: &str) -> Played {
 }
 
 /// Every agent reports the same totals, including the one that was down.
-fn check_metrics(cluster: &Cluster, count: usize) -> Played {
+fn check_metrics(cluster: &Cluster, count: usize) -> TestResult {
     let expected = [
         format!("muster_recoveries_total{{cause=\"host-lost\"}} {count}"),
         format!("muster_recoveries_rto_missed_total {count}"),
@@ -183,7 +183,7 @@ fn check_metrics(cluster: &Cluster, count: usize) -> Played {
 }
 
 /// Closing a session produces several events in one revision. A reader resumes after the first of them.
-fn check_cursor(cluster: &Cluster) -> Played {
+fn check_cursor(cluster: &Cluster) -> TestResult {
     let all = events(cluster, &["--since", "1"])?;
     require(all.iter().all(|event| event["kind"] != "EventsMissing"), format!("{all:?}"))?;
     let is_loss =
@@ -200,7 +200,7 @@ fn check_cursor(cluster: &Cluster) -> Played {
 }
 
 /// With the other nodes cordoned a drill is refused, and a real failover exceeds the objective until one is uncordoned.
-fn check_overdue_failover(cluster: &mut Cluster, host: &str) -> Played {
+fn check_overdue_failover(cluster: &mut Cluster, host: &str) -> TestResult {
     let (others, count) = (cluster.others(&[host]), records(cluster)?.len());
     wait_for_margin(cluster, SERVICE)?;
     for node in &others {
@@ -217,7 +217,7 @@ fn check_overdue_failover(cluster: &mut Cluster, host: &str) -> Played {
     require(record.placed_ms > Some(record.detected_ms) && record.to == others[0], format!("{record:?}"))
 }
 
-fn drills(cluster: &mut Cluster) -> Played {
+fn drills(cluster: &mut Cluster) -> TestResult {
     cluster.form()?;
     let mut run = declare(cluster, "30s")?;
     cluster.ctl(&["drill", SERVICE, "--dry-run"]).prints(&["db/0", "killed", "nothing was changed"])?;
@@ -229,7 +229,7 @@ fn drills(cluster: &mut Cluster) -> Played {
         wait_for_margin(cluster, SERVICE)?;
         let report = cluster.ctl(&["drill", "db/0", "--yes"]).response()?;
         println!("{}", report.stdout);
-        says(&report, 0, &["db/0", "met", "leaves out the time to detect"])?;
+        check_output(&report, 0, &["db/0", "met", "leaves out the time to detect"])?;
         let (moved, _gap) = cluster.stamps().next_run(SERVICE, &run, PATIENCE)?;
         require(moved.node != run.node, "the instance stayed on its node")?;
         let leader = if round % 2 == 0 { moved.node.clone() } else { run.node.clone() };
@@ -257,7 +257,7 @@ fn drill_node(cluster: &Cluster, old: &Run) -> Result<Run, HarnessError> {
 }
 
 /// A request is repeated during its drill and after it.
-fn check_retry(cluster: &Cluster, node: &str) -> Played {
+fn check_retry(cluster: &Cluster, node: &str) -> TestResult {
     let send = |client_id| {
         let id = Some(v1::RequestId { client: client_id, seq: 1 });
         let request = v1::DrillRequest { request: id, node: node.to_owned(), ..Default::default() };
@@ -278,7 +278,7 @@ fn check_retry(cluster: &Cluster, node: &str) -> Played {
 }
 
 /// A replicated service is named like a node, ignores SIGTERM, and has an objective that no recovery can meet.
-fn check_missed_objective_and_names(cluster: &Cluster) -> Played {
+fn check_missed_objective_and_names(cluster: &Cluster) -> TestResult {
     let name = cluster.hosts()[0].name();
     cluster.api().apply(&format!(
         "[[service]]\nname = {name:?}\nmode = \"replicated\"\ncount = 1\nrto = \"1ms\"\nstop_timeout = \"60s\"\n\
@@ -297,5 +297,5 @@ fn check_missed_objective_and_names(cluster: &Cluster) -> Played {
     wait_for_margin(cluster, &node)?;
     let report = cluster.ctl(&["drill", &node, "--yes"]).response()?;
     println!("{}", report.stdout);
-    says(&report, 2, &["was not replaced", "has a session again", "objectives missed: 1"])
+    check_output(&report, 2, &["was not replaced", "has a session again", "objectives missed: 1"])
 }

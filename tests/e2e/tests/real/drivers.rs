@@ -24,7 +24,7 @@ use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
 use crate::scene::NEVER_SUSPENDED;
-use crate::stage::{Played, Stage};
+use crate::stage::{Stage, TestResult};
 
 /// Long enough to reveal a task that is disturbed by a restart of its agent or guard.
 const QUIET: Duration = Duration::from_millis(500);
@@ -41,8 +41,10 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
         untimed.needing(&unit::PROGRAMS).shared("drivers::units_of_debian", unit::of_debian),
         untimed.needing(&[unit::RABBITMQ]).shared("drivers::unit_of_rabbitmq", unit::of_rabbitmq),
         stage.shared("drivers::container_podman", |cluster| container::lives(cluster, Brand::Podman)),
-        stage.shared("drivers::container_podman_in_time", |c| container::ends_in_time(c, Brand::Podman)),
-        untimed.shared("drivers::container_podman_company", |c| container::keeps_company(c, Brand::Podman)),
+        stage.shared("drivers::container_podman_dies_in_time", |c| container::ends_in_time(c, Brand::Podman)),
+        untimed.shared("drivers::container_podman_shared_network", |c| {
+            container::shares_network(c, Brand::Podman)
+        }),
         untimed.shared("drivers::container_podman_hangs", |c| container::engine_hangs(c, Brand::Podman)),
         untimed.shared("drivers::container_podman_options", |c| {
             container::with(Brand::Podman, c, container::options::apply)
@@ -51,26 +53,30 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
             container::with(Brand::Docker, c, container::options::apply)
         }),
         stage.shared("drivers::container_docker", |cluster| container::lives(cluster, Brand::Docker)),
-        stage.shared("drivers::container_docker_in_time", |c| container::ends_in_time(c, Brand::Docker)),
-        untimed.shared("drivers::container_docker_company", |c| container::keeps_company(c, Brand::Docker)),
+        stage.shared("drivers::container_docker_dies_in_time", |c| container::ends_in_time(c, Brand::Docker)),
+        untimed.shared("drivers::container_docker_shared_network", |c| {
+            container::shares_network(c, Brand::Docker)
+        }),
         stage.own("drivers::a_unit_and_a_podman_container_are_suspended", 3, |c| {
             suspension::kept(c, Brand::Podman)
         }),
-        untimed.shared("drivers::groups", groups::hold_together),
+        untimed.shared("drivers::groups", groups::restart_policies),
         stage.own("drivers::mounts_are_refused", 1, mounts::are_refused),
         stage.own("drivers::mounts_linger_ext4", 1, |c| mounts::lingering_mount_writes_nothing(c, "ext4")),
         stage
             .needing(&["/usr/sbin/mkfs.xfs"])
             .own("drivers::mounts_linger_xfs", 1, |c| mounts::lingering_mount_writes_nothing(c, "xfs")),
-        stage.shared("drivers::mounts_go_along", |cluster| mounts::go_along(cluster, None)),
+        stage.shared("drivers::mounts_follow_the_service", |cluster| {
+            mounts::follow_the_service(cluster, None)
+        }),
         stage.shared("drivers::mounts_of_podman", |c| {
-            container::with(Brand::Podman, c, |c, brand| mounts::go_along(c, Some(brand)))
+            container::with(Brand::Podman, c, |c, brand| mounts::follow_the_service(c, Some(brand)))
         }),
         stage.shared("drivers::mounts_of_docker", |c| {
-            container::with(Brand::Docker, c, |c, brand| mounts::go_along(c, Some(brand)))
+            container::with(Brand::Docker, c, |c, brand| mounts::follow_the_service(c, Some(brand)))
         }),
-        stage.shared("drivers::mounts_are_taken_back", |c| {
-            container::with(Brand::Podman, c, mounts::are_taken_back)
+        stage.shared("drivers::mounts_are_removed_after_a_kill", |c| {
+            container::with(Brand::Podman, c, mounts::are_removed_after_a_kill)
         }),
         untimed.needing(&[registry::PROGRAM]).shared("drivers::registry_podman", |c| {
             container::with(Brand::Podman, c, registry::is_asked_beforehand)
@@ -84,21 +90,21 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
         stage.own("drivers::vip_follows_the_gateway", 3, vip_faults::follows_the_gateway),
         stage.own("drivers::vip_repairs_itself", 1, vip_faults::repairs_itself),
         stage.shared("drivers::vip_moves_with_its_clients", vip::moves),
-        untimed.shared("drivers::vip_of_somebody_else", vip::is_taken),
+        untimed.shared("drivers::vip_conflict_is_detected", vip::is_taken),
     ];
     cases.into_iter().chain(container::restarts::trials(&untimed)).collect()
 }
 
 /// One run of a task, as observed externally.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Sign {
+struct ObservedRun {
     node: String,
     /// Identifies the run. It changes with each start.
     run: String,
 }
 
 /// A driver, with a task that runs until it is stopped.
-trait Actor: Sync {
+trait DriverUnderTest: Sync {
     /// The driver's name in service files.
     fn driver(&self) -> &'static str;
 
@@ -108,7 +114,7 @@ trait Actor: Sync {
     }
 
     /// Installs the driver's prerequisites on a booted host.
-    fn equip(&self, _cluster: &Cluster, _host: &Host) -> Played {
+    fn equip(&self, _cluster: &Cluster, _host: &Host) -> TestResult {
         Ok(())
     }
 
@@ -127,15 +133,15 @@ trait Actor: Sync {
     }
 
     /// The time limit for a new run to become functional.
-    fn time_to_work_anew(&self) -> Duration {
+    fn restart_timeout(&self) -> Duration {
         PATIENCE
     }
 
     /// The currently functional run, or a description of the current state.
-    fn look(&self, cluster: &Cluster, service: &str) -> Result<Sign, String>;
+    fn look(&self, cluster: &Cluster, service: &str) -> Result<ObservedRun, String>;
 
     /// Checks that two runs were never functional at the same time.
-    fn never_two(&self, cluster: &Cluster, service: &str) -> Played;
+    fn never_two(&self, cluster: &Cluster, service: &str) -> TestResult;
 
     /// Reports any leftovers of the task on a host, other than processes.
     fn traces(&self, _host: &Host) -> Result<(), String> {
@@ -143,7 +149,7 @@ trait Actor: Sync {
     }
 }
 
-type Case = fn(&mut Scene) -> Played;
+type Case = fn(&mut Scene) -> TestResult;
 
 /// The events in the task's life cycle, in order.
 const ACTS: [(&str, Case); 9] = [
@@ -160,14 +166,14 @@ const ACTS: [(&str, Case); 9] = [
 
 struct Scene<'a> {
     cluster: &'a mut Cluster,
-    actor: &'a dyn Actor,
+    actor: &'a dyn DriverUnderTest,
     service: String,
     /// The health check fails while this file exists.
     illness: PathBuf,
 }
 
 /// Equips all hosts concurrently, because an engine mostly waits while it starts.
-fn equip_all(cluster: &Cluster, actor: &dyn Actor) -> Played {
+fn equip_all(cluster: &Cluster, actor: &dyn DriverUnderTest) -> TestResult {
     std::thread::scope(|scope| {
         let threads = Vec::from_iter(
             cluster.hosts().iter().map(|host| scope.spawn(move || actor.equip(cluster, host))),
@@ -178,7 +184,7 @@ fn equip_all(cluster: &Cluster, actor: &dyn Actor) -> Played {
     })
 }
 
-fn play(cluster: &mut Cluster, actor: &dyn Actor) -> Played {
+fn play(cluster: &mut Cluster, actor: &dyn DriverUnderTest) -> TestResult {
     equip_all(cluster, actor)?;
     let service = format!("driver-{}", actor.called());
     let illness = cluster.dir().join(format!("{service}.ill"));
@@ -192,10 +198,10 @@ fn play(cluster: &mut Cluster, actor: &dyn Actor) -> Played {
         actor.keys(cluster),
     ))?;
     let mut scene = Scene { cluster, actor, service, illness };
-    for (what, act) in ACTS {
+    for (label, act) in ACTS {
         scene.works()?;
         scene.cluster.whole()?;
-        act(&mut scene).map_err(|error| HarnessError::broken(format!("{what}: {error}")))?;
+        act(&mut scene).map_err(|error| HarnessError::broken(format!("{label}: {error}")))?;
     }
     scene.works()?;
     scene.cluster.api().remove_service(&scene.service)?;
@@ -204,19 +210,19 @@ fn play(cluster: &mut Cluster, actor: &dyn Actor) -> Played {
 }
 
 impl Scene<'_> {
-    fn works(&self) -> Result<Sign, HarnessError> {
+    fn works(&self) -> Result<ObservedRun, HarnessError> {
         let look = || self.actor.look(self.cluster, &self.service);
         wait::until(PATIENCE, &format!("{} to work", self.service), look)
     }
 
-    fn works_anew(&self, old: &Sign) -> Result<Sign, HarnessError> {
-        wait::until(self.actor.time_to_work_anew(), &format!("{} to work anew", self.service), || {
+    fn wait_for_new_run(&self, old: &ObservedRun) -> Result<ObservedRun, HarnessError> {
+        wait::until(self.actor.restart_timeout(), &format!("{} to work anew", self.service), || {
             let seen = self.actor.look(self.cluster, &self.service)?;
             if seen == *old { Err(format!("{seen:?} goes on")) } else { Ok(seen) }
         })
     }
 
-    fn is_untouched(&self, old: &Sign) -> Played {
+    fn is_untouched(&self, old: &ObservedRun) -> TestResult {
         let seen = self.works()?;
         if seen == *old {
             return Ok(());
@@ -231,7 +237,7 @@ impl Scene<'_> {
         Ok(processes::inside(host.namespace())?.into_iter().filter(is_own).collect())
     }
 
-    fn signal(&self, node: &str, signal: Signal) -> Played {
+    fn signal(&self, node: &str, signal: Signal) -> TestResult {
         let host = self.cluster.hosts().iter().find(|host| host.name() == node);
         let own = host.map(|host| self.processes(host)).transpose()?.unwrap_or_default();
         let is_task = |pid: &Pid| processes::arguments(*pid).any(|word| word == self.actor.program());
@@ -240,7 +246,7 @@ impl Scene<'_> {
         Ok(())
     }
 
-    fn is_gone(&self, host: &Host) -> Played {
+    fn is_gone(&self, host: &Host) -> TestResult {
         wait::until(PATIENCE, &format!("all of {} to be gone from {}", self.service, host.name()), || {
             let left = self.processes(host).map_err(|error| error.to_string())?;
             let left: Vec<_> = left.into_iter().filter(|pid| processes::is_alive(*pid)).collect();
@@ -251,7 +257,7 @@ impl Scene<'_> {
         })
     }
 
-    fn stop_and_start(&mut self, node: &str) -> Played {
+    fn stop_and_start(&mut self, node: &str) -> TestResult {
         self.cluster.api().act_on_service(&self.service, Act::Wanted(false))?;
         self.cluster.api().until(PATIENCE, "the service to be stopped", |status| {
             let found = status.services.iter().find(|service| service.name == self.service);
@@ -263,12 +269,12 @@ impl Scene<'_> {
     }
 }
 
-fn is_read(scene: &mut Scene) -> Played {
+fn is_read(scene: &mut Scene) -> TestResult {
     let greeting = scene.actor.greeting();
     scene.cluster.ctl(&["service", "logs", &scene.service]).eventually_prints(&[greeting])
 }
 
-fn agent_goes(scene: &mut Scene) -> Played {
+fn agent_goes(scene: &mut Scene) -> TestResult {
     let sign = scene.works()?;
     for is_killed in [false, true] {
         let host = scene.cluster.host(&sign.node)?;
@@ -286,7 +292,7 @@ fn agent_goes(scene: &mut Scene) -> Played {
     Ok(())
 }
 
-fn guard_is_upgraded(scene: &mut Scene) -> Played {
+fn guard_is_upgraded(scene: &mut Scene) -> TestResult {
     let sign = scene.works()?;
     scene.cluster.host(&sign.node)?.reload_guard()?;
     wait::pass(QUIET);
@@ -294,42 +300,42 @@ fn guard_is_upgraded(scene: &mut Scene) -> Played {
     scene.is_untouched(&sign)
 }
 
-fn becomes_ill(scene: &mut Scene) -> Played {
+fn becomes_ill(scene: &mut Scene) -> TestResult {
     let sign = scene.works()?;
     std::fs::write(&scene.illness, "").map_err(HarnessError::io("making the task ill"))?;
-    let seen = scene.works_anew(&sign);
+    let seen = scene.wait_for_new_run(&sign);
     std::fs::remove_file(&scene.illness).map_err(HarnessError::io("making the task well"))?;
     seen.map(drop)
 }
 
-fn ends(scene: &mut Scene) -> Played {
+fn ends(scene: &mut Scene) -> TestResult {
     let sign = scene.works()?;
     scene.signal(&sign.node, Signal::SIGKILL)?;
-    let new = scene.works_anew(&sign)?;
+    let new = scene.wait_for_new_run(&sign)?;
     if new.node == sign.node {
         return Ok(());
     }
     Err(HarnessError::broken(format!("it was restarted on {} and not on {}", new.node, sign.node)))
 }
 
-fn is_stopped(scene: &mut Scene) -> Played {
+fn is_stopped(scene: &mut Scene) -> TestResult {
     let sign = scene.works()?;
     scene.stop_and_start(&sign.node)?;
-    scene.works_anew(&sign).map(drop)
+    scene.wait_for_new_run(&sign).map(drop)
 }
 
-fn is_killed(scene: &mut Scene) -> Played {
+fn is_killed(scene: &mut Scene) -> TestResult {
     let sign = scene.works()?;
     scene.signal(&sign.node, Signal::SIGSTOP)?;
     scene.stop_and_start(&sign.node)?;
-    scene.works_anew(&sign).map(drop)
+    scene.wait_for_new_run(&sign).map(drop)
 }
 
 /// A host that is cut off removes everything of the task without any instruction from the cluster.
-fn lease_ends(scene: &mut Scene) -> Played {
+fn lease_ends(scene: &mut Scene) -> TestResult {
     let sign = scene.works()?;
     scene.cluster.network().cut(&sign.node)?;
-    let new = scene.works_anew(&sign);
+    let new = scene.wait_for_new_run(&sign);
     let old = scene.cluster.hosts().iter().find(|host| host.name() == sign.node);
     let is_gone = old.map_or(Ok(()), |host| scene.is_gone(host));
     scene.cluster.network().heal(&sign.node)?;
@@ -340,10 +346,10 @@ fn lease_ends(scene: &mut Scene) -> Played {
 }
 
 /// Leftovers on the disk of a crashed host do not prevent the task from running there again.
-fn power_is_cut(scene: &mut Scene) -> Played {
+fn power_is_cut(scene: &mut Scene) -> TestResult {
     let sign = scene.works()?;
     scene.cluster.host(&sign.node)?.crash()?;
-    let new = scene.works_anew(&sign)?;
+    let new = scene.wait_for_new_run(&sign)?;
     scene.cluster.host(&sign.node)?.start()?;
     let host = scene.cluster.hosts().iter().find(|host| host.name() == sign.node);
     host.map_or(Ok(()), |host| scene.actor.equip(scene.cluster, host))?;
@@ -352,7 +358,7 @@ fn power_is_cut(scene: &mut Scene) -> Played {
         let moved = scene.cluster.api().move_service(&scene.service, &sign.node, false);
         moved.map_err(|error| error.to_string())
     })?;
-    let back = scene.works_anew(&new)?;
+    let back = scene.wait_for_new_run(&new)?;
     if back.node == sign.node {
         return Ok(());
     }

@@ -3,15 +3,15 @@
 use muster_harness::HarnessError;
 use muster_harness::tool::Finished;
 
-use crate::stage::Played;
+use crate::stage::TestResult;
 
 /// Checks the exit status and the output of a program that has already run. For `musterctl`, see [`muster_harness::Ctl`].
-pub fn says(finished: &Finished, status: i32, words: &[&str]) -> Played {
+pub fn check_output(finished: &Finished, status: i32, words: &[&str]) -> TestResult {
     finished.check(status, words)
 }
 
 /// Fails with [`HarnessError::safety`] unless `holds`.
-pub fn ensure_safe(holds: bool, otherwise: impl std::fmt::Display) -> Played {
+pub fn ensure_safe(holds: bool, otherwise: impl std::fmt::Display) -> TestResult {
     if holds { Ok(()) } else { Err(HarnessError::safety(otherwise)) }
 }
 
@@ -25,8 +25,8 @@ pub fn until_timeout(
     if first.met_an_obstacle() && !is_expected(&first) { ask("20s") } else { Ok(first) }
 }
 
-/// Like [`says`], for a program whose status and output were collected separately.
-pub fn said(command: &str, actual: i32, text: &str, status: i32, words: &[&str]) -> Played {
+/// Like [`check_output`], for a program whose status and output were collected separately.
+pub fn check_captured(command: &str, actual: i32, text: &str, status: i32, words: &[&str]) -> TestResult {
     Finished { command: command.to_owned(), status: actual, stdout: text.to_owned(), stderr: String::new() }
         .check(status, words)
 }

@@ -9,24 +9,24 @@ use muster_harness::{Cluster, HarnessError};
 use muster_test_support::{PATIENCE, length};
 
 use self::rig::{PASSWORD, Rig};
-use crate::expect::{ensure_safe, says};
+use crate::expect::{check_output, ensure_safe};
 use crate::members::make_leader;
-use crate::stage::{Played, Stage};
+use crate::stage::{Stage, TestResult};
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
     let stage = stage.needing(&["/usr/sbin/fence_dummy", "/usr/share/fence/fencing.py"]);
     vec![
-        stage.own("fence::a_faulty_device_proves_nothing", 3, faulty_devices),
+        stage.own("fence::a_faulty_device_confirms_no_fence", 3, faulty_devices),
         stage.own("fence::a_held_service_moves_only_after_the_fence", 3, held_service),
         stage.own("fence::a_fence_survives_its_leader_and_ends_a_paused_lease", 3, during_a_pause),
     ]
 }
 
-fn require(is_true: bool, otherwise: &str) -> Played {
+fn require(is_true: bool, otherwise: &str) -> TestResult {
     if is_true { Ok(()) } else { Err(HarnessError::broken(otherwise)) }
 }
 
-fn faulty_devices(cluster: &mut Cluster) -> Played {
+fn faulty_devices(cluster: &mut Cluster) -> TestResult {
     let rig = &mut Rig::new(cluster)?;
     let [node, other] = rig.followers()?;
     mistakes(rig, &node)?;
@@ -45,7 +45,7 @@ fn faulty_devices(cluster: &mut Cluster) -> Played {
     rig.cluster.whole()
 }
 
-fn mistakes(rig: &mut Rig<'_>, node: &str) -> Played {
+fn mistakes(rig: &mut Rig<'_>, node: &str) -> TestResult {
     rig.ctl("fence add x --agent fence_dummy --node n1 --param password=plain-horse")
         .exits(78, &["plain text", "--secret password="])?;
     rig.ctl("fence add x --agent fence_dummy --node n1 --node n2").exits(78, &["same plug"])?;
@@ -57,7 +57,7 @@ fn mistakes(rig: &mut Rig<'_>, node: &str) -> Played {
 }
 
 /// `fence_dummy` only writes a file. For a storage device, Muster cannot check more. For a power device, its success is false.
-fn debian_agent(rig: &mut Rig<'_>, node: &str) -> Played {
+fn debian_agent(rig: &mut Rig<'_>, node: &str) -> TestResult {
     let file = rig.write("dummy.status", "on")?;
     let add = format!("fence add dummy --agent fence_dummy --node {node} --param status_file={file}");
     rig.ctl(&format!("{add} --storage")).prints(&["is added"])?;
@@ -73,7 +73,7 @@ fn debian_agent(rig: &mut Rig<'_>, node: &str) -> Played {
     rig.ctl("fence list").prints(&["refuted", "untested"])
 }
 
-fn broken_agents(rig: &mut Rig<'_>, node: &str) -> Played {
+fn broken_agents(rig: &mut Rig<'_>, node: &str) -> TestResult {
     let fence = |device: &str| format!("node fence {node} --device {device} --yes");
     rig.set_mode("fail")?;
     rig.ctl(&fence("pdu")).exits(1, &["action off failed", "login denied for [secret]"])?;
@@ -94,15 +94,15 @@ fn broken_agents(rig: &mut Rig<'_>, node: &str) -> Played {
 }
 
 /// The heartbeats stop, but only because the host shut down gracefully.
-fn orderly_shutdown(rig: &mut Rig<'_>, node: &str) -> Played {
+fn orderly_shutdown(rig: &mut Rig<'_>, node: &str) -> TestResult {
     rig.is_gentle = true;
     let test = rig.ctl(&format!("node fence {node} --test --device pdu --yes")).response()?;
     rig.is_gentle = false;
-    says(&test, 1, &["ended its session itself", "switched on again"])?;
+    check_output(&test, 1, &["ended its session itself", "switched on again"])?;
     rig.cluster.whole()
 }
 
-fn held_service(cluster: &mut Cluster) -> Played {
+fn held_service(cluster: &mut Cluster) -> TestResult {
     let rig = &mut Rig::new(cluster)?;
     // The leader has to transfer its leadership before it is switched off.
     let (leader, [follower, _]) = (rig.cluster.api().leader()?, rig.followers()?);
@@ -124,7 +124,7 @@ fn next_run(rig: &mut Rig<'_>, service: &str, old: &Run) -> Result<Run, HarnessE
     })
 }
 
-fn stays_held(rig: &Rig<'_>, old: &Run, words: &[&str]) -> Played {
+fn stays_held(rig: &Rig<'_>, old: &Run, words: &[&str]) -> TestResult {
     let survivor = rig.survivor_of(&old.node)?;
     survivor.ctl(&["service", "explain", "db"]).eventually_prints(words)?;
     let is_placed = rig.cluster.stamps().runs("db")?.iter().any(|run| run.generation > old.generation);
@@ -154,7 +154,7 @@ fn automatic_fence(rig: &mut Rig<'_>, old: &Run) -> Result<Run, HarnessError> {
 }
 
 /// The host dies together with its device. A confirmation replaces the automatic fence that hangs.
-fn confirmation(rig: &mut Rig<'_>, old: &Run) -> Played {
+fn confirmation(rig: &mut Rig<'_>, old: &Run) -> TestResult {
     rig.set_mode("hang")?;
     rig.cluster.host(&old.node)?.crash()?;
     rig.until_hanging(true)?;
@@ -165,7 +165,7 @@ fn confirmation(rig: &mut Rig<'_>, old: &Run) -> Played {
     rig.until_hanging(false)
 }
 
-fn during_a_pause(cluster: &mut Cluster) -> Played {
+fn during_a_pause(cluster: &mut Cluster) -> TestResult {
     let rig = &mut Rig::new(cluster)?;
     let [node, successor] = rig.followers()?;
     rig.pass_test(&node)?;
@@ -183,7 +183,7 @@ fn during_a_pause(cluster: &mut Cluster) -> Played {
     rig.set_mode("work")?;
     let start = Moment::now();
     make_leader(rig.cluster, &successor)?;
-    says(&rig.finish(fence)?, 0, &["its session was closed"])?;
+    check_output(&rig.finish(fence)?, 0, &["its session was closed"])?;
     let new = next_run(rig, "db", &old)?;
     println!(
         "    fence in a pause, from the leader change: {:.0} ms",

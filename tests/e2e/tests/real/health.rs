@@ -9,7 +9,7 @@ use muster_harness::campaign::fault::clock;
 use muster_harness::disk::Disk;
 use muster_harness::{Cluster, HarnessError, wait};
 
-use crate::stage::{Played, Stage};
+use crate::stage::{Stage, TestResult};
 
 /// The slowest probe runs every 10 s, and a report takes another second.
 const REPORT_LIMIT: Duration = Duration::from_secs(40);
@@ -31,7 +31,7 @@ fn problems(cluster: &Cluster) -> Result<Vec<(String, String)>, String> {
 }
 
 /// Waits for a problem, and verifies every way in which it is shown.
-fn is_reported(cluster: &Cluster, node: &str, kind: &str, text: &str) -> Played {
+fn is_reported(cluster: &Cluster, node: &str, kind: &str, text: &str) -> TestResult {
     let event = format!("{kind}: ");
     cluster.ctl(&["events", "-o", "json"]).within(REPORT_LIMIT).eventually_prints(&[
         "ProblemFound",
@@ -52,14 +52,14 @@ fn is_reported(cluster: &Cluster, node: &str, kind: &str, text: &str) -> Played 
     })
 }
 
-fn is_resolved(cluster: &Cluster) -> Played {
+fn is_resolved(cluster: &Cluster) -> TestResult {
     wait::until_with_backoff(REPORT_LIMIT, "all problems to be resolved", || {
         let left = problems(cluster)?;
         if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
     })
 }
 
-fn shell(cluster: &mut Cluster, node: &str, script: &str) -> Played {
+fn shell(cluster: &mut Cluster, node: &str, script: &str) -> TestResult {
     cluster.host(node)?.machine().run(Path::new("sh"), &["-ec", script])?.success().map(drop)
 }
 
@@ -69,7 +69,7 @@ fn service(name: &str, keys: &str, task: &str) -> String {
 
 const SLEEP: &str = "[service.task.exec]\ncommand = [\"/bin/sleep\", \"1000\"]";
 
-fn hung_disk(cluster: &mut Cluster) -> Played {
+fn hung_disk(cluster: &mut Cluster) -> TestResult {
     if let Some(obstacle) = Disk::obstacle() {
         return muster_test_support::skip(&obstacle).map_err(HarnessError::broken);
     }
@@ -96,7 +96,7 @@ fn hung_disk(cluster: &mut Cluster) -> Played {
 }
 
 /// The disks of a majority are full, and the program that has filled them takes all space that becomes free.
-fn full_disks(cluster: &mut Cluster) -> Played {
+fn full_disks(cluster: &mut Cluster) -> TestResult {
     if let Some(obstacle) = Disk::obstacle() {
         return muster_test_support::skip(&obstacle).map_err(HarnessError::broken);
     }
@@ -132,7 +132,7 @@ fn full_disks(cluster: &mut Cluster) -> Played {
     is_resolved(cluster)
 }
 
-fn wrong_clocks(cluster: &mut Cluster) -> Played {
+fn wrong_clocks(cluster: &mut Cluster) -> TestResult {
     let Some(library) = clock::library() else {
         return muster_test_support::skip("libfaketime is not installed").map_err(HarnessError::broken);
     };
@@ -206,7 +206,7 @@ fn wrong_clocks(cluster: &mut Cluster) -> Played {
     is_resolved(cluster)
 }
 
-fn conflicts_with_the_host(cluster: &mut Cluster) -> Played {
+fn conflicts_with_the_host(cluster: &mut Cluster) -> TestResult {
     cluster.form()?;
     let directory = cluster.dir().display().to_string();
     let on = |node: &str| format!("[service.placement]\nrequire = [\"node == {node}\"]");
@@ -257,7 +257,7 @@ fn conflicts_with_the_host(cluster: &mut Cluster) -> Played {
     is_resolved(cluster)
 }
 
-fn one_voter(cluster: &mut Cluster) -> Played {
+fn one_voter(cluster: &mut Cluster) -> TestResult {
     let token = cluster.host("n1")?.init()?;
     cluster.host("n1")?.start()?;
     let first = cluster.host("n1")?.endpoint();
@@ -292,7 +292,7 @@ fn one_voter(cluster: &mut Cluster) -> Played {
     let host = cluster.host("n2")?;
     wait::until_with_backoff(REPORT_LIMIT, "the versions in the metrics of n2", || {
         let metrics = host.get("/metrics")?;
-        crate::expect::said("/metrics", 0, &metrics, 0, &[&series[0], &series[1]])
+        crate::expect::check_captured("/metrics", 0, &metrics, 0, &[&series[0], &series[1]])
             .map_err(|error| error.to_string())
     })
 }

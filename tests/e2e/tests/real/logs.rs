@@ -9,9 +9,9 @@ use muster_harness::{Cluster, HarnessError, wait};
 use muster_proto::v1::act_on_service_request::Act;
 use muster_test_support::PATIENCE;
 
-use crate::expect::says;
+use crate::expect::check_output;
 use crate::members::catches_up;
-use crate::stage::{Played, Stage};
+use crate::stage::{Stage, TestResult};
 
 /// A service that prints its node and keeps running.
 const TALKER: &str = "[[service]]\nname = \"talker\"\n[[service.task]]\nname = \"main\"\n[service.task.exec]\n\
@@ -27,20 +27,20 @@ const USES_OWN_STATE: &str = "reading logs from the last known locations";
 pub fn trials(stage: &Stage) -> Vec<Trial> {
     vec![
         stage.shared("logs::output_is_followed_wherever_the_service_runs", followed),
-        stage.shared("logs::the_end_is_told_although_the_agent_was_away", told_to_the_end),
-        stage.shared("logs::an_agent_that_was_away_asks_the_leader", known_at_once),
+        stage.shared("logs::last_output_survives_agent_downtime", last_output_is_delivered),
+        stage.shared("logs::a_restarted_agent_queries_the_leader", restarted_agent),
         stage.own("logs::output_is_read_without_a_quorum", 3, without_a_quorum),
     ]
 }
 
 /// Removes the logs of earlier cases on the shared cluster, which outlive their service.
-fn remove_old_logs(cluster: &Cluster) -> Played {
+fn remove_old_logs(cluster: &Cluster) -> TestResult {
     let directories = cluster.hosts().iter().map(|host| host.data_dir().join("logs/talker"));
     let removed = directories.filter(|path| path.exists()).try_for_each(std::fs::remove_dir_all);
     removed.map_err(HarnessError::io("removing old logs"))
 }
 
-fn followed(cluster: &mut Cluster) -> Played {
+fn followed(cluster: &mut Cluster) -> TestResult {
     remove_old_logs(cluster)?;
     cluster.api().apply(TALKER)?;
     // The follower contacts n1 first, so the crash takes down the service's host and the contacted agent at once.
@@ -66,7 +66,7 @@ fn followed(cluster: &mut Cluster) -> Played {
 
     // The logs of the current host, and then those of all hosts on which the service has run.
     let now = cluster.ctl(&["service", "logs", "talker"]).response()?;
-    says(&now, 0, &[&begins_on(&third)])?;
+    check_output(&now, 0, &[&begins_on(&third)])?;
     if third != first && now.text().contains(&begins_on(&first)) {
         return Err(HarnessError::broken(format!("{first} was not asked for: {}", now.text())));
     }
@@ -88,7 +88,7 @@ fn followed(cluster: &mut Cluster) -> Played {
 }
 
 /// A service's last output is delivered even if its host's agent was down during the removal.
-fn told_to_the_end(cluster: &mut Cluster) -> Played {
+fn last_output_is_delivered(cluster: &mut Cluster) -> TestResult {
     remove_old_logs(cluster)?;
     let last =
         TALKER.replace("exec sleep 1000", "trap 'echo the end; exit' TERM; while :; do sleep 0.1; done");
@@ -110,7 +110,7 @@ fn told_to_the_end(cluster: &mut Cluster) -> Played {
 }
 
 /// A restarted agent queries the leader instead of its own outdated state.
-fn known_at_once(cluster: &mut Cluster) -> Played {
+fn restarted_agent(cluster: &mut Cluster) -> TestResult {
     let elsewhere = format!("{TALKER}[service.placement]\nrequire = [\"zone in (n2, n3)\"]\n");
     cluster.host(ASKED)?.stop_agent()?;
     cluster.api().apply(&elsewhere)?;
@@ -127,20 +127,20 @@ fn known_at_once(cluster: &mut Cluster) -> Played {
 }
 
 /// Checks the contacted agent's first response after it has started listening and reached the leader in time.
-fn answered(cluster: &mut Cluster, status: i32) -> Played {
+fn answered(cluster: &mut Cluster, status: i32) -> TestResult {
     let host = cluster.host(ASKED)?;
     let fallbacks = || host.log_tail(usize::MAX).matches(USES_OWN_STATE).count();
     let first = wait::unless_wrong(PATIENCE, "the agent that was away to answer", || {
         let (before, began) = (fallbacks(), wait::Moment::now());
-        let said = host.musterctl(&["service", "logs", "talker"])?;
+        let response = host.musterctl(&["service", "logs", "talker"])?;
         let has_timed_out = began.elapsed() >= CATCH_UP_TIME && fallbacks() > before;
-        Ok(if said.met_an_obstacle() || has_timed_out { Err(said.text()) } else { Ok(said) })
+        Ok(if response.met_an_obstacle() || has_timed_out { Err(response.text()) } else { Ok(response) })
     })?;
-    says(&first, status, &["talker"])
+    check_output(&first, status, &["talker"])
 }
 
 /// The remaining host serves its logs without a quorum.
-fn without_a_quorum(cluster: &mut Cluster) -> Played {
+fn without_a_quorum(cluster: &mut Cluster) -> TestResult {
     cluster.form()?;
     cluster.api().apply(TALKER)?;
     let left = place(cluster, None)?;
@@ -156,7 +156,7 @@ fn without_a_quorum(cluster: &mut Cluster) -> Played {
 struct Follower(Child);
 
 impl Follower {
-    fn ends(&mut self) -> Played {
+    fn ends(&mut self) -> TestResult {
         wait::until(PATIENCE, "the follower to end", || match self.0.try_wait() {
             Ok(Some(status)) if status.success() => Ok(()),
             other => Err(format!("{other:?}")),
@@ -187,7 +187,7 @@ fn place(cluster: &Cluster, old: Option<&str>) -> Result<String, HarnessError> {
 
 /// Waits until the log has the start line of each of these hosts, in this order and without duplicates. Only trailing lines may
 /// be missing in the meantime.
-fn sees(log: &Path, hosts: &[&str]) -> Played {
+fn sees(log: &Path, hosts: &[&str]) -> TestResult {
     let wanted: Vec<String> = hosts.iter().map(|host| begins_on(host)).collect();
     wait::unless_wrong(PATIENCE, &format!("the follower to see {wanted:?}"), || {
         let text = std::fs::read_to_string(log).map_err(HarnessError::io("what the follower saw"))?;

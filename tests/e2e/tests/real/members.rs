@@ -11,9 +11,9 @@ use muster_harness::{Cluster, HarnessError, Metronome, stamps};
 use muster_proto::v1;
 use muster_test_support::PATIENCE;
 
-use crate::expect::{says, until_timeout};
+use crate::expect::{check_output, until_timeout};
 use crate::scene::failed_over_in_time;
-use crate::stage::{Played, Stage};
+use crate::stage::{Stage, TestResult};
 
 /// A lost voter is replaced after half a minute.
 const REPLACED_TIMEOUT: Duration = Duration::from_secs(60);
@@ -30,14 +30,14 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
 
 /// Transfers the leadership. The leader refuses while the target has not answered its last two heartbeats, which happens
 /// briefly after a restart or on a busy machine.
-pub fn make_leader(cluster: &Cluster, node: &str) -> Played {
+pub fn make_leader(cluster: &Cluster, node: &str) -> TestResult {
     wait::until(PATIENCE, &format!("{node} to accept the leadership"), || {
         cluster.api().make_leader(node).map_err(|error| error.to_string())
     })
 }
 
 /// Waits until a node has applied every write that was acknowledged before this call.
-pub fn catches_up(cluster: &Cluster, node: &str) -> Played {
+pub fn catches_up(cluster: &Cluster, node: &str) -> TestResult {
     let newest = cluster.api().until(PATIENCE, "the leader's revision", |status| Ok(status.revision))?;
     wait::until_with_backoff(PATIENCE, &format!("{node} to apply the log"), || {
         let own = cluster.api().stale_status(node).map_err(|error| error.to_string())?.revision;
@@ -46,7 +46,7 @@ pub fn catches_up(cluster: &Cluster, node: &str) -> Played {
 }
 
 /// A replaced voter returns as a worker. It must get its work from a leader that it has never heard of.
-fn replaced_voter(cluster: &mut Cluster) -> Played {
+fn replaced_voter(cluster: &mut Cluster) -> TestResult {
     cluster.form()?;
     let fourth = cluster.add_host()?;
     cluster.join(&fourth, "auto")?;
@@ -69,7 +69,7 @@ fn replaced_voter(cluster: &mut Cluster) -> Played {
     cluster.host(&lost)?.ctl(&["status"]).once().prints(&[&fourth])
 }
 
-fn workers(cluster: &mut Cluster) -> Played {
+fn workers(cluster: &mut Cluster) -> TestResult {
     cluster.form()?;
     for _worker in 0..2 {
         let name = cluster.add_host()?;
@@ -92,8 +92,8 @@ fn workers(cluster: &mut Cluster) -> Played {
     let (metronome, fault) = (Metronome::start(), Moment::now());
     cluster.host(&old.node)?.crash()?;
     let (new, _gap) = cluster.stamps().next_run("on-workers", &old, PATIENCE)?;
-    let what = format!("worker crashed: {} -> {}", old.node, new.node);
-    failed_over_in_time(&metronome, &what, &new, fault)?;
+    let label = format!("worker crashed: {} -> {}", old.node, new.node);
+    failed_over_in_time(&metronome, &label, &new, fault)?;
     nowhere_to_go(cluster, &new.node)?;
     cluster.uninterrupted("on-workers", &new)?;
     cluster.ctl(&["node", "remove", &old.node, "--yes"]).succeeds()?;
@@ -102,13 +102,13 @@ fn workers(cluster: &mut Cluster) -> Played {
     // It leaves under the name with which it joined, regardless of its current name.
     cluster.host(&new.node)?.rename("renamed")?;
     let left = cluster.host(&new.node)?.muster("leave", &["--timeout", "20"])?;
-    says(&left, 0, &[&format!("node {} has left", new.node)])?;
-    says(&cluster.host(&new.node)?.muster("leave", &[])?, 0, &["has already left"])?;
+    check_output(&left, 0, &[&format!("node {} has left", new.node)])?;
+    check_output(&cluster.host(&new.node)?.muster("leave", &[])?, 0, &["has already left"])?;
     a_lost_voter_is_removed(cluster)?;
     of_two_voters_none_leaves(cluster)
 }
 
-fn a_worker_that_is_cut_off_is_not_ready(cluster: &mut Cluster) -> Played {
+fn a_worker_that_is_cut_off_is_not_ready(cluster: &mut Cluster) -> TestResult {
     cluster.network().cut("n4")?;
     let worker = cluster.host("n4")?;
     wait::until_with_backoff(PATIENCE, "the worker to know that it hears nobody", || match worker.ready() {
@@ -122,7 +122,7 @@ fn a_worker_that_is_cut_off_is_not_ready(cluster: &mut Cluster) -> Played {
 
 /// A worker learns in time that it has to take over a service, whichever member it follows. A member that is cut off sends
 /// nothing and closes no connection.
-fn from_a_member_to_a_worker(cluster: &mut Cluster, member: &str) -> Played {
+fn from_a_member_to_a_worker(cluster: &mut Cluster, member: &str) -> TestResult {
     let service = format!("from-{member}");
     let placement = format!(
         "stop_timeout = \"2s\"\n[service.placement]\nrequire = [\"zone in ({member}, n4)\"]\n\
@@ -138,15 +138,15 @@ fn from_a_member_to_a_worker(cluster: &mut Cluster, member: &str) -> Played {
     cluster.network().cut(member)?;
     let (metronome, fault) = (Metronome::start(), Moment::now());
     let (new, _gap) = cluster.stamps().next_run(&service, &old, PATIENCE)?;
-    let what = format!("member cut off: {} -> {}", old.node, new.node);
-    failed_over_in_time(&metronome, &what, &new, fault)?;
+    let label = format!("member cut off: {} -> {}", old.node, new.node);
+    failed_over_in_time(&metronome, &label, &new, fault)?;
     cluster.network().heal(member)?;
     cluster.whole()?;
     cluster.api().remove_service(&service)?;
     cluster.stamps().never_two(&service)
 }
 
-fn three_voters(cluster: &Cluster) -> Played {
+fn three_voters(cluster: &Cluster) -> TestResult {
     cluster.api().until(PATIENCE, "three voters and two workers", |status| {
         let count = |role: &str| status.nodes.iter().filter(|n| n.role == role).count();
         let found = (count("voter"), count("worker"));
@@ -155,18 +155,18 @@ fn three_voters(cluster: &Cluster) -> Played {
 }
 
 /// A drain that cannot complete reports the blocking service, and stops nothing.
-fn nowhere_to_go(cluster: &Cluster, host: &str) -> Played {
+fn nowhere_to_go(cluster: &Cluster, host: &str) -> TestResult {
     let words = ["on-workers"];
-    let said = until_timeout(
-        |said| says(said, 124, &words).is_ok(),
+    let response = until_timeout(
+        |response| check_output(response, 124, &words).is_ok(),
         |timeout| cluster.musterctl(&["drain", host, "--timeout", timeout]),
     )?;
-    says(&said, 124, &words)?;
+    check_output(&response, 124, &words)?;
     cluster.api().undrain(host)
 }
 
 /// Removing a permanently lost voter leaves a working control plane.
-fn a_lost_voter_is_removed(cluster: &mut Cluster) -> Played {
+fn a_lost_voter_is_removed(cluster: &mut Cluster) -> TestResult {
     let leader = cluster.api().leader()?;
     let lost = ["n1", "n2", "n3"].into_iter().find(|n| *n != leader).unwrap_or("n1");
     cluster.host(lost)?.crash()?;
@@ -185,14 +185,14 @@ fn a_lost_voter_is_removed(cluster: &mut Cluster) -> Played {
 }
 
 /// One of two voters is not a majority, so a leave is rejected before the node is drained or its session closed.
-fn of_two_voters_none_leaves(cluster: &mut Cluster) -> Played {
+fn of_two_voters_none_leaves(cluster: &mut Cluster) -> TestResult {
     let voter = |status: &v1::ClusterStatus| {
         let voter = status.nodes.iter().find(|n| n.role == "voter" && n.name != status.leader).cloned();
         voter.ok_or_else(|| "no voter besides the leader".to_owned())
     };
     let before = cluster.api().until(PATIENCE, "two voters", voter)?;
     let left = cluster.host(&before.name)?.muster("leave", &["--timeout", "5"])?;
-    says(&left, 107, &["one of 2 voters", "join another host", "voters=1"])?;
+    check_output(&left, 107, &["one of 2 voters", "join another host", "voters=1"])?;
     // The node may have become the leader in the meantime.
     let after = cluster.api().until(PATIENCE, "the node to be as before", |status| {
         let same = status.nodes.iter().find(|n| n.role == "voter" && n.name == before.name).cloned();

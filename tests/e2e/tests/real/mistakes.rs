@@ -6,8 +6,8 @@ use libtest_mimic::Trial;
 use muster_harness::{Cluster, HarnessError, network, wait};
 use muster_test_support::PATIENCE;
 
-use crate::expect::{said, says, until_timeout};
-use crate::stage::{Played, Stage};
+use crate::expect::{check_captured, check_output, until_timeout};
+use crate::stage::{Stage, TestResult};
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
     vec![
@@ -20,27 +20,27 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
     ]
 }
 
-fn before_a_cluster(cluster: &mut Cluster) -> Played {
+fn before_a_cluster(cluster: &mut Cluster) -> TestResult {
     let host = cluster.host("n1")?;
     let wrong = host.write("wrong.toml", "[node]\nname = \"n1\"\nlistne = [\"10.77.0.1:7420\"]\n")?;
     let wrong = wrong.display().to_string();
     let muster = |args: &[&str]| host.muster_plain(args);
-    says(&muster(&["agent", "--config", &wrong])?, 78, &["wrong.toml:3", "listne", "listen"])?;
-    says(&muster(&["agent", "--config", "/nowhere/agent.toml"])?, 78, &["/nowhere/agent.toml"])?;
-    says(&muster(&["agnet"])?, 64, &["agnet"])?;
-    says(&host.muster("agent", &[])?, 78, &["muster init", "muster join"])?;
+    check_output(&muster(&["agent", "--config", &wrong])?, 78, &["wrong.toml:3", "listne", "listen"])?;
+    check_output(&muster(&["agent", "--config", "/nowhere/agent.toml"])?, 78, &["/nowhere/agent.toml"])?;
+    check_output(&muster(&["agnet"])?, 64, &["agnet"])?;
+    check_output(&host.muster("agent", &[])?, 78, &["muster init", "muster join"])?;
     let hasty = host.write("hasty.toml", "[node]\nname = \"n1\"\n[timing]\nlease_ttl_ms = 300\n")?;
     let hasty = hasty.display().to_string();
-    says(&muster(&["agent", "--config", &hasty])?, 78, &["hasty.toml:3: timing"])?;
+    check_output(&muster(&["agent", "--config", &hasty])?, 78, &["hasty.toml:3: timing"])?;
     let words = ["10.77.0.1:7420", "refused"];
     let status = |timeout: &str| cluster.musterctl(&["status", "--timeout", timeout]);
-    says(&until_timeout(|said| says(said, 69, &words).is_ok(), status)?, 69, &words)
+    check_output(&until_timeout(|response| check_output(response, 69, &words).is_ok(), status)?, 69, &words)
 }
 
-fn data_directories(cluster: &mut Cluster) -> Played {
+fn data_directories(cluster: &mut Cluster) -> TestResult {
     let host = cluster.host("n1")?;
     host.init()?;
-    says(&host.muster("init", &[])?, 108, &["already belongs to node 'n1'", "move it away"])?;
+    check_output(&host.muster("init", &[])?, 108, &["already belongs to node 'n1'", "move it away"])?;
     let identity = host.data_dir().join("identity.json");
     let good = std::fs::read_to_string(&identity).map_err(HarnessError::io("identity.json"))?;
     let edit = |path: &std::path::Path, text: &str| {
@@ -53,10 +53,16 @@ fn data_directories(cluster: &mut Cluster) -> Played {
 
     edit(&identity, &with_machine_id(&good, "0123456789abcdef0123456789abcdef"))?;
     let (status, text) = agent(host)?;
-    said("muster agent on a clone", status, &text, 107, &["0123456789abcdef", "copy of a disk image"])?;
+    check_captured(
+        "muster agent on a clone",
+        status,
+        &text,
+        107,
+        &["0123456789abcdef", "copy of a disk image"],
+    )?;
     edit(&identity, "{ damaged")?;
     let (status, text) = agent(host)?;
-    said(
+    check_captured(
         "muster agent with a damaged identity",
         status,
         &text,
@@ -69,7 +75,13 @@ fn data_directories(cluster: &mut Cluster) -> Played {
     let old = std::fs::read_to_string(&format).map_err(HarnessError::io("FORMAT"))?;
     edit(&format, "999\n")?;
     let (status, text) = agent(host)?;
-    said("muster agent on a newer format", status, &text, 78, &["format 999", "start the version that"])?;
+    check_captured(
+        "muster agent on a newer format",
+        status,
+        &text,
+        78,
+        &["format 999", "start the version that"],
+    )?;
     edit(&format, &old)?;
 
     port_in_use(host)?;
@@ -78,13 +90,13 @@ fn data_directories(cluster: &mut Cluster) -> Played {
     cluster.make_operator()?;
     cluster.whole()?;
     let host = cluster.host("n1")?;
-    says(&host.muster("agent", &[])?, 107, &["another agent is using"])?;
+    check_output(&host.muster("agent", &[])?, 107, &["another agent is using"])?;
     cluster.ctl(&["node", "remove", "n1", "--yes"]).exits(107, &["n1", "hint"])?;
     twin(cluster.host("n1")?)
 }
 
 /// The cluster has recorded a boot of this voter that its data directory does not contain.
-fn twin(host: &mut muster_harness::Host) -> Played {
+fn twin(host: &mut muster_harness::Host) -> TestResult {
     host.stop_agent()?;
     // The next agent would otherwise attach to the voter process, whose boot is its own.
     host.crash()?;
@@ -92,7 +104,7 @@ fn twin(host: &mut muster_harness::Host) -> Played {
     std::fs::write(boots, r#"{"seen":[1,7],"announced":[]}"#).map_err(HarnessError::io("boots.json"))?;
     host.start()?;
     let (status, text) = host.agent_ends(PATIENCE)?;
-    said("muster agent with a twin", status, &text, 1, &["another agent has started as node n1"])
+    check_captured("muster agent with a twin", status, &text, 1, &["another agent has started as node n1"])
 }
 
 fn with_machine_id(identity: &str, id: &str) -> String {
@@ -103,7 +115,7 @@ fn with_machine_id(identity: &str, id: &str) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-fn port_in_use(host: &mut muster_harness::Host) -> Played {
+fn port_in_use(host: &mut muster_harness::Host) -> TestResult {
     let (namespace, endpoint) = (host.namespace().to_owned(), host.endpoint());
     let bound = std::thread::spawn(move || -> Result<std::net::TcpListener, HarnessError> {
         network::enter(&namespace)?;
@@ -113,11 +125,11 @@ fn port_in_use(host: &mut muster_harness::Host) -> Played {
     host.start()?;
     let (status, text) = host.agent_ends(PATIENCE)?;
     drop(listener);
-    said("muster agent without its port", status, &text, 1, &["10.77.0.1:7420", "another program"])
+    check_captured("muster agent without its port", status, &text, 1, &["10.77.0.1:7420", "another program"])
 }
 
 /// With two of three voters down, nothing changes, every command reports the reason, and the cluster recovers when they return.
-fn without_a_quorum(cluster: &mut Cluster) -> Played {
+fn without_a_quorum(cluster: &mut Cluster) -> TestResult {
     cluster.form()?;
     let leader = cluster.api().leader()?;
     for host in cluster.others(&[&leader]) {
@@ -129,7 +141,7 @@ fn without_a_quorum(cluster: &mut Cluster) -> Played {
     if ![75, 106].contains(&joined.status) {
         return Err(HarnessError::broken(format!("joining without a quorum ended with {joined:?}")));
     }
-    says(&joined, joined.status, &["hint"])?;
+    check_output(&joined, joined.status, &["hint"])?;
     reports_lost_quorum(cluster, &["cordon", "n1"], &["quorum", "hint"])?;
     reports_lost_quorum(cluster, &["node", "cordon", "n1"], &["quorum", "hint"])?;
     reports_lost_quorum(cluster, &["status"], &["quorum", "--stale"])?;
@@ -138,15 +150,15 @@ fn without_a_quorum(cluster: &mut Cluster) -> Played {
         cluster.host(&host)?.start()?;
     }
     cluster.whole()?;
-    says(&cluster.outside(&name)?.muster("join", &["--token", &token, &left])?, 0, &["joined"])
+    check_output(&cluster.outside(&name)?.muster("join", &["--token", &token, &left])?, 0, &["joined"])
 }
 
-fn reports_lost_quorum(cluster: &Cluster, command: &[&str], words: &[&str]) -> Played {
+fn reports_lost_quorum(cluster: &Cluster, command: &[&str], words: &[&str]) -> TestResult {
     let run = |timeout: &str| cluster.musterctl(&[command, &["--timeout", timeout]].concat());
-    says(&until_timeout(|said| says(said, 106, words).is_ok(), run)?, 106, words)
+    check_output(&until_timeout(|response| check_output(response, 106, words).is_ok(), run)?, 106, words)
 }
 
-fn joining(cluster: &mut Cluster) -> Played {
+fn joining(cluster: &mut Cluster) -> TestResult {
     let name = cluster.outsider()?;
     // It must outlast all attempts below, some of which wait for a timeout.
     let once = cluster.api().create_token(Duration::from_secs(600), 1)?;
@@ -156,22 +168,22 @@ fn joining(cluster: &mut Cluster) -> Played {
     let unknown = unknown_token(cluster.token());
     let host = cluster.outside(&name)?;
     let join = |token: &str, to: &str| host.muster("join", &["--token", token, to]);
-    says(&host.muster("join", &[&first])?, 64, &["no token was given", "standard input"])?;
-    says(&join("nonsense", &first)?, 78, &["muster1.ID.SECRET", "token create"])?;
-    says(&join(&once, "10.77.0.250:7420")?, 69, &["10.77.0.250:7420", "no agent responded"])?;
-    says(&join(&once, &first.replace("7420", "7421"))?, 69, &["10.77.0.1:7421", "port 7420"])?;
-    says(&join(&unknown, &first)?, 77, &["not known here", "token create"])?;
+    check_output(&host.muster("join", &[&first])?, 64, &["no token was given", "standard input"])?;
+    check_output(&join("nonsense", &first)?, 78, &["muster1.ID.SECRET", "token create"])?;
+    check_output(&join(&once, "10.77.0.250:7420")?, 69, &["10.77.0.250:7420", "no agent responded"])?;
+    check_output(&join(&once, &first.replace("7420", "7421"))?, 69, &["10.77.0.1:7421", "port 7420"])?;
+    check_output(&join(&unknown, &first)?, 77, &["not known here", "token create"])?;
     let foreign = foreign_token(cluster.token());
-    says(&join(&foreign, &first)?, 69, &["another cluster"])?;
-    says(&join(&expiring, &first)?, 77, &["expired", "token create"])?;
-    says(&host.muster_told("join", &[&first], &once)?, 0, &["joined"])?;
+    check_output(&join(&foreign, &first)?, 69, &["another cluster"])?;
+    check_output(&join(&expiring, &first)?, 77, &["expired", "token create"])?;
+    check_output(&host.muster_told("join", &[&first], &once)?, 0, &["joined"])?;
     // The host now belongs to a cluster, regardless of the token.
-    says(&join(&once, &first)?, 108, &["already belongs to node", "move it away"])?;
+    check_output(&join(&once, &first)?, 108, &["already belongs to node", "move it away"])?;
     host.forget()?;
-    says(&join(&once, &first)?, 77, &["used up", "token create"])?;
+    check_output(&join(&once, &first)?, 77, &["used up", "token create"])?;
     let fresh = cluster.api().create_token(Duration::from_secs(60), 1)?;
     let host = cluster.outside(&name)?;
-    says(&host.muster("join", &["--token", &fresh, &first])?, 108, &["in the cluster already"])?;
+    check_output(&host.muster("join", &["--token", &fresh, &first])?, 108, &["in the cluster already"])?;
     // The node never started, so it can be removed like any absent node.
     cluster.ctl(&["node", "remove", &name, "--yes"]).succeeds()
 }
@@ -189,7 +201,7 @@ fn foreign_token(real: &str) -> String {
     real.replace(own, &"0123456789abcdef".repeat(2))
 }
 
-fn operators(cluster: &mut Cluster) -> Played {
+fn operators(cluster: &mut Cluster) -> TestResult {
     cluster.ctl(&["frobnicate"]).exits(64, &["frobnicate"])?;
     cluster.ctl(&["drain"]).exits(64, &["NODE"])?;
     cluster.ctl(&["drain", "n9"]).exits(105, &["n9", "node list"])?;
@@ -199,10 +211,10 @@ fn operators(cluster: &mut Cluster) -> Played {
     cluster.ctl(&["node", "remove", "n1", "--yes"]).exits(107, &["n1", "alive", "muster leave"])?;
     cluster.ctl(&["wait", "cluster", "--for", "quorum"]).succeeds()?;
     let waited = until_timeout(
-        |said| says(said, 124, &["n1"]).is_ok(),
+        |response| check_output(response, 124, &["n1"]).is_ok(),
         |timeout| cluster.musterctl(&["wait", "node/n1", "--for", "drained", "--timeout", timeout]),
     )?;
-    says(&waited, 124, &["n1"])?;
+    check_output(&waited, 124, &["n1"])?;
     cluster
         .ctl(&["drain", "n9", "-o", "json"])
         .exits(105, &["\"error\"", "\"code\"", "MU1003", "\"hint\""])?;
@@ -225,7 +237,7 @@ fn operators(cluster: &mut Cluster) -> Played {
 }
 
 /// These services are accepted but cannot run. Muster must report that, with the reason.
-fn services(cluster: &mut Cluster) -> Played {
+fn services(cluster: &mut Cluster) -> TestResult {
     let declare = |name: &str, placement: &str, exec: &str| {
         cluster.api().apply(&format!(
             "[[service]]\nname = {name:?}\n{placement}\n[service.restart]\nattempts = 1\nbackoff = \"100ms..100ms\"\n\

@@ -7,7 +7,7 @@ use muster_harness::wait::Moment;
 use muster_harness::{Cluster, HarnessError, leases, wait};
 
 use crate::scene::{NEVER_SUSPENDED, Scene, only_leads};
-use crate::stage::{Played, Stage};
+use crate::stage::{Stage, TestResult};
 
 /// The duration of a fault that must have no effect: several leases.
 const QUIET: Duration = Duration::from_secs(3);
@@ -21,16 +21,16 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
     vec![
         stage.shared("partition::of_a_follower", |c| cut(c, "cut-follower", false)),
         stage.shared("partition::of_the_leader", |c| cut(c, "cut-leader", true)),
-        stage.shared("partition::a_host_that_is_not_clean_is_not_called_clean", not_clean),
+        stage.shared("partition::fenced_is_sent_only_after_clean_up", not_clean),
         stage.shared("partition::between_leader_and_host_only", between_leader_and_host),
-        stage.shared("partition::host_hears_nothing", host_hears_nothing),
+        stage.shared("partition::inbound_traffic_is_dropped", inbound_traffic_is_dropped),
         stage.shared("partition::a_fifth_of_the_packets_is_lost", lossy),
         stage.shared("frozen::follower", |c| freeze(c, "frozen-follower", false)),
         stage.shared("frozen::leader", |c| freeze(c, "frozen-leader", true)),
     ]
 }
 
-fn cut(cluster: &mut Cluster, service: &'static str, leads: bool) -> Played {
+fn cut(cluster: &mut Cluster, service: &'static str, leads: bool) -> TestResult {
     let watch = cluster.watch_leases()?;
     let mut scene = Scene::open(cluster, service)?;
     let old = scene.run()?;
@@ -50,7 +50,7 @@ fn cut(cluster: &mut Cluster, service: &'static str, leads: bool) -> Played {
 
 /// The host can send but not receive, so its lease expires although its heartbeats arrive. Its own `Fenced` triggers the
 /// failover.
-fn host_hears_nothing(cluster: &mut Cluster) -> Played {
+fn inbound_traffic_is_dropped(cluster: &mut Cluster) -> TestResult {
     let scene = Scene::declare(cluster, "deaf", NEVER_SUSPENDED, "")?;
     let old = scene.run()?;
     scene.lead(&old.node, false)?;
@@ -66,7 +66,7 @@ fn host_hears_nothing(cluster: &mut Cluster) -> Played {
 
 /// The guard sends `Fenced` only once the clean-up has finished, not when the lease expires. Here the clean-up takes longer than
 /// any lease.
-fn not_clean(cluster: &mut Cluster) -> Played {
+fn not_clean(cluster: &mut Cluster) -> TestResult {
     let watch = cluster.watch_leases()?;
     let may_end = cluster.dir().join("may-end").display().to_string();
     let script = format!("until [ -e {may_end} ]; do sleep 0.02; done");
@@ -95,7 +95,7 @@ fn not_clean(cluster: &mut Cluster) -> Played {
     scene.close()
 }
 
-fn between_leader_and_host(cluster: &mut Cluster) -> Played {
+fn between_leader_and_host(cluster: &mut Cluster) -> TestResult {
     let scene = Scene::open(cluster, "partial")?;
     let run = scene.run()?;
     scene.lead(&run.node, false)?;
@@ -112,7 +112,7 @@ fn between_leader_and_host(cluster: &mut Cluster) -> Played {
     scene.close()
 }
 
-fn lossy(cluster: &mut Cluster) -> Played {
+fn lossy(cluster: &mut Cluster) -> TestResult {
     let scene = Scene::open(cluster, "lossy")?;
     let run = scene.run()?;
     scene.cluster.network().lose(&run.node, 20)?;
@@ -124,7 +124,7 @@ fn lossy(cluster: &mut Cluster) -> Played {
     scene.close()
 }
 
-fn freeze(cluster: &mut Cluster, service: &'static str, leads: bool) -> Played {
+fn freeze(cluster: &mut Cluster, service: &'static str, leads: bool) -> TestResult {
     let scene = Scene::open(cluster, service)?;
     let old = scene.run()?;
     scene.lead(&old.node, leads)?;
@@ -142,7 +142,7 @@ fn freeze(cluster: &mut Cluster, service: &'static str, leads: bool) -> Played {
     scene.close()
 }
 
-fn elsewhere(old: &str, new: &str) -> Played {
+fn elsewhere(old: &str, new: &str) -> TestResult {
     if old == new {
         return Err(HarnessError::broken(format!("it runs on {old} again, which is not there")));
     }

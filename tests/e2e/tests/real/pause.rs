@@ -8,7 +8,7 @@ use muster_harness::{Cluster, HarnessError};
 use muster_test_support::{PATIENCE, length};
 
 use crate::scene::Scene;
-use crate::stage::{Played, Stage};
+use crate::stage::{Stage, TestResult};
 
 /// A network outage that the default lease of one second does not survive, and that of the profile `cloud` does.
 const SHORT_OUTAGE: Duration = Duration::from_millis(1500);
@@ -22,7 +22,7 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
 }
 
 /// Cuts every host off for `length`.
-fn outage(cluster: &mut Cluster, length: Duration) -> Played {
+fn outage(cluster: &mut Cluster, length: Duration) -> TestResult {
     let hosts = cluster.others(&[]);
     hosts.iter().try_for_each(|host| cluster.network().cut(host))?;
     wait::pass(length);
@@ -30,7 +30,7 @@ fn outage(cluster: &mut Cluster, length: Duration) -> Played {
     cluster.whole()
 }
 
-fn network_maintenance(cluster: &mut Cluster) -> Played {
+fn network_maintenance(cluster: &mut Cluster) -> TestResult {
     cluster.form()?;
     let scene = Scene::open(cluster, "orders")?;
     let run = scene.run()?;
@@ -69,7 +69,7 @@ fn network_maintenance(cluster: &mut Cluster) -> Played {
     scene.close()
 }
 
-fn power_cut(cluster: &mut Cluster) -> Played {
+fn power_cut(cluster: &mut Cluster) -> TestResult {
     cluster.form()?;
     let scene = Scene::open(cluster, "orders")?;
     let run = scene.run()?;
@@ -100,7 +100,7 @@ fn power_cut(cluster: &mut Cluster) -> Played {
     scene.close()
 }
 
-fn new_timing(cluster: &mut Cluster) -> Played {
+fn new_timing(cluster: &mut Cluster) -> TestResult {
     cluster.form()?;
     let scene = Scene::open(cluster, "orders")?;
     let run = scene.run()?;

@@ -9,9 +9,9 @@ use libtest_mimic::Trial;
 use muster_harness::{Cluster, HarnessError, wait};
 use muster_test_support::PATIENCE;
 
-use crate::expect::says;
+use crate::expect::check_output;
 use crate::scene::Scene;
-use crate::stage::{Played, Stage};
+use crate::stage::{Stage, TestResult};
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
     vec![
@@ -23,7 +23,7 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
 }
 
 /// A drained leader transfers its leadership before its services move. They do not move back when the drain is cancelled.
-fn drain_of_the_leader(cluster: &mut Cluster) -> Played {
+fn drain_of_the_leader(cluster: &mut Cluster) -> TestResult {
     let scene = Scene::open(cluster, "drained")?;
     let old = scene.run()?;
     scene.lead(&old.node, true)?;
@@ -52,7 +52,7 @@ fn drain_of_the_leader(cluster: &mut Cluster) -> Played {
     scene.close()
 }
 
-fn move_and_failover(cluster: &mut Cluster) -> Played {
+fn move_and_failover(cluster: &mut Cluster) -> TestResult {
     let scene = Scene::open(cluster, "moved")?;
     let old = scene.run()?;
     let to = scene.cluster.others(&[&old.node]).swap_remove(0);
@@ -71,7 +71,7 @@ fn move_and_failover(cluster: &mut Cluster) -> Played {
 
 /// The leader's host is rebooted with the commands that systemd runs. The service moves before anything on the host stops. The
 /// reboot's drain is cancelled when the host is back, but an operator's drain is not.
-fn reboot(cluster: &mut Cluster) -> Played {
+fn reboot(cluster: &mut Cluster) -> TestResult {
     let unit = Unit::read()?;
     let scene = Scene::open(cluster, "rebooted")?;
     let old = scene.run()?;
@@ -102,7 +102,7 @@ fn reboot(cluster: &mut Cluster) -> Played {
 
 /// Three hosts shut down, and the task on one of them needs several leases to stop. The other two have no tasks to wait for. Each
 /// agent is stopped as soon as its hand-over has finished, as under systemd.
-fn site_shuts_down(cluster: &mut Cluster) -> Played {
+fn site_shuts_down(cluster: &mut Cluster) -> TestResult {
     cluster.form()?;
     let unit = Unit::read()?;
     let [first, second, busy] = [0, 1, 2].map(|index| cluster.hosts()[index].name().to_owned());
@@ -146,11 +146,11 @@ fn site_shuts_down(cluster: &mut Cluster) -> Played {
     let host = cluster.host(&busy)?;
     let _leaving = host.machine().spawn(Path::new("env"), &line, &host.dir().join("handoff.log"))?;
     let warning = format!("warning: the cluster loses its quorum without {second} (1 of 3 voters remain)");
-    says(&leave(cluster, &second)?, 0, &[&warning, "stays up for the quorum"])?;
+    check_output(&leave(cluster, &second)?, 0, &[&warning, "stays up for the quorum"])?;
     if stopped.exists() { Ok(()) } else { Err(HarnessError::broken("the quorum ended before the task")) }
 }
 
-fn is_drained(cluster: &Cluster, host: &str, expected: bool) -> Played {
+fn is_drained(cluster: &Cluster, host: &str, expected: bool) -> TestResult {
     let status = cluster.api().wait_for_status()?;
     let drained = status.nodes.iter().any(|node| node.name == host && node.drain.is_some());
     if drained == expected {
@@ -204,7 +204,7 @@ impl Unit {
     }
 
     /// Runs one of its commands on a host.
-    fn run(&self, cluster: &mut Cluster, host: &str, key: &str) -> Played {
+    fn run(&self, cluster: &mut Cluster, host: &str, key: &str) -> TestResult {
         let line = self.command(cluster, host, key)?;
         let line: Vec<_> = line.iter().map(String::as_str).collect();
         let done = cluster.host(host)?.machine().run(Path::new("env"), &line)?;
@@ -214,7 +214,7 @@ impl Unit {
                 return Err(HarnessError::broken(done.text()));
             }
         }
-        says(&done, 0, &[])
+        check_output(&done, 0, &[])
     }
 }
 

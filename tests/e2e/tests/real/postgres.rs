@@ -44,7 +44,7 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
             incidents::promoted_by_hand_and_power_cut,
         ),
         stage.needing(&[incidents::PYTHON]).own(
-            "postgres::other_clients_hold_nothing_up",
+            "postgres::other_clients_block_nothing",
             3,
             incidents::replication_clients_and_full_connections,
         ),

@@ -9,7 +9,7 @@ use libtest_mimic::Trial;
 use muster_harness::Cluster;
 
 use crate::postgres::support::{self, Database, Replication};
-use crate::stage::{Played, Stage};
+use crate::stage::{Stage, TestResult};
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
     let stage = support::stage(stage).needing(&[plain::RUNUSER, archive::OPENSSL]);
@@ -25,12 +25,12 @@ fn nodes(cluster: &Cluster) -> Vec<String> {
 }
 
 /// Runs `musterctl service VERB db ARGS`, which must succeed.
-fn command(cluster: &Cluster, db: &Database, verb: &str, args: &[&str]) -> Played {
+fn command(cluster: &Cluster, db: &Database, verb: &str, args: &[&str]) -> TestResult {
     db.command(cluster, verb, args).succeeds().map_err(|error| db.with_logs(cluster, &error))
 }
 
 /// Waits until a query returns `expected` on every node.
-fn everywhere(cluster: &Cluster, db: &Database, query: &str, expected: &str) -> Played {
+fn everywhere(cluster: &Cluster, db: &Database, query: &str, expected: &str) -> TestResult {
     nodes(cluster).iter().try_for_each(|node| db.until_sql(cluster, node, query, expected))
 }
 
@@ -42,7 +42,7 @@ fn has_problem(status: &Replication, node: &str, text: &str) -> bool {
         .is_some_and(|all| all.contains(text))
 }
 
-fn until_problem(cluster: &Cluster, db: &Database, node: &str, text: &str) -> Played {
-    let what = format!("{node} to report {text:?}");
-    db.until(cluster, &what, |status| has_problem(status, node, text).then_some(()))
+fn until_problem(cluster: &Cluster, db: &Database, node: &str, text: &str) -> TestResult {
+    let condition = format!("{node} to report {text:?}");
+    db.until(cluster, &condition, |status| has_problem(status, node, text).then_some(()))
 }

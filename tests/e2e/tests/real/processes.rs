@@ -12,7 +12,7 @@ use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
 use crate::scene::{Scene, moved_in_time};
-use crate::stage::{Played, Stage};
+use crate::stage::{Stage, TestResult};
 
 /// The downtime of an agent: several leases.
 const AWAY: Duration = Duration::from_millis(2500);
@@ -25,16 +25,16 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
         stage.shared("agent::killed_on_the_host_that_leads", |c| kill_agent(c, "agent-leader", true)),
         stage.shared("agent::all_restarted_in_turn", restart_in_turn),
         stage.shared("agent::all_killed_at_once_while_writing", kill_all_agents),
-        stage.shared("agent::a_host_without_one_is_given_nothing", give_nothing),
+        stage.shared("agent::no_service_moves_to_a_host_without_one", no_move_without_agent),
         stage.shared("guard::killed", kill_guard),
-        stage.shared("guard::executes_itself_anew", reload_guard),
+        stage.shared("guard::re_executes_on_reload", reload_guard),
         stage.shared("task::dies", kill_task),
-        stage.untimed().shared("task::is_asked_to_stop_by_its_own_signal", own_signal),
-        stage.shared("task::forks_without_end", fork_without_end),
+        stage.untimed().shared("task::is_stopped_with_its_configured_signal", own_signal),
+        stage.shared("task::fork_bomb_is_contained", fork_bomb),
     ]
 }
 
-fn kill_agent(cluster: &mut Cluster, service: &'static str, leads: bool) -> Played {
+fn kill_agent(cluster: &mut Cluster, service: &'static str, leads: bool) -> TestResult {
     let scene = Scene::open(cluster, service)?;
     let run = scene.run()?;
     scene.lead(&run.node, leads)?;
@@ -48,7 +48,7 @@ fn kill_agent(cluster: &mut Cluster, service: &'static str, leads: bool) -> Play
 }
 
 /// Restarts all agents in turn, as an upgrade does.
-fn restart_in_turn(cluster: &mut Cluster) -> Played {
+fn restart_in_turn(cluster: &mut Cluster) -> TestResult {
     let scene = Scene::open(cluster, "upgraded")?;
     let run = scene.run()?;
     for host in scene.cluster.others(&[]) {
@@ -66,7 +66,7 @@ fn restart_in_turn(cluster: &mut Cluster) -> Played {
 }
 
 /// A running service is not stopped in order to move it to a host without an agent.
-fn give_nothing(cluster: &mut Cluster) -> Played {
+fn no_move_without_agent(cluster: &mut Cluster) -> TestResult {
     const SERVICE: &str = "needs-an-agent";
     let placement = "[service.placement]\nrequire = [\"zone in (n1, n2)\"]";
     let file = stamps::service(&cluster.binaries().muster, cluster.stamps().directory(), SERVICE, placement);
@@ -86,15 +86,15 @@ fn give_nothing(cluster: &mut Cluster) -> Played {
     cluster.host(other)?.start()?;
     cluster.ctl(&events).eventually_prints(&[&format!("the agent of {other} is back")])?;
     let (new, gap) = cluster.stamps().next_run(SERVICE, &run, PATIENCE)?;
-    let what = format!("{} drained once {} had an agent again", run.node, new.node);
-    moved_in_time(&metronome, &what, &new, gap)?;
+    let label = format!("{} drained once {} had an agent again", run.node, new.node);
+    moved_in_time(&metronome, &label, &new, gap)?;
     cluster.api().undrain(&run.node)?;
     cluster.api().remove_service(SERVICE)?;
     cluster.whole()
 }
 
 /// No acknowledged write is lost, and all services keep running.
-fn kill_all_agents(cluster: &mut Cluster) -> Played {
+fn kill_all_agents(cluster: &mut Cluster) -> TestResult {
     let file = stamps::service(
         &cluster.binaries().muster,
         cluster.stamps().directory(),
@@ -151,7 +151,7 @@ fn write_until_killed(cluster: &mut Cluster) -> Result<Vec<String>, HarnessError
 }
 
 /// Tasks die with their guard. Its successor, or another host, restarts the service.
-fn kill_guard(cluster: &mut Cluster) -> Played {
+fn kill_guard(cluster: &mut Cluster) -> TestResult {
     let scene = Scene::open(cluster, "guard-killed")?;
     let old = scene.run()?;
     let host = scene.cluster.host(&old.node)?;
@@ -167,7 +167,7 @@ fn kill_guard(cluster: &mut Cluster) -> Played {
     scene.close()
 }
 
-fn reload_guard(cluster: &mut Cluster) -> Played {
+fn reload_guard(cluster: &mut Cluster) -> TestResult {
     let scene = Scene::open(cluster, "new-guard")?;
     let run = scene.run()?;
     let host = scene.cluster.host(&run.node)?;
@@ -188,7 +188,7 @@ fn reload_guard(cluster: &mut Cluster) -> Played {
     scene.close()
 }
 
-fn kill_task(cluster: &mut Cluster) -> Played {
+fn kill_task(cluster: &mut Cluster) -> TestResult {
     let scene = Scene::open(cluster, "dies")?;
     let old = scene.run()?;
     let namespace = scene.cluster.host(&old.node)?.namespace().to_owned();
@@ -208,19 +208,19 @@ fn kill_task(cluster: &mut Cluster) -> Played {
 }
 
 /// A task is stopped with its configured signal, because other signals may mean something else to the program.
-fn own_signal(cluster: &mut Cluster) -> Played {
+fn own_signal(cluster: &mut Cluster) -> TestResult {
     const SERVICE: &str = "asked-to-stop";
-    let heard = cluster.dir().join("heard");
+    let signal_log = cluster.dir().join("heard");
     let script = format!(
         "for name in TERM INT HUP USR1; do trap \"echo $name >> {0}; exit 0\" $name; done; echo up >> {0}; \
          while :; do sleep 0.02; done",
-        heard.display()
+        signal_log.display()
     );
     cluster.api().apply(&format!(
         "[[service]]\nname = {SERVICE:?}\nstop_timeout = \"5s\"\n[[service.task]]\nname = \"main\"\n\
          [service.task.exec]\ncommand = [\"/bin/sh\", \"-c\", {script:?}]\nstop_signal = \"USR1\"\n"
     ))?;
-    let read = || std::fs::read_to_string(&heard).unwrap_or_default();
+    let read = || std::fs::read_to_string(&signal_log).unwrap_or_default();
     wait::until(PATIENCE, "the task to listen", || if read() == "up\n" { Ok(()) } else { Err(read()) })?;
     cluster.api().act_on_service(SERVICE, Act::Wanted(false))?;
     cluster.api().until(PATIENCE, "the service to be stopped", |status| {
@@ -235,7 +235,7 @@ fn own_signal(cluster: &mut Cluster) -> Played {
 
 /// A fork bomb within its process limit does not affect another service, and none of its processes outlives its guard or its
 /// service. The limit counts all processes of a user on the machine, and voter processes run as `nobody`.
-fn fork_without_end(cluster: &mut Cluster) -> Played {
+fn fork_bomb(cluster: &mut Cluster) -> TestResult {
     const BOMB: &str = "[[service]]\nname = \"bomb\"\nmode = \"exclusive\"\nstop_timeout = \"1s\"\n[[service.task]]\n\
                         name = \"bomb\"\n[service.task.exec]\nuser = \"daemon\"\nlimits = { processes = 40 }\n\
                         command = [\"/bin/bash\", \"-c\", \"bomb() { bomb | bomb & }; bomb; exec sleep infinity\"]\n";

@@ -9,7 +9,7 @@ use muster_harness::{Cluster, HarnessError, leases, stamps, wait};
 use muster_test_support::PATIENCE;
 
 use crate::scene::only_leads;
-use crate::stage::{Played, Stage};
+use crate::stage::{Stage, TestResult};
 
 /// The period without a quorum in which no service may start: several leases.
 const QUIET: Duration = Duration::from_millis(2500);
@@ -25,7 +25,7 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
 
 /// Without cgroups, exclusive services die within their lease, both on the remaining voter and on a worker. Other services keep
 /// running. The exclusive services return with the voters.
-fn lost_and_back(cluster: &mut Cluster) -> Played {
+fn lost_and_back(cluster: &mut Cluster) -> TestResult {
     cluster.without_cgroups()?.form()?;
     let worker = cluster.add_host()?;
     cluster.join(&worker, "worker")?;

@@ -11,9 +11,9 @@ use muster_test_support::PATIENCE;
 use nix::sys::signal::Signal;
 
 use self::site::{Site, ensure};
-use crate::expect::{ensure_safe, said, says};
+use crate::expect::{check_captured, check_output, ensure_safe};
 use crate::members::make_leader;
-use crate::stage::{Played, Stage};
+use crate::stage::{Stage, TestResult};
 
 /// From the first command until the services run on three hosts.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(15);
@@ -27,25 +27,25 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
     ]
 }
 
-fn from_survivor(cluster: &mut Cluster) -> Played {
+fn from_survivor(cluster: &mut Cluster) -> TestResult {
     let mut site = Site::open(cluster, "n1")?;
-    says(&site.recover("n1", &[])?, 107, &["an agent is using", "systemctl stop muster"])?;
+    check_output(&site.recover("n1", &[])?, 107, &["an agent is using", "systemctl stop muster"])?;
     make_leader(site.cluster, "n2")?;
     site.cluster.until_voter_processes_run()?;
     site.cluster.host("n1")?.stop_agent()?;
-    says(&site.recover("n1", &[])?, 107, &["still has a leader"])?;
+    check_output(&site.recover("n1", &[])?, 107, &["still has a leader"])?;
     lose_majority(&mut site)?;
 
     let before = site.membership_files("n1")?;
-    says(
+    check_output(
         &site.recover("n1", &["--dry-run"])?,
         0,
         &["the log of n1", "no answer    n2, n3", "nothing was changed"],
     )?;
-    says(&site.cluster.host("n1")?.muster_told("recover", &[], "other")?, 64, &["--confirm test"])?;
+    check_output(&site.cluster.host("n1")?.muster_told("recover", &[], "other")?, 64, &["--confirm test"])?;
     ensure(site.membership_files("n1")? == before, "a refused recovery changed the directory")?;
     let next_step = "stop the agent and run (it prompts for the token):\n  muster recover --follow ";
-    says(&site.cluster.host("n1")?.muster_told("recover", &[], "test")?, 0, &["retired", next_step])?;
+    check_output(&site.cluster.host("n1")?.muster_told("recover", &[], "test")?, 0, &["retired", next_step])?;
     // The first token may have been lost with the terminal.
     let token = site.recover_and_start("n1", &[])?;
 
@@ -67,11 +67,11 @@ fn from_survivor(cluster: &mut Cluster) -> Played {
     old_majority_returns(&mut site)?;
     let wrong = format!("muster1.00000000{}", &token["muster1.00000000".len()..]);
     let before = site.membership_files("n2")?;
-    says(&site.follow("n2", "n1", &wrong)?, 77, &["MU1008"])?;
+    check_output(&site.follow("n2", "n1", &wrong)?, 77, &["MU1008"])?;
     ensure(site.membership_files("n2")? == before, "a refused follow changed the directory")?;
     interrupt_follow(&mut site, "n2", &token)?;
     for host in ["n2", "n3"] {
-        says(&site.follow(host, "n1", &token)?, 0, &["follows the recovered cluster"])?;
+        check_output(&site.follow(host, "n1", &token)?, 0, &["follows the recovered cluster"])?;
         site.cluster.host(host)?.start()?;
     }
     site.cluster.whole()?;
@@ -80,29 +80,33 @@ fn from_survivor(cluster: &mut Cluster) -> Played {
 }
 
 /// n2 and n3 lose their agents, and then their power. Only a majority of voter processes prevents the recovery.
-fn lose_majority(site: &mut Site<'_>) -> Played {
+fn lose_majority(site: &mut Site<'_>) -> TestResult {
     for host in ["n2", "n3"] {
         site.cluster.host(host)?.kill_agent()?;
     }
-    says(&site.recover("n1", &[])?, 107, &["voter processes on n2, n3", "muster-guard"])?;
+    check_output(&site.recover("n1", &[])?, 107, &["voter processes on n2, n3", "muster-guard"])?;
     site.crash(&["n3"])?;
-    says(&site.recover("n1", &["--dry-run"])?, 0, &["answered     n2", "no answer    n3", "not off: n2."])?;
+    check_output(
+        &site.recover("n1", &["--dry-run"])?,
+        0,
+        &["answered     n2", "no answer    n3", "not off: n2."],
+    )?;
     site.crash(&["n2"])
 }
 
 /// A guard that does not respond makes the command fail after the old membership is retired.
-fn interrupt_follow(site: &mut Site<'_>, host: &str, token: &str) -> Played {
+fn interrupt_follow(site: &mut Site<'_>, host: &str, token: &str) -> TestResult {
     let guard =
         site.cluster.host(host)?.guard_pid().ok_or_else(|| HarnessError::broken("there is no guard"))?;
     processes::signal(guard, Signal::SIGSTOP);
     let failed = site.follow(host, "n1", token);
     processes::signal(guard, Signal::SIGCONT);
-    says(&failed?, 1, &["retired", "cannot end the old session"])?;
-    says(&site.cluster.host(host)?.muster("agent", &[])?, 78, &["'muster recover --follow' again"])
+    check_output(&failed?, 1, &["retired", "cannot end the old session"])?;
+    check_output(&site.cluster.host(host)?.muster("agent", &[])?, 78, &["'muster recover --follow' again"])
 }
 
 /// The two old voters start where the recovered cluster cannot reach them, and stop once it can.
-fn old_majority_returns(site: &mut Site<'_>) -> Played {
+fn old_majority_returns(site: &mut Site<'_>) -> TestResult {
     for host in ["n2", "n3"] {
         site.cluster.network().separate("n1", host)?;
     }
@@ -127,7 +131,7 @@ fn old_majority_returns(site: &mut Site<'_>) -> Played {
     }
     for host in ["n2", "n3"] {
         let (status, log) = site.cluster.host(host)?.agent_ends(PATIENCE)?;
-        said("muster agent", status, &log, SUPERSEDED, &["muster recover --follow"])?;
+        check_captured("muster agent", status, &log, SUPERSEDED, &["muster recover --follow"])?;
     }
     let stopped = Moment::now();
     let runs = site.cluster.stamps().runs("db")?;
@@ -137,8 +141,8 @@ fn old_majority_returns(site: &mut Site<'_>) -> Played {
         millis(Moment(last).since(healed))
     );
 
-    says(&site.cluster.host("n2")?.muster("agent", &[])?, SUPERSEDED, &["muster recover --follow"])?;
-    says(&site.recover("n2", &[])?, 107, &["already recovered", "--follow"])?;
+    check_output(&site.cluster.host("n2")?.muster("agent", &[])?, SUPERSEDED, &["muster recover --follow"])?;
+    check_output(&site.recover("n2", &[])?, 107, &["already recovered", "--follow"])?;
     // Without the marker file, a starting agent learns from its peers that it is superseded, before it listens. A loaded machine
     // can miss the time limit.
     wait::until_with_backoff(PATIENCE, "a starting agent to ask its peers", || {
@@ -153,7 +157,7 @@ fn old_majority_returns(site: &mut Site<'_>) -> Played {
     ensure_safe(runs.iter().all(|run| run.node == "n1" || run.last_ns < stopped.0), "the old copy still runs")
 }
 
-fn from_backup(cluster: &mut Cluster) -> Played {
+fn from_backup(cluster: &mut Cluster) -> TestResult {
     let mut site = Site::open(cluster, "n3")?;
     let (file, key) = site.save_backup()?;
     let from = ["--from", file.as_str(), "--key", key.as_str()];
@@ -169,7 +173,7 @@ fn from_backup(cluster: &mut Cluster) -> Played {
     wait::until_with_backoff(PATIENCE, "n3 to have lost its leader", || {
         let refused =
             site.recover("n1", &[&from[..], &["--dry-run"]].concat()).map_err(|error| error.to_string())?;
-        says(&refused, 107, &["n3 has a newer log"]).map_err(|error| error.to_string())
+        check_output(&refused, 107, &["n3 has a newer log"]).map_err(|error| error.to_string())
     })?;
     site.cluster.host("n3")?.stop_agent()?;
     refuses_damage(&mut site, &file, &key)?;
@@ -199,11 +203,11 @@ fn from_backup(cluster: &mut Cluster) -> Played {
 }
 
 /// All disks are lost. The hosts are installed again under their old names.
-fn restore_on_blank_hosts(site: &mut Site<'_>, from: &[&str]) -> Played {
+fn restore_on_blank_hosts(site: &mut Site<'_>, from: &[&str]) -> TestResult {
     site.crash(&["n1", "n2", "n3"])?;
     site.cluster.hosts().iter().try_for_each(muster_harness::Host::forget)?;
     let token = site.recover_and_start("n1", from)?;
-    says(&site.follow("n2", "n1", &token)?, 78, &["nothing to retire", "muster join"])?;
+    check_output(&site.follow("n2", "n1", &token)?, 78, &["nothing to retire", "muster join"])?;
     let finish = ["--yes", "recover", "finish", "--detach", "--confirm-off", "n1", "n2", "n3"];
     site.ctl("n1", &finish).prints(&["finished"])?;
     let first = site.cluster.host("n1")?.endpoint();
@@ -215,7 +219,7 @@ fn restore_on_blank_hosts(site: &mut Site<'_>, from: &[&str]) -> Played {
     site.cluster.whole()
 }
 
-fn refuses_damage(site: &mut Site<'_>, file: &str, key: &str) -> Played {
+fn refuses_damage(site: &mut Site<'_>, file: &str, key: &str) -> TestResult {
     let before = site.membership_files("n1")?;
     let whole = std::fs::read(file).map_err(HarnessError::io("reading the backup"))?;
     let mut flipped = whole.clone();
@@ -223,9 +227,13 @@ fn refuses_damage(site: &mut Site<'_>, file: &str, key: &str) -> Played {
     let damaged = format!("{file}.damaged");
     for bytes in [&flipped[..], &whole[..whole.len() - 1], &[]] {
         std::fs::write(&damaged, bytes).map_err(HarnessError::io("writing a file"))?;
-        says(&site.recover("n1", &["--from", &damaged, "--key", key])?, 78, &["cannot use the backup"])?;
+        check_output(
+            &site.recover("n1", &["--from", &damaged, "--key", key])?,
+            78,
+            &["cannot use the backup"],
+        )?;
     }
-    says(
+    check_output(
         &site.recover("n1", &["--from", file, "--key", key, "--as-copy"])?,
         108,
         &["never replaces a member"],
@@ -234,11 +242,15 @@ fn refuses_damage(site: &mut Site<'_>, file: &str, key: &str) -> Played {
 }
 
 /// A copy runs next to the original, can decrypt the secrets, and does not disturb it.
-fn rehearse(site: &mut Site<'_>, from: &[&str]) -> Played {
+fn rehearse(site: &mut Site<'_>, from: &[&str]) -> TestResult {
     let db = site.cluster.stamps().running("db", PATIENCE)?;
     let name = site.cluster.outsider()?;
     let host = site.cluster.outside(&name)?;
-    says(&host.muster("recover", &[from, &["--as-copy", "--confirm", "test"]].concat())?, 0, &["copy"])?;
+    check_output(
+        &host.muster("recover", &[from, &["--as-copy", "--confirm", "test"]].concat())?,
+        0,
+        &["copy"],
+    )?;
     site.cluster.outside_mut(&name)?.start()?;
     let host = site.cluster.outside(&name)?;
     host.ctl(&["recover", "status"]).eventually_prints(&["rehearsal copy"])?;

@@ -9,7 +9,7 @@ use muster_harness::{Cluster, HarnessError, stamps, wait};
 use muster_proto::v1::act_on_service_request::Act;
 use muster_test_support::PATIENCE;
 
-use crate::stage::{Played, Stage};
+use crate::stage::{Stage, TestResult};
 
 /// An instance stamps every millisecond, so one whose last stamp is older than this has exited.
 const SILENT: Duration = Duration::from_millis(500);
@@ -46,7 +46,7 @@ fn living(cluster: &Cluster, service: &str) -> Result<Vec<Run>, HarnessError> {
     Ok(runs.filter(|run| now.since(Moment(run.last_ns)) < SILENT).collect())
 }
 
-fn drain_replaces_first(cluster: &mut Cluster) -> Played {
+fn drain_replaces_first(cluster: &mut Cluster) -> TestResult {
     open(cluster, "three", "mode = \"replicated\"\ncount = 3\n[service.placement]\nspread = \"zone\"", 3)?;
     cluster.whole()?;
     let since = Moment::now();
@@ -68,7 +68,7 @@ fn drain_replaces_first(cluster: &mut Cluster) -> Played {
 }
 
 /// Checks that at least `copies` instances ran at every moment after `since`. The number can drop only at the end of a run.
-fn never_below(cluster: &Cluster, service: &str, copies: usize, since: Moment) -> Played {
+fn never_below(cluster: &Cluster, service: &str, copies: usize, since: Moment) -> TestResult {
     let now = Moment::now();
     let runs = cluster.stamps().runs(service)?;
     let ends =
@@ -85,7 +85,7 @@ fn never_below(cluster: &Cluster, service: &str, copies: usize, since: Moment) -
     Ok(())
 }
 
-fn scaled(cluster: &mut Cluster) -> Played {
+fn scaled(cluster: &mut Cluster) -> TestResult {
     open(cluster, "scaled", "mode = \"replicated\"\ncount = 1", 1)?;
     for copies in [3, 2] {
         cluster.api().act_on_service("scaled", Act::Scale(copies))?;
@@ -94,7 +94,7 @@ fn scaled(cluster: &mut Cluster) -> Played {
     cluster.api().remove_service("scaled")
 }
 
-fn everywhere(cluster: &mut Cluster) -> Played {
+fn everywhere(cluster: &mut Cluster) -> TestResult {
     open(cluster, "each", "mode = \"everywhere\"", 3)?;
     let host = cluster.others(&[]).swap_remove(1);
     cluster.host(&host)?.crash()?;

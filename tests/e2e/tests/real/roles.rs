@@ -15,7 +15,7 @@ use muster_test_support::{PATIENCE, length};
 
 use crate::expect::ensure_safe;
 use crate::postgres::support::ensure;
-use crate::stage::{Played, Stage};
+use crate::stage::{Stage, TestResult};
 use engine::Engine;
 use load::Load;
 use service::Service;
@@ -54,7 +54,7 @@ fn start(cluster: &mut Cluster, engine: Engine) -> Result<(Service, Load), Harne
     Ok((service, load))
 }
 
-fn failovers(cluster: &mut Cluster, engine: Engine) -> Played {
+fn failovers(cluster: &mut Cluster, engine: Engine) -> TestResult {
     let (service, load) = start(cluster, engine)?;
     for _ in 0..length::number("MUSTER_ROLE_ROUNDS", 1, 3) {
         write_on_a_standby(cluster, &service, &load, engine)?;
@@ -76,7 +76,7 @@ fn failovers(cluster: &mut Cluster, engine: Engine) -> Played {
     service.verify_all(cluster, load)
 }
 
-fn outages(cluster: &mut Cluster, engine: Engine) -> Played {
+fn outages(cluster: &mut Cluster, engine: Engine) -> TestResult {
     let (service, load) = start(cluster, engine)?;
     partition(cluster, &service, &load, engine)?;
     service.command(cluster, "restart", &[])?;
@@ -86,7 +86,7 @@ fn outages(cluster: &mut Cluster, engine: Engine) -> Played {
 }
 
 /// An administrative statement adds records to a standby's own log, so its data must be replaced.
-fn write_on_a_standby(cluster: &Cluster, service: &Service, load: &Load, engine: Engine) -> Played {
+fn write_on_a_standby(cluster: &Cluster, service: &Service, load: &Load, engine: Engine) -> TestResult {
     let standby = cluster.others(&[&service.healthy(cluster)?]).swap_remove(0);
     let kept = service.old_directories(&standby);
     let statement = if engine == Engine::Redis { "REPLICAOF NO ONE" } else { "FLUSH TABLES" };
@@ -98,7 +98,7 @@ fn write_on_a_standby(cluster: &Cluster, service: &Service, load: &Load, engine:
 }
 
 /// A primary at its connection limit is reported as full, and not as unresponsive.
-fn fill_connections(cluster: &Cluster, service: &Service, load: &Load) -> Played {
+fn fill_connections(cluster: &Cluster, service: &Service, load: &Load) -> TestResult {
     let primary = service.healthy(cluster)?;
     let socket = service.data(&primary).join("muster.sock");
     let mut admin = UnixStream::connect(socket).map_err(HarnessError::io("connecting to Redis"))?;
@@ -121,7 +121,7 @@ fn fill_connections(cluster: &Cluster, service: &Service, load: &Load) -> Played
 }
 
 /// One standby is cut off from the primary first, so that only the other one has the latest writes.
-fn crash(cluster: &mut Cluster, service: &Service, load: &Load, engine: Engine) -> Played {
+fn crash(cluster: &mut Cluster, service: &Service, load: &Load, engine: Engine) -> TestResult {
     let old = service.healthy(cluster)?;
     let behind = cluster.others(&[&old]).swap_remove(0);
     service.block_replication(cluster, &behind)?;
@@ -142,7 +142,7 @@ fn crash(cluster: &mut Cluster, service: &Service, load: &Load, engine: Engine) 
     service.verify(cluster, load).map(drop)
 }
 
-fn switchover(cluster: &Cluster, service: &Service, load: &Load) -> Played {
+fn switchover(cluster: &Cluster, service: &Service, load: &Load) -> TestResult {
     let target = cluster.others(&[&service.healthy(cluster)?]).swap_remove(0);
     service.command(cluster, "switchover", &["--to", &target])?;
     let new = service.verify(cluster, load)?;
@@ -150,7 +150,7 @@ fn switchover(cluster: &Cluster, service: &Service, load: &Load) -> Played {
 }
 
 /// Clients still reach the primary, which has lost its standbys and the other agents.
-fn partition(cluster: &Cluster, service: &Service, load: &Load, engine: Engine) -> Played {
+fn partition(cluster: &Cluster, service: &Service, load: &Load, engine: Engine) -> TestResult {
     let old = service.healthy(cluster)?;
     // Replication is cut first, so that the primary is sure to have a write that no standby has.
     cluster.others(&[&old]).iter().try_for_each(|other| service.block_replication(cluster, other))?;
@@ -165,7 +165,7 @@ fn partition(cluster: &Cluster, service: &Service, load: &Load, engine: Engine) 
     ensure(!service.old_directories(&old).is_empty(), format!("the diverged data of {old} was not kept"))
 }
 
-fn crash_all(cluster: &mut Cluster, service: &Service, load: &Load) -> Played {
+fn crash_all(cluster: &mut Cluster, service: &Service, load: &Load) -> TestResult {
     cluster.hosts_mut().iter_mut().try_for_each(Host::crash)?;
     cluster.hosts_mut().iter_mut().try_for_each(Host::start)?;
     cluster.whole()?;
@@ -173,7 +173,7 @@ fn crash_all(cluster: &mut Cluster, service: &Service, load: &Load) -> Played {
 }
 
 /// The quorum begins with the primary alone, so this also runs `promote` and `follow` again with a new quorum.
-fn adoption(cluster: &mut Cluster, engine: Engine) -> Played {
+fn adoption(cluster: &mut Cluster, engine: Engine) -> TestResult {
     let service = Service::prepare(cluster, engine)?;
     let source = cluster.hosts()[1].name().to_owned();
     engine.create_existing_data(cluster, &service.data(&source))?;

@@ -9,7 +9,7 @@ use muster_harness::{Cluster, HarnessError, Leases, Metronome, stamps, wait};
 use muster_test_support::PATIENCE;
 
 use crate::members::make_leader;
-use crate::stage::Played;
+use crate::stage::TestResult;
 
 /// The limit from a fault to the first stamp elsewhere, according to the lease formula.
 pub const FAILOVER_LIMIT: Duration = failover_time::LIMIT;
@@ -81,38 +81,38 @@ impl<'a> Scene<'a> {
     }
 
     /// Waits for the next run after a planned operation, prints and checks the gap, and returns the new run.
-    pub fn moved(&self, old: &Run, what: &str) -> Result<Run, HarnessError> {
+    pub fn moved(&self, old: &Run, label: &str) -> Result<Run, HarnessError> {
         let (new, gap) = self.cluster.stamps().next_run(self.service, old, PATIENCE)?;
-        moved_in_time(&self.metronome, &format!("{what}: {} -> {}", old.node, new.node), &new, gap)?;
+        moved_in_time(&self.metronome, &format!("{label}: {} -> {}", old.node, new.node), &new, gap)?;
         Ok(new)
     }
 
     /// Waits for the next run after a fault, prints and checks the time since the fault, and returns the new run.
-    pub fn failed_over(&self, old: &Run, what: &str, fault: Moment) -> Result<Run, HarnessError> {
+    pub fn failed_over(&self, old: &Run, label: &str, fault: Moment) -> Result<Run, HarnessError> {
         let (new, gap) = self.cluster.stamps().next_run(self.service, old, PATIENCE)?;
-        let what = format!("{what}: {} -> {}, gap {:.1} ms", old.node, new.node, millis(gap));
-        failed_over_in_time(&self.metronome, &what, &new, fault)?;
+        let label = format!("{label}: {} -> {}, gap {:.1} ms", old.node, new.node, millis(gap));
+        failed_over_in_time(&self.metronome, &label, &new, fault)?;
         Ok(new)
     }
 
     /// Like [`Scene::failed_over`], after only the guard was killed. Its successor proves that all tasks are dead, so the
     /// failover does not wait for the lease.
-    pub fn succeeded(&self, old: &Run, what: &str, fault: Moment) -> Result<Run, HarnessError> {
+    pub fn succeeded(&self, old: &Run, label: &str, fault: Moment) -> Result<Run, HarnessError> {
         let (new, _gap) = self.cluster.stamps().next_run(self.service, old, PATIENCE)?;
-        let what = format!("{what}: {} -> {}, after the fault", old.node, new.node);
-        in_time(&self.metronome, &what, fault, Moment(new.first_ns), SUCCESSION_LIMIT)?;
+        let label = format!("{label}: {} -> {}, after the fault", old.node, new.node);
+        in_time(&self.metronome, &label, fault, Moment(new.first_ns), SUCCESSION_LIMIT)?;
         Ok(new)
     }
 
     /// Waits until the lease of a run has been seen on the wire.
-    pub fn until_leased(leases: &Leases, run: &Run) -> Played {
+    pub fn until_leased(leases: &Leases, run: &Run) -> TestResult {
         wait::until(PATIENCE, "a renewal of the lease", || {
             leases.under(run).map(drop).map_err(|e| e.to_string())
         })
     }
 
     /// Waits until a replaced run has no process, and checks that it never ran without its lease.
-    pub fn is_dead(&mut self, leases: &Leases, old: &Run) -> Played {
+    pub fn is_dead(&mut self, leases: &Leases, old: &Run) -> TestResult {
         let (service, host) = (self.service, self.cluster.host(&old.node)?);
         wait::unless_wrong(PATIENCE, &format!("{service} to be dead on {}", old.node), || {
             let left = host.processes_of(service)?;
@@ -122,7 +122,7 @@ impl<'a> Scene<'a> {
     }
 
     /// Checks all stamps of a run so far against the acks on the wire.
-    pub fn ran_only_under_its_lease(&self, leases: &Leases, run: &Run) -> Played {
+    pub fn ran_only_under_its_lease(&self, leases: &Leases, run: &Run) -> TestResult {
         let now = self.cluster.stamps().runs(self.service)?.into_iter().find(|now| now.path == run.path);
         leases
             .died_in_time(&now.ok_or_else(|| HarnessError::broken("the stamps of a run are gone"))?)
@@ -138,14 +138,14 @@ impl<'a> Scene<'a> {
 }
 
 /// Checks that only the agent on the host `on` reports the exclusive service to a load balancer. With `None`, no agent may.
-pub fn only_leads(cluster: &Cluster, service: &str, on: Option<&str>) -> Played {
+pub fn only_leads(cluster: &Cluster, service: &str, on: Option<&str>) -> TestResult {
     let path = format!("/v1/services/{service}/leader");
     for host in cluster.hosts().iter().filter(|host| host.has_agent()) {
-        let what = format!("what {} says of {service}", host.name());
-        wait::unless_wrong(PATIENCE, &what, || {
+        let condition = format!("what {} says of {service}", host.name());
+        wait::unless_wrong(PATIENCE, &condition, || {
             let Ok(answer) = host.get(&path) else { return Ok(Err("no answer".to_owned())) };
-            let says = |status: &str| answer.starts_with(&format!("HTTP/1.1 {status}"));
-            match (on == Some(host.name()), says("200"), says("503")) {
+            let check_output = |status: &str| answer.starts_with(&format!("HTTP/1.1 {status}"));
+            match (on == Some(host.name()), check_output("200"), check_output("503")) {
                 (true, true, _) | (false, _, true) => Ok(Ok(())),
                 // The agent may not know yet that its own task is running.
                 (true, _, true) => Ok(Err(answer)),
@@ -158,25 +158,25 @@ pub fn only_leads(cluster: &Cluster, service: &str, on: Option<&str>) -> Played 
 }
 
 /// Prints and checks the gap before a run that a planned operation has started.
-pub fn moved_in_time(metronome: &Metronome, what: &str, new: &Run, gap: Duration) -> Played {
+pub fn moved_in_time(metronome: &Metronome, label: &str, new: &Run, gap: Duration) -> TestResult {
     let begun = Moment(new.first_ns.saturating_sub(u64::try_from(gap.as_nanos()).unwrap_or(0)));
-    in_time(metronome, &format!("{what}, gap"), begun, Moment(new.first_ns), PLANNED_LIMIT)
+    in_time(metronome, &format!("{label}, gap"), begun, Moment(new.first_ns), PLANNED_LIMIT)
 }
 
 /// Prints and checks the time from a fault to the first stamp of the replacement run.
-pub fn failed_over_in_time(metronome: &Metronome, what: &str, new: &Run, fault: Moment) -> Played {
-    in_time(metronome, &format!("{what}, after the fault"), fault, Moment(new.first_ns), FAILOVER_LIMIT)
+pub fn failed_over_in_time(metronome: &Metronome, label: &str, new: &Run, fault: Moment) -> TestResult {
+    in_time(metronome, &format!("{label}, after the fault"), fault, Moment(new.first_ns), FAILOVER_LIMIT)
 }
 
 /// Checks a duration against a limit, after subtracting the machine's own stalls.
-fn in_time(metronome: &Metronome, what: &str, from: Moment, to: Moment, limit: Duration) -> Played {
+fn in_time(metronome: &Metronome, label: &str, from: Moment, to: Moment, limit: Duration) -> TestResult {
     let (took, late) = (to.since(from), metronome.late(from, to));
-    println!("    {what} {:.1} ms", millis(took));
+    println!("    {label} {:.1} ms", millis(took));
     if took <= limit + late {
         return Ok(());
     }
     let (took, limit, late) = (millis(took), millis(limit), millis(late));
     Err(HarnessError::broken(format!(
-        "{what} {took:.1} ms: more than {limit:.1} ms; the machine was late by {late:.1} ms"
+        "{label} {took:.1} ms: more than {limit:.1} ms; the machine was late by {late:.1} ms"
     )))
 }

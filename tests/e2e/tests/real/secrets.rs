@@ -7,7 +7,7 @@ use muster_harness::{Cluster, HarnessError, tool, wait};
 use muster_test_support::PATIENCE;
 
 use crate::postgres::support::ensure;
-use crate::stage::{Played, Stage};
+use crate::stage::{Stage, TestResult};
 
 const FIRST: &str = "correct-horse-battery-staple";
 const SECOND: &str = "another-horse-another-staple";
@@ -15,7 +15,7 @@ const SECOND: &str = "another-horse-another-staple";
 const MARKS: [&str; 2] = ["horse-battery", "another-horse"];
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
-    vec![stage.own("secrets::a_password_goes_where_its_service_goes_and_nowhere_else", 3, password)]
+    vec![stage.own("secrets::a_secret_reaches_only_the_hosts_of_its_service", 3, password)]
 }
 
 /// The service writes the password that it receives into `seen`, which is outside every host's own directory.
@@ -30,7 +30,7 @@ fn service(seen: &Path, secret: &str) -> String {
     )
 }
 
-fn password(cluster: &mut Cluster) -> Played {
+fn password(cluster: &mut Cluster) -> TestResult {
     cluster.form()?;
     let worker = cluster.add_host()?;
     cluster.join(&worker, "worker")?;
@@ -72,7 +72,7 @@ fn password(cluster: &mut Cluster) -> Played {
 }
 
 /// Waits until the service has written `value` on that host. Until then, the file may contain `before`.
-fn sees(seen: &Path, host: &str, value: &str, before: &str) -> Played {
+fn sees(seen: &Path, host: &str, value: &str, before: &str) -> TestResult {
     wait::unless_wrong(PATIENCE, &format!("the service on {host} to see the value"), || {
         match std::fs::read_to_string(seen.join(host)) {
             Ok(text) if text == value => Ok(Ok(())),
@@ -95,7 +95,7 @@ fn successor(cluster: &Cluster, old: &str) -> Result<String, HarnessError> {
 }
 
 /// Checks that no file on any host and no API response contains the value, and that the worker has no key.
-fn nowhere_else(cluster: &Cluster, worker: &str) -> Played {
+fn nowhere_else(cluster: &Cluster, worker: &str) -> TestResult {
     for line in [
         &["status", "-o", "json"][..],
         &["service", "show", "vault", "-o", "json"],
@@ -103,8 +103,8 @@ fn nowhere_else(cluster: &Cluster, worker: &str) -> Played {
         &["events", "--since", "1h", "-o", "json"],
         &["secret", "list", "-o", "json"],
     ] {
-        let said = cluster.ctl(line).output()?.text();
-        if let Some(mark) = MARKS.iter().find(|mark| said.contains(**mark)) {
+        let printed = cluster.ctl(line).output()?.text();
+        if let Some(mark) = MARKS.iter().find(|mark| printed.contains(**mark)) {
             return Err(HarnessError::broken(format!("{line:?} shows '{mark}'")));
         }
     }
@@ -145,7 +145,7 @@ fn nowhere_else(cluster: &Cluster, worker: &str) -> Played {
 }
 
 /// Uses `grep`, because the files have many megabytes and this program is not optimised.
-fn has_no_mark(path: &Path) -> Played {
+fn has_no_mark(path: &Path) -> TestResult {
     let found =
         tool::run("env", &["LC_ALL=C", "grep", "-qF", &MARKS.join("\n"), &path.display().to_string()])?;
     match found.status {

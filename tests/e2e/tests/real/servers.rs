@@ -11,7 +11,7 @@ use muster_harness::{Cluster, HarnessError, Metronome, wait};
 use muster_test_support::PATIENCE;
 
 use crate::scene::{FAILOVER_LIMIT, PLANNED_LIMIT};
-use crate::stage::{Played, Stage};
+use crate::stage::{Stage, TestResult};
 
 const REDIS: &str = "/usr/bin/redis-server";
 const NGINX: &str = "/usr/sbin/nginx";
@@ -40,7 +40,7 @@ struct Servers<'a> {
     rows: Vec<(String, Tally, Tally)>,
 }
 
-fn every_fault(cluster: &mut Cluster) -> Played {
+fn every_fault(cluster: &mut Cluster) -> TestResult {
     let mut servers = Servers::open(cluster)?;
     servers.quiet("leader's agent killed", |cluster, _| {
         let leader = cluster.api().leader()?;
@@ -75,7 +75,7 @@ fn every_fault(cluster: &mut Cluster) -> Played {
     servers.close()
 }
 
-fn kill_agent_and_restart(cluster: &mut Cluster, host: &str) -> Played {
+fn kill_agent_and_restart(cluster: &mut Cluster, host: &str) -> TestResult {
     cluster.host(host)?.kill_agent()?;
     wait::pass(AWAY);
     cluster.host(host)?.start()
@@ -111,9 +111,9 @@ impl<'a> Servers<'a> {
     /// nginx has two instances, so it may be down only for as long as a client needs to switch to the other.
     fn fault(
         &mut self,
-        what: &str,
+        label: &str,
         outage: Duration,
-        inflict: impl FnOnce(&mut Cluster, &str) -> Played,
+        inflict: impl FnOnce(&mut Cluster, &str) -> TestResult,
     ) -> Result<(Tally, Tally), HarnessError> {
         let (host, begun) = (self.host()?, Moment::now());
         self.redis.reset();
@@ -127,37 +127,37 @@ impl<'a> Servers<'a> {
         self.watch.never_two()?;
         recovery?;
         let counted = (self.redis.tally(), self.nginx.tally());
-        self.rows.push((what.to_owned(), counted.0, counted.1));
+        self.rows.push((label.to_owned(), counted.0, counted.1));
         let late = self.metronome.late(begun, Moment::now());
         if counted.0.longest_outage > outage + late || counted.1.longest_outage > CLIENT + late {
             let ms = millis(late);
             return Err(HarnessError::broken(format!(
-                "{what}: too long without an answer: {counted:?}; the machine was late by {ms:.1} ms"
+                "{label}: too long without an answer: {counted:?}; the machine was late by {ms:.1} ms"
             )));
         }
         Ok(counted)
     }
 
     /// Injects a fault that clients must not notice.
-    fn quiet(&mut self, what: &str, inflict: impl FnOnce(&mut Cluster, &str) -> Played) -> Played {
+    fn quiet(&mut self, label: &str, inflict: impl FnOnce(&mut Cluster, &str) -> TestResult) -> TestResult {
         let (before, start) = (self.watch.sightings().len(), Moment::now());
-        let (redis, nginx) = self.fault(what, CLIENT, inflict)?;
+        let (redis, nginx) = self.fault(label, CLIENT, inflict)?;
         self.cluster.not_suspended_since(&self.host()?, start)?;
         let refused = redis.failed + nginx.failed - redis.late - nginx.late;
         if refused > 0 || self.watch.sightings().len() != before {
-            return Err(HarnessError::broken(format!("{what} was noticed: {redis:?}, {nginx:?}")));
+            return Err(HarnessError::broken(format!("{label} was noticed: {redis:?}, {nginx:?}")));
         }
         Ok(())
     }
 
-    fn close(self) -> Played {
+    fn close(self) -> TestResult {
         println!("    {:<26} {:>30}  {:>30}", "fault", "redis (exclusive)", "nginx (two copies)");
         let head = format!("{:>9} {:>8} {:>11}", "answered", "failed", "longest ms");
         println!("    {:<26} {head}  {head}", "");
-        for (what, redis, nginx) in &self.rows {
+        for (label, redis, nginx) in &self.rows {
             let cells =
                 |t: &Tally| format!("{:>9} {:>8} {:>11.1}", t.answered, t.failed, millis(t.longest_outage));
-            println!("    {what:<26} {}  {}", cells(redis), cells(nginx));
+            println!("    {label:<26} {}  {}", cells(redis), cells(nginx));
         }
         for service in ["redis", "nginx"] {
             self.cluster.api().remove_service(service)?;

@@ -38,7 +38,7 @@ const TIMED_PROFILE: &str = "lan";
 const UNTIMED_PROFILE: &str = "cloud";
 
 /// The result of a case.
-pub type Played = Result<(), HarnessError>;
+pub type TestResult = Result<(), HarnessError>;
 
 /// A case on the first shared cluster takes this lock for writing, and all others for reading. It is taken before a cluster's
 /// lock.
@@ -83,7 +83,7 @@ impl Stage {
     }
 
     /// A case on a shared cluster. It must leave the cluster healthy; after a failure, the next case gets a new one.
-    pub fn shared(&self, name: &str, case: fn(&mut Cluster) -> Played) -> Trial {
+    pub fn shared(&self, name: &str, case: fn(&mut Cluster) -> TestResult) -> Trial {
         let (first, second, called) = (Arc::clone(&self.first), Arc::clone(&self.second), name.to_owned());
         if self.is_untimed {
             self.on_second.lock().unwrap_or_else(PoisonError::into_inner).push(name.to_owned());
@@ -94,25 +94,25 @@ impl Stage {
             return trial.with_kind(UNTIMED);
         }
         self.trial(name, move || {
-            let _nobody = MACHINE.write().unwrap_or_else(PoisonError::into_inner);
+            let _exclusive = MACHINE.write().unwrap_or_else(PoisonError::into_inner);
             stop(&second);
             play_shared(&called, &first, TIMED_PROFILE, case)
         })
     }
 
     /// A case on its own hosts, which have neither joined nor started. It need not leave them healthy.
-    pub fn own(&self, name: &str, hosts: usize, case: fn(&mut Cluster) -> Played) -> Trial {
+    pub fn own(&self, name: &str, hosts: usize, case: fn(&mut Cluster) -> TestResult) -> Trial {
         self.beside(name, self.on_new_hosts(hosts, case))
     }
 
     /// Like [`Stage::own`], but no other case runs at the same time. Every case that checks a failover time needs this or
     /// [`Stage::shared`]: the limit leaves 100 ms, and on two CPUs the agents of other cases can use that up.
-    pub fn own_serial(&self, name: &str, hosts: usize, case: fn(&mut Cluster) -> Played) -> Trial {
+    pub fn own_serial(&self, name: &str, hosts: usize, case: fn(&mut Cluster) -> TestResult) -> Trial {
         self.serial(name, self.on_new_hosts(hosts, case))
     }
 
     /// Like [`Stage::alone`], but no other case runs at the same time.
-    pub fn alone_serial(&self, name: &str, case: fn() -> Played) -> Trial {
+    pub fn alone_serial(&self, name: &str, case: fn() -> TestResult) -> Trial {
         self.serial(name, move || case().map_err(|error| error.to_string()))
     }
 
@@ -128,7 +128,7 @@ impl Stage {
     fn on_new_hosts(
         &self,
         hosts: usize,
-        case: fn(&mut Cluster) -> Played,
+        case: fn(&mut Cluster) -> TestResult,
     ) -> impl FnMut() -> Result<(), String> + use<> {
         let profile = if self.is_untimed { UNTIMED_PROFILE } else { TIMED_PROFILE };
         move || {
@@ -138,7 +138,7 @@ impl Stage {
     }
 
     /// A case without a cluster of the harness.
-    pub fn alone(&self, name: &str, case: fn() -> Played) -> Trial {
+    pub fn alone(&self, name: &str, case: fn() -> TestResult) -> Trial {
         self.beside(name, move || case().map_err(|error| error.to_string()))
     }
 
@@ -159,8 +159,8 @@ impl Stage {
                 return Ok(Completion::ignored_with(obstacle));
             }
             let skip = muster_test_support::noting_skip(case).inspect_err(|failed| {
-                let told = failed.message().unwrap_or_default();
-                let reason = told.rsplit_once(REASON).map_or(told, |(_logs, reason)| reason);
+                let message = failed.message().unwrap_or_default();
+                let reason = message.rsplit_once(REASON).map_or(message, |(_logs, reason)| reason);
                 reasons.lock().unwrap_or_else(PoisonError::into_inner).push(format!("{called}: {reason}"));
             })?;
             Ok(skip.map_or(Completion::Completed, Completion::ignored_with))
@@ -209,7 +209,7 @@ fn play_shared(
     name: &str,
     shared: &Mutex<Option<Cluster>>,
     profile: &str,
-    case: fn(&mut Cluster) -> Played,
+    case: fn(&mut Cluster) -> TestResult,
 ) -> Result<(), Failed> {
     let mut shared = shared.lock().unwrap_or_else(PoisonError::into_inner);
     timed(name, || {
@@ -251,9 +251,9 @@ fn exit_if_hung(name: &str) -> SyncSender<()> {
     watched
 }
 
-fn play(cluster: &mut Cluster, case: fn(&mut Cluster) -> Played) -> Result<(), String> {
-    let played = case(cluster).and_then(|()| cluster.whole());
-    played.map_err(|error| explain(&error, cluster))
+fn play(cluster: &mut Cluster, case: fn(&mut Cluster) -> TestResult) -> Result<(), String> {
+    let result = case(cluster).and_then(|()| cluster.whole());
+    result.map_err(|error| explain(&error, cluster))
 }
 
 /// The reason comes last, where it is seen without scrolling.
@@ -269,7 +269,7 @@ the stamps also show: {error}"
 
 /// Checks the stamps of all exclusive services. A failed case has not reached its own check, and must not be repeated if
 /// that check would have failed.
-fn never_two(cluster: &Cluster) -> Played {
+fn never_two(cluster: &Cluster) -> TestResult {
     let status = cluster.hosts().iter().find_map(|host| cluster.api().stale_status(host.name()).ok());
     let status =
         status.ok_or_else(|| HarnessError::safety("no agent responds, so the stamps cannot be checked"))?;

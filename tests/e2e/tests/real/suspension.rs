@@ -13,7 +13,7 @@ use muster_test_support::PATIENCE;
 
 use crate::postgres::support::ensure;
 use crate::scene::{NEVER_SUSPENDED, Scene, only_leads};
-use crate::stage::{Played, Stage};
+use crate::stage::{Stage, TestResult};
 
 const SERVICE: &str = "orders";
 /// The remaining duration of an outage once the tasks are frozen. The voters could then close every session.
@@ -36,7 +36,7 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
 }
 
 /// Runs a case that needs suspension, or skips it if this machine cannot give its hosts cgroups.
-pub fn with_freezer(cluster: &mut Cluster, case: impl FnOnce(&mut Cluster) -> Played) -> Played {
+pub fn with_freezer(cluster: &mut Cluster, case: impl FnOnce(&mut Cluster) -> TestResult) -> TestResult {
     if let Some(obstacle) = Freezer::obstacle() {
         return muster_test_support::skip(&obstacle).map_err(HarnessError::broken);
     }
@@ -44,7 +44,7 @@ pub fn with_freezer(cluster: &mut Cluster, case: impl FnOnce(&mut Cluster) -> Pl
 }
 
 /// Waits until a process of the service is frozen on a host. The holder of a virtual IP never is.
-pub fn until_frozen(cluster: &mut Cluster, service: &str, node: &str) -> Played {
+pub fn until_frozen(cluster: &mut Cluster, service: &str, node: &str) -> TestResult {
     let host = cluster.host(node)?;
     wait::unless_wrong(FROZEN_LIMIT, &format!("{service} to be frozen on {node}"), || {
         let all = host.processes_of(service)?;
@@ -54,7 +54,7 @@ pub fn until_frozen(cluster: &mut Cluster, service: &str, node: &str) -> Played 
 }
 
 /// Stops the switch until these services, each given with its node, have been frozen for longer than a lease.
-pub fn blackout(cluster: &mut Cluster, carrier: Carrier, frozen: &[(&str, &str)]) -> Played {
+pub fn blackout(cluster: &mut Cluster, carrier: Carrier, frozen: &[(&str, &str)]) -> TestResult {
     cluster.network().begin_blackout(carrier)?;
     frozen.iter().try_for_each(|(service, node)| until_frozen(cluster, service, node))?;
     wait::pass(REST_OF_OUTAGE);
@@ -63,12 +63,12 @@ pub fn blackout(cluster: &mut Cluster, carrier: Carrier, frozen: &[(&str, &str)]
 }
 
 /// Checks that the service runs, and has had no other run.
-pub fn is_kept(cluster: &Cluster, service: &str, run: &Run) -> Played {
+pub fn is_kept(cluster: &Cluster, service: &str, run: &Run) -> TestResult {
     cluster.stamps().running(service, PATIENCE)?;
     cluster.stamps().only(service, &[run])
 }
 
-fn outages(cluster: &mut Cluster) -> Played {
+fn outages(cluster: &mut Cluster) -> TestResult {
     const KILLED: &str = "killed";
     cluster.form()?;
     let watch = cluster.watch_leases()?;
@@ -120,7 +120,7 @@ fn outages(cluster: &mut Cluster) -> Played {
 }
 
 /// The job has a single attempt, which can end only after a blackout that has lasted beyond its time limit.
-fn job_outlasts_its_time_limit(cluster: &mut Cluster, node: &str) -> Played {
+fn job_outlasts_its_time_limit(cluster: &mut Cluster, node: &str) -> TestResult {
     const JOB: &str = "report";
     let (started, go_on) = (cluster.dir().join("job.started"), cluster.dir().join("job.go-on"));
     let script = format!(": > {}; until [ -e {} ]; do sleep 0.05; done", started.display(), go_on.display());
@@ -152,15 +152,15 @@ fn job_outlasts_its_time_limit(cluster: &mut Cluster, node: &str) -> Played {
 }
 
 /// A host is cut off, and then the next one receives no acks although its heartbeats arrive.
-fn failovers(cluster: &mut Cluster) -> Played {
+fn failovers(cluster: &mut Cluster) -> TestResult {
     cluster.form()?;
     let watch = cluster.watch_leases()?;
     let mut scene = Scene::open(cluster, SERVICE)?;
-    for is_heard in [false, true] {
+    for is_inbound_only in [false, true] {
         let old = scene.run()?;
         scene.lead(&old.node, false)?;
         Scene::until_leased(&watch, &old)?;
-        if is_heard {
+        if is_inbound_only {
             scene.cluster.network().deafen(&old.node)?;
         } else {
             scene.cluster.network().cut(&old.node)?;
@@ -178,7 +178,7 @@ fn failovers(cluster: &mut Cluster) -> Played {
 }
 
 /// The session of a lost host stays open until another host can take its service, or until the host is removed.
-fn only_host(cluster: &mut Cluster) -> Played {
+fn only_host(cluster: &mut Cluster) -> TestResult {
     cluster.form()?;
     let mut scene = Scene::open(cluster, SERVICE)?;
     let run = scene.run()?;
@@ -201,7 +201,7 @@ fn only_host(cluster: &mut Cluster) -> Played {
 }
 
 /// Cordons the other nodes, cuts this one off, and waits until it is reported as lost.
-fn lose_only_host(scene: &mut Scene<'_>, node: &str) -> Played {
+fn lose_only_host(scene: &mut Scene<'_>, node: &str) -> TestResult {
     for other in scene.cluster.others(&[node]) {
         scene.cluster.ctl(&["node", "cordon", &other]).succeeds()?;
     }

@@ -4,10 +4,10 @@ use libtest_mimic::Trial;
 use muster_harness::{Cluster, Ctl, HarnessError, stamps, tool, wait};
 use muster_test_support::PATIENCE;
 
-use crate::expect::says;
+use crate::expect::check_output;
 use crate::members::catches_up;
 use crate::mistakes::unknown_token;
-use crate::stage::{Played, Stage};
+use crate::stage::{Stage, TestResult};
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
     vec![
@@ -26,7 +26,7 @@ fn as_user<'a>(cluster: &'a Cluster, context: &str, args: &[&str]) -> Ctl<'a> {
     })
 }
 
-fn users(cluster: &mut Cluster) -> Played {
+fn users(cluster: &mut Cluster) -> TestResult {
     let context = cluster.dir().join("viewer.toml").display().to_string();
     let create =
         |role: &str| cluster.ctl(&["--yes", "user", "create", "eve", "--role", role, "--out", &context]);
@@ -51,10 +51,10 @@ fn users(cluster: &mut Cluster) -> Played {
     let endpoint = cluster.hosts()[0].endpoint();
     let line = ["--endpoint", &endpoint, "status"];
     let naked = tool::run_inside(&cluster.network().switch(), &cluster.binaries().musterctl, &line)?;
-    says(&naked, 77, &["certificate", "user create"])
+    check_output(&naked, 77, &["certificate", "user create"])
 }
 
-fn replaced_ca(cluster: &mut Cluster) -> Played {
+fn replaced_ca(cluster: &mut Cluster) -> TestResult {
     cluster.form()?;
     let file = stamps::service(&cluster.binaries().muster, cluster.stamps().directory(), "steady", "");
     cluster.api().apply(&file)?;
@@ -85,10 +85,10 @@ fn replaced_ca(cluster: &mut Cluster) -> Played {
         if refused.status == 77 && refused.text().contains("not known here") {
             return Ok(Err(refused.text()));
         }
-        says(&refused, 69, &["older than its CA"]).map(Ok)
+        check_output(&refused, 69, &["older than its CA"]).map(Ok)
     })?;
     let token = cluster.ctl(&["-q", "token", "create"]).output()?.text();
-    says(&cluster.host(&new)?.muster("join", &["--token", token.trim(), &first])?, 0, &["joined"])?;
+    check_output(&cluster.host(&new)?.muster("join", &["--token", token.trim(), &first])?, 0, &["joined"])?;
     // Every agent restarts with its stored credentials.
     for name in ["n1", "n2", "n3"] {
         let host = cluster.host(name)?;

@@ -12,10 +12,10 @@ use muster_harness::{Cluster, HarnessError, Host, processes};
 use muster_test_support::PATIENCE;
 use nix::sys::signal::Signal;
 
-use crate::expect::says;
+use crate::expect::check_output;
 use crate::postgres::support::ensure;
 use crate::scene::Scene;
-use crate::stage::{Played, Stage};
+use crate::stage::{Stage, TestResult};
 
 const REDIS: &str = "/usr/bin/redis-server";
 const PORT: u16 = 6379;
@@ -35,7 +35,7 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
     ]
 }
 
-fn no_agents(cluster: &mut Cluster) -> Played {
+fn no_agents(cluster: &mut Cluster) -> TestResult {
     std::fs::set_permissions(cluster.dir(), Permissions::from_mode(0o755))
         .map_err(HarnessError::io("opening the test directory to the load balancer"))?;
     cluster.form()?;
@@ -93,18 +93,18 @@ fn client(cluster: &Cluster, address: &str, port: u16) -> Result<Client, Harness
 }
 
 /// All leases are valid, but nothing can fail over, so neither command may report a healthy cluster.
-fn reports_no_quorum(host: &Host) -> Played {
+fn reports_no_quorum(host: &Host) -> TestResult {
     for command in ["status", "check"] {
         // The agent may not have noticed the loss yet.
         wait::unless_wrong_with_backoff(PATIENCE, &format!("'{command}' to report the lost quorum"), || {
             let finished = host.musterctl(&[command])?;
-            Ok(says(&finished, 106, &["quorum"]).map_err(|error| error.to_string()))
+            Ok(check_output(&finished, 106, &["quorum"]).map_err(|error| error.to_string()))
         })?;
     }
     Ok(())
 }
 
-fn replaced(cluster: &mut Cluster) -> Played {
+fn replaced(cluster: &mut Cluster) -> TestResult {
     cluster.form()?;
     let scene = Scene::open(cluster, "orders")?;
     let run = scene.run()?;

@@ -8,7 +8,7 @@ use nix::sys::signal::Signal;
 
 use crate::members::catches_up;
 use crate::scene::Scene;
-use crate::stage::{Played, Stage};
+use crate::stage::{Stage, TestResult};
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
     vec![stage.own_serial("voters::five_survive_two_crashes_and_no_change_stops_a_service", 5, five_voters)]
@@ -18,7 +18,7 @@ fn voters(cluster: &Cluster) -> Result<Vec<String>, HarnessError> {
     cluster.api().until(PATIENCE, "the voters", |status| Ok(status.voting.clone().unwrap_or_default().voters))
 }
 
-fn set(cluster: &Cluster, count: usize) -> Played {
+fn set(cluster: &Cluster, count: usize) -> TestResult {
     let reply = cluster.ctl(&["cluster", "set", &format!("voters={count}"), "--yes"]).once().response()?;
     reply.check(0, &["the voters are"])?;
     match voters(cluster)? {
@@ -30,7 +30,7 @@ fn set(cluster: &Cluster, count: usize) -> Played {
     }
 }
 
-fn five_voters(cluster: &mut Cluster) -> Played {
+fn five_voters(cluster: &mut Cluster) -> TestResult {
     cluster.form()?;
     let scene = Scene::open(cluster, "orders")?;
     let run = scene.run()?;
@@ -77,7 +77,7 @@ fn crash_together(cluster: &mut Cluster, hosts: [&str; 2]) -> Result<Moment, Har
 }
 
 /// The leader is demoted, then promoted again.
-fn pins(cluster: &Cluster) -> Played {
+fn pins(cluster: &Cluster) -> TestResult {
     let leader = cluster.api().leader()?;
     for (verb, votes) in [("demote", false), ("promote", true), ("unpin", true)] {
         cluster.ctl(&["node", verb, &leader]).once().prints(&["the voters are"])?;

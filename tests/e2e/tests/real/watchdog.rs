@@ -13,7 +13,7 @@ use muster_test_support::{PATIENCE, length};
 use nix::sys::signal::Signal;
 
 use self::device::{Device, Timer};
-use crate::stage::{Played, Stage};
+use crate::stage::{Stage, TestResult};
 
 const SERVICE: &str = "watched";
 /// The host whose configured device does not exist.
@@ -29,7 +29,7 @@ struct Watchdog {
     reset: Arc<OnceLock<Moment>>,
 }
 
-fn failover(cluster: &mut Cluster) -> Played {
+fn failover(cluster: &mut Cluster) -> TestResult {
     let preload = device::preload(&cluster.dir()).map_err(HarnessError::io("compiling the test device"))?;
     for host in cluster.hosts() {
         let path = host.dir().join("watchdog-0");

@@ -10,7 +10,7 @@ use muster_test_support::PATIENCE;
 
 use crate::postgres::support::ensure;
 use crate::scene::{Scene, only_leads};
-use crate::stage::{Played, Stage};
+use crate::stage::{Stage, TestResult};
 
 const SERVICE: &str = "orders";
 /// The time limit for killed processes to disappear. It is well below the default `suspend_for`, after which frozen ones would.
@@ -23,7 +23,7 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
     ]
 }
 
-fn process(cluster: &mut Cluster) -> Played {
+fn process(cluster: &mut Cluster) -> TestResult {
     cluster.without_cgroups()?.form()?;
     let leases = cluster.watch_leases()?;
     let scene = Scene::open(cluster, SERVICE)?;
@@ -36,7 +36,7 @@ fn process(cluster: &mut Cluster) -> Played {
     scene.close()
 }
 
-fn container(cluster: &mut Cluster) -> Played {
+fn container(cluster: &mut Cluster) -> TestResult {
     const NODE: &str = "n1";
     if let Some(obstacle) = Brand::Podman.obstacle() {
         return muster_test_support::skip(&obstacle).map_err(HarnessError::broken);

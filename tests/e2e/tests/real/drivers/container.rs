@@ -14,8 +14,8 @@ use muster_harness::{Cluster, HarnessError, Host, processes, stamping, wait};
 use muster_test_support::PATIENCE;
 use nix::sys::signal::Signal;
 
-use super::{Actor, Sign, equip_all, exec, play};
-use crate::stage::Played;
+use super::{DriverUnderTest, ObservedRun, equip_all, exec, play};
+use crate::stage::TestResult;
 
 /// Container limits: the required controller, the line in the service file, and the engine's field name and value.
 const LIMITS: [(&str, &str, &str, u64); 2] = [
@@ -36,7 +36,7 @@ impl Container {
     }
 
     /// Later cases on these hosts do not need the engines.
-    fn remove_engines(&self) -> Played {
+    fn remove_engines(&self) -> TestResult {
         let mut engines = self.engines.lock().unwrap_or_else(PoisonError::into_inner);
         // One of them has already died with its host.
         engines.drain(..).try_for_each(|mut engine| engine.kill())?;
@@ -45,7 +45,7 @@ impl Container {
     }
 }
 
-impl Actor for Container {
+impl DriverUnderTest for Container {
     fn driver(&self) -> &'static str {
         "container"
     }
@@ -54,7 +54,7 @@ impl Actor for Container {
         self.brand.name()
     }
 
-    fn equip(&self, cluster: &Cluster, host: &Host) -> Played {
+    fn equip(&self, cluster: &Cluster, host: &Host) -> TestResult {
         let engine = Installed::on(host, self.brand, &cluster.binaries().muster, true)?;
         self.engines.lock().unwrap_or_else(PoisonError::into_inner).push(engine);
         Ok(())
@@ -77,16 +77,16 @@ impl Actor for Container {
         PATIENCE
     }
 
-    fn look(&self, cluster: &Cluster, service: &str) -> Result<Sign, String> {
+    fn look(&self, cluster: &Cluster, service: &str) -> Result<ObservedRun, String> {
         exec::Process.look(cluster, service)
     }
 
-    fn never_two(&self, cluster: &Cluster, service: &str) -> Played {
+    fn never_two(&self, cluster: &Cluster, service: &str) -> TestResult {
         cluster.stamps().never_two(service)
     }
 }
 
-pub fn with(brand: Brand, cluster: &mut Cluster, case: fn(&mut Cluster, Brand) -> Played) -> Played {
+pub fn with(brand: Brand, cluster: &mut Cluster, case: fn(&mut Cluster, Brand) -> TestResult) -> TestResult {
     if let Some(obstacle) = brand.obstacle() {
         return muster_test_support::skip(&obstacle).map_err(HarnessError::broken);
     }
@@ -96,7 +96,7 @@ pub fn with(brand: Brand, cluster: &mut Cluster, case: fn(&mut Cluster, Brand) -
     engines.remove_engines()
 }
 
-pub fn lives(cluster: &mut Cluster, brand: Brand) -> Played {
+pub fn lives(cluster: &mut Cluster, brand: Brand) -> TestResult {
     if let Some(obstacle) = brand.obstacle() {
         return muster_test_support::skip(&obstacle).map_err(HarnessError::broken);
     }
@@ -106,11 +106,11 @@ pub fn lives(cluster: &mut Cluster, brand: Brand) -> Played {
 }
 
 /// The container dies in time even if both the guard and the engine, which could stop it gracefully, are frozen.
-pub fn ends_in_time(cluster: &mut Cluster, brand: Brand) -> Played {
+pub fn ends_in_time(cluster: &mut Cluster, brand: Brand) -> TestResult {
     with(brand, cluster, freeze)
 }
 
-fn freeze(cluster: &mut Cluster, brand: Brand) -> Played {
+fn freeze(cluster: &mut Cluster, brand: Brand) -> TestResult {
     const SERVICE: &str = "frozen";
     let table = stamping::container(brand, cluster);
     cluster.api().apply(&format!(
@@ -139,11 +139,11 @@ fn freeze(cluster: &mut Cluster, brand: Brand) -> Played {
 }
 
 /// Two containers of an instance resolve each other by name, one is reachable from outside, and only they see their secrets.
-pub fn keeps_company(cluster: &mut Cluster, brand: Brand) -> Played {
+pub fn shares_network(cluster: &mut Cluster, brand: Brand) -> TestResult {
     with(brand, cluster, company)
 }
 
-fn company(cluster: &mut Cluster, brand: Brand) -> Played {
+fn company(cluster: &mut Cluster, brand: Brand) -> TestResult {
     const PORT: u16 = 8099;
     // The logs of a removed service remain, and both engines may run this case in one cluster.
     let service = &format!("company-{}", brand.name());
@@ -195,8 +195,8 @@ fn company(cluster: &mut Cluster, brand: Brand) -> Played {
             .map_err(|error| error.to_string())
     };
     wait::until(PATIENCE, "the published port to answer", || {
-        let heard = answer(host)?;
-        if heard.stdout.trim() == "s3cret" { Ok(()) } else { Err(heard.text()) }
+        let reply = answer(host)?;
+        if reply.stdout.trim() == "s3cret" { Ok(()) } else { Err(reply.text()) }
     })?;
     let left =
         host.machine().run(std::path::Path::new("sh"), &["-c", "ls -d /run/*.secrets /dev/shm/*.secrets"])?;
@@ -213,11 +213,11 @@ fn company(cluster: &mut Cluster, brand: Brand) -> Played {
 }
 
 /// A hung engine does not stop running tasks, starts no new ones, and is reported.
-pub fn engine_hangs(cluster: &mut Cluster, brand: Brand) -> Played {
+pub fn engine_hangs(cluster: &mut Cluster, brand: Brand) -> TestResult {
     with(brand, cluster, hang)
 }
 
-fn hang(cluster: &mut Cluster, brand: Brand) -> Played {
+fn hang(cluster: &mut Cluster, brand: Brand) -> TestResult {
     const SERVICE: &str = "hanging";
     let table = stamping::container(brand, cluster);
     let file = |node: &str| {
@@ -245,7 +245,7 @@ fn hang(cluster: &mut Cluster, brand: Brand) -> Played {
     cluster.api().remove_service(SERVICE)
 }
 
-fn is_named(cluster: &Cluster, service: &str, run: &Run) -> Played {
+fn is_named(cluster: &Cluster, service: &str, run: &Run) -> TestResult {
     cluster.uninterrupted(service, run)?;
     // Stopping the task does not need the engine, but starting it does.
     cluster.ctl(&["service", "restart", service, "--detach"]).succeeds()?;

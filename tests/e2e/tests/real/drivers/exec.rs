@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use muster_harness::{Cluster, stamping};
 
-use super::{Actor, Sign};
-use crate::stage::Played;
+use super::{DriverUnderTest, ObservedRun};
+use crate::stage::TestResult;
 
 /// A running task writes a stamp within this time.
 const SOON: Duration = Duration::from_millis(100);
 
 pub struct Process;
 
-impl Actor for Process {
+impl DriverUnderTest for Process {
     fn driver(&self) -> &'static str {
         "exec"
     }
@@ -29,12 +29,12 @@ impl Actor for Process {
         "begins"
     }
 
-    fn look(&self, cluster: &Cluster, service: &str) -> Result<Sign, String> {
+    fn look(&self, cluster: &Cluster, service: &str) -> Result<ObservedRun, String> {
         let run = cluster.stamps().running(service, SOON).map_err(|error| error.to_string())?;
-        Ok(Sign { node: run.node, run: run.path.display().to_string() })
+        Ok(ObservedRun { node: run.node, run: run.path.display().to_string() })
     }
 
-    fn never_two(&self, cluster: &Cluster, service: &str) -> Played {
+    fn never_two(&self, cluster: &Cluster, service: &str) -> TestResult {
         cluster.stamps().never_two(service)
     }
 }

@@ -6,7 +6,7 @@ use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
 use super::vip::holder;
-use crate::stage::Played;
+use crate::stage::TestResult;
 
 const SERVICE: &str = "group";
 
@@ -16,7 +16,7 @@ fn address_task(address: &str) -> String {
 
 /// Depending on `on_failure`, a failed task restarts the tasks after it, restarts all tasks, or moves the instance. Other
 /// services follow their affinity or anti-affinity to this one.
-pub fn hold_together(cluster: &mut Cluster) -> Played {
+pub fn restart_policies(cluster: &mut Cluster) -> TestResult {
     let apply = |cluster: &Cluster, on_failure: &str| {
         let (muster, stamps) = (&cluster.binaries().muster, cluster.stamps().directory());
         let server = stamps::service(muster, stamps, SERVICE, "");
@@ -65,7 +65,7 @@ pub fn hold_together(cluster: &mut Cluster) -> Played {
 }
 
 /// Checks `with`, `after` and `apart` for services that consist only of a virtual IP, relative to one with a process.
-fn belong(cluster: &Cluster, node: &str) -> Played {
+fn belong(cluster: &Cluster, node: &str) -> TestResult {
     let others = [("beside", "with", "10.77.0.52"), ("away", "apart", "10.77.0.53")];
     let file = others.map(|(name, key, address)| {
         let placement = format!("[service.placement]\n{key} = [{SERVICE:?}]\nafter = [{SERVICE:?}]\n");
@@ -90,7 +90,7 @@ fn holds(cluster: &Cluster, service: &str) -> Result<(String, Pid), HarnessError
 }
 
 /// Kills the process of a service that has this word in its command line.
-pub(super) fn end(cluster: &Cluster, service: &str, node: &str, word: &str) -> Played {
+pub(super) fn end(cluster: &Cluster, service: &str, node: &str, word: &str) -> TestResult {
     let host = cluster.hosts().iter().find(|host| host.name() == node);
     let all = host.map(|host| processes::inside(host.namespace())).transpose()?.unwrap_or_default();
     let is_it = |pid: &Pid| {

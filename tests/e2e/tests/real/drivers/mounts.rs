@@ -13,7 +13,7 @@ use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
 use super::groups::end;
-use crate::stage::Played;
+use crate::stage::TestResult;
 
 const MIB: u64 = 1 << 20;
 /// The amount of unsynced data that the service writes at each start.
@@ -87,15 +87,15 @@ fn directory(cluster: &Cluster, name: &str) -> Result<String, HarnessError> {
 
 /// The data follows the service, and is visible only to its tasks. A move flushes all data, even if the tasks use up their stop
 /// timeout. A host that is cut off writes nothing more. Killing the mount's holder restarts all tasks.
-pub fn go_along(cluster: &mut Cluster, engine: Option<Brand>) -> Played {
+pub fn follow_the_service(cluster: &mut Cluster, engine: Option<Brand>) -> TestResult {
     let service = &format!("files-{}", engine.map_or("exec", Brand::name));
     let (disks, device) = share(cluster, &Disk::format(cluster, &format!("{service}.img"), &[])?)?;
     let all_written = || disks.iter().map(Disk::written).sum::<Result<u64, HarnessError>>();
     let path = directory(cluster, "files")?;
     cluster.api().apply(&users_of(cluster, service, (&device, &path), engine))?;
     let starts = |cluster: &Cluster, count: u32| {
-        let said = format!("start {count}");
-        cluster.ctl(&["service", "logs", service, "--all-hosts"]).eventually_prints(&[&said])
+        let expected = format!("start {count}");
+        cluster.ctl(&["service", "logs", service, "--all-hosts"]).eventually_prints(&[&expected])
     };
     let first = cluster.stamps().running(service, PATIENCE)?;
     starts(cluster, 1)?;
@@ -173,7 +173,7 @@ fn users_of(cluster: &Cluster, service: &str, (device, path): (&str, &str), engi
 }
 
 /// Waits until exactly `hosts` hosts have a temporary bind mount for a container in their own mount table.
-fn lent_on(cluster: &Cluster, hosts: usize) -> Played {
+fn lent_on(cluster: &Cluster, hosts: usize) -> TestResult {
     wait::until_with_backoff(PATIENCE, &format!("{hosts} hosts to see what is lent"), || {
         let sees = |host: &&Host| {
             let found = host.machine().run(Path::new("grep"), &["-F", ".mounts+", "/proc/self/mounts"]);
@@ -185,7 +185,7 @@ fn lent_on(cluster: &Cluster, hosts: usize) -> Played {
 }
 
 /// A container's task is killed while its engine hangs and its temporary bind mount is still on the host.
-pub fn are_taken_back(cluster: &mut Cluster, brand: Brand) -> Played {
+pub fn are_removed_after_a_kill(cluster: &mut Cluster, brand: Brand) -> TestResult {
     const SERVICE: &str = "lent";
     let (path, table) = (directory(cluster, SERVICE)?, stamping::container(brand, cluster));
     cluster.api().apply(&format!(
@@ -215,14 +215,14 @@ pub fn are_taken_back(cluster: &mut Cluster, brand: Brand) -> Played {
 }
 
 /// Every reason that prevents a mount is reported.
-pub fn are_refused(cluster: &mut Cluster) -> Played {
+pub fn are_refused(cluster: &mut Cluster) -> TestResult {
     const SERVICE: &str = "refused";
     cluster.form()?;
     let (plain, guarded) =
         (Disk::make(cluster, "plain", &[])?, Disk::make(cluster, "guarded", &["-O", "mmp"])?);
     let (path, elsewhere) = (directory(cluster, "here")?, directory(cluster, "elsewhere")?);
     let same = Disk::attach(guarded.file.clone())?;
-    let says = |cluster: &Cluster, mount: &str, limit: Duration, words: &[&str]| {
+    let check_output = |cluster: &Cluster, mount: &str, limit: Duration, words: &[&str]| {
         cluster.api().apply(&format!(
             "[[service]]\nname = {SERVICE:?}\nenforcement = \"user\"\n[[service.task]]\nname = \"main\"\n\
              mounts = [{{ {mount} }}]\n[service.task.exec]\ncommand = [\"/bin/sleep\", \"1000\"]\n"
@@ -240,14 +240,14 @@ pub fn are_refused(cluster: &mut Cluster) -> Played {
         (format!("device = {device:?}, path = {path:?}, type = \"xfs\", local = true"), "contains no xfs"),
         (format!("device = {device:?}, path = {path:?}, type = \"ext4\""), "tune2fs -O mmp"),
     ] {
-        says(cluster, &mount, PATIENCE, &[words])?;
+        check_output(cluster, &mount, PATIENCE, &[words])?;
     }
     tool::run("mount", &[other, &elsewhere])?.success()?;
     let refused =
         [(other, "is in use on the host: it is already mounted"), (&same.device, "another host has")]
             .into_iter()
             .try_for_each(|(device, words)| {
-                says(
+                check_output(
                     cluster,
                     &format!("device = {device:?}, path = {path:?}, type = \"ext4\""),
                     ASKED,
@@ -275,8 +275,8 @@ impl Holder {
         let process = tool::spawn(&cluster.binaries().muster, &args, &log)?;
         let holder = Self { root: format!("/proc/{}/root{path}", process.id()).into(), process };
         wait::until(PATIENCE, "the mount", || {
-            let said = std::fs::read_to_string(&log).unwrap_or_default();
-            if said.contains("is mounted at") { Ok(()) } else { Err(said) }
+            let logged = std::fs::read_to_string(&log).unwrap_or_default();
+            if logged.contains("is mounted at") { Ok(()) } else { Err(logged) }
         })?;
         Ok(holder)
     }
@@ -289,7 +289,7 @@ impl Holder {
         written.map_err(HarnessError::io(name))
     }
 
-    fn stop(mut self, signal: Signal) -> Played {
+    fn stop(mut self, signal: Signal) -> TestResult {
         processes::signal(Pid::from_raw(self.process.id().cast_signed()), signal);
         wait::until(PATIENCE, "the holder to exit", || {
             self.process.try_wait().ok().flatten().map(drop).ok_or_else(|| "it runs".to_owned())
@@ -304,7 +304,7 @@ impl Drop for Holder {
 }
 
 /// An open file keeps the old host's mount alive beyond its lease. When it is closed, the next host's files must survive.
-pub fn lingering_mount_writes_nothing(cluster: &mut Cluster, kind: &str) -> Played {
+pub fn lingering_mount_writes_nothing(cluster: &mut Cluster, kind: &str) -> TestResult {
     const NAMES: [&str; 2] = ["old", "new"];
     let image = cluster.dir().join("shared.img");
     // The minimum size of an XFS file system is 300 MB.

@@ -5,14 +5,14 @@ use muster_harness::{Cluster, processes};
 
 use super::exec::Process;
 use super::unit::{REDIS, write};
-use super::{Actor, Sign};
-use crate::stage::Played;
+use super::{DriverUnderTest, ObservedRun};
+use crate::stage::TestResult;
 
 /// The prerequisites of Debian's agent.
 pub const PROGRAMS: [&str; 3] =
     ["/usr/lib/ocf/resource.d/heartbeat/redis", "/usr/bin/redis-server", "/usr/bin/redis-cli"];
 
-impl Actor for Agent {
+impl DriverUnderTest for Agent {
     fn driver(&self) -> &'static str {
         "ocf"
     }
@@ -29,17 +29,17 @@ impl Actor for Agent {
         "the agent begins"
     }
 
-    fn look(&self, cluster: &Cluster, service: &str) -> Result<Sign, String> {
+    fn look(&self, cluster: &Cluster, service: &str) -> Result<ObservedRun, String> {
         Process.look(cluster, service)
     }
 
-    fn never_two(&self, cluster: &Cluster, service: &str) -> Played {
+    fn never_two(&self, cluster: &Cluster, service: &str) -> TestResult {
         Process.never_two(cluster, service)
     }
 }
 
 /// Debian's agent for Redis: its parameters are validated, and it starts, is monitored, and stops.
-pub fn redis(cluster: &mut Cluster) -> Played {
+pub fn redis(cluster: &mut Cluster) -> TestResult {
     let file = |parameters: &str| {
         format!(
             "[[service]]\nname = \"redis-server\"\n[[service.task]]\nname = \"main\"\n[service.task.ocf]\n\

@@ -7,7 +7,7 @@ use muster_harness::machine::Started;
 use muster_harness::{Cluster, HarnessError, Host, stamping, wait};
 use muster_test_support::PATIENCE;
 
-use crate::stage::Played;
+use crate::stage::TestResult;
 
 pub const PROGRAM: &str = "/usr/bin/docker-registry";
 
@@ -18,20 +18,20 @@ const PASSWORD: &str = "opens";
 const HTPASSWD: &str = "test:$2b$04$tohpOgrtUrPuQjVDJjtjcu6NGD9EvQoTqEIWaVzobyGwUWQ2qsfZa\n";
 const AUTH_HEADER: &str = "X-Registry-Auth: eyJ1c2VybmFtZSI6InRlc3QiLCJwYXNzd29yZCI6Im9wZW5zIn0=";
 
-fn start(host: &Host, store: &Path, asks_who: bool) -> Result<Started, HarnessError> {
+fn start(host: &Host, store: &Path, requires_auth: bool) -> Result<Started, HarnessError> {
     let mut config = format!(
         "version: 0.1\nstorage: {{filesystem: {{rootdirectory: {store:?}}}}}\nhttp: {{addr: {REGISTRY:?}}}\n"
     );
-    if asks_who {
+    if requires_auth {
         let users = host.write("htpasswd", HTPASSWD)?;
         config += &format!("auth: {{htpasswd: {{realm: test, path: {users:?}}}}}\n");
     }
     let config = host.write("registry.yaml", &config)?.display().to_string();
     let log = host.dir().join("registry.log");
     let registry = host.machine().spawn(Path::new(PROGRAM), &["serve", &config], &log)?;
-    let (who, url) = (format!("{USER}:{PASSWORD}"), format!("http://{REGISTRY}/v2/"));
+    let (credentials, url) = (format!("{USER}:{PASSWORD}"), format!("http://{REGISTRY}/v2/"));
     wait::unless_wrong_with_backoff(PATIENCE, "the registry to respond", || {
-        let response = host.machine().run(Path::new("curl"), &["-s", "-u", &who, &url])?;
+        let response = host.machine().run(Path::new("curl"), &["-s", "-u", &credentials, &url])?;
         Ok(response.check(0, &["{}"]).map_err(|error| error.to_string()))
     })?;
     Ok(registry)
@@ -49,11 +49,11 @@ fn pinned_digest(cluster: &Cluster, service: &str) -> Result<String, HarnessErro
 
 /// Every host pulls the image when the service is applied, so a failover needs no registry. A missing image is reported, and so
 /// is a missing login, which only Podman supports.
-pub fn is_asked_beforehand(cluster: &mut Cluster, brand: Brand) -> Played {
+pub fn is_asked_beforehand(cluster: &mut Cluster, brand: Brand) -> TestResult {
     let service = &format!("fetched-{}", brand.name());
     let (name, store) = (format!("{REGISTRY}/{service}"), cluster.dir().join("registry"));
-    let asks_who = brand == Brand::Podman;
-    let registries = cluster.hosts().iter().map(|host| start(host, &store, asks_who));
+    let requires_auth = brand == Brand::Podman;
+    let registries = cluster.hosts().iter().map(|host| start(host, &store, requires_auth));
     let mut registries = registries.collect::<Result<Vec<_>, _>>()?;
     for (method, path) in [
         ("POST", format!("{IMAGE}/tag?repo={name}&tag=1")),
@@ -74,7 +74,7 @@ pub fn is_asked_beforehand(cluster: &mut Cluster, brand: Brand) -> Played {
         cluster.api().apply(&file(tag))?;
         cluster.ctl(&["--output", "json", "service", "explain", service]).eventually_prints(&[why])
     };
-    if asks_who {
+    if requires_auth {
         is_refused("private", "authentication required")?;
         cluster.hosts().iter().try_for_each(|host| engines::log_in(host, USER, PASSWORD))?;
     }

@@ -6,21 +6,21 @@ use muster_harness::{Cluster, HarnessError, stamping};
 use muster_test_support::{PATIENCE, length};
 
 use crate::scene::Scene;
-use crate::stage::Played;
+use crate::stage::TestResult;
 use crate::suspension::{blackout, is_kept, with_freezer};
 
 const NODE: &str = "n1";
 /// The host that runs Docker in the long form. The daemon's start would delay the timed cases that run concurrently.
 const DOCKER_NODE: &str = "n2";
 
-pub fn kept(cluster: &mut Cluster, brand: Brand) -> Played {
+pub fn kept(cluster: &mut Cluster, brand: Brand) -> TestResult {
     if let Some(obstacle) = brand.obstacle() {
         return muster_test_support::skip(&obstacle).map_err(HarnessError::broken);
     }
     with_freezer(cluster, |cluster| outlast_a_blackout(cluster, brand))
 }
 
-fn outlast_a_blackout(cluster: &mut Cluster, brand: Brand) -> Played {
+fn outlast_a_blackout(cluster: &mut Cluster, brand: Brand) -> TestResult {
     // Its control groups are shared with concurrent cases, so they are left to the next sweep.
     let muster = cluster.binaries().muster.clone();
     let mut engines = vec![Installed::on(cluster.host(NODE)?, brand, &muster, true)?];

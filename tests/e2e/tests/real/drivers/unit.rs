@@ -7,9 +7,9 @@ use muster_harness::{Cluster, HarnessError, Host, stamping, tool, wait};
 use muster_test_support::PATIENCE;
 
 use super::exec::Process;
-use super::{Actor, Sign};
+use super::{DriverUnderTest, ObservedRun};
 use crate::scene::NEVER_SUSPENDED;
-use crate::stage::Played;
+use crate::stage::TestResult;
 
 /// The prerequisites of Debian's units.
 pub const PROGRAMS: [&str; 5] =
@@ -22,7 +22,7 @@ const BROKER_LIMIT: Duration = Duration::from_secs(90);
 
 pub struct Unit;
 
-impl Actor for Unit {
+impl DriverUnderTest for Unit {
     fn driver(&self) -> &'static str {
         "unit"
     }
@@ -39,17 +39,17 @@ impl Actor for Unit {
         "it begins"
     }
 
-    fn look(&self, cluster: &Cluster, service: &str) -> Result<Sign, String> {
+    fn look(&self, cluster: &Cluster, service: &str) -> Result<ObservedRun, String> {
         Process.look(cluster, service)
     }
 
-    fn never_two(&self, cluster: &Cluster, service: &str) -> Played {
+    fn never_two(&self, cluster: &Cluster, service: &str) -> TestResult {
         Process.never_two(cluster, service)
     }
 }
 
 /// A host without the unit is not chosen, and the reason is reported. The service starts once the unit exists.
-pub fn is_missing(cluster: &mut Cluster) -> Played {
+pub fn is_missing(cluster: &mut Cluster) -> TestResult {
     const SERVICE: &str = "missing-unit";
     let path = cluster.dir().join("late.service");
     cluster.api().apply(&service(SERVICE, &path.display().to_string()))?;
@@ -80,7 +80,7 @@ time.sleep(1000)
 "#;
 
 /// The unit starts with an empty runtime directory, and gets the additional time that it requests.
-pub fn is_slow(cluster: &mut Cluster) -> Played {
+pub fn is_slow(cluster: &mut Cluster) -> TestResult {
     const SERVICE: &str = "slow-unit";
     const DIRECTORY: &str = "muster-test-slow";
     let (script, unit) = (cluster.dir().join("slow.py"), cluster.dir().join("slow.service"));
@@ -102,19 +102,19 @@ pub fn is_slow(cluster: &mut Cluster) -> Played {
 }
 
 /// Debian's Redis, nginx and HAProxy with their own units: they respond, move, reload, and restart when they are killed.
-pub fn of_debian(cluster: &mut Cluster) -> Played {
+pub fn of_debian(cluster: &mut Cluster) -> TestResult {
     let servers = [
         REDIS,
         Server {
             name: "nginx",
             ask: &["/usr/bin/curl", "-sSI", "http://127.0.0.1/"],
-            says: "Server: nginx",
+            check_output: "Server: nginx",
             reload: (0, "reloaded"),
         },
         Server {
             name: "haproxy",
             ask: &["/usr/bin/curl", "-sS", "http://127.0.0.1:8404/"],
-            says: "balanced",
+            check_output: "balanced",
             reload: (0, "reloaded"),
         },
     ];
@@ -138,8 +138,8 @@ pub fn of_debian(cluster: &mut Cluster) -> Played {
         let here = server.answers(cluster)?;
         // A server answers before its unit has finished starting.
         cluster.ctl(&["service", "show", server.name]).eventually_prints(&["1 healthy"])?;
-        let (status, told) = server.reload;
-        cluster.ctl(&["service", "reload", server.name]).exits(status, &[told])?;
+        let (status, expected) = server.reload;
+        cluster.ctl(&["service", "reload", server.name]).exits(status, &[expected])?;
         if status == 0 {
             // Wait for the reload to finish, because a stop would not.
             cluster.ctl(&["service", "logs", server.name]).eventually_prints(&["  reloaded"])?;
@@ -160,7 +160,7 @@ pub fn of_debian(cluster: &mut Cluster) -> Played {
 
 /// Debian's RabbitMQ with its own unit. Its data survives a move, and all its processes die with the lease, including the port
 /// mapper that Erlang starts as a daemon.
-pub fn of_rabbitmq(cluster: &mut Cluster) -> Played {
+pub fn of_rabbitmq(cluster: &mut Cluster) -> TestResult {
     const SERVICE: &str = "rabbitmq-server";
     let data = cluster.dir().join("rabbitmq");
     tool::run("install", &["-d", "-o", "rabbitmq", "-g", "rabbitmq", &data.display().to_string()])?
@@ -206,7 +206,7 @@ pub fn of_rabbitmq(cluster: &mut Cluster) -> Played {
 }
 
 /// Bind-mounts `with` over a file or directory of the machine, on this host only.
-fn cover(host: &Host, with: &Path, place: &str) -> Played {
+fn cover(host: &Host, with: &Path, place: &str) -> TestResult {
     host.machine()
         .run(Path::new("mount"), &["--bind", &with.display().to_string(), place])?
         .success()
@@ -217,7 +217,7 @@ fn cover(host: &Host, with: &Path, place: &str) -> Played {
 pub struct Server {
     pub name: &'static str,
     pub ask: &'static [&'static str],
-    pub says: &'static str,
+    pub check_output: &'static str,
     /// The expected exit status and output of its reload.
     pub reload: (i32, &'static str),
 }
@@ -225,7 +225,7 @@ pub struct Server {
 pub const REDIS: Server = Server {
     name: "redis-server",
     ask: &["/usr/bin/redis-cli", "ping"],
-    says: "PONG",
+    check_output: "PONG",
     reload: (1, "ExecReload"),
 };
 
@@ -248,7 +248,7 @@ impl Server {
     fn answers_on(&self, host: &Host) -> bool {
         let [program, arguments @ ..] = self.ask else { return false };
         tool::run_inside(host.namespace(), Path::new(program), arguments)
-            .is_ok_and(|finished| finished.stdout.contains(self.says))
+            .is_ok_and(|finished| finished.stdout.contains(self.check_output))
     }
 }
 
@@ -258,6 +258,6 @@ fn service(name: &str, unit: &str) -> String {
     )
 }
 
-pub fn write(path: &Path, text: &str) -> Played {
+pub fn write(path: &Path, text: &str) -> TestResult {
     std::fs::write(path, text).map_err(HarnessError::io("writing a file"))
 }

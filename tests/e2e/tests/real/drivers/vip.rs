@@ -10,8 +10,8 @@ use muster_harness::{Cluster, HarnessError, Host, Metronome, network, processes,
 use muster_test_support::PATIENCE;
 use nix::unistd::Pid;
 
-use super::{Actor, Sign};
-use crate::stage::Played;
+use super::{DriverUnderTest, ObservedRun};
+use crate::stage::TestResult;
 
 const ADDRESS: &str = "10.77.0.50";
 const ADDRESS_V6: &str = "fd77::50";
@@ -29,7 +29,7 @@ pub struct Address {
     had_two: AtomicBool,
 }
 
-impl Actor for Address {
+impl DriverUnderTest for Address {
     fn driver(&self) -> &'static str {
         "vip"
     }
@@ -46,11 +46,11 @@ impl Actor for Address {
         "10.77.0.50 is held on eth0"
     }
 
-    fn time_to_work_anew(&self) -> Duration {
+    fn restart_timeout(&self) -> Duration {
         ANNOUNCED
     }
 
-    fn look(&self, cluster: &Cluster, service: &str) -> Result<Sign, String> {
+    fn look(&self, cluster: &Cluster, service: &str) -> Result<ObservedRun, String> {
         let mut holders = Vec::new();
         for host in cluster.hosts() {
             let held = holder(host, service).map_err(|error| error.to_string())?;
@@ -59,14 +59,14 @@ impl Actor for Address {
         self.had_two.fetch_or(holders.len() > 1, Ordering::Relaxed);
         let [(host, pid)] = holders[..] else { return Err(format!("{} hosts hold it", holders.len())) };
         answers(&cluster.network().switch(), ADDRESS)?;
-        let (heard, own) = (learnt(cluster, ADDRESS)?, hardware(host)?);
-        if heard != own {
-            return Err(format!("{own} on {} holds it, and {heard} answers", host.name()));
+        let (cached, own) = (learnt(cluster, ADDRESS)?, hardware(host)?);
+        if cached != own {
+            return Err(format!("{own} on {} holds it, and {cached} answers", host.name()));
         }
-        Ok(Sign { node: host.name().to_owned(), run: pid.to_string() })
+        Ok(ObservedRun { node: host.name().to_owned(), run: pid.to_string() })
     }
 
-    fn never_two(&self, _cluster: &Cluster, service: &str) -> Played {
+    fn never_two(&self, _cluster: &Cluster, service: &str) -> TestResult {
         if self.had_two.load(Ordering::Relaxed) {
             return Err(HarnessError::safety(format!("two hosts held the address of {service}")));
         }
@@ -111,13 +111,13 @@ fn hardware(host: &Host) -> Result<String, String> {
 }
 
 fn word_behind(key: &str, ip: &[&str]) -> Result<String, String> {
-    let said = tool::run("ip", ip).map_err(|error| error.to_string())?.text();
-    let found = said.split_whitespace().skip_while(|word| *word != key).nth(1).map(str::to_owned);
-    found.ok_or_else(|| format!("no {key}: {said}"))
+    let printed = tool::run("ip", ip).map_err(|error| error.to_string())?.text();
+    let found = printed.split_whitespace().skip_while(|word| *word != key).nth(1).map(str::to_owned);
+    found.ok_or_else(|| format!("no {key}: {printed}"))
 }
 
 /// IPv4 and IPv6 addresses move with their service, and a continuously probing client loses them only briefly.
-pub fn moves(cluster: &mut Cluster) -> Played {
+pub fn moves(cluster: &mut Cluster) -> TestResult {
     const SERVICE: &str = "addresses";
     for (at, host) in cluster.hosts().iter().enumerate() {
         tool::ip(&format!("-n {} addr add fd77::{}/64 dev eth0 nodad", host.namespace(), at + 1))?;
@@ -158,14 +158,14 @@ pub fn moves(cluster: &mut Cluster) -> Played {
 
 /// An address that another machine has is not taken, and its owner is reported. Without the conflict check it is taken, which is
 /// necessary in networks that respond on behalf of a failed host.
-pub fn is_taken(cluster: &mut Cluster) -> Played {
+pub fn is_taken(cluster: &mut Cluster) -> TestResult {
     const SERVICE: &str = "taken";
     let switch = cluster.network().switch();
     tool::ip(&format!("-n {switch} addr add {ADDRESS}/32 dev sw0"))?;
     let file = format!(
         "[[service]]\nname = {SERVICE:?}\n[[service.task]]\nname = \"address\"\n[service.task.vip]\naddress = {ADDRESS:?}\n"
     );
-    let played = cluster.api().apply(&file).and_then(|()| {
+    let result = cluster.api().apply(&file).and_then(|()| {
         cluster
             .ctl(&["service", "explain", SERVICE])
             .eventually_prints(&["another machine has 10.77.0.50"])?;
@@ -179,5 +179,5 @@ pub fn is_taken(cluster: &mut Cluster) -> Played {
     });
     tool::ip(&format!("-n {switch} addr del {ADDRESS}/32 dev sw0"))?;
     cluster.api().remove_service(SERVICE)?;
-    played
+    result
 }

@@ -7,7 +7,7 @@ use muster_harness::{Cluster, HarnessError, Metronome, tool, wait};
 use muster_test_support::PATIENCE;
 
 use super::vip::{answers, holder};
-use crate::stage::Played;
+use crate::stage::TestResult;
 
 const SERVICE: &str = "front";
 const ADDRESS: &str = "10.77.1.50";
@@ -17,7 +17,7 @@ const OUTSIDE: [&str; 2] = ["10.88.0.50", "fd88::50"];
 const RECOVERY: Duration = Duration::from_secs(3);
 
 /// Forms the cluster and connects every host to a second bridge, which is also client and gateway.
-fn form(cluster: &mut Cluster) -> Played {
+fn form(cluster: &mut Cluster) -> TestResult {
     let switch = cluster.network().switch();
     tool::ip(&format!("-n {switch} link add sw1 address 02:77:00:00:01:fe up type bridge forward_delay 0"))?;
     for address in ["10.77.1.254/24", "10.88.0.254/20", "fd88::fe/64 nodad"] {
@@ -34,12 +34,12 @@ fn form(cluster: &mut Cluster) -> Played {
 }
 
 /// Changes the switch port of a host's `eth1`.
-fn port(cluster: &Cluster, host: &str, change: &str) -> Played {
+fn port(cluster: &Cluster, host: &str, change: &str) -> TestResult {
     tool::ip(&format!("-n {} link set {host}-1 {change}", cluster.network().switch()))
 }
 
 /// Applies a service with a server, followed by one `vip` task for each address with its additional keys.
-fn apply(cluster: &Cluster, vips: &[(&str, &str)]) -> Played {
+fn apply(cluster: &Cluster, vips: &[(&str, &str)]) -> TestResult {
     let task = |(at, (address, keys)): (usize, &(&str, &str))| {
         format!("[[service.task]]\nname = \"vip{at}\"\n[service.task.vip]\naddress = {address:?}\n{keys}\n")
     };
@@ -64,7 +64,7 @@ fn recovers(
     cluster: &Cluster,
     addresses: &[&str],
     name: &str,
-    fault: impl FnOnce() -> Played,
+    fault: impl FnOnce() -> TestResult,
 ) -> Result<String, HarnessError> {
     let metronome = Metronome::start();
     fault()?;
@@ -84,17 +84,17 @@ fn recovers(
     Ok(host)
 }
 
-fn explains(cluster: &Cluster, words: &str) -> Played {
+fn explains(cluster: &Cluster, words: &str) -> TestResult {
     cluster.ctl(&["-o", "json", "service", "explain", SERVICE]).eventually_prints(&[words])
 }
 
 /// Tables wrap their cells, so texts are compared in JSON.
-fn status_shows(cluster: &Cluster, words: &str) -> Played {
+fn status_shows(cluster: &Cluster, words: &str) -> TestResult {
     cluster.ctl(&["-o", "json", "status"]).eventually_prints(&[words])
 }
 
 /// The service leaves a host without carrier, cannot be moved there, and returns when any host has one again.
-pub fn follows_the_carrier(cluster: &mut Cluster) -> Played {
+pub fn follows_the_carrier(cluster: &mut Cluster) -> TestResult {
     const CAUSE: &str = "cannot serve the virtual IP 10.77.1.50: eth1 has no carrier";
     form(cluster)?;
     apply(cluster, &[(ADDRESS, "")])?;
@@ -117,7 +117,7 @@ pub fn follows_the_carrier(cluster: &mut Cluster) -> Played {
 }
 
 /// During a pause, the holder outlasts the loss of the carrier. After the pause, it does not.
-pub fn waits_in_a_pause(cluster: &mut Cluster) -> Played {
+pub fn waits_in_a_pause(cluster: &mut Cluster) -> TestResult {
     form(cluster)?;
     apply(cluster, &[(ADDRESS, "")])?;
     let name = reached(cluster, &[ADDRESS])?;
@@ -144,7 +144,7 @@ pub fn waits_in_a_pause(cluster: &mut Cluster) -> Played {
 }
 
 /// The service leaves a host whose port has carrier but leads nowhere, with either IP version.
-pub fn follows_the_gateway(cluster: &mut Cluster) -> Played {
+pub fn follows_the_gateway(cluster: &mut Cluster) -> TestResult {
     // The switch would otherwise answer ARP for its own address on the detached port.
     const ISOLATED: &str = "nomaster arp off";
     form(cluster)?;
@@ -165,7 +165,7 @@ pub fn follows_the_gateway(cluster: &mut Cluster) -> Played {
 
 /// Addresses outside the host's subnets need a prefix length. The holder then restores any part of its configuration that is
 /// removed.
-pub fn repairs_itself(cluster: &mut Cluster) -> Played {
+pub fn repairs_itself(cluster: &mut Cluster) -> TestResult {
     form(cluster)?;
     apply(cluster, &[(OUTSIDE[0], "interface = \"eth1\"")])?;
     explains(

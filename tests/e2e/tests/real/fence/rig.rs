@@ -8,7 +8,7 @@ use muster_harness::tool::Finished;
 use muster_harness::{Cluster, Ctl, HarnessError, Host, processes, stamps, wait};
 use muster_test_support::PATIENCE;
 
-use crate::stage::Played;
+use crate::stage::TestResult;
 
 /// The password of the strip.
 pub const PASSWORD: &str = "strip-horse-battery";
@@ -58,7 +58,7 @@ impl<'a> Rig<'a> {
     }
 
     /// Selects the agent's behaviour: `work`, `fail`, `hang`, or `stuck` (reports success and stays on).
-    pub fn set_mode(&self, mode: &str) -> Played {
+    pub fn set_mode(&self, mode: &str) -> TestResult {
         self.write("mode", mode).map(drop)
     }
 
@@ -71,7 +71,7 @@ impl<'a> Rig<'a> {
     }
 
     /// Fails unless a file in the strip's directory has this content.
-    pub fn expect_file(&self, name: &str, expected: &str) -> Played {
+    pub fn expect_file(&self, name: &str, expected: &str) -> TestResult {
         let found = read(&self.directory.join(name));
         super::require(found == expected, &format!("{name} holds {found:?} instead of {expected:?}"))
     }
@@ -101,16 +101,16 @@ impl<'a> Rig<'a> {
     /// Operates the strip until `look` finds something.
     pub fn until<T>(
         &mut self,
-        what: &str,
+        condition: &str,
         mut look: impl FnMut(&Cluster) -> Result<Option<T>, HarnessError>,
     ) -> Result<T, HarnessError> {
-        wait::unless_wrong(PATIENCE, what, || {
+        wait::unless_wrong(PATIENCE, condition, || {
             self.switch_plugs()?;
             Ok(look(self.cluster)?.ok_or_else(|| "it has not happened".to_owned()))
         })
     }
 
-    fn switch_plugs(&mut self) -> Played {
+    fn switch_plugs(&mut self) -> TestResult {
         for node in self.cluster.others(&[]) {
             let [wanted, actual] =
                 ["wanted", "actual"].map(|it| read(&self.directory.join(format!("{node}.{it}"))));
@@ -131,7 +131,7 @@ impl<'a> Rig<'a> {
     }
 
     /// Waits until a hanging agent's tool runs on some host, or on none.
-    pub fn until_hanging(&mut self, expected: bool) -> Played {
+    pub fn until_hanging(&mut self, expected: bool) -> TestResult {
         self.until(&format!("a hanging tool to exist: {expected}"), |cluster| {
             let mut found = false;
             for host in cluster.hosts() {
@@ -144,14 +144,14 @@ impl<'a> Rig<'a> {
     }
 
     /// Tests the strip for a node, and waits until the node is back.
-    pub fn pass_test(&mut self, node: &str) -> Played {
+    pub fn pass_test(&mut self, node: &str) -> TestResult {
         self.ctl(&format!("node fence {node} --test --device pdu --yes"))
             .prints(&["passed the test", "switched on again"])?;
         self.cluster.whole()
     }
 
     /// Applies an exclusive service that writes stamps. `head` holds additional keys.
-    pub fn declare(&self, service: &str, head: &str) -> Played {
+    pub fn declare(&self, service: &str, head: &str) -> TestResult {
         let (cluster, head) = (&self.cluster, format!("mode = \"exclusive\"\nstop_timeout = \"2s\"\n{head}"));
         cluster.api().apply(&stamps::service(
             &cluster.binaries().muster,

@@ -19,8 +19,8 @@ use muster_proto::v1;
 use muster_test_support::PATIENCE;
 use nix::unistd::Pid;
 
-use crate::expect::says;
-use crate::stage::{Played, Stage};
+use crate::expect::check_output;
+use crate::stage::{Stage, TestResult};
 
 const SERVICE: &str = "upgraded";
 /// How many writes are in flight while the log is filled.
@@ -78,7 +78,7 @@ fn release(position: usize) -> Result<Binaries, HarnessError> {
     release.ok_or_else(|| HarnessError::broken("the released binaries were removed"))
 }
 
-fn snapshots(cluster: &mut Cluster, released: &Binaries) -> Played {
+fn snapshots(cluster: &mut Cluster, released: &Binaries) -> TestResult {
     form_with_release(cluster, released)?;
     let mut written = BTreeMap::new();
     write_and_read(cluster, &mut written, "released")?;
@@ -98,7 +98,7 @@ fn snapshots(cluster: &mut Cluster, released: &Binaries) -> Played {
 }
 
 /// Forms a cluster of the release and applies an exclusive service.
-fn form_with_release(cluster: &mut Cluster, released: &Binaries) -> Played {
+fn form_with_release(cluster: &mut Cluster, released: &Binaries) -> TestResult {
     for host in cluster.hosts_mut() {
         host.install(released.clone());
     }
@@ -108,14 +108,14 @@ fn form_with_release(cluster: &mut Cluster, released: &Binaries) -> Played {
 }
 
 /// Replaces the guard in place and restarts the agent.
-fn upgrade(cluster: &mut Cluster, name: &str, released: &Binaries) -> Played {
+fn upgrade(cluster: &mut Cluster, name: &str, released: &Binaries) -> TestResult {
     let binaries = cluster.binaries().clone();
     let host = cluster.host(name)?;
     let guard = host.guard_pid();
     runs(guard, &released.muster)?;
     host.install(binaries.clone());
     let run_dir = host.run_dir().display().to_string();
-    says(&host.muster_plain(&["guard", "--upgrade", "--run-dir", &run_dir])?, 0, &[])?;
+    check_output(&host.muster_plain(&["guard", "--upgrade", "--run-dir", &run_dir])?, 0, &[])?;
     runs(guard, &binaries.muster)?;
     host.stop_agent()?;
     host.start()?;
@@ -124,7 +124,7 @@ fn upgrade(cluster: &mut Cluster, name: &str, released: &Binaries) -> Played {
 }
 
 /// Waits until the process executes this program.
-fn runs(pid: Option<Pid>, program: &Path) -> Played {
+fn runs(pid: Option<Pid>, program: &Path) -> TestResult {
     let pid = pid.ok_or_else(|| HarnessError::broken(format!("no process runs {}", program.display())))?;
     wait::until(PATIENCE, &format!("process {pid} to run {}", program.display()), || {
         let actual = std::fs::read_link(format!("/proc/{pid}/exe")).map_err(|error| error.to_string())?;
@@ -133,7 +133,7 @@ fn runs(pid: Option<Pid>, program: &Path) -> Played {
 }
 
 /// Writes one more annotation through each voter. Every earlier one must still exist, including in each voter's own replica.
-fn write_and_read(cluster: &Cluster, written: &mut BTreeMap<String, String>, step: &str) -> Played {
+fn write_and_read(cluster: &Cluster, written: &mut BTreeMap<String, String>, step: &str) -> TestResult {
     let nodes = cluster.api().until(PATIENCE, "the status", |status| Ok(status.nodes.clone()))?;
     let votes = |host: &&Host| nodes.iter().any(|node| node.name == host.name() && node.role == "voter");
     let voters: Vec<&Host> = cluster.hosts().iter().filter(votes).collect();
@@ -148,14 +148,14 @@ fn write_and_read(cluster: &Cluster, written: &mut BTreeMap<String, String>, ste
     let values: Vec<&str> = written.values().map(String::as_str).collect();
     for host in &voters {
         let read = ["-o", "json", "service", "show", SERVICE];
-        says(&host.ctl(&read).once().output()?, 0, &values).map_err(HarnessError::safety)?;
+        check_output(&host.ctl(&read).once().output()?, 0, &values).map_err(HarnessError::safety)?;
         host.ctl(&[&read[..], &["--stale"]].concat()).eventually_prints(&values)?;
     }
     Ok(())
 }
 
 /// Appends `entries` entries through the first host, which is the leader, and waits until it has written a new snapshot.
-fn fill_log(cluster: &Cluster, entries: u64) -> Played {
+fn fill_log(cluster: &Cluster, entries: u64) -> TestResult {
     cluster.api().leader()?;
     let leader = &cluster.hosts()[0];
     let before = newest_snapshot(leader);
@@ -179,7 +179,7 @@ fn fill_log(cluster: &Cluster, entries: u64) -> Played {
 }
 
 /// Adds a member with these binaries, which must receive the first host's snapshot.
-fn join_from_snapshot(cluster: &mut Cluster, binaries: Binaries) -> Played {
+fn join_from_snapshot(cluster: &mut Cluster, binaries: Binaries) -> TestResult {
     let name = cluster.add_host()?;
     cluster.host(&name)?.install(binaries);
     cluster.join(&name, "auto")?;

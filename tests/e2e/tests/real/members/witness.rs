@@ -11,7 +11,7 @@ use muster_test_support::PATIENCE;
 
 use super::make_leader;
 use crate::scene::FAILOVER_LIMIT;
-use crate::stage::{Played, Stage};
+use crate::stage::{Stage, TestResult};
 
 const SERVICE: &str = "two-hosts";
 const WITNESS: &str = "n3";
@@ -41,7 +41,7 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
 }
 
 /// Forms the cluster, starts an exclusive service, and runs the case with the service's first run.
-fn on_site(cluster: &mut Cluster, case: fn(&mut Cluster, Run) -> Played) -> Played {
+fn on_site(cluster: &mut Cluster, case: fn(&mut Cluster, Run) -> TestResult) -> TestResult {
     if let Some(obstacle) = Relay::obstacle() {
         return muster_test_support::skip(&obstacle).map_err(HarnessError::broken);
     }
@@ -68,7 +68,7 @@ fn on_site(cluster: &mut Cluster, case: fn(&mut Cluster, Run) -> Played) -> Play
 
 /// Waits until the witness has applied the entry that made it a voter. The main hosts commit that entry without it, and
 /// applying it resets the witness's ages (LEASES.md R6), so the lease of a host that crashed earlier would count from then.
-fn witness_catches_up(cluster: &mut Cluster) -> Played {
+fn witness_catches_up(cluster: &mut Cluster) -> TestResult {
     const MARK: &str = "after-formation";
     cluster.api().annotate(SERVICE, "written", MARK)?;
     let witness = cluster.host(WITNESS)?;
@@ -80,7 +80,7 @@ fn witness_catches_up(cluster: &mut Cluster) -> Played {
 }
 
 /// The service alternates between the main hosts, so each of them fails once as a follower and once as the leader.
-fn main_hosts_fail(cluster: &mut Cluster, mut run: Run) -> Played {
+fn main_hosts_fail(cluster: &mut Cluster, mut run: Run) -> TestResult {
     for is_leader in [false, false, true, true] {
         let (failed, survivor) = (run.node.clone(), other_main_host(cluster, &run));
         make_leader(cluster, if is_leader { &failed } else { &survivor })?;
@@ -94,7 +94,7 @@ fn main_hosts_fail(cluster: &mut Cluster, mut run: Run) -> Played {
     Ok(())
 }
 
-fn witness_fails(cluster: &mut Cluster, run: Run) -> Played {
+fn witness_fails(cluster: &mut Cluster, run: Run) -> TestResult {
     cluster.host(WITNESS)?.crash()?;
     cluster.api().until(PATIENCE, "the witness to be lost", |status| {
         let state = status.nodes.iter().find(|node| node.name == WITNESS).map(|node| node.state.as_str());
@@ -113,7 +113,7 @@ fn witness_fails(cluster: &mut Cluster, run: Run) -> Played {
 
 /// The surviving main host lacks a committed entry, so only the witness can be elected. If the main host leads
 /// afterwards and has the entry, the witness has led and transferred the leadership.
-fn witness_is_elected(cluster: &mut Cluster, run: Run) -> Played {
+fn witness_is_elected(cluster: &mut Cluster, run: Run) -> TestResult {
     let survivor = other_main_host(cluster, &run);
     make_leader(cluster, &run.node)?;
     cluster.network().separate(&run.node, &survivor)?;
@@ -163,7 +163,7 @@ fn crash_and_fail_over(cluster: &mut Cluster, old: &Run, case: &str) -> Result<R
 }
 
 /// With one main host down, a write needs the witness. A faster write would show that the link is not slow.
-fn commit_crosses_the_link(cluster: &Cluster) -> Played {
+fn commit_crosses_the_link(cluster: &Cluster) -> TestResult {
     let took = wait::until(PATIENCE, "a write with one main host down", || {
         let start = Moment::now();
         let written = cluster.api().annotate(SERVICE, "written", &start.0.to_string());

@@ -7,7 +7,7 @@ use muster_test_support::PATIENCE;
 
 use super::scene::Scene;
 use super::support::{Keys, Login, SERVICE, Session, ensure};
-use crate::stage::Played;
+use crate::stage::TestResult;
 use crate::suspension::{blackout, with_freezer};
 
 /// The virtual IP of the primary.
@@ -17,7 +17,7 @@ const STAMPS: &str = "address";
 /// Identifies a connection's process and its server.
 const IDENTITY: &str = "SELECT pg_backend_pid() || ' ' || pg_postmaster_start_time()";
 
-pub fn keeps_the_primary(cluster: &mut Cluster) -> Played {
+pub fn keeps_the_primary(cluster: &mut Cluster) -> TestResult {
     with_freezer(cluster, |cluster| {
         let rest = format!(
             "[[service.task]]\nname = \"address\"\nonly = \"primary\"\n[service.task.vip]\naddress = \"{ADDRESS}\"\n"
@@ -31,7 +31,7 @@ pub fn keeps_the_primary(cluster: &mut Cluster) -> Played {
     })
 }
 
-fn blackouts(scene: &mut Scene) -> Played {
+fn blackouts(scene: &mut Scene) -> TestResult {
     let (timeline, primary) = (scene.settle()?.timeline, scene.primary()?);
     let mut session = connect(scene)?;
     let identity = session.value(IDENTITY)?;
@@ -51,7 +51,7 @@ fn blackouts(scene: &mut Scene) -> Played {
 }
 
 /// The old primary has withdrawn the address, and stays frozen while its successor serves.
-fn cut_off(scene: &mut Scene) -> Played {
+fn cut_off(scene: &mut Scene) -> TestResult {
     let (old, start) = (scene.primary()?, Moment::now());
     scene.cluster.network().cut(&old)?;
     scene.replaced(&old, "suspended and cut off", start)?;

@@ -8,15 +8,15 @@ use muster_test_support::PATIENCE;
 
 use super::scene::{Scene, rounds};
 use super::support::{Keys, SERVICE, ensure};
-use crate::expect::{ensure_safe, says};
-use crate::stage::Played;
+use crate::expect::{check_output, ensure_safe};
+use crate::stage::TestResult;
 
 /// A value that only the diverged primary has.
 const MARKER: &str = "written-after-the-standbys-were-lost";
 /// The size of the file system that is filled. It has room for the data and for one old copy.
 const DISK_OPTIONS: &str = "size=512m,uid=postgres,gid=postgres";
 
-pub fn lagging_and_diverged(cluster: &mut Cluster) -> Played {
+pub fn lagging_and_diverged(cluster: &mut Cluster) -> TestResult {
     let mut scene = Scene::open(cluster, &Keys::default())?;
     for round in 0..rounds() {
         lagging_standby(&mut scene)?;
@@ -26,7 +26,7 @@ pub fn lagging_and_diverged(cluster: &mut Cluster) -> Played {
 }
 
 /// The lagging standby is the one that would win among equals.
-fn lagging_standby(scene: &mut Scene) -> Played {
+fn lagging_standby(scene: &mut Scene) -> TestResult {
     let (standbys, old) = (scene.settle()?.standbys(), scene.primary()?);
     let (behind, current) = (&standbys[0], &standbys[1]);
     scene.withhold_wal(behind)?;
@@ -43,7 +43,7 @@ fn lagging_standby(scene: &mut Scene) -> Played {
     scene.start(&old)
 }
 
-fn diverged_primary(scene: &mut Scene, table: &str) -> Played {
+fn diverged_primary(scene: &mut Scene, table: &str) -> TestResult {
     let (standbys, old) = (scene.settle()?.standbys(), scene.primary()?);
     let data = scene.db.data(&old);
     let inode =
@@ -75,7 +75,7 @@ fn diverged_primary(scene: &mut Scene, table: &str) -> Played {
     scene.verify()
 }
 
-pub fn full_and_wiped(cluster: &mut Cluster) -> Played {
+pub fn full_and_wiped(cluster: &mut Cluster) -> TestResult {
     let mut scene = Scene::open(cluster, &Keys::default())?;
     for _ in 0..rounds() {
         wiped_standby(&mut scene)?;
@@ -84,7 +84,7 @@ pub fn full_and_wiped(cluster: &mut Cluster) -> Played {
 }
 
 /// The wiped standby may have been the only one with the last rows, so the other standby's response is not enough.
-fn wiped_standby(scene: &mut Scene) -> Played {
+fn wiped_standby(scene: &mut Scene) -> TestResult {
     let (standbys, old) = (scene.settle()?.standbys(), scene.primary()?);
     let (wiped, intact) = (&standbys[0], &standbys[1]);
     scene.crash(wiped)?;
@@ -95,7 +95,7 @@ fn wiped_standby(scene: &mut Scene) -> Played {
     scene.start(wiped)?;
     let missing = [format!("on {wiped} has no data"), format!("on {old} is lost")];
     let missing = missing.each_ref().map(String::as_str);
-    scene.nobody_is_promoted(&missing)?;
+    scene.expect_no_promotion(&missing)?;
     scene.db.command(scene.cluster, "explain", &[]).prints(&missing)?;
     scene.cluster.ctl(&["check"]).exits(2, &[SERVICE, "primary"])?;
     scene.db.command(scene.cluster, "promote", &["--node", intact]).exits(107, &["--accept-loss"])?;
@@ -109,7 +109,7 @@ fn wiped_standby(scene: &mut Scene) -> Played {
 }
 
 /// A standby gets a small file system and becomes the primary. PostgreSQL exits when it cannot write its WAL.
-fn full_disk(scene: &mut Scene) -> Played {
+fn full_disk(scene: &mut Scene) -> TestResult {
     let node = scene.settle()?.standbys().swap_remove(0);
     let home = scene.db.home(&node).display().to_string();
     scene.crash(&node)?;
@@ -121,7 +121,7 @@ fn full_disk(scene: &mut Scene) -> Played {
     scene.settle()?;
 
     let (filler, start) = (format!("{home}/filler"), Moment::now());
-    says(
+    check_output(
         &scene.run(&node, "dd", &["if=/dev/zero", &format!("of={filler}"), "bs=1M"])?,
         1,
         &["No space left"],

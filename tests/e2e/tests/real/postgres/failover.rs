@@ -7,14 +7,14 @@ use nix::sys::signal::Signal;
 
 use super::scene::{Scene, rounds};
 use super::support::{Keys, Login, Session, ensure};
-use crate::stage::Played;
+use crate::stage::TestResult;
 
 /// The virtual IP of the primary.
 const ADDRESS: &str = "10.77.0.50";
 /// The service name under which the hosts stamp while they have the address.
 const STAMPS: &str = "address";
 
-pub fn primary_fails(cluster: &mut Cluster) -> Played {
+pub fn primary_fails(cluster: &mut Cluster) -> TestResult {
     let rest = format!(
         "[[service.task]]\nname = \"address\"\nonly = \"primary\"\n[service.task.vip]\naddress = \"{ADDRESS}\"\n"
     );
@@ -33,7 +33,7 @@ pub fn primary_fails(cluster: &mut Cluster) -> Played {
     Ok(())
 }
 
-fn crashed(scene: &mut Scene, old: &str) -> Played {
+fn crashed(scene: &mut Scene, old: &str) -> TestResult {
     let start = Moment::now();
     scene.crash(old)?;
     scene.replaced(old, "host crashed", start)?;
@@ -41,7 +41,7 @@ fn crashed(scene: &mut Scene, old: &str) -> Played {
     scene.start(old)
 }
 
-fn cut_off(scene: &mut Scene, old: &str) -> Played {
+fn cut_off(scene: &mut Scene, old: &str) -> TestResult {
     let start = Moment::now();
     scene.cluster.network().cut(old)?;
     scene.replaced(old, "host cut off", start)?;
@@ -49,7 +49,7 @@ fn cut_off(scene: &mut Scene, old: &str) -> Played {
     scene.cluster.network().heal(old)
 }
 
-fn frozen(scene: &mut Scene, old: &str) -> Played {
+fn frozen(scene: &mut Scene, old: &str) -> TestResult {
     let start = Moment::now();
     scene.cluster.host(old)?.freeze()?;
     scene.replaced(old, "host frozen", start)?;
@@ -58,7 +58,7 @@ fn frozen(scene: &mut Scene, old: &str) -> Played {
 }
 
 /// The old primary may win the election, so this waits for a new timeline instead of another node.
-fn postmaster_killed(scene: &mut Scene, old: &str) -> Played {
+fn postmaster_killed(scene: &mut Scene, old: &str) -> TestResult {
     let timeline = scene.settle()?.timeline;
     let all = processes::inside(&scene.cluster.network().namespace(old))?;
     let is_postmaster =
@@ -79,7 +79,7 @@ fn postmaster_killed(scene: &mut Scene, old: &str) -> Played {
 }
 
 /// A client on the switch reaches a writable server through the address, which two hosts have never had at once.
-fn address_reaches_primary(scene: &Scene) -> Played {
+fn address_reaches_primary(scene: &Scene) -> TestResult {
     let switch = scene.cluster.network().switch();
     let in_recovery = wait::until(PATIENCE, "a server at the virtual IP", || {
         let session = Session::open_from(&switch, ADDRESS, &Login::default());
@@ -92,7 +92,7 @@ fn address_reaches_primary(scene: &Scene) -> Played {
     scene.cluster.stamps().never_two(STAMPS)
 }
 
-pub fn several_hosts_fail(cluster: &mut Cluster) -> Played {
+pub fn several_hosts_fail(cluster: &mut Cluster) -> TestResult {
     let mut scene = Scene::open(cluster, &Keys::default())?;
     for _ in 0..rounds() {
         two_failovers(&mut scene)?;
@@ -102,7 +102,7 @@ pub fn several_hosts_fail(cluster: &mut Cluster) -> Played {
 }
 
 /// The second primary fails before the first one has rejoined, so the last standby must wait for one of them.
-fn two_failovers(scene: &mut Scene) -> Played {
+fn two_failovers(scene: &mut Scene) -> TestResult {
     let (first, start) = (scene.primary()?, Moment::now());
     scene.crash(&first)?;
     let second = scene.replaced(&first, "first of two failovers", start)?;
@@ -114,7 +114,7 @@ fn two_failovers(scene: &mut Scene) -> Played {
     scene.settle().map(drop)
 }
 
-fn all_hosts_restart(scene: &mut Scene) -> Played {
+fn all_hosts_restart(scene: &mut Scene) -> TestResult {
     let (nodes, timeline, start) = (scene.cluster.others(&[]), scene.settle()?.timeline, Moment::now());
     nodes.iter().try_for_each(|node| scene.crash(node))?;
     nodes.iter().try_for_each(|node| scene.start(node))?;

@@ -7,7 +7,7 @@ use muster_harness::{Cluster, HarnessError, tool};
 
 use super::scene::Scene;
 use super::support::{Keys, Login, Session, TRUST, ensure};
-use crate::stage::Played;
+use crate::stage::TestResult;
 
 /// Leaves a transaction open that has more subtransactions than a snapshot can list.
 const BATCH: &str = "BEGIN; DO $$ BEGIN FOR i IN 1..100 LOOP \
@@ -22,20 +22,20 @@ cursor.start_replication('cdc', decode=True, status_interval=1)
 first = []
 cursor.consume_stream(lambda change: first or first.append(cursor.send_feedback(flush_lsn=change.data_start)))";
 
-fn until_problem(scene: &Scene, node: &str, text: &str) -> Played {
+fn until_problem(scene: &Scene, node: &str, text: &str) -> TestResult {
     scene.db.until(scene.cluster, &format!("{node} to report {text:?}"), |status| {
         status.on(node)?.json["problem"].as_str()?.contains(text).then_some(())
     })
 }
 
-pub fn promoted_by_hand_and_power_cut(cluster: &mut Cluster) -> Played {
+pub fn promoted_by_hand_and_power_cut(cluster: &mut Cluster) -> TestResult {
     let mut scene = Scene::open(cluster, &Keys::default())?;
     promoted_by_hand(&mut scene)?;
     power_cut_in_a_batch(&mut scene)
 }
 
 /// The standby cannot reach the primary, so it still has its own timeline when the primary fails.
-fn promoted_by_hand(scene: &mut Scene) -> Played {
+fn promoted_by_hand(scene: &mut Scene) -> TestResult {
     let (standby, old) = (scene.settle()?.standbys().swap_remove(0), scene.primary()?);
     scene.withhold_wal(&standby)?;
     scene.sql(&standby, "SELECT pg_promote(false)")?;
@@ -49,15 +49,16 @@ fn promoted_by_hand(scene: &mut Scene) -> Played {
     scene.cluster.ctl(&["check"]).exits(2, &["could not fail over"])?;
     scene.verify()?;
     scene.crash(&old)?;
-    scene
-        .nobody_is_promoted(&[&format!("on {standby} has a position that is not on the recorded history")])?;
+    scene.expect_no_promotion(&[&format!(
+        "on {standby} has a position that is not on the recorded history"
+    )])?;
     scene.cluster.network().heal(&standby)?;
     scene.start(&old)?;
     scene.settle().map(drop)
 }
 
 /// After their restart, the servers accept no connections as standbys.
-fn power_cut_in_a_batch(scene: &mut Scene) -> Played {
+fn power_cut_in_a_batch(scene: &mut Scene) -> TestResult {
     let (standbys, primary) = (scene.settle()?.standbys(), scene.primary()?);
     scene.sql(&primary, "CREATE TABLE batch (id int)")?;
     let mut batch = Session::open(scene.cluster, &primary, &Login::default())?;
@@ -82,7 +83,7 @@ fn power_cut_in_a_batch(scene: &mut Scene) -> Played {
         .eventually_prints(&["reading its position with pg_waldump"])
 }
 
-pub fn replication_clients_and_full_connections(cluster: &mut Cluster) -> Played {
+pub fn replication_clients_and_full_connections(cluster: &mut Cluster) -> TestResult {
     let keys = Keys {
         postgres: format!("hba = [{:?}]\n", TRUST.replace("postgres", "all")),
         parameters: "wal_level = 'logical'\nwal_keep_size = '32MB'\n".to_owned(),
@@ -95,7 +96,7 @@ pub fn replication_clients_and_full_connections(cluster: &mut Cluster) -> Played
     idle_standby(&mut scene)
 }
 
-fn subscription(scene: &Scene) -> Played {
+fn subscription(scene: &Scene) -> TestResult {
     let primary = scene.primary()?;
     scene.sql(
         &primary,
@@ -111,7 +112,7 @@ fn subscription(scene: &Scene) -> Played {
 }
 
 /// A client that never confirms the end of the WAL does not hold up a switchover, and its slot does not fill the disk.
-fn logical_client(scene: &Scene) -> Played {
+fn logical_client(scene: &Scene) -> TestResult {
     let (target, old) = (scene.settle()?.standbys().swap_remove(0), scene.primary()?);
     scene.sql(&old, "SELECT pg_create_logical_replication_slot('cdc', 'test_decoding')")?;
     let (namespace, address) = (scene.cluster.network().switch(), scene.cluster.network().address(&old)?);
@@ -133,7 +134,7 @@ fn logical_client(scene: &Scene) -> Played {
     scene.db.until_sql(scene.cluster, &target, "SHOW max_slot_wal_keep_size", "-1")
 }
 
-fn full_connections(scene: &Scene) -> Played {
+fn full_connections(scene: &Scene) -> TestResult {
     let (standby, primary) = (scene.settle()?.standbys().swap_remove(0), scene.primary()?);
     scene.sql(&primary, "CREATE ROLE app LOGIN")?;
     let login = Login { user: "app", ..Login::default() };
@@ -152,7 +153,7 @@ fn full_connections(scene: &Scene) -> Played {
 }
 
 /// A standby that has the whole log receives nothing from an idle primary, and must still report its position.
-fn idle_standby(scene: &mut Scene) -> Played {
+fn idle_standby(scene: &mut Scene) -> TestResult {
     let (standby, primary) = (scene.settle()?.standbys().swap_remove(0), scene.primary()?);
     scene.writer.stop();
     let end = scene.sql(&primary, "CHECKPOINT; SELECT pg_current_wal_flush_lsn()")?;
@@ -181,7 +182,7 @@ fn idle_standby(scene: &mut Scene) -> Played {
 struct Frozen(std::fs::File);
 
 impl Frozen {
-    fn set(&self, option: &str) -> Played {
+    fn set(&self, option: &str) -> TestResult {
         let path = format!("/proc/{}/fd/{}", std::process::id(), std::os::fd::AsRawFd::as_raw_fd(&self.0));
         tool::run("fsfreeze", &[option, &path])?.success().map(drop)
     }
@@ -193,7 +194,7 @@ impl Drop for Frozen {
     }
 }
 
-pub fn hung_disk(cluster: &mut Cluster) -> Played {
+pub fn hung_disk(cluster: &mut Cluster) -> TestResult {
     let mut scene = Scene::open(cluster, &Keys::default())?;
     let node = scene.settle()?.standbys().swap_remove(0);
     let (home, image) =

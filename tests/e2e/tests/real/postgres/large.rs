@@ -7,7 +7,7 @@ use muster_harness::wait::{self, Moment};
 
 use super::scene::Scene;
 use super::support::{Keys, Replication, ensure};
-use crate::stage::Played;
+use crate::stage::TestResult;
 
 /// Each batch adds about 110 MB.
 const BATCHES: u64 = 20;
@@ -15,7 +15,7 @@ const BATCH_ROWS: u64 = 100_000;
 /// The limit of a step that copies the whole database.
 const COPY_TIMEOUT: Duration = Duration::from_secs(600);
 
-pub fn two_gigabytes(cluster: &mut Cluster) -> Played {
+pub fn two_gigabytes(cluster: &mut Cluster) -> TestResult {
     let mut scene = Scene::open(cluster, &Keys::default())?;
     let old = scene.primary()?;
     scene.sql(&old, "CREATE TABLE bulk (id int, filler text)")?;
@@ -45,7 +45,7 @@ pub fn two_gigabytes(cluster: &mut Cluster) -> Played {
 }
 
 /// Waits until all standbys are in sync, prints the time since `start`, and checks the data on `node`.
-fn until_complete(scene: &Scene, node: &str, event: &str, start: Moment) -> Played {
+fn until_complete(scene: &Scene, node: &str, event: &str, start: Moment) -> TestResult {
     wait::until(COPY_TIMEOUT, &format!("the {event} of {node}"), || {
         wait::pass(Duration::from_millis(200));
         let status = Replication::read(scene.cluster)?;

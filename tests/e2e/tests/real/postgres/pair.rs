@@ -5,13 +5,13 @@ use muster_harness::wait::Moment;
 
 use super::scene::{Scene, rounds};
 use super::support::{Keys, ensure};
-use crate::stage::Played;
+use crate::stage::TestResult;
 
 fn keys(when_alone: &str) -> Keys {
     Keys { service: format!("count = 2\nwhen_alone = {when_alone:?}"), ..Keys::default() }
 }
 
-pub fn when_alone(cluster: &mut Cluster) -> Played {
+pub fn when_alone(cluster: &mut Cluster) -> TestResult {
     let mut scene = Scene::open(cluster, &keys("wait"))?;
     for _ in 0..rounds() {
         scene.db.apply(scene.cluster, &keys("wait"))?;
@@ -23,7 +23,7 @@ pub fn when_alone(cluster: &mut Cluster) -> Played {
 }
 
 /// The survivor is promoted, but neither commits nor receives clients until it has a standby.
-fn waits(scene: &mut Scene) -> Played {
+fn waits(scene: &mut Scene) -> TestResult {
     let (standby, old) = (scene.settle()?.standbys().swap_remove(0), scene.primary()?);
     scene.crash(&old)?;
     scene.commits_wait(&standby, Moment::now())?;
@@ -34,7 +34,7 @@ fn waits(scene: &mut Scene) -> Played {
 }
 
 /// The survivor commits alone. From then on, the other copy is stale and must not succeed it.
-fn continues(scene: &mut Scene) -> Played {
+fn continues(scene: &mut Scene) -> TestResult {
     let (standby, old) = (scene.settle()?.standbys().swap_remove(0), scene.primary()?);
     let start = Moment::now();
     scene.crash(&old)?;
@@ -43,7 +43,7 @@ fn continues(scene: &mut Scene) -> Played {
     scene.crash(&standby)?;
     let lost = Moment::now();
     scene.start(&old)?;
-    scene.nobody_is_promoted(&[&format!("on {standby} is lost")])?;
+    scene.expect_no_promotion(&[&format!("on {standby} is lost")])?;
     scene.nothing_acknowledged(lost)?;
     scene.start(&standby)?;
     scene.settle().map(drop)

@@ -5,9 +5,9 @@ use muster_harness::{Cluster, HarnessError};
 
 use super::scene::{Scene, rounds};
 use super::support::{Keys, ensure};
-use crate::stage::Played;
+use crate::stage::TestResult;
 
-pub fn maintenance(cluster: &mut Cluster) -> Played {
+pub fn maintenance(cluster: &mut Cluster) -> TestResult {
     let mut scene = Scene::open(cluster, &Keys::default())?;
     for _ in 0..rounds() {
         agent_restarts(&mut scene)?;
@@ -19,7 +19,7 @@ pub fn maintenance(cluster: &mut Cluster) -> Played {
 }
 
 /// The primary commits without its agent, and stays the primary.
-fn agent_restarts(scene: &mut Scene) -> Played {
+fn agent_restarts(scene: &mut Scene) -> TestResult {
     let (timeline, primary) = (scene.settle()?.timeline, scene.primary()?);
     let started = scene.sql(&primary, "SELECT pg_postmaster_start_time()")?;
     let start = Moment::now();
@@ -40,7 +40,7 @@ fn agent_restarts(scene: &mut Scene) -> Played {
 }
 
 /// The old primary shuts down cleanly, so it follows the new one without a rewind.
-fn switchover(scene: &mut Scene) -> Played {
+fn switchover(scene: &mut Scene) -> TestResult {
     let (target, old) = (scene.settle()?.standbys().swap_remove(1), scene.primary()?);
     let start = Moment::now();
     scene.command("switchover", &["--to", &target])?;
@@ -51,7 +51,7 @@ fn switchover(scene: &mut Scene) -> Played {
     ensure(kept.is_empty(), format!("a switchover left old data: {kept:?}"))
 }
 
-fn drain(scene: &mut Scene) -> Played {
+fn drain(scene: &mut Scene) -> TestResult {
     let (old, start) = (scene.primary()?, Moment::now());
     scene.cluster.ctl(&["--yes", "drain", &old]).succeeds()?;
     scene.replaced(&old, "drain", start)?;
@@ -61,7 +61,7 @@ fn drain(scene: &mut Scene) -> Played {
 }
 
 /// With four instances an election needs all three standbys, and with three again both.
-fn scale(scene: &mut Scene) -> Played {
+fn scale(scene: &mut Scene) -> TestResult {
     for count in [4, 3] {
         scene.command("scale", &[&count.to_string()])?;
         scene.db.until(scene.cluster, &format!("{count} instances in sync"), |status| {
@@ -80,7 +80,7 @@ fn scale(scene: &mut Scene) -> Played {
 }
 
 /// The target still has the data of a removed instance, which is on an earlier timeline.
-fn move_standby(scene: &Scene) -> Played {
+fn move_standby(scene: &Scene) -> TestResult {
     let (status, target) = (scene.settle()?, spare(scene)?);
     let source = status.standbys().swap_remove(0);
     let instance =

@@ -10,7 +10,7 @@ use muster_test_support::PATIENCE;
 
 use super::scene::Scene;
 use super::support::{Keys, Login, SERVICE, Session, ensure};
-use crate::stage::Played;
+use crate::stage::TestResult;
 
 pub const HAPROXY: &str = "/usr/sbin/haproxy";
 const EXAMPLE: &str = "../../deploy/examples/haproxy-postgres.cfg";
@@ -20,7 +20,7 @@ const READ_PORT: u16 = 5001;
 /// Enough consecutive connections for round robin to reach every server twice.
 const CONNECTIONS: usize = 6;
 
-pub fn haproxy(cluster: &mut Cluster) -> Played {
+pub fn haproxy(cluster: &mut Cluster) -> TestResult {
     let mut scene = Scene::open(cluster, &Keys::default())?;
     let _proxy = start(scene.cluster)?;
     let (standbys, old) = (scene.settle()?.standbys(), scene.primary()?);
@@ -58,7 +58,7 @@ fn start(cluster: &Cluster) -> Result<Machine, HarnessError> {
 }
 
 /// Waits until connections to a port of the proxy reach exactly these nodes.
-fn routes(scene: &Scene, port: u16, nodes: &[&str]) -> Played {
+fn routes(scene: &Scene, port: u16, nodes: &[&str]) -> TestResult {
     let network = scene.cluster.network();
     let expected = nodes.iter().map(|node| network.address(node)).collect::<Result<BTreeSet<_>, _>>()?;
     let reached = || {

@@ -8,7 +8,7 @@ use muster_test_support::length;
 
 use super::support::{Database, Keys, PORT, Replication, Writer};
 use crate::expect::ensure_safe;
-use crate::stage::Played;
+use crate::stage::TestResult;
 
 /// The number of times that a case repeats its faults.
 pub fn rounds() -> u64 {
@@ -40,7 +40,7 @@ impl<'a> Scene<'a> {
     }
 
     /// Waits for new rows, and checks all rows.
-    pub fn verify(&self) -> Played {
+    pub fn verify(&self) -> TestResult {
         self.writer.verify(self.cluster, &self.db)
     }
 
@@ -61,7 +61,7 @@ impl<'a> Scene<'a> {
     }
 
     /// Runs `musterctl service VERB db ARGS`, which must succeed.
-    pub fn command(&self, verb: &str, args: &[&str]) -> Played {
+    pub fn command(&self, verb: &str, args: &[&str]) -> TestResult {
         self.db
             .command(self.cluster, verb, args)
             .succeeds()
@@ -74,12 +74,12 @@ impl<'a> Scene<'a> {
     }
 
     /// Cuts a host's power.
-    pub fn crash(&mut self, node: &str) -> Played {
+    pub fn crash(&mut self, node: &str) -> TestResult {
         self.cluster.host(node)?.crash()
     }
 
     /// Starts a host's agent.
-    pub fn start(&mut self, node: &str) -> Played {
+    pub fn start(&mut self, node: &str) -> TestResult {
         self.cluster.host(node)?.start()
     }
 
@@ -89,7 +89,7 @@ impl<'a> Scene<'a> {
     }
 
     /// Drops the packets that other hosts' servers send to a node, so that it receives no WAL. `Network::heal` ends this.
-    pub fn withhold_wal(&self, node: &str) -> Played {
+    pub fn withhold_wal(&self, node: &str) -> TestResult {
         let port = PORT.to_string();
         let rule = ["-w", "-A", "INPUT", "!", "-i", "lo", "-p", "tcp", "--sport", &port, "-j", "DROP"];
         let namespace = self.cluster.network().namespace(node);
@@ -97,7 +97,7 @@ impl<'a> Scene<'a> {
     }
 
     /// Waits until a commit on a node waits for a standby, and checks that no row sent after `since` was acknowledged.
-    pub fn commits_wait(&self, node: &str, since: Moment) -> Played {
+    pub fn commits_wait(&self, node: &str, since: Moment) -> TestResult {
         let waits = "SELECT count(*) > 0 FROM pg_stat_activity \
                      WHERE wait_event = 'SyncRep' AND query LIKE 'INSERT%' AND now() - query_start > '1 s'";
         self.db.until_sql(self.cluster, node, waits, "t")?;
@@ -105,13 +105,13 @@ impl<'a> Scene<'a> {
     }
 
     /// Checks that no row sent after `since` was acknowledged.
-    pub fn nothing_acknowledged(&self, since: Moment) -> Played {
+    pub fn nothing_acknowledged(&self, since: Moment) -> TestResult {
         let late = self.writer.acks().into_iter().find(|ack| ack.sent > since);
         ensure_safe(late.is_none(), format!("a row was acknowledged without a standby: {late:?}"))
     }
 
     /// Waits until the election is blocked for a reason that contains all of `words`. Fails if any instance is promoted.
-    pub fn nobody_is_promoted(&self, words: &[&str]) -> Played {
+    pub fn expect_no_promotion(&self, words: &[&str]) -> TestResult {
         self.db.until(self.cluster, "an election", |status| (status.state == "electing").then_some(()))?;
         let promoted = self.db.until(self.cluster, &format!("an obstacle with {words:?}"), |status| {
             let obstacle = status.json["obstacle"].as_str().unwrap_or_default();

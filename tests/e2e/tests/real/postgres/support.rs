@@ -28,7 +28,7 @@ pub use sql::{Login, Session};
 pub use status::Replication;
 pub use writer::Writer;
 
-use crate::stage::{Played, Stage};
+use crate::stage::{Stage, TestResult};
 
 /// The name of the service.
 pub const SERVICE: &str = "db";
@@ -60,7 +60,7 @@ pub fn stage(stage: &Stage) -> Stage {
 }
 
 /// Fails with `problem` unless `condition` holds.
-pub fn ensure(condition: bool, problem: impl Into<String>) -> Played {
+pub fn ensure(condition: bool, problem: impl Into<String>) -> TestResult {
     if condition { Ok(()) } else { Err(HarnessError::broken(problem)) }
 }
 
@@ -98,7 +98,7 @@ impl Database {
     }
 
     /// Prepares a host for an instance. Hosts that are added later need this before they join.
-    pub fn prepare_host(&self, host: &mut Host) -> Played {
+    pub fn prepare_host(&self, host: &mut Host) -> TestResult {
         create_owned(&self.home(host.name()))?;
         let mut present = VOLATILE.into_iter().filter(|directory| Path::new(directory).is_dir());
         present.try_for_each(|directory| host.mount_volatile(directory))
@@ -146,7 +146,7 @@ impl Database {
     }
 
     /// Applies the service without waiting for it.
-    pub fn apply(&self, cluster: &Cluster, keys: &Keys) -> Played {
+    pub fn apply(&self, cluster: &Cluster, keys: &Keys) -> TestResult {
         cluster.api().apply(&self.file(keys))
     }
 
@@ -159,10 +159,10 @@ impl Database {
     pub fn until<T>(
         &self,
         cluster: &Cluster,
-        what: &str,
+        condition: &str,
         mut look: impl FnMut(&Replication) -> Option<T>,
     ) -> Result<T, HarnessError> {
-        let result = wait::until_with_backoff(PATIENCE, what, || {
+        let result = wait::until_with_backoff(PATIENCE, condition, || {
             let seen = Replication::read(cluster)
                 .and_then(|status| look(&status).ok_or_else(|| status.json.to_string()));
             // Each poll starts a process, which competes with the servers.
@@ -197,7 +197,7 @@ impl Database {
     }
 
     /// Waits until `query` returns `expected` on one node.
-    pub fn until_sql(&self, cluster: &Cluster, node: &str, query: &str, expected: &str) -> Played {
+    pub fn until_sql(&self, cluster: &Cluster, node: &str, query: &str, expected: &str) -> TestResult {
         let result = wait::until_with_backoff(
             PATIENCE,
             &format!("{query:?} to return {expected:?} on {node}"),
@@ -235,7 +235,7 @@ fn task_logs(directory: &Path) -> Vec<PathBuf> {
 }
 
 /// Creates a directory that belongs to the user postgres.
-pub fn create_owned(directory: &Path) -> Played {
+pub fn create_owned(directory: &Path) -> TestResult {
     let user = User::from_name("postgres").map_err(HarnessError::errno("looking up the user postgres"))?;
     let user = user.ok_or_else(|| HarnessError::broken("the user postgres does not exist"))?;
     std::fs::create_dir_all(directory)

@@ -5,9 +5,9 @@ use muster_harness::{Cluster, HarnessError};
 use super::plain::Plain;
 use super::{command, everywhere, nodes, until_problem};
 use crate::postgres::support::{Database, Keys, Writer, create_owned, ensure};
-use crate::stage::Played;
+use crate::stage::TestResult;
 
-pub fn in_place(cluster: &mut Cluster) -> Played {
+pub fn in_place(cluster: &mut Cluster) -> TestResult {
     let db = Database::prepare(cluster)?;
     let nodes = nodes(cluster);
     let (existing, foreign) = (Plain::of(&db, &nodes[1]), Plain::of(&db, &nodes[2]));
@@ -56,7 +56,7 @@ pub fn in_place(cluster: &mut Cluster) -> Played {
 }
 
 /// While failover is paused, no standby replaces a failed primary.
-fn pause(cluster: &mut Cluster, db: &Database, primary: &str) -> Played {
+fn pause(cluster: &mut Cluster, db: &Database, primary: &str) -> TestResult {
     command(cluster, db, "pause-failover", &[])?;
     cluster.host(primary)?.crash()?;
     db.until(cluster, "an election that only the pause holds up", |status| {
@@ -70,7 +70,7 @@ fn pause(cluster: &mut Cluster, db: &Database, primary: &str) -> Played {
 }
 
 /// A standby is copied again when the primary has removed WAL that it needs.
-fn lose_wal(cluster: &mut Cluster, db: &Database) -> Played {
+fn lose_wal(cluster: &mut Cluster, db: &Database) -> TestResult {
     db.apply(cluster, &Keys { parameters: "wal_keep_size = 0".to_owned(), ..Keys::default() })?;
     let (primary, standby) = (db.primary(cluster)?, db.healthy(cluster)?.standbys().swap_remove(0));
     db.until_sql(cluster, &primary, "SHOW wal_keep_size", "0")?;

@@ -10,12 +10,12 @@ use super::plain::{Plain, RUNUSER};
 use super::{command, everywhere, until_problem};
 use crate::expect::ensure_safe;
 use crate::postgres::support::{Database, Keys, create_owned};
-use crate::stage::Played;
+use crate::stage::TestResult;
 
 pub const OPENSSL: &str = "/usr/bin/openssl";
 const ROWS: &str = "SELECT string_agg(name, ' ' ORDER BY name) FROM steps";
 
-pub fn restore(cluster: &mut Cluster) -> Played {
+pub fn restore(cluster: &mut Cluster) -> TestResult {
     let db = Database::prepare(cluster)?;
     let archive = db.root().join("archive");
     create_owned(&archive)?;
@@ -58,7 +58,7 @@ pub fn restore(cluster: &mut Cluster) -> Played {
     recover(cluster, &db, &backup, &archive, &target)
 }
 
-fn create_certificate(db: &Database) -> Played {
+fn create_certificate(db: &Database) -> TestResult {
     let root = db.root().display().to_string();
     let request = "req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -subj /CN=db -days 1 -out tls.crt -keyout tls.key";
     let mut line = vec!["-u", "postgres", "--", "env", "-C", &root, OPENSSL];
@@ -78,14 +78,14 @@ fn keys(db: &Database, archive: &Path) -> Keys {
     Keys { postgres, parameters: "max_connections = 120".to_owned(), ..Keys::default() }
 }
 
-fn until_archived(archive: &Path, name: &str) -> Played {
+fn until_archived(archive: &Path, name: &str) -> TestResult {
     wait::until(PATIENCE, &format!("{name} to be archived"), || {
         archive.join(name).exists().then_some(()).ok_or_else(|| "it is missing".to_owned())
     })
 }
 
 /// The steps of the manual.
-fn recover(cluster: &mut Cluster, db: &Database, backup: &Plain, archive: &Path, target: &str) -> Played {
+fn recover(cluster: &mut Cluster, db: &Database, backup: &Plain, archive: &Path, target: &str) -> TestResult {
     for node in super::nodes(cluster) {
         wait::until(PATIENCE, &format!("the server on {node} to stop"), || {
             if db.data(&node).join("postmaster.pid").exists() { Err("it runs".to_owned()) } else { Ok(()) }

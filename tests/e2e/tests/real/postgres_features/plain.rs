@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use muster_harness::{Cluster, HarnessError};
 
 use crate::postgres::support::{Database, TRUST, bin};
-use crate::stage::Played;
+use crate::stage::TestResult;
 
 pub const RUNUSER: &str = "/usr/sbin/runuser";
 
@@ -23,21 +23,21 @@ impl Plain {
     }
 
     /// Runs one of PostgreSQL's programs on the directory, as the user postgres.
-    pub fn run(&self, cluster: &mut Cluster, program: &str, args: &[&str]) -> Played {
+    pub fn run(&self, cluster: &mut Cluster, program: &str, args: &[&str]) -> TestResult {
         let (program, data) = (bin().join(program).display().to_string(), self.data.display().to_string());
         let line = [&["-u", "postgres", "--", "env", "-C", "/", &program, "-D", &data], args].concat();
         cluster.host(&self.node)?.machine().run(Path::new(RUNUSER), &line)?.success().map(drop)
     }
 
     /// Appends lines to a file in the directory.
-    pub fn append(&self, name: &str, lines: &str) -> Played {
+    pub fn append(&self, name: &str, lines: &str) -> TestResult {
         let file = std::fs::OpenOptions::new().append(true).create(true).open(self.data.join(name));
         file.and_then(|mut file| writeln!(file, "{lines}"))
             .map_err(HarnessError::io(format!("writing {name}")))
     }
 
     /// Starts the server, which accepts the test's clients.
-    pub fn start(&self, cluster: &mut Cluster) -> Played {
+    pub fn start(&self, cluster: &mut Cluster) -> TestResult {
         self.append("pg_hba.conf", TRUST)?;
         let log = self.data.with_extension("log");
         let options = "-c listen_addresses=* -c unix_socket_directories= -c shared_buffers=16MB";
@@ -51,7 +51,7 @@ impl Plain {
         )
     }
 
-    pub fn stop(&self, cluster: &mut Cluster) -> Played {
+    pub fn stop(&self, cluster: &mut Cluster) -> TestResult {
         self.run(cluster, "pg_ctl", &["stop"])
     }
 }

@@ -8,12 +8,12 @@ use super::{command, everywhere, has_problem, nodes, until_problem};
 use crate::postgres::support::{
     Database, Keys, Login, PASSWORD, SECRET, Session, TRUST, Writer, bin, ensure,
 };
-use crate::stage::Played;
+use crate::stage::TestResult;
 
 /// Requires a password for the database `template1`, which no other client of the tests uses.
 const WITH_PASSWORD: &str = "host template1 all 10.77.0.0/24 scram-sha-256";
 
-pub fn change(cluster: &mut Cluster) -> Played {
+pub fn change(cluster: &mut Cluster) -> TestResult {
     let db = Database::prepare(cluster)?;
     db.apply(cluster, &Keys::default())?;
     db.healthy(cluster)?;
@@ -46,7 +46,7 @@ fn can_log_in(cluster: &Cluster, node: &str, password: Option<&str>) -> bool {
     Session::open(cluster, node, &Login { database: "template1", password, ..Login::default() }).is_ok()
 }
 
-fn reload(cluster: &Cluster, db: &Database) -> Played {
+fn reload(cluster: &Cluster, db: &Database) -> TestResult {
     let primary = db.primary(cluster)?;
     ensure(can_log_in(cluster, &primary, None), "the first hba line is not in effect")?;
     db.apply(cluster, &keys("work_mem = '7MB'\n\"app.note\" = \"it's a \\\\ # test\"", &[WITH_PASSWORD]))?;
@@ -59,7 +59,7 @@ fn reload(cluster: &Cluster, db: &Database) -> Played {
 }
 
 /// `ALTER SYSTEM` cannot turn synchronous replication off permanently.
-fn restore_quorum(cluster: &Cluster, db: &Database) -> Played {
+fn restore_quorum(cluster: &Cluster, db: &Database) -> TestResult {
     let primary = db.primary(cluster)?;
     let names = db.sql(cluster, &primary, "SHOW synchronous_standby_names")?;
     db.sql(cluster, &primary, "ALTER SYSTEM SET synchronous_standby_names = ''")?;
@@ -69,7 +69,7 @@ fn restore_quorum(cluster: &Cluster, db: &Database) -> Played {
     db.until_sql(cluster, &primary, "SHOW synchronous_standby_names", &names)
 }
 
-fn apply_invalid(cluster: &Cluster, db: &Database) -> Played {
+fn apply_invalid(cluster: &Cluster, db: &Database) -> TestResult {
     let primary = db.primary(cluster)?;
     db.apply(cluster, &keys("work_mem = 'much'", &["host all all 10.77.0.0/24 guess"]))?;
     nodes(cluster).iter().try_for_each(|node| until_problem(cluster, db, node, "\"work_mem\": \"much\""))?;
@@ -79,7 +79,7 @@ fn apply_invalid(cluster: &Cluster, db: &Database) -> Played {
 }
 
 /// Kills a node's server without a shutdown checkpoint. Its task then exits, and is started again.
-fn kill_server(cluster: &Cluster, db: &Database, node: &str) -> Played {
+fn kill_server(cluster: &Cluster, db: &Database, node: &str) -> TestResult {
     // The process ID in the lock file is valid only in the task's PID namespace.
     let kill = "COPY (SELECT) TO PROGRAM 'kill -QUIT $(head -n 1 postmaster.pid); sleep 60'";
     let error = db.sql(cluster, node, kill).err().map(|error| error.to_string()).unwrap_or_default();
@@ -87,7 +87,7 @@ fn kill_server(cluster: &Cluster, db: &Database, node: &str) -> Played {
 }
 
 /// The last valid settings also survive a restart of the task.
-fn restart_with_invalid(cluster: &Cluster, db: &Database) -> Played {
+fn restart_with_invalid(cluster: &Cluster, db: &Database) -> TestResult {
     let standby = db.healthy(cluster)?.standbys().swap_remove(0);
     let started = db.sql(cluster, &standby, "SELECT pg_postmaster_start_time()")?;
     kill_server(cluster, db, &standby)?;
@@ -101,7 +101,7 @@ fn restart_with_invalid(cluster: &Cluster, db: &Database) -> Played {
 }
 
 /// A standby must have at least the primary's value of both parameters. One is raised while the other is lowered.
-fn resize(cluster: &Cluster, db: &Database, (connections, locks): (u32, u32)) -> Played {
+fn resize(cluster: &Cluster, db: &Database, (connections, locks): (u32, u32)) -> TestResult {
     let parameters = format!("max_connections = {connections}\nmax_locks_per_transaction = {locks}");
     db.apply(cluster, &keys(&parameters, &[]))?;
     db.until(cluster, "the primary to wait for a restart", |status| {
@@ -124,7 +124,7 @@ fn resize(cluster: &Cluster, db: &Database, (connections, locks): (u32, u32)) ->
 }
 
 /// Changes `bin` and adds a superuser password, in one rolling update.
-fn upgrade(cluster: &Cluster, db: &Database) -> Played {
+fn upgrade(cluster: &Cluster, db: &Database) -> TestResult {
     let link = db.root().join("bin").display().to_string();
     std::os::unix::fs::symlink(bin(), &link).map_err(HarnessError::io("linking the programs"))?;
     let mut keys = keys("", &[WITH_PASSWORD]);

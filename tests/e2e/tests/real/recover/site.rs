@@ -9,7 +9,7 @@ use muster_harness::{Cluster, Ctl, HarnessError, stamps, wait};
 use muster_test_support::PATIENCE;
 
 use crate::expect::ensure_safe;
-use crate::stage::Played;
+use crate::stage::TestResult;
 
 const PASSWORD: &str = "correct-horse-battery-staple";
 /// A service stamps every millisecond, so it is down if it has not done so for this long.
@@ -26,7 +26,7 @@ pub struct Site<'a> {
     seen: PathBuf,
 }
 
-pub fn ensure(holds: bool, otherwise: &str) -> Played {
+pub fn ensure(holds: bool, otherwise: &str) -> TestResult {
     if holds { Ok(()) } else { Err(HarnessError::broken(otherwise.to_owned())) }
 }
 
@@ -68,7 +68,7 @@ impl<'a> Site<'a> {
         Ctl::new(args, move |args| self.host(host)?.musterctl(args))
     }
 
-    pub fn crash(&mut self, hosts: &[&str]) -> Played {
+    pub fn crash(&mut self, hosts: &[&str]) -> TestResult {
         hosts.iter().try_for_each(|host| self.cluster.host(host)?.crash())
     }
 
@@ -92,7 +92,7 @@ impl<'a> Site<'a> {
     }
 
     /// Follows as soon as the recovered agent listens.
-    pub fn follow_when_ready(&self, host: &str, leader: &str, token: &str) -> Played {
+    pub fn follow_when_ready(&self, host: &str, leader: &str, token: &str) -> TestResult {
         Ctl::new(&[], |_| self.follow(host, leader, token)).prints(&["follows the recovered cluster"])
     }
 
@@ -121,20 +121,20 @@ impl<'a> Site<'a> {
         read().map_err(HarnessError::io("reading the data directory"))
     }
 
-    pub fn exclusive_is_down(&self) -> Played {
+    pub fn exclusive_is_down(&self) -> TestResult {
         ensure_safe(
             self.cluster.stamps().running("db", SILENCE).is_err(),
             "an exclusive service runs during the hold",
         )
     }
 
-    fn forget_seen(&self) -> Played {
+    fn forget_seen(&self) -> TestResult {
         let emptied = std::fs::remove_dir_all(&self.seen).and_then(|()| std::fs::create_dir(&self.seen));
         emptied.map_err(HarnessError::io("emptying a directory"))
     }
 
     /// Waits until `vault` has started with its secret, on that node or on any.
-    pub fn secret_is_seen(&self, on: Option<&str>) -> Played {
+    pub fn secret_is_seen(&self, on: Option<&str>) -> TestResult {
         let nodes = on.map_or_else(|| self.cluster.others(&[]), |node| vec![node.to_owned()]);
         wait::until(PATIENCE, "vault to see its secret", || {
             let sees = |node: &String| {
@@ -145,7 +145,7 @@ impl<'a> Site<'a> {
     }
 
     /// Checks everything that must survive, and gives the operator a new certificate.
-    pub fn check_recovered(&mut self, host: &str) -> Played {
+    pub fn check_recovered(&mut self, host: &str) -> TestResult {
         let db = self.cluster.stamps().running("db", PATIENCE)?;
         ensure_safe(db.generation > self.generation, "the fencing token did not increase")?;
         self.generation = db.generation;
@@ -161,7 +161,7 @@ impl<'a> Site<'a> {
     }
 
     /// Checks that the followers vote and hold the key of the secrets.
-    pub fn check_failover_from(&mut self, host: &str) -> Played {
+    pub fn check_failover_from(&mut self, host: &str) -> TestResult {
         self.forget_seen()?;
         self.crash(&[host])?;
         let db = self.cluster.stamps().running("db", PATIENCE)?;

@@ -7,7 +7,7 @@ use std::path::Path;
 use muster_harness::tool::{Finished, run_inside};
 use muster_harness::{Cluster, HarnessError};
 
-use crate::stage::Played;
+use crate::stage::TestResult;
 
 /// Contains the characters that the scripts must quote.
 pub const PASSWORD: &str = r#"horse 'battery' "staple" \n $HOME"#;
@@ -141,7 +141,7 @@ impl Engine {
     }
 
     /// Runs a shell script in a data directory, as the user of the server.
-    fn as_owner(self, cluster: &Cluster, data: &Path, script: &str) -> Played {
+    fn as_owner(self, cluster: &Cluster, data: &Path, script: &str) -> TestResult {
         let (user, data) = (self.example().user, data.display());
         let script = format!("set -e; mkdir -p {data}; cd {data}; {script}");
         let args = [
@@ -162,7 +162,7 @@ impl Engine {
     }
 
     /// Creates the table and the account of the writers on the primary, whose data directory is `data`.
-    pub fn create_schema(self, cluster: &Cluster, data: &Path) -> Played {
+    pub fn create_schema(self, cluster: &Cluster, data: &Path) -> TestResult {
         let script = r#"mariadb --no-defaults -u mysql -S ./muster.sock -e "CREATE DATABASE IF NOT EXISTS shop;
             CREATE TABLE IF NOT EXISTS shop.item (id BIGINT PRIMARY KEY);
             GRANT SELECT, INSERT ON shop.* TO app IDENTIFIED BY 'app'""#;
@@ -170,7 +170,7 @@ impl Engine {
     }
 
     /// Runs a statement as the administrator of the server whose data directory is `data`.
-    pub fn administer(self, cluster: &Cluster, data: &Path, statement: &str) -> Played {
+    pub fn administer(self, cluster: &Cluster, data: &Path, statement: &str) -> TestResult {
         let script = match self {
             Self::Redis => format!(
                 "REDISCLI_AUTH='{}' {} -s muster.sock {statement}",
@@ -183,7 +183,7 @@ impl Engine {
     }
 
     /// Leaves a MariaDB client that holds a read lock until it is disconnected, or for two minutes.
-    pub fn lock_tables(self, cluster: &Cluster, data: &Path) -> Played {
+    pub fn lock_tables(self, cluster: &Cluster, data: &Path) -> TestResult {
         let script = "setsid mariadb --no-defaults -u mysql -S ./muster.sock --unbuffered \
             -e 'LOCK TABLES shop.item READ; SELECT 1; DO SLEEP(120)' >../locked 2>&1 </dev/null &
             until [ -s ../locked ]; do sleep 0.05; done; grep -qx 1 ../locked; rm ../locked";
@@ -191,7 +191,7 @@ impl Engine {
     }
 
     /// Leaves the data of a stopped stand-alone server with [`EXISTING_ROW`] in `data`.
-    pub fn create_existing_data(self, cluster: &Cluster, data: &Path) -> Played {
+    pub fn create_existing_data(self, cluster: &Cluster, data: &Path) -> TestResult {
         let script = match self {
             Self::Redis => format!(
                 r#"{server} --port 0 --unixsocket old.sock &

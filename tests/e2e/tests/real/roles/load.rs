@@ -11,7 +11,7 @@ use muster_test_support::PATIENCE;
 
 use super::engine::{EXISTING_ROW, Engine};
 use crate::expect::ensure_safe;
-use crate::stage::Played;
+use crate::stage::TestResult;
 
 /// The rows that one run of a client inserts.
 const BATCH: u64 = 100;
@@ -67,7 +67,7 @@ impl Load {
     }
 
     /// Waits until a node has acknowledged a protected write that began after this call.
-    pub fn progress(&self, node: &str) -> Played {
+    pub fn progress(&self, node: &str) -> TestResult {
         let issued = EXISTING_ROW + BATCH * self.shared.batches.load(Ordering::Relaxed);
         wait::until_with_backoff(PATIENCE, &format!("{node} to acknowledge a protected write"), || {
             let last = self.shared.rows().get(node).and_then(|rows| rows.last().copied());
@@ -76,7 +76,7 @@ impl Load {
     }
 
     /// Checks that a node has every protected row.
-    pub fn check(&self, cluster: &Cluster, node: &str) -> Played {
+    pub fn check(&self, cluster: &Cluster, node: &str) -> TestResult {
         let protected: BTreeSet<u64> = self.shared.rows().values().flatten().copied().collect();
         let present = self.engine.rows(cluster, node)?;
         let lost: Vec<_> = protected.difference(&present).collect();

@@ -13,7 +13,7 @@ use nix::unistd::User;
 use super::engine::{Engine, PASSWORD};
 use super::load::Load;
 use crate::postgres::support::{Replication, SERVICE};
-use crate::stage::Played;
+use crate::stage::TestResult;
 
 const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy");
 /// The pause between two queries of the status, each of which starts a process.
@@ -64,7 +64,7 @@ impl Service {
     }
 
     /// Applies the example with further keys of `[service.task.role]`.
-    pub fn apply(&self, cluster: &Cluster, confirmed_by: u32, role_keys: &str) -> Played {
+    pub fn apply(&self, cluster: &Cluster, confirmed_by: u32, role_keys: &str) -> TestResult {
         let (example, root) = (self.engine.example(), self.root.display().to_string());
         let file = fs::read_to_string(Path::new(DEPLOY).join("examples").join(example.file))
             .map_err(HarnessError::io(example.file))?
@@ -77,7 +77,7 @@ impl Service {
     }
 
     /// Runs `musterctl service VERB`, which must succeed.
-    pub fn command(&self, cluster: &Cluster, verb: &str, args: &[&str]) -> Played {
+    pub fn command(&self, cluster: &Cluster, verb: &str, args: &[&str]) -> TestResult {
         cluster
             .ctl(&[&["--yes", "service", verb, SERVICE], args].concat())
             .succeeds()
@@ -85,7 +85,7 @@ impl Service {
     }
 
     /// Drops the traffic between a node and the servers of other nodes, until the node is healed.
-    pub fn block_replication(&self, cluster: &Cluster, node: &str) -> Played {
+    pub fn block_replication(&self, cluster: &Cluster, node: &str) -> TestResult {
         let rule = ["-A", "INPUT", "-p", "tcp", "--sport", self.engine.example().port, "-j", "DROP"];
         run_inside(&cluster.network().namespace(node), Path::new("iptables"), &rule)?.success().map(drop)
     }
@@ -94,10 +94,10 @@ impl Service {
     pub fn primary_when(
         &self,
         cluster: &Cluster,
-        what: &str,
+        condition: &str,
         accepts: impl Fn(&Replication) -> bool,
     ) -> Result<String, HarnessError> {
-        let result = wait::until_with_backoff(PATIENCE, what, || {
+        let result = wait::until_with_backoff(PATIENCE, condition, || {
             let primary = Replication::read(cluster).and_then(|status| {
                 status.primary.clone().filter(|_| accepts(&status)).ok_or_else(|| status.json.to_string())
             });
@@ -113,8 +113,8 @@ impl Service {
 
     /// Waits until a node other than `old` is elected, and returns it.
     pub fn successor(&self, cluster: &Cluster, old: &str) -> Result<String, HarnessError> {
-        let what = format!("a primary other than {old}");
-        self.primary_when(cluster, &what, |status| status.primary.as_deref() != Some(old))
+        let condition = format!("a primary other than {old}");
+        self.primary_when(cluster, &condition, |status| status.primary.as_deref() != Some(old))
     }
 
     /// Checks that the service becomes healthy, accepts writes, and has lost none. Returns the primary's node.
@@ -125,7 +125,7 @@ impl Service {
     }
 
     /// Stops the load, and checks that all servers have the same rows, including every protected one.
-    pub fn verify_all(&self, cluster: &Cluster, mut load: Load) -> Played {
+    pub fn verify_all(&self, cluster: &Cluster, mut load: Load) -> TestResult {
         println!("    {:?}: {} protected rows", self.engine, load.stop());
         let primary = self.healthy(cluster)?;
         load.check(cluster, &primary)?;

@@ -3,7 +3,7 @@
 use muster_harness::engines::{self, Brand, IMAGE};
 use muster_harness::{Cluster, HarnessError};
 
-use crate::stage::Played;
+use crate::stage::TestResult;
 
 /// The settings of the second container, which joins the network of the first.
 const OPTIONS: &str = r#"
@@ -33,7 +33,7 @@ echo reached the alias
 exec sleep 1000
 "#;
 
-pub fn apply(cluster: &mut Cluster, brand: Brand) -> Played {
+pub fn apply(cluster: &mut Cluster, brand: Brand) -> TestResult {
     let service = &format!("options-{}", brand.name());
     let task = |name: &str, script: &str, more: &str| {
         format!(

@@ -8,7 +8,7 @@ use muster_harness::engines::{self, Brand, IMAGE, Installed};
 use muster_harness::{Cluster, HarnessError, Host, wait};
 use muster_test_support::PATIENCE;
 
-use crate::stage::{Played, Stage};
+use crate::stage::{Stage, TestResult};
 
 const PERL: &str = "/usr/bin/perl";
 const SERVICE: &str = "keeper";
@@ -27,8 +27,12 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
         // In this order, Podman's container encounters a flow that Docker's proxy has created.
         perl.shared("drivers::container_docker_restarts", |c| with_engine(c, Brand::Docker, restarts)),
         perl.shared("drivers::container_podman_restarts", |c| with_engine(c, Brand::Podman, restarts)),
-        stage.shared("drivers::container_podman_reason", |c| with_engine(c, Brand::Podman, reason)),
-        stage.shared("drivers::container_docker_reason", |c| with_engine(c, Brand::Docker, reason)),
+        stage.shared("drivers::container_podman_error_is_sanitized", |c| {
+            with_engine(c, Brand::Podman, reason)
+        }),
+        stage.shared("drivers::container_docker_error_is_sanitized", |c| {
+            with_engine(c, Brand::Docker, reason)
+        }),
     ]
 }
 
@@ -36,8 +40,8 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
 fn with_engine(
     cluster: &Cluster,
     brand: Brand,
-    case: fn(&Cluster, Brand, &mut Installed) -> Played,
-) -> Played {
+    case: fn(&Cluster, Brand, &mut Installed) -> TestResult,
+) -> TestResult {
     if let Some(obstacle) = brand.obstacle() {
         return muster_test_support::skip(&obstacle).map_err(HarnessError::broken);
     }
@@ -59,7 +63,7 @@ fn service(host: &Host, brand: Brand, image: &str, keys: &str) -> String {
 }
 
 /// One client sees the count in the volume grow with a restart and an update, and not with a restart of Docker.
-fn restarts(cluster: &Cluster, brand: Brand, engine: &mut Installed) -> Played {
+fn restarts(cluster: &Cluster, brand: Brand, engine: &mut Installed) -> TestResult {
     let (host, client) = (&cluster.hosts()[0], &cluster.hosts()[1]);
     engines::import(host, brand, WITH_VOLUME, "VOLUME /data")?;
     // Docker rejects a limit above the host's number of cores.
@@ -75,10 +79,10 @@ fn restarts(cluster: &Cluster, brand: Brand, engine: &mut Installed) -> Played {
     let address = format!("{}:5353", host.address());
     let answers = |expected: &str| {
         wait::until_with_backoff(PATIENCE, &format!("the answer '{expected}'"), || {
-            let heard =
+            let reply =
                 client.machine().run(Path::new(PERL), &["-MIO::Socket::INET", "-e", CLIENT, &address]);
-            let heard = heard.map_err(|error| error.to_string())?;
-            if heard.stdout == expected { Ok(()) } else { Err(heard.text()) }
+            let reply = reply.map_err(|error| error.to_string())?;
+            if reply.stdout == expected { Ok(()) } else { Err(reply.text()) }
         })
     };
     if brand == Brand::Podman {
@@ -108,7 +112,7 @@ fn restarts(cluster: &Cluster, brand: Brand, engine: &mut Installed) -> Played {
 }
 
 /// The engine repeats the program's name, which here contains the value of a secret and an escape sequence.
-fn reason(cluster: &Cluster, brand: Brand, _: &mut Installed) -> Played {
+fn reason(cluster: &Cluster, brand: Brand, _: &mut Installed) -> TestResult {
     let write = |name: &str, text: &str| {
         let path = cluster.dir().join(name);
         fs::write(&path, text).map_err(HarnessError::io(name)).map(|()| path.display().to_string())

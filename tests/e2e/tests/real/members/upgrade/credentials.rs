@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use muster_harness::{Cluster, Ctl, HarnessError, Host, tool, wait};
 use muster_test_support::PATIENCE;
 
-use crate::stage::Played;
+use crate::stage::TestResult;
 
 const SECRET: &str = "from-the-release";
 const VALUE: &str = "correct-horse-battery-staple";
@@ -34,7 +34,7 @@ impl Credentials {
     }
 
     /// Checks that a voter gives every user the same access as before, with the released and the new `musterctl`.
-    pub fn verify_users(&self, cluster: &Cluster, voter: &Host, service: &str) -> Played {
+    pub fn verify_users(&self, cluster: &Cluster, voter: &Host, service: &str) -> TestResult {
         for program in [&self.musterctl, &cluster.binaries().musterctl] {
             let run = |user: &str, args: &[&str]| as_user(cluster, program, voter, user, args);
             let annotate = ["service", "annotate", service, "user=checked"];
@@ -48,7 +48,7 @@ impl Credentials {
     }
 
     /// Checks the read commands of the released `musterctl` against a voter.
-    pub fn verify_reads(&self, cluster: &Cluster, voter: &Host, service: &str) -> Played {
+    pub fn verify_reads(&self, cluster: &Cluster, voter: &Host, service: &str) -> TestResult {
         let reads: [(&[&str], &str); 8] = [
             (&["node", "list"], voter.name()),
             (&["node", "show", voter.name()], voter.address()),
@@ -66,7 +66,7 @@ impl Credentials {
     }
 
     /// Applies a service with the released `musterctl`, and checks that its new task on each host receives the secret.
-    pub fn verify_secret(&self, cluster: &Cluster, voter: &Host, stage: &str) -> Played {
+    pub fn verify_secret(&self, cluster: &Cluster, voter: &Host, stage: &str) -> TestResult {
         let service = format!("reader-{stage}");
         let seen = |node: &str| cluster.dir().join(format!("{service}.{node}"));
         let script =

@@ -11,7 +11,7 @@ use muster_proto::v1;
 use muster_test_support::PATIENCE;
 use tonic::Status;
 
-use crate::stage::Played;
+use crate::stage::TestResult;
 
 /// The writes are annotations of stopped services, and a service has at most 64 annotations.
 const WRITES_PER_SERVICE: usize = 60;
@@ -61,7 +61,7 @@ impl Ledger {
     }
 
     /// Waits for this many more acknowledged writes.
-    pub fn advance(&self, writes: usize) -> Played {
+    pub fn advance(&self, writes: usize) -> TestResult {
         let target = lock(&self.outcomes).acknowledged.len() + writes;
         wait::unless_wrong(PROGRESS_TIMEOUT, &format!("{target} acknowledged writes"), || {
             let outcomes = lock(&self.outcomes);
@@ -75,17 +75,21 @@ impl Ledger {
 
     /// Checks that a linearizable read, and the replica of each of the first `voters` hosts, contain every write that
     /// has been acknowledged so far.
-    pub fn verify(&self, api: &Api, voters: usize) -> Played {
+    pub fn verify(&self, api: &Api, voters: usize) -> TestResult {
         let acknowledged = lock(&self.outcomes).acknowledged.clone();
         for agent in 0..voters {
             for stale in [false, true] {
-                let what = format!("all writes to be readable through n{} (stale: {stale})", agent + 1);
-                wait::unless_wrong(PATIENCE, &what, || match missing(api, agent, stale, &acknowledged) {
-                    Ok(lost) if lost.is_empty() => Ok(Ok(())),
-                    Ok(lost) if stale => Ok(Err(format!("the replica lacks {lost:?}"))),
-                    Ok(lost) => Err(HarnessError::safety(format!("acknowledged writes are lost: {lost:?}"))),
-                    Err(status) if is_final(&status) => Err(refused("service list", status)),
-                    Err(status) => Ok(Err(status.message().to_owned())),
+                let condition = format!("all writes to be readable through n{} (stale: {stale})", agent + 1);
+                wait::unless_wrong(PATIENCE, &condition, || {
+                    match missing(api, agent, stale, &acknowledged) {
+                        Ok(lost) if lost.is_empty() => Ok(Ok(())),
+                        Ok(lost) if stale => Ok(Err(format!("the replica lacks {lost:?}"))),
+                        Ok(lost) => {
+                            Err(HarnessError::safety(format!("acknowledged writes are lost: {lost:?}")))
+                        }
+                        Err(status) if is_final(&status) => Err(refused("service list", status)),
+                        Err(status) => Ok(Err(status.message().to_owned())),
+                    }
                 })?;
             }
         }
@@ -112,7 +116,7 @@ fn entry(number: usize) -> (String, String, String) {
 }
 
 /// Applies and stops the service of a write. It matches no host, so it never runs.
-fn declare(api: &Api, number: usize) -> Played {
+fn declare(api: &Api, number: usize) -> TestResult {
     let (service, ..) = entry(number);
     api.apply(&format!(
         "[[service]]\nname = {service:?}\n[service.placement]\nrequire = [\"zone == none\"]\n\
@@ -121,7 +125,7 @@ fn declare(api: &Api, number: usize) -> Played {
     api.act_on_service(&service, v1::act_on_service_request::Act::Wanted(false))
 }
 
-fn write(api: &Api, number: usize) -> Played {
+fn write(api: &Api, number: usize) -> TestResult {
     let (service, key, value) = entry(number);
     let request = v1::AnnotateRequest { request: None, service, key, value: Some(value) };
     let written = api.ask_agent(number % api.agents(), CALL_TIMEOUT, |mut client| async move {

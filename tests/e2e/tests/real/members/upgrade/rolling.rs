@@ -15,7 +15,7 @@ use super::ledger::Ledger;
 use super::workload::Workload;
 use super::{SERVICE, form_with_release, upgrade, write_and_read};
 use crate::members::make_leader;
-use crate::stage::Played;
+use crate::stage::TestResult;
 use crate::suspension::blackout;
 
 /// Tasks that were started below this feature level cannot be suspended.
@@ -36,7 +36,7 @@ struct Checks {
     writes_per_stage: usize,
 }
 
-pub fn rolling(cluster: &mut Cluster, released: &Binaries) -> Played {
+pub fn rolling(cluster: &mut Cluster, released: &Binaries) -> TestResult {
     let mut checks = Checks::prepare(cluster, released)?;
     checks.verify(cluster, "released")?;
     let released_level = supported_level(cluster)?;
@@ -104,12 +104,12 @@ impl Checks {
         })
     }
 
-    fn verify(&mut self, cluster: &Cluster, stage: &str) -> Played {
+    fn verify(&mut self, cluster: &Cluster, stage: &str) -> TestResult {
         self.verify_all(cluster, stage)
             .map_err(|error| HarnessError::broken(format!("stage {stage}: {error}")))
     }
 
-    fn verify_all(&mut self, cluster: &Cluster, stage: &str) -> Played {
+    fn verify_all(&mut self, cluster: &Cluster, stage: &str) -> TestResult {
         write_and_read(cluster, &mut self.written, stage)?;
         let voters = &cluster.hosts()[..VOTERS];
         for voter in voters {
@@ -126,7 +126,7 @@ impl Checks {
     }
 }
 
-fn no_restart_is_advised(cluster: &Cluster) -> Played {
+fn no_restart_is_advised(cluster: &Cluster) -> TestResult {
     cluster.api().until(PATIENCE, "the service to be suspendable", |status| {
         let advice = status.problems.iter().find(|it| it.kind == "not_suspendable" && it.service == SERVICE);
         advice.map_or(Ok(()), |advice| Err(advice.message.clone()))
@@ -134,7 +134,7 @@ fn no_restart_is_advised(cluster: &Cluster) -> Played {
 }
 
 /// Kills the leader's agent, waits for another leader, and starts the agent again.
-fn replace_leader(cluster: &mut Cluster, leader: &str) -> Played {
+fn replace_leader(cluster: &mut Cluster, leader: &str) -> TestResult {
     cluster.host(leader)?.kill_agent()?;
     cluster.api().until(PATIENCE, "another leader", |status| {
         if [leader, ""].contains(&status.leader.as_str()) {
@@ -156,7 +156,7 @@ fn supported_level(cluster: &Cluster) -> Result<u32, HarnessError> {
 }
 
 /// A level that the release does not support must stay inactive while one host still runs the release.
-fn level_is_not_raised(cluster: &Cluster, released_level: u32) -> Played {
+fn level_is_not_raised(cluster: &Cluster, released_level: u32) -> TestResult {
     let level = supported_level(cluster)?;
     if level > released_level && was_activated(cluster, level)? {
         return Err(HarnessError::broken(format!(
@@ -167,7 +167,7 @@ fn level_is_not_raised(cluster: &Cluster, released_level: u32) -> Played {
 }
 
 /// A level that the release does not support must become active once no host runs the release.
-fn level_is_raised(cluster: &Cluster, released_level: u32) -> Played {
+fn level_is_raised(cluster: &Cluster, released_level: u32) -> TestResult {
     let level = supported_level(cluster)?;
     // The release created the cluster with its own level active, for which there is no event.
     if level == released_level {

@@ -8,7 +8,7 @@ use muster_harness::wait::{self, Moment, millis};
 use muster_harness::{Cluster, HarnessError, stamps};
 use muster_test_support::PATIENCE;
 
-use crate::stage::Played;
+use crate::stage::TestResult;
 
 pub const REDIS: &str = "/usr/bin/redis-server";
 const REDIS_PORT: u16 = 6379;
@@ -51,7 +51,7 @@ impl Workload {
     }
 
     /// Checks that the original processes, and no others, have run since the start and are still running.
-    pub fn verify(&self, cluster: &Cluster) -> Played {
+    pub fn verify(&self, cluster: &Cluster) -> TestResult {
         self.client.answered(PATIENCE)?;
         // A busy machine can delay a response, and the client then tries the hosts that do not run the server.
         let tally = self.client.tally();

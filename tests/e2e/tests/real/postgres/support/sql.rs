@@ -110,7 +110,7 @@ impl Session {
 
 fn finish<T>(
     runtime: &Runtime,
-    what: &str,
+    operation: &str,
     work: impl Future<Output = Result<T, tokio_postgres::Error>>,
     give_up: &dyn Fn(Duration) -> bool,
 ) -> Result<T, HarnessError> {
@@ -120,11 +120,11 @@ fn finish<T>(
             if let Ok(result) = tokio::time::timeout(POLL, &mut work).await {
                 return result.map_err(|error| {
                     let cause = error.as_db_error().map_or_else(|| error.to_string(), ToString::to_string);
-                    HarnessError::broken(format!("{what}: {cause}"))
+                    HarnessError::broken(format!("{operation}: {cause}"))
                 });
             }
             waited += POLL;
         }
-        Err(HarnessError::broken(format!("{what}: no response within {waited:?}")))
+        Err(HarnessError::broken(format!("{operation}: no response within {waited:?}")))
     })
 }

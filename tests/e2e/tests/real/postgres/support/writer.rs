@@ -16,7 +16,7 @@ use muster_test_support::PATIENCE;
 
 use super::{Database, Login, PORT, Session};
 use crate::expect::ensure_safe;
-use crate::stage::Played;
+use crate::stage::TestResult;
 
 /// The pause between two statements of one client.
 const PERIOD: Duration = Duration::from_millis(20);
@@ -74,7 +74,7 @@ impl Writer {
     }
 
     /// Starts the clients of one host. One writes; the other only watches, because a commit can wait indefinitely.
-    pub fn add(&mut self, host: &Host) -> Played {
+    pub fn add(&mut self, host: &Host) -> TestResult {
         let ip = host.address().parse().map_err(|_| HarnessError::broken("the host has no IP address"))?;
         for writes in [true, false] {
             let (shared, node) = (Arc::clone(&self.shared), host.name().to_owned());
@@ -127,7 +127,7 @@ impl Writer {
     }
 
     /// Fails if two nodes were ever writable at the same time.
-    pub fn never_two(&self) -> Played {
+    pub fn never_two(&self) -> TestResult {
         let all = lock(&self.shared.writable).clone();
         for (index, a) in all.iter().enumerate() {
             let overlaps = |b: &&Writable| a.node != b.node && a.from.max(b.from) < a.to.min(b.to);
@@ -141,7 +141,7 @@ impl Writer {
     }
 
     /// Waits for new rows, then checks that the primary has every acknowledged row and that there never were two primaries.
-    pub fn verify(&self, cluster: &Cluster, db: &Database) -> Played {
+    pub fn verify(&self, cluster: &Cluster, db: &Database) -> TestResult {
         let progress = self.progress();
         // A case that fails for lack of progress may be repeated after a stall, so that failure must not hide two primaries.
         self.never_two()?;
@@ -169,7 +169,7 @@ impl Drop for Writer {
 
 impl Shared {
     /// Uses one connection until it fails or the writer is dropped.
-    fn serve(&self, node: &str, server: SocketAddr, writes: bool) -> Played {
+    fn serve(&self, node: &str, server: SocketAddr, writes: bool) -> TestResult {
         let stopped = |_| self.stopped.load(Ordering::Relaxed);
         let stream = client::connect(server).map_err(HarnessError::io("connecting"))?;
         let mut session = Session::over(stream, &Login::default(), &stopped)?;

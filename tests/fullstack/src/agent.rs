@@ -38,7 +38,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::disk::Disk;
 use crate::machine::Place;
 use crate::network::{Network, SimDial, SimUdp, node};
-use crate::planning::Thinking;
+use crate::planning::SimPlanner;
 use crate::process::Exit;
 
 /// The tick interval of the lease voter, as in the production thread.
@@ -63,7 +63,7 @@ pub struct Setting {
     /// Requests a graceful shutdown.
     pub stop: CancellationToken,
     /// The planner that it uses as the leader.
-    pub thinking: Thinking,
+    pub thinking: SimPlanner,
 }
 
 /// The arguments of `muster join`.
@@ -123,8 +123,8 @@ pub async fn run(setting: Setting) -> Exit {
     }
     let incoming = setting.network.listen(setting.place.agent()).map_err(|e| e.to_string())?;
     let id = directory.identity().map_or(0, |identity| identity.node_id);
-    let who = node(id);
-    let dialer = Arc::new(SimDial { network: setting.network.clone(), from: setting.place.ip(), who });
+    let principal = node(id);
+    let dialer = Arc::new(SimDial { network: setting.network.clone(), from: setting.place.ip(), principal });
     let (network, place) = (setting.network.clone(), setting.place.clone());
     let node_io = NodeIo {
         raft_runtime: tokio::runtime::Handle::current(),
@@ -133,7 +133,7 @@ pub async fn run(setting: Setting) -> Exit {
         history: History::nowhere(),
         raft_dialer: Arc::clone(&dialer) as Arc<dyn Dial>,
         agent_dialer: dialer,
-        guard: Arc::new(Door { network: network.clone(), place: place.clone() }),
+        guard: Arc::new(SimGuardConnector { network: network.clone(), place: place.clone() }),
         incoming: Box::new(move |_, _| Box::pin(incoming.map_ok(|stream| stream.into_connection()))),
         rejections: Rejections::default(),
         live: None,
@@ -173,8 +173,8 @@ async fn join(
     invitation: &Invitation,
     directory: &mut DataDirectory,
 ) -> Exit {
-    let (network, who) = (setting.network.clone(), Principal::Stranger);
-    let dialer = SimDial { network, from: setting.place.ip(), who };
+    let (network, principal) = (setting.network.clone(), Principal::Stranger);
+    let dialer = SimDial { network, from: setting.place.ip(), principal };
     let description = NodeDescription {
         addresses: vec![setting.place.agent().to_string()],
         capacity: config.capacity(),
@@ -227,12 +227,12 @@ async fn join(
 
 /// Connects the agent to the simulated guard.
 #[derive(Debug)]
-struct Door {
+struct SimGuardConnector {
     network: Network,
     place: Place,
 }
 
-impl GuardConnector for Door {
+impl GuardConnector for SimGuardConnector {
     fn connect(&self) -> BoxFuture<'_, std::io::Result<Box<dyn GuardStream>>> {
         async {
             let connecting = self.network.connect(self.place.ip(), self.place.guard());

@@ -19,7 +19,7 @@ use self::image::{Image, Record};
 
 /// The latency and failure mode of a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Manners {
+pub struct DiskProfile {
     /// The minimum duration of a sync.
     pub sync_min: Duration,
     /// The maximum duration of a sync.
@@ -28,7 +28,7 @@ pub struct Manners {
     pub fails: bool,
 }
 
-impl Manners {
+impl DiskProfile {
     /// A fast, working disk.
     pub const GOOD: Self =
         Self { sync_min: Duration::from_millis(1), sync_max: Duration::from_millis(3), fails: false };
@@ -41,9 +41,9 @@ impl Manners {
         Self { sync_min: Duration::from_millis(100), sync_max: Duration::from_secs(5), fails: false };
 }
 
-struct Platter {
+struct DiskState {
     rng: Rng,
-    manners: Manners,
+    profile: DiskProfile,
     lies: bool,
     forgets_votes: bool,
     /// The content that survives a power loss.
@@ -59,15 +59,15 @@ struct Platter {
 
 /// The disk of one host; cheap to clone.
 #[derive(Clone)]
-pub struct Disk(Arc<Mutex<Platter>>);
+pub struct Disk(Arc<Mutex<DiskState>>);
 
 impl Disk {
     /// An empty disk.
     #[must_use]
     pub fn new(seed: u64) -> Self {
-        Self(Arc::new(Mutex::new(Platter {
+        Self(Arc::new(Mutex::new(DiskState {
             rng: Rng::new(seed),
-            manners: Manners::GOOD,
+            profile: DiskProfile::GOOD,
             lies: false,
             forgets_votes: false,
             synced: Image::default(),
@@ -78,12 +78,12 @@ impl Disk {
         })))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Platter> {
+    fn lock(&self) -> MutexGuard<'_, DiskState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn set_manners(&self, manners: Manners) {
-        self.lock().manners = manners;
+    pub fn set_profile(&self, profile: DiskProfile) {
+        self.lock().profile = profile;
     }
 
     /// Enables a mutant: the disk reports writes as synced before they are.
@@ -98,33 +98,33 @@ impl Disk {
 
     /// Simulates a power loss. A random prefix of the unsynced writes has reached the disk.
     pub fn power_off(&self) {
-        let mut platter = self.lock();
-        let count = u64::try_from(platter.unsynced.len()).unwrap_or(u64::MAX);
-        let written = platter.rng.below(count + 1);
-        let torn = written < count && platter.rng.percent(50);
-        platter.torn_bytes = if torn { platter.rng.between(1, 40) } else { 0 };
-        let records: Vec<Record> = platter.unsynced.drain(..).collect();
+        let mut inner = self.lock();
+        let count = u64::try_from(inner.unsynced.len()).unwrap_or(u64::MAX);
+        let written = inner.rng.below(count + 1);
+        let torn = written < count && inner.rng.percent(50);
+        inner.torn_bytes = if torn { inner.rng.between(1, 40) } else { 0 };
+        let records: Vec<Record> = inner.unsynced.drain(..).collect();
         for record in records.into_iter().take(usize::try_from(written).unwrap_or(usize::MAX)) {
-            platter.synced.write(record);
+            inner.synced.write(record);
         }
-        platter.seen = platter.synced.clone();
+        inner.seen = inner.synced.clone();
     }
 
     /// Opens the log on the calling process's runtime. Like the real log, it syncs the existing content.
     #[must_use]
     pub fn open(&self) -> Arc<dyn EntryLog> {
-        let mut platter = self.lock();
-        platter.unsynced.clear();
-        if platter.forgets_votes {
-            platter.seen.forget_vote();
+        let mut inner = self.lock();
+        inner.unsynced.clear();
+        if inner.forgets_votes {
+            inner.seen.forget_vote();
         }
-        platter.synced = platter.seen.clone();
-        platter.opened += 1;
-        let torn_tail_bytes = std::mem::take(&mut platter.torn_bytes);
+        inner.synced = inner.seen.clone();
+        inner.opened += 1;
+        let torn_tail_bytes = std::mem::take(&mut inner.torn_bytes);
         let log = SimLog {
             disk: self.clone(),
             torn_tail_bytes,
-            syncs: Arc::new(Syncs { asked: Mutex::default(), some: Notify::new(), opened: platter.opened }),
+            syncs: Arc::new(Syncs { asked: Mutex::default(), some: Notify::new(), opened: inner.opened }),
         };
         tokio::spawn(keep_syncing(self.clone(), Arc::clone(&log.syncs)));
         Arc::new(log)
@@ -147,22 +147,22 @@ async fn keep_syncing(disk: Disk, syncs: Arc<Syncs>) {
             continue;
         }
         let (takes, written) = {
-            let mut platter = disk.lock();
-            let Manners { sync_min, sync_max, .. } = platter.manners;
+            let mut inner = disk.lock();
+            let DiskProfile { sync_min, sync_max, .. } = inner.profile;
             let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
-            let takes = platter.rng.between(micros(sync_min), micros(sync_max));
-            (Duration::from_micros(takes), platter.unsynced.len())
+            let takes = inner.rng.between(micros(sync_min), micros(sync_max));
+            (Duration::from_micros(takes), inner.unsynced.len())
         };
         tokio::time::sleep(takes).await;
         let failed = {
-            let mut platter = disk.lock();
-            if platter.opened != syncs.opened {
+            let mut inner = disk.lock();
+            if inner.opened != syncs.opened {
                 return;
             }
-            let failed = platter.manners.fails;
+            let failed = inner.profile.fails;
             for _ in 0..if failed { 0 } else { written } {
-                let Some(record) = platter.unsynced.pop_front() else { break };
-                platter.synced.write(record);
+                let Some(record) = inner.unsynced.pop_front() else { break };
+                inner.synced.write(record);
             }
             failed
         };
@@ -185,19 +185,19 @@ struct SimLog {
 
 impl SimLog {
     fn write(&self, records: impl IntoIterator<Item = Record>, done: Option<Completion>) -> io::Result<()> {
-        let mut platter = self.disk.lock();
-        if platter.opened != self.syncs.opened {
+        let mut inner = self.disk.lock();
+        if inner.opened != self.syncs.opened {
             return Err(io::Error::other("the log was opened by somebody else"));
         }
-        if platter.manners.fails {
+        if inner.profile.fails {
             return Err(failure());
         }
         for record in records {
-            platter.seen.write(record.clone());
-            platter.unsynced.push_back(record);
+            inner.seen.write(record.clone());
+            inner.unsynced.push_back(record);
         }
-        let lies = platter.lies;
-        drop(platter);
+        let lies = inner.lies;
+        drop(inner);
         match done {
             Some(done) if lies => done.finish(Ok(())),
             Some(done) => {
@@ -258,10 +258,10 @@ impl EntryLog for SimLog {
     }
 
     fn close(&self) {
-        let mut platter = self.disk.lock();
-        if platter.opened == self.syncs.opened && !platter.manners.fails {
-            let records: Vec<Record> = platter.unsynced.drain(..).collect();
-            records.into_iter().for_each(|record| platter.synced.write(record));
+        let mut inner = self.disk.lock();
+        if inner.opened == self.syncs.opened && !inner.profile.fails {
+            let records: Vec<Record> = inner.unsynced.drain(..).collect();
+            records.into_iter().for_each(|record| inner.synced.write(record));
         }
     }
 }

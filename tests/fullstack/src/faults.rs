@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use muster_sim::rng::Rng;
 
-use crate::disk::Manners;
-use crate::network::Weather;
+use crate::disk::DiskProfile;
+use crate::network::LinkQuality;
 use crate::trace;
 use crate::world::World;
 
@@ -14,7 +14,7 @@ const SECOND: u64 = 1_000 * MS;
 
 /// The severity of a run's faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Temper {
+pub enum Severity {
     /// All kinds of faults.
     Rough,
     /// Agents are killed, stopped and frozen, one at a time. No service may be affected.
@@ -80,15 +80,15 @@ const GENTLE: [Fault; 3] = [Fault::AgentKilled, Fault::AgentStopped, Fault::Agen
 #[derive(Clone, Debug)]
 enum Remedy {
     PowerOn(usize),
-    Mend(Vec<(usize, usize)>),
-    FairWeather,
+    Unblock(Vec<(usize, usize)>),
+    GoodLinks,
     GoodDisk(usize),
 }
 
 /// The faults of a run.
 pub struct Faults {
     rng: Rng,
-    temper: Temper,
+    severity: Severity,
     next_ns: u64,
     remedies: BTreeMap<(u64, u64), Remedy>,
     made: u64,
@@ -103,10 +103,10 @@ pub struct Faults {
 impl Faults {
     /// The first fault is injected after `from_ns`.
     #[must_use]
-    pub fn new(seed: u64, temper: Temper, from_ns: u64) -> Self {
+    pub fn new(seed: u64, severity: Severity, from_ns: u64) -> Self {
         Self {
             rng: Rng::new(seed),
-            temper,
+            severity,
             next_ns: from_ns,
             remedies: BTreeMap::new(),
             made: 0,
@@ -126,19 +126,19 @@ impl Faults {
         if now_ns < self.next_ns {
             return;
         }
-        let fault = match self.temper {
-            Temper::Rough => self.rng.pick(&ROUGH),
-            Temper::Gentle => self.rng.pick(&GENTLE),
+        let fault = match self.severity {
+            Severity::Rough => self.rng.pick(&ROUGH),
+            Severity::Gentle => self.rng.pick(&GENTLE),
         };
         let index = usize::try_from(self.rng.below(world.machines.len() as u64)).unwrap_or(0);
         if let Some(fault) = fault {
             *self.counts.entry(fault).or_default() += 1;
             self.begin(fault, index, world);
         }
-        let pause_ms = match self.temper {
-            Temper::Rough => self.rng.between(100, 2_000),
+        let pause_ms = match self.severity {
+            Severity::Rough => self.rng.between(100, 2_000),
             // The previous fault must be over, and its agent back in service.
-            Temper::Gentle => self.rng.between(5_000, 7_000),
+            Severity::Gentle => self.rng.between(5_000, 7_000),
         };
         self.next_ns = now_ns + pause_ms * MS;
     }
@@ -146,7 +146,7 @@ impl Faults {
     /// A few milliseconds after a leader starts a voter change, splits the hosts for longer than a lease.
     fn strike_at_changes(&mut self, world: &World) {
         let changed = trace::voters_changed();
-        if changed > self.voters_changed && self.temper == Temper::Rough {
+        if changed > self.voters_changed && self.severity == Severity::Rough {
             self.split_at_ns = Some(world.now_ns() + self.rng.between(MS, 12 * MS));
         }
         self.voters_changed = changed;
@@ -163,7 +163,7 @@ impl Faults {
         for remedy in std::mem::take(&mut self.remedies).into_values() {
             apply(remedy, world);
         }
-        apply(Remedy::FairWeather, world);
+        apply(Remedy::GoodLinks, world);
         for index in 0..world.machines.len() {
             apply(Remedy::GoodDisk(index), world);
             world.power_on(index);
@@ -199,20 +199,20 @@ impl Faults {
                 self.cut(fault, index, world)
             }
             Fault::BadWeather => {
-                world.network.set_weather(Weather {
+                world.network.set_quality(LinkQuality {
                     loss_percent: self.rng.between(1, 25),
                     twice_percent: self.rng.below(20),
                     latency_ns: self.rng.between(MS / 5, 30 * MS),
                     jitter_ns: self.rng.between(MS, 60 * MS),
                 });
-                self.later(world, SECOND, 6 * SECOND, Remedy::FairWeather);
+                self.later(world, SECOND, 6 * SECOND, Remedy::GoodLinks);
             }
             Fault::SlowDisk => {
-                machine.disk.set_manners(Manners::SLOW);
+                machine.disk.set_profile(DiskProfile::SLOW);
                 self.later(world, SECOND, 8 * SECOND, Remedy::GoodDisk(index));
             }
             Fault::BrokenDisk => {
-                machine.disk.set_manners(Manners::BROKEN);
+                machine.disk.set_profile(DiskProfile::BROKEN);
                 self.later(world, 100 * MS, 3 * SECOND, Remedy::GoodDisk(index));
             }
             Fault::TaskFails => machine.tasks.fail_one(now_ns),
@@ -242,20 +242,20 @@ impl Faults {
         for (from, to) in &ways {
             world.network.cut(world.machines[*from].place.ip(), world.machines[*to].place.ip());
         }
-        self.later(world, 200 * MS, 6 * SECOND, Remedy::Mend(ways));
+        self.later(world, 200 * MS, 6 * SECOND, Remedy::Unblock(ways));
     }
 }
 
 fn apply(remedy: Remedy, world: &mut World) {
     match remedy {
         Remedy::PowerOn(index) => world.power_on(index),
-        Remedy::Mend(ways) => {
+        Remedy::Unblock(ways) => {
             for (from, to) in ways {
                 let ip = |index: usize| world.machines[index].place.ip();
-                world.network.mend(ip(from), ip(to));
+                world.network.unblock(ip(from), ip(to));
             }
         }
-        Remedy::FairWeather => world.network.set_weather(Weather::FAIR),
-        Remedy::GoodDisk(index) => world.machines[index].disk.set_manners(Manners::GOOD),
+        Remedy::GoodLinks => world.network.set_quality(LinkQuality::FAIR),
+        Remedy::GoodDisk(index) => world.machines[index].disk.set_profile(DiskProfile::GOOD),
     }
 }

@@ -17,7 +17,7 @@ use muster_guard::key::SessionKey;
 use muster_guard::protocol::{Event, GuardFrame, LeasePhase, Outcome, Reply, TaskReport, TaskState};
 use tokio::sync::mpsc;
 
-use self::clients::{Asked, Client, Heard};
+use self::clients::{Asked, Client, ClientEvent};
 use self::session::Session;
 use crate::machine::Place;
 use crate::mutant::Mutant;
@@ -26,7 +26,7 @@ use crate::process::Exit;
 use crate::tasks::{Note, Tasks};
 
 /// The capacity of the queue of client messages.
-const HEARD_MAX: usize = 64;
+const CLIENT_EVENTS_MAX: usize = 64;
 /// The maximum interval between two iterations of the main loop.
 const LOOK: Duration = Duration::from_millis(20);
 
@@ -70,7 +70,7 @@ pub async fn run(setting: Setting) -> Exit {
     setting.tasks.disarm();
     let mut incoming = setting.network.listen(setting.place.guard()).map_err(|e| e.to_string())?;
     let socket = setting.network.datagrams(setting.place.heartbeats()).map_err(|e| e.to_string())?;
-    let (heard_tx, mut heard) = mpsc::channel(HEARD_MAX);
+    let (client_tx, mut from_client) = mpsc::channel(CLIENT_EVENTS_MAX);
     let boot = clock::host_now().boottime_ns.max(1);
     let mut guard = Guard {
         predecessor: setting.tasks.note(),
@@ -87,7 +87,7 @@ pub async fn run(setting: Setting) -> Exit {
     };
     let mut clients_made = 0;
     loop {
-        guard.tend();
+        guard.run_due_work();
         if guard.is_over() {
             return Ok(());
         }
@@ -95,12 +95,12 @@ pub async fn run(setting: Setting) -> Exit {
         let tasks = guard.setting.tasks.clone();
         tokio::select! {
             biased;
-            (_, bytes) = guard.socket.receive() => guard.hear_voter(&bytes),
+            (_, bytes) = guard.socket.receive() => guard.on_voter_datagram(&bytes),
             () = tasks.changed() => {}
-            Some(heard) = heard.recv() => guard.hear_client(heard),
+            Some(from_client) = from_client.recv() => guard.on_client_event(from_client),
             Some(Ok(stream)) = incoming.next() => {
                 clients_made += 1;
-                guard.clients.insert(clients_made, Client::new(clients_made, stream, heard_tx.clone()));
+                guard.clients.insert(clients_made, Client::new(clients_made, stream, client_tx.clone()));
             }
             () = tokio::time::sleep(pause) => {}
         }
@@ -109,7 +109,7 @@ pub async fn run(setting: Setting) -> Exit {
 
 impl Guard {
     /// Performs all periodic work that is due.
-    fn tend(&mut self) {
+    fn run_due_work(&mut self) {
         let now = clock::host_now();
         let agent_present = self.clients.values().any(Client::is_agent);
         let tasks = self.setting.tasks.clone();
@@ -137,8 +137,8 @@ impl Guard {
             }
         }
         self.take_ended();
-        self.tell_phase();
-        self.tend_release();
+        self.publish_phase();
+        self.handle_release();
         self.fence_predecessor();
         self.answer_revokes();
     }
@@ -151,7 +151,7 @@ impl Guard {
         send.min(kill).clamp(Duration::from_millis(1), LOOK)
     }
 
-    fn hear_voter(&mut self, bytes: &[u8]) {
+    fn on_voter_datagram(&mut self, bytes: &[u8]) {
         let closed = datagram::read_closed_unverified(bytes);
         if self.predecessor.as_ref().is_some_and(|note| closed == Some(note.tenure)) {
             self.predecessor = None;
@@ -193,11 +193,11 @@ impl Guard {
         }
     }
 
-    fn tell_phase(&mut self) {
+    fn publish_phase(&mut self) {
         let Some(session) = &mut self.session else { return };
         let phase = session.phase(clock::host_now());
-        if session.told != phase {
-            session.told = phase;
+        if session.published_phase != phase {
+            session.published_phase = phase;
             let session = session.id();
             tracing::info!(%session, ?phase, "the lease");
             self.push(&Event::LeasePhase { session, phase });
@@ -207,12 +207,12 @@ impl Guard {
 
     fn note_for_successor(&self) {
         let Some(session) = &self.session else { return };
-        let over = session.told == LeasePhase::Ended;
+        let over = session.published_phase == LeasePhase::Ended;
         self.setting.tasks.set_note((!over).then(|| session.note()));
     }
 
     /// Handles a release request from the controller: if no agent is connected, the guard stops the exclusive tasks itself.
-    fn tend_release(&mut self) {
+    fn handle_release(&mut self) {
         let now = clock::host_now();
         let agent_present = self.clients.values().any(Client::is_agent);
         let Some(session) = &mut self.session else { return };
@@ -260,12 +260,12 @@ impl Guard {
         }
     }
 
-    fn hear_client(&mut self, heard: Heard) {
-        match heard {
-            Heard::Gone(number) => {
+    fn on_client_event(&mut self, event: ClientEvent) {
+        match event {
+            ClientEvent::Gone(number) => {
                 self.clients.remove(&number);
             }
-            Heard::Request(asked, request) => match self.obey(*request, asked) {
+            ClientEvent::Request(asked, request) => match self.handle_request(*request, asked) {
                 Ok(Some(reply)) => self.answer(asked, Ok(reply)),
                 Ok(None) => {}
                 Err(refusal) => self.answer(asked, Err(refusal)),

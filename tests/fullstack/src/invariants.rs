@@ -21,7 +21,7 @@ pub struct Violation {
     /// The simulation time, in nanoseconds.
     pub at_ns: u64,
     /// A description of the violation.
-    pub what: String,
+    pub description: String,
 }
 
 #[derive(Default)]
@@ -49,8 +49,8 @@ impl Checker {
         let mut seen = self.lock();
         seen.starts += 1;
         let found = [seen.exclusive.started(host, task), seen.generations.started(host, task)];
-        for (promise, what) in found.into_iter().flatten() {
-            seen.report(promise, at_ns, what);
+        for (promise, description) in found.into_iter().flatten() {
+            seen.report(promise, at_ns, description);
         }
     }
 
@@ -59,8 +59,8 @@ impl Checker {
         trace::line(&format!("{host}: {} generation {} ended: {how:?}", task.slot, task.generation));
         let mut seen = self.lock();
         seen.exclusive.ended(host, task);
-        if let Some(what) = seen.calm.ended(host, task, how) {
-            seen.report("8 nothing for nothing", at_ns, what);
+        if let Some(description) = seen.calm.ended(host, task, how) {
+            seen.report("8 nothing for nothing", at_ns, description);
         }
     }
 
@@ -72,20 +72,21 @@ impl Checker {
     /// Checks the state of a replica.
     pub fn replica(&self, at_ns: u64, host: &str, state: &State, sum: u64) {
         let mut seen = self.lock();
-        if let Some(what) = seen.replicas.seen(host, state, sum) {
-            seen.report("3 replicas are sound and equal", at_ns, what);
+        if let Some(description) = seen.replicas.seen(host, state, sum) {
+            seen.report("3 replicas are sound and equal", at_ns, description);
         }
     }
 
     /// Reports an exclusive task that is running after its deadline.
     pub fn outlived(&self, at_ns: u64, host: &str, task: &Running) {
-        let what = format!("{} runs on {host} beyond the deadline of session {}", task.slot, task.session);
-        self.lock().report("2 dead by the deadline", at_ns, what);
+        let description =
+            format!("{} runs on {host} beyond the deadline of session {}", task.slot, task.session);
+        self.lock().report("2 dead by the deadline", at_ns, description);
     }
 
     /// Reports a violation that was detected elsewhere.
-    pub fn report(&self, promise: &'static str, at_ns: u64, what: String) {
-        self.lock().report(promise, at_ns, what);
+    pub fn report(&self, promise: &'static str, at_ns: u64, description: String) {
+        self.lock().report(promise, at_ns, description);
     }
 
     #[must_use]
@@ -101,11 +102,15 @@ impl Checker {
 }
 
 impl Seen {
-    fn report(&mut self, promise: &'static str, at_ns: u64, what: String) {
-        let violation = Violation { promise, at_ns, what };
-        trace::line(&format!("VIOLATION of {promise}: {}", violation.what));
+    fn report(&mut self, promise: &'static str, at_ns: u64, description: String) {
+        let violation = Violation { promise, at_ns, description };
+        trace::line(&format!("VIOLATION of {promise}: {}", violation.description));
         // Report a persistent violation only once.
-        if !self.violations.iter().any(|known| known.promise == promise && known.what == violation.what) {
+        if !self
+            .violations
+            .iter()
+            .any(|known| known.promise == promise && known.description == violation.description)
+        {
             self.violations.push(violation);
         }
     }

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::disk::Disk;
 use crate::kernel::Clocks;
-use crate::planning::Thinking;
+use crate::planning::SimPlanner;
 use crate::process::Process;
 use crate::tasks::Tasks;
 
@@ -125,5 +125,5 @@ pub struct Machine {
     pub guard_due_ns: Option<u64>,
     pub powered: bool,
     /// The planner that its agent uses as the leader.
-    pub thinking: Thinking,
+    pub thinking: SimPlanner,
 }

@@ -21,7 +21,7 @@ const MS: u64 = 1_000_000;
 
 /// The quality of the links between hosts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Weather {
+pub struct LinkQuality {
     /// The percentage of datagrams that are lost, and of TCP segments that are delayed by one retransmission.
     pub loss_percent: u64,
     /// The percentage of datagrams that are duplicated.
@@ -32,7 +32,7 @@ pub struct Weather {
     pub jitter_ns: u64,
 }
 
-impl Weather {
+impl LinkQuality {
     /// A quiet LAN.
     pub const FAIR: Self = Self { loss_percent: 0, twice_percent: 0, latency_ns: MS / 5, jitter_ns: MS / 2 };
 }
@@ -69,13 +69,13 @@ impl Network {
     }
 
     /// Unblocks the traffic from one host to the other.
-    pub fn mend(&self, from: IpAddr, to: IpAddr) {
+    pub fn unblock(&self, from: IpAddr, to: IpAddr) {
         self.lock().cuts.remove(&(from, to));
     }
 
     /// Sets the quality of all links.
-    pub fn set_weather(&self, weather: Weather) {
-        self.lock().weather = weather;
+    pub fn set_quality(&self, quality: LinkQuality) {
+        self.lock().quality = quality;
     }
 
     /// A host loses power: its pending data is never sent, and its connections vanish without notifying the peers.
@@ -116,7 +116,7 @@ impl Network {
         self.connect_as(from, to, Principal::Stranger).await
     }
 
-    /// Opens a connection that is authenticated as `who`.
+    /// Opens a connection that is authenticated as `principal`.
     ///
     /// # Errors
     /// As [`Self::connect`].
@@ -124,9 +124,9 @@ impl Network {
         &self,
         from: IpAddr,
         to: SocketAddr,
-        who: Principal,
+        principal: Principal,
     ) -> std::io::Result<SimStream> {
-        tcp::connect(self.clone(), from, to, who).await
+        tcp::connect(self.clone(), from, to, principal).await
     }
 
     /// Binds a UDP socket.

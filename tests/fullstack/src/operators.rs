@@ -147,8 +147,8 @@ pub async fn run(setting: Setting) -> Exit {
 struct Agents(Vec<Channel>);
 
 impl Agents {
-    fn new(setting: &Setting, who: Principal) -> Self {
-        let dialer = SimDial { network: setting.network.clone(), from: address(), who };
+    fn new(setting: &Setting, principal: Principal) -> Self {
+        let dialer = SimDial { network: setting.network.clone(), from: address(), principal };
         let dial = |agent: &String| {
             let settings = peers::settings(agent).expect("the addresses are well-formed");
             dialer.dial(&settings, agent, Expected::AnyNode)
@@ -202,8 +202,8 @@ async fn declare(setting: &Setting, agents: &Agents, rng: &mut Rng) {
         match within(agents.any(rng).apply(timed(request))).await {
             Ok(_) => return,
             Err(status) if is_final(&status) => {
-                let what = format!("the declaration is refused: {}", status.message());
-                return setting.checker.report("services can be declared", now_ns(), what);
+                let description = format!("the declaration is refused: {}", status.message());
+                return setting.checker.report("services can be declared", now_ns(), description);
             }
             Err(status) => tracing::debug!(status = status.message(), "not declared yet"),
         }

@@ -19,7 +19,7 @@ pub type Shared = Arc<AtomicU64>;
 
 /// The planner of one host.
 #[derive(Clone)]
-pub struct Thinking {
+pub struct SimPlanner {
     /// How long a plan takes.
     pub takes_ns: Shared,
     /// The true time until which the agent's main thread is blocked.
@@ -28,7 +28,7 @@ pub struct Thinking {
     pub mutant: Option<Mutant>,
 }
 
-impl Planner for Thinking {
+impl Planner for SimPlanner {
     fn plan(&self, state: Arc<State>, now: Timestamp) -> BoxFuture<'static, Option<PlanResult>> {
         let takes_ns = self.takes_ns.load(Ordering::Relaxed);
         if self.mutant.is_some_and(Mutant::thinks_in_place) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::faults::{Fault, Faults, Temper};
+use crate::faults::{Fault, Faults, Severity};
 use crate::invariants::Violation;
 use crate::invariants::history::History;
 use crate::machine::Machine;
@@ -72,8 +72,8 @@ impl Plan {
     }
 
     /// One run in five is gentle.
-    fn temper(self) -> Temper {
-        if self.seed.is_multiple_of(5) && self.mutant.is_none() { Temper::Gentle } else { Temper::Rough }
+    fn severity(self) -> Severity {
+        if self.seed.is_multiple_of(5) && self.mutant.is_none() { Severity::Gentle } else { Severity::Rough }
     }
 
     /// Executes the run. Can be called only once per process.
@@ -84,7 +84,7 @@ impl Plan {
         let mut world = World::new(self.seed, self.hosts(), root, self.mutant)?;
         let history = History::default();
         let agreement = Agreement::default();
-        let temper = self.temper();
+        let severity = self.severity();
         world.start_operators(operators::Setting {
             network: world.network.clone(),
             agents: world.machines.iter().map(|m| m.place.agent().to_string()).collect(),
@@ -93,7 +93,7 @@ impl Plan {
             seed: self.seed,
             history: history.clone(),
             checker: world.checker.clone(),
-            moves: temper == Temper::Rough,
+            moves: severity == Severity::Rough,
             mutant: self.mutant,
             agreement: agreement.clone(),
         });
@@ -102,13 +102,13 @@ impl Plan {
             world.step();
         }
         run_for(&mut world, 2 * SECOND);
-        if temper == Temper::Rough && self.seed % THOUGHTFUL_EVERY == 1 {
-            judge_failover(&mut world);
+        if severity == Severity::Rough && self.seed % THOUGHTFUL_EVERY == 1 {
+            check_failover(&mut world);
         }
         let thought = THOUGHT_NS[usize::try_from(self.seed).unwrap_or(0) / 2 % THOUGHT_NS.len()];
         world.thinks_ns.store(thought, Ordering::Relaxed);
-        world.checker.expect_calm(temper == Temper::Gentle);
-        let mut faults = Faults::new(self.seed, temper, world.now_ns());
+        world.checker.expect_calm(severity == Severity::Gentle);
+        let mut faults = Faults::new(self.seed, severity, world.now_ns());
         // One violation catches a mutant, so the rest of its run is not needed.
         let is_caught = |world: &World| self.mutant.is_some() && !world.checker.violations().is_empty();
         while world.now_ns() < HEALED_AT_NS && !is_caught(&world) {
@@ -118,10 +118,10 @@ impl Plan {
         faults.heal(&mut world);
         world.checker.expect_calm(false);
         agreement.peace.store(true, Ordering::Relaxed);
-        let placed_after_ns = if is_caught(&world) { None } else { judge_peace(&mut world, &agreement) };
+        let placed_after_ns = if is_caught(&world) { None } else { check_recovery(&mut world, &agreement) };
         for ((service, key), operations) in history.broken() {
-            let what = format!("{service} {key}: {}", told(&operations));
-            world.checker.report("5 linearizable, 6 nothing lost", world.now_ns(), what);
+            let description = format!("{service} {key}: {}", format_history(&operations));
+            world.checker.report("5 linearizable, 6 nothing lost", world.now_ns(), description);
         }
         let (writes, reads) = history.counts();
         let (lines, sum) = trace::digest();
@@ -140,7 +140,7 @@ impl Plan {
 }
 
 /// Checks the failover from a host that dies while the leader is planning.
-fn judge_failover(world: &mut World) {
+fn check_failover(world: &mut World) {
     let runs_it = |machine: &Machine| {
         machine.tasks.running().values().any(|task| task.slot.service.as_str() == "alone-0")
     };
@@ -153,8 +153,8 @@ fn judge_failover(world: &mut World) {
     world.power_off(victim);
     run_for(world, FAILED_OVER_WITHIN_NS);
     if !world.machines.iter().any(runs_it) {
-        let what = "a service of a dead host does not run elsewhere in time".to_owned();
-        world.checker.report("8 failed over in time", world.now_ns(), what);
+        let description = "a service of a dead host does not run elsewhere in time".to_owned();
+        world.checker.report("8 failed over in time", world.now_ns(), description);
     }
     world.thinks_ns.store(0, Ordering::Relaxed);
     world.power_on(victim);
@@ -169,7 +169,7 @@ fn run_for(world: &mut World, time_ns: u64) {
 }
 
 /// Runs from the healing to the end. Returns the time until all services ran again.
-fn judge_peace(world: &mut World, agreement: &Agreement) -> Option<u64> {
+fn check_recovery(world: &mut World, agreement: &Agreement) -> Option<u64> {
     let is = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
     let healed_ns = world.now_ns();
     let mut placed_after_ns = None;
@@ -181,8 +181,8 @@ fn judge_peace(world: &mut World, agreement: &Agreement) -> Option<u64> {
             trace::line("everything runs again");
         }
         if since_ns == PLACED_WITHIN_NS && placed_after_ns.is_none() {
-            let what = "not every service runs again in time".to_owned();
-            world.checker.report("7 placed in time", world.now_ns(), what);
+            let description = "not every service runs again in time".to_owned();
+            world.checker.report("7 placed in time", world.now_ns(), description);
         }
         if since_ns == 2 * PLACED_WITHIN_NS {
             agreement.end.store(true, Ordering::Relaxed);
@@ -192,23 +192,23 @@ fn judge_peace(world: &mut World, agreement: &Agreement) -> Option<u64> {
             return placed_after_ns;
         }
     }
-    let what = format!(
+    let description = format!(
         "read out: {}, replicas equal: {}, placed: {}",
         is(&agreement.read_out),
         is(&agreement.equal),
         placed_after_ns.is_some()
     );
-    world.checker.report("the cluster comes to rest", world.now_ns(), what);
+    world.checker.report("the cluster comes to rest", world.now_ns(), description);
     placed_after_ns
 }
 
-fn told(operations: &[crate::invariants::history::Operation]) -> String {
+fn format_history(operations: &[crate::invariants::history::Operation]) -> String {
     use std::fmt::Write as _;
     let mut text = String::new();
     for operation in operations {
         let ms = |ns: u64| ns / 1_000_000;
         let answered = operation.answered_ns.map_or_else(|| "?".to_owned(), |ns| ms(ns).to_string());
-        write!(text, "\n    {}..{answered} {:?}", ms(operation.called_ns), operation.deed)
+        write!(text, "\n    {}..{answered} {:?}", ms(operation.called_ns), operation.access)
             .expect("a String takes everything");
     }
     text

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use muster_test_support::length;
 
-use self::child::{RESULT, Told};
+use self::child::{RESULT, RunSummary};
 use self::table::Table;
 use crate::mutant::Mutant;
 
@@ -95,13 +95,13 @@ impl Runner {
         }
         let table = Mutex::new(Table::default());
         self.each(&jobs, |(seed, again)| {
-            let told = one(*seed, None);
+            let summary = one(*seed, None);
             let mut table = table.lock().expect("no thread panics");
-            if *again { table.add_again(*seed, &told) } else { table.add(*seed, &told) }
+            if *again { table.add_again(*seed, &summary) } else { table.add(*seed, &summary) }
         });
         let mut table = table.into_inner().expect("no thread panics");
-        table.judge_itself();
-        println!("{}", table.told(twice));
+        table.check_coverage();
+        println!("{}", table.render(twice));
         for failure in &table.failures {
             println!("FAILED {failure}");
         }
@@ -117,9 +117,9 @@ impl Runner {
         self.each(mutants, |name| {
             let violation = |seed| Some((seed, one(seed, Some(name)).ok()?.violations.into_iter().next()?));
             match (1..=limit).find_map(violation) {
-                Some((seed, (promise, what))) => {
-                    let what = what.lines().next().unwrap_or_default();
-                    println!("{name:<18} {seed:>6}  {promise:<34} {what}");
+                Some((seed, (promise, description))) => {
+                    let description = description.lines().next().unwrap_or_default();
+                    println!("{name:<18} {seed:>6}  {promise:<34} {description}");
                 }
                 None => {
                     escaped.fetch_add(1, Ordering::Relaxed);
@@ -152,7 +152,7 @@ impl Runner {
     clippy::disallowed_methods,
     reason = "a run needs a process of its own: see muster_fullstack::kernel"
 )]
-fn one(seed: u64, mutant: Option<&str>) -> Result<Told, String> {
+fn one(seed: u64, mutant: Option<&str>) -> Result<RunSummary, String> {
     let program = std::env::current_exe().map_err(|e| e.to_string())?;
     let mut command = Command::new(program);
     command.args(["--child", &seed.to_string()]).stdin(Stdio::null());

@@ -11,90 +11,90 @@ use tracing_subscriber::registry;
 
 /// The output mode of the trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Telling {
+pub enum TraceMode {
     /// No output; only the digest is computed.
     Digest,
     /// Every line is printed to standard output.
     Story,
 }
 
-struct Tale {
+struct TraceState {
     now_ns: u64,
-    who: String,
+    actor: String,
     digest: u64,
     lines: u64,
-    telling: Telling,
+    mode: TraceMode,
     voters_changed: u64,
     /// Text that is removed from every line, so that the trace does not depend on the run's directory.
     hidden: String,
 }
 
-static TALE: Mutex<Option<Tale>> = Mutex::new(None);
+static TRACE: Mutex<Option<TraceState>> = Mutex::new(None);
 
-fn with(tell: impl FnOnce(&mut Tale)) {
-    if let Some(tale) = TALE.lock().unwrap_or_else(PoisonError::into_inner).as_mut() {
-        tell(tale);
+fn with(update: impl FnOnce(&mut TraceState)) {
+    if let Some(state) = TRACE.lock().unwrap_or_else(PoisonError::into_inner).as_mut() {
+        update(state);
     }
 }
 
 /// Starts the trace, once per process. `hidden` is removed from every line.
-pub fn begin(telling: Telling, hidden: &str) {
-    let tale = Tale {
+pub fn begin(mode: TraceMode, hidden: &str) {
+    let state = TraceState {
         now_ns: 0,
-        who: "world".to_owned(),
+        actor: "world".to_owned(),
         digest: 0xCBF2_9CE4_8422_2325,
         lines: 0,
-        telling,
+        mode,
         voters_changed: 0,
         hidden: hidden.to_owned(),
     };
-    *TALE.lock().unwrap_or_else(PoisonError::into_inner) = Some(tale);
+    *TRACE.lock().unwrap_or_else(PoisonError::into_inner) = Some(state);
     let subscriber = registry().with(Lines);
     // A second call in the same process is a caller error, and its lines are lost.
     drop(tracing::subscriber::set_global_default(subscriber));
 }
 
 /// Sets the time and the process name for the following lines.
-pub fn now(now_ns: u64, who: &str) {
-    with(|tale| {
-        tale.now_ns = now_ns;
-        who.clone_into(&mut tale.who);
+pub fn now(now_ns: u64, actor: &str) {
+    with(|state| {
+        state.now_ns = now_ns;
+        actor.clone_into(&mut state.actor);
     });
 }
 
 /// The number of lines so far, and their digest.
 #[must_use]
 pub fn digest() -> (u64, u64) {
-    let mut told = (0, 0);
-    with(|tale| told = (tale.lines, tale.digest));
-    told
+    let mut result = (0, 0);
+    with(|state| result = (state.lines, state.digest));
+    result
 }
 
 /// The number of voter changes that leaders have logged. Faults are most dangerous during such a change.
 #[must_use]
 pub fn voters_changed() -> u64 {
-    let mut told = 0;
-    with(|tale| told = tale.voters_changed);
-    told
+    let mut result = 0;
+    with(|state| result = state.voters_changed);
+    result
 }
 
 /// Adds a line from the simulation itself.
 pub fn line(text: &str) {
-    with(|tale| tale.add(text));
+    with(|state| state.add(text));
 }
 
-impl Tale {
+impl TraceState {
     fn add(&mut self, text: &str) {
         let text = text.replace(&self.hidden, "");
         let seconds = self.now_ns / 1_000_000_000;
         let micros = self.now_ns / 1_000 % 1_000_000;
-        let line = format!("{seconds:>3}.{micros:06} {:<9} {text}\n", self.who);
+        let line = format!("{seconds:>3}.{micros:06} {:<9} {text}\n", self.actor);
         for byte in line.bytes() {
             self.digest = (self.digest ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01B3);
         }
         self.lines += 1;
         self.voters_changed += u64::from(line.contains("change=SetVoters"));
-        if self.telling == Telling::Story {
+        if self.mode == TraceMode::Story {
             // The reader may have closed the pipe.
             drop(std::io::stdout().write_all(line.as_bytes()));
         }

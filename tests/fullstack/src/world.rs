@@ -13,7 +13,7 @@ use crate::invariants::Checker;
 use crate::machine::{Machine, Place, Skew};
 use crate::mutant::Mutant;
 use crate::network::Network;
-use crate::planning::{Shared, Thinking};
+use crate::planning::{Shared, SimPlanner};
 use crate::process::Process;
 use crate::tasks::Tasks;
 use crate::trace;
@@ -67,7 +67,7 @@ impl World {
             guard: None,
             guard_due_ns: None,
             powered: true,
-            thinking: Thinking { takes_ns: thinks_ns.clone(), busy_until_ns: Shared::default(), mutant },
+            thinking: SimPlanner { takes_ns: thinks_ns.clone(), busy_until_ns: Shared::default(), mutant },
         };
         let mut machines: Vec<Machine> = (1..=count).map(|number| machine(number, &mut rng)).collect();
         kernel::begin(rng.number(), machines[0].place.skew.read(0));
@@ -75,7 +75,7 @@ impl World {
         let token = agent::init(&machines[0].place, profile)?;
         let agents = machines.iter().map(|machine| machine.place.agent().to_string()).collect();
         let network = Network::new(rng.number());
-        break_on_purpose(&mut machines, mutant);
+        apply_mutant(&mut machines, mutant);
         let mut world = Self {
             now_ns: 0,
             network,
@@ -281,7 +281,7 @@ impl World {
 }
 
 /// Applies the mutants that affect disks and clocks.
-fn break_on_purpose(machines: &mut [Machine], mutant: Option<Mutant>) {
+fn apply_mutant(machines: &mut [Machine], mutant: Option<Mutant>) {
     match mutant {
         Some(Mutant::UnsyncedLog) => machines.iter().for_each(|machine| machine.disk.begin_to_lie()),
         Some(Mutant::ForgottenVote) => machines.iter().for_each(|machine| machine.disk.begin_to_forget()),

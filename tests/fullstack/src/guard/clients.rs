@@ -21,7 +21,7 @@ pub(super) struct Asked {
 }
 
 /// A message from a client connection.
-pub(super) enum Heard {
+pub(super) enum ClientEvent {
     Request(Asked, Box<Request>),
     Gone(u64),
 }
@@ -35,10 +35,10 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(number: u64, stream: SimStream, heard: mpsc::Sender<Heard>) -> Self {
+    pub(super) fn new(number: u64, stream: SimStream, events: mpsc::Sender<ClientEvent>) -> Self {
         let (reader, writer) = tokio::io::split(stream);
         let (frames, unsent) = mpsc::channel(UNSENT_MAX);
-        let reading = tokio::spawn(read(number, reader, heard));
+        let reading = tokio::spawn(read(number, reader, events));
         let writing = tokio::spawn(write(writer, unsent));
         let tasks = Arc::new([AbortOnDropHandle::new(reading), AbortOnDropHandle::new(writing)]);
         Self { role: None, wants_events: false, frames, _tasks: tasks }
@@ -55,7 +55,7 @@ impl Client {
     }
 }
 
-async fn read(number: u64, mut stream: ReadHalf<SimStream>, heard: mpsc::Sender<Heard>) {
+async fn read(number: u64, mut stream: ReadHalf<SimStream>, events: mpsc::Sender<ClientEvent>) {
     let mut decoder = FrameDecoder::new();
     let mut bytes = [0; 4096];
     'connection: loop {
@@ -67,7 +67,7 @@ async fn read(number: u64, mut stream: ReadHalf<SimStream>, heard: mpsc::Sender<
             match decoder.next::<RequestFrame>() {
                 Ok(Some(frame)) => {
                     let asked = Asked { client: number, request: frame.id };
-                    if heard.send(Heard::Request(asked, Box::new(frame.request))).await.is_err() {
+                    if events.send(ClientEvent::Request(asked, Box::new(frame.request))).await.is_err() {
                         break 'connection;
                     }
                 }
@@ -77,7 +77,7 @@ async fn read(number: u64, mut stream: ReadHalf<SimStream>, heard: mpsc::Sender<
         }
     }
     // The receiver is dropped only together with this runtime.
-    drop(heard.send(Heard::Gone(number)).await);
+    drop(events.send(ClientEvent::Gone(number)).await);
 }
 
 async fn write(mut stream: WriteHalf<SimStream>, mut unsent: mpsc::Receiver<Vec<u8>>) {

@@ -25,7 +25,7 @@ const SIGTERM: i32 = 15;
 type Answer = Result<Option<Reply>, Refusal>;
 
 impl Guard {
-    pub(super) fn obey(&mut self, request: Request, asked: Asked) -> Answer {
+    pub(super) fn handle_request(&mut self, request: Request, asked: Asked) -> Answer {
         let done = |()| Some(Reply::Ok);
         match request {
             Request::Hello(hello) => Ok(Some(self.welcome(&hello, asked))),
@@ -143,7 +143,7 @@ impl Guard {
             }
             if phase < LeasePhase::Lapsed {
                 held.lease.end(now);
-                self.tend();
+                self.run_due_work();
                 return Err(Refusal::SessionEnding { session: id });
             }
         }
@@ -152,7 +152,7 @@ impl Guard {
         self.setting.tasks.disarm();
         self.session = Some(Session::new(now, grant, key));
         self.predecessor = None;
-        self.tend();
+        self.run_due_work();
         Ok(())
     }
 
@@ -162,7 +162,7 @@ impl Guard {
             return Err(Refusal::WrongSession { held });
         };
         open.lease.end(clock::host_now());
-        self.tend();
+        self.run_due_work();
         Ok(())
     }
 

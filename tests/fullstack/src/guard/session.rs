@@ -17,7 +17,7 @@ pub(super) struct Session {
     pub(super) lease: HostLease,
     key: SessionKey,
     /// The phase that was last reported to the clients.
-    pub(super) told: LeasePhase,
+    pub(super) published_phase: LeasePhase,
     /// The controller has requested a graceful stop.
     pub(super) release: bool,
     /// Whether the lease was renewed since the last heartbeat.
@@ -32,7 +32,7 @@ impl Session {
         Self {
             lease: HostLease::new(now, grant.grant),
             key,
-            told: LeasePhase::None,
+            published_phase: LeasePhase::None,
             release: false,
             renewed: false,
             sent: 0,

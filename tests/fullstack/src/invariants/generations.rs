@@ -18,7 +18,7 @@ impl Generations {
         }
         let known = self.0.insert(task.slot.clone(), (task.generation, host.to_owned()))?;
         let (slot, new) = (&task.slot, task.generation);
-        let what = match known {
+        let description = match known {
             (old, before) if new < old => {
                 format!("{slot} has generation {new} on {host} after {old} on {before}")
             }
@@ -27,6 +27,6 @@ impl Generations {
             }
             _ => return None,
         };
-        Some(("4 generations only grow", what))
+        Some(("4 generations only grow", description))
     }
 }

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 pub type Register = (String, String);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Deed {
+pub enum Access {
     /// This value was written. No value is written twice.
     Wrote(String),
     /// This value was read.
@@ -21,7 +21,7 @@ pub enum Deed {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    pub deed: Deed,
+    pub access: Access,
     /// The time of the request.
     pub called_ns: u64,
     /// The time of the response, or `None` if there was none or the outcome is unknown.
@@ -51,7 +51,7 @@ impl History {
     pub fn counts(&self) -> (u64, u64) {
         let history = self.lock();
         let all = || history.values().flatten().filter(|operation| operation.answered_ns.is_some());
-        let count = |reads: bool| all().filter(|o| matches!(o.deed, Deed::Read(_)) == reads).count();
+        let count = |reads: bool| all().filter(|o| matches!(o.access, Access::Read(_)) == reads).count();
         (u64::try_from(count(false)).unwrap_or(0), u64::try_from(count(true)).unwrap_or(0))
     }
 
@@ -71,7 +71,7 @@ pub fn is_linearizable(operations: &[Operation]) -> bool {
     operations.sort_by_key(|operation| operation.called_ns);
     let mut search = Search { seen: HashSet::new(), operations };
     let none = vec![false; search.operations.len()];
-    search.goes_on(none, &None)
+    search.can_linearize(none, &None)
 }
 
 struct Search {
@@ -82,7 +82,7 @@ struct Search {
 
 impl Search {
     /// Whether the remaining operations can be linearized after those in `done`, given the register's value `stands`.
-    fn goes_on(&mut self, done: Vec<bool>, stands: &Option<String>) -> bool {
+    fn can_linearize(&mut self, done: Vec<bool>, stands: &Option<String>) -> bool {
         let mut stack = vec![(done, stands.clone())];
         while let Some((done, stands)) = stack.pop() {
             let left = || self.operations.iter().zip(&done).filter(|(_, done)| !**done).map(|(o, _)| o);
@@ -99,10 +99,10 @@ impl Search {
                 if done[at] || operation.called_ns > first_answer {
                     continue;
                 }
-                let after = match &operation.deed {
-                    Deed::Wrote(value) => Some(value.clone()),
-                    Deed::Read(value) if *value == stands => stands.clone(),
-                    Deed::Read(_) => continue,
+                let after = match &operation.access {
+                    Access::Wrote(value) => Some(value.clone()),
+                    Access::Read(value) if *value == stands => stands.clone(),
+                    Access::Read(_) => continue,
                 };
                 let mut then = done.clone();
                 then[at] = true;
@@ -117,20 +117,20 @@ impl Search {
 mod tests {
     use super::*;
 
-    fn op(deed: Deed, called_ns: u64, answered_ns: Option<u64>) -> Operation {
-        Operation { deed, called_ns, answered_ns }
+    fn op(access: Access, called_ns: u64, answered_ns: Option<u64>) -> Operation {
+        Operation { access, called_ns, answered_ns }
     }
 
     fn wrote(value: &str, called_ns: u64, answered_ns: Option<u64>) -> Operation {
-        op(Deed::Wrote(value.to_owned()), called_ns, answered_ns)
+        op(Access::Wrote(value.to_owned()), called_ns, answered_ns)
     }
 
     fn read(value: Option<&str>, called_ns: u64, answered_ns: u64) -> Operation {
-        op(Deed::Read(value.map(str::to_owned)), called_ns, Some(answered_ns))
+        op(Access::Read(value.map(str::to_owned)), called_ns, Some(answered_ns))
     }
 
     #[test]
-    fn what_one_register_can_do_is_accepted() {
+    fn linearizable_histories_are_accepted() {
         assert!(is_linearizable(&[]));
         assert!(is_linearizable(&[wrote("a", 0, Some(5)), read(None, 1, 2), read(Some("a"), 3, 4)]));
         assert!(is_linearizable(&[wrote("a", 0, None), read(None, 9, 10), read(Some("a"), 11, 12)]));
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_write_a_stale_read_and_one_from_nowhere_are_seen() {
+    fn lost_writes_and_stale_or_phantom_reads_are_detected() {
         assert!(!is_linearizable(&[wrote("a", 0, Some(1)), read(None, 2, 3)]), "lost");
         let turned_back = [wrote("a", 0, None), read(Some("a"), 1, 2), read(None, 3, 4)];
         assert!(!is_linearizable(&turned_back), "stale");

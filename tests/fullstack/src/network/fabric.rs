@@ -8,7 +8,7 @@ use bytes::Bytes;
 use muster_auth::principal::Principal;
 use muster_sim::rng::Rng;
 
-use super::{MS, Weather};
+use super::{LinkQuality, MS};
 
 /// The initial retransmission timeout, which doubles with each retry.
 const RESEND_MIN_NS: u64 = 200 * MS;
@@ -132,7 +132,7 @@ pub(super) struct Socket {
 pub(super) struct Fabric {
     now_ns: u64,
     rng: Rng,
-    pub(super) weather: Weather,
+    pub(super) quality: LinkQuality,
     pub(super) cuts: BTreeSet<(IpAddr, IpAddr)>,
     pub(super) without_power: BTreeSet<IpAddr>,
     on_the_way: BTreeMap<(u64, u64), Arrival>,
@@ -150,7 +150,7 @@ impl Fabric {
         Self {
             now_ns: 0,
             rng,
-            weather: Weather::FAIR,
+            quality: LinkQuality::FAIR,
             cuts: BTreeSet::new(),
             without_power: BTreeSet::new(),
             on_the_way: BTreeMap::new(),
@@ -180,7 +180,7 @@ impl Fabric {
         if from == to {
             return LOCAL_NS;
         }
-        self.weather.latency_ns + self.rng.below(self.weather.jitter_ns + 1)
+        self.quality.latency_ns + self.rng.below(self.quality.jitter_ns + 1)
     }
 
     fn reaches(&self, from: IpAddr, to: IpAddr) -> bool {
@@ -192,10 +192,10 @@ impl Fabric {
         self.on_the_way.insert((at_ns, number), arrival);
     }
 
-    fn note(&mut self, what: u64, size: usize) {
+    fn note(&mut self, tag: u64, size: usize) {
         self.delivered += 1;
         let size = u64::try_from(size).unwrap_or(u64::MAX);
-        for part in [self.now_ns, what, size] {
+        for part in [self.now_ns, tag, size] {
             self.digest = (self.digest ^ part).wrapping_mul(0x0000_0100_0000_01B3).rotate_left(17);
         }
     }
@@ -214,11 +214,11 @@ impl Fabric {
 
     pub(super) fn send_datagram(&mut self, from: SocketAddr, to: SocketAddr, content: &[u8]) {
         let local = from.ip() == to.ip();
-        if self.without_power.contains(&from.ip()) || (!local && self.rng.percent(self.weather.loss_percent))
+        if self.without_power.contains(&from.ip()) || (!local && self.rng.percent(self.quality.loss_percent))
         {
             return;
         }
-        let copies = if !local && self.rng.percent(self.weather.twice_percent) { 2 } else { 1 };
+        let copies = if !local && self.rng.percent(self.quality.twice_percent) { 2 } else { 1 };
         let content = Bytes::copy_from_slice(content);
         for _ in 0..copies {
             let at_ns = self.now_ns + self.latency_ns(from.ip(), to.ip());
@@ -245,11 +245,11 @@ impl Fabric {
     // ---- connections --------------------------------------------------------------------------------------
 
     /// Creates a connection and sends its opening segment.
-    pub(super) fn open(&mut self, from: SocketAddr, to: SocketAddr, who: Principal) -> EndId {
+    pub(super) fn open(&mut self, from: SocketAddr, to: SocketAddr, principal: Principal) -> EndId {
         let connection = self.number();
         let near = EndId { connection, side: 0 };
         self.ends.insert(near, End::new(from, Principal::Stranger));
-        self.ends.insert(near.other(), End::new(to, who));
+        self.ends.insert(near.other(), End::new(to, principal));
         self.push(near, Segment::Open);
         near
     }
@@ -262,7 +262,7 @@ impl Fabric {
             return;
         }
         let mut due_ns = self.now_ns + self.latency_ns(from, to);
-        if from != to && self.rng.percent(self.weather.loss_percent) {
+        if from != to && self.rng.percent(self.quality.loss_percent) {
             due_ns += RESEND_MIN_NS;
         }
         let Some(near) = self.ends.get_mut(&id) else { return };

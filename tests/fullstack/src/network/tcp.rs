@@ -35,12 +35,12 @@ pub(super) async fn connect(
     network: Network,
     from: IpAddr,
     to: SocketAddr,
-    who: Principal,
+    principal: Principal,
 ) -> io::Result<SimStream> {
     let id = {
         let mut fabric = network.lock();
         let port = fabric.port(from);
-        fabric.open(SocketAddr::new(from, port), to, who)
+        fabric.open(SocketAddr::new(from, port), to, principal)
     };
     let stream = SimStream { network, id };
     poll_fn(|context| {
@@ -193,7 +193,7 @@ pub struct SimDial {
     /// The source address.
     pub from: IpAddr,
     /// The caller's identity, which a certificate would prove in production.
-    pub who: Principal,
+    pub principal: Principal,
 }
 
 /// A node's principal.
@@ -210,8 +210,8 @@ impl Dial for SimDial {
             async move {
                 let to = uri.authority().and_then(|to| to.as_str().parse().ok());
                 let to = to.ok_or_else(|| io::Error::from(ErrorKind::InvalidInput))?;
-                let SimDial { network, from, who } = dialer;
-                network.connect_as(from, to, who).await.map(TokioIo::new)
+                let SimDial { network, from, principal } = dialer;
+                network.connect_as(from, to, principal).await.map(TokioIo::new)
             }
         }))
     }

@@ -35,7 +35,7 @@ pub(super) async fn run(setting: Setting, agents: Agents, mut rng: Rng) {
             states.push(state);
         }
         if peace && states.len() == agents.0.len() {
-            if let Some(what) = states.iter().find_map(what_is_missing) {
+            if let Some(what) = states.iter().find_map(missing_service) {
                 tracing::debug!(what, "not yet");
             } else {
                 Agreement::set(&setting.agreement.placed);
@@ -78,7 +78,7 @@ async fn look(setting: &Setting, agents: &Agents, index: usize) -> Option<(State
 }
 
 /// Invariant 7: describes the first missing session, or the first service that is not fully running.
-fn what_is_missing(state: &State) -> Option<String> {
+fn missing_service(state: &State) -> Option<String> {
     if state.sessions.len() != state.nodes.len() {
         return Some(format!("{} of {} nodes have a session", state.sessions.len(), state.nodes.len()));
     }

@@ -7,7 +7,7 @@ use muster_sim::rng::Rng;
 use tonic::Code;
 
 use super::{Agents, Agreement, Setting, now_ns, timed, within};
-use crate::invariants::history::{Deed, Operation, Register};
+use crate::invariants::history::{Access, Operation, Register};
 use crate::mutant::Mutant;
 
 /// The number of clients.
@@ -63,7 +63,7 @@ async fn write(setting: &Setting, agents: &Agents, rng: &mut Rng, register: Regi
             Err(status) => tracing::debug!(code = ?status.code(), status = status.message(), "not written"),
         }
     }
-    setting.history.add(register, Operation { deed: Deed::Wrote(value), called_ns, answered_ns });
+    setting.history.add(register, Operation { access: Access::Wrote(value), called_ns, answered_ns });
 }
 
 /// Returns true if the read got a response.
@@ -80,7 +80,7 @@ async fn read(setting: &Setting, agents: &Agents, rng: &mut Rng, register: Regis
         Err(status) if stale && status.code() == Code::NotFound => None,
         Err(_) => return false,
     };
-    let operation = Operation { deed: Deed::Read(value), called_ns, answered_ns: Some(now_ns()) };
+    let operation = Operation { access: Access::Read(value), called_ns, answered_ns: Some(now_ns()) };
     setting.history.add(register, operation);
     true
 }

@@ -33,13 +33,13 @@ async fn act(setting: &Setting, agents: &Agents, rng: &mut Rng) {
         0 | 1 => {
             let request =
                 v1::MoveRequest { service, to: node, failover: rng.percent(30), ..Default::default() };
-            told("move", within(agents.any(rng).r#move(timed(request))).await);
+            log_outcome("move", within(agents.any(rng).r#move(timed(request))).await);
         }
         // A drained voter hands its vote to another node, if one is available.
         2 | 3 => {
             let drained = node.clone();
             let request = v1::DrainRequest { node, max_parallel: 1, ..Default::default() };
-            if told("drain", within(agents.any(rng).drain(timed(request))).await) {
+            if log_outcome("drain", within(agents.any(rng).drain(timed(request))).await) {
                 tokio::time::sleep(Duration::from_millis(rng.between(500, 4_000))).await;
                 on_node(agents, rng, &drained, NodeAct::Undrain(true)).await;
             }
@@ -54,30 +54,30 @@ async fn act(setting: &Setting, agents: &Agents, rng: &mut Rng) {
         6 => {
             let act = Some(Act::Restart(true));
             let request = v1::ActOnServiceRequest { service, act, ..Default::default() };
-            told("restart", within(agents.any(rng).act_on_service(timed(request))).await);
+            log_outcome("restart", within(agents.any(rng).act_on_service(timed(request))).await);
         }
         7 => {
             let act = Some(Act::Scale(u32::try_from(rng.between(2, 4)).unwrap_or(3)));
             let request = v1::ActOnServiceRequest { service: "many".to_owned(), act, ..Default::default() };
-            told("scale", within(agents.any(rng).act_on_service(timed(request))).await);
+            log_outcome("scale", within(agents.any(rng).act_on_service(timed(request))).await);
         }
         _ => {
             let request = v1::HandOverRequest { to: if rng.percent(50) { node } else { String::new() } };
-            told("transfer-leader", within(agents.any(rng).transfer_leader(timed(request))).await);
+            log_outcome("transfer-leader", within(agents.any(rng).transfer_leader(timed(request))).await);
         }
     }
 }
 
 async fn on_node(agents: &Agents, rng: &mut Rng, node: &str, act: NodeAct) -> bool {
-    let what = format!("{act:?} {node}");
+    let operation = format!("{act:?} {node}");
     let request = v1::ActOnNodeRequest { node: node.to_owned(), act: Some(act), ..Default::default() };
-    told(&what, within(agents.any(rng).act_on_node(timed(request))).await)
+    log_outcome(&operation, within(agents.any(rng).act_on_node(timed(request))).await)
 }
 
-fn told<T>(what: &str, outcome: Result<T, tonic::Status>) -> bool {
+fn log_outcome<T>(operation: &str, outcome: Result<T, tonic::Status>) -> bool {
     match outcome {
-        Ok(_) => tracing::info!("an operator: {what}"),
-        Err(ref status) => tracing::info!(status = status.message(), "an operator: {what}: not done"),
+        Ok(_) => tracing::info!("an operator: {operation}"),
+        Err(ref status) => tracing::info!(status = status.message(), "an operator: {operation}: not done"),
     }
     outcome.is_ok()
 }

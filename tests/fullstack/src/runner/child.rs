@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::mutant::Mutant;
 use crate::run::{Outcome, Plan};
-use crate::trace::{self, Telling};
+use crate::trace::{self, TraceMode};
 use crate::world::World;
 
 /// The prefix of the result line.
@@ -15,7 +15,7 @@ pub const RESULT: &str = "RESULT ";
 
 /// The result that the child process reports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Told {
+pub struct RunSummary {
     /// The name and the description of each violation.
     pub violations: Vec<(String, String)>,
     /// Faults by kind.
@@ -35,13 +35,13 @@ pub struct Told {
     pub digest: (u64, u64, u64),
 }
 
-impl From<Outcome> for Told {
+impl From<Outcome> for RunSummary {
     fn from(outcome: Outcome) -> Self {
         let ms = |ns: u64| ns / 1_000_000;
         let violations = outcome.violations.into_iter();
         Self {
             violations: violations
-                .map(|v| (v.promise.to_owned(), format!("at {} ms: {}", ms(v.at_ns), v.what)))
+                .map(|v| (v.promise.to_owned(), format!("at {} ms: {}", ms(v.at_ns), v.description)))
                 .collect(),
             faults: outcome.faults.into_iter().map(|(fault, count)| (format!("{fault:?}"), count)).collect(),
             writes: outcome.writes,
@@ -69,19 +69,19 @@ pub fn run(seed: u64, mutant: Option<Mutant>, with_story: bool) -> ExitCode {
         }
     };
     trace::begin(
-        if with_story { Telling::Story } else { Telling::Digest },
+        if with_story { TraceMode::Story } else { TraceMode::Digest },
         &root.path().display().to_string(),
     );
     match (Plan { seed, mutant }).run(root.path()) {
         Ok(outcome) => {
-            let told = Told::from(outcome);
-            let sound = told.violations.is_empty();
+            let summary = RunSummary::from(outcome);
+            let sound = summary.violations.is_empty();
             if with_story {
-                for (promise, what) in &told.violations {
-                    println!("VIOLATION of {promise}: {what}");
+                for (promise, description) in &summary.violations {
+                    println!("VIOLATION of {promise}: {description}");
                 }
             }
-            println!("{RESULT}{}", serde_json::to_string(&told).expect("numbers and text"));
+            println!("{RESULT}{}", serde_json::to_string(&summary).expect("numbers and text"));
             if sound { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
         Err(error) => {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use super::child::Told;
+use super::child::RunSummary;
 
 /// The totals and the failures.
 #[derive(Debug, Default)]
@@ -24,32 +24,32 @@ pub struct Table {
 
 impl Table {
     /// Adds the result of a run.
-    pub fn add(&mut self, seed: u64, told: &Result<Told, String>) {
+    pub fn add(&mut self, seed: u64, summary: &Result<RunSummary, String>) {
         self.runs += 1;
-        let told = match told {
-            Ok(told) => told,
+        let summary = match summary {
+            Ok(summary) => summary,
             Err(error) => return self.failures.push(format!("seed {seed}: {error}")),
         };
-        for (fault, count) in &told.faults {
+        for (fault, count) in &summary.faults {
             *self.faults.entry(fault.clone()).or_default() += count;
         }
-        self.writes += told.writes;
-        self.reads += told.reads;
-        self.starts += told.starts;
-        self.messages += told.messages;
-        self.length_ms += told.length_ms;
-        self.slowest_ms = self.slowest_ms.max(told.placed_after_ms);
-        for (promise, what) in &told.violations {
-            self.failures.push(format!("seed {seed}: {promise}: {what}"));
+        self.writes += summary.writes;
+        self.reads += summary.reads;
+        self.starts += summary.starts;
+        self.messages += summary.messages;
+        self.length_ms += summary.length_ms;
+        self.slowest_ms = self.slowest_ms.max(summary.placed_after_ms);
+        for (promise, description) in &summary.violations {
+            self.failures.push(format!("seed {seed}: {promise}: {description}"));
         }
-        self.digests.insert(seed, told.digest);
+        self.digests.insert(seed, summary.digest);
         self.compare();
     }
 
     /// Adds the result of a second run of the same seed.
-    pub fn add_again(&mut self, seed: u64, told: &Result<Told, String>) {
-        match told {
-            Ok(told) => self.again.push((seed, told.digest)),
+    pub fn add_again(&mut self, seed: u64, summary: &Result<RunSummary, String>) {
+        match summary {
+            Ok(summary) => self.again.push((seed, summary.digest)),
             Err(error) => self.failures.push(format!("seed {seed}, again: {error}")),
         }
         self.compare();
@@ -68,22 +68,22 @@ impl Table {
     }
 
     /// Fails if no fault was injected, no task started or no write acknowledged, because such runs prove nothing.
-    pub fn judge_itself(&mut self) {
+    pub fn check_coverage(&mut self) {
         let faults: u64 = self.faults.values().sum();
-        for (count, what) in [
+        for (count, description) in [
             (self.runs, "seed was run"),
             (faults, "fault was inflicted"),
             (self.starts, "task was started"),
             (self.writes, "write was acknowledged"),
         ] {
             if count == 0 {
-                self.failures.push(format!("no {what}"));
+                self.failures.push(format!("no {description}"));
             }
         }
     }
 
     /// Formats the table.
-    pub fn told(&self, twice: u64) -> String {
+    pub fn render(&self, twice: u64) -> String {
         let mut text = String::new();
         let mut row = |name: &str, count: String| {
             writeln!(text, "{name:<34} {count:>12}").expect("a String takes everything");

@@ -68,7 +68,7 @@ pub struct Found {
     pub target: &'static str,
     pub input: Vec<u8>,
     /// The panic message.
-    pub what: String,
+    pub message: String,
 }
 
 impl Target {
@@ -92,7 +92,7 @@ impl Target {
         tried.map_err(|panic| {
             let text = panic.downcast_ref::<String>().cloned();
             let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-            Found { target: self.name, input: input.to_vec(), what: text.unwrap_or_default() }
+            Found { target: self.name, input: input.to_vec(), message: text.unwrap_or_default() }
         })
     }
 }

@@ -18,7 +18,7 @@ fn number_from(variable: &str) -> Option<u64> {
 fn report(target: &Target, found: &Found) -> ! {
     let path = target.directory().join(format!("found-{:08x}", crc32c::crc32c(&found.input)));
     let kept = std::fs::write(&path, &found.input);
-    panic!("{}: {}\nthe input is in {} ({kept:?})", found.target, found.what, path.display());
+    panic!("{}: {}\nthe input is in {} ({kept:?})", found.target, found.message, path.display());
 }
 
 fn play(target: &Target) {
@@ -26,7 +26,7 @@ fn play(target: &Target) {
     assert!(!files.is_empty(), "{} has no corpus", target.name);
     for (path, bytes) in &files {
         if let Err(found) = target.survives(bytes) {
-            panic!("{}: {}\nby {}", target.name, found.what, path.display());
+            panic!("{}: {}\nby {}", target.name, found.message, path.display());
         }
     }
     let inputs: Vec<Vec<u8>> = files.into_iter().map(|(_, bytes)| bytes).collect();
@@ -69,12 +69,12 @@ fn no_extreme_number_in_an_entry_breaks_validation_apply_or_planning() {
     assert!(inputs.len() > 1000, "only {} inputs", inputs.len());
     let failures = inputs.iter().filter_map(|input| target.survives(input).err());
     let causes: std::collections::BTreeSet<String> =
-        failures.map(|found| format!("{:.300}", found.what)).collect();
+        failures.map(|found| format!("{:.300}", found.message)).collect();
     assert!(causes.is_empty(), "{causes:#?}");
 }
 
 #[test]
-fn the_seeds_are_those_of_this_version() {
+fn seed_corpus_is_up_to_date() {
     let write = std::env::var_os("MUSTER_WRITE_CORPUS").is_some();
     for target in TARGETS {
         if write {

@@ -44,8 +44,8 @@ impl Stage for HostileInput {
                     inputs += 1;
                     if let Err(found) = target.survives(&mutated(&mut rng, &known)) {
                         let again = format!("MUSTER_HOSTILE_SEED={seed} cargo test -p muster-fuzz-targets");
-                        let what = format!("{}: {}", found.target, found.what);
-                        section.violations.push(format!("seed {seed}: {what}\nplay it again: {again}"));
+                        let message = format!("{}: {}", found.target, found.message);
+                        section.violations.push(format!("seed {seed}: {message}\nplay it again: {again}"));
                         break;
                     }
                 }

@@ -33,15 +33,17 @@ fn main() -> ExitCode {
         Trial::ignorable_test("campaign::of_faults", faults),
     ];
     trials.extend(fault::all().into_iter().filter_map(|kind| {
-        let obstacle = kind.obstacle()?;
-        Some(Trial::ignorable_test(format!("campaign::can_inflict '{}'", kind.name()), || skipped(obstacle)))
+        let skip_reason = kind.skip_reason()?;
+        Some(Trial::ignorable_test(format!("campaign::can_inflict '{}'", kind.name()), || {
+            skipped(skip_reason)
+        }))
     }));
     binaries::end(&arguments, &libtest_mimic::run(&arguments, trials))
 }
 
-fn skipped(obstacle: String) -> Result<Completion, Failed> {
-    muster_test_support::skip(&obstacle)?;
-    Ok(Completion::ignored_with(obstacle))
+fn skipped(skip_reason: String) -> Result<Completion, Failed> {
+    muster_test_support::skip(&skip_reason)?;
+    Ok(Completion::ignored_with(skip_reason))
 }
 
 /// A test that starts a cluster and never finishes.
@@ -54,8 +56,8 @@ fn be_killed() -> ExitCode {
 }
 
 fn killed() -> Result<Completion, Failed> {
-    if let Some(obstacle) = binaries::obstacle() {
-        return skipped(obstacle);
+    if let Some(skip_reason) = binaries::skip_reason() {
+        return skipped(skip_reason);
     }
     let dir = tempfile::tempdir()?;
     let log = dir.path().join("log");
@@ -88,8 +90,8 @@ fn left(namespaces: &str) -> Result<usize, HarnessError> {
 }
 
 fn faults() -> Result<Completion, Failed> {
-    if let Some(obstacle) = binaries::obstacle() {
-        return skipped(obstacle);
+    if let Some(skip_reason) = binaries::skip_reason() {
+        return skipped(skip_reason);
     }
     repeat_after_stall("campaign::of_faults", play)?;
     Ok(Completion::Completed)
@@ -100,7 +102,7 @@ fn play() -> Result<(), String> {
         seed: length::number_from("MUSTER_CAMPAIGN_SEED").unwrap_or(SEED),
         rounds: length::number("MUSTER_CAMPAIGN_ROUNDS", FEW_ROUNDS, ROUNDS),
         only: None,
-        told: true,
+        verbose: true,
         pairs_percent: campaign::options::PAIRS_PERCENT,
     };
     let tally = campaign::play(&options, || false).map_err(|error| error.to_string())?;

@@ -31,12 +31,12 @@ pub fn knock(address: IpAddr, limit: Duration) -> Result<(), String> {
 
 /// Probes an address continuously from the switch.
 #[derive(Debug)]
-pub struct Knocking {
+pub struct AddressProber {
     answered: Arc<Mutex<Vec<Moment>>>,
     _thread: Repeated,
 }
 
-impl Knocking {
+impl AddressProber {
     #[must_use]
     pub fn start(cluster: &Cluster, address: IpAddr) -> Self {
         let answered = Arc::new(Mutex::new(Vec::new()));

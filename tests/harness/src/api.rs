@@ -92,7 +92,7 @@ impl Api {
         F: Fn(Client) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>> + Send + 'static,
     {
-        wait::unless_wrong(PATIENCE, &format!("an answer to '{call}'"), || match self.ask(call, &request) {
+        wait::try_until(PATIENCE, &format!("an answer to '{call}'"), || match self.ask(call, &request) {
             Err(HarnessError::Refused { status, .. }) if !is_final(&status) => {
                 Ok(Err(status.message().to_owned()))
             }
@@ -193,8 +193,9 @@ impl Api {
 /// Whether the error is a rejection that any other agent would also return, rather than a transient error.
 #[must_use]
 pub fn is_final(status: &Status) -> bool {
-    let told = |key: &str| status.metadata().get(key).and_then(|v| v.to_str().ok());
-    let exit = told("muster-exit");
+    let metadata_value = |key: &str| status.metadata().get(key).and_then(|v| v.to_str().ok());
+    let exit = metadata_value("muster-exit");
     // A worker does not forward requests (MU2034), but the next agent may.
-    !matches!(exit, None | Some("69" | "75" | "106" | "124")) && told("muster-code") != Some("MU2034")
+    !matches!(exit, None | Some("69" | "75" | "106" | "124"))
+        && metadata_value("muster-code") != Some("MU2034")
 }

@@ -84,12 +84,12 @@ fn newest_first<'a>(releases: &'a [String], commits: &str) -> Vec<&'a String> {
 
 /// The reason why real-process tests cannot run here, if any. It is computed once, because several stages may ask concurrently.
 #[must_use]
-pub fn obstacle() -> Option<String> {
+pub fn skip_reason() -> Option<String> {
     static FOUND: OnceLock<Option<String>> = OnceLock::new();
-    FOUND.get_or_init(find_obstacle).clone()
+    FOUND.get_or_init(find_skip_reason).clone()
 }
 
-fn find_obstacle() -> Option<String> {
+fn find_skip_reason() -> Option<String> {
     if !nix::unistd::geteuid().is_root() {
         return Some("network namespaces need root".to_owned());
     }
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_history_decides_which_release_is_the_newest() {
+    fn releases_are_ordered_by_git_history() {
         let releases = ["aa1".to_owned(), "bb2".to_owned(), "cc3".to_owned()];
         assert_eq!(newest_first(&releases, "ff0000\nbb2000\naa1000\n"), ["bb2", "aa1"]);
         assert!(newest_first(&releases, "ff0000\n").is_empty());

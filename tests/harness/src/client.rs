@@ -263,7 +263,7 @@ impl RedisWatch {
     ///
     /// # Errors
     /// A safety violation that names both instances.
-    pub fn never_two(&self) -> Result<(), HarnessError> {
+    pub fn check_no_overlap(&self) -> Result<(), HarnessError> {
         let all = self.sightings();
         for (at, a) in all.iter().enumerate() {
             for b in &all[at + 1..] {

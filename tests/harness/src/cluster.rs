@@ -94,13 +94,13 @@ impl Cluster {
         self.token = self.hosts[0].init()?;
         self.hosts[0].start()?;
         self.make_operator()?;
-        self.whole_of(1)?;
+        self.wait_until_hosts_healthy(1)?;
         let (token, first) = (self.token.clone(), self.hosts[0].endpoint());
         for host in &mut self.hosts[1..] {
             host.join(&token, &first)?;
             host.start()?;
         }
-        self.whole()
+        self.wait_until_healthy()
     }
 
     /// Removes the cgroups of all present and future hosts, so that their guards kill tasks instead of suspending them. Must precede
@@ -168,9 +168,9 @@ impl Cluster {
             "--out",
             &context,
         ];
-        wait::unless_wrong_with_backoff(PATIENCE, "the operator's certificate", || {
+        wait::try_until_with_backoff(PATIENCE, "the operator's certificate", || {
             let made = tool::run_inside(self.hosts[0].namespace(), &self.binaries.musterctl, &line)?;
-            if made.met_an_obstacle() { Ok(Err(made.text())) } else { made.success().map(|_| Ok(())) }
+            if made.is_transient_failure() { Ok(Err(made.text())) } else { made.success().map(|_| Ok(())) }
         })?;
         self.operator.become_user(&self.context())
     }
@@ -380,8 +380,8 @@ impl Cluster {
     ///
     /// # Errors
     /// [`HarnessError::TimedOut`], or an error if an agent has exited.
-    pub fn whole(&mut self) -> Result<(), HarnessError> {
-        self.whole_of(self.hosts.len())?;
+    pub fn wait_until_healthy(&mut self) -> Result<(), HarnessError> {
+        self.wait_until_hosts_healthy(self.hosts.len())?;
         let is_one_build = self.hosts.iter().all(|host| host.has_installed(&self.binaries));
         if is_one_build { self.until_voter_processes_run() } else { Ok(()) }
     }
@@ -402,7 +402,7 @@ impl Cluster {
         })
     }
 
-    fn whole_of(&mut self, hosts: usize) -> Result<(), HarnessError> {
+    fn wait_until_hosts_healthy(&mut self, hosts: usize) -> Result<(), HarnessError> {
         for host in &mut self.hosts {
             host.check()?;
         }

@@ -24,7 +24,7 @@ pub struct ControlGroup {
 impl ControlGroup {
     /// The reason why no such group can be created here, if any.
     #[must_use]
-    pub fn obstacle(controller: &str) -> Option<String> {
+    pub fn skip_reason(controller: &str) -> Option<String> {
         let probe = Path::new(ROOT).join(controller).join("cgroup.procs");
         (!probe.is_file()).then(|| format!("no cgroup controller '{controller}' of version 1 is mounted"))
     }
@@ -49,7 +49,7 @@ impl ControlGroup {
     ///
     /// # Errors
     /// If a system operation fails.
-    pub fn limit_processor(&self, percent: u64) -> Result<(), HarnessError> {
+    pub fn limit_cpu(&self, percent: u64) -> Result<(), HarnessError> {
         self.write("cpu.cfs_period_us", &PERIOD_US.to_string())?;
         self.write("cpu.cfs_quota_us", &(PERIOD_US * percent / 100).to_string())?;
         if self.path.join("cpu.rt_runtime_us").exists() {
@@ -96,7 +96,7 @@ impl ControlGroup {
 
     /// Whether the limit was ever reached. If it was not, the fault had no effect.
     #[must_use]
-    pub fn was_felt(&self) -> bool {
+    pub fn limit_was_hit(&self) -> bool {
         let read = |file: &str| std::fs::read_to_string(self.path.join(file)).unwrap_or_default();
         let throttled = read("cpu.stat")
             .lines()

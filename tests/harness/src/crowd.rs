@@ -188,8 +188,8 @@ impl Worker {
         for turn in first.. {
             let request = v1::FollowRequest { sender: Some(self.sender.clone()), after_revision };
             if let Ok(mut items) = self.link(voters[turn % voters.len()]).follow(request).await {
-                while let Ok(Some(told)) = items.get_mut().message().await {
-                    if let Some(Item::Alive(revision)) = told.item {
+                while let Ok(Some(update)) = items.get_mut().message().await {
+                    if let Some(Item::Alive(revision)) = update.item {
                         after_revision = revision;
                     }
                 }

@@ -48,7 +48,7 @@ impl<'a> Ctl<'a> {
     /// # Errors
     /// If the command cannot be started, or fails transiently until the limit.
     pub fn response(mut self) -> Result<Finished, HarnessError> {
-        wait::unless_wrong_with_backoff(self.limit, "a response to a command", || {
+        wait::try_until_with_backoff(self.limit, "a response to a command", || {
             let finished = (self.run)()?;
             let repeats = !self.is_once && finished.status != TIMED_OUT && is_repeatable(&finished);
             Ok(if repeats { Err(format!("{}: {}", finished.command, finished.text())) } else { Ok(finished) })
@@ -101,7 +101,7 @@ impl<'a> Ctl<'a> {
     /// # Errors
     /// After the limit, or at once after a failure that is not transient and has another status.
     pub fn eventually_exits(mut self, status: i32, words: &[&str]) -> Result<Finished, HarnessError> {
-        wait::unless_wrong_with_backoff(self.limit, &format!("a command to print {words:?}"), || {
+        wait::try_until_with_backoff(self.limit, &format!("a command to print {words:?}"), || {
             let finished = (self.run)()?;
             let may_change = [0, status].contains(&finished.status) || is_repeatable(&finished);
             match finished.check(status, words) {
@@ -114,7 +114,7 @@ impl<'a> Ctl<'a> {
 }
 
 fn is_repeatable(finished: &Finished) -> bool {
-    finished.met_an_obstacle()
+    finished.is_transient_failure()
         && !AFTER_WRITE.iter().any(|phrase| finished.contains(phrase))
         && !FOREIGN_STATUS.iter().any(|command| finished.command.contains(command))
 }

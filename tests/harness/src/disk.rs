@@ -27,7 +27,7 @@ pub struct Disk {
 impl Disk {
     /// The reason why no such disk can be created here, if any.
     #[must_use]
-    pub fn obstacle() -> Option<String> {
+    pub fn skip_reason() -> Option<String> {
         static FOUND: OnceLock<Option<String>> = OnceLock::new();
         FOUND
             .get_or_init(|| {

@@ -75,7 +75,7 @@ impl Brand {
 
     /// The missing prerequisite for running containers with this engine, if any.
     #[must_use]
-    pub fn obstacle(self) -> Option<String> {
+    pub fn skip_reason(self) -> Option<String> {
         let needed: &[&str] = match self {
             Self::Podman => &["podman", "conmon", "runc", "busybox", "curl"],
             Self::Docker => &["dockerd", "containerd", "runc", "busybox", "curl"],

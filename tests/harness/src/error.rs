@@ -6,10 +6,10 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub enum HarnessError {
     /// An operating system error.
-    #[error("{what}: {source}")]
+    #[error("{operation}: {source}")]
     Io {
         /// The operation that failed.
-        what: String,
+        operation: String,
         source: std::io::Error,
     },
     /// A tool or one of Muster's commands exited with an error.
@@ -21,10 +21,10 @@ pub enum HarnessError {
         detail: String,
     },
     /// A wait timed out.
-    #[error("waited {waited_ms} ms in vain for {what}; last: {last}")]
+    #[error("waited {waited_ms} ms in vain for {condition}; last: {last}")]
     TimedOut {
         /// The awaited condition.
-        what: String,
+        condition: String,
         waited_ms: u64,
         /// The last observation.
         last: String,
@@ -59,15 +59,15 @@ pub enum HarnessError {
 
 impl HarnessError {
     /// Wraps an I/O error with the operation that failed.
-    pub fn io(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> Self {
-        let what = what.into();
-        move |source| Self::Io { what, source }
+    pub fn io(operation: impl Into<String>) -> impl FnOnce(std::io::Error) -> Self {
+        let operation = operation.into();
+        move |source| Self::Io { operation, source }
     }
 
     /// Wraps an errno with the operation that failed.
-    pub fn errno(what: impl Into<String>) -> impl FnOnce(nix::errno::Errno) -> Self {
-        let what = what.into();
-        move |errno| Self::Io { what, source: errno.into() }
+    pub fn errno(operation: impl Into<String>) -> impl FnOnce(nix::errno::Errno) -> Self {
+        let operation = operation.into();
+        move |errno| Self::Io { operation, source: errno.into() }
     }
 
     /// A failed expectation.

@@ -29,7 +29,7 @@ pub struct Freezer {
 impl Freezer {
     /// The reason why tasks cannot be suspended here, if any.
     #[must_use]
-    pub fn obstacle() -> Option<String> {
+    pub fn skip_reason() -> Option<String> {
         let is_writable = own_group().is_some_and(|own| access(own.as_path(), AccessFlags::W_OK).is_ok());
         (!is_writable).then(|| "no writable cgroup v2 hierarchy is mounted".to_owned())
     }

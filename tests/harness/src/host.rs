@@ -40,7 +40,7 @@ pub struct Host {
 }
 
 impl Host {
-    /// Boots a host without an agent, and writes its configuration. It has cgroups unless there is a [`Freezer::obstacle`].
+    /// Boots a host without an agent, and writes its configuration. It has cgroups unless there is a [`Freezer::skip_reason`].
     ///
     /// # Errors
     /// If its files cannot be written.
@@ -54,7 +54,7 @@ impl Host {
         std::fs::create_dir_all(&dir).map_err(HarnessError::io(format!("{}", dir.display())))?;
         let machine = Machine::boot(&namespace, 0, &dir.join(MACHINE_LOG))?;
         let (name, volatile) = (name.to_owned(), Vec::new());
-        let freezer = Freezer::obstacle().is_none().then(|| Freezer::new(&namespace)).transpose()?;
+        let freezer = Freezer::skip_reason().is_none().then(|| Freezer::new(&namespace)).transpose()?;
         let host = Self { name, namespace, address, dir, binaries, machine, agent: None, volatile, freezer };
         host.attach_freezer()?;
         host.configure("auto")?;
@@ -197,7 +197,12 @@ impl Host {
     ///
     /// # Errors
     /// If it cannot be started. Its exit status is not checked.
-    pub fn muster_told(&self, subcommand: &str, args: &[&str], line: &str) -> Result<Finished, HarnessError> {
+    pub fn muster_with_stdin(
+        &self,
+        subcommand: &str,
+        args: &[&str],
+        line: &str,
+    ) -> Result<Finished, HarnessError> {
         let (muster, config) = (self.binaries.muster.display().to_string(), self.config());
         let script = r#"line=$1; shift; printf '%s\n' "$line" | "$@""#;
         let mut all = vec!["-c", script, "sh", line, &muster, subcommand, "--config", &config];
@@ -242,9 +247,11 @@ impl Host {
     /// # Errors
     /// If `muster init` fails.
     pub fn init(&self) -> Result<String, HarnessError> {
-        let said = self.muster("init", &["--name", "test"])?.success()?.text();
-        let token = said.split_whitespace().find(|word| word.starts_with("muster1."));
-        token.map(str::to_owned).ok_or_else(|| HarnessError::broken(format!("init printed no token: {said}")))
+        let output = self.muster("init", &["--name", "test"])?.success()?.text();
+        let token = output.split_whitespace().find(|word| word.starts_with("muster1."));
+        token
+            .map(str::to_owned)
+            .ok_or_else(|| HarnessError::broken(format!("init printed no token: {output}")))
     }
 
     /// Joins a cluster.
@@ -252,9 +259,13 @@ impl Host {
     /// # Errors
     /// If `muster join` fails.
     pub fn join(&self, token: &str, endpoint: &str) -> Result<(), HarnessError> {
-        wait::unless_wrong(PATIENCE, &format!("{} to join", self.name), || {
+        wait::try_until(PATIENCE, &format!("{} to join", self.name), || {
             let joined = self.muster("join", &["--token", token, endpoint])?;
-            if joined.met_an_obstacle() { Ok(Err(joined.text())) } else { joined.success().map(|_| Ok(())) }
+            if joined.is_transient_failure() {
+                Ok(Err(joined.text()))
+            } else {
+                joined.success().map(|_| Ok(()))
+            }
         })
     }
 

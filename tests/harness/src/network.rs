@@ -123,7 +123,7 @@ impl Network {
     ///
     /// # Errors
     /// If a system operation fails.
-    pub fn deafen(&self, host: &str) -> Result<(), HarnessError> {
+    pub fn drop_inbound(&self, host: &str) -> Result<(), HarnessError> {
         self.filter(host, &["-A", "INPUT", "!", "-i", "lo", "-j", "DROP"])
     }
 

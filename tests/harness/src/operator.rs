@@ -52,10 +52,10 @@ impl Api {
     pub fn until<T>(
         &self,
         limit: Duration,
-        what: &str,
+        condition: &str,
         look: impl Fn(&v1::ClusterStatus) -> Result<T, String>,
     ) -> Result<T, HarnessError> {
-        wait::unless_wrong_with_backoff(limit, what, || match self.status() {
+        wait::try_until_with_backoff(limit, condition, || match self.status() {
             Ok(status) => Ok(look(&status)),
             Err(HarnessError::Refused { status, .. }) if !is_final(&status) => {
                 Ok(Err(status.message().to_owned()))
@@ -80,7 +80,7 @@ impl Api {
     /// If the transfer is rejected or does not succeed.
     pub fn make_leader(&self, node: &str) -> Result<(), HarnessError> {
         let request = v1::HandOverRequest { to: node.to_owned() };
-        wait::unless_wrong_with_backoff(PATIENCE, &format!("{node} to lead"), || {
+        wait::try_until_with_backoff(PATIENCE, &format!("{node} to lead"), || {
             if self.leader()? == node {
                 return Ok(Ok(()));
             }
@@ -88,8 +88,8 @@ impl Api {
                 let request = request.clone();
                 async move { c.transfer_leader(request).await }
             };
-            let said = self.ask("transfer-leader", hand_over)?;
-            Ok(Err([vec![said.message], said.warnings].concat().join("; ")))
+            let reply = self.ask("transfer-leader", hand_over)?;
+            Ok(Err([vec![reply.message], reply.warnings].concat().join("; ")))
         })
     }
 

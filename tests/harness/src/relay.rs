@@ -32,7 +32,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// The impairments that a relay applies.
 #[derive(Clone, Copy, Debug)]
-pub struct Weather {
+pub struct Impairments {
     /// The delay of every packet.
     pub delay_ms: u64,
     /// The maximum additional random delay.
@@ -59,7 +59,7 @@ pub struct Relay {
 impl Relay {
     /// The reason why no relay can be created here, if any.
     #[must_use]
-    pub fn obstacle() -> Option<String> {
+    pub fn skip_reason() -> Option<String> {
         static FOUND: std::sync::OnceLock<Option<String>> = std::sync::OnceLock::new();
         FOUND.get_or_init(|| probe().err().map(|error| format!("no macvtap device: {error}"))).clone()
     }
@@ -68,7 +68,7 @@ impl Relay {
     ///
     /// # Errors
     /// If a system operation fails.
-    pub fn insert(network: &Network, host: &str, weather: Weather) -> Result<Self, HarnessError> {
+    pub fn insert(network: &Network, host: &str, impairments: Impairments) -> Result<Self, HarnessError> {
         let switch = network.switch();
         let (outer, inner) = (format!("{host}-o"), format!("{host}-i"));
         let mut relay = Self {
@@ -87,12 +87,12 @@ impl Relay {
         let bridge_side = relay.tap(&inner, &format!("{host}-b"))?;
         let pairs = [(host_side.0, bridge_side.1, 0), (bridge_side.0, host_side.1, 1)];
         for (from, to, number) in pairs {
-            let (stop, rng) = (Arc::clone(&relay.stop), Rng::new(weather.seed.wrapping_add(number)));
+            let (stop, rng) = (Arc::clone(&relay.stop), Rng::new(impairments.seed.wrapping_add(number)));
             let carried = Arc::clone(&relay.carried);
             relay.threads.push(std::thread::spawn(move || {
                 // On a busy machine, waiting for a CPU would add to the delay.
                 muster_guard::priority::raise_this_thread();
-                let frames = carry(from, to, weather, rng, &stop);
+                let frames = carry(from, to, impairments, rng, &stop);
                 carried.fetch_add(frames, Ordering::Relaxed);
             }));
         }
@@ -187,7 +187,7 @@ fn probe() -> Result<(), HarnessError> {
 }
 
 /// Forwards frames in one direction, and returns the number delivered.
-fn carry(mut from: File, mut to: File, weather: Weather, mut rng: Rng, stop: &AtomicBool) -> u64 {
+fn carry(mut from: File, mut to: File, impairments: Impairments, mut rng: Rng, stop: &AtomicBool) -> u64 {
     // Keyed by due time and a sequence number, because two frames may be due at once.
     let mut queue: BTreeMap<(Moment, u64), Vec<u8>> = BTreeMap::new();
     let mut buffer = vec![0; FRAME_BYTES];
@@ -205,11 +205,11 @@ fn carry(mut from: File, mut to: File, weather: Weather, mut rng: Rng, stop: &At
             continue;
         }
         while let Ok(read) = from.read(&mut buffer) {
-            let copies = 1 + u64::from(rng.percent(weather.doubled_percent));
+            let copies = 1 + u64::from(rng.percent(impairments.doubled_percent));
             for _copy in 0..copies {
-                let late_ms = weather.delay_ms + rng.below(weather.jitter_ms + 1);
+                let late_ms = impairments.delay_ms + rng.below(impairments.jitter_ms + 1);
                 let mut due = Moment::now() + Duration::from_millis(late_ms);
-                if weather.in_order {
+                if impairments.in_order {
                     due = due.max(last_due);
                     last_due = due;
                 }

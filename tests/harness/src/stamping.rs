@@ -59,12 +59,12 @@ pub fn unit(cluster: &Cluster, settings: &str) -> Result<String, HarnessError> {
 /// The configuration of a container.
 #[must_use]
 pub fn container(brand: Brand, cluster: &Cluster) -> String {
-    surroundings(brand, cluster) + &exec(cluster)
+    container_config(brand, cluster) + &exec(cluster)
 }
 
 /// The configuration of a container without its command. It uses the host's network namespace, where the harness finds it.
 #[must_use]
-pub fn surroundings(brand: Brand, cluster: &Cluster) -> String {
+pub fn container_config(brand: Brand, cluster: &Cluster) -> String {
     let (muster, dir) = (&cluster.binaries().muster, cluster.dir());
     let (programs, dir) = (muster.parent().unwrap_or(muster).display(), dir.display());
     format!(

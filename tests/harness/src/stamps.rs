@@ -65,8 +65,8 @@ impl Stamps {
         before: &Run,
         limit: Duration,
     ) -> Result<(Run, Duration), HarnessError> {
-        let what = format!("{service} to start anew");
-        let new = wait::until(limit, &what, || {
+        let condition = format!("{service} to start anew");
+        let new = wait::until(limit, &condition, || {
             let runs = self.runs(service).map_err(|e| e.to_string())?;
             let new = runs.into_iter().find(|run| run.first_ns > before.first_ns);
             new.ok_or_else(|| format!("no run after that on {}", before.node))
@@ -90,7 +90,7 @@ impl Stamps {
     ///
     /// # Errors
     /// A safety violation that lists the runs.
-    pub fn never_two(&self, service: &str) -> Result<(), HarnessError> {
+    pub fn check_no_overlap(&self, service: &str) -> Result<(), HarnessError> {
         let runs = self.runs(service)?;
         let overlap = demo_service::longest_overlap(&runs);
         if overlap.is_zero() {

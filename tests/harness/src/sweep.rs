@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_belongs_to_no_living_process_is_abandoned() {
+    fn only_namespaces_of_dead_processes_are_abandoned() {
         let own = std::process::id();
         assert!(!is_abandoned(&format!("mt{own}-0-sw"), NAMESPACE_PREFIX));
         // Above the largest process id that Linux assigns.

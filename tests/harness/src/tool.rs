@@ -26,7 +26,7 @@ const POLL_MS: u8 = 100;
 const EXIT_POLL: Duration = Duration::from_micros(100);
 
 /// The exit statuses with which Muster's commands report a transient failure.
-const OBSTACLES: [i32; 4] = [69, 75, 106, 124];
+const TRANSIENT_STATUSES: [i32; 4] = [69, 75, 106, 124];
 
 /// The result of a finished process.
 #[derive(Clone, Debug)]
@@ -55,8 +55,8 @@ impl Finished {
     /// Whether one of Muster's commands failed transiently: no agent, no leader, no quorum, or a timeout. Only then may it be
     /// retried.
     #[must_use]
-    pub fn met_an_obstacle(&self) -> bool {
-        OBSTACLES.contains(&self.status)
+    pub fn is_transient_failure(&self) -> bool {
+        TRANSIENT_STATUSES.contains(&self.status)
     }
 
     /// Standard output and error together.
@@ -140,7 +140,7 @@ fn run_within(limit: Duration, program: &str, args: &[&str]) -> Result<Finished,
     }
     let remains = end(&mut child).err().map(|error| error.to_string()).unwrap_or_default();
     Err(HarnessError::TimedOut {
-        what: format!("'{line}' to exit and close its output"),
+        condition: format!("'{line}' to exit and close its output"),
         waited_ms: u64::try_from(limit.as_millis()).unwrap_or(u64::MAX),
         last: format!("{}\nits processes:\n{tree}\n{remains}", outputs.map(Output::into_text).concat()),
     })
@@ -187,7 +187,7 @@ fn read_some(outputs: &mut [Output]) -> std::io::Result<()> {
 pub fn end(child: &mut Child) -> Result<(), HarnessError> {
     child.kill().map_err(HarnessError::io("killing a process"))?;
     let pid = Pid::from_raw(child.id().cast_signed());
-    wait::unless_wrong(PATIENCE, "a killed process to exit", || {
+    wait::try_until(PATIENCE, "a killed process to exit", || {
         let status = child.try_wait().map_err(HarnessError::io("reaping a process"))?;
         Ok(status.map(drop).ok_or_else(|| processes::describe(pid)))
     })

@@ -45,8 +45,8 @@ impl Operator {
             let connector =
                 live.get().map(|live| SecureConnector::new(live.clone(), &address, Expected::AnyNode));
             async move {
-                let nobody = || ConnectError::Tls("the operator has no certificate yet".to_owned());
-                let stream = connector.ok_or_else(nobody)?.connect().await?;
+                let no_certificate = || ConnectError::Tls("the operator has no certificate yet".to_owned());
+                let stream = connector.ok_or_else(no_certificate)?.connect().await?;
                 Ok::<TokioIo<muster_tls::ClientStream<TcpStream>>, ConnectError>(TokioIo::new(stream))
             }
         }))

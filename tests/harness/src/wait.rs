@@ -21,22 +21,22 @@ const BACKOFF_MAX: Duration = Duration::from_millis(300);
 /// [`HarnessError::TimedOut`] with the last observed state.
 pub fn until<T>(
     limit: Duration,
-    what: &str,
+    condition: &str,
     mut look: impl FnMut() -> Result<T, String>,
 ) -> Result<T, HarnessError> {
-    unless_wrong(limit, what, || Ok(look()))
+    try_until(limit, condition, || Ok(look()))
 }
 
 /// Like [`until`], but with fatal errors: an `Err` from `look` ends the wait at once, and only `Ok(Err(…))` is retried.
 ///
 /// # Errors
 /// The fatal error, or [`HarnessError::TimedOut`] with the last observed state.
-pub fn unless_wrong<T>(
+pub fn try_until<T>(
     limit: Duration,
-    what: &str,
+    condition: &str,
     look: impl FnMut() -> Result<Result<T, String>, HarnessError>,
 ) -> Result<T, HarnessError> {
-    poll(limit, what, LOOK_EVERY, look)
+    poll(limit, condition, LOOK_EVERY, look)
 }
 
 /// Like [`until`], with a growing interval. Use it if `look` starts a program or calls an agent, unless the wait is measured.
@@ -45,27 +45,27 @@ pub fn unless_wrong<T>(
 /// As [`until`].
 pub fn until_with_backoff<T>(
     limit: Duration,
-    what: &str,
+    condition: &str,
     mut look: impl FnMut() -> Result<T, String>,
 ) -> Result<T, HarnessError> {
-    unless_wrong_with_backoff(limit, what, || Ok(look()))
+    try_until_with_backoff(limit, condition, || Ok(look()))
 }
 
-/// Like [`unless_wrong`], with the interval of [`until_with_backoff`].
+/// Like [`try_until`], with the interval of [`until_with_backoff`].
 ///
 /// # Errors
-/// As [`unless_wrong`].
-pub fn unless_wrong_with_backoff<T>(
+/// As [`try_until`].
+pub fn try_until_with_backoff<T>(
     limit: Duration,
-    what: &str,
+    condition: &str,
     look: impl FnMut() -> Result<Result<T, String>, HarnessError>,
 ) -> Result<T, HarnessError> {
-    poll(limit, what, BACKOFF_MAX, look)
+    poll(limit, condition, BACKOFF_MAX, look)
 }
 
 fn poll<T>(
     limit: Duration,
-    what: &str,
+    condition: &str,
     max_interval: Duration,
     mut look: impl FnMut() -> Result<Result<T, String>, HarnessError>,
 ) -> Result<T, HarnessError> {
@@ -75,7 +75,7 @@ fn poll<T>(
             Ok(seen) => return Ok(seen),
             Err(last) if start.elapsed() > limit => {
                 let waited_ms = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
-                return Err(HarnessError::TimedOut { what: what.to_owned(), waited_ms, last });
+                return Err(HarnessError::TimedOut { condition: condition.to_owned(), waited_ms, last });
             }
             Err(_) => {
                 // A long interval must not extend the limit.

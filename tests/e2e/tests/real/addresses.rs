@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use libtest_mimic::Trial;
-use muster_harness::relay::{Relay, Weather};
+use muster_harness::relay::{Impairments, Relay};
 use muster_harness::{Cluster, HarnessError, stamps, tool, wait};
 use muster_proto::v1;
 use muster_test_support::PATIENCE;
@@ -36,7 +36,7 @@ fn moving(cluster: &mut Cluster) -> TestResult {
         cluster.readdress(name, address)?;
         cluster.host(name)?.start()?;
         follows(cluster, name)?;
-        cluster.whole()?;
+        cluster.wait_until_healthy()?;
         cluster.ctl(&["volume", "list"]).eventually_prints(&[address])?;
         cluster.ctl(&["move", "moved", "--to", name]).succeeds()?;
         if raft(cluster)?.term != term {
@@ -45,7 +45,7 @@ fn moving(cluster: &mut Cluster) -> TestResult {
     }
     all_at_once(cluster)?;
     cluster.stamps().running("moved", PATIENCE)?;
-    cluster.stamps().never_two("moved")
+    cluster.stamps().check_no_overlap("moved")
 }
 
 /// All addresses change, so the hosts can find each other only through the configured peers.
@@ -61,7 +61,7 @@ fn all_at_once(cluster: &mut Cluster) -> TestResult {
         cluster.host(name)?.reconfigure("[node]", &peers)?;
         cluster.host(name)?.start()?;
     }
-    cluster.whole()
+    cluster.wait_until_healthy()
 }
 
 fn raft(cluster: &Cluster) -> Result<v1::RaftView, HarnessError> {
@@ -108,7 +108,7 @@ fn loopback(cluster: &mut Cluster) -> TestResult {
     unreachable(cluster, &lost)?;
     restart_at(cluster, here, &own)?;
     follows(cluster, &lost)?;
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
 
     // It can also leave the cluster in that state.
     restart_at(cluster, &own, here)?;
@@ -176,13 +176,13 @@ fn links_are_down(cluster: &Cluster, name: &str, expected: &[&str]) -> TestResul
 
 /// A round trip of 80 ms exceeds the 75 ms that the default profile allows.
 fn slow_witness(cluster: &mut Cluster) -> TestResult {
-    if let Some(obstacle) = Relay::obstacle() {
-        return muster_test_support::skip(&obstacle).map_err(HarnessError::broken);
+    if let Some(skip_reason) = Relay::skip_reason() {
+        return muster_test_support::skip(&skip_reason).map_err(HarnessError::broken);
     }
-    let weather = Weather { delay_ms: 40, jitter_ms: 0, in_order: true, doubled_percent: 0, seed: 0 };
+    let impairments = Impairments { delay_ms: 40, jitter_ms: 0, in_order: true, doubled_percent: 0, seed: 0 };
     cluster.host("n3")?.configure("witness")?;
     cluster.form()?;
-    let relay = Relay::insert(cluster.network(), "n3", weather)?;
+    let relay = Relay::insert(cluster.network(), "n3", impairments)?;
     let words = ["from n1 to witness n3", "from n2 to witness n3", "above 75 ms", "timing.profile=sites"];
     cluster.ctl(&["status"]).eventually_prints(&words)?;
     cluster.ctl(&["cluster", "set", "timing.profile=sites"]).succeeds()?;
@@ -190,7 +190,7 @@ fn slow_witness(cluster: &mut Cluster) -> TestResult {
     for name in ["n1", "n2", "n3"] {
         cluster.host(name)?.stop_agent()?;
         cluster.host(name)?.start()?;
-        cluster.whole()?;
+        cluster.wait_until_healthy()?;
     }
     cluster.api().until(PATIENCE, "the recommended profile to clear the problem", |status| {
         status

@@ -30,7 +30,7 @@ fn away(cluster: &mut Cluster) -> TestResult {
     cluster.form()?;
     let worker = cluster.add_host()?;
     cluster.join(&worker, "worker")?;
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
     // A majority of the voters remains when both agents are down.
     let leader = cluster.api().leader()?;
     let kept = cluster.others(&[&leader, &worker]).swap_remove(0);
@@ -67,7 +67,7 @@ fn away(cluster: &mut Cluster) -> TestResult {
     for host in [&kept, &worker] {
         cluster.host(host)?.start()?;
     }
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
     goes_on(cluster)?;
     // The restarted agent can manage these services normally.
     maintenance(cluster, false)?;
@@ -75,7 +75,7 @@ fn away(cluster: &mut Cluster) -> TestResult {
     let (new, gap) = cluster.stamps().next_run("kept", &exclusive, PATIENCE)?;
     moved_in_time(&metronome, "moved by the agent that is back", &new, gap)?;
     cluster.api().remove_service("copy")?;
-    cluster.stamps().never_two("kept")
+    cluster.stamps().check_no_overlap("kept")
 }
 
 /// Applies a service that prefers a host, and waits until it runs there.

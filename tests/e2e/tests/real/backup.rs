@@ -154,7 +154,7 @@ fn damaged_files_are_refused(cluster: &Cluster, files: &Files, saved: &str) -> T
 fn workers_get_no_backup(cluster: &mut Cluster, files: &Files) -> TestResult {
     let worker = cluster.add_host()?;
     cluster.join(&worker, "worker")?;
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
     let file = files.path("worker.age");
     let host = cluster.host(&worker)?;
     let is_refusal = |reply: &Finished| reply.text().contains("is a worker");
@@ -274,7 +274,7 @@ fn metric(cluster: &Cluster, name: &str) -> Result<f64, HarnessError> {
 }
 
 fn wait_for_metric(cluster: &Cluster, name: &str) -> TestResult {
-    wait::unless_wrong_with_backoff(PATIENCE, &format!("{name} to be set"), || {
+    wait::try_until_with_backoff(PATIENCE, &format!("{name} to be set"), || {
         Ok(if metric(cluster, name)? > 0.0 { Ok(()) } else { Err("it is 0".to_owned()) })
     })
 }

@@ -45,13 +45,13 @@ fn reached(cluster: &mut Cluster) -> TestResult {
     // The agent that has recorded these calls must write them to the audit trail before it stops.
     cluster.host("n1")?.stop_agent()?;
     cluster.host("n1")?.start()?;
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
 
     // The task keeps running, but cannot be reached without its agent.
     cluster.host(&hosts[1])?.stop_agent()?;
     let response = cluster.ctl(&["service", "signal", "reached", "HUP"]).once().response()?;
     cluster.host(&hosts[1])?.start()?;
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
     check_output(&response, 1, &["reached/0", "signal sent", "reached/1", "could not be reached"])?;
 
     failing_reload(cluster)?;
@@ -59,7 +59,7 @@ fn reached(cluster: &mut Cluster) -> TestResult {
     cluster.ctl(&["service", "signal", "reached", "HUP"]).exits(105, &["reached"])?;
     // Audit entries are written with a delay.
     for verb in ["service signal", "service reload", "service exec"] {
-        wait::unless_wrong_with_backoff(PATIENCE, &format!("'{verb}' in the audit trail"), || {
+        wait::try_until_with_backoff(PATIENCE, &format!("'{verb}' in the audit trail"), || {
             let trail = cluster.musterctl(&["audit"])?;
             // A narrow table wraps its lines.
             let normalized = trail.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -133,7 +133,7 @@ fn both_run(cluster: &Cluster, service: &str) -> TestResult {
 
 /// Waits until the instances have logged this line `times` times.
 fn written(cluster: &Cluster, service: &str, line: &str, times: usize) -> TestResult {
-    wait::unless_wrong_with_backoff(PATIENCE, &format!("'{line}' {times} times"), || {
+    wait::try_until_with_backoff(PATIENCE, &format!("'{line}' {times} times"), || {
         let logs = cluster.musterctl(&["service", "logs", service])?;
         Ok(if logs.stdout.matches(line).count() >= times { Ok(()) } else { Err(logs.text()) })
     })
@@ -142,7 +142,7 @@ fn written(cluster: &Cluster, service: &str, line: &str, times: usize) -> TestRe
 /// Checks the PIDs that `service show` reports, and returns the hosts of the instances.
 fn check_reported_processes(cluster: &Cluster) -> Result<[String; 2], HarnessError> {
     // The agent omits the processes of a host that takes more than a second to respond.
-    wait::unless_wrong_with_backoff(PATIENCE, "both hosts to report their processes", || {
+    wait::try_until_with_backoff(PATIENCE, "both hosts to report their processes", || {
         let response = cluster.ctl(&["service", "show", "reached", "-o", "json"]).output()?;
         let shown: serde_json::Value = serde_json::from_str(&response.stdout)
             .map_err(|error| HarnessError::broken(error.to_string()))?;

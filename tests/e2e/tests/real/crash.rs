@@ -26,7 +26,7 @@ fn crash(cluster: &mut Cluster, service: &'static str, leads: bool) -> TestResul
         return Err(HarnessError::broken("it runs on the host that crashed"));
     }
     scene.cluster.host(&old.node)?.start()?;
-    scene.cluster.whole()?;
+    scene.cluster.wait_until_healthy()?;
     // The service does not fail back automatically.
     scene.cluster.uninterrupted(service, &new)?;
     scene.close()

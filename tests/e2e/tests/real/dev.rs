@@ -66,7 +66,7 @@ fn cut_and_heal() -> TestResult {
     let stamps = Stamps::new(dev.dir().join("stamps"));
     let old = stamps.running(SERVICE, PATIENCE)?;
     // Make the node the leader, which could otherwise wait indefinitely to commit a write once it is cut off.
-    wait::unless_wrong_with_backoff(PATIENCE, "the leadership transfer to be accepted", || {
+    wait::try_until_with_backoff(PATIENCE, "the leadership transfer to be accepted", || {
         let finished = dev.ctl(&["raft", "transfer-leader", "--to", &old.node]).response()?;
         Ok(if finished.status == 0 { Ok(()) } else { Err(finished.text()) })
     })?;
@@ -88,7 +88,7 @@ fn cut_and_heal() -> TestResult {
     check_output(&dev.cable("heal", &old.node)?, 0, &["connected again"])?;
     check_output(&dev.cable("heal", &old.node)?, 0, &["nothing was changed"])?;
     dev.until_node(&old.node, "alive")?;
-    stamps.never_two(SERVICE)?;
+    stamps.check_no_overlap(SERVICE)?;
     stamps.untouched(SERVICE, &new)?;
 
     dev.end(Signal::SIGINT)?;
@@ -213,7 +213,7 @@ impl Dev {
     }
 
     fn until_up(&mut self) -> Result<(), HarnessError> {
-        wait::unless_wrong(UP_LIMIT, "'muster dev' to be up", || {
+        wait::try_until(UP_LIMIT, "'muster dev' to be up", || {
             let log = std::fs::read_to_string(self.parent.path().join("log")).unwrap_or_default();
             match self.child.try_wait() {
                 Ok(None) if log.contains("Press Ctrl-C to stop the cluster") => Ok(Ok(())),

@@ -76,7 +76,7 @@ fn declare(cluster: &Cluster, rto: &str) -> Result<Run, HarnessError> {
 }
 
 fn wait_for_margin(cluster: &Cluster, target: &str) -> TestResult {
-    wait::unless_wrong_with_backoff(PATIENCE, "the margin for a drill", || {
+    wait::try_until_with_backoff(PATIENCE, "the margin for a drill", || {
         let finished = cluster.musterctl(&["drill", target, "--dry-run"])?;
         Ok(if finished.status == 0 { Ok(()) } else { Err(finished.text()) })
     })
@@ -133,14 +133,14 @@ fn crash_is_recorded(cluster: &mut Cluster) -> TestResult {
         check_phases(&record, fault, &new)?;
         cluster.ctl(&["drill", SERVICE, "--yes"]).exits(107, &[&old.node, "is lost", "MU1076"])?;
         cluster.host(&old.node)?.start()?;
-        cluster.whole()?;
+        cluster.wait_until_healthy()?;
         old = new;
     }
     check_listing(cluster, &old.node)?;
     check_metrics(cluster, rounds)?;
     check_cursor(cluster)?;
     check_overdue_failover(cluster, &old.node)?;
-    cluster.stamps().never_two(SERVICE)
+    cluster.stamps().check_no_overlap(SERVICE)
 }
 
 fn check_listing(cluster: &Cluster, host: &str) -> TestResult {
@@ -238,7 +238,7 @@ fn drills(cluster: &mut Cluster) -> TestResult {
     }
     check_retry(cluster, &run.node)?;
     check_missed_objective_and_names(cluster)?;
-    cluster.stamps().never_two(SERVICE)
+    cluster.stamps().check_no_overlap(SERVICE)
 }
 
 fn drill_node(cluster: &Cluster, old: &Run) -> Result<Run, HarnessError> {

@@ -141,7 +141,7 @@ trait DriverUnderTest: Sync {
     fn look(&self, cluster: &Cluster, service: &str) -> Result<ObservedRun, String>;
 
     /// Checks that two runs were never functional at the same time.
-    fn never_two(&self, cluster: &Cluster, service: &str) -> TestResult;
+    fn check_no_overlap(&self, cluster: &Cluster, service: &str) -> TestResult;
 
     /// Reports any leftovers of the task on a host, other than processes.
     fn traces(&self, _host: &Host) -> Result<(), String> {
@@ -200,13 +200,13 @@ fn play(cluster: &mut Cluster, actor: &dyn DriverUnderTest) -> TestResult {
     let mut scene = Scene { cluster, actor, service, illness };
     for (label, act) in ACTS {
         scene.works()?;
-        scene.cluster.whole()?;
+        scene.cluster.wait_until_healthy()?;
         act(&mut scene).map_err(|error| HarnessError::broken(format!("{label}: {error}")))?;
     }
     scene.works()?;
     scene.cluster.api().remove_service(&scene.service)?;
     scene.cluster.hosts().iter().try_for_each(|host| scene.is_gone(host))?;
-    scene.actor.never_two(scene.cluster, &scene.service)
+    scene.actor.check_no_overlap(scene.cluster, &scene.service)
 }
 
 impl Scene<'_> {
@@ -285,7 +285,7 @@ fn agent_goes(scene: &mut Scene) -> TestResult {
         }
         scene.is_untouched(&sign)?;
         scene.cluster.host(&sign.node)?.start()?;
-        scene.cluster.whole()?;
+        scene.cluster.wait_until_healthy()?;
         wait::pass(QUIET);
         scene.is_untouched(&sign)?;
     }
@@ -296,7 +296,7 @@ fn guard_is_upgraded(scene: &mut Scene) -> TestResult {
     let sign = scene.works()?;
     scene.cluster.host(&sign.node)?.reload_guard()?;
     wait::pass(QUIET);
-    scene.cluster.whole()?;
+    scene.cluster.wait_until_healthy()?;
     scene.is_untouched(&sign)
 }
 
@@ -341,7 +341,7 @@ fn lease_ends(scene: &mut Scene) -> TestResult {
     scene.cluster.network().heal(&sign.node)?;
     is_gone?;
     let new = new?;
-    scene.cluster.whole()?;
+    scene.cluster.wait_until_healthy()?;
     scene.is_untouched(&new)
 }
 
@@ -353,7 +353,7 @@ fn power_is_cut(scene: &mut Scene) -> TestResult {
     scene.cluster.host(&sign.node)?.start()?;
     let host = scene.cluster.hosts().iter().find(|host| host.name() == sign.node);
     host.map_or(Ok(()), |host| scene.actor.equip(scene.cluster, host))?;
-    scene.cluster.whole()?;
+    scene.cluster.wait_until_healthy()?;
     wait::until(scene.actor.time_to_be_known(), &format!("{} to be taken back", scene.service), || {
         let moved = scene.cluster.api().move_service(&scene.service, &sign.node, false);
         moved.map_err(|error| error.to_string())

@@ -22,7 +22,7 @@ pub fn until_timeout(
     ask: impl Fn(&str) -> Result<Finished, HarnessError>,
 ) -> Result<Finished, HarnessError> {
     let first = ask("2s")?;
-    if first.met_an_obstacle() && !is_expected(&first) { ask("20s") } else { Ok(first) }
+    if first.is_transient_failure() && !is_expected(&first) { ask("20s") } else { Ok(first) }
 }
 
 /// Like [`check_output`], for a program whose status and output were collected separately.

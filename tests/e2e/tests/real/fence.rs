@@ -42,7 +42,7 @@ fn faulty_devices(cluster: &mut Cluster) -> TestResult {
     rig.expect_file(&format!("{node}.actual"), "off")?;
     rig.ctl(&format!("node fence {other} --device pdu --yes")).exits(107, &["lose its quorum"])?;
     rig.ctl(&format!("node unfence {node}")).prints(&["device pdu switched the power"])?;
-    rig.cluster.whole()
+    rig.cluster.wait_until_healthy()
 }
 
 fn mistakes(rig: &mut Rig<'_>, node: &str) -> TestResult {
@@ -99,7 +99,7 @@ fn orderly_shutdown(rig: &mut Rig<'_>, node: &str) -> TestResult {
     let test = rig.ctl(&format!("node fence {node} --test --device pdu --yes")).response()?;
     rig.is_gentle = false;
     check_output(&test, 1, &["ended its session itself", "switched on again"])?;
-    rig.cluster.whole()
+    rig.cluster.wait_until_healthy()
 }
 
 fn held_service(cluster: &mut Cluster) -> TestResult {
@@ -115,7 +115,7 @@ fn held_service(cluster: &mut Cluster) -> TestResult {
         run = automatic_fence(rig, &run)?;
     }
     confirmation(rig, &run)?;
-    rig.cluster.stamps().never_two("db")
+    rig.cluster.stamps().check_no_overlap("db")
 }
 
 fn next_run(rig: &mut Rig<'_>, service: &str, old: &Run) -> Result<Run, HarnessError> {
@@ -149,7 +149,7 @@ fn automatic_fence(rig: &mut Rig<'_>, old: &Run) -> Result<Run, HarnessError> {
     rig.cluster.network().heal(node)?;
     rig.ctl(&format!("fence history {node}")).prints(&["automatic", "succeeded", "released 1"])?;
     rig.ctl(&format!("node unfence {node}")).prints(&["switched the power"])?;
-    rig.cluster.whole()?;
+    rig.cluster.wait_until_healthy()?;
     Ok(new)
 }
 
@@ -192,10 +192,10 @@ fn during_a_pause(cluster: &mut Cluster) -> TestResult {
     require(rig.cluster.api().wait_for_status()?.pause.is_some(), "the pause ended before the failover")?;
     rig.until_hanging(false)?;
     // Events come from the contacted agent, which may lag behind the leader.
-    wait::unless_wrong_with_backoff(PATIENCE, "the event of the new leader's attempt", || {
+    wait::try_until_with_backoff(PATIENCE, "the event of the new leader's attempt", || {
         let events = rig.ctl("events -o json").output()?.stdout;
         let attempts = events.matches(&format!("a fence of node {node} began (operator)")).count();
         Ok(if attempts >= 2 { Ok(()) } else { Err(events) })
     })?;
-    rig.cluster.stamps().never_two("db")
+    rig.cluster.stamps().check_no_overlap("db")
 }

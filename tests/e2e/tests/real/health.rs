@@ -70,13 +70,13 @@ fn service(name: &str, keys: &str, task: &str) -> String {
 const SLEEP: &str = "[service.task.exec]\ncommand = [\"/bin/sleep\", \"1000\"]";
 
 fn hung_disk(cluster: &mut Cluster) -> TestResult {
-    if let Some(obstacle) = Disk::obstacle() {
-        return muster_test_support::skip(&obstacle).map_err(HarnessError::broken);
+    if let Some(skip_reason) = Disk::skip_reason() {
+        return muster_test_support::skip(&skip_reason).map_err(HarnessError::broken);
     }
     cluster.form()?;
     let mut disk = Disk::give(cluster.host("n3")?)?;
     cluster.host("n3")?.start()?;
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
     disk.stall(cluster.host("n3")?)?;
     let while_hung = || {
         is_reported(cluster, "n3", "disk_hung", "the disk of n3 is hung")?;
@@ -97,15 +97,15 @@ fn hung_disk(cluster: &mut Cluster) -> TestResult {
 
 /// The disks of a majority are full, and the program that has filled them takes all space that becomes free.
 fn full_disks(cluster: &mut Cluster) -> TestResult {
-    if let Some(obstacle) = Disk::obstacle() {
-        return muster_test_support::skip(&obstacle).map_err(HarnessError::broken);
+    if let Some(skip_reason) = Disk::skip_reason() {
+        return muster_test_support::skip(&skip_reason).map_err(HarnessError::broken);
     }
     cluster.form()?;
     let mut disks = Vec::new();
     for node in ["n2", "n3"] {
         disks.push((node, Disk::give(cluster.host(node)?)?));
         cluster.host(node)?.start()?;
-        cluster.whole()?;
+        cluster.wait_until_healthy()?;
         let reserve = cluster.host(node)?.data_dir().join("raft/reserve");
         let is_allocated = format!("test $(stat -c %b {}) -ge 16384", reserve.display());
         wait::until_with_backoff(REPORT_LIMIT, "the reserve", || {
@@ -157,7 +157,7 @@ fn wrong_clocks(cluster: &mut Cluster) -> TestResult {
             "FAKETIME_DONT_FAKE_MONOTONIC=1",
         ];
         cluster.host(node)?.start_under(&settings)?;
-        cluster.whole()?;
+        cluster.wait_until_healthy()?;
     }
     cluster.api().apply(&service("db", "", SLEEP))?;
     let leader = cluster.api().leader()?;
@@ -190,7 +190,7 @@ fn wrong_clocks(cluster: &mut Cluster) -> TestResult {
     // The clocks come back with a restart of all agents, so no connection survives.
     nodes.iter().try_for_each(|node| cluster.host(node)?.kill_agent())?;
     nodes.iter().try_for_each(|node| cluster.host(node)?.start())?;
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
     wait::until_with_backoff(
         REPORT_LIMIT,
         "the time to be set back, and then three new certificates",

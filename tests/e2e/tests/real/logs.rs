@@ -61,7 +61,7 @@ fn followed(cluster: &mut Cluster) -> TestResult {
     let third = place(cluster, Some(&second))?;
     sees(&log, &[&first, &second, &third])?;
     cluster.host(&second)?.start()?;
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
     catches_up(cluster, ASKED)?;
 
     // The logs of the current host, and then those of all hosts on which the service has run.
@@ -106,7 +106,7 @@ fn last_output_is_delivered(cluster: &mut Cluster) -> TestResult {
     if !text.trim_end().ends_with("the end") {
         return Err(HarnessError::broken(format!("the end of the service is missing: {text}")));
     }
-    cluster.whole()
+    cluster.wait_until_healthy()
 }
 
 /// A restarted agent queries the leader instead of its own outdated state.
@@ -123,18 +123,18 @@ fn restarted_agent(cluster: &mut Cluster) -> TestResult {
     cluster.api().remove_service("talker")?;
     cluster.host(ASKED)?.start()?;
     answered(cluster, 105)?;
-    cluster.whole()
+    cluster.wait_until_healthy()
 }
 
 /// Checks the contacted agent's first response after it has started listening and reached the leader in time.
 fn answered(cluster: &mut Cluster, status: i32) -> TestResult {
     let host = cluster.host(ASKED)?;
     let fallbacks = || host.log_tail(usize::MAX).matches(USES_OWN_STATE).count();
-    let first = wait::unless_wrong(PATIENCE, "the agent that was away to answer", || {
+    let first = wait::try_until(PATIENCE, "the agent that was away to answer", || {
         let (before, began) = (fallbacks(), wait::Moment::now());
         let response = host.musterctl(&["service", "logs", "talker"])?;
         let has_timed_out = began.elapsed() >= CATCH_UP_TIME && fallbacks() > before;
-        Ok(if response.met_an_obstacle() || has_timed_out { Err(response.text()) } else { Ok(response) })
+        Ok(if response.is_transient_failure() || has_timed_out { Err(response.text()) } else { Ok(response) })
     })?;
     check_output(&first, status, &["talker"])
 }
@@ -189,12 +189,12 @@ fn place(cluster: &Cluster, old: Option<&str>) -> Result<String, HarnessError> {
 /// be missing in the meantime.
 fn sees(log: &Path, hosts: &[&str]) -> TestResult {
     let wanted: Vec<String> = hosts.iter().map(|host| begins_on(host)).collect();
-    wait::unless_wrong(PATIENCE, &format!("the follower to see {wanted:?}"), || {
+    wait::try_until(PATIENCE, &format!("the follower to see {wanted:?}"), || {
         let text = std::fs::read_to_string(log).map_err(HarnessError::io("what the follower saw"))?;
         // A line may be half written.
-        let whole = &text[..text.rfind('\n').map_or(0, |end| end + 1)];
+        let complete_lines = &text[..text.rfind('\n').map_or(0, |end| end + 1)];
         let found: Vec<&str> =
-            whole.lines().filter_map(|line| Some(&line[line.find("begins on")?..])).collect();
+            complete_lines.lines().filter_map(|line| Some(&line[line.find("begins on")?..])).collect();
         if found == wanted {
             return Ok(Ok(()));
         }

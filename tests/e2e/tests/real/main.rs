@@ -50,8 +50,8 @@ const AT_ONCE: usize = 3;
 fn main() -> ExitCode {
     let mut arguments = Arguments::from_args();
     arguments.test_threads.get_or_insert(AT_ONCE);
-    let obstacle = if arguments.list { None } else { binaries::obstacle() };
-    let stage = Stage::new(obstacle);
+    let skip_reason = if arguments.list { None } else { binaries::skip_reason() };
+    let stage = Stage::new(skip_reason);
     let trials = [
         // The longest one first.
         away::trials,

@@ -50,7 +50,7 @@ fn replaced_voter(cluster: &mut Cluster) -> TestResult {
     cluster.form()?;
     let fourth = cluster.add_host()?;
     cluster.join(&fourth, "auto")?;
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
     let remembered = cluster.api().leader()?;
     let lost = cluster.others(&[&remembered, &fourth]).swap_remove(0);
     cluster.network().cut(&lost)?;
@@ -64,7 +64,7 @@ fn replaced_voter(cluster: &mut Cluster) -> TestResult {
     })?;
     make_leader(cluster, &another)?;
     cluster.network().heal(&lost)?;
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
     cluster.host(&lost)?.ctl(&["node", "cordon", &fourth]).once().succeeds()?;
     cluster.host(&lost)?.ctl(&["status"]).once().prints(&[&fourth])
 }
@@ -75,7 +75,7 @@ fn workers(cluster: &mut Cluster) -> TestResult {
         let name = cluster.add_host()?;
         cluster.join(&name, "worker")?;
     }
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
     three_voters(cluster)?;
     a_worker_that_is_cut_off_is_not_ready(cluster)?;
     for member in ["n1", "n2", "n3"] {
@@ -98,7 +98,7 @@ fn workers(cluster: &mut Cluster) -> TestResult {
     cluster.uninterrupted("on-workers", &new)?;
     cluster.ctl(&["node", "remove", &old.node, "--yes"]).succeeds()?;
     cluster.api().remove_service("on-workers")?;
-    cluster.stamps().never_two("on-workers")?;
+    cluster.stamps().check_no_overlap("on-workers")?;
     // It leaves under the name with which it joined, regardless of its current name.
     cluster.host(&new.node)?.rename("renamed")?;
     let left = cluster.host(&new.node)?.muster("leave", &["--timeout", "20"])?;
@@ -117,7 +117,7 @@ fn a_worker_that_is_cut_off_is_not_ready(cluster: &mut Cluster) -> TestResult {
         Ok(()) => Err("it is ready".to_owned()),
     })?;
     cluster.network().heal("n4")?;
-    cluster.whole()
+    cluster.wait_until_healthy()
 }
 
 /// A worker learns in time that it has to take over a service, whichever member it follows. A member that is cut off sends
@@ -141,9 +141,9 @@ fn from_a_member_to_a_worker(cluster: &mut Cluster, member: &str) -> TestResult 
     let label = format!("member cut off: {} -> {}", old.node, new.node);
     failed_over_in_time(&metronome, &label, &new, fault)?;
     cluster.network().heal(member)?;
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
     cluster.api().remove_service(&service)?;
-    cluster.stamps().never_two(&service)
+    cluster.stamps().check_no_overlap(&service)
 }
 
 fn three_voters(cluster: &Cluster) -> TestResult {

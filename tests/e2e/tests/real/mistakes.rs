@@ -88,7 +88,7 @@ fn data_directories(cluster: &mut Cluster) -> TestResult {
     // None of these errors has lost any data.
     host.start()?;
     cluster.make_operator()?;
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
     let host = cluster.host("n1")?;
     check_output(&host.muster("agent", &[])?, 107, &["another agent is using"])?;
     cluster.ctl(&["node", "remove", "n1", "--yes"]).exits(107, &["n1", "hint"])?;
@@ -149,7 +149,7 @@ fn without_a_quorum(cluster: &mut Cluster) -> TestResult {
     for host in cluster.others(&[&leader]) {
         cluster.host(&host)?.start()?;
     }
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
     check_output(&cluster.outside(&name)?.muster("join", &["--token", &token, &left])?, 0, &["joined"])
 }
 
@@ -176,7 +176,7 @@ fn joining(cluster: &mut Cluster) -> TestResult {
     let foreign = foreign_token(cluster.token());
     check_output(&join(&foreign, &first)?, 69, &["another cluster"])?;
     check_output(&join(&expiring, &first)?, 77, &["expired", "token create"])?;
-    check_output(&host.muster_told("join", &[&first], &once)?, 0, &["joined"])?;
+    check_output(&host.muster_with_stdin("join", &[&first], &once)?, 0, &["joined"])?;
     // The host now belongs to a cluster, regardless of the token.
     check_output(&join(&once, &first)?, 108, &["already belongs to node", "move it away"])?;
     host.forget()?;

@@ -41,7 +41,7 @@ fn cut(cluster: &mut Cluster, service: &'static str, leads: bool) -> TestResult 
     elsewhere(&old.node, &new.node)?;
     only_leads(scene.cluster, service, Some(&new.node))?;
     scene.cluster.network().heal(&old.node)?;
-    scene.cluster.whole()?;
+    scene.cluster.wait_until_healthy()?;
     wait::pass(HAUNT);
     scene.is_dead(&watch, &old)?;
     scene.cluster.uninterrupted(service, &new)?;
@@ -54,11 +54,11 @@ fn inbound_traffic_is_dropped(cluster: &mut Cluster) -> TestResult {
     let scene = Scene::declare(cluster, "deaf", NEVER_SUSPENDED, "")?;
     let old = scene.run()?;
     scene.lead(&old.node, false)?;
-    scene.cluster.network().deafen(&old.node)?;
+    scene.cluster.network().drop_inbound(&old.node)?;
     let new = scene.failed_over(&old, "acknowledgements lost one way", Moment::now())?;
     elsewhere(&old.node, &new.node)?;
     scene.cluster.network().heal(&old.node)?;
-    scene.cluster.whole()?;
+    scene.cluster.wait_until_healthy()?;
     wait::pass(HAUNT);
     scene.cluster.uninterrupted("deaf", &new)?;
     scene.close()
@@ -76,7 +76,7 @@ fn not_clean(cluster: &mut Cluster) -> TestResult {
     let old = scene.run()?;
     scene.lead(&old.node, false)?;
     Scene::until_leased(&watch, &old)?;
-    scene.cluster.network().deafen(&old.node)?;
+    scene.cluster.network().drop_inbound(&old.node)?;
     // The voters receive its heartbeats until its lease expires, and only then start to count.
     let unheard = Moment::now() + leases::TTL;
     let new = scene.failed_over(&old, "host neither hears nor is clean, its lease over", unheard)?;
@@ -86,11 +86,11 @@ fn not_clean(cluster: &mut Cluster) -> TestResult {
     if early.is_some() {
         return Err(HarnessError::safety("the voters were told that nothing is left, and something was"));
     }
-    wait::unless_wrong(FENCED_TIMEOUT, "the voters to be told that nothing is left", || {
+    wait::try_until(FENCED_TIMEOUT, "the voters to be told that nothing is left", || {
         Ok(watch.under(&old)?.fenced.map(drop).ok_or_else(|| "nobody has told them".to_owned()))
     })?;
     scene.cluster.network().heal(&old.node)?;
-    scene.cluster.whole()?;
+    scene.cluster.wait_until_healthy()?;
     scene.cluster.uninterrupted("unclean", &new)?;
     scene.close()
 }
@@ -107,7 +107,7 @@ fn between_leader_and_host(cluster: &mut Cluster) -> TestResult {
         scene.cluster.network().heal(host)?;
     }
     judged?;
-    scene.cluster.whole()?;
+    scene.cluster.wait_until_healthy()?;
     scene.cluster.uninterrupted("partial", &run)?;
     scene.close()
 }
@@ -120,7 +120,7 @@ fn lossy(cluster: &mut Cluster) -> TestResult {
     let judged = scene.cluster.uninterrupted("lossy", &run);
     scene.cluster.network().heal(&run.node)?;
     judged?;
-    scene.cluster.whole()?;
+    scene.cluster.wait_until_healthy()?;
     scene.close()
 }
 
@@ -136,8 +136,8 @@ fn freeze(cluster: &mut Cluster, service: &'static str, leads: bool) -> TestResu
     let new = new?;
     elsewhere(&old.node, &new.node)?;
     wait::pass(HAUNT);
-    scene.cluster.stamps().never_two(service)?;
-    scene.cluster.whole()?;
+    scene.cluster.stamps().check_no_overlap(service)?;
+    scene.cluster.wait_until_healthy()?;
     scene.cluster.uninterrupted(service, &new)?;
     scene.close()
 }

@@ -27,7 +27,7 @@ fn outage(cluster: &mut Cluster, length: Duration) -> TestResult {
     hosts.iter().try_for_each(|host| cluster.network().cut(host))?;
     wait::pass(length);
     hosts.iter().try_for_each(|host| cluster.network().heal(host))?;
-    cluster.whole()
+    cluster.wait_until_healthy()
 }
 
 fn network_maintenance(cluster: &mut Cluster) -> TestResult {
@@ -49,7 +49,7 @@ fn network_maintenance(cluster: &mut Cluster) -> TestResult {
     scene.cluster.network().cut(&run.node)?;
     let run = scene.failed_over(&run, "cut off after a pause", Moment::now())?;
     scene.cluster.others(&[]).iter().try_for_each(|host| scene.cluster.network().heal(host))?;
-    scene.cluster.whole()?;
+    scene.cluster.wait_until_healthy()?;
 
     // A host that never learns of the resume keeps its long lease, and the restarted voters still wait for it.
     let (length, began) = (Duration::from_secs(8), Moment::now());
@@ -91,7 +91,7 @@ fn power_cut(cluster: &mut Cluster) -> TestResult {
         scene.cluster.ctl(&["node", "fence", host, "--confirm", "--yes"]).succeeds()?;
     }
     let (run, _gap) = scene.cluster.stamps().next_run("orders", &run, PATIENCE)?;
-    scene.cluster.whole()?;
+    scene.cluster.wait_until_healthy()?;
 
     // A restart within one kernel boot needs no confirmation, although the pause continues.
     scene.cluster.host(&run.node)?.crash()?;
@@ -115,7 +115,7 @@ fn new_timing(cluster: &mut Cluster) -> TestResult {
     let restart = |cluster: &mut Cluster| {
         cluster.host(&voter)?.stop_agent()?;
         cluster.host(&voter)?.start()?;
-        cluster.whole()
+        cluster.wait_until_healthy()
     };
     restart(scene.cluster)?;
     scene.cluster.ctl(&["cluster", "set", "timing.profile=lan", "--detach"]).succeeds()?;

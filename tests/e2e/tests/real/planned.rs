@@ -46,7 +46,7 @@ fn drain_of_the_leader(cluster: &mut Cluster) -> TestResult {
     });
     scene.cluster.api().undrain(&old.node)?;
     drained?;
-    scene.cluster.whole()?;
+    scene.cluster.wait_until_healthy()?;
     wait::pass(Duration::from_millis(500));
     scene.cluster.uninterrupted("drained", &new)?;
     scene.close()
@@ -86,7 +86,7 @@ fn reboot(cluster: &mut Cluster) -> TestResult {
     scene.cluster.uninterrupted("rebooted", &new)?;
 
     scene.cluster.host(&old.node)?.start()?;
-    scene.cluster.whole()?;
+    scene.cluster.wait_until_healthy()?;
     is_drained(scene.cluster, &old.node, true)?;
     unit.run(scene.cluster, &old.node, "ExecStart")?;
     is_drained(scene.cluster, &old.node, false)?;

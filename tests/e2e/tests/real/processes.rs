@@ -42,7 +42,7 @@ fn kill_agent(cluster: &mut Cluster, service: &'static str, leads: bool) -> Test
     wait::pass(AWAY);
     scene.cluster.uninterrupted(service, &run)?;
     scene.cluster.host(&run.node)?.start()?;
-    scene.cluster.whole()?;
+    scene.cluster.wait_until_healthy()?;
     scene.cluster.uninterrupted(service, &run)?;
     scene.close()
 }
@@ -59,7 +59,7 @@ fn restart_in_turn(cluster: &mut Cluster) -> TestResult {
             )));
         }
         scene.cluster.host(&host)?.start()?;
-        scene.cluster.whole()?;
+        scene.cluster.wait_until_healthy()?;
         scene.cluster.uninterrupted("upgraded", &run)?;
     }
     scene.close()
@@ -90,7 +90,7 @@ fn no_move_without_agent(cluster: &mut Cluster) -> TestResult {
     moved_in_time(&metronome, &label, &new, gap)?;
     cluster.api().undrain(&run.node)?;
     cluster.api().remove_service(SERVICE)?;
-    cluster.whole()
+    cluster.wait_until_healthy()
 }
 
 /// No acknowledged write is lost, and all services keep running.
@@ -109,7 +109,7 @@ fn kill_all_agents(cluster: &mut Cluster) -> TestResult {
     for host in scene.cluster.hosts_mut() {
         host.start()?;
     }
-    scene.cluster.whole()?;
+    scene.cluster.wait_until_healthy()?;
     scene.cluster.uninterrupted("all-agents", &run)?;
     scene.cluster.stamps().untouched("goes-on", &goes_on)?;
     let kept = scene.cluster.api().annotations("all-agents")?;
@@ -162,7 +162,7 @@ fn kill_guard(cluster: &mut Cluster) -> TestResult {
     let fault = Moment::now();
     host.kill_guard()?;
     let new = scene.succeeded(&old, "guard killed", fault)?;
-    scene.cluster.whole()?;
+    scene.cluster.wait_until_healthy()?;
     scene.cluster.uninterrupted("guard-killed", &new)?;
     scene.close()
 }
@@ -273,7 +273,7 @@ fn fork_bomb(cluster: &mut Cluster) -> TestResult {
     let fault = Moment::now();
     scene.cluster.host(&run.node)?.kill_guard()?;
     scene.succeeded(&run, "guard of a bomb killed", fault)?;
-    scene.cluster.whole()?;
+    scene.cluster.wait_until_healthy()?;
     goes_off(scene.cluster, &everywhere)?;
     scene.cluster.api().remove_service("bomb")?;
     for host in &everywhere {

@@ -29,7 +29,7 @@ fn lost_and_back(cluster: &mut Cluster) -> TestResult {
     cluster.without_cgroups()?.form()?;
     let worker = cluster.add_host()?;
     cluster.join(&worker, "worker")?;
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
     let leader = cluster.api().leader()?;
     let voter = cluster.others(&[&leader, &worker]).swap_remove(0);
     let lost = cluster.others(&[&voter, &worker]);
@@ -71,9 +71,9 @@ fn lost_and_back(cluster: &mut Cluster) -> TestResult {
         if took > BACK_LIMIT {
             return Err(HarnessError::broken(format!("more than {:.1} ms", millis(BACK_LIMIT))));
         }
-        cluster.whole()?;
+        cluster.wait_until_healthy()?;
         cluster.stamps().only(service, &[old, &new])?;
-        cluster.stamps().never_two(service)?;
+        cluster.stamps().check_no_overlap(service)?;
     }
     cluster.stamps().untouched("goes-on", &goes_on)?;
     cluster.stamps().only("goes-on", &[&goes_on])

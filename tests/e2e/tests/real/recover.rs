@@ -42,10 +42,18 @@ fn from_survivor(cluster: &mut Cluster) -> TestResult {
         0,
         &["the log of n1", "no answer    n2, n3", "nothing was changed"],
     )?;
-    check_output(&site.cluster.host("n1")?.muster_told("recover", &[], "other")?, 64, &["--confirm test"])?;
+    check_output(
+        &site.cluster.host("n1")?.muster_with_stdin("recover", &[], "other")?,
+        64,
+        &["--confirm test"],
+    )?;
     ensure(site.membership_files("n1")? == before, "a refused recovery changed the directory")?;
     let next_step = "stop the agent and run (it prompts for the token):\n  muster recover --follow ";
-    check_output(&site.cluster.host("n1")?.muster_told("recover", &[], "test")?, 0, &["retired", next_step])?;
+    check_output(
+        &site.cluster.host("n1")?.muster_with_stdin("recover", &[], "test")?,
+        0,
+        &["retired", next_step],
+    )?;
     // The first token may have been lost with the terminal.
     let token = site.recover_and_start("n1", &[])?;
 
@@ -74,7 +82,7 @@ fn from_survivor(cluster: &mut Cluster) -> TestResult {
         check_output(&site.follow(host, "n1", &token)?, 0, &["follows the recovered cluster"])?;
         site.cluster.host(host)?.start()?;
     }
-    site.cluster.whole()?;
+    site.cluster.wait_until_healthy()?;
     site.ctl("n2", &["recover", "status"]).eventually_prints(&["finished", "can no longer form a quorum"])?;
     site.check_failover_from("n1")
 }
@@ -192,7 +200,7 @@ fn from_backup(cluster: &mut Cluster) -> TestResult {
     println!("    services run {:.0} ms after the first command", millis(took));
     ensure(took <= RECOVERY_LIMIT + late, "the recovery took too long")?;
     site.check_recovered("n1")?;
-    site.cluster.whole()?;
+    site.cluster.wait_until_healthy()?;
     site.cluster.stamps().untouched("web", &site.web)?;
     site.cluster.stamps().only("web", &[&site.web])?;
 
@@ -216,16 +224,16 @@ fn restore_on_blank_hosts(site: &mut Site<'_>, from: &[&str]) -> TestResult {
         site.cluster.host(host)?.start()?;
     }
     site.check_recovered("n1")?;
-    site.cluster.whole()
+    site.cluster.wait_until_healthy()
 }
 
 fn refuses_damage(site: &mut Site<'_>, file: &str, key: &str) -> TestResult {
     let before = site.membership_files("n1")?;
-    let whole = std::fs::read(file).map_err(HarnessError::io("reading the backup"))?;
-    let mut flipped = whole.clone();
-    flipped[whole.len() - 20] ^= 1;
+    let intact = std::fs::read(file).map_err(HarnessError::io("reading the backup"))?;
+    let mut flipped = intact.clone();
+    flipped[intact.len() - 20] ^= 1;
     let damaged = format!("{file}.damaged");
-    for bytes in [&flipped[..], &whole[..whole.len() - 1], &[]] {
+    for bytes in [&flipped[..], &intact[..intact.len() - 1], &[]] {
         std::fs::write(&damaged, bytes).map_err(HarnessError::io("writing a file"))?;
         check_output(
             &site.recover("n1", &["--from", &damaged, "--key", key])?,
@@ -263,6 +271,6 @@ fn rehearse(site: &mut Site<'_>, from: &[&str]) -> TestResult {
     host.ctl(&["service", "start", "vault"]).succeeds()?;
     site.secret_is_seen(Some(&name))?;
     site.cluster.outside_mut(&name)?.end()?;
-    site.cluster.whole()?;
+    site.cluster.wait_until_healthy()?;
     site.cluster.uninterrupted("db", &db)
 }

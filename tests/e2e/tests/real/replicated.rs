@@ -48,7 +48,7 @@ fn living(cluster: &Cluster, service: &str) -> Result<Vec<Run>, HarnessError> {
 
 fn drain_replaces_first(cluster: &mut Cluster) -> TestResult {
     open(cluster, "three", "mode = \"replicated\"\ncount = 3\n[service.placement]\nspread = \"zone\"", 3)?;
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
     let since = Moment::now();
     let host = cluster.others(&[]).swap_remove(2);
     cluster.api().drain(&host)?;
@@ -109,7 +109,7 @@ fn everywhere(cluster: &mut Cluster) -> TestResult {
         return Err(HarnessError::broken(format!("{} copies run on two hosts", left.len())));
     }
     cluster.host(&host)?.start()?;
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
     let mut nodes: Vec<String> = running(cluster, "each", 3)?.into_iter().map(|run| run.node).collect();
     nodes.sort();
     if nodes != cluster.others(&[]) {

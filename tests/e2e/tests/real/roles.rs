@@ -168,7 +168,7 @@ fn partition(cluster: &Cluster, service: &Service, load: &Load, engine: Engine) 
 fn crash_all(cluster: &mut Cluster, service: &Service, load: &Load) -> TestResult {
     cluster.hosts_mut().iter_mut().try_for_each(Host::crash)?;
     cluster.hosts_mut().iter_mut().try_for_each(Host::start)?;
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
     service.verify(cluster, load).map(drop)
 }
 

@@ -114,7 +114,7 @@ impl<'a> Scene<'a> {
     /// Waits until a replaced run has no process, and checks that it never ran without its lease.
     pub fn is_dead(&mut self, leases: &Leases, old: &Run) -> TestResult {
         let (service, host) = (self.service, self.cluster.host(&old.node)?);
-        wait::unless_wrong(PATIENCE, &format!("{service} to be dead on {}", old.node), || {
+        wait::try_until(PATIENCE, &format!("{service} to be dead on {}", old.node), || {
             let left = host.processes_of(service)?;
             Ok(if left.is_empty() { Ok(()) } else { Err(format!("{left:?} are left")) })
         })?;
@@ -131,9 +131,9 @@ impl<'a> Scene<'a> {
 
     /// Checks the whole history for a split brain, and removes the service.
     pub fn close(self) -> Result<(), HarnessError> {
-        self.cluster.stamps().never_two(self.service)?;
+        self.cluster.stamps().check_no_overlap(self.service)?;
         self.cluster.api().remove_service(self.service)?;
-        self.cluster.stamps().never_two(self.service)
+        self.cluster.stamps().check_no_overlap(self.service)
     }
 }
 
@@ -142,7 +142,7 @@ pub fn only_leads(cluster: &Cluster, service: &str, on: Option<&str>) -> TestRes
     let path = format!("/v1/services/{service}/leader");
     for host in cluster.hosts().iter().filter(|host| host.has_agent()) {
         let condition = format!("what {} says of {service}", host.name());
-        wait::unless_wrong(PATIENCE, &condition, || {
+        wait::try_until(PATIENCE, &condition, || {
             let Ok(answer) = host.get(&path) else { return Ok(Err("no answer".to_owned())) };
             let check_output = |status: &str| answer.starts_with(&format!("HTTP/1.1 {status}"));
             match (on == Some(host.name()), check_output("200"), check_output("503")) {

@@ -34,7 +34,7 @@ fn password(cluster: &mut Cluster) -> TestResult {
     cluster.form()?;
     let worker = cluster.add_host()?;
     cluster.join(&worker, "worker")?;
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
     let seen = cluster.dir().join("seen");
     std::fs::create_dir(&seen).map_err(HarnessError::io("a directory"))?;
     let write = |name: &str, text: &str| -> Result<String, HarnessError> {
@@ -73,7 +73,7 @@ fn password(cluster: &mut Cluster) -> TestResult {
 
 /// Waits until the service has written `value` on that host. Until then, the file may contain `before`.
 fn sees(seen: &Path, host: &str, value: &str, before: &str) -> TestResult {
-    wait::unless_wrong(PATIENCE, &format!("the service on {host} to see the value"), || {
+    wait::try_until(PATIENCE, &format!("the service on {host} to see the value"), || {
         match std::fs::read_to_string(seen.join(host)) {
             Ok(text) if text == value => Ok(Ok(())),
             // The value is about to be written.

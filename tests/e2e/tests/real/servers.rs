@@ -97,7 +97,7 @@ impl<'a> Servers<'a> {
         let watch = RedisWatch::start(inside.collect(), REDIS_PORT);
         redis.answered(PATIENCE)?;
         nginx.answered(PATIENCE)?;
-        cluster.whole()?;
+        cluster.wait_until_healthy()?;
         Ok(Self { cluster, redis, nginx, watch, metronome: Metronome::start(), rows: Vec::new() })
     }
 
@@ -122,9 +122,9 @@ impl<'a> Servers<'a> {
         let recovery = (|| {
             self.redis.answered(PATIENCE)?;
             self.nginx.answered(PATIENCE)?;
-            self.cluster.whole()
+            self.cluster.wait_until_healthy()
         })();
-        self.watch.never_two()?;
+        self.watch.check_no_overlap()?;
         recovery?;
         let counted = (self.redis.tally(), self.nginx.tally());
         self.rows.push((label.to_owned(), counted.0, counted.1));
@@ -162,7 +162,7 @@ impl<'a> Servers<'a> {
         for service in ["redis", "nginx"] {
             self.cluster.api().remove_service(service)?;
         }
-        self.watch.never_two()
+        self.watch.check_no_overlap()
     }
 }
 

@@ -52,19 +52,19 @@ pub struct Stage {
     /// The names of the cases that use `second`.
     on_second: Arc<Mutex<Vec<String>>>,
     is_untimed: bool,
-    obstacle: Option<String>,
+    skip_reason: Option<String>,
     /// The name and the reason of each failed case.
     reasons: Arc<Mutex<Vec<String>>>,
 }
 
 impl Stage {
-    pub fn new(obstacle: Option<String>) -> Self {
+    pub fn new(skip_reason: Option<String>) -> Self {
         Self {
             first: Arc::default(),
             second: Arc::default(),
             on_second: Arc::default(),
             is_untimed: false,
-            obstacle,
+            skip_reason,
             reasons: Arc::default(),
         }
     }
@@ -79,7 +79,7 @@ impl Stage {
     pub fn needing(&self, programs: &[&str]) -> Self {
         let missing = programs.iter().find(|program| !Path::new(program).exists());
         let missing = missing.map(|program| format!("{program} is missing"));
-        Self { obstacle: self.obstacle.clone().or(missing), ..self.clone() }
+        Self { skip_reason: self.skip_reason.clone().or(missing), ..self.clone() }
     }
 
     /// A case on a shared cluster. It must leave the cluster healthy; after a failure, the next case gets a new one.
@@ -152,11 +152,12 @@ impl Stage {
     }
 
     fn trial(&self, name: &str, case: impl FnOnce() -> Result<(), Failed> + Send + 'static) -> Trial {
-        let (obstacle, reasons, called) = (self.obstacle.clone(), Arc::clone(&self.reasons), name.to_owned());
+        let (skip_reason, reasons, called) =
+            (self.skip_reason.clone(), Arc::clone(&self.reasons), name.to_owned());
         Trial::ignorable_test(name, move || {
-            if let Some(obstacle) = obstacle {
-                muster_test_support::skip(&obstacle)?;
-                return Ok(Completion::ignored_with(obstacle));
+            if let Some(skip_reason) = skip_reason {
+                muster_test_support::skip(&skip_reason)?;
+                return Ok(Completion::ignored_with(skip_reason));
             }
             let skip = muster_test_support::noting_skip(case).inspect_err(|failed| {
                 let message = failed.message().unwrap_or_default();
@@ -252,13 +253,13 @@ fn exit_if_hung(name: &str) -> SyncSender<()> {
 }
 
 fn play(cluster: &mut Cluster, case: fn(&mut Cluster) -> TestResult) -> Result<(), String> {
-    let result = case(cluster).and_then(|()| cluster.whole());
+    let result = case(cluster).and_then(|()| cluster.wait_until_healthy());
     result.map_err(|error| explain(&error, cluster))
 }
 
 /// The reason comes last, where it is seen without scrolling.
 fn explain(error: &HarnessError, cluster: &Cluster) -> String {
-    let overlap = never_two(cluster).err().map(|error| {
+    let overlap = check_no_overlap(cluster).err().map(|error| {
         format!(
             "
 the stamps also show: {error}"
@@ -269,10 +270,10 @@ the stamps also show: {error}"
 
 /// Checks the stamps of all exclusive services. A failed case has not reached its own check, and must not be repeated if
 /// that check would have failed.
-fn never_two(cluster: &Cluster) -> TestResult {
+fn check_no_overlap(cluster: &Cluster) -> TestResult {
     let status = cluster.hosts().iter().find_map(|host| cluster.api().stale_status(host.name()).ok());
     let status =
         status.ok_or_else(|| HarnessError::safety("no agent responds, so the stamps cannot be checked"))?;
     let mut exclusive = status.services.iter().filter(|service| service.mode == "exclusive");
-    exclusive.try_for_each(|service| cluster.stamps().never_two(&service.name))
+    exclusive.try_for_each(|service| cluster.stamps().check_no_overlap(&service.name))
 }

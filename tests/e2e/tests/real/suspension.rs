@@ -37,8 +37,8 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
 
 /// Runs a case that needs suspension, or skips it if this machine cannot give its hosts cgroups.
 pub fn with_freezer(cluster: &mut Cluster, case: impl FnOnce(&mut Cluster) -> TestResult) -> TestResult {
-    if let Some(obstacle) = Freezer::obstacle() {
-        return muster_test_support::skip(&obstacle).map_err(HarnessError::broken);
+    if let Some(skip_reason) = Freezer::skip_reason() {
+        return muster_test_support::skip(&skip_reason).map_err(HarnessError::broken);
     }
     case(cluster)
 }
@@ -46,7 +46,7 @@ pub fn with_freezer(cluster: &mut Cluster, case: impl FnOnce(&mut Cluster) -> Te
 /// Waits until a process of the service is frozen on a host. The holder of a virtual IP never is.
 pub fn until_frozen(cluster: &mut Cluster, service: &str, node: &str) -> TestResult {
     let host = cluster.host(node)?;
-    wait::unless_wrong(FROZEN_LIMIT, &format!("{service} to be frozen on {node}"), || {
+    wait::try_until(FROZEN_LIMIT, &format!("{service} to be frozen on {node}"), || {
         let all = host.processes_of(service)?;
         let is_frozen = all.iter().copied().any(freezer::is_frozen);
         Ok(if is_frozen { Ok(()) } else { Err(format!("its processes are {all:?}")) })
@@ -59,7 +59,7 @@ pub fn blackout(cluster: &mut Cluster, carrier: Carrier, frozen: &[(&str, &str)]
     frozen.iter().try_for_each(|(service, node)| until_frozen(cluster, service, node))?;
     wait::pass(REST_OF_OUTAGE);
     cluster.network().end_blackout(carrier)?;
-    cluster.whole()
+    cluster.wait_until_healthy()
 }
 
 /// Checks that the service runs, and has had no other run.
@@ -86,7 +86,7 @@ fn outages(cluster: &mut Cluster) -> TestResult {
     ensure(killed.node == run.node, format!("{KILLED} prefers {} and runs on {}", run.node, killed.node))?;
     Scene::until_leased(&watch, &run)?;
     for carrier in [Carrier::Kept, Carrier::Lost] {
-        scene.cluster.whole()?;
+        scene.cluster.wait_until_healthy()?;
         blackout(scene.cluster, carrier, &[(SERVICE, run.node.as_str())])?;
         is_kept(scene.cluster, SERVICE, &run)?;
         let (next, _gap) = scene.cluster.stamps().next_run(KILLED, &killed, PATIENCE)?;
@@ -116,7 +116,7 @@ fn outages(cluster: &mut Cluster) -> TestResult {
     for run in scene.cluster.stamps().runs(KILLED)? {
         watch.died_in_time(&run)?;
     }
-    scene.cluster.stamps().never_two(KILLED)
+    scene.cluster.stamps().check_no_overlap(KILLED)
 }
 
 /// The job has a single attempt, which can end only after a blackout that has lasted beyond its time limit.
@@ -141,14 +141,14 @@ fn job_outlasts_its_time_limit(cluster: &mut Cluster, node: &str) -> TestResult 
     wait::pass(JOB_LIMIT.saturating_sub(since.elapsed()));
     std::fs::write(&go_on, "").map_err(HarnessError::io("letting the job end"))?;
     cluster.network().end_blackout(Carrier::Kept)?;
-    let last = wait::unless_wrong_with_backoff(PATIENCE, "the job to end", || {
+    let last = wait::try_until_with_backoff(PATIENCE, "the job to end", || {
         let history = cluster.musterctl(&["-o", "json", "job", "history", JOB])?;
         let json: serde_json::Value = serde_json::from_str(&history.stdout).unwrap_or_default();
         Ok(if json["last"].is_null() { Err(history.text()) } else { Ok(json["last"].clone()) })
     })?;
     ensure(last["state"] == "succeeded", format!("the job has not succeeded: {last}"))?;
     cluster.api().remove_service(JOB)?;
-    cluster.whole()
+    cluster.wait_until_healthy()
 }
 
 /// A host is cut off, and then the next one receives no acks although its heartbeats arrive.
@@ -161,7 +161,7 @@ fn failovers(cluster: &mut Cluster) -> TestResult {
         scene.lead(&old.node, false)?;
         Scene::until_leased(&watch, &old)?;
         if is_inbound_only {
-            scene.cluster.network().deafen(&old.node)?;
+            scene.cluster.network().drop_inbound(&old.node)?;
         } else {
             scene.cluster.network().cut(&old.node)?;
         }
@@ -171,7 +171,7 @@ fn failovers(cluster: &mut Cluster) -> TestResult {
         only_leads(scene.cluster, SERVICE, Some(&new.node))?;
         scene.cluster.network().heal(&old.node)?;
         scene.is_dead(&watch, &old)?;
-        scene.cluster.whole()?;
+        scene.cluster.wait_until_healthy()?;
         scene.cluster.uninterrupted(SERVICE, &new)?;
     }
     scene.close()
@@ -185,19 +185,19 @@ fn only_host(cluster: &mut Cluster) -> TestResult {
     lose_only_host(&mut scene, &run.node)?;
     scene.cluster.ctl(&["events", "-o", "json"]).eventually_prints(&["NodeLost", "InstanceLost"])?;
     scene.cluster.network().heal(&run.node)?;
-    scene.cluster.whole()?;
+    scene.cluster.wait_until_healthy()?;
     is_kept(scene.cluster, SERVICE, &run)?;
 
     lose_only_host(&mut scene, &run.node)?;
     scene.cluster.ctl(&["node", "uncordon", &scene.cluster.others(&[&run.node])[0]]).succeeds()?;
     let (new, _gap) = scene.cluster.stamps().next_run(SERVICE, &run, CLOSED_LIMIT)?;
     scene.cluster.network().heal(&run.node)?;
-    scene.cluster.whole()?;
+    scene.cluster.wait_until_healthy()?;
 
     let last = power_cut_is_recorded_in_full(scene.cluster, &new)?;
     lose_only_host(&mut scene, &last.node)?;
     scene.cluster.ctl(&["node", "remove", &last.node, "--yes"]).within(CLOSED_LIMIT).succeeds()?;
-    scene.cluster.stamps().never_two(SERVICE)
+    scene.cluster.stamps().check_no_overlap(SERVICE)
 }
 
 /// Cordons the other nodes, cuts this one off, and waits until it is reported as lost.
@@ -228,7 +228,7 @@ fn power_cut_is_recorded_in_full(cluster: &mut Cluster, run: &Run) -> Result<Run
     wait::pass(POWER_CUT);
     cluster.hosts_mut().iter_mut().try_for_each(Host::start)?;
     let (next, _gap) = cluster.stamps().next_run(SERVICE, run, CLOSED_LIMIT)?;
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
     let listed = cluster.ctl(&["-o", "json", "recoveries", "--limit", "1"]).output()?;
     let json: serde_json::Value = serde_json::from_str(&listed.stdout).unwrap_or_default();
     let detected_after = json["recoveries"][0]["phases"]["detect_ms"].as_u64().map(Duration::from_millis);

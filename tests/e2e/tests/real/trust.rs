@@ -64,7 +64,7 @@ fn replaced_ca(cluster: &mut Cluster) -> TestResult {
     // The operator's own certificate is from the old CA, which therefore cannot be retired yet.
     cluster.ctl(&["cert", "rotate-ca"]).prints(&["user operator", "cert renew"])?;
     cluster.ctl(&["cert", "rotate-ca"]).exits(107, &["being replaced"])?;
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
     cluster.ctl(&["cert", "renew", "--out", &context, "--yes"]).prints(&["operator.toml"])?;
     cluster.ctl(&["cert", "rotate-ca", "--finish"]).prints(&["no longer trusted"])?;
     cluster.ctl(&["status"]).eventually_prints(&["quorum 3/3"])?;
@@ -80,7 +80,7 @@ fn replaced_ca(cluster: &mut Cluster) -> TestResult {
     // Use a different secret: until the first host presents its new chain, the token is rejected as unknown.
     let stale = unknown_token(&old_token);
     let host = cluster.host(&new)?;
-    wait::unless_wrong_with_backoff(PATIENCE, "the old CA to be shown no longer", || {
+    wait::try_until_with_backoff(PATIENCE, "the old CA to be shown no longer", || {
         let refused = host.muster("join", &["--token", &stale, &first])?;
         if refused.status == 77 && refused.text().contains("not known here") {
             return Ok(Err(refused.text()));

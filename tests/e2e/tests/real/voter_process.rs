@@ -53,7 +53,7 @@ fn no_agents(cluster: &mut Cluster) -> TestResult {
     let clients = [client(scene.cluster, ADDRESS, PORT)?, client(scene.cluster, &balancer, PUBLISHED_PORT)?];
     let watch =
         RedisWatch::start(vec![(run.node.clone(), scene.cluster.network().namespace(&run.node))], PORT);
-    scene.cluster.whole()?;
+    scene.cluster.wait_until_healthy()?;
     clients.iter().for_each(Client::reset);
     let voters = |cluster: &Cluster| cluster.hosts().iter().map(Host::voter_pid).collect::<Vec<_>>();
     let before = voters(scene.cluster);
@@ -74,14 +74,14 @@ fn no_agents(cluster: &mut Cluster) -> TestResult {
     wait::pass(AWAY);
     is_unaffected(scene.cluster)?;
     scene.cluster.hosts_mut().iter_mut().try_for_each(Host::start)?;
-    scene.cluster.whole()?;
+    scene.cluster.wait_until_healthy()?;
     is_unaffected(scene.cluster)?;
 
     let fault = Moment::now();
     scene.cluster.host(&run.node)?.crash()?;
     scene.failed_over(&run, "crashed after all agents were restarted", fault)?;
     clients.iter().try_for_each(|client| client.answered(PATIENCE))?;
-    scene.cluster.stamps().never_two("orders")
+    scene.cluster.stamps().check_no_overlap("orders")
 }
 
 /// Starts a client on the switch, and waits for its first response.
@@ -96,7 +96,7 @@ fn client(cluster: &Cluster, address: &str, port: u16) -> Result<Client, Harness
 fn reports_no_quorum(host: &Host) -> TestResult {
     for command in ["status", "check"] {
         // The agent may not have noticed the loss yet.
-        wait::unless_wrong_with_backoff(PATIENCE, &format!("'{command}' to report the lost quorum"), || {
+        wait::try_until_with_backoff(PATIENCE, &format!("'{command}' to report the lost quorum"), || {
             let finished = host.musterctl(&[command])?;
             Ok(check_output(&finished, 106, &["quorum"]).map_err(|error| error.to_string()))
         })?;
@@ -118,7 +118,7 @@ fn replaced(cluster: &mut Cluster) -> TestResult {
             Some(new) if new != old && !processes::is_alive(old) => Ok(()),
             found => Err(format!("{old} became {found:?}")),
         })?;
-        scene.cluster.whole()?;
+        scene.cluster.wait_until_healthy()?;
         scene.cluster.uninterrupted("orders", &run)?;
     }
 
@@ -131,7 +131,7 @@ fn replaced(cluster: &mut Cluster) -> TestResult {
     host.start()?;
     wait::until_with_backoff(PATIENCE, "the restarted agent to be ready", || host.ready())?;
     scene.cluster.host(off)?.start()?;
-    scene.cluster.whole()?;
+    scene.cluster.wait_until_healthy()?;
     scene.cluster.uninterrupted("orders", &run)?;
     scene.close()
 }

@@ -64,7 +64,7 @@ fn failover(cluster: &mut Cluster) -> TestResult {
         watchdogs.insert(run.node.clone(), reboot_with_device(cluster, &run.node, &preload)?);
         run = new;
     }
-    cluster.stamps().never_two(SERVICE)
+    cluster.stamps().check_no_overlap(SERVICE)
 }
 
 /// Boots the host with a new device, and waits until its session has the watchdog.
@@ -89,7 +89,7 @@ fn reboot_with_device(cluster: &mut Cluster, name: &str, preload: &str) -> Resul
         Timer::Running => Ok(()),
         timer => Err(format!("{timer:?}")),
     })?;
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
     let words = ["Test Watchdog, timeout 2000 ms"];
     cluster.ctl(&["node", "show", name]).eventually_prints(&words)?;
     Ok(Watchdog { device, reset })

@@ -31,15 +31,15 @@ fn process(cluster: &mut Cluster) -> TestResult {
     let (new, _gap) = scene.cluster.stamps().next_run(SERVICE, &old, PATIENCE)?;
     only_leads(scene.cluster, SERVICE, Some(&new.node))?;
     scene.cluster.network().heal(&old.node)?;
-    scene.cluster.whole()?;
+    scene.cluster.wait_until_healthy()?;
     scene.cluster.uninterrupted(SERVICE, &new)?;
     scene.close()
 }
 
 fn container(cluster: &mut Cluster) -> TestResult {
     const NODE: &str = "n1";
-    if let Some(obstacle) = Brand::Podman.obstacle() {
-        return muster_test_support::skip(&obstacle).map_err(HarnessError::broken);
+    if let Some(skip_reason) = Brand::Podman.skip_reason() {
+        return muster_test_support::skip(&skip_reason).map_err(HarnessError::broken);
     }
     // The guard looks for cgroups only when it starts, and so does not find those of the engine.
     cluster.without_cgroups()?.form()?;
@@ -64,7 +64,7 @@ fn cut_off_until_killed(cluster: &mut Cluster, leases: &Leases) -> Result<Run, H
     ensure(!cluster.host(&run.node)?.processes_of(SERVICE)?.is_empty(), "the service has no process")?;
     cluster.network().cut(&run.node)?;
     let host = cluster.host(&run.node)?;
-    wait::unless_wrong(KILLED_LIMIT, "the service to be killed", || {
+    wait::try_until(KILLED_LIMIT, "the service to be killed", || {
         let left = host.processes_of(SERVICE)?;
         Ok(if left.is_empty() { Ok(()) } else { Err(format!("{left:?} are left")) })
     })?;

@@ -77,7 +77,7 @@ impl Counter {
             let count = self.count();
             if count.answered > before { Ok(()) } else { Err(format!("{count:?}")) }
         })?;
-        self.watch.never_two()
+        self.watch.check_no_overlap()
     }
 }
 
@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_count_that_goes_back_or_jumps_is_seen() {
+    fn counter_rollback_or_jump_is_detected() {
         let mut count = Count::default();
         count.see(1);
         count.see(2);

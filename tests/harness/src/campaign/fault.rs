@@ -29,7 +29,7 @@ pub trait Fault {
     fn name(&self) -> &'static str;
 
     /// The reason why this machine cannot inject the fault, if any.
-    fn obstacle(&self) -> Option<String> {
+    fn skip_reason(&self) -> Option<String> {
         None
     }
 
@@ -42,16 +42,16 @@ pub trait Fault {
     ///
     /// # Errors
     /// If the fault cannot be injected. The cluster is then unaffected.
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError>;
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError>;
 }
 
 /// Heals an injected fault.
 pub type Heal = Box<dyn FnOnce(&mut Cluster) -> Result<(), HarnessError>>;
 
 /// An injected fault.
-pub struct Injury {
+pub struct InjectedFault {
     /// The description for the campaign's log.
-    pub told: String,
+    pub description: String,
     /// The duration of the fault.
     pub lasts: Duration,
     /// Its allowed impact.
@@ -158,8 +158,8 @@ pub fn all() -> Vec<Box<dyn Fault>> {
         Box::new(host::FrozenBriefly),
         Box::new(link::Cut),
         Box::new(link::CutBriefly),
-        Box::new(link::Deaf),
-        Box::new(link::Mute),
+        Box::new(link::InboundBlocked),
+        Box::new(link::OutboundBlocked),
         Box::new(link::LeaderSeparated),
         Box::new(loss::Loss(1)),
         Box::new(loss::Loss(5)),
@@ -181,7 +181,7 @@ pub fn all() -> Vec<Box<dyn Fault>> {
         Box::new(disk::Full),
         Box::new(disk::Stalled),
         Box::new(disk::PowerCut),
-        Box::new(resource::ProcessorStarved),
+        Box::new(resource::CpuStarved),
         Box::new(resource::MachineOverloaded),
         Box::new(resource::MemoryExhausted),
         Box::new(resource::DescriptorsExhausted),

@@ -27,7 +27,7 @@ impl Limits {
     /// If a limit was not reached, and no other fault on the same host explains that.
     pub fn check(self) -> Result<(), HarnessError> {
         let limits: Vec<_> =
-            self.groups.iter().map(|(host, group)| (host.as_str(), group.was_felt())).collect();
+            self.groups.iter().map(|(host, group)| (host.as_str(), group.limit_was_hit())).collect();
         match unexplained(&limits, &self.stopped_agents) {
             Some(host) => {
                 Err(HarnessError::broken(format!("the resource limit on {host} was never reached")))

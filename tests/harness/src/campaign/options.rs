@@ -10,7 +10,7 @@ pub struct Options {
     /// Selects only the faults whose name contains this.
     pub only: Option<String>,
     /// Whether the campaign's log is printed as it runs.
-    pub told: bool,
+    pub verbose: bool,
     /// The percentage of rounds with a second, simultaneous fault.
     pub pairs_percent: u64,
 }

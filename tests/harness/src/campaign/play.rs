@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Scene;
-use super::fault::{self, Cost, Fault, Injury};
+use super::fault::{self, Cost, Fault, InjectedFault};
 use super::invariants::{
     self, Severity, Violation, failover_time, generations_grow, never_two, replicas_agree,
 };
@@ -58,14 +58,14 @@ struct Campaign {
 
 impl Campaign {
     fn open(options: &Options) -> Result<Self, HarnessError> {
-        let mut story = Story::new(options.told);
-        story.tell(&format!("seed {}: a cluster is made", options.seed));
+        let mut story = Story::new(options.verbose);
+        story.log(&format!("seed {}: a cluster is made", options.seed));
         let mut tally = Tally { seeds: vec![options.seed], ..Tally::default() };
         for kind in fault::all() {
-            tally.kinds.entry(kind.name().to_owned()).or_default().skipped = kind.obstacle();
+            tally.kinds.entry(kind.name().to_owned()).or_default().skipped = kind.skip_reason();
         }
         let scene = Scene::open(options.seed)?;
-        story.tell("it is whole, and every service runs");
+        story.log("it is whole, and every service runs");
         Ok(Self { scene, story, tally, options: options.clone(), is_lost: false })
     }
 
@@ -90,7 +90,7 @@ impl Campaign {
     }
 
     fn found(&mut self, round: u64, fault: &str, violation: Violation) {
-        self.story.tell(&violation.to_string());
+        self.story.log(&violation.to_string());
         // Print the logs for late violations too, because they can take hours to reproduce.
         eprintln!("{violation}\nwhat happened:\n{}", self.story.tail(SHOWN_LINES));
         eprintln!("{}", self.scene.cluster.logs(SHOWN_LINES));
@@ -102,25 +102,25 @@ impl Campaign {
     fn inflict(&mut self, mut planned: Planned<'_>) -> Result<Vec<Violation>, HarnessError> {
         let scene = &mut self.scene;
         let begun = Moment::now();
-        let mut injury = planned.fault.inject(scene, &mut planned.rng)?;
-        let told = format!("#{} {}: {}", planned.number, planned.fault.name(), injury.told);
-        self.story.tell_at(begun, &format!("{told}, for {:.1} s", millis(injury.lasts) / 1000.0));
+        let mut injected = planned.fault.inject(scene, &mut planned.rng)?;
+        let description = format!("#{} {}: {}", planned.number, planned.fault.name(), injected.description);
+        self.story.log_at(begun, &format!("{description}, for {:.1} s", millis(injected.lasts) / 1000.0));
         if let Some(second) = planned.second {
-            injury = on_top(second, injury, scene, &mut planned.rng, &mut self.story);
+            injected = inject_second(second, injected, scene, &mut planned.rng, &mut self.story);
         }
-        wait::pass(injury.lasts);
+        wait::pass(injected.lasts);
         let reached = std::mem::take(&mut scene.limits).check();
         let healing = Moment::now();
-        (injury.heal)(&mut scene.cluster)?;
+        (injected.heal)(&mut scene.cluster)?;
         reached?;
         let healed = Moment::now();
         let placed = scene.placed_at_all()?;
-        scene.cluster.whole()?;
+        scene.cluster.wait_until_healthy()?;
         wait::pass(HAUNT);
         let end = scene.placed_at_all()?;
         let counted = scene.counter.as_ref().map_or(Ok(()), |counter| counter.check(COUNTER_LIMIT));
         let round = Round {
-            cost: &injury.cost,
+            cost: &injected.cost,
             begun,
             healing,
             healed,
@@ -172,26 +172,32 @@ impl Campaign {
         for violation in found {
             self.found(rounds, "all together", violation);
         }
-        self.story.tell(&format!("{rounds} rounds, {} violations", self.tally.violations.len()));
+        self.story.log(&format!("{rounds} rounds, {} violations", self.tally.violations.len()));
         self.tally
     }
 }
 
 /// Injects a second fault during the first. It is skipped if that fails, as it may without a quorum.
-fn on_top(second: &dyn Fault, first: Injury, scene: &mut Scene, rng: &mut Rng, story: &mut Story) -> Injury {
+fn inject_second(
+    second: &dyn Fault,
+    first: InjectedFault,
+    scene: &mut Scene,
+    rng: &mut Rng,
+    story: &mut Story,
+) -> InjectedFault {
     let begun = Moment::now();
     match second.inject(scene, rng) {
         Ok(other) => {
-            story.tell_at(begun, &format!("    and {}: {}", second.name(), other.told));
-            let (mend_first, mend_other) = (first.heal, other.heal);
+            story.log_at(begun, &format!("    and {}: {}", second.name(), other.description));
+            let (heal_first, heal_other) = (first.heal, other.heal);
             let heal =
-                Box::new(move |cluster: &mut Cluster| mend_other(cluster).and_then(|()| mend_first(cluster)));
+                Box::new(move |cluster: &mut Cluster| heal_other(cluster).and_then(|()| heal_first(cluster)));
             let lasts = first.lasts.max(other.lasts);
-            Injury { told: first.told, lasts, cost: first.cost.and(other.cost), heal }
+            InjectedFault { description: first.description, lasts, cost: first.cost.and(other.cost), heal }
         }
         Err(error) => {
-            story.tell(&format!("    and not {}: {error}", second.name()));
-            Injury { cost: first.cost.and(Cost::nothing()), ..first }
+            story.log(&format!("    and not {}: {error}", second.name()));
+            InjectedFault { cost: first.cost.and(Cost::nothing()), ..first }
         }
     }
 }
@@ -219,7 +225,7 @@ impl Tally {
         for failover in failover_time::failovers(round) {
             let took_ms = millis(failover.took);
             kind.failovers += 1;
-            story.tell_at(
+            story.log_at(
                 failover.at,
                 &format!(
                     "    {} {} -> {}: {took_ms:.0} ms after the fault, gap {:.0} ms",
@@ -235,7 +241,7 @@ impl Tally {
             }
         }
         let late = round.metronome.late(round.begun, round.placed);
-        story.tell(&format!(
+        story.log(&format!(
             "    every service ran {:.0} ms after healing; the machine was late by {:.0} ms",
             millis(round.placed.since(round.healed)),
             millis(late)

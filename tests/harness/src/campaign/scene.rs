@@ -47,7 +47,7 @@ impl Scene {
             SERVICES.iter().map(|service| service.file(&muster, stamps.directory())).collect();
         cluster.api().apply(&files)?;
         let counter = Counter::open(&cluster)?;
-        cluster.whole()?;
+        cluster.wait_until_healthy()?;
         let clients = Clients::start(cluster.second_api()?, seed)?;
         let ledger = Ledger::new(stamps)?;
         let leases = cluster.watch_leases()?;

@@ -29,7 +29,7 @@ impl Schedule {
     #[must_use]
     pub fn new(options: &Options) -> Self {
         let wanted = |name: &str| options.only.as_deref().is_none_or(|only| name.contains(only));
-        let kinds = fault::all().into_iter().filter(|f| wanted(f.name()) && f.obstacle().is_none());
+        let kinds = fault::all().into_iter().filter(|f| wanted(f.name()) && f.skip_reason().is_none());
         let (rng, pairs_percent) = (Rng::new(options.seed), options.pairs_percent);
         Self { rng, kinds: kinds.collect(), deck: Vec::new(), number: 0, pairs_percent }
     }
@@ -64,21 +64,21 @@ mod tests {
 
     fn names(seed: u64, rounds: usize) -> Vec<(&'static str, u64)> {
         let mut schedule =
-            Schedule::new(&Options { seed, rounds: 0, only: None, told: false, pairs_percent: 15 });
+            Schedule::new(&Options { seed, rounds: 0, only: None, verbose: false, pairs_percent: 15 });
         let next = |_| schedule.draw().map(|mut planned| (planned.fault.name(), planned.rng.number()));
         (0..rounds).filter_map(next).collect()
     }
 
     #[test]
-    fn a_seed_is_a_plan_and_another_seed_another_one() {
+    fn seed_determines_the_fault_schedule() {
         assert_eq!(names(7, 50), names(7, 50));
         assert_ne!(names(7, 50), names(8, 50));
     }
 
     #[test]
-    fn every_kind_comes_before_one_comes_again() {
+    fn every_fault_kind_is_scheduled_before_any_repeats() {
         let kinds =
-            Schedule::new(&Options { seed: 3, rounds: 0, only: None, told: false, pairs_percent: 15 })
+            Schedule::new(&Options { seed: 3, rounds: 0, only: None, verbose: false, pairs_percent: 15 })
                 .kinds();
         let mut first: Vec<_> = names(3, kinds).into_iter().map(|(name, _)| name).collect();
         first.sort_unstable();

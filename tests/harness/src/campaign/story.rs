@@ -2,30 +2,30 @@
 
 use crate::wait::{Moment, millis};
 
-/// The log of a campaign. Lines are also printed immediately if `told` is set.
+/// The log of a campaign. Lines are also printed immediately if `verbose` is set.
 #[derive(Debug)]
 pub struct Story {
     begun: Moment,
-    told: bool,
+    verbose: bool,
     lines: Vec<String>,
 }
 
 impl Story {
     #[must_use]
-    pub fn new(told: bool) -> Self {
-        Self { begun: Moment::now(), told, lines: Vec::new() }
+    pub fn new(verbose: bool) -> Self {
+        Self { begun: Moment::now(), verbose, lines: Vec::new() }
     }
 
     /// Logs an event at the current time.
-    pub fn tell(&mut self, what: &str) {
-        self.tell_at(Moment::now(), what);
+    pub fn log(&mut self, message: &str) {
+        self.log_at(Moment::now(), message);
     }
 
     /// Logs an event at the given time.
     #[allow(clippy::print_stdout, reason = "the story is printed")]
-    pub fn tell_at(&mut self, when: Moment, what: &str) {
-        let line = format!("{:>9.3} s  {what}", millis(when.since(self.begun)) / 1000.0);
-        if self.told {
+    pub fn log_at(&mut self, when: Moment, message: &str) {
+        let line = format!("{:>9.3} s  {message}", millis(when.since(self.begun)) / 1000.0);
+        if self.verbose {
             println!("{line}");
         }
         self.lines.push(line);

@@ -10,7 +10,7 @@ use muster_test_support::PATIENCE;
 
 use super::operation::{Call, Operation, Value};
 use super::recorder::{Judged, Recorder};
-use super::registers::{ANNOTATIONS, Answer, Registers, Sight};
+use super::registers::{ANNOTATIONS, Answer, RegisterSnapshot, Registers};
 use crate::wait::{self, Moment};
 use crate::{Api, HarnessError};
 use muster_sim::rng::Rng;
@@ -79,12 +79,12 @@ impl Clients {
         let Shared { api, recorder, registers, .. } = &*self.shared;
         let mut current = registers.write().unwrap_or_else(PoisonError::into_inner);
         let (generation, old) = current.clone();
-        let (invoked, sight) = wait::until(PATIENCE, "a last look at the registers", || {
+        let (invoked, snapshot) = wait::until(PATIENCE, "a last look at the registers", || {
             let invoked = Moment::now();
             let looks = (0..api.agents()).find_map(|agent| old.read(api, agent));
-            looks.map(|sight| (invoked, sight)).ok_or_else(|| "no agent answers".to_owned())
+            looks.map(|snapshot| (invoked, snapshot)).ok_or_else(|| "no agent answers".to_owned())
         })?;
-        self.shared.record_sight(&old, CLIENTS, invoked, &sight);
+        self.shared.record_snapshot(&old, CLIENTS, invoked, &snapshot);
         let new = Registers::new(generation + 1);
         new.create(api)?;
         *current = (generation + 1, new);
@@ -106,13 +106,19 @@ impl Drop for Clients {
 }
 
 impl Shared {
-    fn record_sight(&self, registers: &Registers, client: usize, invoked: Moment, sight: &Sight) {
+    fn record_snapshot(
+        &self,
+        registers: &Registers,
+        client: usize,
+        invoked: Moment,
+        snapshot: &RegisterSnapshot,
+    ) {
         let returned = Some(Moment::now());
         let read = |value| Operation { client, call: Call::Read(value), invoked, returned };
-        for (number, value) in sight.annotations.iter().enumerate() {
+        for (number, value) in snapshot.annotations.iter().enumerate() {
             self.recorder.record(&registers.annotation(number), read(*value));
         }
-        self.recorder.record(&registers.declaration(), read(sight.declaration));
+        self.recorder.record(&registers.declaration(), read(snapshot.declaration));
     }
 }
 
@@ -151,9 +157,9 @@ impl Client {
 
     fn read(&mut self, (generation, registers): &(u64, Registers)) {
         let (agent, invoked) = (self.agent(), Moment::now());
-        if let Some(sight) = registers.read(&self.shared.api, agent) {
-            self.shared.record_sight(registers, self.number, invoked, &sight);
-            self.seen = Some((*generation, sight.declaration, sight.revision));
+        if let Some(snapshot) = registers.read(&self.shared.api, agent) {
+            self.shared.record_snapshot(registers, self.number, invoked, &snapshot);
+            self.seen = Some((*generation, snapshot.declaration, snapshot.revision));
         }
     }
 

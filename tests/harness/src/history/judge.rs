@@ -148,7 +148,7 @@ impl Search {
         open.retain(|number| self.calls[*number].invoked <= first_end);
         let free = |number: &usize| {
             let call = &self.calls[*number];
-            call.only_looks() && call.applied_to(held).is_some()
+            call.is_read_only() && call.applied_to(held).is_some()
         };
         if let Some(look) = open.iter().copied().find(free) {
             return vec![look];

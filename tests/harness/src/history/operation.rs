@@ -75,7 +75,7 @@ impl Operation {
 
     /// Whether it never changes the register.
     #[must_use]
-    pub fn only_looks(&self) -> bool {
+    pub fn is_read_only(&self) -> bool {
         self.returned.is_some() && self.written().is_none()
     }
 }

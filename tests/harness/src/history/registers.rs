@@ -26,7 +26,7 @@ pub struct Registers {
 
 /// The values of all registers of a generation at one moment.
 #[derive(Clone, Debug)]
-pub struct Sight {
+pub struct RegisterSnapshot {
     /// By annotation.
     pub annotations: [Value; ANNOTATIONS],
     /// The value of the spec register.
@@ -106,7 +106,7 @@ impl Registers {
 
     /// Reads all registers at once through one agent. Returns `None` if there is no response.
     #[must_use]
-    pub fn read(&self, api: &Api, agent: usize) -> Option<Sight> {
+    pub fn read(&self, api: &Api, agent: usize) -> Option<RegisterSnapshot> {
         let request =
             v1::ListServicesRequest { names: vec![self.service.clone()], stale: false, ..Default::default() };
         let read = |mut agent: api::Client| async move { agent.list_services(timed(request)).await };
@@ -117,7 +117,7 @@ impl Registers {
         let task = service.spec?.tasks.into_iter().next()?;
         let v1::task_spec::Driver::Exec(exec) = task.driver? else { return None };
         let declaration = exec.env.get(VARIABLE).map_or(Value(u64::MAX), |text| number(text));
-        Some(Sight { annotations, declaration, revision: service.status?.revision })
+        Some(RegisterSnapshot { annotations, declaration, revision: service.status?.revision })
     }
 
     /// Writes an annotation through one agent.

@@ -33,7 +33,7 @@ fn packet(datagram: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn datagrams_are_read_as_they_are_written() {
+fn lease_datagrams_round_trip() {
     let (key, mut buffer) = (SessionKey([7; 32]), [0; DATAGRAM_BYTES_MAX]);
     let heartbeat = Heartbeat {
         tenure: SESSION_IDENTITY,
@@ -116,7 +116,7 @@ fn a_run_may_outlast_a_lapse_only_without_a_stamp_in_it() {
 }
 
 #[test]
-fn who_outlives_a_lease_or_the_word_that_nothing_is_left_is_seen() {
+fn run_after_lease_expiry_or_fenced_is_detected() {
     let lease = Lease { session: 4, begun: at(100), end: at(1100), fenced: None, lapses: Vec::new() };
     assert_eq!(outlived(&lease, &run(200, 1100)), None);
     assert!(

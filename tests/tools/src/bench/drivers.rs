@@ -13,7 +13,7 @@ use super::report::{Report, Timing};
 use super::scene::{HOSTS, LOG_LINES, RUN_TIMEOUT, SERVICE};
 use super::statistics::Samples;
 use super::{Interrupt, Scene, failover, say};
-use muster_harness::address::{self, Knocking};
+use muster_harness::address::{self, AddressProber};
 use muster_harness::engines::{self, Brand, Installed};
 use muster_harness::wait::{self, Moment, millis};
 use muster_harness::{Cluster, HarnessError, Stamps, leases, processes, stamping, stamps};
@@ -72,7 +72,7 @@ const EVENTS: [(Event, &str); 5] = [
 type Measured = (&'static str, Option<(f64, f64)>, f64);
 
 struct Play {
-    client: Option<Knocking>,
+    client: Option<AddressProber>,
     scene: Scene,
     /// The stamps of the first task.
     marks: Stamps,
@@ -90,8 +90,8 @@ pub fn measure(
     report: &mut Report,
 ) -> Result<(), HarnessError> {
     let brand = if let Driver::Container(brand) = driver { Some(brand) } else { None };
-    if let Some(obstacle) = brand.and_then(Brand::obstacle) {
-        say(&format!("  {obstacle}; not measured"));
+    if let Some(skip_reason) = brand.and_then(Brand::skip_reason) {
+        say(&format!("  {skip_reason}; not measured"));
         return Ok(());
     }
     let (cluster, mut agent) = (Cluster::start(HOSTS)?, None);
@@ -105,7 +105,7 @@ pub fn measure(
     let marks = Stamps::new(cluster.dir().join("marks"));
     std::fs::create_dir(marks.directory()).map_err(HarnessError::io("a directory for stamps"))?;
     let first = stamps::service(&cluster.binaries().muster, marks.directory(), SERVICE, "");
-    let watch = || (Knocking::start(&cluster, ADDRESS), address::stamp(&cluster, SERVICE, ADDRESS));
+    let watch = || (AddressProber::start(&cluster, ADDRESS), address::stamp(&cluster, SERVICE, ADDRESS));
     let (client, watchers) = (driver == Driver::Vip).then(watch).unzip();
     let mut play = Play { client, scene: Scene { cluster }, marks, brand };
     play.scene.cluster.others(&[]).iter().try_for_each(|node| play.equip(node))?;
@@ -121,7 +121,7 @@ pub fn measure(
             say(&format!("  {name} {run}/{runs}: {:.1} ms", measured[0].2));
             all.push(measured);
         }
-        play.scene.cluster.stamps().never_two(SERVICE)?;
+        play.scene.cluster.stamps().check_no_overlap(SERVICE)?;
         for (at, (what, targets, _)) in all[0].iter().enumerate() {
             let samples: Samples = all.iter().map(|measured| measured[at].2).collect();
             let (target_median_ms, target_max_ms) = targets.unzip();

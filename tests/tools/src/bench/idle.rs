@@ -42,7 +42,7 @@ struct Group {
 pub fn measure(runs: usize, stop: &Interrupt, report: &mut Report) -> Result<(), HarnessError> {
     let mut cluster = Cluster::start(scene::HOSTS)?;
     cluster.api().apply(&services())?;
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
     say("  20 services run; settling");
     wait::pass(SETTLE);
     let leader = cluster.api().leader()?;

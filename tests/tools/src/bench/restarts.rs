@@ -53,7 +53,7 @@ fn once(scene: &mut Scene, act: Act) -> Result<(f64, bool), HarnessError> {
     let begin = Moment::now();
     act(scene, &before.node)?;
     wait::pass(AFTERWARDS);
-    scene.cluster.whole()?;
+    scene.cluster.wait_until_healthy()?;
     let after = scene.running()?;
     let untouched = after.path == before.path && scene.cluster.host(&before.node)?.resumes_since(begin) == 0;
     Ok((largest_hole_ms(&before.path, begin)?, untouched))
@@ -82,7 +82,7 @@ fn restart_all(scene: &mut Scene, _node: &str) -> Result<(), HarnessError> {
         let host = scene.cluster.host(&node)?;
         host.stop_agent()?;
         host.start()?;
-        scene.cluster.whole()?;
+        scene.cluster.wait_until_healthy()?;
     }
     Ok(())
 }

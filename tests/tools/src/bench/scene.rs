@@ -41,7 +41,7 @@ impl Scene {
         cluster.form()?;
         let (muster, stamps) = (cluster.binaries().muster.clone(), cluster.stamps().directory().to_owned());
         cluster.api().apply(&stamps::service(&muster, &stamps, SERVICE, head))?;
-        cluster.whole()?;
+        cluster.wait_until_healthy()?;
         let scene = Self { cluster };
         scene.running()?;
         Ok(scene)
@@ -137,7 +137,7 @@ impl Scene {
     /// # Errors
     /// If it does not become healthy.
     pub fn rest(&mut self) -> Result<(), HarnessError> {
-        self.cluster.whole()?;
+        self.cluster.wait_until_healthy()?;
         wait::pass(REST);
         Ok(())
     }

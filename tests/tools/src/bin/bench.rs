@@ -34,8 +34,8 @@ fn main() -> ExitCode {
         }
     };
     let needs_hosts = options.figures.iter().any(|figure| *figure != Figure::Scale);
-    if let Some(obstacle) = binaries::obstacle().or_else(Freezer::obstacle).filter(|_| needs_hosts) {
-        say(&format!("cannot measure here: {obstacle}\n{USAGE}"));
+    if let Some(skip_reason) = binaries::skip_reason().or_else(Freezer::skip_reason).filter(|_| needs_hosts) {
+        say(&format!("cannot measure here: {skip_reason}\n{USAGE}"));
         return ExitCode::from(if muster_test_support::all_required() { 1 } else { 77 });
     }
     match play(&options) {

@@ -21,7 +21,7 @@ impl CampaignStage {
     pub fn new(options: &Options) -> Self {
         let Options { seed, fault, pairs, story, rounds, .. } = options.clone();
         let pairs_percent = pairs.unwrap_or(campaign::options::PAIRS_PERCENT);
-        let options = campaign::Options { seed, rounds: 0, only: fault, told: story, pairs_percent };
+        let options = campaign::Options { seed, rounds: 0, only: fault, verbose: story, pairs_percent };
         Self { options, rounds: rounds.unwrap_or(u64::MAX) }
     }
 }
@@ -35,8 +35,8 @@ impl Stage for CampaignStage {
         Place::Foreground
     }
 
-    fn obstacle(&self) -> Option<String> {
-        binaries::obstacle().or_else(Freezer::obstacle)
+    fn skip_reason(&self) -> Option<String> {
+        binaries::skip_reason().or_else(Freezer::skip_reason)
     }
 
     fn run(&mut self, limit: &Limit<'_>) -> Section {

@@ -45,8 +45,8 @@ impl Stage for Quiet {
         Place::Throughout
     }
 
-    fn obstacle(&self) -> Option<String> {
-        binaries::obstacle().or_else(Freezer::obstacle)
+    fn skip_reason(&self) -> Option<String> {
+        binaries::skip_reason().or_else(Freezer::skip_reason)
     }
 
     fn run(&mut self, limit: &Limit<'_>) -> Section {
@@ -93,7 +93,7 @@ impl Quiet {
         let files: String =
             SERVICES.iter().map(|service| service.file(&muster, stamps.directory())).collect();
         cluster.api().apply(&files)?;
-        cluster.whole()?;
+        cluster.wait_until_healthy()?;
         let ledger = Ledger::new(stamps)?;
         let living = || -> Result<usize, HarnessError> {
             SERVICES.iter().try_fold(0, |sum, service| Ok(sum + ledger.living(service)?.len()))

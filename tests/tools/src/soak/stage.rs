@@ -45,7 +45,7 @@ pub trait Stage: Send {
     }
 
     /// The reason why it cannot run here, if any.
-    fn obstacle(&self) -> Option<String> {
+    fn skip_reason(&self) -> Option<String> {
         None
     }
 
@@ -56,9 +56,9 @@ pub trait Stage: Send {
 /// Runs a stage. If it cannot run or panics, its section reports that.
 pub fn play(mut stage: Box<dyn Stage>, limit: &Limit<'_>) -> Section {
     let name = stage.name();
-    if let Some(obstacle) = stage.obstacle() {
-        return match muster_test_support::skip(&format!("{name}: {obstacle}")) {
-            Ok(()) => Section::skipped(&name, &obstacle),
+    if let Some(skip_reason) = stage.skip_reason() {
+        return match muster_test_support::skip(&format!("{name}: {skip_reason}")) {
+            Ok(()) => Section::skipped(&name, &skip_reason),
             Err(why) => Section::broken(&name, &why),
         };
     }

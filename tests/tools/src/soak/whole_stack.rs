@@ -32,8 +32,8 @@ impl Stage for Mutants {
         Place::Background
     }
 
-    fn obstacle(&self) -> Option<String> {
-        obstacle()
+    fn skip_reason(&self) -> Option<String> {
+        skip_reason()
     }
 
     fn share(&self) -> u32 {
@@ -79,8 +79,8 @@ impl Stage for WholeStack {
         2
     }
 
-    fn obstacle(&self) -> Option<String> {
-        obstacle()
+    fn skip_reason(&self) -> Option<String> {
+        skip_reason()
     }
 
     fn run(&mut self, limit: &Limit<'_>) -> Section {
@@ -122,7 +122,7 @@ fn program() -> Option<PathBuf> {
     Some(std::env::current_exe().ok()?.with_file_name("fullstack"))
 }
 
-fn obstacle() -> Option<String> {
+fn skip_reason() -> Option<String> {
     let missing = program().is_none_or(|program| !program.is_file());
     missing.then(|| {
         "its program is not built: cargo build --release -p muster-fullstack --features tools".to_owned()

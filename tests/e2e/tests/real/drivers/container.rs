@@ -81,14 +81,14 @@ impl DriverUnderTest for Container {
         exec::Process.look(cluster, service)
     }
 
-    fn never_two(&self, cluster: &Cluster, service: &str) -> TestResult {
-        cluster.stamps().never_two(service)
+    fn check_no_overlap(&self, cluster: &Cluster, service: &str) -> TestResult {
+        cluster.stamps().check_no_overlap(service)
     }
 }
 
 pub fn with(brand: Brand, cluster: &mut Cluster, case: fn(&mut Cluster, Brand) -> TestResult) -> TestResult {
-    if let Some(obstacle) = brand.obstacle() {
-        return muster_test_support::skip(&obstacle).map_err(HarnessError::broken);
+    if let Some(skip_reason) = brand.skip_reason() {
+        return muster_test_support::skip(&skip_reason).map_err(HarnessError::broken);
     }
     let engines = Container::new(brand);
     equip_all(cluster, &engines)?;
@@ -97,8 +97,8 @@ pub fn with(brand: Brand, cluster: &mut Cluster, case: fn(&mut Cluster, Brand) -
 }
 
 pub fn lives(cluster: &mut Cluster, brand: Brand) -> TestResult {
-    if let Some(obstacle) = brand.obstacle() {
-        return muster_test_support::skip(&obstacle).map_err(HarnessError::broken);
+    if let Some(skip_reason) = brand.skip_reason() {
+        return muster_test_support::skip(&skip_reason).map_err(HarnessError::broken);
     }
     let container = Container::new(brand);
     play(cluster, &container)?;
@@ -134,7 +134,7 @@ fn freeze(cluster: &mut Cluster, brand: Brand) -> TestResult {
     if lived > LEASE {
         return Err(HarnessError::safety(format!("it outlived its lease: {:.1} ms", millis(lived))));
     }
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
     cluster.api().remove_service(SERVICE)
 }
 

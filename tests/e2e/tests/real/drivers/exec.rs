@@ -34,7 +34,7 @@ impl DriverUnderTest for Process {
         Ok(ObservedRun { node: run.node, run: run.path.display().to_string() })
     }
 
-    fn never_two(&self, cluster: &Cluster, service: &str) -> TestResult {
-        cluster.stamps().never_two(service)
+    fn check_no_overlap(&self, cluster: &Cluster, service: &str) -> TestResult {
+        cluster.stamps().check_no_overlap(service)
     }
 }

@@ -60,7 +60,7 @@ pub fn restart_policies(cluster: &mut Cluster) -> TestResult {
     if moved.node == run.node {
         return Err(HarnessError::broken("it did not move"));
     }
-    cluster.stamps().never_two(SERVICE)?;
+    cluster.stamps().check_no_overlap(SERVICE)?;
     cluster.api().remove_service(SERVICE)
 }
 

@@ -122,7 +122,7 @@ pub fn follow_the_service(cluster: &mut Cluster, engine: Option<Brand>) -> TestR
     if written > UNWRITTEN / 2 {
         return Err(HarnessError::safety(format!("{written} bytes were written after the lease")));
     }
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
     end(cluster, service, &third.node, "hold-mount")?;
     let (fourth, _gap) = cluster.stamps().next_run(service, &third, PATIENCE)?;
     starts(cluster, 4)?;
@@ -135,8 +135,8 @@ pub fn follow_the_service(cluster: &mut Cluster, engine: Option<Brand>) -> TestR
     if written > UNWRITTEN / 2 {
         return Err(HarnessError::safety(format!("{written} bytes were written after the guard's end")));
     }
-    cluster.stamps().never_two(service)?;
-    cluster.whole()?;
+    cluster.stamps().check_no_overlap(service)?;
+    cluster.wait_until_healthy()?;
     cluster.api().remove_service(service)?;
     let umount = |host: &Host| host.machine().run(Path::new("umount"), &[&device])?.success().map(drop);
     cluster.hosts().iter().try_for_each(umount)
@@ -152,7 +152,7 @@ fn users_of(cluster: &Cluster, service: &str, (device, path): (&str, &str), engi
             (
                 format!(
                     "container]\n{}",
-                    stamping::surroundings(brand, cluster).replace("volumes = [", &volumes)
+                    stamping::container_config(brand, cluster).replace("volumes = [", &volumes)
                 ),
                 "/data".to_owned(),
             )
@@ -198,7 +198,7 @@ pub fn are_removed_after_a_kill(cluster: &mut Cluster, brand: Brand) -> TestResu
     let engine = engines::processes(cluster.host(&to)?)?;
     // Wait until every host has found the image.
     let could_move = || cluster.ctl(&["--output", "json", "service", "explain", SERVICE]).response();
-    wait::unless_wrong_with_backoff(PATIENCE, "all hosts to have the image", || {
+    wait::try_until_with_backoff(PATIENCE, "all hosts to have the image", || {
         Ok(Some(could_move()?.text()).filter(|text| text.contains(engines::IMAGE)).map_or(Ok(()), Err))
     })?;
     engine.iter().for_each(|pid| processes::signal(*pid, Signal::SIGSTOP));
@@ -209,8 +209,8 @@ pub fn are_removed_after_a_kill(cluster: &mut Cluster, brand: Brand) -> TestResu
     lent_on(cluster, 0)?;
     engine.iter().for_each(|pid| processes::signal(*pid, Signal::SIGCONT));
     cluster.network().heal(&to)?;
-    cluster.whole()?;
-    cluster.stamps().never_two(SERVICE)?;
+    cluster.wait_until_healthy()?;
+    cluster.stamps().check_no_overlap(SERVICE)?;
     cluster.api().remove_service(SERVICE)
 }
 

@@ -33,8 +33,8 @@ impl DriverUnderTest for Agent {
         Process.look(cluster, service)
     }
 
-    fn never_two(&self, cluster: &Cluster, service: &str) -> TestResult {
-        Process.never_two(cluster, service)
+    fn check_no_overlap(&self, cluster: &Cluster, service: &str) -> TestResult {
+        Process.check_no_overlap(cluster, service)
     }
 }
 
@@ -62,6 +62,6 @@ pub fn redis(cluster: &mut Cluster) -> TestResult {
         .filter(is_redis)
         .for_each(|pid| processes::signal(pid, nix::sys::signal::Signal::SIGKILL));
     REDIS.answers(cluster)?;
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
     cluster.api().remove_service("redis-server")
 }

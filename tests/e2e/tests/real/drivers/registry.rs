@@ -30,7 +30,7 @@ fn start(host: &Host, store: &Path, requires_auth: bool) -> Result<Started, Harn
     let log = host.dir().join("registry.log");
     let registry = host.machine().spawn(Path::new(PROGRAM), &["serve", &config], &log)?;
     let (credentials, url) = (format!("{USER}:{PASSWORD}"), format!("http://{REGISTRY}/v2/"));
-    wait::unless_wrong_with_backoff(PATIENCE, "the registry to respond", || {
+    wait::try_until_with_backoff(PATIENCE, "the registry to respond", || {
         let response = host.machine().run(Path::new("curl"), &["-s", "-u", &credentials, &url])?;
         Ok(response.check(0, &["{}"]).map_err(|error| error.to_string()))
     })?;
@@ -97,8 +97,8 @@ pub fn is_asked_beforehand(cluster: &mut Cluster, brand: Brand) -> TestResult {
     cluster.network().cut(&old.node)?;
     cluster.stamps().next_run(service, &old, PATIENCE)?;
     cluster.network().heal(&old.node)?;
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
     cluster.api().remove_service(service)?;
     // The container that was suspended has never run again.
-    cluster.stamps().never_two(service)
+    cluster.stamps().check_no_overlap(service)
 }

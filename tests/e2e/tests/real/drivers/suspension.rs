@@ -14,8 +14,8 @@ const NODE: &str = "n1";
 const DOCKER_NODE: &str = "n2";
 
 pub fn kept(cluster: &mut Cluster, brand: Brand) -> TestResult {
-    if let Some(obstacle) = brand.obstacle() {
-        return muster_test_support::skip(&obstacle).map_err(HarnessError::broken);
+    if let Some(skip_reason) = brand.skip_reason() {
+        return muster_test_support::skip(&skip_reason).map_err(HarnessError::broken);
     }
     with_freezer(cluster, |cluster| outlast_a_blackout(cluster, brand))
 }
@@ -28,7 +28,7 @@ fn outlast_a_blackout(cluster: &mut Cluster, brand: Brand) -> TestResult {
         ("unit", NODE, "unit", stamping::unit(cluster, "")?),
         ("container", NODE, "container", stamping::container(brand, cluster)),
     ];
-    if length::is_long() && Brand::Docker.obstacle().is_none() {
+    if length::is_long() && Brand::Docker.skip_reason().is_none() {
         engines.push(Installed::on(cluster.host(DOCKER_NODE)?, Brand::Docker, &muster, true)?);
         services.push(("docker", DOCKER_NODE, "container", stamping::container(Brand::Docker, cluster)));
     }
@@ -45,7 +45,7 @@ fn outlast_a_blackout(cluster: &mut Cluster, brand: Brand) -> TestResult {
         runs.push((service, run));
         frozen.push((service, node));
     }
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
     blackout(cluster, Carrier::Kept, &frozen)?;
     for (service, run) in &runs {
         is_kept(cluster, service, run)?;

@@ -43,8 +43,8 @@ impl DriverUnderTest for Unit {
         Process.look(cluster, service)
     }
 
-    fn never_two(&self, cluster: &Cluster, service: &str) -> TestResult {
-        Process.never_two(cluster, service)
+    fn check_no_overlap(&self, cluster: &Cluster, service: &str) -> TestResult {
+        Process.check_no_overlap(cluster, service)
     }
 }
 
@@ -152,7 +152,7 @@ pub fn of_debian(cluster: &mut Cluster) -> TestResult {
         })?;
         cluster.host(&to)?.kill_guard()?;
         server.answers(cluster)?;
-        cluster.whole()?;
+        cluster.wait_until_healthy()?;
     }
     cluster.ctl(&["service", "logs", "nginx", "--all-hosts"]).eventually_prints(&["reloaded"])?;
     servers.iter().try_for_each(|server| cluster.api().remove_service(server.name))
@@ -200,7 +200,7 @@ pub fn of_rabbitmq(cluster: &mut Cluster) -> TestResult {
         return Err(HarnessError::safety(format!("it goes on without a lease: {left}")));
     }
     cluster.network().heal(&second)?;
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
     cluster.ctl(&rabbitmqctl(&["list_vhosts"])).prints(&["orders"])?;
     cluster.api().remove_service(SERVICE)
 }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use muster_harness::address::{self, Knocking};
+use muster_harness::address::{self, AddressProber};
 use muster_harness::wait::{Moment, millis};
 use muster_harness::{Cluster, HarnessError, Host, Metronome, network, processes, tool, wait};
 use muster_test_support::PATIENCE;
@@ -66,7 +66,7 @@ impl DriverUnderTest for Address {
         Ok(ObservedRun { node: host.name().to_owned(), run: pid.to_string() })
     }
 
-    fn never_two(&self, _cluster: &Cluster, service: &str) -> TestResult {
+    fn check_no_overlap(&self, _cluster: &Cluster, service: &str) -> TestResult {
         if self.had_two.load(Ordering::Relaxed) {
             return Err(HarnessError::safety(format!("two hosts held the address of {service}")));
         }
@@ -134,8 +134,9 @@ pub fn moves(cluster: &mut Cluster) -> TestResult {
     }
     for (name, address) in [("v4", ADDRESS), ("v6", ADDRESS_V6)] {
         let (metronome, address) = (Metronome::start(), address.parse().expect("it is one"));
-        let (_stamping, client) = (address::stamp(cluster, name, address), Knocking::start(cluster, address));
-        cluster.whole()?;
+        let (_stamping, client) =
+            (address::stamp(cluster, name, address), AddressProber::start(cluster, address));
+        cluster.wait_until_healthy()?;
         let old = cluster.stamps().running(name, PATIENCE)?;
         client.around(Moment::now())?;
         cluster.api().move_service(SERVICE, &cluster.others(&[&old.node])[0], false)?;

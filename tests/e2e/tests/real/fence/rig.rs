@@ -104,7 +104,7 @@ impl<'a> Rig<'a> {
         condition: &str,
         mut look: impl FnMut(&Cluster) -> Result<Option<T>, HarnessError>,
     ) -> Result<T, HarnessError> {
-        wait::unless_wrong(PATIENCE, condition, || {
+        wait::try_until(PATIENCE, condition, || {
             self.switch_plugs()?;
             Ok(look(self.cluster)?.ok_or_else(|| "it has not happened".to_owned()))
         })
@@ -147,7 +147,7 @@ impl<'a> Rig<'a> {
     pub fn pass_test(&mut self, node: &str) -> TestResult {
         self.ctl(&format!("node fence {node} --test --device pdu --yes"))
             .prints(&["passed the test", "switched on again"])?;
-        self.cluster.whole()
+        self.cluster.wait_until_healthy()
     }
 
     /// Applies an exclusive service that writes stamps. `head` holds additional keys.

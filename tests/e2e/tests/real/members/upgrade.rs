@@ -93,7 +93,7 @@ fn snapshots(cluster: &mut Cluster, released: &Binaries) -> TestResult {
     upgrade(cluster, "n1", released)?;
     fill_log(cluster, SNAPSHOT_EVERY)?;
     join_from_snapshot(cluster, released.clone())?;
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
     write_and_read(cluster, &mut written, "finished")
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use libtest_mimic::Trial;
 use muster_dev::demo_service::Run;
-use muster_harness::relay::{Relay, Weather};
+use muster_harness::relay::{Impairments, Relay};
 use muster_harness::wait::{self, Moment, millis};
 use muster_harness::{Cluster, HarnessError, Metronome, stamps};
 use muster_test_support::PATIENCE;
@@ -42,11 +42,12 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
 
 /// Forms the cluster, starts an exclusive service, and runs the case with the service's first run.
 fn on_site(cluster: &mut Cluster, case: fn(&mut Cluster, Run) -> TestResult) -> TestResult {
-    if let Some(obstacle) = Relay::obstacle() {
-        return muster_test_support::skip(&obstacle).map_err(HarnessError::broken);
+    if let Some(skip_reason) = Relay::skip_reason() {
+        return muster_test_support::skip(&skip_reason).map_err(HarnessError::broken);
     }
-    let weather = Weather { delay_ms: ONE_WAY_MS, jitter_ms: 0, in_order: true, doubled_percent: 0, seed: 0 };
-    let relay = Relay::insert(cluster.network(), WITNESS, weather)?;
+    let impairments =
+        Impairments { delay_ms: ONE_WAY_MS, jitter_ms: 0, in_order: true, doubled_percent: 0, seed: 0 };
+    let relay = Relay::insert(cluster.network(), WITNESS, impairments)?;
     cluster.host(WITNESS)?.configure("witness")?;
     cluster.form()?;
     let muster = &cluster.binaries().muster;
@@ -59,7 +60,7 @@ fn on_site(cluster: &mut Cluster, case: fn(&mut Cluster, Run) -> TestResult) -> 
     let run = cluster.stamps().running(SERVICE, PATIENCE)?;
     witness_catches_up(cluster)?;
     case(cluster, run)?;
-    cluster.stamps().never_two(SERVICE)?;
+    cluster.stamps().check_no_overlap(SERVICE)?;
     if cluster.stamps().runs(SERVICE)?.iter().any(|run| run.node == WITNESS) {
         return Err(HarnessError::broken("the service ran on the witness"));
     }
@@ -87,7 +88,7 @@ fn main_hosts_fail(cluster: &mut Cluster, mut run: Run) -> TestResult {
         let new = crash_and_fail_over(cluster, &run, if is_leader { "leader" } else { "follower" })?;
         commit_crosses_the_link(cluster)?;
         cluster.host(&failed)?.start()?;
-        cluster.whole()?;
+        cluster.wait_until_healthy()?;
         cluster.uninterrupted(SERVICE, &new)?;
         run = new;
     }
@@ -104,7 +105,7 @@ fn witness_fails(cluster: &mut Cluster, run: Run) -> TestResult {
     cluster.api().annotate(SERVICE, "witness", "down")?;
     cluster.uninterrupted(SERVICE, &run)?;
     cluster.host(WITNESS)?.start()?;
-    cluster.whole()?;
+    cluster.wait_until_healthy()?;
     cluster.uninterrupted(SERVICE, &run)?;
     cluster.stamps().only(SERVICE, &[&run])?;
     // The restarted witness provides the second vote again.

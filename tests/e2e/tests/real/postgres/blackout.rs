@@ -27,7 +27,7 @@ pub fn keeps_the_primary(cluster: &mut Cluster) -> TestResult {
         let mut scene = Scene::open(cluster, &Keys { rest, ..Keys::default() })?;
         blackouts(&mut scene)?;
         cut_off(&mut scene)?;
-        scene.cluster.stamps().never_two(STAMPS)
+        scene.cluster.stamps().check_no_overlap(STAMPS)
     })
 }
 

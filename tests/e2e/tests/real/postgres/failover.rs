@@ -89,7 +89,7 @@ fn address_reaches_primary(scene: &Scene) -> TestResult {
     })?;
     ensure(in_recovery == "f", "the virtual IP leads to a standby")?;
     scene.cluster.stamps().running(STAMPS, PATIENCE)?;
-    scene.cluster.stamps().never_two(STAMPS)
+    scene.cluster.stamps().check_no_overlap(STAMPS)
 }
 
 pub fn several_hosts_fail(cluster: &mut Cluster) -> TestResult {

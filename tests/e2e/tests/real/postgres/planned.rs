@@ -28,7 +28,7 @@ fn agent_restarts(scene: &mut Scene) -> TestResult {
         if is_killed { host.kill_agent() } else { host.stop_agent().map(drop) }?;
         scene.verify()?;
         scene.start(&primary)?;
-        scene.cluster.whole()?;
+        scene.cluster.wait_until_healthy()?;
     }
     let status = scene.settle()?;
     scene.cluster.not_suspended_since(&primary, start)?;

@@ -114,8 +114,8 @@ impl<'a> Scene<'a> {
     pub fn expect_no_promotion(&self, words: &[&str]) -> TestResult {
         self.db.until(self.cluster, "an election", |status| (status.state == "electing").then_some(()))?;
         let promoted = self.db.until(self.cluster, &format!("an obstacle with {words:?}"), |status| {
-            let obstacle = status.json["obstacle"].as_str().unwrap_or_default();
-            let is_blocked = words.iter().all(|word| obstacle.contains(word))
+            let reason = status.json["obstacle"].as_str().unwrap_or_default();
+            let is_blocked = words.iter().all(|word| reason.contains(word))
                 && status.instances.iter().any(|instance| instance.state == "detached");
             (is_blocked || status.primary.is_some()).then(|| status.primary.clone())
         })?;

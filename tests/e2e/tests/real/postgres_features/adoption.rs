@@ -60,8 +60,8 @@ fn pause(cluster: &mut Cluster, db: &Database, primary: &str) -> TestResult {
     command(cluster, db, "pause-failover", &[])?;
     cluster.host(primary)?.crash()?;
     db.until(cluster, "an election that only the pause holds up", |status| {
-        let obstacle = status.json["obstacle"].as_str()?;
-        (status.state == "electing" && obstacle.contains("automatic failover is paused")).then_some(())
+        let reason = status.json["obstacle"].as_str()?;
+        (status.state == "electing" && reason.contains("automatic failover is paused")).then_some(())
     })?;
     command(cluster, db, "resume-failover", &[])?;
     db.successor(cluster, primary)?;

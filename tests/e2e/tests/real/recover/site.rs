@@ -54,7 +54,7 @@ impl<'a> Site<'a> {
         let web = cluster.stamps().running("web", PATIENCE)?;
         let site = Self { cluster, web, generation, seen };
         site.secret_is_seen(None)?;
-        site.cluster.whole()?;
+        site.cluster.wait_until_healthy()?;
         Ok(site)
     }
 
@@ -88,7 +88,7 @@ impl<'a> Site<'a> {
     }
 
     pub fn follow(&self, host: &str, leader: &str, token: &str) -> Result<Finished, HarnessError> {
-        self.host(host)?.muster_told("recover", &["--follow", &self.host(leader)?.endpoint()], token)
+        self.host(host)?.muster_with_stdin("recover", &["--follow", &self.host(leader)?.endpoint()], token)
     }
 
     /// Follows as soon as the recovered agent listens.
@@ -149,7 +149,7 @@ impl<'a> Site<'a> {
         let db = self.cluster.stamps().running("db", PATIENCE)?;
         ensure_safe(db.generation > self.generation, "the fencing token did not increase")?;
         self.generation = db.generation;
-        self.cluster.stamps().never_two("db")?;
+        self.cluster.stamps().check_no_overlap("db")?;
         self.secret_is_seen(None)?;
         self.ctl(host, &["node", "show", "n3"]).prints(&["rack=r7"])?;
         self.ctl(host, &["user", "list"]).prints(&["operator", "admin"])?;

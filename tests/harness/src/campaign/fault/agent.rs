@@ -2,7 +2,7 @@
 
 use nix::sys::signal::Signal;
 
-use super::{Cost, Fault, Injury, long, span_ms};
+use super::{Cost, Fault, InjectedFault, long, span_ms};
 use crate::campaign::Scene;
 use crate::{HarnessError, processes};
 use muster_sim::rng::Rng;
@@ -15,7 +15,7 @@ impl Fault for Killed {
         "agent killed"
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let host = scene.any(rng);
         kill(scene, rng, host)
     }
@@ -29,19 +29,19 @@ impl Fault for LeaderKilled {
         "leader's agent killed"
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let host = scene.cluster.api().leader()?;
         kill(scene, rng, host)
     }
 }
 
-fn kill(scene: &mut Scene, rng: &mut Rng, host: String) -> Result<Injury, HarnessError> {
-    let told = format!("kill -9 of the agent of {}", scene.describe(&host));
+fn kill(scene: &mut Scene, rng: &mut Rng, host: String) -> Result<InjectedFault, HarnessError> {
+    let description = format!("kill -9 of the agent of {}", scene.describe(&host));
     let lasts = span_ms(rng, 0, 4_000);
     scene.cluster.host(&host)?.kill_agent()?;
     scene.limits.note_stopped_agent(&host);
     let heal = Box::new(move |cluster: &mut crate::Cluster| cluster.host(&host)?.ensure_started());
-    Ok(Injury { told, lasts, cost: Cost::nothing(), heal })
+    Ok(InjectedFault { description, lasts, cost: Cost::nothing(), heal })
 }
 
 /// A random agent is frozen.
@@ -52,7 +52,7 @@ impl Fault for Frozen {
         "agent frozen"
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let host = scene.any(rng);
         freeze(scene, rng, &host)
     }
@@ -66,14 +66,14 @@ impl Fault for LeaderFrozen {
         "leader's agent frozen"
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let host = scene.cluster.api().leader()?;
         freeze(scene, rng, &host)
     }
 }
 
-fn freeze(scene: &mut Scene, rng: &mut Rng, host: &str) -> Result<Injury, HarnessError> {
-    let told = format!("SIGSTOP of the agent of {}", scene.describe(host));
+fn freeze(scene: &mut Scene, rng: &mut Rng, host: &str) -> Result<InjectedFault, HarnessError> {
+    let description = format!("SIGSTOP of the agent of {}", scene.describe(host));
     let lasts = if rng.percent(50) { span_ms(rng, 100, 900) } else { long(rng) };
     let agent = scene.cluster.host(host)?.agent_pid();
     let agent = agent.ok_or_else(|| HarnessError::broken(format!("{host} has no agent")))?;
@@ -81,5 +81,5 @@ fn freeze(scene: &mut Scene, rng: &mut Rng, host: &str) -> Result<Injury, Harnes
     scene.limits.note_stopped_agent(host);
     let frozen = host.to_owned();
     let heal = Box::new(move |cluster: &mut crate::Cluster| cluster.host(&frozen)?.resume(agent));
-    Ok(Injury { told, lasts, cost: Cost::nothing(), heal })
+    Ok(InjectedFault { description, lasts, cost: Cost::nothing(), heal })
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::{Cost, Fault, Injury, long};
+use super::{Cost, Fault, InjectedFault, long};
 use crate::campaign::Scene;
 use crate::machine::STRANGE_UPTIME_S;
 use crate::{Cluster, HarnessError};
@@ -34,7 +34,7 @@ impl Fault for WallClockJumped {
         "wall clock jumped"
     }
 
-    fn obstacle(&self) -> Option<String> {
+    fn skip_reason(&self) -> Option<String> {
         no_library()
     }
 
@@ -43,11 +43,17 @@ impl Fault for WallClockJumped {
         true
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let offset = if rng.percent(50) { "+3600s" } else { "-3600s" };
         let host = scene.victim(rng)?;
-        let told = format!("wall clock {offset} for the agent of {}", scene.describe(&host));
-        under(scene, rng, &host, &[&format!("FAKETIME={offset}"), "FAKETIME_DONT_FAKE_MONOTONIC=1"], told)
+        let description = format!("wall clock {offset} for the agent of {}", scene.describe(&host));
+        under(
+            scene,
+            rng,
+            &host,
+            &[&format!("FAKETIME={offset}"), "FAKETIME_DONT_FAKE_MONOTONIC=1"],
+            description,
+        )
     }
 }
 
@@ -59,7 +65,7 @@ impl Fault for RateOff {
         "clocks of a voter off by 0.5 %"
     }
 
-    fn obstacle(&self) -> Option<String> {
+    fn skip_reason(&self) -> Option<String> {
         no_library()
     }
 
@@ -68,11 +74,11 @@ impl Fault for RateOff {
         true
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let rate = if rng.percent(50) { "+0 x1.005" } else { "+0 x0.995" };
         let host = scene.victim(rng)?;
-        let told = format!("clocks {rate} for the agent of {}", scene.describe(&host));
-        under(scene, rng, &host, &[&format!("FAKETIME={rate}")], told)
+        let description = format!("clocks {rate} for the agent of {}", scene.describe(&host));
+        under(scene, rng, &host, &[&format!("FAKETIME={rate}")], description)
     }
 }
 
@@ -82,8 +88,8 @@ fn under(
     rng: &mut Rng,
     name: &str,
     variables: &[&str],
-    told: String,
-) -> Result<Injury, HarnessError> {
+    description: String,
+) -> Result<InjectedFault, HarnessError> {
     let library = library().ok_or_else(|| HarnessError::broken("libfaketime is missing"))?;
     let preload = format!("LD_PRELOAD={}", library.display());
     let mut wrapper = vec!["/usr/bin/env", &preload, "FAKETIME_NO_CACHE=1"];
@@ -101,7 +107,7 @@ fn under(
         host.start()?;
         if is_faked { Ok(()) } else { Err(HarnessError::broken("the agent ran without libfaketime")) }
     });
-    Ok(Injury { told, lasts: long(rng), cost: Cost::nothing(), heal })
+    Ok(InjectedFault { description, lasts: long(rng), cost: Cost::nothing(), heal })
 }
 
 /// A host crashes and returns with a different uptime, which checks that the clocks of two hosts are never compared.
@@ -112,13 +118,13 @@ impl Fault for OtherUptime {
         "host back with another uptime"
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let host = scene.victim(rng)?;
-        let told = format!("power off at {}, back with another uptime", scene.describe(&host));
+        let description = format!("power off at {}, back with another uptime", scene.describe(&host));
         let cost = Cost::host_lost(&host).with_recovery(Duration::from_secs(2));
         scene.cluster.host(&host)?.crash_to(STRANGE_UPTIME_S)?;
         scene.limits.note_stopped_agent(&host);
         let heal = Box::new(move |cluster: &mut Cluster| cluster.host(&host)?.ensure_started());
-        Ok(Injury { told, lasts: long(rng), cost, heal })
+        Ok(InjectedFault { description, lasts: long(rng), cost, heal })
     }
 }

@@ -1,9 +1,9 @@
 //! A host's packets are delayed, either in order, or reordered and sometimes duplicated. Within the bounds of the timing profile,
 //! no service is affected.
 
-use super::{Cost, Fault, Injury, long};
+use super::{Cost, Fault, InjectedFault, long};
 use crate::campaign::Scene;
-use crate::relay::{Relay, Weather};
+use crate::relay::{Impairments, Relay};
 use crate::{Cluster, HarnessError};
 use muster_sim::rng::Rng;
 
@@ -15,20 +15,20 @@ impl Fault for Delayed {
         "packets delayed"
     }
 
-    fn obstacle(&self) -> Option<String> {
-        Relay::obstacle()
+    fn skip_reason(&self) -> Option<String> {
+        Relay::skip_reason()
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let delay_ms = rng.between(2, 25);
-        let weather = Weather {
+        let impairments = Impairments {
             delay_ms,
             jitter_ms: rng.between(0, 10),
             in_order: true,
             doubled_percent: 0,
             seed: rng.number(),
         };
-        under(scene, rng, weather)
+        under(scene, rng, impairments)
     }
 }
 
@@ -40,31 +40,31 @@ impl Fault for Reordered {
         "packets reordered and doubled"
     }
 
-    fn obstacle(&self) -> Option<String> {
-        Relay::obstacle()
+    fn skip_reason(&self) -> Option<String> {
+        Relay::skip_reason()
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
-        let weather = Weather {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
+        let impairments = Impairments {
             delay_ms: 1,
             jitter_ms: rng.between(5, 30),
             in_order: false,
             doubled_percent: 5,
             seed: rng.number(),
         };
-        under(scene, rng, weather)
+        under(scene, rng, impairments)
     }
 }
 
-fn under(scene: &mut Scene, rng: &mut Rng, weather: Weather) -> Result<Injury, HarnessError> {
+fn under(scene: &mut Scene, rng: &mut Rng, impairments: Impairments) -> Result<InjectedFault, HarnessError> {
     let host = scene.victim(rng)?;
-    let told = format!(
+    let description = format!(
         "packets from and to {} take {} to {} ms more",
         scene.describe(&host),
-        weather.delay_ms,
-        weather.delay_ms + weather.jitter_ms
+        impairments.delay_ms,
+        impairments.delay_ms + impairments.jitter_ms
     );
-    let relay = Relay::insert(scene.cluster.network(), &host, weather)?;
+    let relay = Relay::insert(scene.cluster.network(), &host, impairments)?;
     let heal = Box::new(move |_: &mut Cluster| relay.remove());
-    Ok(Injury { told, lasts: long(rng), cost: Cost::nothing(), heal })
+    Ok(InjectedFault { description, lasts: long(rng), cost: Cost::nothing(), heal })
 }

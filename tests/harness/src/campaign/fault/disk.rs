@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{Cost, Fault, Injury, long, span_ms};
+use super::{Cost, Fault, InjectedFault, long, span_ms};
 use crate::campaign::Scene;
 use crate::disk::Disk;
 use crate::{Cluster, HarnessError, wait};
@@ -20,18 +20,18 @@ impl Fault for Full {
         "disk full"
     }
 
-    fn obstacle(&self) -> Option<String> {
-        Disk::obstacle()
+    fn skip_reason(&self) -> Option<String> {
+        Disk::skip_reason()
     }
 
     fn is_alone(&self) -> bool {
         true
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
-        let (host, disk, told) = moved(scene, rng)?;
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
+        let (host, disk, description) = moved(scene, rng)?;
         disk.fill(scene.cluster.host(&host)?)?;
-        Ok(injury(rng, host, disk, format!("disk full at {told}")))
+        Ok(injected(rng, host, disk, format!("disk full at {description}")))
     }
 }
 
@@ -43,18 +43,18 @@ impl Fault for Stalled {
         "disk stalled"
     }
 
-    fn obstacle(&self) -> Option<String> {
-        Disk::obstacle()
+    fn skip_reason(&self) -> Option<String> {
+        Disk::skip_reason()
     }
 
     fn is_alone(&self) -> bool {
         true
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
-        let (host, mut disk, told) = moved(scene, rng)?;
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
+        let (host, mut disk, description) = moved(scene, rng)?;
         disk.stall(scene.cluster.host(&host)?)?;
-        Ok(injury(rng, host, disk, format!("disk stalled at {told}")))
+        Ok(injected(rng, host, disk, format!("disk stalled at {description}")))
     }
 }
 
@@ -66,39 +66,39 @@ impl Fault for PowerCut {
         "power cut with unsynced writes lost"
     }
 
-    fn obstacle(&self) -> Option<String> {
-        Disk::obstacle()
+    fn skip_reason(&self) -> Option<String> {
+        Disk::skip_reason()
     }
 
     fn is_alone(&self) -> bool {
         true
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
-        let (host, mut disk, told) = moved(scene, rng)?;
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
+        let (host, mut disk, description) = moved(scene, rng)?;
         // Let the clients, which write continuously, produce some writes.
         wait::pass(span_ms(rng, 500, 2_000));
         disk.cut_power(scene.cluster.host(&host)?)?;
-        Ok(injury(rng, host, disk, format!("power cut at {told}")))
+        Ok(injected(rng, host, disk, format!("power cut at {description}")))
     }
 }
 
 fn moved(scene: &mut Scene, rng: &mut Rng) -> Result<(String, Disk, String), HarnessError> {
     let host = scene.victim(rng)?;
-    let told = scene.describe(&host);
+    let description = scene.describe(&host);
     let disk = Disk::give(scene.cluster.host(&host)?)?;
     scene.cluster.host(&host)?.start()?;
-    scene.cluster.whole()?;
+    scene.cluster.wait_until_healthy()?;
     wait::pass(SETTLED);
-    Ok((host, disk, told))
+    Ok((host, disk, description))
 }
 
-fn injury(rng: &mut Rng, host: String, disk: Disk, told: String) -> Injury {
+fn injected(rng: &mut Rng, host: String, disk: Disk, description: String) -> InjectedFault {
     let cost = Cost::services_of(&host).with_recovery(Duration::from_secs(3));
     let heal = Box::new(move |cluster: &mut Cluster| {
         let host = cluster.host(&host)?;
         disk.take_away(host)?;
         host.start()
     });
-    Injury { told, lasts: long(rng), cost, heal }
+    InjectedFault { description, lasts: long(rng), cost, heal }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
-use super::{Cost, Fault, Injury, long, span_ms};
+use super::{Cost, Fault, InjectedFault, long, span_ms};
 use crate::campaign::Scene;
 use crate::{Cluster, HarnessError, processes};
 use muster_sim::rng::Rng;
@@ -17,12 +17,12 @@ impl Fault for Killed {
         "guard killed"
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let host = scene.victim(rng)?;
-        let told = format!("kill -9 of the guard of {}", scene.describe(&host));
+        let description = format!("kill -9 of the guard of {}", scene.describe(&host));
         scene.cluster.host(&host)?.kill_guard()?;
         let cost = Cost { fails_over: true, ..Cost::services_of(&host) };
-        Ok(Injury { told, lasts: long(rng), cost, heal: Box::new(|_: &mut Cluster| Ok(())) })
+        Ok(InjectedFault { description, lasts: long(rng), cost, heal: Box::new(|_: &mut Cluster| Ok(())) })
     }
 }
 
@@ -34,11 +34,11 @@ impl Fault for Frozen {
         "guard frozen"
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let host = scene.victim(rng)?;
-        let told = format!("SIGSTOP of the guard of {}", scene.describe(&host));
+        let description = format!("SIGSTOP of the guard of {}", scene.describe(&host));
         let heal = freeze(scene, &host)?;
-        Ok(Injury { told, lasts: long(rng), cost: Cost::host_lost(&host), heal })
+        Ok(InjectedFault { description, lasts: long(rng), cost: Cost::host_lost(&host), heal })
     }
 }
 
@@ -50,13 +50,13 @@ impl Fault for FrozenBriefly {
         "guard frozen for about a lease"
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let host = scene.victim(rng)?;
         let lasts = span_ms(rng, 700, 1_200);
-        let told = format!("SIGSTOP of the guard of {}", scene.describe(&host));
+        let description = format!("SIGSTOP of the guard of {}", scene.describe(&host));
         let heal = freeze(scene, &host)?;
         let cost = Cost { fails_over: false, ..Cost::host_lost(&host) };
-        Ok(Injury { told, lasts, cost: cost.with_recovery(Duration::from_secs(2)), heal })
+        Ok(InjectedFault { description, lasts, cost: cost.with_recovery(Duration::from_secs(2)), heal })
     }
 }
 

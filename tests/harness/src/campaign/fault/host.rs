@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Cost, Fault, Injury, long, span_ms};
+use super::{Cost, Fault, InjectedFault, long, span_ms};
 use crate::campaign::Scene;
 use crate::{Cluster, HarnessError};
 use muster_sim::rng::Rng;
@@ -15,7 +15,7 @@ impl Fault for Crashed {
         "host crashed"
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let host = scene.busy(rng)?;
         crash(scene, rng, host)
     }
@@ -29,21 +29,21 @@ impl Fault for LeaderCrashed {
         "leader's host crashed"
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let host = scene.cluster.api().leader()?;
         crash(scene, rng, host)
     }
 }
 
-fn crash(scene: &mut Scene, rng: &mut Rng, host: String) -> Result<Injury, HarnessError> {
-    let told = format!("power off at {}", scene.describe(&host));
+fn crash(scene: &mut Scene, rng: &mut Rng, host: String) -> Result<InjectedFault, HarnessError> {
+    let description = format!("power off at {}", scene.describe(&host));
     // The host may return before the failure is detected.
     let (lasts, fails_over) = if rng.percent(25) { (span_ms(rng, 0, 900), false) } else { (long(rng), true) };
     let cost = Cost { fails_over, ..Cost::host_lost(&host) }.with_recovery(Duration::from_secs(2));
     scene.cluster.host(&host)?.crash()?;
     scene.limits.note_stopped_agent(&host);
     let heal = Box::new(move |cluster: &mut Cluster| cluster.host(&host)?.ensure_started());
-    Ok(Injury { told, lasts, cost, heal })
+    Ok(InjectedFault { description, lasts, cost, heal })
 }
 
 /// Every process of a host is frozen for longer than a lease.
@@ -54,12 +54,12 @@ impl Fault for Frozen {
         "host frozen"
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let host = scene.victim(rng)?;
-        let told = format!("every process frozen at {}", scene.describe(&host));
+        let description = format!("every process frozen at {}", scene.describe(&host));
         scene.cluster.host(&host)?.freeze()?;
         scene.limits.note_stopped_agent(&host);
-        Ok(Injury { told, lasts: long(rng), cost: Cost::host_lost(&host), heal: thaw(host) })
+        Ok(InjectedFault { description, lasts: long(rng), cost: Cost::host_lost(&host), heal: thaw(host) })
     }
 }
 
@@ -71,14 +71,19 @@ impl Fault for FrozenBriefly {
         "host frozen for about a lease"
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let host = scene.victim(rng)?;
-        let told = format!("every process frozen at {}", scene.describe(&host));
+        let description = format!("every process frozen at {}", scene.describe(&host));
         let lasts = span_ms(rng, 700, 1_200);
         scene.cluster.host(&host)?.freeze()?;
         scene.limits.note_stopped_agent(&host);
         let cost = Cost { fails_over: false, ..Cost::host_lost(&host) };
-        Ok(Injury { told, lasts, cost: cost.with_recovery(Duration::from_secs(2)), heal: thaw(host) })
+        Ok(InjectedFault {
+            description,
+            lasts,
+            cost: cost.with_recovery(Duration::from_secs(2)),
+            heal: thaw(host),
+        })
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Cost, Fault, Injury, long, span_ms};
+use super::{Cost, Fault, InjectedFault, long, span_ms};
 use crate::campaign::Scene;
 use crate::freezer::Freezer;
 use crate::{Cluster, HarnessError, leases};
@@ -16,11 +16,16 @@ impl Fault for Cut {
         "host cut off"
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let host = scene.victim(rng)?;
-        let told = format!("cable pulled at {}", scene.describe(&host));
+        let description = format!("cable pulled at {}", scene.describe(&host));
         scene.cluster.network().cut(&host)?;
-        Ok(Injury { told, lasts: long(rng), cost: Cost::host_lost(&host), heal: mend(vec![host]) })
+        Ok(InjectedFault {
+            description,
+            lasts: long(rng),
+            cost: Cost::host_lost(&host),
+            heal: heal_links(vec![host]),
+        })
     }
 }
 
@@ -32,51 +37,56 @@ impl Fault for CutBriefly {
         "host cut off for about a lease"
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let host = scene.victim(rng)?;
-        let told = format!("cable pulled at {}", scene.describe(&host));
+        let description = format!("cable pulled at {}", scene.describe(&host));
         let lasts = span_ms(rng, 700, 1_200);
         scene.cluster.network().cut(&host)?;
         let cost = Cost { fails_over: false, ..Cost::host_lost(&host) };
         let cost = cost.with_recovery(Duration::from_secs(2));
-        Ok(Injury { told, lasts, cost, heal: mend(vec![host]) })
+        Ok(InjectedFault { description, lasts, cost, heal: heal_links(vec![host]) })
     }
 }
 
 /// A host can send, but not receive.
-pub struct Deaf;
+pub struct InboundBlocked;
 
-impl Fault for Deaf {
+impl Fault for InboundBlocked {
     fn name(&self) -> &'static str {
         "host hears nothing"
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let host = scene.victim(rng)?;
-        let told = format!("nothing arrives any more at {}", scene.describe(&host));
-        scene.cluster.network().deafen(&host)?;
+        let description = format!("nothing arrives any more at {}", scene.describe(&host));
+        scene.cluster.network().drop_inbound(&host)?;
         let mut cost = Cost::host_lost(&host);
-        if Freezer::obstacle().is_none() {
+        if Freezer::skip_reason().is_none() {
             // A suspended guard sends no `Fenced`, so the voters count from its last heartbeat at the end of the lease.
             cost.since = cost.since.map(|since| since + leases::TTL);
         }
-        Ok(Injury { told, lasts: long(rng), cost, heal: mend(vec![host]) })
+        Ok(InjectedFault { description, lasts: long(rng), cost, heal: heal_links(vec![host]) })
     }
 }
 
 /// A host can receive, but not send.
-pub struct Mute;
+pub struct OutboundBlocked;
 
-impl Fault for Mute {
+impl Fault for OutboundBlocked {
     fn name(&self) -> &'static str {
         "host is not heard"
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let host = scene.victim(rng)?;
-        let told = format!("nothing leaves any more from {}", scene.describe(&host));
+        let description = format!("nothing leaves any more from {}", scene.describe(&host));
         scene.cluster.network().mute(&host)?;
-        Ok(Injury { told, lasts: long(rng), cost: Cost::host_lost(&host), heal: mend(vec![host]) })
+        Ok(InjectedFault {
+            description,
+            lasts: long(rng),
+            cost: Cost::host_lost(&host),
+            heal: heal_links(vec![host]),
+        })
     }
 }
 
@@ -88,15 +98,20 @@ impl Fault for LeaderSeparated {
         "leader and one host separated"
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let leader = scene.cluster.api().leader()?;
         let host = scene.among(rng, &scene.cluster.others(&[&leader]));
-        let told = format!("no packets between {leader}, which leads, and {}", scene.describe(&host));
+        let description = format!("no packets between {leader}, which leads, and {}", scene.describe(&host));
         scene.cluster.network().separate(&leader, &host)?;
-        Ok(Injury { told, lasts: long(rng), cost: Cost::nothing(), heal: mend(vec![leader, host]) })
+        Ok(InjectedFault {
+            description,
+            lasts: long(rng),
+            cost: Cost::nothing(),
+            heal: heal_links(vec![leader, host]),
+        })
     }
 }
 
-fn mend(hosts: Vec<String>) -> super::Heal {
+fn heal_links(hosts: Vec<String>) -> super::Heal {
     Box::new(move |cluster: &mut Cluster| hosts.iter().try_for_each(|host| cluster.network().heal(host)))
 }

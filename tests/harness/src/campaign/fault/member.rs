@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Cost, Fault, Injury, span_ms};
+use super::{Cost, Fault, InjectedFault, span_ms};
 use crate::campaign::Scene;
 use crate::{Cluster, HarnessError};
 use muster_sim::rng::Rng;
@@ -23,18 +23,18 @@ impl Fault for LeftAndJoined {
         true
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let host = scene.victim(rng)?;
-        let told = format!("{} leaves", scene.describe(&host));
+        let description = format!("{} leaves", scene.describe(&host));
         let status = scene.cluster.api().status()?;
         // Three of the other hosts must be able to vote, so at most one host may be a worker.
         let has_worker = status.nodes.iter().any(|node| node.name != host && node.wanted_role == "worker");
         let role = if !has_worker && rng.percent(40) { "worker" } else { "auto" };
         scene.cluster.host(&host)?.muster("leave", &["--timeout", LEAVE_TIMEOUT_S])?.success()?;
         let cost = Cost::moved_from(&host).with_recovery(Duration::from_secs(3));
-        let heal = Box::new(move |cluster: &mut Cluster| join_anew(cluster, &host, role));
-        Ok(Injury {
-            told: format!("{told}, and will be {role}"),
+        let heal = Box::new(move |cluster: &mut Cluster| rejoin(cluster, &host, role));
+        Ok(InjectedFault {
+            description: format!("{description}, and will be {role}"),
             lasts: span_ms(rng, 500, 3_000),
             cost,
             heal,
@@ -42,7 +42,7 @@ impl Fault for LeftAndJoined {
     }
 }
 
-fn join_anew(cluster: &mut Cluster, host: &str, role: &str) -> Result<(), HarnessError> {
+fn rejoin(cluster: &mut Cluster, host: &str, role: &str) -> Result<(), HarnessError> {
     cluster.host(host)?.crash()?;
     let token = cluster.api().create_token(TOKEN_TTL, 1)?;
     let others = cluster.others(&[host]);

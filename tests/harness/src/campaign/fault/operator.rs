@@ -1,6 +1,6 @@
 //! Planned operations: drains, moves and leadership transfers.
 
-use super::{Cost, Fault, Injury, long, span_ms};
+use super::{Cost, Fault, InjectedFault, long, span_ms};
 use crate::campaign::Scene;
 use crate::campaign::services::SERVICES;
 use crate::{Cluster, HarnessError};
@@ -14,13 +14,13 @@ impl Fault for Drained {
         "host drained"
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let host = scene.victim(rng)?;
-        let told = format!("drain of {}", scene.describe(&host));
+        let description = format!("drain of {}", scene.describe(&host));
         scene.cluster.api().drain(&host)?;
         let cost = Cost::moved_from(&host);
         let heal = Box::new(move |cluster: &mut Cluster| cluster.api().undrain(&host));
-        Ok(Injury { told, lasts: long(rng), cost, heal })
+        Ok(InjectedFault { description, lasts: long(rng), cost, heal })
     }
 }
 
@@ -32,15 +32,15 @@ impl Fault for LeaderMoved {
         "leadership handed over"
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let status = scene.cluster.api().status()?;
         let voters = status.nodes.iter().filter(|n| n.role == "voter" && n.name != status.leader);
         let voters: Vec<String> = voters.map(|node| node.name.clone()).collect();
         let to = scene.among(rng, &voters);
         scene.cluster.api().make_leader(&to)?;
-        let told = format!("{} hands the leadership over to {to}", status.leader);
+        let description = format!("{} hands the leadership over to {to}", status.leader);
         let heal = Box::new(|_: &mut Cluster| Ok(()));
-        Ok(Injury { told, lasts: span_ms(rng, 0, 500), cost: Cost::nothing(), heal })
+        Ok(InjectedFault { description, lasts: span_ms(rng, 0, 500), cost: Cost::nothing(), heal })
     }
 }
 
@@ -52,7 +52,7 @@ impl Fault for Moved {
         "service moved"
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let exclusive: Vec<&str> = SERVICES.iter().filter(|s| s.is_exclusive()).map(|s| s.name).collect();
         let service = rng.pick(&exclusive).unwrap_or(SERVICES[0].name);
         let living = scene.living()?;
@@ -62,8 +62,8 @@ impl Fault for Moved {
         // Only that service may stop there, but the stamps of a host are checked together.
         let cost = Cost::moved_from(&from);
         let heal = Box::new(|_: &mut Cluster| Ok(()));
-        Ok(Injury {
-            told: format!("{service} moved from {from} to {to}"),
+        Ok(InjectedFault {
+            description: format!("{service} moved from {from} to {to}"),
             lasts: span_ms(rng, 500, 1_500),
             cost,
             heal,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Cost, Fault, Injury, long, span_ms};
+use super::{Cost, Fault, InjectedFault, long, span_ms};
 use crate::campaign::Scene;
 use crate::freezer::Freezer;
 use crate::network::Carrier;
@@ -17,7 +17,7 @@ impl Fault for AgentsKilled {
         "all agents killed"
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         scene.cluster.hosts_mut().iter_mut().try_for_each(Host::kill_agent)?;
         for host in scene.cluster.others(&[]) {
             scene.limits.note_stopped_agent(&host);
@@ -26,7 +26,12 @@ impl Fault for AgentsKilled {
         let heal = Box::new(|cluster: &mut Cluster| {
             cluster.hosts_mut().iter_mut().try_for_each(Host::ensure_started)
         });
-        Ok(Injury { told: "kill -9 of all agents".to_owned(), lasts: span_ms(rng, 0, 4_000), cost, heal })
+        Ok(InjectedFault {
+            description: "kill -9 of all agents".to_owned(),
+            lasts: span_ms(rng, 0, 4_000),
+            cost,
+            heal,
+        })
     }
 }
 
@@ -38,23 +43,28 @@ impl Fault for Blackout {
         "blackout"
     }
 
-    fn obstacle(&self) -> Option<String> {
-        Freezer::obstacle()
+    fn skip_reason(&self) -> Option<String> {
+        Freezer::skip_reason()
     }
 
     fn is_alone(&self) -> bool {
         true
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
-        let (carrier, told) = if rng.percent(50) {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
+        let (carrier, description) = if rng.percent(50) {
             (Carrier::Kept, "the switch stops forwarding")
         } else {
             (Carrier::Lost, "power off at the switch")
         };
         scene.cluster.network().begin_blackout(carrier)?;
         let heal = Box::new(move |cluster: &mut Cluster| cluster.network().end_blackout(carrier));
-        Ok(Injury { told: told.to_owned(), lasts: long(rng), cost: Cost::nothing(), heal })
+        Ok(InjectedFault {
+            description: description.to_owned(),
+            lasts: long(rng),
+            cost: Cost::nothing(),
+            heal,
+        })
     }
 }
 
@@ -66,12 +76,12 @@ impl Fault for MajorityCrashed {
         "majority of the voters crashed"
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let status = scene.cluster.api().status()?;
         let voters = status.nodes.iter().filter(|node| node.role == "voter").map(|node| node.name.as_str());
         let voters = rng.shuffled(&voters.collect::<Vec<_>>());
         let hosts: Vec<String> = voters[..=voters.len() / 2].iter().map(|&host| host.to_owned()).collect();
-        let told = format!("power off at {}, most of the voters", hosts.join(" and "));
+        let description = format!("power off at {}, most of the voters", hosts.join(" and "));
         for host in &hosts {
             scene.cluster.host(host)?.crash()?;
             scene.limits.note_stopped_agent(host);
@@ -81,6 +91,6 @@ impl Fault for MajorityCrashed {
             hosts.iter().try_for_each(|host| cluster.host(host)?.ensure_started())
         });
         let cost = cost.with_recovery(Duration::from_secs(5));
-        Ok(Injury { told, lasts: span_ms(rng, 500, 4_000), cost, heal })
+        Ok(InjectedFault { description, lasts: span_ms(rng, 500, 4_000), cost, heal })
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{Cost, Fault, Injury, long, span_ms};
+use super::{Cost, Fault, InjectedFault, long, span_ms};
 use crate::campaign::Scene;
 use crate::control_group::ControlGroup;
 use crate::{Cluster, HarnessError, wait};
@@ -20,28 +20,28 @@ const DESCRIPTORS: &str = "--nofile=40:40";
 const HOGS: usize = 8;
 
 /// A whole host gets 3 % of a CPU, about twice its idle usage.
-pub struct ProcessorStarved;
+pub struct CpuStarved;
 
-impl Fault for ProcessorStarved {
+impl Fault for CpuStarved {
     fn name(&self) -> &'static str {
         "host starved of its processor"
     }
 
-    fn obstacle(&self) -> Option<String> {
-        ControlGroup::obstacle("cpu")
+    fn skip_reason(&self) -> Option<String> {
+        ControlGroup::skip_reason("cpu")
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let host = scene.victim(rng)?;
-        let told = format!("{STARVED_PERCENT} % of a processor for {}", scene.describe(&host));
+        let description = format!("{STARVED_PERCENT} % of a processor for {}", scene.describe(&host));
         let group = ControlGroup::make("cpu", &host)?;
-        group.limit_processor(STARVED_PERCENT)?;
+        group.limit_cpu(STARVED_PERCENT)?;
         group.take_all(scene.cluster.host(&host)?.namespace())?;
         let kills_late = BTreeSet::from([host.clone()]);
         let cost = Cost { kills_late, ..Cost::services_of(&host) }.with_recovery(Duration::from_secs(5));
         scene.limits.note_limit(&host, &group);
         let heal = Box::new(move |_: &mut Cluster| group.remove());
-        Ok(Injury { told, lasts: long(rng), cost, heal })
+        Ok(InjectedFault { description, lasts: long(rng), cost, heal })
     }
 }
 
@@ -53,17 +53,17 @@ impl Fault for MachineOverloaded {
         "machine overloaded"
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let name = scene.any(rng);
         let host = scene.cluster.host(&name)?;
         let log = host.dir().join("hogs.log");
         let start =
             |_| host.machine().spawn(std::path::Path::new("sh"), &["-c", "while :; do :; done"], &log);
         let mut hogs = (0..HOGS).map(start).collect::<Result<Vec<_>, _>>()?;
-        let told = format!("{HOGS} processes compute without end");
+        let description = format!("{HOGS} processes compute without end");
         let heal =
             Box::new(move |_: &mut Cluster| hogs.iter_mut().try_for_each(crate::machine::Started::kill));
-        Ok(Injury { told, lasts: span_ms(rng, 1_500, 3_000), cost: Cost::nothing(), heal })
+        Ok(InjectedFault { description, lasts: span_ms(rng, 1_500, 3_000), cost: Cost::nothing(), heal })
     }
 }
 
@@ -75,13 +75,13 @@ impl Fault for MemoryExhausted {
         "agent out of memory"
     }
 
-    fn obstacle(&self) -> Option<String> {
-        ControlGroup::obstacle("memory")
+    fn skip_reason(&self) -> Option<String> {
+        ControlGroup::skip_reason("memory")
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let host = scene.victim(rng)?;
-        let told = format!("{} MiB for the agent of {}", MEMORY_BYTES >> 20, scene.describe(&host));
+        let description = format!("{} MiB for the agent of {}", MEMORY_BYTES >> 20, scene.describe(&host));
         let group = ControlGroup::make("memory", &host)?;
         group.limit_memory(MEMORY_BYTES)?;
         let agent = scene.cluster.host(&host)?;
@@ -103,7 +103,7 @@ impl Fault for MemoryExhausted {
             group.remove()?;
             host.start()
         });
-        Ok(Injury { told, lasts: long(rng), cost: Cost::nothing(), heal })
+        Ok(InjectedFault { description, lasts: long(rng), cost: Cost::nothing(), heal })
     }
 }
 
@@ -115,9 +115,9 @@ impl Fault for DescriptorsExhausted {
         "agent out of descriptors"
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let host = scene.victim(rng)?;
-        let told = format!("{DESCRIPTORS} for the agent of {}", scene.describe(&host));
+        let description = format!("{DESCRIPTORS} for the agent of {}", scene.describe(&host));
         let agent = scene.cluster.host(&host)?;
         agent.kill_agent()?;
         agent.start_under(&["/usr/bin/prlimit", DESCRIPTORS])?;
@@ -127,6 +127,6 @@ impl Fault for DescriptorsExhausted {
             host.kill_agent()?;
             host.start()
         });
-        Ok(Injury { told, lasts: long(rng), cost: Cost::nothing(), heal })
+        Ok(InjectedFault { description, lasts: long(rng), cost: Cost::nothing(), heal })
     }
 }

@@ -4,7 +4,7 @@
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
-use super::{Cost, Fault, Injury, long};
+use super::{Cost, Fault, InjectedFault, long};
 use crate::campaign::Scene;
 use crate::{Cluster, HarnessError, processes};
 use muster_sim::rng::Rng;
@@ -17,12 +17,12 @@ impl Fault for Killed {
         "shim killed"
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let (host, shims) = shims(scene, rng)?;
-        let told = format!("kill -9 of the shim of {}", scene.describe(&host));
+        let description = format!("kill -9 of the shim of {}", scene.describe(&host));
         shims.iter().for_each(|shim| processes::signal(*shim, Signal::SIGKILL));
         let heal = Box::new(|_: &mut Cluster| Ok(()));
-        Ok(Injury { told, lasts: long(rng), cost: Cost::services_of(&host), heal })
+        Ok(InjectedFault { description, lasts: long(rng), cost: Cost::services_of(&host), heal })
     }
 }
 
@@ -34,15 +34,15 @@ impl Fault for Frozen {
         "shim frozen"
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let (host, shims) = shims(scene, rng)?;
-        let told = format!("SIGSTOP of the shim of {}", scene.describe(&host));
+        let description = format!("SIGSTOP of the shim of {}", scene.describe(&host));
         shims.iter().for_each(|shim| processes::signal(*shim, Signal::SIGSTOP));
         let cost = Cost::services_of(&host);
         let heal = Box::new(move |cluster: &mut Cluster| {
             shims.iter().try_for_each(|shim| cluster.host(&host)?.resume(*shim))
         });
-        Ok(Injury { told, lasts: long(rng), cost, heal })
+        Ok(InjectedFault { description, lasts: long(rng), cost, heal })
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Cost, Fault, Injury, span_ms};
+use super::{Cost, Fault, InjectedFault, span_ms};
 use crate::campaign::Scene;
 use crate::{Cluster, HarnessError};
 use muster_sim::rng::Rng;
@@ -18,7 +18,7 @@ impl Fault for GuardReloaded {
         "guards executed anew"
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let before: Vec<_> = scene.cluster.hosts().iter().map(crate::Host::guard_pid).collect();
         for host in scene.cluster.hosts() {
             host.reload_guard()?;
@@ -27,12 +27,12 @@ impl Fault for GuardReloaded {
         // Check immediately, because a second fault may take down a host and its guard.
         let after: Vec<_> = scene.cluster.hosts().iter().map(crate::Host::guard_pid).collect();
         if after != before {
-            let told = format!("guards were {before:?} and are {after:?} after an upgrade");
-            return Err(HarnessError::broken(told));
+            let description = format!("guards were {before:?} and are {after:?} after an upgrade");
+            return Err(HarnessError::broken(description));
         }
         let heal = Box::new(|_: &mut Cluster| Ok(()));
-        let told = "every guard executes its binary anew".to_owned();
-        Ok(Injury { told, lasts: span_ms(rng, 500, 2_000), cost: Cost::nothing(), heal })
+        let description = "every guard executes its binary anew".to_owned();
+        Ok(InjectedFault { description, lasts: span_ms(rng, 500, 2_000), cost: Cost::nothing(), heal })
     }
 }
 
@@ -48,15 +48,15 @@ impl Fault for RollingRestart {
         true
     }
 
-    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<Injury, HarnessError> {
+    fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         for host in scene.cluster.others(&[]) {
             scene.cluster.host(&host)?.stop_agent()?;
             crate::wait::pass(span_ms(rng, 0, 500));
             scene.cluster.host(&host)?.start()?;
-            scene.cluster.whole()?;
+            scene.cluster.wait_until_healthy()?;
         }
-        let told = "all agents restarted in turn".to_owned();
+        let description = "all agents restarted in turn".to_owned();
         let heal = Box::new(|_: &mut Cluster| Ok(()));
-        Ok(Injury { told, lasts: Duration::ZERO, cost: Cost::nothing(), heal })
+        Ok(InjectedFault { description, lasts: Duration::ZERO, cost: Cost::nothing(), heal })
     }
 }

@@ -60,7 +60,7 @@ fn failover(round: &Round<'_>, service: &'static str, runs: &[Run]) -> Option<Fa
 
 pub fn judge(round: &Round<'_>) -> Vec<Violation> {
     let judged = |failover: Failover| {
-        let (took, limit, what) = match (round.cost.is_planned, round.cost.fails_over) {
+        let (took, limit, limit_name) = match (round.cost.is_planned, round.cost.fails_over) {
             (true, _) => (failover.gap, PLANNED_LIMIT, "planned"),
             (false, true) => (failover.took, LIMIT, "formula"),
             (false, false) => return None,
@@ -68,8 +68,10 @@ pub fn judge(round: &Round<'_>) -> Vec<Violation> {
         let is_late = took > round.lenient(limit, round.begun, failover.at);
         let (from, to) = &failover.hosts;
         let (took_ms, limit_ms) = (millis(took), millis(limit));
-        let text =
-            format!("{} took {took_ms:.0} ms from {from} to {to}, {what} {limit_ms:.0}", failover.service);
+        let text = format!(
+            "{} took {took_ms:.0} ms from {from} to {to}, {limit_name} {limit_ms:.0}",
+            failover.service
+        );
         is_late.then(|| Violation::late(NAME, text))
     };
     failovers(round).into_iter().filter_map(judged).collect()

@@ -69,13 +69,13 @@ fn a_failover_in_time_is_no_violation() {
 }
 
 #[test]
-fn two_at_once_are_seen() {
+fn overlapping_runs_are_detected() {
     let runs = vec![run("n1", 5, 0, 1950), run("n2", 6, 1949, 6100)];
     assert_eq!(judged(&host_lost(), "db-1", runs), ["never two"]);
 }
 
 #[test]
-fn a_run_beyond_its_lease_is_seen() {
+fn run_that_outlives_its_lease_is_detected() {
     let runs = vec![run("n1", 5, 0, 2001), run("n2", 6, 2050, 6100)];
     assert_eq!(judged(&host_lost(), "db-1", runs.clone()), ["dead by the deadline"]);
     let quorum_lost = Cost { quorum_lost: true, ..Cost::nothing() };
@@ -85,7 +85,7 @@ fn a_run_beyond_its_lease_is_seen() {
 }
 
 #[test]
-fn a_token_that_does_not_grow_is_seen() {
+fn non_increasing_fencing_token_is_detected() {
     let runs = vec![run("n1", 5, 0, 1900), run("n2", 5, 2050, 6100)];
     assert_eq!(judged(&host_lost(), "db-1", runs), ["generations only grow"]);
     let runs = vec![run("n1", 5, 0, 1900), run("n2", 4, 2050, 6100)];
@@ -93,13 +93,13 @@ fn a_token_that_does_not_grow_is_seen() {
 }
 
 #[test]
-fn a_late_failover_is_seen() {
+fn late_failover_is_detected() {
     let runs = vec![run("n1", 5, 0, 1950), run("n2", 6, 2300, 6100)];
     assert_eq!(judged(&host_lost(), "db-1", runs), ["failover time"]);
 }
 
 #[test]
-fn a_planned_move_that_takes_as_long_as_a_failover_is_seen() {
+fn planned_move_as_slow_as_a_failover_is_detected() {
     let moved = Cost::moved_from("n1");
     let quick = vec![run("n1", 5, 0, 1500), run("n2", 6, 1520, 6100)];
     assert_eq!(judged(&moved, "db-1", quick), Vec::<&str>::new());
@@ -108,7 +108,7 @@ fn a_planned_move_that_takes_as_long_as_a_failover_is_seen() {
 }
 
 #[test]
-fn what_stops_without_a_fault_is_seen() {
+fn stop_without_a_matching_fault_is_detected() {
     let runs = vec![run("n2", 5, 0, 1500), run("n3", 6, 1600, 6100)];
     assert_eq!(judged(&host_lost(), "db-1", runs.clone()), ["nothing for nothing"]);
     assert_eq!(judged(&Cost::nothing(), "db-1", runs.clone()), ["nothing for nothing"]);
@@ -118,7 +118,7 @@ fn what_stops_without_a_fault_is_seen() {
 }
 
 #[test]
-fn only_a_spare_copy_may_go() {
+fn only_a_surplus_replica_may_stop() {
     let spare = vec![run("n1", 5, 0, 6100), run("n2", 6, 0, 6100), run("n3", 7, 2000, 3000)];
     assert_eq!(judged(&host_lost(), "web", spare.clone()), Vec::<&str>::new());
     assert_eq!(judged(&Cost::nothing(), "web", spare), ["nothing for nothing"]);
@@ -127,7 +127,7 @@ fn only_a_spare_copy_may_go() {
 }
 
 #[test]
-fn slow_healing_is_seen() {
+fn slow_recovery_is_detected() {
     let cost = Cost::nothing();
     let metronome = Metronome::start();
     let mut round = Round {
@@ -148,7 +148,7 @@ fn slow_healing_is_seen() {
 }
 
 #[test]
-fn replicas_that_differ_are_seen() {
+fn diverged_replicas_are_detected() {
     let instance = |node: &str| v1::InstanceStatus {
         id: "db-1/0".to_owned(),
         node: node.to_owned(),

@@ -35,15 +35,15 @@ fn is_linearizable(calls: &[Operation]) -> bool {
 }
 
 #[test]
-fn one_after_the_other_is_judged_like_one_register() {
+fn sequential_history_is_linearizable() {
     assert!(is_linearizable(&[call(0, read(0), 0, 1), call(0, write(1), 2, 3), call(1, read(1), 4, 5)]));
     assert!(is_linearizable(&[]));
 }
 
 #[test]
 fn a_stale_read_is_found() {
-    let told = [call(0, write(1), 0, 10), call(0, write(2), 20, 30), call(1, read(1), 40, 50)];
-    assert!(!is_linearizable(&told));
+    let stale = [call(0, write(1), 0, 10), call(0, write(2), 20, 30), call(1, read(1), 40, 50)];
+    assert!(!is_linearizable(&stale));
     // While the second write is in progress, either value may be read, but not the old one after the new one.
     let during = [call(0, write(1), 0, 10), call(0, write(2), 20, 100)];
     assert!(is_linearizable(&[during[0], during[1], call(1, read(1), 30, 40), call(1, read(2), 50, 60)]));
@@ -77,12 +77,12 @@ fn a_write_that_took_effect_twice_is_found() {
 }
 
 #[test]
-fn a_refusal_without_a_reason_is_found() {
+fn spurious_compare_and_set_failure_is_found() {
     assert!(!is_linearizable(&[call(0, write(1), 0, 10), call(0, replace(1, 2, false), 20, 30)]));
 }
 
 #[test]
-fn an_unknown_write_may_come_late_or_never_but_not_go_again() {
+fn indeterminate_write_may_apply_late_or_never_but_not_revert() {
     let late = [unknown(0, write(1), 0), call(1, read(0), 10, 20), call(1, read(1), 30, 40)];
     assert!(is_linearizable(&late));
     assert!(is_linearizable(&[late[0], late[1]]));
@@ -94,12 +94,12 @@ fn an_unknown_write_may_come_late_or_never_but_not_go_again() {
 }
 
 #[test]
-fn a_value_that_nobody_wrote_is_found() {
+fn read_of_an_unwritten_value_is_found() {
     assert!(!is_linearizable(&[call(0, read(7), 0, 10)]));
 }
 
 #[test]
-fn long_histories_of_many_clients_are_judged_in_time() {
+fn long_histories_of_many_clients_are_checked_in_time() {
     let mut rng = Rng::new(1);
     let good = history(&mut rng, 8, 2_000, false);
     assert!(is_linearizable(&good));
@@ -140,8 +140,8 @@ fn history(rng: &mut Rng, clients: usize, length: usize, lies: bool) -> Vec<Oper
                 if succeeded {
                     held = Value(written);
                 }
-                let told = if lies && rng.percent(5) { !succeeded } else { succeeded };
-                Call::CompareAndSet { expected, new: Value(written), succeeded: told }
+                let reported = if lies && rng.percent(5) { !succeeded } else { succeeded };
+                Call::CompareAndSet { expected, new: Value(written), succeeded: reported }
             }
         };
         calls.push(Operation { client, call, invoked: Moment(invoked), returned: Some(Moment(returned)) });
@@ -182,7 +182,7 @@ impl SequentialSpec for Register {
     }
 }
 
-fn stateright_says(calls: &[Operation]) -> bool {
+fn stateright_is_linearizable(calls: &[Operation]) -> bool {
     let mut moments: Vec<(u64, bool, usize)> = Vec::new();
     for (number, call) in calls.iter().enumerate() {
         moments.push((call.invoked.0, false, number));
@@ -207,14 +207,14 @@ fn stateright_says(calls: &[Operation]) -> bool {
 }
 
 #[test]
-fn it_agrees_with_another_implementation() {
+fn checker_agrees_with_stateright() {
     let (mut good, mut bad) = (0, 0);
     for seed in 0..3_000 {
         let mut rng = Rng::new(seed);
         let length = 5 + usize::try_from(rng.below(8)).unwrap();
         let calls = history(&mut rng, 3, length, true);
         let own = is_linearizable(&calls);
-        assert_eq!(own, stateright_says(&calls), "seed {seed}: {calls:#?}");
+        assert_eq!(own, stateright_is_linearizable(&calls), "seed {seed}: {calls:#?}");
         if own { good += 1 } else { bad += 1 }
     }
     assert!(good > 300 && bad > 300, "the histories are all of one kind: {good} good, {bad} bad");

@@ -42,8 +42,8 @@ fn with_engine(
     brand: Brand,
     case: fn(&Cluster, Brand, &mut Installed) -> TestResult,
 ) -> TestResult {
-    if let Some(obstacle) = brand.obstacle() {
-        return muster_test_support::skip(&obstacle).map_err(HarnessError::broken);
+    if let Some(skip_reason) = brand.skip_reason() {
+        return muster_test_support::skip(&skip_reason).map_err(HarnessError::broken);
     }
     let mut engine = Installed::on(&cluster.hosts()[0], brand, &cluster.binaries().muster, true)?;
     case(cluster, brand, &mut engine)?;

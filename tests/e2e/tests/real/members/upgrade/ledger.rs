@@ -63,7 +63,7 @@ impl Ledger {
     /// Waits for this many more acknowledged writes.
     pub fn advance(&self, writes: usize) -> TestResult {
         let target = lock(&self.outcomes).acknowledged.len() + writes;
-        wait::unless_wrong(PROGRESS_TIMEOUT, &format!("{target} acknowledged writes"), || {
+        wait::try_until(PROGRESS_TIMEOUT, &format!("{target} acknowledged writes"), || {
             let outcomes = lock(&self.outcomes);
             if let Some(refusal) = &outcomes.refusal {
                 return Err(HarnessError::broken(format!("a write was refused: {refusal}")));
@@ -80,16 +80,12 @@ impl Ledger {
         for agent in 0..voters {
             for stale in [false, true] {
                 let condition = format!("all writes to be readable through n{} (stale: {stale})", agent + 1);
-                wait::unless_wrong(PATIENCE, &condition, || {
-                    match missing(api, agent, stale, &acknowledged) {
-                        Ok(lost) if lost.is_empty() => Ok(Ok(())),
-                        Ok(lost) if stale => Ok(Err(format!("the replica lacks {lost:?}"))),
-                        Ok(lost) => {
-                            Err(HarnessError::safety(format!("acknowledged writes are lost: {lost:?}")))
-                        }
-                        Err(status) if is_final(&status) => Err(refused("service list", status)),
-                        Err(status) => Ok(Err(status.message().to_owned())),
-                    }
+                wait::try_until(PATIENCE, &condition, || match missing(api, agent, stale, &acknowledged) {
+                    Ok(lost) if lost.is_empty() => Ok(Ok(())),
+                    Ok(lost) if stale => Ok(Err(format!("the replica lacks {lost:?}"))),
+                    Ok(lost) => Err(HarnessError::safety(format!("acknowledged writes are lost: {lost:?}"))),
+                    Err(status) if is_final(&status) => Err(refused("service list", status)),
+                    Err(status) => Ok(Err(status.message().to_owned())),
                 })?;
             }
         }

@@ -48,7 +48,7 @@ pub fn rolling(cluster: &mut Cluster, released: &Binaries) -> TestResult {
             level_is_not_raised(cluster, released_level)?;
         }
         upgrade(cluster, host, released)?;
-        cluster.whole()?;
+        cluster.wait_until_healthy()?;
         for leader in [FIRST, LAST] {
             make_leader(cluster, leader)?;
             checks.verify(cluster, &format!("{host}-upgraded-{leader}-leads"))?;
@@ -73,14 +73,14 @@ pub fn rolling(cluster: &mut Cluster, released: &Binaries) -> TestResult {
     cluster.api().move_service(SERVICE, &target, false)?;
     let (moved, _gap) = cluster.stamps().next_run(SERVICE, &checks.run, PATIENCE)?;
     no_restart_is_advised(cluster)?;
-    if Freezer::obstacle().is_none() {
+    if Freezer::skip_reason().is_none() {
         // It can also suspend a task that it has started itself.
-        cluster.whole()?;
+        cluster.wait_until_healthy()?;
         blackout(cluster, Carrier::Kept, &[(SERVICE, moved.node.as_str())])?;
         cluster.stamps().running(SERVICE, PATIENCE)?;
         cluster.stamps().only(SERVICE, &[&checks.run, &moved])?;
     }
-    cluster.stamps().never_two(SERVICE)
+    cluster.stamps().check_no_overlap(SERVICE)
 }
 
 impl Checks {
@@ -92,7 +92,7 @@ impl Checks {
             cluster.host(&worker)?.install(released.clone());
             cluster.join(&worker, "worker")?;
         }
-        cluster.whole()?;
+        cluster.wait_until_healthy()?;
         let writes = length::number("MUSTER_UPGRADE_WRITES", 20, 500);
         Ok(Self {
             run: cluster.stamps().running(SERVICE, PATIENCE)?,
@@ -143,7 +143,7 @@ fn replace_leader(cluster: &mut Cluster, leader: &str) -> TestResult {
         Ok(())
     })?;
     cluster.host(leader)?.start()?;
-    cluster.whole()
+    cluster.wait_until_healthy()
 }
 
 /// The highest feature level that the first host's agent supports. Version 0.1.0 reports 0.
@@ -173,7 +173,7 @@ fn level_is_raised(cluster: &Cluster, released_level: u32) -> TestResult {
     if level == released_level {
         return Ok(());
     }
-    wait::unless_wrong_with_backoff(PATIENCE, &format!("feature level {level} to become active"), || {
+    wait::try_until_with_backoff(PATIENCE, &format!("feature level {level} to become active"), || {
         Ok(if was_activated(cluster, level)? { Ok(()) } else { Err("there is no such event".to_owned()) })
     })
 }

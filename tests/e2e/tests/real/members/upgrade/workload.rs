@@ -43,7 +43,7 @@ impl Workload {
         client.reset();
         let inside = hosts.iter().map(|host| (host.name().to_owned(), host.namespace().to_owned()));
         let watch = RedisWatch::start(inside.collect(), REDIS_PORT);
-        let runs = wait::unless_wrong(PATIENCE, "a task on every host", || {
+        let runs = wait::try_until(PATIENCE, "a task on every host", || {
             let runs = cluster.stamps().runs(EVERYWHERE)?;
             Ok(if runs.len() == hosts.len() { Ok(runs) } else { Err(format!("there are {}", runs.len())) })
         })?;
@@ -64,7 +64,7 @@ impl Workload {
             return Err(HarnessError::broken(format!("expected one Redis process, saw {sightings:?}")));
         }
         let asked = Moment::now();
-        wait::unless_wrong(PATIENCE, "the task on every host to write a stamp", || {
+        wait::try_until(PATIENCE, "the task on every host to write a stamp", || {
             cluster.stamps().only(EVERYWHERE, &self.runs.iter().collect::<Vec<_>>())?;
             let silent = cluster.stamps().runs(EVERYWHERE)?.into_iter().find(|run| run.last_ns < asked.0);
             Ok(silent.map_or(Ok(()), |run| Err(format!("the task on {} does not", run.node))))

@@ -118,7 +118,7 @@ impl Writer {
         Ok(acks)
     }
 
-    /// Exempts the time until now from [`Self::never_two`] for a node that the test itself has made writable.
+    /// Exempts the time until now from [`Self::check_no_overlap`] for a node that the test itself has made writable.
     pub fn excuse(&self, node: &str) {
         let now = Moment::now();
         for interval in lock(&self.shared.writable).iter_mut().filter(|interval| interval.node == node) {
@@ -127,7 +127,7 @@ impl Writer {
     }
 
     /// Fails if two nodes were ever writable at the same time.
-    pub fn never_two(&self) -> TestResult {
+    pub fn check_no_overlap(&self) -> TestResult {
         let all = lock(&self.shared.writable).clone();
         for (index, a) in all.iter().enumerate() {
             let overlaps = |b: &&Writable| a.node != b.node && a.from.max(b.from) < a.to.min(b.to);
@@ -144,7 +144,7 @@ impl Writer {
     pub fn verify(&self, cluster: &Cluster, db: &Database) -> TestResult {
         let progress = self.progress();
         // A case that fails for lack of progress may be repeated after a stall, so that failure must not hide two primaries.
-        self.never_two()?;
+        self.check_no_overlap()?;
         let primary = progress.map_err(|error| db.with_logs(cluster, &error))?;
         let missing = self.missing_on(cluster, &primary)?;
         let (count, first) = (missing.len(), missing.first());
@@ -152,7 +152,7 @@ impl Writer {
             count == 0,
             format!("{count} acknowledged rows are missing on {primary}; the first is {first:?}"),
         )?;
-        self.never_two()
+        self.check_no_overlap()
     }
 
     /// Ends the load.

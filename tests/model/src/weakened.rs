@@ -1,10 +1,10 @@
 //! The rules of the lease protocol that a model can remove or weaken.
 
 macro_rules! weakened {
-    ($($(#[$doc:meta])* $name:ident = $rule:literal, $what:literal;)*) => {
+    ($($(#[$doc:meta])* $name:ident = $rule:literal, $description:literal;)*) => {
         /// One rule removed or weakened.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-        pub enum Weakened { $(#[doc = $what] $name),* }
+        pub enum Weakened { $(#[doc = $description] $name),* }
 
         impl Weakened {
             /// All of them.
@@ -18,8 +18,8 @@ macro_rules! weakened {
 
             /// What happens instead.
             #[must_use]
-            pub fn what(self) -> &'static str {
-                match self { $(Self::$name => $what),* }
+            pub fn description(self) -> &'static str {
+                match self { $(Self::$name => $description),* }
             }
         }
     };

@@ -90,8 +90,8 @@ impl Evidence {
 
     /// The grounds on which the leader can confirm the standing attempt.
     pub(super) fn grounds(&self, state: &State) -> Option<Grounds> {
-        let heard = state.guard == Guard::Leased(state.standing?.session) && !state.network_cut;
-        let refuted = heard && !self.lacks(Weakened::HeartbeatsDoNotRefute);
+        let heartbeats_arrive = state.guard == Guard::Leased(state.standing?.session) && !state.network_cut;
+        let refuted = heartbeats_arrive && !self.lacks(Weakened::HeartbeatsDoNotRefute);
         Some(if refuted { Grounds::Agent } else { Grounds::AgentAndSilence })
     }
 

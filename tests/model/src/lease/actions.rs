@@ -19,9 +19,9 @@ pub enum Action<const N: usize> {
     /// The ack is lost.
     LoseAck(usize),
     /// The host receives the ack (R3). A duplicate may remain in transit.
-    HearAck { voter: usize, again: bool },
+    ReceiveAck { voter: usize, again: bool },
     /// A heartbeat and its ack in one step.
-    Exchange { voter: usize, heard: bool },
+    Exchange { voter: usize, ack_arrives: bool },
     /// The guard arms the shim's timer (R4).
     Arm,
     /// The host starts the service under its lease (R10).
@@ -39,7 +39,7 @@ pub enum Action<const N: usize> {
     /// The voter applies the next Reopen.
     ApplyReopen(usize),
     /// The voter installs a snapshot of the state that it has already applied.
-    ToldAgain(usize),
+    ReinstallSnapshot(usize),
     /// A CloseSession that is valid under R7 is committed.
     Close,
     /// The host's machine is paused, and its clocks with it.
@@ -101,14 +101,14 @@ impl<const N: usize> Model for Lease<N> {
             | Action::LoseHeartbeat(voter)
             | Action::Ack { voter, .. }
             | Action::LoseAck(voter)
-            | Action::HearAck { voter, .. }
+            | Action::ReceiveAck { voter, .. }
             | Action::Exchange { voter, .. } => self.travel(&mut next, voter, action),
             Action::Promise { voter, .. }
             | Action::Restart(voter)
             | Action::VoterUp(voter)
             | Action::LateVoterUp(voter)
             | Action::ApplyReopen(voter)
-            | Action::ToldAgain(voter) => self.vote(&mut next, voter, action),
+            | Action::ReinstallSnapshot(voter) => self.vote(&mut next, voter, action),
         }
         next.running &= !self.guard_stalls || next.timer > 0;
         Some(Self::settled(next).sorted())
@@ -166,7 +166,7 @@ impl<const N: usize> Lease<N> {
         let acks = self.acks(known);
         if self.network == Network::Immediate {
             if acks && !state.paused {
-                actions.extend([true, false].map(|heard| Action::Exchange { voter, heard }));
+                actions.extend([true, false].map(|ack_arrives| Action::Exchange { voter, ack_arrives }));
             }
             return;
         }
@@ -182,7 +182,7 @@ impl<const N: usize> Lease<N> {
         if known.ack.is_some() {
             actions.push(Action::LoseAck(voter));
             if !state.paused {
-                actions.extend([false, true].map(|again| Action::HearAck { voter, again }));
+                actions.extend([false, true].map(|again| Action::ReceiveAck { voter, again }));
             }
         }
     }
@@ -200,7 +200,7 @@ impl<const N: usize> Lease<N> {
             actions.push(Action::ApplyReopen(voter));
         }
         if self.reopens > 0 && !known.starting {
-            actions.push(Action::ToldAgain(voter));
+            actions.push(Action::ReinstallSnapshot(voter));
         }
         let old_enough = known.age >= self.closing_age || self.lacks(Weakened::PromisesAtAnyAge);
         let up = !known.starting || self.lacks(Weakened::PromisesBeforeVoterUp);

@@ -65,16 +65,16 @@ impl<const N: usize> Lease<N> {
                 voter.ack = Some(heartbeat.sent_ago);
                 voter.heartbeat = again.then_some(Heartbeat { seen: true, ..heartbeat });
             }
-            Action::HearAck { again, .. } => {
+            Action::ReceiveAck { again, .. } => {
                 let Some(sent_ago) = voter.ack else { return };
                 let from = if self.lacks(Weakened::LeaseFromReceipt) { 0 } else { sent_ago };
                 voter.acked = voter.acked.min(from);
                 voter.ack = voter.ack.filter(|_| again);
                 self.renew(state);
             }
-            Action::Exchange { heard, .. } => {
+            Action::Exchange { ack_arrives, .. } => {
                 voter.age = 0;
-                voter.acked = if heard { 0 } else { voter.acked };
+                voter.acked = if ack_arrives { 0 } else { voter.acked };
                 self.renew(state);
             }
             _ => {}
@@ -122,7 +122,7 @@ impl<const N: usize> Lease<N> {
                 voter.reopens += 1;
                 self.reopened(voter);
             }
-            Action::ToldAgain(_) => self.reopened(voter),
+            Action::ReinstallSnapshot(_) => self.reopened(voter),
             _ => {}
         }
     }

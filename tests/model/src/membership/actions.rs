@@ -13,7 +13,7 @@ pub enum Action {
     /// The host receives its grant, with the list from this replica's state.
     TakeGrant(usize),
     /// The host sends a heartbeat, the voter acks (R2), and the host may receive the ack (R3).
-    Exchange { voter: usize, heard: bool },
+    Exchange { voter: usize, ack_arrives: bool },
     /// A standby vouches to the host for its applied membership (R14).
     Vouch(usize),
     /// The liar's ack carries a list in which it is the only voter.
@@ -104,7 +104,7 @@ impl<const N: usize> Model for Membership<N> {
         match action {
             Action::Tick => self.tick(&mut next),
             Action::TakeGrant(voter) => (next.granted, next.held) = (true, state.voters[voter].applied),
-            Action::Exchange { voter, heard } => self.exchange(&mut next, voter, heard),
+            Action::Exchange { voter, ack_arrives } => self.exchange(&mut next, voter, ack_arrives),
             Action::Vouch(voter) => self.vouch(&mut next, voter),
             Action::Lie(voter) => self.hear(&mut next, voter, LIE),
             Action::Propose => next.log += 1,
@@ -165,7 +165,7 @@ impl<const N: usize> Membership<N> {
     fn voter_actions(&self, state: &State<N>, voter: usize, actions: &mut Vec<Action>) {
         let known = &state.voters[voter];
         if state.granted && self.acks(state, voter) {
-            actions.extend([true, false].map(|heard| Action::Exchange { voter, heard }));
+            actions.extend([true, false].map(|ack_arrives| Action::Exchange { voter, ack_arrives }));
         }
         if state.granted && self.vouching && !self.votes(known.applied, voter) {
             actions.push(Action::Vouch(voter));

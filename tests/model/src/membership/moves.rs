@@ -47,9 +47,9 @@ impl<const N: usize> Membership<N> {
     }
 
     /// A heartbeat and its ack.
-    pub(super) fn exchange(&self, state: &mut State<N>, at: usize, heard: bool) {
+    pub(super) fn exchange(&self, state: &mut State<N>, at: usize, ack_arrives: bool) {
         state.voters[at].age = 0;
-        if heard {
+        if ack_arrives {
             self.hear(state, at, state.voters[at].applied);
         }
     }

@@ -17,7 +17,7 @@ pub enum Action {
     /// The lease expires, and all tasks are killed (R4).
     Lapse(u8),
     /// The guard sends Fenced.
-    SayFenced(u8),
+    SendFenced(u8),
     /// Another process on the host forges Fenced.
     ForgeFenced(u8),
     /// The guard learns that its session is closed.
@@ -75,7 +75,7 @@ impl Model for Sessions {
             Action::GuardDies(at) | Action::GuardStarts(at) | Action::Lapse(at) | Action::LearnClosed(at) => {
                 self.guard_moves(&mut next, at, action);
             }
-            Action::SayFenced(at) | Action::ForgeFenced(at) => {
+            Action::SendFenced(at) | Action::ForgeFenced(at) => {
                 let session = next.hosts[usize::from(at)].guard.session()?;
                 next.fenced |= 1 << session;
             }
@@ -126,7 +126,7 @@ impl Sessions {
             Guard::Fencing(session) => {
                 // It may still run something if a guard starts without a lease.
                 if host.runs == 0 && state.fenced & (1 << session) == 0 {
-                    actions.push(Action::SayFenced(at));
+                    actions.push(Action::SendFenced(at));
                 }
                 if host.open != session {
                     actions.push(Action::LearnClosed(at));

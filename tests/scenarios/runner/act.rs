@@ -124,30 +124,30 @@ fn answer(cluster: &mut Cluster, command: Command) -> Vec<String> {
 /// Plans and applies once, and asserts that nothing is left to plan.
 fn apply(cluster: &mut Cluster) -> Vec<String> {
     let plan = scheduler::plan(&cluster.state, cluster.now);
-    let told = show::plan(cluster, &cluster.state, &plan);
+    let output = show::plan(cluster, &cluster.state, &plan);
     cluster.must(Command::ApplyPlan(plan));
     let rest = scheduler::plan(&cluster.state, cluster.now);
     assert!(rest.actions.is_empty(), "an applied plan left something to plan: {rest:?}");
-    told
+    output
 }
 
 fn settle(cluster: &mut Cluster) -> Vec<String> {
-    let mut told = Vec::new();
+    let mut output = Vec::new();
     for _ in 0..MAX_ROUNDS {
         let plan = scheduler::plan(&cluster.state, cluster.now);
         if !plan.actions.is_empty() {
-            told.extend(apply(cluster));
+            output.extend(apply(cluster));
         }
         if !cluster.obey() && plan.actions.is_empty() {
             // Unplaced instances are reported at the end.
             let left = show::plan(cluster, &cluster.state, &plan);
-            let news = left.into_iter().filter(|line| !told.contains(line) && line != "nothing to do");
+            let news = left.into_iter().filter(|line| !output.contains(line) && line != "nothing to do");
             let news: Vec<String> = news.collect();
-            told.extend(news);
-            return told;
+            output.extend(news);
+            return output;
         }
     }
-    panic!("the cluster never comes to rest: {told:#?}");
+    panic!("the cluster never comes to rest: {output:#?}");
 }
 
 fn lose(cluster: &mut Cluster, name: &str) -> Vec<String> {
@@ -156,9 +156,9 @@ fn lose(cluster: &mut Cluster, name: &str) -> Vec<String> {
     };
     let plan = scheduler::plan_after_loss(&cluster.state, session, cluster.now);
     let without = cluster.state.without_session(session);
-    let told = show::plan(cluster, &without, &plan);
+    let output = show::plan(cluster, &without, &plan);
     cluster.must(Command::Fenced { session, plan, last_heartbeat: None });
-    told
+    output
 }
 
 fn note_agent(cluster: &mut Cluster, words: &[String]) -> Vec<String> {
@@ -201,9 +201,9 @@ fn report_probe(cluster: &mut Cluster, words: &[String], outcome: Outcome) -> Ve
     let mut report = cluster.state.nodes[&node].report.clone();
     std::sync::Arc::make_mut(&mut report).probes.insert(probe, outcome);
     let before = cluster.state.topology;
-    let told = answer(cluster, Command::ReportHost { node, report });
+    let output = answer(cluster, Command::ReportHost { node, report });
     assert!(cluster.state.topology > before, "the outcome must wake the scheduler");
-    told
+    output
 }
 
 fn come_back(cluster: &mut Cluster, name: &str, empty: bool) -> Vec<String> {

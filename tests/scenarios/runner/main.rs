@@ -33,8 +33,12 @@ fn first_difference(recorded: &str, actual: &str) -> String {
             (None, None) => break,
             (a, b) if a == b => {}
             (a, b) => {
-                let told = |line: Option<&str>| line.unwrap_or("(nothing)").to_owned();
-                return format!("line {number}:\n  recorded: {}\n  now:      {}", told(a), told(b));
+                let or_placeholder = |line: Option<&str>| line.unwrap_or("(nothing)").to_owned();
+                return format!(
+                    "line {number}:\n  recorded: {}\n  now:      {}",
+                    or_placeholder(a),
+                    or_placeholder(b)
+                );
             }
         }
     }

@@ -28,9 +28,9 @@ pub fn play(text: &str) -> String {
             continue;
         }
         let words = words(line);
-        for told in act::run(&mut cluster, &words) {
+        for output in act::run(&mut cluster, &words) {
             transcript.push_str("    ");
-            transcript.push_str(&told);
+            transcript.push_str(&output);
             transcript.push('\n');
         }
         let found = muster_core::check::violations(&cluster.state);

@@ -19,8 +19,8 @@ pub fn items(items: &[Item]) -> Vec<String> {
         return vec!["nothing to do".to_owned()];
     }
     let verdicts = |item: &Item| {
-        let told = item.action == ItemAction::Unplaced;
-        item.refusals.iter().filter(|_| told).map(verdict).collect::<Vec<_>>()
+        let is_unplaced = item.action == ItemAction::Unplaced;
+        item.refusals.iter().filter(|_| is_unplaced).map(verdict).collect::<Vec<_>>()
     };
     items.iter().flat_map(|item| std::iter::once(line(item)).chain(verdicts(item))).collect()
 }
@@ -37,10 +37,10 @@ pub fn explained(items: &[Item]) -> Vec<String> {
 }
 
 fn line(item: &Item) -> String {
-    let what = item.instance.as_ref().map_or_else(|| item.service.to_string(), SlotId::to_string);
+    let subject = item.instance.as_ref().map_or_else(|| item.service.to_string(), SlotId::to_string);
     let from = item.node.as_deref().map(|n| format!(" {n}")).unwrap_or_default();
     let to = item.to.as_deref().map(|n| format!(" -> {n}")).unwrap_or_default();
-    format!("{} {what}{from}{to}: {}", item.action.as_str(), item.reason)
+    format!("{} {subject}{from}{to}: {}", item.action.as_str(), item.reason)
 }
 
 fn verdict(verdict: &muster_core::scheduler::NodeVerdict) -> String {

@@ -14,7 +14,7 @@ use super::events::Event;
 use super::ledger::{Entry, Slot};
 use super::network::Message;
 use super::replica::{CLUSTER, INCARNATION, Replica};
-use super::world::{World, tell};
+use super::world::{World, log_event};
 
 /// How many entries beyond the end of its log a leader requests promises for.
 const AHEAD: u64 = 4;
@@ -215,7 +215,7 @@ impl World {
         let held = held.filter(|(_, held)| held.session == session);
         let held: Vec<(Slot, Generation)> = held.map(|(slot, held)| (slot, held.generation)).collect();
         for (slot, generation) in held {
-            tell!(self, "a clone of host {node} says that slot {slot} has ended");
+            log_event!(self, "a clone of host {node} says that slot {slot} has ended");
             self.propose(node, Entry::Stopped { slot, session, generation, guard: CLONE });
         }
     }
@@ -225,7 +225,7 @@ impl World {
         let Some(session) = self.hosts.get(&node).and_then(|host| host.session()) else { return };
         let tenure = SessionIdentity { cluster: CLUSTER, incarnation: INCARNATION, node, session };
         let replicas: Vec<NodeId> = self.replicas.ids().collect();
-        tell!(self, "somebody else says that session {session} is fenced");
+        log_event!(self, "somebody else says that session {session} is fenced");
         for replica in replicas {
             self.send(node, replica, Message::Fenced(Fenced { tenure }, 0));
         }

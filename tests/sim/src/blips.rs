@@ -7,7 +7,7 @@ use super::clocks::{MS, Time};
 use super::events::Event;
 use super::replica::Replica;
 use super::suspension::ADDRESS;
-use super::world::{World, tell};
+use super::world::{World, log_event};
 
 /// A late host returns within the longest wait after an outage, with a margin for clock drift and its probes.
 const LATEST_RETURN: Time = 11_000 * MS;
@@ -57,7 +57,7 @@ impl World {
         let Some(host) = holder(ADDRESS).filter(|_| is_ready) else {
             return self.after(ttl / 4, Event::Fault);
         };
-        tell!(self, "{script:?} at host {host}");
+        log_event!(self, "{script:?} at host {host}");
         match script {
             Script::Blackout => self.blackout(host, 2 * ttl, ttl / 2),
             Script::LateHost => self.blackout(host, 7 * ttl / 2, LATEST_RETURN.min(2 * ttl)),
@@ -136,7 +136,7 @@ impl World {
     /// R28: the replica takes no part in Raft, but its voter keeps its boot and answers the guards.
     fn crash_agent(&mut self, id: NodeId, length: Time) {
         self.tally.fault("agent crashed beside its voter");
-        tell!(self, "voter {id}: the agent is down for {} ms", length / MS);
+        log_event!(self, "voter {id}: the agent is down for {} ms", length / MS);
         let replica = &mut self.replicas[id];
         (replica.agent_down_until, replica.leading) = (self.now + length, None);
     }

@@ -23,7 +23,7 @@ pub enum Violation {
     /// A slot started elsewhere before its previous task was cleaned up, although promises had not closed that host's session.
     NotUndone { slot: Slot, host: NodeId },
     /// The production state machine and the simulation's disagree after this entry.
-    Disagreement { index: u64, what: String },
+    Disagreement { index: u64, detail: String },
     /// A task was killed for its lease during a fault that it must survive, such as an outage during a confirmed pause.
     KilledWithoutCause { host: NodeId, slot: Slot },
     /// A session stayed open although its host received no ack and its tasks did not run.
@@ -75,10 +75,10 @@ impl fmt::Display for Violation {
             Self::NotUndone { slot, host } => {
                 write!(f, "slot {slot} starts while host {host} has not undone what its task left behind")
             }
-            Self::Disagreement { index, what } => {
+            Self::Disagreement { index, detail } => {
                 write!(
                     f,
-                    "after entry {index} the product's state machine and the simulation's disagree: {what}"
+                    "after entry {index} the product's state machine and the simulation's disagree: {detail}"
                 )
             }
             Self::KilledWithoutCause { host, slot } => {

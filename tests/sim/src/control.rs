@@ -14,7 +14,7 @@ use super::episodes::Theme;
 use super::events::Event;
 use super::ledger::{Effect, Entry, Ledger, Slot};
 use super::network::Message;
-use super::world::{World, tell};
+use super::world::{World, log_event};
 
 /// The interval of a replica's periodic work. It is below the voter's stall threshold even on the fastest possible clock.
 const WORK_EVERY: Time = 40 * MS;
@@ -80,12 +80,12 @@ impl World {
         let Some(replica) = self.replicas.get_mut(&id).filter(|replica| !replica.up) else { return };
         replica.restart(at, boot, from_snapshot, &protocol);
         let epoch = replica.epoch;
-        tell!(self, "voter {id}: starts, boot {boot}");
+        log_event!(self, "voter {id}: starts, boot {boot}");
         self.after(0, Event::Replica { id, epoch });
     }
 
     /// Handles a message to a replica.
-    pub(super) fn replica_hears(&mut self, id: NodeId, from: NodeId, message: &Message) {
+    pub(super) fn replica_receives(&mut self, id: NodeId, from: NodeId, message: &Message) {
         let at = self.now;
         let Some(replica) = self.replicas.get_mut(&id) else { return };
         if replica.agent_down_until > at && !message.is_datagram() {
@@ -131,7 +131,7 @@ impl World {
             }
             Message::AskPromise(request) => match replica.voter.promise(now, *request) {
                 Ok(promise) => {
-                    tell!(
+                    log_event!(
                         self,
                         "voter {id}: gives up session {} (C {}, gen {})",
                         promise.session,
@@ -144,10 +144,10 @@ impl World {
                 Err(refusal) => self.send(id, from, Message::Refused(request.session, refusal)),
             },
             Message::Append { .. } | Message::Appended { .. } | Message::Snapshot { .. } => {
-                self.raft_hears(id, from, message);
+                self.raft_receives(id, from, message);
             }
             Message::Ages(_) | Message::Promised(_) | Message::Refused(..) | Message::Propose(_) => {
-                self.leader_hears(id, from, message);
+                self.leader_receives(id, from, message);
             }
             Message::Answer(_) => {}
         }
@@ -162,7 +162,7 @@ impl World {
         }
     }
 
-    fn leader_hears(&mut self, id: NodeId, from: NodeId, message: &Message) {
+    fn leader_receives(&mut self, id: NodeId, from: NodeId, message: &Message) {
         let at = self.now;
         let Some(replica) = self.replicas.get_mut(&id) else { return };
         let now = replica.now(at);
@@ -209,7 +209,7 @@ impl World {
                 }
                 if let Some(Effect::Closed(session, by_promises)) = effect {
                     let how = if by_promises { "by promises" } else { "by Fenced" };
-                    tell!(self, "session {session} is closed {how} at {index}");
+                    log_event!(self, "session {session} is closed {how} at {index}");
                     self.closed.insert(session);
                     if by_promises {
                         self.given_up.insert(session);
@@ -225,8 +225,8 @@ impl World {
         let (Some(twin), Some(replica)) = (&mut self.twin, self.replicas.get(&id)) else { return };
         let Some((_, entry)) = replica.entry(index) else { return };
         self.tally.twin_entries += 1;
-        if let Some(what) = twin.follow(entry, &replica.ledger) {
-            self.violated(Violation::Disagreement { index, what });
+        if let Some(detail) = twin.follow(entry, &replica.ledger) {
+            self.violated(Violation::Disagreement { index, detail });
         }
     }
 
@@ -246,7 +246,7 @@ impl World {
         self.place(id);
         self.change_membership(id);
         if self.has_terms {
-            self.look_after_terms(id);
+            self.maintain_terms(id);
         }
     }
 

@@ -4,7 +4,7 @@
 use super::blips::Script;
 use super::clocks::{MS, Time};
 use super::events::Event;
-use super::world::{World, tell};
+use super::world::{World, log_event};
 
 /// The faults of an episode. Random faults would disrupt multi-step sequences, so some themes exclude them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -98,7 +98,7 @@ impl World {
         if let Some(script) = self.script.take() {
             (self.theme, self.adversary.active) = (Theme::Directed(script), false);
         }
-        tell!(self, "faults of the kind {:?}, with an adversary: {}", self.theme, self.adversary.active);
+        log_event!(self, "faults of the kind {:?}, with an adversary: {}", self.theme, self.adversary.active);
         let calm = CALM_TTLS * self.ttl();
         self.after(calm, Event::Fault);
         self.after(calm, Event::Adversary);
@@ -110,7 +110,7 @@ impl World {
         self.healed = true;
         self.withdrawals_hang = false;
         self.network.heal();
-        tell!(self, "everything is healed");
+        log_event!(self, "everything is healed");
         let down = self.replicas.values().filter(|replica| !replica.up).map(|replica| replica.id);
         for id in down.collect::<Vec<_>>() {
             self.after(0, Event::ReplicaStarts { id });

@@ -10,7 +10,7 @@ use super::episodes::Theme;
 use super::events::{Event, Step};
 use super::host::Death;
 use super::ledger::Entry;
-use super::world::{World, tell};
+use super::world::{World, log_event};
 
 impl World {
     /// Injects one fault and schedules the next.
@@ -47,7 +47,7 @@ impl World {
             0..=4 => self.cut_host(),
             5 | 6 => self.isolate_replica(),
             7 | 8 => self.split(),
-            9 | 10 => self.weather(),
+            9 | 10 => self.degrade_network(),
             11..=13 => self.crash_replica(),
             14..=16 => self.hit_guard(),
             17 | 18 => self.hit_machine(),
@@ -94,7 +94,7 @@ impl World {
             (_, false) => "host partly cut off",
             (_, true) => "host partly cut off one way",
         });
-        tell!(self, "host {host} is cut from {share} % of the voters, direction {direction}");
+        log_event!(self, "host {host} is cut from {share} % of the voters, direction {direction}");
         for id in ids {
             if self.rng.percent(share) {
                 if direction != 1 {
@@ -112,7 +112,7 @@ impl World {
         let others: Vec<NodeId> = self.replicas.ids().chain(self.hosts.ids()).collect();
         let from_hosts_too = self.rng.percent(50);
         self.tally.fault("voter isolated");
-        tell!(self, "voter {id} is isolated (from hosts too: {from_hosts_too})");
+        log_event!(self, "voter {id} is isolated (from hosts too: {from_hosts_too})");
         for other in others {
             if from_hosts_too || self.replicas.contains(other) {
                 self.network.cut(id, other, until);
@@ -127,7 +127,7 @@ impl World {
         let all: Vec<NodeId> = self.replicas.ids().chain(self.hosts.ids()).collect();
         let left: BTreeSet<NodeId> = all.iter().copied().filter(|_| self.rng.percent(50)).collect();
         self.tally.fault("network split");
-        tell!(self, "the network is split: {left:?} on one side");
+        log_event!(self, "the network is split: {left:?} on one side");
         for from in &all {
             for to in &all {
                 if left.contains(from) != left.contains(to) && self.rng.percent(90) {
@@ -138,7 +138,7 @@ impl World {
     }
 
     /// Sets the loss, duplication and delay of the whole network.
-    fn weather(&mut self) {
+    fn degrade_network(&mut self) {
         self.network.loss_percent = self.rng.pick(&[0, 0, 5, 30, 60]).unwrap_or(0);
         self.network.twice_percent = self.rng.pick(&[0, 10]).unwrap_or(0);
         if self.rng.percent(50) {
@@ -146,7 +146,7 @@ impl World {
             self.network.slow = (until, self.rng.between(2 * MS, self.ttl()));
         }
         self.tally.fault("loss, duplicates, delays");
-        tell!(self, "loss {} %, slow {:?}", self.network.loss_percent, self.network.slow);
+        log_event!(self, "loss {} %, slow {:?}", self.network.loss_percent, self.network.slow);
     }
 
     fn crash_replica(&mut self) {
@@ -155,7 +155,7 @@ impl World {
         replica.up = false;
         replica.leading = None;
         self.tally.fault("voter crashed");
-        tell!(self, "voter {id} crashes");
+        log_event!(self, "voter {id} crashes");
         self.after(down, Event::ReplicaStarts { id });
     }
 
@@ -191,7 +191,7 @@ impl World {
             }
             _ => {
                 self.tally.fault("guard stopped");
-                tell!(self, "host {id}: the guard stops for {} ms", first / MS);
+                log_event!(self, "host {id}: the guard stops for {} ms", first / MS);
                 if let Some(host) = self.hosts.get_mut(&id) {
                     host.guard_frozen_until = self.now + first;
                 }
@@ -222,14 +222,14 @@ impl World {
             host.clocks.sleep(self.now, true);
         }
         self.tally.fault("machine stopped");
-        tell!(self, "host {id}: the machine stops for {} ms", length / MS);
+        log_event!(self, "host {id}: the machine stops for {} ms", length / MS);
         self.after(length, Event::Thaws { host: id });
     }
 
     fn freeze_replica(&mut self) {
         let (id, until) = (self.a_replica(), self.now + self.a_while());
         self.tally.fault("voter stopped");
-        tell!(self, "voter {id}: the process stops for {} ms", (until - self.now) / MS);
+        log_event!(self, "voter {id}: the process stops for {} ms", (until - self.now) / MS);
         if let Some(replica) = self.replicas.get_mut(&id) {
             replica.frozen_until = until;
         }
@@ -260,7 +260,7 @@ impl World {
         }
         self.wanted_voters = wanted.into_iter().collect();
         self.tally.fault("other voters wished for");
-        tell!(self, "the voters should be {:?}", self.wanted_voters);
+        log_event!(self, "the voters should be {:?}", self.wanted_voters);
     }
 
     /// The worst-case voter change: the host reaches only a majority of the old voters, which applies no new entries, and the
@@ -281,7 +281,7 @@ impl World {
             _ => old.iter().copied().chain(spare.take(2)).collect(),
         };
         self.tally.fault("change of voters against a host");
-        tell!(self, "host {host} keeps {kept:?} only; the voters will be {:?}", self.storm_voters);
+        log_event!(self, "host {host} keeps {kept:?} only; the voters will be {:?}", self.storm_voters);
         let others: Vec<NodeId> = self.replicas.ids().filter(|id| !kept.contains(id)).collect();
         for voter in others {
             self.after(0, Event::Step(Step::Cut { host, voter, length }));
@@ -300,7 +300,7 @@ impl World {
 
     /// Whether a replica or a host uses a membership with a single voter. That voter alone is the majority that R3 requires, so
     /// nothing protects against its lies.
-    fn anybody_trusts_one_voter(&self) -> bool {
+    fn is_single_voter_config_in_use(&self) -> bool {
         let alone = |membership: &Membership| membership.configs.iter().any(|config| config.len() == 1);
         let mut replicas = self.replicas.values();
         let leases = self.hosts.values().filter_map(|host| host.guard.as_ref()?.lease.as_ref());
@@ -316,7 +316,7 @@ impl World {
         for id in &ids {
             if self.rng.percent(45) {
                 let until = self.now + self.a_while();
-                tell!(self, "voter {id} appends, but applies nothing for a while");
+                log_event!(self, "voter {id} appends, but applies nothing for a while");
                 if let Some(replica) = self.replicas.get_mut(id) {
                     replica.apply_stalled_until = until;
                 }
@@ -328,10 +328,10 @@ impl World {
             && self.wanted_voters.len() > 1
             && let Some(id) = self.rng.pick(&ids)
             && !self.replicas.values().any(|replica| replica.liar)
-            && !self.anybody_trusts_one_voter()
+            && !self.is_single_voter_config_in_use()
         {
             self.tally.fault("voter sends wrong lists");
-            tell!(self, "voter {id} sends wrong lists of voters from now on");
+            log_event!(self, "voter {id} sends wrong lists of voters from now on");
             if let Some(replica) = self.replicas.get_mut(&id) {
                 replica.liar = true;
             }
@@ -340,7 +340,7 @@ impl World {
         let until = self.now + 2 * self.ttl() + self.a_while();
         for host in hosts {
             let seen: BTreeSet<NodeId> = ids.iter().copied().filter(|_| self.rng.percent(50)).collect();
-            tell!(self, "host {host} is cut from all voters but {seen:?}");
+            log_event!(self, "host {host} is cut from all voters but {seen:?}");
             for id in ids.iter().filter(|id| !seen.contains(id)) {
                 self.network.cut(host, *id, until);
                 self.network.cut(*id, host, until);
@@ -369,7 +369,7 @@ impl World {
                 _ => {}
             }
         }
-        tell!(self, "host {host} misses one voter after the other: {order:?}");
+        log_event!(self, "host {host} misses one voter after the other: {order:?}");
     }
 
     /// Reopens the host's session just before the second voter's turn. That voter does not apply the Reopen for a while.
@@ -404,7 +404,7 @@ impl World {
             return;
         }
         self.tally.fault(step.name());
-        tell!(self, "{step:?}");
+        log_event!(self, "{step:?}");
         match step {
             Step::Cut { host, voter, length } => {
                 self.network.cut(host, voter, self.now + length);
@@ -439,7 +439,7 @@ impl World {
     fn stall_apply(&mut self) {
         let (id, until) = (self.a_replica(), self.now + self.a_while());
         self.tally.fault("voter appends without applying");
-        tell!(self, "voter {id} appends, but applies nothing for a while");
+        log_event!(self, "voter {id} appends, but applies nothing for a while");
         if let Some(replica) = self.replicas.get_mut(&id) {
             replica.apply_stalled_until = until;
         }
@@ -462,7 +462,7 @@ impl World {
                 let running = self.hosts.values().find(|host| host.runs(slot, self.now)).map(|host| host.id);
                 if let Some(host) = running {
                     self.tally.fault("instance failed");
-                    tell!(self, "host {host}: slot {slot} fails");
+                    log_event!(self, "host {host}: slot {slot} fails");
                     self.kill(host, slot, 1, Death::Failed);
                 }
             }

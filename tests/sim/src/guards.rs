@@ -11,7 +11,7 @@ use super::host::{Death, Guard, Task};
 use super::ledger::{Entry, Slot};
 use super::network::Message;
 use super::protocol::{Habits, HostHalf};
-use super::world::{World, tell};
+use super::world::{World, log_event};
 
 /// The maximum time that the kernel takes to kill after a timer fires or a guard dies.
 pub(super) const KERNEL_KILLS_WITHIN: Time = 3 * MS;
@@ -28,17 +28,17 @@ impl World {
         let predecessor = host.predecessor.take();
         host.guard = Some(Guard { key, request, predecessor, ..Guard::default() });
         let epoch = host.epoch;
-        self.clean_up_anew(id);
-        tell!(self, "host {id}: a guard starts");
+        self.rerun_clean_up(id);
+        log_event!(self, "host {id}: a guard starts");
         self.after(0, Event::Guard { host: id, epoch });
     }
 
     /// The guard's periodic work: sends the datagrams that are due, and kills the tasks that must stop.
-    pub(super) fn guard_looks(&mut self, id: NodeId, epoch: u64) {
+    pub(super) fn guard_tick(&mut self, id: NodeId, epoch: u64) {
         self.note_undone(id);
         let period = self.ttl() / 32;
         let suspension_due =
-            (self.suspends && self.hosts[id].epoch == epoch).then(|| self.tend_suspension(id)).flatten();
+            (self.suspends && self.hosts[id].epoch == epoch).then(|| self.update_suspension(id)).flatten();
         if self.suspends && self.hosts[id].stopped_until(self.now) > 0 {
             return self.after(0, Event::Guard { host: id, epoch });
         }
@@ -68,7 +68,7 @@ impl World {
             Phase::Suspended => out = suspended_datagram(lease.as_mut(), now, guard.key),
             Phase::Killing if nothing_runs => {
                 lease.nothing_left(now);
-                tell!(self, "host {id}: nothing is left of session {}", lease.tenure().session);
+                log_event!(self, "host {id}: nothing is left of session {}", lease.tenure().session);
             }
             Phase::Killing => {}
             Phase::Fencing => out = lease.fenced(now).map(|fenced| Message::Fenced(fenced, guard.key)),
@@ -101,7 +101,7 @@ impl World {
     }
 
     /// Handles a voter's response.
-    pub(super) fn guard_hears(&mut self, id: NodeId, answer: &Answer) {
+    pub(super) fn guard_receives(&mut self, id: NodeId, answer: &Answer) {
         let at = self.now;
         let Some(host) = self.hosts.get_mut(&id) else { return };
         let now = host.clocks.read(at);
@@ -130,7 +130,7 @@ impl World {
         }
         guard.renewed |= effect.renewed;
         if effect.kill {
-            tell!(self, "host {id}: session {session} is closed; killing");
+            log_event!(self, "host {id}: session {session} is closed; killing");
             self.kill_all(id, GUARD_KILLS_WITHIN, Death::Lease);
             return;
         }
@@ -162,7 +162,7 @@ impl World {
         for (slot, task) in dead {
             self.leave_behind(id, slot, Task { dying: task.dying.or(Some(Death::Lease)), ..task });
         }
-        tell!(self, "host {id}: the machine goes on");
+        log_event!(self, "host {id}: the machine goes on");
         for slot in self.slots() {
             self.check_slot(slot);
         }
@@ -179,7 +179,7 @@ impl World {
         let Some(host) = self.hosts.get_mut(&id) else { return };
         host.tasks.remove(&slot);
         let why = task.dying.unwrap_or(Death::Failed);
-        tell!(self, "host {id}: slot {slot} of session {} is dead ({why:?})", task.session);
+        log_event!(self, "host {id}: slot {slot} of session {} is dead ({why:?})", task.session);
         let task = Task { dying: Some(why), ..task };
         if let Some(guard) = host.guard.as_mut().filter(|_| !habits.cleans_up_first) {
             record_end(guard, slot, task, habits);
@@ -189,7 +189,7 @@ impl World {
 
     /// The agent requests a session, derives orders from the replicated state, and reports stopped instances. It reads the state
     /// of an arbitrary replica, which may lag.
-    pub(super) fn agent_looks(&mut self, id: NodeId) {
+    pub(super) fn agent_tick(&mut self, id: NodeId) {
         let often = (self.ttl() / 50).max(20 * MS);
         let next = self.rng.between(often, 2 * often);
         self.after(next, Event::Agent { host: id });
@@ -206,7 +206,7 @@ impl World {
         let Some(guard) = self.hosts.get(&id).and_then(|host| host.guard.as_ref()) else { return };
         let mut orders = Vec::new();
         let mut writes = Vec::new();
-        let mut asks_anew = false;
+        let mut needs_new_request = false;
         if guard.lease.is_none() {
             match view.session_of(id) {
                 Some(session) if session.request == guard.request => orders.push(Order::Grant {
@@ -216,7 +216,7 @@ impl World {
                     from: source,
                 }),
                 Some(_) => {}
-                None if view.used_up(guard.request) => asks_anew = true,
+                None if view.used_up(guard.request) => needs_new_request = true,
                 None => writes.push(Entry::Open { node: id, request: guard.request, key: guard.key }),
             }
         }
@@ -232,7 +232,7 @@ impl World {
                 orders.push(Order::Start { slot, session, generation });
             }
         }
-        if asks_anew {
+        if needs_new_request {
             // The session was closed before the guard received the grant.
             let (key, request) = (self.number(), self.number());
             let guard = self.hosts.get_mut(&id).and_then(|host| host.guard.as_mut());
@@ -322,7 +322,7 @@ impl World {
         guard.predecessor = None;
         host.shim_dead = false;
         host.timer = None;
-        tell!(self, "host {id}: holds session {session}, TTL {ttl_ms} ms");
+        log_event!(self, "host {id}: holds session {session}, TTL {ttl_ms} ms");
     }
 
     /// R10: starts a task only under the guard's own session, with a valid lease, above the last revoked generation, and while
@@ -348,7 +348,7 @@ impl World {
             return;
         }
         host.tasks.insert(slot, Task { id: number, session: own, generation, dying: None, is_halted: false });
-        tell!(self, "host {id}: slot {slot} runs under session {own}, generation {generation}");
+        log_event!(self, "host {id}: slot {slot} runs under session {own}, generation {generation}");
         match self.last_ran.insert(slot, (id, own)) {
             Some((host, session)) if host != id && self.closed.contains(&session) => {
                 self.tally.failovers += 1
@@ -399,7 +399,7 @@ impl World {
         host.predecessor = token.filter(|_| token_survives);
         host.epoch += 1;
         host.timer = None;
-        tell!(self, "host {id}: the guard crashes");
+        log_event!(self, "host {id}: the guard crashes");
         if !outlive {
             self.kill_all(id, KERNEL_KILLS_WITHIN, Death::Guard);
         }
@@ -418,7 +418,7 @@ impl World {
         host.tasks.clear();
         host.left.clear();
         host.guard_frozen_until = 0;
-        tell!(self, "host {id}: loses power");
+        log_event!(self, "host {id}: loses power");
         self.after(delay, Event::GuardStarts { host: id });
     }
 
@@ -432,7 +432,7 @@ impl World {
         let successor: Box<dyn HostHalf> = lease.re_executed(now, numbers_go_on);
         *lease = successor;
         host.guard_frozen_until = host.guard_frozen_until.max(at + takes);
-        tell!(self, "host {id}: the guard executes another binary");
+        log_event!(self, "host {id}: the guard executes another binary");
     }
 }
 

@@ -23,7 +23,7 @@ impl World {
     }
 
     /// A new guard runs the clean-up commands of the tasks that died with its predecessor.
-    pub(super) fn clean_up_anew(&mut self, id: NodeId) {
+    pub(super) fn rerun_clean_up(&mut self, id: NodeId) {
         let undone_at = self.now + self.clean_up_takes();
         if let Some(host) = self.hosts.get_mut(&id) {
             host.left.values_mut().for_each(|left| left.undone_at = undone_at);

@@ -82,8 +82,8 @@ pub fn sound() -> Protocol {
 
 /// Runs one seed.
 #[must_use]
-pub fn run(protocol: Protocol, seed: u64, told: bool) -> Outcome {
-    let mut world = World::new(protocol, seed, told);
+pub fn run(protocol: Protocol, seed: u64, keep_log: bool) -> Outcome {
+    let mut world = World::new(protocol, seed, keep_log);
     world.run();
     let (violation, story) = (world.violation.take(), world.story.take().unwrap_or_default());
     Outcome { violation, story, tally: world.tally }

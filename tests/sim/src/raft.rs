@@ -13,7 +13,7 @@ use super::events::Event;
 use super::ledger::{Entry, Ledger};
 use super::network::Message;
 use super::replica::{Leading, Replica};
-use super::world::{World, tell};
+use super::world::{World, log_event};
 
 /// The maximum number of entries per message.
 const ENTRIES_AT_ONCE: usize = 16;
@@ -21,7 +21,7 @@ const ENTRIES_AT_ONCE: usize = 16;
 const SNAPSHOT_FROM: u64 = 4;
 
 impl World {
-    pub(super) fn raft_hears(&mut self, id: NodeId, from: NodeId, message: &Message) {
+    pub(super) fn raft_receives(&mut self, id: NodeId, from: NodeId, message: &Message) {
         let at = self.now;
         let Some(replica) = self.replicas.get_mut(&id) else { return };
         let term = match message {
@@ -51,7 +51,7 @@ impl World {
             Message::Snapshot { state, last_term, .. } => {
                 replica.install(at, state, *last_term);
                 self.send(id, from, Message::Appended { term, matched: Ok(state.revision) });
-                tell!(self, "voter {id}: has the snapshot of {}", state.revision);
+                log_event!(self, "voter {id}: has the snapshot of {}", state.revision);
             }
             Message::Appended { matched, .. } => {
                 let Some(leading) = &mut replica.leading else { return };
@@ -222,7 +222,7 @@ impl World {
             detector: if waits { detector } else { detector.without_outage_wait() },
             sent_at: at,
         });
-        tell!(self, "voter {id}: leads in term {term}");
+        log_event!(self, "voter {id}: leads in term {term}");
         self.append(id, Arc::new(Entry::Blank));
     }
 }

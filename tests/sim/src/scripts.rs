@@ -6,7 +6,7 @@ use super::clocks::{MS, Time};
 use super::events::{Event, Step};
 use super::replica::Replica;
 use super::terms::{MAX_PAUSE_TTLS, TermsStep};
-use super::world::{World, tell};
+use super::world::{World, log_event};
 
 impl World {
     fn plan(&mut self, delay: Time, step: TermsStep) {
@@ -109,7 +109,7 @@ impl World {
         }
         self.protected_until = self.now + length;
         self.tally.outages += 1;
-        tell!(self, "the whole network is down for {} ms", length / MS);
+        log_event!(self, "the whole network is down for {} ms", length / MS);
         if self.rng.percent(50) {
             let at = self.rng.below(length);
             self.plan(at, TermsStep::RestartVoters);
@@ -162,6 +162,6 @@ impl World {
         let (voters, spare) = (self.rng.shuffled(&voters), self.rng.shuffled(&spare));
         self.wanted_voters = voters.into_iter().skip(out).chain(spare.into_iter().take(new)).collect();
         self.tally.fault("other voters wished for");
-        tell!(self, "the voters should be {:?}", self.wanted_voters);
+        log_event!(self, "the voters should be {:?}", self.wanted_voters);
     }
 }

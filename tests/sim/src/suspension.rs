@@ -17,7 +17,7 @@ use super::clocks::{MS, Time};
 use super::events::Event;
 use super::host::Task;
 use super::ledger::Slot;
-use super::world::{World, tell};
+use super::world::{World, log_event};
 
 /// The slot whose task is not frozen, but withdraws an address and confirms that.
 pub(super) const ADDRESS: Slot = 1;
@@ -61,7 +61,7 @@ impl Suspension {
 
 impl World {
     /// Begins, continues or ends a suspension. Returns the time until the guard must look again, if it is short.
-    pub(super) fn tend_suspension(&mut self, id: NodeId) -> Option<Time> {
+    pub(super) fn update_suspension(&mut self, id: NodeId) -> Option<Time> {
         let needs_confirmation = self.protocol.habits.withdrawal_is_confirmed;
         let host = &mut self.hosts[id];
         let now = host.now(self.now);
@@ -98,7 +98,7 @@ impl World {
         if self.is_unlucky() {
             self.tally.fault("guard stopped within a suspension");
             self.hosts[id].guard_frozen_until = self.now + self.a_while();
-            tell!(self, "host {id}: the guard stalls at {next:?}");
+            log_event!(self, "host {id}: the guard stalls at {next:?}");
         }
         self.after(MS / 50, Event::SuspensionStep { host: id, number });
         Some(HURRIED_LOOK)
@@ -106,7 +106,7 @@ impl World {
 
     fn begin_suspension(&mut self, id: NodeId, now: HostInstant) {
         let (number, until) = (self.number(), now.plus_ms(LIMIT_TTLS * u64::from(self.ttl_ms)));
-        tell!(self, "host {id}: suspends its tasks");
+        log_event!(self, "host {id}: suspends its tasks");
         self.tally.suspensions += 1;
         self.will_arm(id, now);
         for slot in self.hosts[id].tasks.keys().copied().collect::<Vec<_>>() {
@@ -129,7 +129,7 @@ impl World {
             && let Some(task) = host.tasks.get_mut(&slot)
         {
             task.is_halted = true;
-            tell!(self, "host {id}: slot {slot} is halted");
+            log_event!(self, "host {id}: slot {slot} is halted");
         }
     }
 
@@ -149,7 +149,7 @@ impl World {
         let now_ns = host.clocks.read(self.now).boottime_ns;
         if host.timer.is_some_and(|(armed, _)| now_ns < armed) {
             (suspension.stage, host.timer) = (next, Some((value, timer)));
-            tell!(self, "host {id}: the timer is {next:?}");
+            log_event!(self, "host {id}: the timer is {next:?}");
             self.expect_timer(id);
         }
     }
@@ -163,7 +163,7 @@ impl World {
         };
         guard.suspension = None;
         host.tasks.values_mut().filter(|task| task.dying.is_none()).for_each(|task| task.is_halted = false);
-        tell!(self, "host {id}: resumes its tasks");
+        log_event!(self, "host {id}: resumes its tasks");
         self.tally.resumed_suspensions += 1;
         for slot in self.slots() {
             self.check_slot(slot);

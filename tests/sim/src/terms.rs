@@ -6,7 +6,7 @@ use muster_core::lease::Heartbeat;
 use super::clocks::{MS, Time};
 use super::events::{Event, Step};
 use super::ledger::Entry;
-use super::world::{World, tell};
+use super::world::{World, log_event};
 
 /// The longest pause, in TTLs.
 pub(super) const MAX_PAUSE_TTLS: u32 = 6;
@@ -68,7 +68,7 @@ impl TermsStep {
 
 impl World {
     /// The leader's work: ends an expired pause, retimes sessions, and settles those whose guards have confirmed.
-    pub(super) fn look_after_terms(&mut self, id: NodeId) {
+    pub(super) fn maintain_terms(&mut self, id: NodeId) {
         let replica = &self.replicas[id];
         let Some(leading) = &replica.leading else { return };
         // A leader that cannot commit would otherwise fill its log with repetitions.
@@ -139,7 +139,7 @@ impl World {
             return;
         }
         self.tally.fault(step.name());
-        tell!(self, "{step:?}");
+        log_event!(self, "{step:?}");
         let (at, from) = (self.now, self.leader().map_or(NodeId(1), |leader| leader.id));
         match step {
             TermsStep::Pause { length_ms } => {

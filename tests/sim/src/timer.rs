@@ -10,7 +10,7 @@ use super::events::Event;
 use super::guards::KERNEL_KILLS_WITHIN;
 use super::host::{Death, Host};
 use super::suspension::Suspension;
-use super::world::{World, tell};
+use super::world::{World, log_event};
 
 /// ρ, in parts per million.
 const RHO_PPM: u64 = 10_000;
@@ -26,13 +26,13 @@ impl World {
         if host.suspension().is_some_and(Suspension::holds_timer) {
             return;
         }
-        let value = if assumes_worst { sound_value(host, now) } else { value_by_sight(host, now) };
+        let value = if assumes_worst { sound_value(host, now) } else { value_for_observed_drift(host, now) };
         let Some(value) = value else { return };
         let epoch = host.epoch;
         let confirms = host.lease().and_then(|lease| lease.unconfirmed_epoch());
         if let Some((first, _)) = host.stall_before_arming {
             host.guard_frozen_until = at + first;
-            tell!(self, "host {id}: the guard stalls before it arms the timer");
+            log_event!(self, "host {id}: the guard stalls before it arms the timer");
         }
         let left = value.saturating_sub(now.boottime_ns);
         self.after(MS / 50, Event::Arm { host: id, epoch, value, left, confirms });
@@ -82,7 +82,7 @@ impl World {
         host.timer = None;
         host.shim_dead = true;
         if !host.tasks.is_empty() {
-            tell!(self, "host {id}: the kernel's timer kills what the guard left alive");
+            log_event!(self, "host {id}: the kernel's timer kills what the guard left alive");
             self.kill_all(id, KERNEL_KILLS_WITHIN, Death::Lease);
         }
     }
@@ -95,7 +95,7 @@ impl World {
         };
         host.clocks.slew(at, slew);
         self.tally.fault("clock of a host slewed");
-        tell!(self, "host {id}: a time daemon slews: {slew:?}");
+        log_event!(self, "host {id}: a time daemon slews: {slew:?}");
         self.expect_timer(id);
     }
 
@@ -113,7 +113,7 @@ fn sound_value(host: &mut Host, now: HostInstant) -> Option<u64> {
 }
 
 /// The timer value of a guard that corrects only for ρ and the current divergence of its clocks.
-fn value_by_sight(host: &mut Host, now: HostInstant) -> Option<u64> {
+fn value_for_observed_drift(host: &mut Host, now: HostInstant) -> Option<u64> {
     let sigma_ppm = host.clocks.divergence_ppm() + RHO_PPM;
     let lease = host.guard.as_mut()?.lease.as_mut()?;
     let kill_at = lease.kill_at()?;

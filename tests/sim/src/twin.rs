@@ -264,7 +264,7 @@ mod tests {
 
     const HOSTS: [NodeId; 2] = [NodeId(101), NodeId(102)];
 
-    fn played(entries: &[Entry], twin_misses: Option<usize>) -> Option<String> {
+    fn first_disagreement(entries: &[Entry], twin_misses: Option<usize>) -> Option<String> {
         let mut ledger = Ledger::new(1, 1000);
         ledger.revision = 1;
         let mut twin = Twin::of(&ledger, HOSTS);
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn what_one_of_the_two_does_not_do_is_noticed() {
+    fn entry_skipped_by_the_twin_is_detected() {
         let open = |node: NodeId| Entry::Open { node, request: node.0, key: 0 };
         let entries = [
             open(HOSTS[0]),
@@ -288,11 +288,11 @@ mod tests {
             Entry::Fenced { session: SessionId(3) },
             Entry::Blank,
         ];
-        assert_eq!(played(&entries, None), None);
+        assert_eq!(first_disagreement(&entries, None), None);
         // Both reject the other entries, so omitting those makes no difference.
         for missed in [0, 1, 2, 4, 6, 7] {
             assert!(
-                played(&entries, Some(missed)).is_some(),
+                first_disagreement(&entries, Some(missed)).is_some(),
                 "nobody noticed that {:?} is missing",
                 entries[missed]
             );

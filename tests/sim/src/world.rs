@@ -90,7 +90,7 @@ pub struct World {
 }
 
 /// Appends one line to the trace.
-macro_rules! tell {
+macro_rules! log_event {
     ($world:expr, $($arg:tt)*) => {
         if let Some(story) = &mut $world.story {
             let ms = $world.now / 1000;
@@ -98,7 +98,7 @@ macro_rules! tell {
         }
     };
 }
-pub(super) use tell;
+pub(super) use log_event;
 
 /// One in this many seeds of the sound protocol has a [`Twin`], which roughly doubles the cost of a run.
 pub const TWIN_EVERY: u64 = 8;
@@ -116,7 +116,7 @@ const FIRST_HOST: NodeId = NodeId(101);
 impl World {
     /// The world of a seed before its first event.
     #[must_use]
-    pub fn new(protocol: Protocol, seed: u64, told: bool) -> Self {
+    pub fn new(protocol: Protocol, seed: u64, keep_log: bool) -> Self {
         let mut rng = Rng::new(seed);
         let profiles = [Timing::FASTEST, Timing::FAST, Timing::LAN, Timing::LAN, Timing::CLOUD, Timing::WAN];
         let ttl_ms = rng.pick(&profiles).unwrap_or(Timing::LAN).lease_ttl_ms;
@@ -157,7 +157,7 @@ impl World {
             given_up: BTreeSet::new(),
             twin: None,
             violation: None,
-            story: told.then(Vec::new),
+            story: keep_log.then(Vec::new),
             ttl_ms,
             leaderless_since: Some(0),
             queue: Queue::default(),
@@ -276,7 +276,7 @@ impl World {
 
     /// Counts a violation, and keeps the first one.
     pub fn violated(&mut self, violation: Violation) {
-        tell!(self, "VIOLATION: {violation}");
+        log_event!(self, "VIOLATION: {violation}");
         self.tally.violations += 1;
         self.violation.get_or_insert(violation);
     }
@@ -294,7 +294,7 @@ impl World {
     fn handle(&mut self, event: &Event) {
         match *event {
             Event::Deliver { to, from, ref message } => self.deliver(to, from, message),
-            Event::Guard { host, epoch } => self.guard_looks(host, epoch),
+            Event::Guard { host, epoch } => self.guard_tick(host, epoch),
             Event::Arm { host, epoch, value, left, confirms } => {
                 self.guard_arms(host, epoch, value, left, confirms)
             }
@@ -303,7 +303,7 @@ impl World {
             Event::Halts { host, slot, number } => self.task_halts(host, slot, number),
             Event::SuspensionStep { host, number } => self.take_suspension_step(host, number),
             Event::MustBeClosed { session } => self.check_closed(session),
-            Event::Agent { host } => self.agent_looks(host),
+            Event::Agent { host } => self.agent_tick(host),
             Event::Order { host, order } => self.guard_takes(host, order),
             Event::GuardStarts { host } => self.guard_starts(host),
             Event::Thaws { host } => self.machine_thaws(host),
@@ -355,10 +355,10 @@ impl World {
     fn deliver(&mut self, to: NodeId, from: NodeId, message: &Message) {
         if self.hosts.contains(to) {
             if let Message::Answer(answer) = message {
-                self.guard_hears(to, answer);
+                self.guard_receives(to, answer);
             }
         } else if self.replicas.get(&to).is_some_and(|replica| replica.up) {
-            self.replica_hears(to, from, message);
+            self.replica_receives(to, from, message);
         }
     }
 

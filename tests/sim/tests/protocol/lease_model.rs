@@ -29,7 +29,7 @@ fn judged(chosen: Vec<Case>) -> Vec<(Case, Verdict)> {
             } {
                 let since = Instant::now();
                 let verdict = case.run();
-                tell(case, &verdict, since.elapsed().as_secs_f32());
+                print_verdict(case, &verdict, since.elapsed().as_secs_f32());
                 found.push((at, verdict));
             }
             found
@@ -48,7 +48,7 @@ fn outcome(verdict: &Verdict) -> String {
     }
 }
 
-fn tell(case: &Case, verdict: &Verdict, seconds: f32) {
+fn print_verdict(case: &Case, verdict: &Verdict, seconds: f32) {
     let without = case.weakened.map_or(String::new(), |rule| format!(" without {rule:?} ({})", rule.rule()));
     let ended = outcome(verdict);
     let (states, depth) = (verdict.states, verdict.depth);
@@ -101,7 +101,7 @@ fn check(group: Vec<Case>) -> Option<Vec<(Case, Verdict)>> {
 }
 
 #[test]
-fn sound_rules_hold_and_every_weakened_one_is_seen() {
+fn sound_rules_hold_and_weakened_ones_are_caught() {
     let Some(judged) = check(cases()) else { return };
     let (large, others): (Vec<_>, Vec<_>) =
         judged.into_iter().partition(|(case, _)| case.size == Size::Large);
@@ -112,7 +112,7 @@ fn sound_rules_hold_and_every_weakened_one_is_seen() {
 }
 
 #[test]
-fn sound_rules_of_the_control_plane_hold_and_every_weakened_one_is_seen() {
+fn sound_rules_of_the_control_plane_hold_and_weakened_ones_are_caught() {
     let Some(judged) = check(control_cases()) else { return };
     settle_table(Section::ControlModels, &judged, judged.len() == control_cases().len());
 }
@@ -134,7 +134,7 @@ fn settle_table(section: Section, judged: &[(Case, Verdict)], complete: bool) {
 }
 
 #[test]
-fn the_simulation_sees_the_weakened_rules_that_the_short_form_leaves_out() {
+fn weakened_rules_skipped_by_the_short_form_have_simulation_mutants() {
     let left_out = all_cases().into_iter().filter(|case| case.size == Size::Middle);
     let left_out = left_out.filter(|case| case.expected != Expected::Safe);
     let names: Vec<String> = left_out.filter_map(|case| Some(format!("{:?}", case.weakened?))).collect();

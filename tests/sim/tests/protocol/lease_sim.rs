@@ -100,7 +100,7 @@ fn every_mutant_is_caught() {
 }
 
 #[test]
-fn a_seed_is_a_whole_run() {
+fn same_seed_reproduces_the_run() {
     for seed in [1, 2, 3, FIRST_TERMS_SEED + 1, FIRST_SUSPENSION_SEED] {
         assert_eq!(run(sound(), seed, true).story, run(sound(), seed, true).story, "seed {seed}");
     }

@@ -19,8 +19,8 @@ const SAFETY: &str = "SAFETY VIOLATION: ";
 
 /// Returns the message for a failure that no stall excuses: two holders, a task that outlives its lease, or a lost write.
 #[must_use]
-pub fn safety_violation(what: impl Display) -> String {
-    format!("{SAFETY}{what}")
+pub fn safety_violation(detail: impl Display) -> String {
+    format!("{SAFETY}{detail}")
 }
 
 /// Runs a test, and runs it a second time if it failed, the machine stalled for longer than the lease's margin, and the

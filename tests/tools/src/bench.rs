@@ -124,6 +124,6 @@ impl Figure {
 }
 
 /// Prints a progress message.
-pub fn say(text: &str) {
+pub fn print_progress(text: &str) {
     eprintln!("{text}");
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::report::{Report, Timing};
 use super::scene::{HOSTS, RUN_TIMEOUT};
-use super::{Interrupt, Scene, failover, memory, say};
+use super::{Interrupt, Scene, failover, memory, print_progress};
 use muster_harness::client::Repeated;
 use muster_harness::crowd::Crowd;
 use muster_harness::wait::{self, Moment};
@@ -27,7 +27,7 @@ const CHANGE_EVERY: Duration = Duration::from_millis(190);
 /// If a node is lost.
 pub fn heartbeats(stop: &Interrupt, report: &mut Report) -> Result<(), HarnessError> {
     let scene = Scene::start("")?;
-    say(&format!("  {MOST} workers join"));
+    print_progress(&format!("  {MOST} workers join"));
     let _crowd = Crowd::join(&scene.cluster, MOST)?;
     all_alive(&scene, MOST)?;
     stop.check()?;
@@ -37,16 +37,16 @@ pub fn heartbeats(stop: &Interrupt, report: &mut Report) -> Result<(), HarnessEr
     for (host, (begin, cpu_s, answered)) in hosts.iter().zip(before) {
         let now = counted(host)?;
         let seconds = now.0.since(begin).as_secs_f64();
-        let who =
+        let label =
             format!("1000 nodes, {}{}", host.name(), if host.name() == leader { " (leader)" } else { "" });
         let percent = (now.1 - cpu_s) / seconds * 100.0;
         report.amount(
-            format!("{who}: CPU of the agent and the voter process"),
+            format!("{label}: CPU of the agent and the voter process"),
             percent,
             "%",
             Some(CPU_PERCENT),
         );
-        report.amount(format!("{who}: heartbeats answered"), (now.2 - answered) / seconds, "/s", None);
+        report.amount(format!("{label}: heartbeats answered"), (now.2 - answered) / seconds, "/s", None);
     }
     all_alive(&scene, MOST)
 }
@@ -74,7 +74,7 @@ pub fn busy(runs: usize, stop: &Interrupt, report: &mut Report) -> Result<(), Ha
     let _changing = Repeated::with_pause(&scene.cluster.network().switch(), CHANGE_EVERY, move || {
         changes += 1;
         if let Err(error) = api.apply(&waiting(0, changes)) {
-            say(&format!("  {error}"));
+            print_progress(&format!("  {error}"));
         }
     });
     for (leads, case) in failover::CRASHES {

@@ -13,7 +13,7 @@ use super::crowd::{MOST, all_alive};
 use super::report::{Report, Timing};
 use super::scene::SERVICE;
 use super::statistics::Samples;
-use super::{Interrupt, Scene, say};
+use super::{Interrupt, Scene, print_progress};
 
 /// Together with the service that fails over, the maximum number of services in a cluster.
 const FURTHER_SERVICES: usize = 4_999;
@@ -39,7 +39,7 @@ const RATIO_PERCENT: f64 = 110.0;
 pub fn measure(runs: usize, stop: &Interrupt, report: &mut Report) -> Result<(), HarnessError> {
     let python = browser::python();
     if !python.exists() {
-        say(&format!(
+        print_progress(&format!(
             "  skipped: {} does not exist; run 'tests/blackbox/run', or set MUSTER_PYTHON",
             python.display()
         ));
@@ -51,7 +51,7 @@ pub fn measure(runs: usize, stop: &Interrupt, report: &mut Report) -> Result<(),
     bench.measure("3 nodes", DASHBOARDS, report)?;
     // The simulated workers share the CPU with the browser, and would lose a lease of one second.
     bench.scene.cluster.ctl(&["cluster", "set", "timing.profile=cloud"]).succeeds()?;
-    say(&format!("  {MOST} workers join"));
+    print_progress(&format!("  {MOST} workers join"));
     let _crowd = Crowd::join(&bench.scene.cluster, MOST)?;
     bench.workers = MOST;
     bench.add_services()?;
@@ -98,8 +98,8 @@ impl Bench<'_> {
             let row = row(&format!("failover, {count} dashboards")).with(samples);
             report.timings.push(Timing { overlap_ms, ..row });
         }
-        let what = format!("{size}: failover with {DASHBOARDS} dashboards, relative to none");
-        report.amount(what, with.median() / without.median() * 100.0, "%", Some(RATIO_PERCENT));
+        let label = format!("{size}: failover with {DASHBOARDS} dashboards, relative to none");
+        report.amount(label, with.median() / without.median() * 100.0, "%", Some(RATIO_PERCENT));
         Ok(())
     }
 
@@ -119,7 +119,7 @@ impl Bench<'_> {
             self.scene.cluster.host(&old.node)?.crash()?;
             let (_, gap_ms) = self.scene.next_elsewhere(&old)?;
             gaps.add(gap_ms);
-            say(&format!("  failover: {gap_ms:.1} ms"));
+            print_progress(&format!("  failover: {gap_ms:.1} ms"));
             if let Some(delays) = &mut delays {
                 delays.add(self.browser.ask(&format!("shown {SERVICE}"))?);
             }
@@ -131,7 +131,7 @@ impl Bench<'_> {
 
     /// Adds services for the simulated workers, and waits until each has an instance on one.
     fn add_services(&self) -> Result<(), HarnessError> {
-        say(&format!("  {FURTHER_SERVICES} services are placed"));
+        print_progress(&format!("  {FURTHER_SERVICES} services are placed"));
         let api = self.scene.cluster.api();
         for first in (0..FURTHER_SERVICES).step_by(BATCH) {
             self.stop.check()?;

@@ -12,7 +12,7 @@ use nix::sys::signal::Signal;
 use super::report::{Report, Timing};
 use super::scene::{HOSTS, LOG_LINES, RUN_TIMEOUT, SERVICE};
 use super::statistics::Samples;
-use super::{Interrupt, Scene, failover, say};
+use super::{Interrupt, Scene, failover, print_progress};
 use muster_harness::address::{self, AddressProber};
 use muster_harness::engines::{self, Brand, Installed};
 use muster_harness::wait::{self, Moment, millis};
@@ -91,7 +91,7 @@ pub fn measure(
 ) -> Result<(), HarnessError> {
     let brand = if let Driver::Container(brand) = driver { Some(brand) } else { None };
     if let Some(skip_reason) = brand.and_then(Brand::skip_reason) {
-        say(&format!("  {skip_reason}; not measured"));
+        print_progress(&format!("  {skip_reason}; not measured"));
         return Ok(());
     }
     let (cluster, mut agent) = (Cluster::start(HOSTS)?, None);
@@ -117,15 +117,16 @@ pub fn measure(
         let mut all = Vec::new();
         for run in 1..=runs {
             stop.check()?;
-            let measured = play.once(event).inspect_err(|_| say(&play.scene.cluster.logs(LOG_LINES)))?;
-            say(&format!("  {name} {run}/{runs}: {:.1} ms", measured[0].2));
+            let measured =
+                play.once(event).inspect_err(|_| print_progress(&play.scene.cluster.logs(LOG_LINES)))?;
+            print_progress(&format!("  {name} {run}/{runs}: {:.1} ms", measured[0].2));
             all.push(measured);
         }
         play.scene.cluster.stamps().check_no_overlap(SERVICE)?;
-        for (at, (what, targets, _)) in all[0].iter().enumerate() {
+        for (at, (label, targets, _)) in all[0].iter().enumerate() {
             let samples: Samples = all.iter().map(|measured| measured[at].2).collect();
             let (target_median_ms, target_max_ms) = targets.unzip();
-            let row = Timing::untargeted(driver.name(), &format!("{name}, {what}")).with(&samples);
+            let row = Timing::untargeted(driver.name(), &format!("{name}, {label}")).with(&samples);
             report.timings.push(Timing { target_median_ms, target_max_ms, ..row });
         }
     }
@@ -147,7 +148,7 @@ impl Play {
         self.scene.rest()?;
         let (old, mark) = (self.scene.running()?, self.marks.running(SERVICE, RUN_TIMEOUT)?);
         wait::until(RUN_TIMEOUT, "a lease", || leases.under(&old).map_err(|error| error.to_string()))?;
-        self.befall(event, &old)?;
+        self.inject(event, &old)?;
         let stamps = self.scene.cluster.stamps();
         let targets = match event {
             Event::Drain => PLANNED_MS,
@@ -175,7 +176,7 @@ impl Play {
     }
 
     /// Applies the event to the host of a run, and undoes it once the service runs elsewhere.
-    fn befall(&mut self, event: Event, old: &Run) -> Result<(), HarnessError> {
+    fn inject(&mut self, event: Event, old: &Run) -> Result<(), HarnessError> {
         let (cluster, node) = (&mut self.scene.cluster, &old.node);
         let mut frozen =
             if event == Event::EngineFrozen { engines::processes(cluster.host(node)?)? } else { Vec::new() };

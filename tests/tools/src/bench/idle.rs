@@ -8,7 +8,7 @@ use nix::unistd::Pid;
 use super::memory::{self, Memory};
 use super::report::{Report, Timing};
 use super::statistics::Samples;
-use super::{Interrupt, say, scene};
+use super::{Interrupt, print_progress, scene};
 use muster_harness::wait::{self, Moment, millis};
 use muster_harness::{Cluster, HarnessError, Host, network, processes, tool};
 
@@ -43,7 +43,7 @@ pub fn measure(runs: usize, stop: &Interrupt, report: &mut Report) -> Result<(),
     let mut cluster = Cluster::start(scene::HOSTS)?;
     cluster.api().apply(&services())?;
     cluster.wait_until_healthy()?;
-    say("  20 services run; settling");
+    print_progress("  20 services run; settling");
     wait::pass(SETTLE);
     let leader = cluster.api().leader()?;
     let muster = cluster.binaries().muster.clone();
@@ -101,10 +101,10 @@ fn report_memory(group: &Group, role: &str, report: &mut Report) {
         (format!("voter process of {node}"), voter.as_slice(), None),
         (inits, of_tasks.as_slice(), None),
     ];
-    for (what, pids, target_mib) in parts {
+    for (label, pids, target_mib) in parts {
         let all: Memory = pids.iter().copied().map(Memory::of).sum();
-        report.amount(format!("{what}, RSS"), bytes_mib(all.rss_bytes), "MiB", target_mib);
-        report.amount(format!("{what}, PSS"), bytes_mib(all.pss_bytes), "MiB", None);
+        report.amount(format!("{label}, RSS"), bytes_mib(all.rss_bytes), "MiB", target_mib);
+        report.amount(format!("{label}, PSS"), bytes_mib(all.pss_bytes), "MiB", None);
     }
 }
 
@@ -118,7 +118,7 @@ fn watch_cpu(
         let others = group.guards.iter().chain(&group.voter).chain(&group.of_tasks);
         [memory::cpu_s(group.agent), others.copied().map(memory::cpu_s).sum()]
     };
-    say(&format!("  counting processor time for {} s", WATCH.as_secs()));
+    print_progress(&format!("  counting processor time for {} s", WATCH.as_secs()));
     let (begin, before) = (Moment::now(), groups.iter().map(used).collect::<Vec<_>>());
     wait::pass(WATCH);
     stop.check()?;
@@ -126,10 +126,10 @@ fn watch_cpu(
     for (group, before) in groups.iter().zip(before) {
         let after = used(group);
         let [agent, guard] = [after[0] - before[0], after[1] - before[1]].map(|s| 100.0 * s / took_s);
-        let what = format!("processor of {} ({})", group.node, role(&group.node, leader));
-        report.amount(format!("{what}, agent"), agent, "% of a core", None);
-        report.amount(format!("{what}, guard, shims and voter process"), guard, "% of a core", None);
-        report.amount(format!("{what}, together"), agent + guard, "% of a core", Some(CPU_PERCENT));
+        let label = format!("processor of {} ({})", group.node, role(&group.node, leader));
+        report.amount(format!("{label}, agent"), agent, "% of a core", None);
+        report.amount(format!("{label}, guard, shims and voter process"), guard, "% of a core", None);
+        report.amount(format!("{label}, together"), agent + guard, "% of a core", Some(CPU_PERCENT));
     }
     Ok(())
 }

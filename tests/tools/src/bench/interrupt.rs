@@ -26,13 +26,13 @@ impl Interrupt {
             streams.push(signal(kind).map_err(HarnessError::io("watching for signals"))?);
         }
         drop(inside);
-        let told = interrupt.clone();
+        let flag = interrupt.clone();
         std::thread::spawn(move || {
             runtime.block_on(async {
                 futures::future::select_all(streams.iter_mut().map(|s| Box::pin(s.recv()))).await;
             });
             eprintln!("interrupted: ending what was started");
-            told.0.store(true, Ordering::Relaxed);
+            flag.0.store(true, Ordering::Relaxed);
         });
         Ok(interrupt)
     }

@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_found_behind_a_name_with_blanks_and_brackets() {
+    fn cpu_times_are_parsed_after_a_name_with_spaces_and_brackets() {
         let stat = "42 (a (b) c) S 1 42 42 0 -1 4194560 100 0 0 0 37 5 0 0 20 0 1 0 100";
         assert_eq!(cpu_ticks(stat), 42);
         assert_eq!(cpu_ticks(""), 0);

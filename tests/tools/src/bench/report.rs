@@ -160,9 +160,9 @@ impl Report {
 
     fn timing_section(&self) -> Section {
         let row = |t: &Timing| {
-            let what = format!("{}: {}", t.figure, t.case);
+            let label = format!("{}: {}", t.figure, t.case);
             let numbers = [t.median_ms, t.p95_ms, t.max_ms, t.overlap_ms].map(|ms| format!("{ms:.1}"));
-            let mut row = vec![what, t.runs.to_string()];
+            let mut row = vec![label, t.runs.to_string()];
             row.extend(numbers);
             let target = t.target();
             let reached = if target.is_empty() { String::new() } else { verdict(t.is_met()) };
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_target_is_missed_by_a_slow_median_an_overlap_or_a_touched_service() {
+    fn target_is_missed_if_slow_overlapping_or_disruptive() {
         assert!(timing().is_met());
         assert!(!Timing { median_ms: 1101.0, ..timing() }.is_met());
         assert!(!Timing { max_ms: 1501.0, ..timing() }.is_met());
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ratio_is_only_there_with_both_sides() {
+    fn write_ratio_needs_a_nonzero_etcd_rate() {
         let rate = |per_s| Rate { per_s, ..Rate::default() };
         let writes = Writes { call: "apply", clients: 1, muster: rate(300.0), etcd: None, etcd_plain: None };
         assert_eq!(writes.ratio(Some(rate(100.0))), Some(3.0));

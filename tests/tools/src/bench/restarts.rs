@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::report::{Report, Timing};
 use super::statistics::Samples;
-use super::{Interrupt, Scene, say};
+use super::{Interrupt, Scene, print_progress};
 use muster_harness::wait::{self, Moment, millis};
 use muster_harness::{HarnessError, stamps};
 
@@ -36,7 +36,10 @@ pub fn measure(runs: usize, stop: &Interrupt, report: &mut Report) -> Result<(),
             let (hole_ms, untouched) = once(&mut scene, act)?;
             holes.add(hole_ms);
             touched += usize::from(!untouched);
-            say(&format!("  {case} {run}/{runs}: largest hole {hole_ms:.1} ms, touched: {}", !untouched));
+            print_progress(&format!(
+                "  {case} {run}/{runs}: largest hole {hole_ms:.1} ms, touched: {}",
+                !untouched
+            ));
         }
         let mut row = Timing::untargeted("untouched", case).with(&holes);
         row.touched = Some(touched);

@@ -14,7 +14,7 @@ use nix::time::{ClockId, clock_gettime};
 
 use super::report::Report;
 use super::statistics::Samples;
-use super::{Interrupt, say};
+use super::{Interrupt, print_progress};
 use cluster::Cluster;
 use mix::Mix;
 use muster_harness::HarnessError;
@@ -46,10 +46,10 @@ pub fn measure(stop: &Interrupt, report: &mut Report) -> Result<(), HarnessError
     for (nodes, instances) in SIZES {
         for mix in Mix::ALL {
             stop.check()?;
-            say(&format!("  {nodes} nodes, {instances} instances, {}", mix.name()));
-            let mut row = |what: &str, took_ms: f64, target_ms: f64| {
-                let what = format!("{what}: {nodes} nodes, {instances} instances, {}", mix.name());
-                report.amount(what, took_ms, "ms", Some(target_ms));
+            print_progress(&format!("  {nodes} nodes, {instances} instances, {}", mix.name()));
+            let mut row = |label: &str, took_ms: f64, target_ms: f64| {
+                let label = format!("{label}: {nodes} nodes, {instances} instances, {}", mix.name());
+                report.amount(label, took_ms, "ms", Some(target_ms));
             };
             let mut cluster = Cluster::new(nodes);
             cluster.declare(mix.services(nodes, instances));
@@ -65,7 +65,7 @@ pub fn measure(stop: &Interrupt, report: &mut Report) -> Result<(), HarnessError
         }
     }
     explain(report);
-    say("  a cluster that never rests");
+    print_progress("  a cluster that never rests");
     busy::measure(report);
     Ok(())
 }
@@ -76,7 +76,7 @@ fn lose(cluster: &Cluster, nodes: &[NodeId]) -> f64 {
     let mut after = cluster.clone();
     let sessions: Vec<SessionId> =
         nodes.iter().filter_map(|id| cluster.state.nodes.get(id)?.session).collect();
-    let begin = processor_time();
+    let begin = thread_cpu_time();
     let lost = sessions.iter().copied().collect();
     let mut losses = scheduler::Losses::new(&cluster.state, &lost, cluster.now);
     let plans: Vec<_> = sessions.into_iter().map(|session| (session, losses.plan(session))).collect();
@@ -84,7 +84,7 @@ fn lose(cluster: &Cluster, nodes: &[NodeId]) -> f64 {
         after.must(Command::Fenced { session, plan, last_heartbeat: None });
     }
     black_box(scheduler::plan(&after.state, after.now));
-    let closed = processor_time();
+    let closed = thread_cpu_time();
     after.settle();
     after.now = after.now.plus(PATIENCE);
     millis(closed - begin) + once(|| scheduler::plan(&after.state, after.now))
@@ -98,8 +98,8 @@ fn explain(report: &mut Report) {
     cluster.declare(vec![service]);
     let took_ms =
         once(|| scheduler::explain_service(&cluster.state, &name, None, cluster.now, &Budget::untimed()));
-    let what = format!("explain: {SURVIVE_NODES} nodes, {UNPLACED} unplaced instances");
-    report.amount(what, took_ms, "ms", Some(EXPLAIN_MS));
+    let label = format!("explain: {SURVIVE_NODES} nodes, {UNPLACED} unplaced instances");
+    report.amount(label, took_ms, "ms", Some(EXPLAIN_MS));
 }
 
 fn once<T>(work: impl FnOnce() -> T) -> f64 {
@@ -108,22 +108,22 @@ fn once<T>(work: impl FnOnce() -> T) -> f64 {
 
 /// Returns the result and its CPU time in milliseconds.
 fn timed<T>(work: impl FnOnce() -> T) -> (T, f64) {
-    let begin = processor_time();
+    let begin = thread_cpu_time();
     let outcome = black_box(work());
-    (outcome, millis(processor_time() - begin))
+    (outcome, millis(thread_cpu_time() - begin))
 }
 
 /// The median of several runs.
 fn again<T>(mut work: impl FnMut() -> T) -> f64 {
-    let end = processor_time() + REPEAT_FOR;
+    let end = thread_cpu_time() + REPEAT_FOR;
     let mut samples = Samples::default();
-    while samples.count() == 0 || processor_time() < end {
+    while samples.count() == 0 || thread_cpu_time() < end {
         samples.add(once(&mut work));
     }
     samples.median()
 }
 
 /// The CPU time of this thread, which depends less on the machine's other load than elapsed time does.
-fn processor_time() -> Duration {
+fn thread_cpu_time() -> Duration {
     clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).map(Duration::from).unwrap_or_default()
 }

@@ -6,7 +6,7 @@ use muster_dev::demo_service::{self, Run};
 
 use super::report::Timing;
 use super::statistics::Samples;
-use super::{Interrupt, say};
+use super::{Interrupt, print_progress};
 use muster_harness::wait::{self, Moment, millis};
 use muster_harness::{Cluster, HarnessError, stamps};
 
@@ -124,9 +124,9 @@ impl Scene {
         let mut samples = Samples::default();
         for run in 1..=runs {
             stop.check()?;
-            let sample = once(self).inspect_err(|_| say(&self.cluster.logs(LOG_LINES)))?;
+            let sample = once(self).inspect_err(|_| print_progress(&self.cluster.logs(LOG_LINES)))?;
             samples.add(sample);
-            say(&format!("  {} {run}/{runs}: {sample:.1} ms", row.case));
+            print_progress(&format!("  {} {run}/{runs}: {sample:.1} ms", row.case));
         }
         row.overlap_ms = self.overlap_ms()?;
         Ok(row.with(&samples))

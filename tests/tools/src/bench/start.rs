@@ -3,7 +3,7 @@
 
 use super::report::{Report, Timing};
 use super::statistics::Samples;
-use super::{Interrupt, say};
+use super::{Interrupt, print_progress};
 use muster_dev::demo_service;
 use muster_harness::wait::{self, Moment, millis};
 use muster_harness::{HarnessError, binaries::Binaries, tool};
@@ -36,7 +36,7 @@ pub fn measure(runs: usize, stop: &Interrupt, report: &mut Report) -> Result<(),
         samples.add(millis(first?.since(begin)));
     }
     let row = Timing::untargeted(FIGURE, "the stamping service by itself (part of every gap)").with(&samples);
-    say(&format!("  {}: {:.1} ms", row.case, row.median_ms));
+    print_progress(&format!("  {}: {:.1} ms", row.case, row.median_ms));
     report.timings.push(row);
     Ok(())
 }

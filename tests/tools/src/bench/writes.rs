@@ -16,9 +16,9 @@ use muster_proto::v1;
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 
 use super::report::{Rate, Report, Writes};
-use super::{Interrupt, say, scene};
+use super::{Interrupt, print_progress, scene};
 use etcd::Wire;
-use load::{Door, Load, Turn};
+use load::{Load, Transport, Turn};
 use muster_harness::{Cluster, HarnessError};
 use target::{Call, Muster};
 
@@ -40,7 +40,7 @@ pub fn measure(stop: &Interrupt, report: &mut Report) -> Result<(), HarnessError
     if etcd::is_installed() {
         contenders.extend([etcd(Wire::Encrypted)?, etcd(Wire::Plain)?]);
     } else {
-        say("  etcd is not installed (Debian: etcd-server); no comparison");
+        print_progress("  etcd is not installed (Debian: etcd-server); no comparison");
     }
     for clients in CLIENTS {
         let mut turns: Vec<Vec<Turn>> = contenders.iter().map(|_| Vec::new()).collect();
@@ -53,7 +53,7 @@ pub fn measure(stop: &Interrupt, report: &mut Report) -> Result<(), HarnessError
         let rates: Vec<Rate> = turns.iter().map(|turns| load::rate(turns)).collect();
         let each: Vec<String> =
             rates.iter().map(|rate| format!("{:.0} ({} failed)", rate.per_s, rate.failed)).collect();
-        say(&format!("  {clients} clients, writes/s: {}", each.join(", ")));
+        print_progress(&format!("  {clients} clients, writes/s: {}", each.join(", ")));
         let (muster, peers) = rates.split_at(Call::ALL.len());
         let (etcd, etcd_plain) = (peers.first().copied(), peers.get(1).copied());
         let rows = Call::ALL.iter().zip(muster);
@@ -76,7 +76,7 @@ fn muster(report: &mut Report) -> Result<Vec<Contender>, HarnessError> {
     let cluster = Cluster::start(scene::HOSTS)?;
     real_disk(&cluster.dir())?;
     let syncs_per_s = disk::syncs_per_s(&cluster.dir(), VALUE_BYTES, DISK_TIME)?;
-    say(&format!("  disk: {syncs_per_s:.0} fdatasync of {VALUE_BYTES} bytes a second"));
+    print_progress(&format!("  disk: {syncs_per_s:.0} fdatasync of {VALUE_BYTES} bytes a second"));
     report.syncs_per_s = Some(syncs_per_s);
     let most = CLIENTS[CLIENTS.len() - 1];
     cluster.api().apply(&(0..most).map(target::service_file).collect::<String>())?;
@@ -88,7 +88,7 @@ fn muster(report: &mut Report) -> Result<Vec<Contender>, HarnessError> {
             async move { agent.put_secret(request).await }
         })?;
     }
-    let load = Load::new(&cluster.network().switch(), Door::Operator(cluster.operator().clone()))?;
+    let load = Load::new(&cluster.network().switch(), Transport::Operator(cluster.operator().clone()))?;
     let shared = Rc::new((load, cluster));
     let contender = |call| -> Contender {
         let shared = Rc::clone(&shared);
@@ -106,8 +106,8 @@ fn muster(report: &mut Report) -> Result<Vec<Contender>, HarnessError> {
 fn etcd(wire: Wire) -> Result<Contender, HarnessError> {
     // Only the hosts and their network: no agent is started.
     let cluster = Cluster::prepare(scene::HOSTS)?;
-    let door = if wire == Wire::Encrypted { Door::Encrypted } else { Door::Plain };
-    let load = Load::new(&cluster.network().switch(), door)?;
+    let transport = if wire == Wire::Encrypted { Transport::Encrypted } else { Transport::Plain };
+    let load = Load::new(&cluster.network().switch(), transport)?;
     let servers = (etcd::Etcd::start(&cluster, wire)?, cluster);
     Ok(Box::new(move |clients| {
         let (etcd, _hosts) = &servers;

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use muster_harness::freezer::Freezer;
 use muster_harness::{HarnessError, binaries};
-use muster_tools::bench::{Figure, Interrupt, Report, say};
+use muster_tools::bench::{Figure, Interrupt, Report, print_progress};
 
 const USAGE: &str = "usage: bench [FIGURE]… [--runs 20] [--json FILE] [--markdown]\n\
                      figures: failover fastest moves restarts writes idle scale heartbeats busy dashboard drivers all\n\
@@ -29,19 +29,19 @@ fn main() -> ExitCode {
     let options = match parse(std::env::args().skip(1)) {
         Ok(options) => options,
         Err(error) => {
-            say(&format!("{error}\n{USAGE}"));
+            print_progress(&format!("{error}\n{USAGE}"));
             return ExitCode::from(2);
         }
     };
     let needs_hosts = options.figures.iter().any(|figure| *figure != Figure::Scale);
     if let Some(skip_reason) = binaries::skip_reason().or_else(Freezer::skip_reason).filter(|_| needs_hosts) {
-        say(&format!("cannot measure here: {skip_reason}\n{USAGE}"));
+        print_progress(&format!("cannot measure here: {skip_reason}\n{USAGE}"));
         return ExitCode::from(if muster_test_support::all_required() { 1 } else { 77 });
     }
     match play(&options) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            say(&format!("error: {error}"));
+            print_progress(&format!("error: {error}"));
             ExitCode::FAILURE
         }
     }
@@ -53,7 +53,7 @@ fn play(options: &Options) -> Result<(), HarnessError> {
     let mut report = Report { setting: setting(), ..Report::default() };
     let mut outcome = Ok(());
     for figure in &options.figures {
-        say(&format!("{} ...", figure.name()));
+        print_progress(&format!("{} ...", figure.name()));
         outcome = figure.measure(options.runs, &stop, &mut report);
         if outcome.is_err() {
             break;

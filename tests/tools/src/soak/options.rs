@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn minutes_and_options_are_read_and_nonsense_is_refused() {
+    fn options_are_parsed_and_invalid_ones_rejected() {
         let options = parse("15 --only campaign --seed 7 --rounds 3 --beside --story").unwrap();
         assert_eq!((options.minutes, options.seed, options.rounds), (15, 7, Some(3)));
         assert_eq!(options.only.as_deref(), Some("campaign"));

@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_fifth_lost_excuses_a_lapse() {
+    fn lease_lapses_are_allowed_only_at_20_percent_loss() {
         let hour = Duration::from_secs(3600);
         assert_eq!(Quiet { loss_percent: 0 }.allowed(hour), 0);
         assert_eq!(Quiet { loss_percent: 5 }.allowed(hour), 0);

@@ -62,8 +62,8 @@ pub fn play(mut stage: Box<dyn Stage>, limit: &Limit<'_>) -> Section {
             Err(why) => Section::broken(&name, &why),
         };
     }
-    let played = catch_unwind(AssertUnwindSafe(|| stage.run(limit)));
-    let mut section = played.unwrap_or_else(|_| Section::broken(&name, "the stage panicked"));
+    let result = catch_unwind(AssertUnwindSafe(|| stage.run(limit)));
+    let mut section = result.unwrap_or_else(|_| Section::broken(&name, "the stage panicked"));
     if section.is_idle() && !(limit.is_interrupted)() {
         section.violations.push("nothing was run, so nothing is shown".to_owned());
     }

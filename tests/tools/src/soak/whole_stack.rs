@@ -59,7 +59,7 @@ impl Stage for Mutants {
 
 /// The result that a run reports.
 #[derive(Debug, Deserialize)]
-struct Told {
+struct RunSummary {
     violations: Vec<(String, String)>,
     faults: BTreeMap<String, u64>,
     writes: u64,
@@ -90,17 +90,17 @@ impl Stage for WholeStack {
         let mut seed = self.seed;
         while !limit.is_over() {
             match one(seed) {
-                Ok(told) => {
-                    writes += told.writes;
-                    length_ms += told.length_ms;
-                    for (fault, count) in told.faults {
+                Ok(summary) => {
+                    writes += summary.writes;
+                    length_ms += summary.length_ms;
+                    for (fault, count) in summary.faults {
                         *faults.entry(fault).or_default() += count;
                     }
                     let again = format!("play it again: just story {seed}");
-                    let broken = told.violations.into_iter();
-                    section.violations.extend(
-                        broken.map(|(promise, what)| format!("seed {seed}: {promise}: {what}\n{again}")),
-                    );
+                    let broken = summary.violations.into_iter();
+                    section.violations.extend(broken.map(|(promise, description)| {
+                        format!("seed {seed}: {promise}: {description}\n{again}")
+                    }));
                 }
                 Err(why) => section.violations.push(format!("seed {seed}: {why}")),
             }
@@ -138,7 +138,7 @@ fn run(arguments: &[&str]) -> Result<Output, String> {
     Command::new(program).args(arguments).stdin(Stdio::null()).output().map_err(|e| e.to_string())
 }
 
-fn one(seed: u64) -> Result<Told, String> {
+fn one(seed: u64) -> Result<RunSummary, String> {
     let output = run(&["--child", &seed.to_string()])?;
     let text = String::from_utf8_lossy(&output.stdout);
     let result = text.lines().rev().find_map(|line| line.strip_prefix("RESULT "));

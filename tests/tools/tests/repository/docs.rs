@@ -81,14 +81,14 @@ fn dead_links(root: &Path) -> (Vec<String>, usize) {
 }
 
 #[test]
-fn every_link_of_a_page_leads_somewhere() {
+fn docs_have_no_dead_links() {
     let (dead, followed) = dead_links(repository());
     assert_eq!(dead, Vec::<String>::new());
     assert!(followed > 150, "{followed} links were found");
 }
 
 #[test]
-fn every_link_of_an_installed_page_leads_somewhere() {
+fn installed_docs_have_no_dead_links() {
     let place = tempfile::tempdir().expect("a directory");
     let (root, binaries) = (place.path().join("root"), place.path().join("binaries"));
     fs::create_dir_all(&binaries).expect("a directory");
@@ -121,7 +121,7 @@ fn recipes(justfile: &str) -> Vec<&str> {
 }
 
 #[test]
-fn every_recipe_that_a_page_names_is_there_once() {
+fn documented_just_recipes_are_defined_exactly_once() {
     let justfile = fs::read_to_string(repository().join("justfile")).expect("the justfile");
     let recipes = recipes(&justfile);
     let known: BTreeSet<&str> = recipes.iter().copied().collect();

@@ -70,7 +70,7 @@ fn definition<'a>(source: &'a str, name: &str) -> Option<&'a str> {
 }
 
 #[test]
-fn every_limit_has_the_value_that_the_page_names() {
+fn documented_limits_match_the_code() {
     let root = crate::repository();
     let page = fs::read_to_string(root.join("docs/reference/limits.md")).expect("the page");
     let mut checked = 0;

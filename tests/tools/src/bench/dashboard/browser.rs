@@ -6,7 +6,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 
 use muster_harness::{Cluster, HarnessError};
 
-use crate::bench::say;
+use crate::bench::print_progress;
 
 const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
@@ -51,7 +51,7 @@ impl Browser {
         let mut line = String::new();
         self.responses.read_line(&mut line).map_err(|_| failed())?;
         let result_ms: f64 = line.trim().parse().map_err(|_| failed())?;
-        say(&format!("  {command}: {result_ms:.0} ms"));
+        print_progress(&format!("  {command}: {result_ms:.0} ms"));
         Ok(result_ms)
     }
 }
@@ -60,7 +60,7 @@ impl Drop for Browser {
     fn drop(&mut self) {
         // `wait` closes the script's input, upon which it stops its processes and exits.
         if let Err(error) = self.child.wait() {
-            say(&format!("  cannot wait for bench_dashboard.py: {error}"));
+            print_progress(&format!("  cannot wait for bench_dashboard.py: {error}"));
         }
     }
 }

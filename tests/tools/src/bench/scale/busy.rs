@@ -35,9 +35,9 @@ pub fn measure(report: &mut Report) {
         changes += 1;
         cluster.propose(plan);
     }
-    let what =
-        |what: &str| format!("{what}, with a change during each plan: {NODES} nodes, {SERVICES} services");
-    report.amount(what("a new service has a place"), took_ms, "ms", Some(NEW_SERVICE_MS));
+    let label =
+        |event: &str| format!("{event}, with a change during each plan: {NODES} nodes, {SERVICES} services");
+    report.amount(label("a new service has a place"), took_ms, "ms", Some(NEW_SERVICE_MS));
 
     let session = cluster.state.nodes.values().next_back().and_then(|node| node.session);
     let session = session.expect("all nodes have one");
@@ -47,7 +47,7 @@ pub fn measure(report: &mut Report) {
     change(&mut cluster, changes);
     cluster.must(Command::Fenced { session, plan, last_heartbeat: None });
     assert!(lost.iter().all(|slot| is_placed(&cluster, slot)), "a failover is one commit");
-    report.amount(what("a host is closed with its plan"), took_ms, "ms", Some(LOST_HOST_MS));
+    report.amount(label("a host is closed with its plan"), took_ms, "ms", Some(LOST_HOST_MS));
 }
 
 fn is_placed(cluster: &Cluster, slot: &SlotId) -> bool {

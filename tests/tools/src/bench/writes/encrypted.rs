@@ -41,7 +41,7 @@ fn config() -> Result<ClientConfig, rustls::Error> {
     let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&[&version::TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Anybody(provider)));
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate(provider)));
     let mut config = config.with_no_client_auth();
     config.alpn_protocols = vec![HTTP2.to_vec()];
     Ok(config)
@@ -49,9 +49,9 @@ fn config() -> Result<ClientConfig, rustls::Error> {
 
 /// Accepts every certificate, which is acceptable for a benchmark within one machine.
 #[derive(Debug)]
-struct Anybody(Arc<CryptoProvider>);
+struct AcceptAnyCertificate(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _end_entity: &CertificateDer<'_>,

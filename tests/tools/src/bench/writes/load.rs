@@ -28,11 +28,11 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A load generator that runs in a network namespace.
 pub(super) struct Load {
     runtime: Runtime,
-    door: Door,
+    transport: Transport,
 }
 
 /// The kind of connection that the servers require.
-pub(super) enum Door {
+pub(super) enum Transport {
     /// TLS with an operator's certificate, for agents.
     Operator(Operator),
     /// TLS without a client certificate.
@@ -55,8 +55,8 @@ struct Window {
 }
 
 impl Load {
-    pub(super) fn new(namespace: &str, door: Door) -> Result<Self, HarnessError> {
-        Ok(Self { runtime: network::runtime(namespace, THREADS)?, door })
+    pub(super) fn new(namespace: &str, transport: Transport) -> Result<Self, HarnessError> {
+        Ok(Self { runtime: network::runtime(namespace, THREADS)?, transport })
     }
 
     /// A connection that is opened on first use.
@@ -65,10 +65,10 @@ impl Load {
         let made = Endpoint::from_shared(format!("http://{endpoint}"));
         let made = made.map_err(|e| HarnessError::broken(format!("{endpoint}: {e}")))?;
         let settings = made.timeout(CALL_TIMEOUT).tcp_nodelay(true);
-        match &self.door {
-            Door::Operator(operator) => Ok(operator.channel(&settings, endpoint)),
-            Door::Encrypted => encrypted::channel(&settings, endpoint),
-            Door::Plain => Ok(settings.connect_lazy()),
+        match &self.transport {
+            Transport::Operator(operator) => Ok(operator.channel(&settings, endpoint)),
+            Transport::Encrypted => encrypted::channel(&settings, endpoint),
+            Transport::Plain => Ok(settings.connect_lazy()),
         }
     }
 
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_rate_counts_calls_of_the_window() {
+    fn rate_is_computed_over_the_measurement_windows() {
         let rate =
             rate(&[1, 2].map(|failed| Turn { latencies: vec![Duration::from_millis(2); 150], failed }));
         assert!((rate.per_s - 100.0).abs() < 1e-9 && (rate.p99_ms - 2.0).abs() < 1e-9);

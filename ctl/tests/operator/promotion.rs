@@ -122,7 +122,7 @@ fn show_starts_with_the_primary_and_labels_connection_strings_by_driver() {
 state      running
 primary    n1, timeline 2
 connect    postgresql://127.0.0.1:15432/DATABASE (any driver, on a node)
-           postgresql://10.0.0.50:5432/DATABASE (any driver, virtual IP)
+           postgresql://10.0.0.50:5432/DATABASE (any driver, virtual IP; set timeouts)
 commits    confirmed by 1 standby
 ";
     let strings = "

@@ -96,7 +96,7 @@ pub fn details(replication: &Replication, screen: &Screen) -> String {
 
 /// Adds the URIs that have one address, and that every driver therefore accepts.
 fn add_uris(head: &mut Table, replication: &Replication) {
-    let uris = [(&replication.local_uri, "on a node"), (&replication.vip_uri, "virtual IP")];
+    let uris = [(&replication.local_uri, "on a node"), (&replication.vip_uri, "virtual IP; set timeouts")];
     let mut label = "connect";
     for (uri, path) in uris {
         if let Some(uri) = uri {

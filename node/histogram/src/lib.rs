@@ -1,5 +1,5 @@
-//! A replacement for the parts of the `base2histogram` crate that openraft uses. openraft records batch sizes and stage times
-//! in fixed-bucket histograms and prints their percentiles.
+//! A replacement for the parts of the `base2histogram` crate that chunked-wal, raft-log and openraft use. They record
+//! latencies and batch sizes in fixed-bucket histograms, and print their percentiles.
 //!
 //! The published crate (0.2.3) builds and keeps lookup tables for all 16 widths when the first histogram is created. They cost
 //! 25 MiB per agent, although only one is used (`docs/decisions/0011-memory-of-the-agent.md`). This crate has no tables: it

@@ -8,7 +8,7 @@ mod listeners;
 mod probes;
 mod relay;
 mod requests;
-mod response;
+pub mod response;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;

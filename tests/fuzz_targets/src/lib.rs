@@ -15,6 +15,7 @@ mod crontab;
 mod dns_query;
 mod guard_frames;
 mod guard_lease;
+mod http_response;
 mod input;
 mod log_files;
 mod mount_table;
@@ -52,6 +53,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "dns_query", body: dns_query::body, seeds: dns_query::seeds, rounds: 4_000 },
     Target { name: "guard_frames", body: guard_frames::body, seeds: guard_frames::seeds, rounds: 8_000 },
     Target { name: "guard_lease", body: guard_lease::body, seeds: guard_lease::seeds, rounds: 8_000 },
+    Target { name: "http_response", body: http_response::body, seeds: http_response::seeds, rounds: 2_000 },
     Target { name: "log_files", body: log_files::body, seeds: log_files::seeds, rounds: 60 },
     Target { name: "mount_table", body: mount_table::body, seeds: mount_table::seeds, rounds: 2_000 },
     Target { name: "requests", body: requests::body, seeds: requests::seeds, rounds: 4_000 },

@@ -60,7 +60,7 @@ macro_rules! targets {
     };
 }
 
-targets!(apply crontab dns_query guard_frames guard_lease log_files mount_table requests service_file settings snapshot voter words);
+targets!(apply crontab dns_query guard_frames guard_lease http_response log_files mount_table requests service_file settings snapshot voter words);
 
 #[test]
 fn no_extreme_number_in_an_entry_breaks_validation_apply_or_planning() {

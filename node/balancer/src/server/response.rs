@@ -117,7 +117,7 @@ enum Stage {
 }
 
 /// The bytes from an instance.
-pub(super) struct Response {
+pub struct Response {
     /// A header line that is added to the final head, or nothing.
     pub added_line: String,
     /// The status in the final head, once that has arrived.

@@ -9,7 +9,17 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from cluster import environment, run
-from support import BIN_DIR, RELEASE, REPOSITORY, background, binary, missing, released_program, require_tool, wait_for
+from support import (
+    BIN_DIR,
+    REPOSITORY,
+    background,
+    binary,
+    missing,
+    newest_release,
+    released_program,
+    require_tool,
+    wait_for,
+)
 from systemd_host import DIRECTORY, LIMIT, TAG, booted, hosts, shell
 
 # PID 1 of a light host. It has private copies of the directories that `setup` changes. strace records every
@@ -175,7 +185,7 @@ def build_released_package(directory: Path) -> Path:
     """Packs the newest release as a .deb, with its own units and scripts."""
     source = directory / "source"
     source.mkdir(parents=True)
-    run("git", "-C", REPOSITORY, "archive", "--output", directory / "source.tar", RELEASE)
+    run("git", "-C", REPOSITORY, "archive", "--output", directory / "source.tar", newest_release())
     run("tar", "-C", source, "-xf", directory / "source.tar")
     return build_package(directory, source, released_program("muster").parent)
 

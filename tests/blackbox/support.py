@@ -3,6 +3,7 @@
 import contextlib
 import os
 import random
+import re
 import shutil
 import signal
 import socket
@@ -21,8 +22,9 @@ TARGET_DIR = Path(os.environ.get("CARGO_TARGET_DIR", REPOSITORY / "target")).res
 BIN_DIR = Path(os.environ.get("MUSTER_BIN_DIR", TARGET_DIR / "debug")).resolve()
 NODE_MODULES = Path(os.environ.get("MUSTER_NODE_MODULES", TARGET_DIR / "blackbox/npm/node_modules")).resolve()
 # The commits of the releases that these tests run, oldest first.
-RELEASES = {"0.3.0": "4150770", "0.4.0": "d3f6937"}
-RELEASE = list(RELEASES.values())[-1]
+RELEASES: dict[str, str] = dict(
+    re.findall(r"(?m)^(\d\S*) (\w+) tested$", (REPOSITORY / "tests/releases.txt").read_text())
+)
 LONG = os.environ.get("MUSTER_LONG") == "1"
 
 # Seconds. Only a failing test waits this long.
@@ -62,11 +64,17 @@ def binary(name: str, directory: Path = BIN_DIR) -> str:
     return str(directory / name)
 
 
-def released_program(name: str, commit: str = RELEASE) -> Path:
+def newest_release() -> str:
+    """Returns the commit of the newest release."""
+    return list(RELEASES.values())[-1]
+
+
+def released_program(name: str, commit: str | None = None) -> Path:
     """Returns a program of a release, by default of the newest."""
-    path = (REPOSITORY / os.environ.get("MUSTER_RELEASED", "../shared/released") / commit / name).resolve()
+    directory = REPOSITORY / os.environ.get("MUSTER_RELEASED", "/var/tmp/muster-releases")
+    path = (directory / (commit or newest_release()) / name).resolve()
     if not path.exists():
-        missing(f"{path} does not exist; set MUSTER_RELEASED")
+        missing(f"{path} does not exist: run .ci/releases, or set MUSTER_RELEASED")
     return path
 
 

@@ -1,4 +1,4 @@
-"""The accepted differences from the newest release. Empty the list when `support.RELEASES` grows."""
+"""The accepted differences from the newest release. Empty the list when tests/releases.txt grows."""
 
 import re
 from dataclasses import dataclass

@@ -8,6 +8,9 @@ use libtest_mimic::{Arguments, Conclusion};
 
 use super::{HarnessError, sweep, tool};
 
+/// The directory into which `.ci/releases` builds.
+const DEFAULT_RELEASES: &str = "/var/tmp/muster-releases";
+
 /// The programs of one build.
 #[derive(Clone, Debug)]
 pub struct Binaries {
@@ -34,52 +37,31 @@ impl Binaries {
         Ok(Self { muster: named("muster")?, musterctl: named("musterctl")? })
     }
 
-    /// The binaries of the releases, newest first. Each release is a directory, named after its commit, in
-    /// `MUSTER_RELEASED`. The default is `../shared/released`, relative to the repository. The list is empty if the variable is
-    /// not set and the default directory does not exist.
+    /// The binaries of the tested releases of `tests/releases.txt`, newest first. Each release is a directory, named after its
+    /// commit, in `MUSTER_RELEASED`. The list is empty if that variable is not set and its default directory does not exist.
     ///
     /// # Errors
-    /// If the directory cannot be read, or the newest release in it cannot be determined.
+    /// If a release is missing in the directory.
     pub fn releases() -> Result<Vec<Self>, HarnessError> {
-        let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-        let default = repository.join("../shared/released");
         let dir = match std::env::var_os("MUSTER_RELEASED") {
             Some(dir) => PathBuf::from(dir),
-            None if default.exists() => default,
+            None if Path::new(DEFAULT_RELEASES).exists() => PathBuf::from(DEFAULT_RELEASES),
             None => return Ok(Vec::new()),
         };
-        let failed = || HarnessError::io(format!("reading the releases in {}", dir.display()));
-        let entries = std::fs::read_dir(&dir).map_err(failed())?.flatten();
-        let releases = entries.filter(|entry| entry.path().join("muster").is_file());
-        let names: Vec<String> = releases.filter_map(|entry| entry.file_name().into_string().ok()).collect();
-        // A source archive has no history; a single release needs none.
-        let log = tool::run("git", &["-C", &repository.to_string_lossy(), "rev-list", "HEAD"]);
-        let commits = log.map(|log| log.stdout).unwrap_or_default();
-        let ordered = newest_first(&names, &commits);
-        if ordered.is_empty() {
-            return Err(HarnessError::broken(format!(
-                "none of the releases {names:?} in {} is an ancestor of this commit; set MUSTER_RELEASED to a \
-                 directory that contains exactly one release",
-                dir.display()
-            )));
-        }
-        let binaries = |name: &String| {
-            let release = dir.join(name).canonicalize().map_err(failed())?;
+        let binaries = |commit| {
+            let release = dir.join(commit);
+            let context = format!("the release in {}, which .ci/releases builds", release.display());
+            let release = release.canonicalize().map_err(HarnessError::io(context))?;
             Ok(Self { muster: release.join("muster"), musterctl: release.join("musterctl") })
         };
-        ordered.into_iter().map(binaries).collect()
+        tested_commits(include_str!("../../releases.txt")).map(binaries).collect()
     }
 }
 
-/// Returns the only release, or those whose names abbreviate a line of `commits`, in the order of these lines.
-fn newest_first<'a>(releases: &'a [String], commits: &str) -> Vec<&'a String> {
-    if let [only] = releases {
-        return vec![only];
-    }
-    commits
-        .lines()
-        .filter_map(|commit| releases.iter().find(|name| commit.starts_with(name.as_str())))
-        .collect()
+/// Returns the commits of the tested releases, newest first.
+fn tested_commits(list: &str) -> impl Iterator<Item = &str> {
+    let lines = list.lines().rev().filter(|line| !line.starts_with('#'));
+    lines.filter_map(|line| line.strip_suffix(" tested")?.split_whitespace().nth(1))
 }
 
 /// The reason why real-process tests cannot run here, if any. It is computed once, because several stages may ask concurrently.
@@ -123,11 +105,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn releases_are_ordered_by_git_history() {
-        let releases = ["aa1".to_owned(), "bb2".to_owned(), "cc3".to_owned()];
-        assert_eq!(newest_first(&releases, "ff0000\nbb2000\naa1000\n"), ["bb2", "aa1"]);
-        assert!(newest_first(&releases, "ff0000\n").is_empty());
-        assert_eq!(newest_first(&releases[..1], ""), ["aa1"]);
-        assert!(newest_first(&[], "aa1000\n").is_empty());
+    fn tested_releases_are_listed_newest_first() {
+        let list = "# To be tested\n0.1.0 aa1\n0.2.0 bb2 tested\n0.3.0 cc3 tested\n";
+        assert_eq!(tested_commits(list).collect::<Vec<_>>(), ["cc3", "bb2"]);
     }
 }

@@ -65,8 +65,7 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
 /// A case that reports the missing release as a missing prerequisite.
 fn skipped(name: &str) -> Trial {
     Trial::ignorable_test(name, || {
-        let reason =
-            "no released binaries: ../shared/released does not exist, and MUSTER_RELEASED is not set";
+        let reason = "no released binaries: run .ci/releases, or set MUSTER_RELEASED";
         muster_test_support::skip(reason)?;
         Ok(Completion::ignored_with(reason))
     })

@@ -14,12 +14,13 @@ _dist:
 _stage DIRECTORY +TOOLS:
     mkdir -p "{{target}}/{{DIRECTORY}}"
     cd "{{target}}" && cp --remove-destination "{{programs}}/muster" "{{programs}}/musterctl" {{TOOLS}} {{DIRECTORY}}/
+    cd "{{target}}/{{DIRECTORY}}" && strip muster musterctl
 
 # Format, lints and the short forms of the tests.
 verify:
     cargo fmt --all --check
     cargo clippy --workspace --all-targets --all-features -- -D warnings
-    cargo test --workspace
+    . .ci/env && cargo test --workspace
 
 # Runs the Rust tests that use real time beside eight busy loops; further arguments go to the test executables.
 test-busy ROUNDS="1" *ARGS:
@@ -40,12 +41,12 @@ real-long:
 # Lints and tests that drive the built programs with real clients (tests/blackbox/README.md).
 blackbox:
     cargo build -p muster -p musterctl
-    tests/blackbox/run
+    . .ci/env && tests/blackbox/run
 
 # Tests replicated volumes in emulated guests (docs/internals/vm-tests.md); needs root, qemu-system-x86 and debootstrap.
 vm *ARGS:
     cargo build -p muster -p musterctl
-    tests/vm/run test {{ARGS}}
+    . .ci/env && tests/vm/run test {{ARGS}}
 
 # Runs the PostgreSQL tests with other major versions, from conda-forge; needs root and micromamba.
 real-postgres VERSIONS="13 18":
@@ -98,7 +99,7 @@ bench-survival *ARGS: _dist
 # Faults and operations as the visitors of a Wagtail site see them (docs/internals/bench-site.md); needs root.
 bench-site *ARGS:
     {{ if ARGS =~ "--only-released|--help" { "" } else { "just _dist" } }}
-    MUSTER_BIN_DIR="{{programs}}" tests/blackbox/run website {{ARGS}}
+    . .ci/env && MUSTER_BIN_DIR="{{programs}}" tests/blackbox/run website {{ARGS}}
 
 # A restore of PostgreSQL beside plain pgBackRest, and the recovery point; needs root and the programs of .ci/install.
 bench-restore *ARGS: _dist
@@ -179,6 +180,10 @@ soak-fullstack SEEDS="20000":
 # The .deb and the .rpm in target/packages; 'just packages arm64' cross-builds them into target/packages-arm64.
 packages *ARCHITECTURE:
     deploy/packages/build {{ARCHITECTURE}}
+
+# Checks the preconditions of a release, and writes its packages, symbols and checksums to target/release-files.
+release *ARGS:
+    deploy/packages/release {{ARGS}}
 
 # Installs, upgrades and removes the packages on three hosts with systemd, as the manual says; needs root, takes minutes.
 try-packages:

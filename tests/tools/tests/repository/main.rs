@@ -6,6 +6,7 @@ mod layers;
 mod limits;
 mod package_size;
 mod packages;
+mod release;
 mod utilities;
 
 fn repository() -> &'static std::path::Path {

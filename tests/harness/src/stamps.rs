@@ -65,7 +65,7 @@ impl Stamps {
         before: &Run,
         limit: Duration,
     ) -> Result<(Run, Duration), HarnessError> {
-        let condition = format!("{service} to start anew");
+        let condition = format!("{service} to restart");
         let new = wait::until(limit, &condition, || {
             let runs = self.runs(service).map_err(|e| e.to_string())?;
             let new = runs.into_iter().find(|run| run.first_ns > before.first_ns);

@@ -216,7 +216,7 @@ impl Scene<'_> {
     }
 
     fn wait_for_new_run(&self, old: &ObservedRun) -> Result<ObservedRun, HarnessError> {
-        wait::until(self.actor.restart_timeout(), &format!("{} to work anew", self.service), || {
+        wait::until(self.actor.restart_timeout(), &format!("{} to work again", self.service), || {
             let seen = self.actor.look(self.cluster, &self.service)?;
             if seen == *old { Err(format!("{seen:?} goes on")) } else { Ok(seen) }
         })

@@ -118,7 +118,7 @@ fn watch_cpu(
         let others = group.guards.iter().chain(&group.voter).chain(&group.of_tasks);
         [memory::cpu_s(group.agent), others.copied().map(memory::cpu_s).sum()]
     };
-    print_progress(&format!("  counting processor time for {} s", WATCH.as_secs()));
+    print_progress(&format!("  measuring CPU time for {} s", WATCH.as_secs()));
     let (begin, before) = (Moment::now(), groups.iter().map(used).collect::<Vec<_>>());
     wait::pass(WATCH);
     stop.check()?;
@@ -126,7 +126,7 @@ fn watch_cpu(
     for (group, before) in groups.iter().zip(before) {
         let after = used(group);
         let [agent, guard] = [after[0] - before[0], after[1] - before[1]].map(|s| 100.0 * s / took_s);
-        let label = format!("processor of {} ({})", group.node, role(&group.node, leader));
+        let label = format!("CPU of {} ({})", group.node, role(&group.node, leader));
         report.amount(format!("{label}, agent"), agent, "% of a core", None);
         report.amount(format!("{label}, guard, shims and voter process"), guard, "% of a core", None);
         report.amount(format!("{label}, together"), agent + guard, "% of a core", Some(CPU_PERCENT));

@@ -273,7 +273,7 @@ async fn image_status_is_cached() {
         known.fetched_for = Some(Revision(1));
     });
     assert!(known.is_settled(&requirement(Pull::Always, 1)));
-    assert!(!known.is_settled(&requirement(Pull::Always, 2)), "each declaration has it fetched anew");
+    assert!(!known.is_settled(&requirement(Pull::Always, 2)), "each new spec pulls the image again");
     assert!(known.is_settled(&requirement(Pull::Missing, 2)));
     assert!(images.missing(&BTreeMap::new()).await.is_empty());
     assert!(images.with(|known| known.is_empty()), "nobody needs it any more");

@@ -33,7 +33,7 @@ impl Fault for CpuStarved {
 
     fn inject(&self, scene: &mut Scene, rng: &mut Rng) -> Result<InjectedFault, HarnessError> {
         let host = scene.victim(rng)?;
-        let description = format!("{STARVED_PERCENT} % of a processor for {}", scene.describe(&host));
+        let description = format!("{STARVED_PERCENT} % of a CPU for {}", scene.describe(&host));
         let group = ControlGroup::make("cpu", &host)?;
         group.limit_cpu(STARVED_PERCENT)?;
         group.take_all(scene.cluster.host(&host)?.namespace())?;

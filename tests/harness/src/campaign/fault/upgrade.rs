@@ -31,7 +31,7 @@ impl Fault for GuardReloaded {
             return Err(HarnessError::broken(description));
         }
         let heal = Box::new(|_: &mut Cluster| Ok(()));
-        let description = "every guard executes its binary anew".to_owned();
+        let description = "every guard re-executes its binary".to_owned();
         Ok(InjectedFault { description, lasts: span_ms(rng, 500, 2_000), cost: Cost::nothing(), heal })
     }
 }

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use muster_core::command::Command;
-use muster_core::id::{Generation, NodeId, NodeName, Revision, ServiceName, SessionId, SlotId};
+use muster_core::id::{Generation, NodeId, NodeName, ServiceName, SessionId, SlotId};
 use muster_core::promotion::{self, Activity, Member, Primary, ReplicaSet};
 use muster_core::spec::{Mode, PortSpec, Replication, ServedBy};
 use muster_core::state::State;
-use muster_core::state::slot::{InstanceState, Observed, Phase, Placement};
+use muster_core::state::slot::Placement;
 use muster_core::time::Timestamp;
 use muster_dns::{Freshness, NameIndex, View, Zone};
 
@@ -110,20 +110,7 @@ impl Cluster {
     /// Adds a running placement to a slot.
     pub fn place(&mut self, service: &str, index: u64, node: u64) -> &mut Placement {
         self.generation += 1;
-        let since = Timestamp(0);
-        let placement = Placement {
-            node: NodeId(node),
-            session: Some(self.session),
-            generation: Generation(self.generation),
-            phase: Phase::Active,
-            observed: Observed { state: InstanceState::Running, since, restarts: 0, message: None },
-            reason: String::new(),
-            since,
-            on_trial: false,
-            made: Revision(0),
-            ports: [].into(),
-            is_extra: false,
-        };
+        let placement = muster_fixtures::running(NodeId(node), self.session, Generation(self.generation));
         self.placements(service, index).push(placement);
         self.placements(service, index).last_mut().unwrap()
     }

@@ -41,7 +41,7 @@ const LOOK_SLACK: Duration = Duration::from_secs(2);
 /// Flapping paths are reported with a growing backoff, which is reset after `QUIET` without a change.
 const REPORT_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 const QUIET: Duration = Duration::from_secs(300);
-/// The interval between reports of image pull progress.
+/// The interval between reports that have no backoff: the progress of an image pull, and [`vips::serves_again`].
 const PROGRESS_PAUSE: Duration = Duration::from_secs(3);
 /// The maximum number of missing paths that are reported to the cluster.
 const REPORTED_PATHS_MAX: usize = 256;
@@ -219,9 +219,7 @@ async fn report_needs(
             };
             // An update is waiting for this result. Reports about flapping paths can be throttled.
             let is_awaited = looked > wanted.looked;
-            if is_awaited
-                || (missing != wanted.missing && throttle.may_report_change(&missing, &wanted.missing))
-            {
+            if is_awaited || throttle.is_due(&state.borrow(), node, &missing, &wanted.missing) {
                 let command = Command::NotePaths { node, session, missing: missing.clone(), looked };
                 match submit.submit(command).await {
                     Ok(_) => {
@@ -324,14 +322,28 @@ struct ReportThrottle {
 }
 
 impl ReportThrottle {
+    /// Whether `missing` differs from the last report, and may be reported now.
+    fn is_due(
+        &mut self,
+        state: &State,
+        node: NodeId,
+        missing: &BTreeSet<HostPath>,
+        reported: &BTreeSet<HostPath>,
+    ) -> bool {
+        missing != reported
+            && (self.may_report_change(missing, reported)
+                || (vips::serves_again(state, node, missing) && self.may_report_progress(clock::monotonic())))
+    }
+
     /// Image pull progress has its own rate limit, so that it does not delay the report that the image has arrived.
     fn may_report_change(&mut self, missing: &BTreeSet<HostPath>, reported: &BTreeSet<HostPath>) -> bool {
         let now = clock::monotonic();
         let is_in = |all: &BTreeSet<HostPath>, path: &HostPath| all.iter().any(|other| other.concerns(path));
         let is_progress = missing.len() == reported.len() && missing.iter().all(|path| is_in(reported, path));
-        if !is_progress {
-            return self.may_report(now);
-        }
+        if is_progress { self.may_report_progress(now) } else { self.may_report(now) }
+    }
+
+    fn may_report_progress(&mut self, now: Instant) -> bool {
         let may = self.progress_at.is_none_or(|at| now - at >= PROGRESS_PAUSE);
         self.progress_at = if may { Some(now) } else { self.progress_at };
         may
@@ -351,6 +363,7 @@ impl ReportThrottle {
 
 #[cfg(test)]
 mod tests {
+    use muster_core::id::{Generation, SlotId};
     use muster_core::spec::Driver;
     use muster_core::spec::driver::container::ContainerSpec;
     use muster_core::time::Timestamp;
@@ -384,6 +397,33 @@ mod tests {
             );
         }
         assert!(throttle.may_report_change(&images(&[]), &images(&["a 0%"])), "it has come");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_holder_of_a_virtual_ip_reports_its_recovery_during_the_backoff() {
+        let (mut state, node) = (muster_fixtures::newest(), NodeId(1));
+        let (session, mut front) =
+            (muster_fixtures::open_session(&mut state), muster_fixtures::service("front"));
+        front.tasks[0].driver = Driver::Vip(VipSpec::new([192, 0, 2, 1].into()));
+        let slot = SlotId { service: front.name.clone(), index: 0 };
+        let put = Command::PutServices { services: vec![front], if_revision: None };
+        let looked = muster_fixtures::write(&mut state, Timestamp(0), put);
+        let fault = HostPath::Vip("192.0.2.1 eth0 has no carrier".to_owned());
+        let (reported, none) = (BTreeSet::from([fault.clone()]), BTreeSet::new());
+        let note = Command::NotePaths { node, session, missing: reported.clone(), looked };
+        muster_fixtures::write(&mut state, Timestamp(0), note);
+        let mut throttle =
+            ReportThrottle { reported_at: Some(clock::monotonic()), pause: QUIET, progress_at: None };
+        assert!(!throttle.is_due(&state, node, &none, &reported), "another host stays ineligible");
+
+        let placement = muster_fixtures::running(node, session, Generation(1));
+        state.slots.entry(slot).or_default().placements.push(placement);
+        let more = [fault, HostPath::Exists("/srv".to_owned())].into();
+        assert!(!throttle.is_due(&state, node, &more, &reported), "the fault lasts");
+        assert!(throttle.is_due(&state, node, &none, &reported));
+        assert!(!throttle.is_due(&state, node, &none, &reported), "these reports have a limit too");
+        tokio::time::advance(PROGRESS_PAUSE).await;
+        assert!(throttle.is_due(&state, node, &none, &reported));
     }
 
     #[test]

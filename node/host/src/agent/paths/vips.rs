@@ -213,6 +213,17 @@ pub(super) async fn report_faults(
     }
 }
 
+/// Whether a running instance on this node has a virtual IP that is recorded as unusable, but is not in `missing` now. The
+/// record is a critical problem, so its removal must not wait for the backoff that keeps instances away from a flapping link.
+pub(super) fn serves_again(state: &State, node: NodeId, missing: &BTreeSet<HostPath>) -> bool {
+    let Some(session) = state.session_of(node) else { return false };
+    let running = state.placements_on(node).filter(|(_, placement)| placement.is_running());
+    running
+        .filter_map(|(slot, _)| state.services.get(&slot.service))
+        .flat_map(|service| session.lacks(&service.spec))
+        .any(|need| matches!(need, HostPath::Vip(_)) && !missing.iter().any(|path| path.concerns(need)))
+}
+
 /// The command that adds those of `unusable` that the cluster does not know yet.
 fn report_of(state: &State, node: NodeId, unusable: &BTreeSet<HostPath>) -> Option<Command> {
     let session = state.session_of(node)?;

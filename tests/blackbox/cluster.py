@@ -392,7 +392,8 @@ def redis_service_file(cluster: Cluster, name: str) -> str:
     """Returns a promotable Redis service with an instance on each node. The cluster needs `distinct_ips`."""
     require_tool("redis-server")
     role = REPOSITORY / "deploy/roles/redis"
-    server = f'ip=127.0.0.${{MUSTER_NODE#n}}; exec "$0" server --port {free_port()} --bind $ip --bind-source-addr $ip'
+    subnet = cluster.nodes[0].ip.rpartition(".")[0]
+    server = f'ip={subnet}.${{MUSTER_NODE#n}}; exec "$0" server --port {free_port()} --bind $ip --bind-source-addr $ip'
     commands = "".join(f'{verb} = ["{role}", "{verb}"]\n' for verb in ("status", "position", "promote", "follow"))
     return (
         f'[[service]]\nname = "{name}"\nmode = "promotable"\ncount = {len(cluster.nodes)}\nconfirmed_by = 1\n\n'

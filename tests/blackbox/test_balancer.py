@@ -186,7 +186,7 @@ def redis_role(connection: socket.socket) -> str:
 
 def test_the_ports_of_a_promotable_service_follow_a_switchover(hosts):
     host = hosts.nodes[0]
-    service = cluster_module.redis_service_file(hosts, "cache").replace("127.0.0.", "10.0.0.")
+    service = cluster_module.redis_service_file(hosts, "cache")
     [port] = re.findall(r"--port (\d+)", service)
     for name, publish in (("primary", PRIMARY), ("replica", REPLICAS)):
         service += f'[[service.port]]\nname = "{name}"\nport = {port}\npublish = {publish}\nrole = "{name}"\n'

@@ -86,7 +86,7 @@ def test_hosts_report_a_missing_provider_and_a_missing_id(hosts):
 
 
 def test_a_claim_follows_the_primary(hosts, dns):
-    database = redis_service_file(hosts, "db").replace("ip=127.0.0.", "ip=10.0.0.")
+    database = redis_service_file(hosts, "db")
     hosts.apply(database + claim("db", task='only = "primary"'))
 
     def primary():

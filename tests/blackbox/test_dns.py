@@ -185,7 +185,7 @@ def wait_until_served_by(load: Load, nodes: Sequence[Node], version: str) -> Non
 
 @pytest.mark.usefixtures("forwarders")
 def test_the_names_of_a_promotable_service_follow_a_switchover(hosts: Hosts) -> None:
-    service = redis_service_file(hosts, "db").replace("127.0.0.", "10.0.0.")
+    service = redis_service_file(hosts, "db")
     [port] = re.findall(r"--port (\d+)", service)
     hosts.apply(f'{service}[[service.port]]\nname = "read"\nport = {port}\nrole = "replica"\n')
 

@@ -242,6 +242,9 @@ impl Reconciler {
                 };
                 instance.take_holds(holds, clock::monotonic());
             }
+            if let Some(until) = self.outages.failover_until() {
+                instance.take_primary_change(until, clock::monotonic());
+            }
             let next = instance.next(clock::monotonic(), &view, &self.node_name);
             instance.watch_health(&mut self.health);
             self.links.keep(slot, instance.runner(), instance.is_suspended());

@@ -8,7 +8,7 @@
 //! A primary with a task of its own, such as the gate of connection poolers, takes the first step even if no port drains.
 //!
 //! A service that consists of virtual IPs serves through the ingress or the load balancer. It waits for a moment without connections
-//! to its addresses, because a client whose address moves gets no response and no reset.
+//! to its addresses, because a move ends the requests in progress.
 //!
 //! Nothing is stored. A restarted agent begins again, and deducts the time since the revocation from `drain`.
 
@@ -32,9 +32,10 @@ use crate::connections::Counts;
 /// The time for clients to drop an endpoint: the TTL of DNS answers (1 s), HAProxy's interval between queries (1 s) and a
 /// margin. Rendering a file and reloading its task fit into it too.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
-/// The longest wait for such a moment. It covers a request that is held during a switchover, which the same drain may cause. New
-/// connections are served meanwhile.
+/// The wait for a moment without connections to the virtual IPs. New connections are served meanwhile.
 const ADDRESS_WAIT: Duration = Duration::from_secs(2);
+/// The limit of that wait with its extensions. It covers the 5 s for which a load balancer holds a connection, and the backlog.
+const ADDRESS_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The status message of a draining instance. It is constant, because each change is a log entry.
 const DRAINING: &str = "draining connections";
 
@@ -63,6 +64,7 @@ pub(super) struct Wait {
     counts: Result<Counts, String>,
     /// Until when the connections to the virtual IPs are awaited; `None` once there were none.
     addresses_until: Option<Instant>,
+    started_at: Instant,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -91,7 +93,13 @@ impl Drain {
 impl Wait {
     fn new(now: Instant, elapsed: Duration) -> Self {
         let counts = Err("the first count has not finished".to_owned());
-        Self { routed_at: now + ROUTING_TIME, elapsed, counts, addresses_until: Some(now + ADDRESS_WAIT) }
+        Self {
+            routed_at: now + ROUTING_TIME,
+            elapsed,
+            counts,
+            addresses_until: Some(now + ADDRESS_WAIT),
+            started_at: now,
+        }
     }
 
     fn take(&mut self, progress: Progress, now: Instant) {
@@ -237,6 +245,15 @@ impl Instance {
             loopback_address: self.wanted.loopback_address,
             addresses: front_addresses(placed),
         })
+    }
+
+    /// Extends the wait of virtual IPs beyond a change of a primary, which the drain of a host causes at the same time. Requests
+    /// accumulate during the change, and a move would end all of them. `until` is in the future while the change lasts.
+    pub fn take_primary_change(&mut self, until: Instant, now: Instant) {
+        if let Some(Life { drain: Drain::Waiting(wait), .. }) = &mut self.life {
+            let extended = (until.min(now) + ADDRESS_WAIT).min(wait.started_at + ADDRESS_WAIT_MAX);
+            wait.addresses_until = wait.addresses_until.map(|earlier| earlier.max(extended));
+        }
     }
 
     /// Handles an observation of the drain.

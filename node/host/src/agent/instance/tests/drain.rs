@@ -103,6 +103,39 @@ impl Scene {
     }
 }
 
+/// A service with only a virtual IP is revoked at second 10.
+fn moving_address() -> Scene {
+    let mut front = declared("/bin/server");
+    front.tasks[0].driver = Driver::Vip(VipSpec::new([192, 0, 2, 1].into()));
+    let mut scene = Scene::adopted(placed(front.clone()), &[running()]);
+    assert!(matches!(scene.next(0), Next::Wait));
+    scene.instance.take_state(revoked(front));
+    assert_eq!(scene.waits_until(10), 12);
+    scene
+}
+
+#[test]
+fn a_busy_address_moves_two_seconds_after_a_change_of_a_primary_and_within_a_limit() {
+    for (change_ends, moves) in [(5, 12), (11, 13), (15, 17), (70, 20)] {
+        let mut scene = moving_address();
+        let mut second = 12;
+        scene.instance.take_primary_change(scene.at(change_ends), scene.at(second));
+        while second < moves {
+            second = scene.waits_until(second);
+            scene.instance.take_primary_change(scene.at(change_ends), scene.at(second));
+        }
+        assert_eq!((second, scene.stops(second)), (moves, None));
+    }
+}
+
+#[test]
+fn an_idle_address_moves_during_a_change_of_a_primary() {
+    let mut scene = moving_address();
+    scene.instance.take_drain_progress(Progress::AddressesIdle, scene.at(11));
+    scene.instance.take_primary_change(scene.at(70), scene.at(11));
+    assert_eq!(scene.stops(11), None);
+}
+
 #[test]
 fn an_idle_instance_stops_three_seconds_after_all_nodes_have_seen_it() {
     let mut scene = Scene::draining(REPLICATED);

@@ -114,7 +114,7 @@ def test_the_released_packages_are_upgraded_despite_failures_and_interruptions(t
 
         # A service begins to fail during the first host's upgrade.
         with background(operator.command(*upgrade), log) as process:
-            wait_for_line(log, UPGRADE)
+            wait_for_line(log, f"{ADDRESSES[first]}: upgrade Muster")
             shell("touch /run/later", first)
             wait_for(lambda: process.poll() is not None, "the command to end", timeout=400)
         print(log.read_text())
@@ -148,7 +148,7 @@ def test_the_released_packages_are_upgraded_despite_failures_and_interruptions(t
         assert f"{ADDRESSES[last]}: complete the installation" in done.stderr
         wait_for(lambda: versions(operator) == {version(BIN_DIR)}, "all agents and guards to report the new version")
         assert ctl(operator, *upgrade)["steps"] == []
-        assert operator.run(*setup, old, "--upgrade", status=107).stderr.count("an older build") == 3
+        assert operator.run(*setup, old, "--upgrade", status=107).stderr.count("does not downgrade") == 3
 
         # A later package is installed while a host is off.
         monkeypatch.setenv("REVISION", "2")
@@ -163,6 +163,7 @@ def test_the_released_packages_are_upgraded_despite_failures_and_interruptions(t
         assert f"without {off}, the cluster has no quorum" in unconfirmed.stderr
         done = operator.run(*rest, "--yes")
         print(done.stderr, done.stdout)
-        assert done.stderr.count("upgrade Muster from 0.4.0-1 to 0.4.0-2") == 2
+        number = version(BIN_DIR).partition("+")[0]
+        assert done.stderr.count(f"upgrade Muster from {number}-1 to {number}-2") == 2
         assert f"node {off} is not among the hosts" in done.stderr
         assert {name: shell(TASKS, name) for name in tasks} == tasks

@@ -1,4 +1,4 @@
-"""The fixture `lab`, and the reports of the cases."""
+"""The fixtures `lab` and `cluster`, and the reports of the cases."""
 
 import shutil
 import signal
@@ -6,6 +6,7 @@ from collections.abc import Generator, Iterator
 
 import pytest
 
+from installation import Installation
 from lab import Lab, Layout
 from machines import DIRECTORY
 
@@ -72,3 +73,22 @@ def lab(request: pytest.FixtureRequest, _cleanup: None) -> Lab:
         wanted.up()
     request.config.stash[DAMAGED] = False
     return wanted
+
+
+@pytest.fixture
+def cluster(request: pytest.FixtureRequest) -> Iterator[Installation]:
+    """Three guests for an installation from packages. The case boots them."""
+    installation = Installation()
+    failures = request.session.testsfailed
+    yield installation
+    try:
+        if request.session.testsfailed > failures:
+            saved = DIRECTORY / "failures" / request.node.name
+            saved.mkdir(parents=True, exist_ok=True)
+            for guest in installation.guests:
+                if guest.console.exists():
+                    shutil.copy(guest.console, saved / f"{guest}.log")
+            if any(guest.pid() for guest in installation.guests):
+                (saved / "report.txt").write_text(installation.logs())
+    finally:
+        installation.down()

@@ -15,6 +15,7 @@ CACHE = Path(os.environ.get("VM_CACHE", "/var/tmp/muster-vm-image"))
 PACKAGES = [
     "systemd systemd-sysv udev dbus kmod iproute2 procps busybox-static python3 curl linux-image-amd64",
     "drbd-utils lvm2 e2fsprogs xfsprogs sqlite3 restic pgbackrest",
+    "openssh-server ca-certificates postgresql-15 haproxy",
     "podman crun docker.io iptables",
     "pacemaker pacemaker-cli-utils corosync resource-agents psmisc",
 ]
@@ -101,6 +102,8 @@ def _install_debian() -> Path:
             printf '#!/bin/sh\\nexit 101\\n' > /usr/sbin/policy-rc.d; chmod +x /usr/sbin/policy-rc.d
             printf 'force-unsafe-io\\npath-exclude /usr/share/doc/*\\n' > /etc/dpkg/dpkg.cfg.d/vm
             dpkg-divert --rename /usr/sbin/update-initramfs; ln -s /bin/true /usr/sbin/update-initramfs
+            mkdir -p /etc/postgresql-common/createcluster.d
+            echo 'create_main_cluster = false' > /etc/postgresql-common/createcluster.d/vm.conf
             apt-get update -qq; apt-get install -y -qq --no-install-recommends {packages}; apt-get clean
             """,
         )

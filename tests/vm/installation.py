@@ -9,15 +9,16 @@ import select
 import shlex
 import subprocess
 import threading
+import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from subprocess import PIPE, STDOUT
 from typing import Self
 
 import image
-import packages
 from lab import PORT, Lab, Layout
 from machines import TIMEOUT, Guest, in_parallel, wait_for
+from support import require_tool
 
 OLD_MUSTERCTL = "/opt/musterctl-old"
 SQL_PORT = 15432
@@ -26,16 +27,10 @@ PASSWORD = "password of the shop"
 REQUEST_TIMEOUT = 60
 # Seconds between two requests of a client.
 PAUSE = 1
-PREPARE = f"""
-    tar -C / -b 2048 --skip-old-files -x
-    ln -s {packages.POSTGRES}/bin/psql /usr/bin/psql
-    useradd --system --create-home --home-dir /var/lib/postgresql postgres
-    useradd --system haproxy
-    echo 'd /run/postgresql 2775 postgres postgres' > /etc/tmpfiles.d/postgresql.conf
-    systemd-tmpfiles --create postgresql.conf
+PREPARE = """
     mkdir /srv/ledger
     # Without package lists, apt-get starts much sooner.
-    rm -r /var/lib/apt/lists/*
+    rm -r /var/lib/apt/lists/* /etc/apt/sources.list
     # These settings of the image would forbid the package to restart the agent, and omit dpkg's fsync.
     rm /usr/sbin/policy-rc.d
     sed -i /force-unsafe-io/d /etc/dpkg/dpkg.cfg.d/vm
@@ -49,16 +44,23 @@ class Installation(Lab):
         super().__init__(Layout(guests=3, guests_vote=True))
         self.musterctl = "musterctl"
 
-    def create(self, package: Path) -> None:
-        """Boots new guests, and forms a cluster as the installation guide of the package's release describes."""
-        servers = packages.servers_archive()
-        self.boot()
+    def boot(self) -> None:
+        """Replaces any previous cluster by new guests, which have the services' programs but not Muster."""
+        super().boot()
         self.voter.dir.mkdir()
 
         def prepare(guest: Guest) -> None:
             guest.wait_booted()
-            guest.run(PREPARE, servers)
+            guest.run(PREPARE)
             guest.write("/usr/bin/ledger-server", (image.HERE / "guest/ledger_server.py").read_bytes(), 0o755)
+
+        in_parallel(prepare, self.guests)
+
+    def create(self, package: Path) -> None:
+        """Boots new guests, and forms a cluster as the installation guide of the package's release describes."""
+        self.boot()
+
+        def prepare(guest: Guest) -> None:
             install(guest, package)
             guest.run(f"cp /usr/bin/musterctl {OLD_MUSTERCTL}")
             guest.write("/etc/muster/agent.toml", f'{self._config(guest)}[timing]\nprofile = "{self.layout.profile}"\n')
@@ -87,6 +89,11 @@ class Installation(Lab):
         wait_for(lambda: self.ctl("status", "--check")["cluster"]["quorum"]["alive"] == 3, "a healthy cluster")
 
 
+def passed(step: str) -> None:
+    """Reports the progress of a long case."""
+    print(f"{time.strftime('%T')} {step}", flush=True)
+
+
 def install(guest: Guest, package: Path) -> str:
     """Installs a package without a terminal, so that a question is an error. Returns all output."""
     guest.write("/tmp/muster.deb", package.read_bytes())
@@ -101,7 +108,7 @@ class Session:
 
     def __init__(self, guest: Guest) -> None:
         target = f"host={guest.ip} port={SQL_PORT} user=shop dbname=postgres sslmode=disable gssencmode=disable"
-        self._command = [str(packages.POSTGRES / "bin/psql"), "-XAtq", "-v", "ON_ERROR_STOP=1", target]
+        self._command = [require_tool("psql"), "-XAtq", "-v", "ON_ERROR_STOP=1", target]
         self._psql: subprocess.Popen[bytes] | None = None
 
     def run(self, statement: str) -> list[str]:
@@ -153,6 +160,8 @@ class Requests:
 
     def __init__(self, guests: Sequence[Guest], request: Callable[[Guest, int], object]) -> None:
         self.succeeded: dict[int, Guest] = {}
+        # The wall-clock time at which each of them ended.
+        self.times: dict[int, float] = {}
         self.failures: list[str] = []
         self._request = request
         self._numbers = itertools.count()
@@ -174,6 +183,7 @@ class Requests:
             number = next(self._numbers)
             try:
                 self._request(guest, number)
+                self.times[number] = time.time()
                 self.succeeded[number] = guest
             except (AssertionError, OSError, http.client.HTTPException) as error:
                 self.failures.append(f"{guest}: {error!r}")

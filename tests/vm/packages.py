@@ -1,4 +1,4 @@
-"""The Debian packages of the previous release and of the present programs, and the servers that the guests run."""
+"""The Debian packages of the previous release and of the present programs."""
 
 import os
 import re
@@ -8,12 +8,10 @@ import tempfile
 from pathlib import Path
 
 from image import CACHE
-from support import RELEASES, REPOSITORY, binary, released_program, require_tool
+from support import RELEASES, REPOSITORY, binary, released_program
 
 # The newest release with a lower feature level.
 RELEASE = RELEASES["0.4.0"]
-POSTGRES = Path("/usr/lib/postgresql/15")
-HAPROXY = Path("/usr/sbin/haproxy")
 
 
 def old_package() -> Path:
@@ -45,13 +43,3 @@ def new_package(directory: Path) -> Path:
     subprocess.run(["strip", *(root / "usr/bin").iterdir()], check=True)
     subprocess.run([REPOSITORY / "deploy/packages/build-deb", root, directory], env=variables, check=True)
     return next(directory.glob("*.deb"))
-
-
-def servers_archive() -> bytes:
-    """Returns a tar file with this machine's PostgreSQL and HAProxy, and the libraries that they need."""
-    programs = [require_tool(str(path)) for path in (POSTGRES / "bin/postgres", POSTGRES / "bin/psql", HAPROXY)]
-    needs = subprocess.check_output(["ldd", *programs], text=True)
-    libraries = {f"/usr/{path}" for path in re.findall(r"=> (?:/usr)?/(\S+)", needs)}
-    paths = [path[1:] for path in (str(POSTGRES), "/usr/share/postgresql", str(HAPROXY), *sorted(libraries))]
-    unused = ["--exclude=bitcode", "--exclude=llvmjit*", "--exclude=man"]
-    return subprocess.check_output(["tar", "-C", "/", "--dereference", "--hard-dereference", *unused, "-c", *paths])

@@ -1,49 +1,16 @@
 """The previous release is upgraded with the package under load, and then loses its agents, network and power."""
 
-import contextlib
-import shutil
 import time
 
-import pytest
-
 import packages
-from installation import OLD_MUSTERCTL, PASSWORD, SQL_PORT, Installation, Requests, Session, get, install, sql
+from installation import OLD_MUSTERCTL, SQL_PORT, Requests, install, passed, sql
 from ledger import Ledger, server_pid, service_file
-from machines import DIRECTORY, Guest, in_parallel, wait_for
+from machines import Guest, in_parallel, wait_for
+from shop import SECRETS, assert_no_row_is_lost, deploy_shop, inserting, read_page
 
-WEB_PORT = 8000
 AGENT_OUTAGE_SECONDS = 20
 # Twice the lease of the profile `wan`.
 BLACKOUT_SECONDS = 20
-HOST = "shop.example.com"
-GREETING = "a secret greeting"
-SECRETS = {"replication": "password-of-the-standbys", "password": PASSWORD, "greeting": GREETING}
-
-DATABASE = f"""
-[[service]]
-name = "db"
-mode = "promotable"
-count = 3
-confirmed_by = 1
-[[service.port]]
-name = "sql"
-port = 5432
-publish = {SQL_PORT}
-[[service.task]]
-name = "server"
-[service.task.postgres]
-version = 15
-data = "/var/lib/postgresql/shop"
-password = {{ secret = "replication" }}
-hba = ["host postgres shop samenet scram-sha-256"]
-parameters = {{ shared_buffers = "32MB", jit = "off" }}
-"""
-SCHEMA = f"""
-CREATE ROLE shop LOGIN PASSWORD '{PASSWORD}';
-CREATE TABLE writes (number bigint);
-CREATE TABLE runs (run text);
-GRANT ALL ON writes, runs TO shop;
-"""
 JOB = f"""
 [[service]]
 name = "tick"
@@ -55,73 +22,10 @@ name = "insert"
 command = ["sh", "-c", '''psql -X -h 127.0.0.1 -p {SQL_PORT} -c "INSERT INTO runs VALUES ('$MUSTER_RUN')"''']
 env = {{ PGUSER = "shop", PGDATABASE = "postgres", PGPASSWORD = {{ secret = "password" }} }}
 """
-WEB = f"""
-[[service]]
-name = "web"
-mode = "replicated"
-count = 2
-[[service.port]]
-name = "http"
-port = 8080
-publish = {WEB_PORT}
-host = "{HOST}"
-certificate = "none"
-[[service.task]]
-name = "server"
-[service.task.exec]
-command = ["sh", "-c", 'cd $(mktemp -d); printf %s "$GREETING" > index.html; exec busybox httpd -f -p 8080']
-env = {{ GREETING = {{ secret = "greeting" }} }}
-"""
-
-
-@pytest.fixture
-def cluster(request):
-    installation = Installation()
-    failures = request.session.testsfailed
-    yield installation
-    try:
-        if request.session.testsfailed > failures:
-            saved = DIRECTORY / "failures" / request.node.name
-            saved.mkdir(parents=True, exist_ok=True)
-            for guest in installation.guests:
-                if guest.console.exists():
-                    shutil.copy(guest.console, saved / f"{guest}.log")
-            if any(guest.pid() for guest in installation.guests):
-                (saved / "report.txt").write_text(installation.logs())
-    finally:
-        installation.down()
-
-
-def passed(step):
-    print(f"{time.strftime('%T')} {step}", flush=True)
-
-
-@contextlib.contextmanager
-def inserting(cluster):
-    """Inserts numbers through every guest."""
-    with contextlib.ExitStack() as stack:
-        sessions = {guest: stack.enter_context(contextlib.closing(Session(guest))) for guest in cluster.guests}
-        insert = "INSERT INTO writes VALUES ({})"
-        yield stack.enter_context(Requests(cluster.guests, lambda guest, n: sessions[guest].run(insert.format(n))))
-
-
-def read_page(guest, _=None):
-    assert get(guest, WEB_PORT) == get(guest, 80, HOST) == GREETING
-    return True
 
 
 def deploy(cluster):
-    for name, value in SECRETS.items():
-        cluster.run("secret", "create", name, input=value)
-    cluster.apply(DATABASE + WEB)
-    psql = "runuser -u postgres -- psql -XAtq -v ON_ERROR_STOP=1"
-    [primary] = wait_for(
-        lambda: [each for each in cluster.guests if each.run(psql, "SELECT pg_is_in_recovery()").strip() == "f"],
-        "a primary",
-    )
-    primary.run(psql, SCHEMA)
-    for guest in cluster.guests:
-        wait_for(lambda guest=guest: sql(guest, "SELECT 1") and read_page(guest), f"the ports of {guest}")
+    deploy_shop(cluster)
     cluster.apply(JOB)
     wait_for_job(cluster)
     cluster.apply(service_file())
@@ -137,11 +41,6 @@ def wait_for_job(cluster):
     wait_for(lambda: len(runs()) > before, "a run of the job")
     executed = runs()
     assert len(set(executed)) == len(executed), executed
-
-
-def assert_no_row_is_lost(cluster, writes):
-    acknowledged = set(writes.succeeded.copy())
-    assert not acknowledged - set(map(int, sql(cluster.guests[0], "SELECT number FROM writes")))
 
 
 def lasting_processes(guest):
@@ -269,7 +168,7 @@ def test_the_previous_release_is_upgraded_and_loses_power(cluster, tmp_path):
     cluster.create(old)
     passed("the previous release is installed")
     deploy(cluster)
-    with Ledger(cluster) as ledger, inserting(cluster) as writes:
+    with Ledger(cluster) as ledger, inserting(cluster.guests) as writes:
         cluster.wait_healthy()
         passed("the services run")
         upgrade(cluster, new, writes, ledger)

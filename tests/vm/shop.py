@@ -57,10 +57,15 @@ env = {{ GREETING = {{ secret = "greeting" }} }}
 """
 
 
-def deploy_shop(cluster: Installation, database: str = DATABASE) -> None:
-    """Creates the secrets, the services and the tables, and waits until every guest serves them."""
+def deploy_shop(cluster: Installation, database: str = DATABASE, on_primary: str = ":") -> None:
+    """Creates the secrets, the services and the tables, and waits until every guest serves them.
+
+    The script `on_primary` runs before the database has to be healthy.
+    """
     for name, value in SECRETS.items():
         cluster.run("secret", "create", name, input=value)
+    cluster.apply(database + WEB, "--detach")
+    primary_of(cluster).run(on_primary)
     cluster.apply(database + WEB)
     primary_of(cluster).run(PSQL, SCHEMA)
     for guest in cluster.guests:

@@ -65,8 +65,12 @@ impl Latest {
 /// Reads the clock.
 pub(crate) fn now() -> Instant {
     static LATEST: Mutex<Latest> = Mutex::new(Latest(None));
-    let mut latest = LATEST.lock().unwrap_or_else(PoisonError::into_inner);
-    latest.advance(clock::monotonic())
+    // Tests share a process. One with simulated time would use up the time limits of the others.
+    thread_local!(static OF_TEST: Mutex<Latest> = const { Mutex::new(Latest(None)) });
+    let read = |latest: &Mutex<Latest>| {
+        latest.lock().unwrap_or_else(PoisonError::into_inner).advance(clock::monotonic())
+    };
+    if cfg!(test) { OF_TEST.with(read) } else { read(&LATEST) }
 }
 
 /// Like [`tokio::time::timeout`], but a freeze uses up at most one slice of the limit.
@@ -101,6 +105,14 @@ mod tests {
         assert_eq!(latest.advance(host + SLICE) - begin, SLICE);
         assert_eq!(latest.advance(host + SLICE + HOUR) - begin, SLICE + MAX_STEP);
         assert_eq!(latest.advance(host + 2 * SLICE + HOUR) - begin, 2 * SLICE + MAX_STEP);
+    }
+
+    #[test]
+    fn simulated_time_of_another_test_does_not_count() {
+        let begin = now();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+        std::thread::spawn(|| runtime.unwrap().block_on(sleep(10 * SLICE))).join().unwrap();
+        assert!(begin.elapsed() <= MAX_STEP);
     }
 
     #[tokio::test]

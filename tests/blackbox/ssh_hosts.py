@@ -63,7 +63,10 @@ done
 SYSTEMCTL = """#!/bin/sh
 case $* in
 --version) echo systemd 252 ;;
-list-unit-files*) [ ! -e /run/enabled ] || echo muster.service enabled; cat /run/masked ;;
+list-unit-files*)
+    [ ! -e /run/overloaded ] || exit 1
+    states() { [ ! -e /run/enabled ] || echo muster.service enabled; [ ! -e /run/masked ] || cat /run/masked; }
+    for unit; do states | grep "^$unit " || true; done ;;
 "--quiet mask "*) echo "$3 masked" >>/run/masked ;;
 enable*muster.service*) [ -e /run/enabled ] || touch /run/enabled /run/start ;;
 daemon-reload) ;;

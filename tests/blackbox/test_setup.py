@@ -77,6 +77,10 @@ def test_setup_checks_the_hosts_and_forms_a_cluster_without_showing_a_token():
             config = tomllib.loads(operator.ssh(address, "cat /etc/muster/agent.toml"))
             assert config["balancer"]["listen"] == [address, "127.0.0.1"]
 
+        # Without a response from systemd, the agent's unit must not count as disabled.
+        operator.ssh(both[1], "touch /run/overloaded")
+        assert "systemd does not list its units" in operator.run("setup", *both, status=107).stderr
+
         commands = "".join(file.read_text() for file in operator.home.glob("*.commands"))
         assert '"muster", "join"' in commands
         assert TOKEN not in commands + formed.stdout + formed.stderr

@@ -41,8 +41,19 @@ muster_processes() {
 
 upgrade_status() { muster_processes; cluster_status; }
 
-# survey [PACKAGE]...
+# unit_states UNIT...
+# Listing all units can exceed systemctl's time limit on a busy host. It also fails if none exists, so it gets one that does.
+unit_states() {
+    states=$(systemctl list-unit-files --no-legend sysinit.target "$@") ||
+        { echo "systemd does not list its units; check the host's load and 'systemctl status'" >&2 && exit 1; }
+    echo "$states" | awk '$2 == "enabled" || $2 == "masked" { print $2 "=" $1 }'
+}
+
+# survey UNITS [PACKAGE]...
 survey() {
+    # shellcheck disable=SC2086
+    [ ! -d /run/systemd/system ] || unit_states $1
+    shift
     exec 2>/dev/null
     # shellcheck disable=SC1091
     (. /etc/os-release && echo "system=$PRETTY_NAME" && echo "family=$ID ${ID_LIKE:-}")
@@ -57,7 +68,6 @@ survey() {
     if [ -d /run/systemd/system ]; then
         systemctl --version | awk 'NR == 1 { print "systemd=" $2 }'
         systemctl list-units --state=active --type=service,socket --plain --no-legend | awk '{ print "active=" $1 }'
-        systemctl list-unit-files --state=enabled,masked --no-legend | awk '{ print $2 "=" $1 }'
         ! systemd-detect-virt --quiet --vm || echo virtual=yes
         ! systemctl --quiet is-enabled wg-quick@$tunnel || echo "enabled=wg-quick@$tunnel.service"
     fi

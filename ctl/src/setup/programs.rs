@@ -190,6 +190,14 @@ pub fn surveyed(requested: &[Program]) -> BTreeSet<String> {
     programs.flat_map(|it| it.packages).chain([DOCKER_CE, POSTGRESQL_SERVERS].map(str::to_owned)).collect()
 }
 
+/// The units of all programs.
+pub fn units() -> impl Iterator<Item = &'static str> {
+    known().chain(Program::parse(POSTGRESQL)).filter_map(|program| match program.unit {
+        Unit::Masked(unit) | Unit::Enabled(unit) => Some(unit),
+        Unit::Absent => None,
+    })
+}
+
 /// The programs that a member has and a further host lacks, other than the requested ones.
 pub fn inherited(requested: &[Program], hosts: &[Host], host: &Host) -> Vec<Program> {
     if host.is_member() || host.is_leaving {

@@ -55,7 +55,9 @@ async fn survey(
 ) -> Result<Host, String> {
     let mut host = Host { destination: destination.clone(), facts: login?, resolved: None, is_leaving };
     let packages = programs::surveyed(&request.programs);
-    let words: Vec<&str> = ["survey"].into_iter().chain(packages.iter().map(String::as_str)).collect();
+    let units = programs::units().chain([plan::AGENT_UNIT]).collect::<Vec<_>>().join(" ");
+    let words: Vec<&str> =
+        ["survey", &units].into_iter().chain(packages.iter().map(String::as_str)).collect();
     let facts = remote.call(&host, &words).await?;
     host.facts.extend(facts);
     let is_comparable =

@@ -133,8 +133,10 @@ impl Guard {
         }
         if let Some(session) = &mut self.session {
             let now = clock::now();
+            let left_ms = session.lease.remaining(now).as_millis();
             session.lease.lapse(now);
             self.keep_lease(now);
+            report!("the kill timer of {slot} has fired, with {left_ms} ms of the lease left");
         }
     }
 

@@ -3,6 +3,7 @@
 import json
 import shutil
 import subprocess
+import time
 
 import pytest
 
@@ -128,6 +129,21 @@ def test_an_adopted_database_is_copied_with_its_directories(site):
     primary.inside("fallocate", "-l", "3990K", site.mounts / "small/ballast")
     site.wait_text(primary, "problem", f"the disk of {site.mounts}/small is nearly full")
     primary.inside("rm", site.mounts / "small/ballast")
+
+
+def test_a_standby_allows_for_an_election_before_its_lost_primary_is_a_problem(site):
+    """A problem would halt a rolling update whose own switchover has ended the stream."""
+    primary, host, _ = site.settle()
+    start = time.monotonic()
+    host.run("nft", "add table inet t; add chain inet t o { type filter hook output priority 0; }")
+    host.run("nft", "add rule inet t o tcp dport 5432 reject with tcp reset")
+    primary.sql("CHECKPOINT")
+    site.wait_text(host, "problem", "cannot query the primary")
+    waited = time.monotonic() - start
+    host.run("nft", "delete table inet t")
+    site.settle()
+    # The first query fails after 2 s. The 10 s for an election count from the last observation of the stream.
+    assert waited > 6
 
 
 def test_a_former_primary_waits_for_its_mount_and_is_then_rewound(site):

@@ -29,7 +29,8 @@ const ASLEEP_TIME: Duration = Duration::from_secs(1);
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// The response of a primary that is stopping. It may wait for its archiver, which is no fault of a standby.
 const SHUTTING_DOWN: &str = "the database system is shutting down";
-/// After that response, the election is awaited for this long before an unreachable primary is a problem.
+/// After that response or the end of the stream, the election is awaited for this long before an unreachable primary is a problem.
+/// A problem would halt a rolling update during its own switchover.
 const ELECTION_TIME: Duration = Duration::from_secs(10);
 /// The wait event of a startup process that has found no more WAL in any source.
 const OUT_OF_WAL: &str = "RecoveryRetrieveRetryInterval";
@@ -58,8 +59,8 @@ pub(super) struct State {
     /// When the primary is examined next; `None` while streaming.
     next_probe: Option<Instant>,
     probe: Option<Background<Source>>,
-    /// When the primary was last seen to be stopping.
-    primary_stopping: Option<Instant>,
+    /// When the primary was last seen to be streaming or stopping.
+    last_contact: Option<Instant>,
     /// The position at which the primary was last found to lack the next segment.
     stalled_at: Option<u64>,
     /// The end of its WAL when it began to follow.
@@ -302,6 +303,7 @@ impl Postgres {
                 self.close_gate()?;
                 pgbackrest::note_streaming(&self.layout)?;
             }
+            self.standby.last_contact = Some(task_clock::now());
             self.hold.iter().for_each(|hold| hold.note_received(row.lsn("flushed_lsn")));
             self.watch_replay(&row, directive);
             observation.sample.is_streaming = true;
@@ -350,9 +352,9 @@ impl Postgres {
             }
             Some(Ok(_)) => self.standby.problem = None,
             Some(Err(Error::Failed(text))) if text.contains(SHUTTING_DOWN) => {
-                self.standby.primary_stopping = Some(now)
+                self.standby.last_contact = Some(now)
             }
-            Some(Err(_)) if self.standby.primary_stopping.is_some_and(|at| now < at + ELECTION_TIME) => {}
+            Some(Err(_)) if self.standby.last_contact.is_some_and(|at| now < at + ELECTION_TIME) => {}
             Some(Err(error)) => self.standby.problem = Some(error.to_string()),
             None => {}
         }

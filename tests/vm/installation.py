@@ -19,6 +19,7 @@ import image
 from lab import PORT, Lab, Layout
 from machines import TIMEOUT, Guest, in_parallel, wait_for
 from support import require_tool
+from user_mode import UserModeGuest
 
 OLD_MUSTERCTL = "/opt/musterctl-old"
 SQL_PORT = 15432
@@ -42,6 +43,8 @@ class Installation(Lab):
 
     def __init__(self) -> None:
         super().__init__(Layout(guests=3, guests_vote=True))
+        # Three emulated guests with a database would overload two cores.
+        self.guests = [UserModeGuest(guest.number) for guest in self.guests]
         self.musterctl = "musterctl"
 
     def boot(self) -> None:

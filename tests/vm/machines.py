@@ -95,43 +95,51 @@ class Guest:
     def create(self, image: Image) -> None:
         """Creates the disks and the network interfaces."""
         self.dir.mkdir(parents=True)
+        self.create_disks(image)
+        for n in (0, 1):
+            _ip(f"tuntap add {self.name}-{n} mode tap", f"link set {self.name}-{n} master br{n} up")
+        _ip(f"neighbour replace {self.control_ip} lladdr {self._mac(1)} dev br1")
+
+    def create_disks(self, image: Image) -> None:
+        """Creates the files from which the guest boots."""
         image.write_overlay(self.dir / "root.qcow2")
         (self.dir / "kernel").symlink_to(image.kernel)
         (self.dir / "initramfs").symlink_to(image.initramfs)
         with (self.dir / "second.img").open("wb") as disk:
             disk.truncate(SECOND_DISK_BYTES)
-        for n in (0, 1):
-            _ip(f"tuntap add {self.name}-{n} mode tap", f"link set {self.name}-{n} master br{n} up")
-        _ip(f"neighbour replace {self.control_ip} lladdr {self._mac(1)} dev br1")
 
     def _mac(self, network: int) -> str:
         return f"52:54:00:00:{network:02x}:{self.number:02x}"
 
     def pid(self) -> int | None:
-        """Returns QEMU's process ID, unless the guest is powered off."""
+        """Returns the guest's process ID, unless it is powered off."""
         return process_of(self.dir / "pid")
 
     def power_on(self, wait: bool = True) -> None:
         """Boots the guest, unless it is running."""
         if not self.pid():
-            # cache=unsafe omits only this machine's fsync: a flushed write has left QEMU, and survives `power_off`.
-            options = f"""
-                -name {self.name} -machine pc -accel tcg -cpu qemu64 -m {MEMORY_MIB} -nodefaults -display none
-                -kernel {self.dir}/kernel -initrd {self.dir}/initramfs
-                -drive file={self.dir}/root.qcow2,format=qcow2,if=virtio,cache=unsafe
-                -drive file={self.dir}/second.img,format=raw,if=virtio,cache=unsafe
-                -chardev file,id=console,path={self.console},append=on
-                -device virtio-serial-pci,max_ports=1 -device virtconsole,chardev=console
-                -device virtio-rng-pci -device i6300esb -action watchdog=reset
-                -qmp unix:{self.dir}/qmp,server=on,wait=off -pidfile {self.dir}/pid -daemonize
-            """.split()
-            for n in (0, 1):
-                options += ["-netdev", f"tap,id=n{n},ifname={self.name}-{n},script=no,downscript=no"]
-                options += ["-device", f"virtio-net-pci,netdev=n{n},mac={self._mac(n)},romfile="]
-            arguments = f"guest={self.number} systemd.hostname={self.name} net.ifnames=0 {KERNEL_ARGUMENTS}"
-            subprocess.run(["qemu-system-x86_64", *options, "-append", arguments], stdin=subprocess.DEVNULL, check=True)
+            self.start(f"guest={self.number} systemd.hostname={self.name} net.ifnames=0")
         if wait:
             self.wait_booted()
+
+    def start(self, arguments: str) -> None:
+        """Starts QEMU with these arguments for the kernel."""
+        # cache=unsafe omits only this machine's fsync: a flushed write has left QEMU, and survives `power_off`.
+        options = f"""
+            -name {self.name} -machine pc -accel tcg -cpu qemu64 -m {MEMORY_MIB} -nodefaults -display none
+            -kernel {self.dir}/kernel -initrd {self.dir}/initramfs
+            -drive file={self.dir}/root.qcow2,format=qcow2,if=virtio,cache=unsafe
+            -drive file={self.dir}/second.img,format=raw,if=virtio,cache=unsafe
+            -chardev file,id=console,path={self.console},append=on
+            -device virtio-serial-pci,max_ports=1 -device virtconsole,chardev=console
+            -device virtio-rng-pci -device i6300esb -action watchdog=reset
+            -qmp unix:{self.dir}/qmp,server=on,wait=off -pidfile {self.dir}/pid -daemonize
+        """.split()
+        for n in (0, 1):
+            options += ["-netdev", f"tap,id=n{n},ifname={self.name}-{n},script=no,downscript=no"]
+            options += ["-device", f"virtio-net-pci,netdev=n{n},mac={self._mac(n)},romfile="]
+        arguments += f" {KERNEL_ARGUMENTS}"
+        subprocess.run(["qemu-system-x86_64", *options, "-append", arguments], stdin=subprocess.DEVNULL, check=True)
 
     def wait_booted(self) -> None:
         """Waits until the guest runs commands."""
@@ -139,7 +147,7 @@ class Guest:
 
     def power_off(self) -> None:
         """Cuts the power. The page cache is lost; writes that have reached the virtual disks are not."""
-        support.kill_all([pid] if (pid := self.pid()) else [])
+        support.kill_all(support.process_tree(pid) if (pid := self.pid()) else [])
 
     def pause(self, clock: bool = False) -> None:
         """Stops the guest. With `clock`, its clock stops too, so that it cannot detect the pause."""

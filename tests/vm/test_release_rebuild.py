@@ -10,7 +10,7 @@ from datetime import datetime
 import packages
 from client import Client
 from cluster import environment
-from installation import Requests, get, passed, sql
+from installation import PAUSE, Requests, get, passed, sql
 from ledger import Ledger, service_file
 from machines import HARNESS_IP, NAMESPACE, TIMEOUT, Guest, in_parallel, wait_for
 from s3_store import BUCKET, REGION, S3Store
@@ -48,25 +48,20 @@ def admit(operator, cluster):
 
     def start_sshd(guest):
         guest.write("/root/.ssh/authorized_keys", operator.key.with_suffix(".pub").read_text())
-        # PAM and the default key exchange take seconds under emulation, as does the first start of a large program.
-        guest.write("/etc/ssh/sshd_config.d/vm.conf", "UsePAM no\nKexAlgorithms curve25519-sha256\n")
-        guest.run("systemctl enable --now ssh; restic version; pgbackrest version")
+        # PAM would slow down each login.
+        guest.write("/etc/ssh/sshd_config.d/vm.conf", "UsePAM no\n")
+        guest.run("systemctl enable --now ssh")
         return f"{guest.ip} {guest.run('cat /etc/ssh/ssh_host_ed25519_key.pub')}"
 
     operator.known_hosts.write_text("".join(in_parallel(start_sshd, cluster.guests)))
 
 
-def operate(operator, *arguments, input="", attempts=1):
+def operate(operator, *arguments, input=""):
     """Runs a command with its progress on the terminal."""
     command = operator.command("--yes", "--timeout", f"{STEP_LIMIT:g}s", *arguments)
-    for _ in range(attempts):
-        passed(f"musterctl {' '.join(map(str, arguments))}")
-        done = subprocess.run(
-            command, input=input, text=True, env=environment() | operator.variables, timeout=STEP_LIMIT
-        )
-        if done.returncode == 0:
-            break
-    done.check_returncode()
+    passed(f"musterctl {' '.join(map(str, arguments))}")
+    variables = environment() | operator.variables
+    subprocess.run(command, input=input, text=True, env=variables, timeout=STEP_LIMIT, check=True)
 
 
 def backups(operator):
@@ -169,7 +164,8 @@ def test_the_previous_release_is_upgraded_backed_up_and_rebuilt(cluster, tmp_pat
     with S3Store(HARNESS_IP, f"/run/netns/{NAMESPACE}") as store:
         operator.variables = store.key.environment
         deploy(cluster, store)
-        with Requests([FRONT], read_route) as pages, inserting([FRONT]) as rows, Client(cluster.guests) as files:
+        files = Client(cluster.guests, interval=PAUSE)
+        with Requests([FRONT], read_route) as pages, inserting([FRONT]) as rows, files:
             load = Load(cluster, pages, rows, files)
             load.wait_served()
             with load.step("the upgrade"):
@@ -195,8 +191,7 @@ def test_the_previous_release_is_upgraded_backed_up_and_rebuilt(cluster, tmp_pat
         store.move(f"/run/netns/{NAMESPACE}")
         admit(operator, cluster)
         start = time.monotonic()
-        # Under emulation, the first TLS handshake of each further host can exceed the time limit of `join`.
-        operate(operator, *setup, "--network", "10.0.0.0/24", "--restore", kit, attempts=len(cluster.guests))
+        operate(operator, *setup, "--network", "10.0.0.0/24", "--restore", kit)
         wait_for(lambda: read_route(FRONT), "the route")
         wait_for(lambda: sql(cluster.guests[0], "INSERT INTO writes VALUES (-1) RETURNING 1"), "a commit")
         passed(f"the rebuild took {time.monotonic() - start:.0f} s")

@@ -84,7 +84,9 @@ pub fn config_text(access: &Access, ca_file: Option<&Path>) -> Result<String, Er
 /// The cause, without the headers of an HTTP request, and a remedy for the common faults of a store.
 pub fn success(output: process::Output) -> Result<String, Error> {
     let error = output.stderr.split_once("ERROR: ").filter(|_| !output.status.success());
-    let Some((_, error)) = error else { return output.success(PROGRAM) };
+    let Some((_, error)) = error else {
+        return output.success(PROGRAM).map(|text| without_warnings(&text).to_owned());
+    };
     let line = error.lines().next().unwrap_or_default().trim_end_matches(':');
     let cause = line.split_once("]: ").map_or(line, |(_, cause)| cause);
     let code = error.split_once("<Code>").and_then(|(_, rest)| rest.split_once('<'));
@@ -92,6 +94,14 @@ pub fn success(output: process::Output) -> Result<String, Error> {
     let remedy = REMEDIES.iter().find(|(signs, _)| signs.iter().any(|sign| cause.contains(sign)));
     let remedy = remedy.map(|(_, remedy)| format!("; {remedy}")).unwrap_or_default();
     Err(Error::Failed(format!("{PROGRAM} failed: {cause}{code}{remedy}")))
+}
+
+/// Version 2.55 prints its warnings about the options to stdout, before it applies the log levels.
+fn without_warnings(mut text: &str) -> &str {
+    while let Some((_, rest)) = text.strip_prefix("P00   WARN: ").and_then(|line| line.split_once('\n')) {
+        text = rest;
+    }
+    text
 }
 
 fn options(access: &Access, ca_file: Option<&Path>) -> Result<Vec<(&'static str, String)>, Error> {
@@ -125,4 +135,22 @@ fn options(access: &Access, ca_file: Option<&Path>) -> Result<Vec<(&'static str,
         }
     }
     Ok(options)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::ExitStatus;
+
+    use super::*;
+
+    #[test]
+    fn a_warning_before_the_output_is_not_part_of_it() {
+        let warning = "P00   WARN: environment contains invalid option 'allow-root'\n";
+        for content in ["", "token", &format!("first\n{warning}")] {
+            for stdout in [content.to_owned(), format!("{warning}{content}")] {
+                let output = process::Output { status: ExitStatus::default(), stdout, stderr: String::new() };
+                assert_eq!(success(output).unwrap(), content);
+            }
+        }
+    }
 }

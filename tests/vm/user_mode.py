@@ -6,7 +6,7 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from image import Image
+from image import HERE, Image
 from machines import MEMORY_MIB, Guest
 from support import require_tool
 
@@ -18,6 +18,10 @@ for n in 0 1; do /busybox ip address add "10.0.$n.$guest/24" dev "eth$n"; /busyb
 /busybox ln -s tty0 /dev/hvc0
 /busybox mount -t ext4 /dev/ubda /root
 /busybox mount -t hostfs -o ro none /root/usr/lib/modules
+/busybox cp /ignore_dontfork.so /root/usr/lib
+unit=/root/etc/systemd/system/muster-guard.service.d
+/busybox mkdir -p $unit
+/busybox printf '[Service]\\nEnvironment=LD_PRELOAD=/usr/lib/ignore_dontfork.so\\n' >$unit/user-mode.conf
 exec /busybox switch_root /root /sbin/init
 """
 
@@ -31,6 +35,8 @@ class UserModeGuest(Guest):
         with tempfile.TemporaryDirectory() as temporary:
             shutil.copy(require_tool("busybox"), temporary)
             Path(temporary, "init").write_text(INIT)
+            compiler = [require_tool("cc"), "-Wall", "-Werror", "-shared", "-fPIC", "-o", "ignore_dontfork.so"]
+            subprocess.run([*compiler, HERE / "ignore_dontfork.c"], cwd=temporary, check=True)
             script = "mkdir dev root; chmod +x init; find . | ./busybox cpio -o -H newc"
             packed = subprocess.run(["sh", "-ec", script], cwd=temporary, capture_output=True, check=True)
         (self.dir / "initramfs").write_bytes(packed.stdout)

@@ -42,11 +42,15 @@ muster_processes() {
 upgrade_status() { muster_processes; cluster_status; }
 
 # unit_states UNIT...
-# Listing all units can exceed systemctl's time limit on a busy host. It also fails if none exists, so it gets one that does.
+# On a busy host, list-unit-files can time out without UNITs. It also fails if none of them exists, so sysinit.target is added.
 unit_states() {
-    states=$(systemctl list-unit-files --no-legend sysinit.target "$@") ||
-        { echo "systemd does not list its units; check the host's load and 'systemctl status'" >&2 && exit 1; }
-    echo "$states" | awk '$2 == "enabled" || $2 == "masked" { print $2 "=" $1 }'
+    if ! files=$(systemctl list-unit-files --no-legend sysinit.target "$@") ||
+        ! active=$(systemctl list-units --state=active --type=service,socket --plain --no-legend); then
+        echo "systemd does not list its units; check the host's load and 'systemctl status'" >&2
+        exit 1
+    fi
+    echo "$files" | awk '$2 == "enabled" || $2 == "masked" { print $2 "=" $1 }'
+    printf %s "$active" | awk '{ print "active=" $1 }'
 }
 
 # survey UNITS [PACKAGE]...
@@ -67,7 +71,6 @@ survey() {
     ss -Hlntu | awk '{ sub(/.*:/, "", $5); print "port=" $1, $5 }'
     if [ -d /run/systemd/system ]; then
         systemctl --version | awk 'NR == 1 { print "systemd=" $2 }'
-        systemctl list-units --state=active --type=service,socket --plain --no-legend | awk '{ print "active=" $1 }'
         ! systemd-detect-virt --quiet --vm || echo virtual=yes
         ! systemctl --quiet is-enabled wg-quick@$tunnel || echo "enabled=wg-quick@$tunnel.service"
     fi

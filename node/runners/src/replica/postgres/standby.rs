@@ -310,7 +310,8 @@ impl Postgres {
             observation.sample.position = position.map(|(timeline, offset)| Position { timeline, offset });
         } else if directive.delay().is_some() && self.has_wal_to_apply(&row) {
             let next_probe = Some(task_clock::now() + PROBE_INTERVAL);
-            self.standby = State { next_probe, replayed: self.standby.replayed, ..State::default() };
+            let State { replayed, last_contact, .. } = self.standby;
+            self.standby = State { next_probe, replayed, last_contact, ..State::default() };
             // It may read the archive indefinitely.
             if self.hold.take_if(|_| restore_gate::is_open(&self.layout)).is_some() {
                 pgbackrest::note_streaming(&self.layout)?;

@@ -43,7 +43,7 @@ blackbox:
     cargo build -p muster -p musterctl
     . .ci/env && tests/blackbox/run
 
-# Tests replicated volumes in emulated guests (docs/internals/vm-tests.md); needs root, qemu-system-x86 and debootstrap.
+# Tests replicated volumes in emulated guests (docs/internals/vm-tests.md); needs root and '.ci/install vm'.
 vm *ARGS:
     cargo build -p muster -p musterctl
     . .ci/env && tests/vm/run test {{ARGS}}

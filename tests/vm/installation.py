@@ -74,7 +74,7 @@ class Installation(Lab):
         token = self.run("--quiet", "token", "create", "--uses", str(len(others))).stdout
         join = f"muster join --now {first.ip}:{PORT}; echo joined"
         for other in others:
-            # Under emulation, the first TLS handshake can exceed the time limit of `join`.
+            # On a slow guest, the first TLS handshake can exceed the time limit of `join`.
             wait_for(functools.partial(other.run, join, token), f"{other} to join")
         in_parallel(lambda guest: guest.run("sync"), self.guests)
         self.wait_healthy()
@@ -106,7 +106,7 @@ def install(guest: Guest, package: Path) -> str:
 class Session:
     """A database connection through the published port of a guest. After a failure, the next statement opens another.
 
-    It is kept open because a new connection for each statement overloads an emulated guest.
+    It is kept open because a new connection for each statement overloads a guest.
     """
 
     def __init__(self, guest: Guest) -> None:

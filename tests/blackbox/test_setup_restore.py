@@ -93,6 +93,16 @@ def await_backup(operator):
     return wait_for(path, "a tested backup", timeout=PATIENCE, interval=2)
 
 
+def save_as_unschedulable(operator, node):
+    """Waits for a backup of the state in which a node is in maintenance, cordoned and drained."""
+    operator.run("node", "maintenance", "on", node)
+    operator.run("node", "cordon", node)
+    operator.run("drain", node, "--detach")
+    # A changed secret starts the next backup.
+    revision = json.loads(operator.run("-o", "json", "secret", "create", "other", input="text").stdout)["revision"]
+    wait_for(lambda: backups(operator)["repository"]["state_revision"] >= revision, "the backup", PATIENCE, interval=1)
+
+
 @contextlib.contextmanager
 def hosts(store, *names):
     """New hosts. The store has another port for each pair, so only the URL in an edited kit works."""
@@ -145,6 +155,7 @@ def lost(tmp_path_factory):
             operator.run("--timeout", f"{PATIENCE}s", "service", "apply", "-f", "-", input=SERVICES)
             sql(operator, "CREATE TABLE rows AS SELECT generate_series(1, 1000)")
             path = await_backup(operator)
+            save_as_unschedulable(operator, "h1")
             shutil.copytree(operator.home / ".config", kit.parent / ".config")
         store.revoke(store.key)
         yield store, kit, path
@@ -190,7 +201,7 @@ def test_one_command_rebuilds_the_cluster_and_continues_after_interruptions(lost
         assert re.findall(r"(?m)^(\w+) +20.* started$", done.stdout) == ["db", "mariadb", "redis"]
         assert ask_roles(operator, "GET item", "SELECT id FROM shop.item") == ["1", "2"]
         assert sql(operator, "SELECT count(*) FROM rows") == "1000"
-        # The node h1 has kept its label.
+        # The node h1 has kept its label, and accepts instances again.
         assert states(operator)["app"] == "running"
 
         sql(operator, "INSERT INTO rows VALUES (1001)")

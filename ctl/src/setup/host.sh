@@ -317,6 +317,12 @@ recover_cluster() {
 
 remove_old_node() { ctl --timeout 60s --yes node remove "$1" --host-is-off; }
 
+make_schedulable() {
+    ctl --timeout 60s undrain "$@"
+    ctl --timeout 60s node uncordon "$@"
+    ctl --timeout 60s node maintenance off "$@"
+}
+
 finish_recovery() { ctl --timeout 60s recover finish --detach; }
 
 restore_status() { query backups 10s backup status; query recovery 10s recover status; cluster_status; }

@@ -1,13 +1,20 @@
 //! `cluster set voters=…`, `node promote`, `node demote` and `node unpin`.
 
+use std::time::Duration;
+
 use muster_core::state::voting::VoterCount;
 use muster_proto::v1 as pb;
 use muster_view::outcome::Outcome;
+use tokio::time::Instant;
 
 use super::{Run, each_once, find_node};
 use crate::cli::node::PinArgs;
 use crate::failure::Failure;
 use crate::wait::{self, Verdict};
+
+/// How long a change must stay impossible before the wait ends. After an election or a change of the voters, the leader can
+/// briefly count too few of them as reachable.
+const IMPOSSIBLE_FOR: Duration = Duration::from_secs(3);
 
 pub(super) fn parse_count(text: &str) -> Result<VoterCount, Failure> {
     VoterCount::parse(text).ok_or_else(|| {
@@ -57,17 +64,24 @@ fn has_lost_leadership(status: &pb::ClusterStatus) -> bool {
     !status.stale && status.answered_by != status.leader
 }
 
+fn evaluate(status: &pb::ClusterStatus, now: Instant, impossible_since: &mut Option<Instant>) -> Verdict {
+    let Some(voting) = status.voting.as_ref().filter(|_| status.pause.is_none()) else {
+        return Verdict::Done;
+    };
+    if !voting.settled || has_lost_leadership(status) {
+        *impossible_since = None;
+    } else if voting.waiting.is_empty() || now >= *impossible_since.get_or_insert(now) + IMPOSSIBLE_FOR {
+        return Verdict::Done;
+    }
+    let awaited = if voting.waiting.is_empty() { "the voters to change" } else { &voting.waiting };
+    Verdict::Waiting(vec![awaited.to_owned()])
+}
+
 /// Waits until no further change is due, and adds the result to the reply. A change that lacks nodes, or waits for the end of a
 /// pause, is carried out later and yields a warning.
 async fn report_voters(run: &mut Run, reply: &mut pb::ActReply) -> Result<(), Failure> {
-    let status = wait::until(run, |status, _| match &status.voting {
-        Some(voting) if (!voting.settled || has_lost_leadership(status)) && status.pause.is_none() => {
-            let awaited = if voting.waiting.is_empty() { "the voters to change" } else { &voting.waiting };
-            Verdict::Waiting(vec![awaited.to_owned()])
-        }
-        Some(_) | None => Verdict::Done,
-    })
-    .await?;
+    let mut impossible_since = None;
+    let status = wait::until(run, |status, now| evaluate(status, now, &mut impossible_since)).await?;
     let mut voters: Vec<&str> =
         status.voting.iter().flat_map(|voting| &voting.voters).map(String::as_str).collect();
     voters.sort_unstable();
@@ -79,6 +93,21 @@ async fn report_voters(run: &mut Run, reply: &mut pb::ActReply) -> Result<(), Fa
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_wait_outlasts_a_brief_shortage_of_voters() {
+        let (start, mut since) = (Instant::now(), None);
+        let mut is_done = |second, settled, waiting: &str| {
+            let voting = pb::VotingStatus { settled, waiting: waiting.to_owned(), ..Default::default() };
+            let status = pb::ClusterStatus { voting: Some(voting), ..Default::default() };
+            matches!(evaluate(&status, start + Duration::from_secs(second), &mut since), Verdict::Done)
+        };
+        assert!(is_done(0, true, ""));
+        assert!(!is_done(0, true, "too few voters"));
+        assert!(!is_done(2, false, "in progress"));
+        assert!(!is_done(4, true, "too few voters"));
+        assert!(is_done(7, true, "too few voters"));
+    }
 
     #[test]
     fn only_a_current_status_from_another_node_than_the_leader_is_inconclusive() {

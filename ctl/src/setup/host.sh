@@ -313,15 +313,16 @@ recover_cluster() {
     restrict_balancer "$2"
     muster recover --now --kit - --confirm="$1" --listen "$2" "$3" >/dev/null
     revoke_tokens
+    # New hosts inherit these nodes. Only the old host would have ended the drain for its reboot.
+    nodes=$(ctl --timeout 60s -o name node list)
+    for node in $nodes; do
+        ctl --timeout 60s undrain "$node"
+        ctl --timeout 60s node uncordon "$node"
+        ctl --timeout 60s node maintenance off "$node"
+    done
 }
 
 remove_old_node() { ctl --timeout 60s --yes node remove "$1" --host-is-off; }
-
-make_schedulable() {
-    ctl --timeout 60s undrain "$@"
-    ctl --timeout 60s node uncordon "$@"
-    ctl --timeout 60s node maintenance off "$@"
-}
 
 finish_recovery() { ctl --timeout 60s recover finish --detach; }
 

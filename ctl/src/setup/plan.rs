@@ -196,10 +196,6 @@ fn plan_nodes(plan: &mut Plan, request: &Request, hosts: &[Host], old_nodes: Opt
         old_nodes.into_iter().flatten().filter(|name| hosts.iter().all(|host| host.node_name() != **name));
     plan.steps.extend(gone.map(|name| (member, Action::RemoveOldNode(name.clone()))));
     plan.steps.extend(new.map(|(index, address)| (index, Action::Join(address))));
-    // A copy has no recovery to finish, but its first host can inherit a node too.
-    if old_nodes.is_some() || (request.rebuild.as_ref().is_some_and(|it| it.is_copy) && plan.adds_nodes()) {
-        plan.steps.push((member, Action::MakeSchedulable));
-    }
     plan.steps.extend(old_nodes.map(|_| (member, Action::FinishRecovery)));
 }
 

@@ -135,12 +135,6 @@ impl Executor<'_> {
                 self.remote.call_with(host, &words, kit.print().as_bytes()).await
             }
             Action::RemoveOldNode(name) => self.change(host, &["remove_old_node", name]).await,
-            Action::MakeSchedulable => {
-                let names: Vec<String> = hosts.iter().map(Host::node_name).collect();
-                let mut words = vec!["make_schedulable"];
-                words.extend(names.iter().map(String::as_str));
-                self.change(host, &words).await
-            }
             Action::FinishRecovery => self.change(host, &["finish_recovery"]).await,
             Action::Join(address) => {
                 let member = &hosts[self.plan.member()];

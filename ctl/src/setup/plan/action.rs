@@ -26,8 +26,6 @@ pub enum Action {
     Recover(Ipv4Addr),
     RemoveOldNode(String),
     Join(Ipv4Addr),
-    /// Ends the drains, cordons and maintenance that new hosts have inherited with the nodes of old ones.
-    MakeSchedulable,
     /// Follows the joins, so that services are spread over all hosts.
     FinishRecovery,
 }
@@ -57,7 +55,7 @@ impl Action {
     }
 
     pub fn forms_cluster(&self) -> bool {
-        self.adds_node() || matches!(self, Self::RemoveOldNode(_) | Self::MakeSchedulable)
+        self.adds_node() || matches!(self, Self::RemoveOldNode(_))
     }
 
     pub fn describe(&self, host: &Host) -> String {
@@ -76,7 +74,6 @@ impl Action {
                 format!("restore the cluster as node {} at {address}", host.node_name())
             }
             Self::RemoveOldNode(name) => format!("remove the old node {name}"),
-            Self::MakeSchedulable => "end the old hosts' drains, cordons and maintenance".to_owned(),
             Self::FinishRecovery => "finish the recovery".to_owned(),
             Self::Join(address) => format!("join as node {} at {address}", host.node_name()),
         })

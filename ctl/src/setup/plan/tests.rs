@@ -211,11 +211,10 @@ fn a_rebuild_continues_and_removes_only_nodes_that_its_recovery_has_confirmed_of
         "h1: restore the cluster as node h1 at 10.0.0.1",
         "h1: remove the old node h3",
         "h2: join as node h2 at 10.0.0.2",
-        "h1: end the old hosts' drains, cordons and maintenance",
         "h1: finish the recovery",
     ];
     assert_eq!(steps(&rebuild(false), &[new(1), new(2)]), all);
-    assert_eq!(steps(&rebuild(true), &[new(1), new(2)]), [all[0], all[2], all[3]]);
+    assert_eq!(steps(&rebuild(true), &[new(1), new(2)]), [all[0], all[2]]);
     assert_eq!(steps(&rebuild(false), &[new(2), recovered("held", "confirmed-off")]), all[1..]);
     assert_eq!(steps(&rebuild(false), &[recovered("held", "unknown")]), all[3..]);
     assert!(steps(&rebuild(false), &[recovered("finished", "confirmed-off")]).is_empty());

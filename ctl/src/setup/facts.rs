@@ -3,6 +3,8 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use muster_commands::ssh::Destination;
+use muster_core::command::Role;
+use muster_core::state::voting::Pin;
 use muster_view::health::Severity;
 use muster_view::state::{AgentState, NodeRole, NodeState, RestoreHostState, RestoreState};
 use serde_json::Value;
@@ -81,6 +83,9 @@ impl Facts {
                 node["role"].as_str().map(NodeRole::from),
                 Some(NodeRole::Voter | NodeRole::Witness)
             ),
+            may_vote: node["wanted_role"] != Role::Worker.as_str()
+                && node["vote_pin"] != Pin::NonVoter.as_str()
+                && node["drain"].is_null(),
             version: text(&node["version"]),
         };
         let problem = |finding: &Value| Problem {
@@ -197,6 +202,13 @@ pub struct Recovery {
 }
 
 impl Cluster {
+    /// Whether voters are missing, although the selected nodes would be enough.
+    pub fn lacks_voters(&self, is_selected: fn(&Node) -> bool) -> bool {
+        let nodes = self.nodes.iter().filter(|node| is_selected(node)).count();
+        self.voters < self.wanted_voters
+            && u64::try_from(nodes).is_ok_and(|nodes| nodes >= self.wanted_voters)
+    }
+
     pub fn node(&self, name: &str) -> Option<&Node> {
         self.nodes.iter().find(|node| node.name == name)
     }
@@ -204,6 +216,7 @@ impl Cluster {
 
 /// A node of the cluster.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts about a node")]
 pub struct Node {
     pub name: String,
     /// The first advertised HOST:PORT.
@@ -212,6 +225,8 @@ pub struct Node {
     /// Whether its agent responds. The guard alone keeps a node alive.
     pub has_agent: bool,
     pub is_voter: bool,
+    /// Whether it can get a vote. Workers, and demoted and drained nodes, cannot.
+    pub may_vote: bool,
     /// The agent's version and commit.
     pub version: String,
 }

@@ -85,6 +85,13 @@ impl Setup<'_> {
         if !self.args.dry_run {
             self.confirm(&checked).await?;
             let cluster = self.carry_out(&mut checked).await?;
+            if checked.plan.adds_nodes() && cluster.lacks_voters(|_| true) {
+                let warning = format!(
+                    "the cluster has {} of {} voters, because workers and demoted or drained nodes get no vote; see 'musterctl node list'",
+                    cluster.voters, cluster.wanted_voters
+                );
+                self.warn(&mut report.warnings, &[warning]);
+            }
             (report.profile, report.voters) = (Some(cluster.profile), Some(cluster.voters));
             report.nodes = cluster.nodes.into_iter().map(|node| node.name).collect();
             if let Some(rebuild) = &self.request.rebuild {

@@ -189,13 +189,32 @@ fn unsettled(cluster: &Cluster, hosts: &[Host], has_grown: bool) -> Vec<String> 
         "its node is not alive; check that UDP port {DEFAULT_PORT} is open, and see 'journalctl -u muster'"
     );
     let mut missing: Vec<String> = hosts.iter().filter(is_down).map(|host| host.about(&down)).collect();
-    let has_enough_nodes =
-        u64::try_from(cluster.nodes.len()).is_ok_and(|nodes| nodes >= cluster.wanted_voters);
-    if has_grown && has_enough_nodes && cluster.voters < cluster.wanted_voters {
+    if has_grown && cluster.lacks_voters(|node| node.is_voter || node.may_vote) {
         let Cluster { voters, wanted_voters, .. } = cluster;
         missing.push(format!(
             "the cluster has {voters} of {wanted_voters} voters; see 'musterctl cluster show'"
         ));
     }
     missing
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn votes_are_awaited_only_if_enough_nodes_can_get_one() {
+        let waits = |third| {
+            let cluster = json!({ "quorum": { "voters": 1 }, "voting": { "target": 3 } });
+            let status =
+                json!({ "cluster": cluster, "nodes": [{ "role": "voter", "drain": {} }, {}, third] });
+            !unsettled(&Facts::parse(&format!("status={status}")).cluster().unwrap(), &[], true).is_empty()
+        };
+        assert!(waits(json!({ "role": "worker", "wanted_role": "auto" })));
+        assert!(!waits(json!({ "wanted_role": "worker" })));
+        assert!(!waits(json!({ "vote_pin": "non-voter" })));
+        assert!(!waits(json!({ "drain": {} })));
+    }
 }

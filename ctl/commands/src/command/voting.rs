@@ -64,13 +64,19 @@ fn has_lost_leadership(status: &pb::ClusterStatus) -> bool {
     !status.stale && status.answered_by != status.leader
 }
 
-fn evaluate(status: &pb::ClusterStatus, now: Instant, impossible_since: &mut Option<Instant>) -> Verdict {
+/// `impossible_until` is the end of the wait if the change stays impossible for `patience`.
+fn evaluate(
+    status: &pb::ClusterStatus,
+    now: Instant,
+    patience: Duration,
+    impossible_until: &mut Option<Instant>,
+) -> Verdict {
     let Some(voting) = status.voting.as_ref().filter(|_| status.pause.is_none()) else {
         return Verdict::Done;
     };
     if !voting.settled || has_lost_leadership(status) {
-        *impossible_since = None;
-    } else if voting.waiting.is_empty() || now >= *impossible_since.get_or_insert(now) + IMPOSSIBLE_FOR {
+        *impossible_until = None;
+    } else if voting.waiting.is_empty() || now >= *impossible_until.get_or_insert(now + patience) {
         return Verdict::Done;
     }
     let awaited = if voting.waiting.is_empty() { "the voters to change" } else { &voting.waiting };
@@ -80,8 +86,11 @@ fn evaluate(status: &pb::ClusterStatus, now: Instant, impossible_since: &mut Opt
 /// Waits until no further change is due, and adds the result to the reply. A change that lacks nodes, or waits for the end of a
 /// pause, is carried out later and yields a warning.
 async fn report_voters(run: &mut Run, reply: &mut pb::ActReply) -> Result<(), Failure> {
-    let mut impossible_since = None;
-    let status = wait::until(run, |status, now| evaluate(status, now, &mut impossible_since)).await?;
+    // A short --timeout must not turn the warning into a failure.
+    let patience = IMPOSSIBLE_FOR.min(run.client.deadline().saturating_duration_since(Instant::now()) / 4);
+    let mut impossible_until = None;
+    let status =
+        wait::until(run, |status, now| evaluate(status, now, patience, &mut impossible_until)).await?;
     let mut voters: Vec<&str> =
         status.voting.iter().flat_map(|voting| &voting.voters).map(String::as_str).collect();
     voters.sort_unstable();
@@ -96,11 +105,14 @@ mod tests {
 
     #[test]
     fn the_wait_outlasts_a_brief_shortage_of_voters() {
-        let (start, mut since) = (Instant::now(), None);
+        let (start, mut until) = (Instant::now(), None);
         let mut is_done = |second, settled, waiting: &str| {
             let voting = pb::VotingStatus { settled, waiting: waiting.to_owned(), ..Default::default() };
             let status = pb::ClusterStatus { voting: Some(voting), ..Default::default() };
-            matches!(evaluate(&status, start + Duration::from_secs(second), &mut since), Verdict::Done)
+            matches!(
+                evaluate(&status, start + Duration::from_secs(second), IMPOSSIBLE_FOR, &mut until),
+                Verdict::Done
+            )
         };
         assert!(is_done(0, true, ""));
         assert!(!is_done(0, true, "too few voters"));

@@ -8,18 +8,14 @@ use super::Violation;
 use crate::{Cluster, wait};
 
 const NAME: &str = "replicas agree";
-/// The time limit for observing two agents at the same revision, while new entries keep arriving.
+/// The time limit for observing all agents at the same revision, while new entries keep arriving.
 const LIMIT: Duration = Duration::from_secs(10);
 
-/// Compares the local state of each agent with that of the next. Under load, all of them are rarely at one revision at once.
+/// Compares the local states of all agents.
 #[must_use]
 pub fn judge(cluster: &Cluster) -> Vec<Violation> {
     let names = cluster.others(&[]);
-    names.windows(names.len().clamp(1, 2)).flat_map(|pair| compare(cluster, pair)).collect()
-}
-
-fn compare(cluster: &Cluster, names: &[String]) -> Vec<Violation> {
-    let compared = wait::until(LIMIT, &format!("{} to be at the same revision", names.join(" and ")), || {
+    let compared = wait::until(LIMIT, "all agents to have applied the same", || {
         let ask = |name: &String| cluster.api().stale_status(name).map_err(|e| format!("{name}: {e}"));
         let copies: Vec<v1::ClusterStatus> = names.iter().map(ask).collect::<Result<_, _>>()?;
         let revision = copies[0].revision;

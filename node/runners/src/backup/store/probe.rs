@@ -1,7 +1,7 @@
 //! Tests that this host can take and restore backups (B1).
 
 use std::collections::BTreeMap;
-use std::fs::{File, Permissions};
+use std::fs::Permissions;
 use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,6 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
 use super::PROBE_TIME;
-use crate::backup::memory_file::MemoryFile;
 use crate::backup::pgbackrest::{self, PgBackRest};
 use crate::backup::restic::Restic;
 use crate::backup::{checked_store, cluster_of, versions};
@@ -45,7 +44,7 @@ pub(super) async fn run(
         }
         directory.check_users(&users).await?;
     }
-    use_object(access, token).await?;
+    use_objects(access).await?;
     Restic::new(access)?.snapshots().await.map(drop).map_err(|error| {
         Error::Failed(format!(
             "cannot read {}: {error}; if it belongs to an earlier recovery kit, use that kit or another URL",
@@ -87,31 +86,32 @@ async fn check_databases(postgres: &[PostgresSpec]) -> Result<Vec<User>, Error> 
     Ok(users)
 }
 
-/// Lists the store, and writes, reads and deletes an object.
-async fn use_object(access: &Access, token: &str) -> Result<(), Error> {
-    let program = PgBackRest::new(&Access { path: cluster_of(access).to_owned(), ..access.clone() })?;
+/// Lists the store, and creates, reads and deletes an empty repository. pgBackRest 2.60 has no command that writes an object.
+async fn use_objects(access: &Access) -> Result<(), Error> {
+    let failed = |action| move |error| Error::Failed(format!("cannot {action}: {error}"));
     let random = getrandom::u64().map_err(|error| Error::Failed(format!("cannot draw a name: {error}")))?;
-    let (name, content) = (format!("_probe-{random:016x}"), MemoryFile::new(token.as_bytes())?);
-    // The list comes first, because some stores create a missing bucket at the first write.
-    let steps = [
-        ("list the store", "repo-ls", None),
-        ("write an object", "repo-put", Some("--raw")),
-        ("read an object", "repo-get", Some("--raw")),
-        ("delete an object", "repo-rm", None),
-    ];
-    for (action, verb, option) in steps {
-        let mut command = program.command_without_stanza(verb);
-        command.arg(IO_TIMEOUT).args(option).args((verb != "repo-ls").then_some(&name));
-        command.stdin(File::open(content.path()).map_err(Error::io("open", content.path()))?);
-        let output = pgbackrest::success(process::run(&mut command, PROBE_TIME).await?);
-        let output = output.map_err(|error| Error::Failed(format!("cannot {action}: {error}")))?;
-        if verb == "repo-get" && output != token {
-            return Err(Error::Failed(
-                "the store has changed the content of an object; use another store".to_owned(),
-            ));
-        }
-    }
-    Ok(())
+    let (cluster, name) = (cluster_of(access), format!("_probe-{random:016x}"));
+    let files = PgBackRest::new(&Access { path: cluster.to_owned(), ..access.clone() })?;
+    let restic = Restic::new(&Access { path: format!("{cluster}/{name}"), ..access.clone() })?;
+    // The list comes first, because restic creates a missing bucket.
+    request(&files, "repo-ls", &[]).await.map_err(failed("list the store"))?;
+    let used = async {
+        restic.run("init", &[]).await.map_err(|error| {
+            Error::Failed(format!(
+                "cannot write an object: {error}; check the store's permissions and free space"
+            ))
+        })?;
+        // restic authenticates the content, so this also fails if the store has changed it.
+        restic.run("cat", &["config", "--no-lock"]).await.map_err(failed("read an object"))
+    };
+    let used = used.await;
+    let deleted = request(&files, "repo-rm", &["--recurse", &name]).await;
+    used.and(deleted.map_err(failed("delete an object")))
+}
+
+async fn request(program: &PgBackRest, verb: &str, arguments: &[&str]) -> Result<(), Error> {
+    let mut command = program.command_without_stanza(verb);
+    pgbackrest::success(process::run(command.arg(IO_TIMEOUT).args(arguments), PROBE_TIME).await?).map(drop)
 }
 
 /// The paths in a directory store.

@@ -43,8 +43,14 @@ rmdir $all
 mountpoint -q /sys/fs/cgroup/devices || mount -t cgroup2 none /sys/fs/cgroup";
 /// The Docker of an earlier case leaves the policy `DROP`, which blocks the ports that Podman publishes.
 const RESET_FORWARDING: &str = "! command -v iptables || iptables -P FORWARD ACCEPT";
-/// Mounts a tmpfs on the paths that dockerd writes outside its own directories.
-const DOCKERS_PLACES: &str = "for place in /etc/docker /opt; do mkdir -p $place; mountpoint -q $place || mount -t tmpfs none $place; done";
+/// Hides these directories of the machine under a tmpfs, unless an earlier case has done so. They may be mount points on the
+/// machine too, so the tmpfs is recognised by its source. It is shared, as under systemd.
+const HIDE: &str = r#"
+set -e
+for place; do
+  mkdir -p $place
+  grep -q "^muster-engines $(realpath $place) " /proc/self/mounts || mount --make-shared -t tmpfs muster-engines $place
+done"#;
 
 /// The controllers with which tests set limits, each with its limit file.
 const CONTROLLERS: [(&str, &str); 2] = [("memory", "memory.limit_in_bytes"), ("cpu", "cpu.cfs_quota_us")];
@@ -105,9 +111,9 @@ impl Installed {
         std::fs::create_dir_all(&dir).map_err(HarnessError::io(format!("{}", dir.display())))?;
         let image = image(&dir)?;
         let dir = dir.display().to_string();
-        // Hide the machine's own /run, so that only these engines are found. The mount is shared, as under systemd.
-        let memory = "mountpoint -q /run || mount --make-shared -t tmpfs none /run; mkdir -p /run/podman";
-        host.machine().run(Path::new("sh"), &["-c", memory])?.success()?;
+        // Each host must find only its own engines.
+        host.machine().run(Path::new("sh"), &["-c", HIDE, "sh", "/run"])?.success()?;
+        host.machine().run(Path::new("mkdir"), &["-p", "/run/podman"])?.success()?;
         host.machine().run(Path::new("sh"), &["-c", CONTROL_GROUPS, "sh", &group()])?.success()?;
         host.attach_freezer()?;
         let start = match brand {
@@ -129,7 +135,8 @@ impl Installed {
                 )
             }
             Brand::Docker => {
-                host.machine().run(Path::new("sh"), &["-c", DOCKERS_PLACES])?.success()?;
+                // dockerd writes to these besides its own directories.
+                host.machine().run(Path::new("sh"), &["-c", HIDE, "sh", "/etc/docker", "/opt"])?.success()?;
                 let runtime = serde_json::json!({ "path": muster, "runtimeArgs": ["container-runtime"] });
                 let config =
                     host.write("daemon.json", &format!("{{\"runtimes\": {{\"muster\": {runtime}}}}}"))?;

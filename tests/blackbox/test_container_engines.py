@@ -354,8 +354,9 @@ def test_an_application_gets_its_login_variables_and_addresses_and_its_image_is_
     script = 'echo "$WORD" $LD_PRELOAD; grep host.muster.internal /etc/hosts | cut -f1'
     for engine, port in ports.items():
         name = f"app-{engine}"
-        wait_for(lambda port=port: host.run("curl", "-fsS", f"{host.ip}:{port}/group"), "the port")
+        # Podman reserves the port before it forwards it, and a connection in between gets no response.
         wait_for(lambda name=name: site.exec(name, "--", "true").returncode == 0, "the container")
+        wait_for(lambda port=port: host.run("curl", "-fsS", f"{host.ip}:{port}/group"), "the port")
         assert site.exec(name, "--", "sh", "-c", script).stdout == f"{value} absent.so\n{host.ip}\n"
         inspected = host.run(*site.clients[engine], "inspect", f"muster-{name}-0-main").stdout
         [container] = json.loads(inspected)

@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn program_pages_that_were_read_once_are_released() {
-        static ONCE: [u8; 16 << 20] = [1; _];
+        static ONCE: [u8; 16 << 20] = [1; 16 << 20];
         apart(|| {
             let resident = || kilobytes(&std::fs::read_to_string("/proc/self/smaps_rollup").unwrap(), "Rss:");
             assert!(std::hint::black_box(&ONCE).iter().step_by(4096).all(|byte| *byte == 1));

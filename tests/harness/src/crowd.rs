@@ -210,7 +210,7 @@ fn beat(
     let apart = period / u32::try_from(workers.len()).unwrap_or(u32::MAX);
     // Claim to hold the newest list.
     let list = ListVersion { membership: MembershipId(u64::MAX), addresses: Revision(u64::MAX) };
-    let (begin, mut due, mut buffer) = (Moment::now(), Duration::ZERO, [0; _]);
+    let (begin, mut due, mut buffer) = (Moment::now(), Duration::ZERO, [0; datagram::DATAGRAM_BYTES_MAX]);
     for seq in (1..).take_while(|_| !is_over.load(Ordering::Relaxed)) {
         // Heartbeats that a busy machine has missed are skipped.
         due = due.max(begin.elapsed().saturating_sub(period));

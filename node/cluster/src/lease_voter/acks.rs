@@ -51,7 +51,7 @@ pub(super) fn serve(
     let seen = Arc::clone(&stop);
     let thread = std::thread::Builder::new().name("acks".to_owned()).spawn(move || {
         raise_priority();
-        let mut spaces = vec![[0; _]; BATCH];
+        let mut spaces = vec![[0; size_of::<Space>()]; BATCH];
         while !seen.load(Ordering::Relaxed) {
             wait_readable(&sockets);
             voter.tick();

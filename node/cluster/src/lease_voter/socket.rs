@@ -162,8 +162,12 @@ mod tests {
         }
         let mut replies = Vec::new();
         while replies.len() < asked.len() {
-            let received = listening.receive(&mut [[0; _]; 3]).unwrap_or_default();
-            replies.extend(received.into_iter().map(|to| Reply { length: to.length, bytes: [0; _], to }));
+            let received = listening.receive(&mut [[0; size_of::<Space>()]; 3]).unwrap_or_default();
+            replies.extend(received.into_iter().map(|to| Reply {
+                length: to.length,
+                bytes: [0; DATAGRAM_BYTES_MAX],
+                to,
+            }));
         }
         if let Some(lost) = lost {
             replies[lost].to.from = None;

@@ -17,7 +17,7 @@ use muster_test_support::PATIENCE;
 use nix::sys::socket::{setsockopt, sockopt};
 
 use super::acks::{BATCH, drain};
-use super::socket::Listening;
+use super::socket::{Listening, Space};
 use super::view::{Change, Key};
 use super::*;
 
@@ -234,9 +234,9 @@ fn datagrams_dropped_by_the_kernel_are_counted() {
     (0..200).for_each(|_| drop(sender.send_to(&[0; 1000], address)));
     let (voter, fenced) = (lease_voter.local().unwrap(), |_| {});
     // The kernel reports the drop count with the next datagram that fits in the buffer.
-    drain(&voter, &mut listening, &mut [[0; _]; BATCH], &fenced);
+    drain(&voter, &mut listening, &mut [[0; size_of::<Space>()]; BATCH], &fenced);
     sender.send_to(&[0; 10], address).unwrap();
-    drain(&voter, &mut listening, &mut [[0; _]; BATCH], &fenced);
+    drain(&voter, &mut listening, &mut [[0; size_of::<Space>()]; BATCH], &fenced);
     let counters = lease_voter.counters().unwrap();
     let (dropped, seen) = (counters.overflowed, counters.rejected.of(Rejection::Foreign));
     assert_eq!(dropped + seen, 201, "{dropped} dropped, {seen} seen");

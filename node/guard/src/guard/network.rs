@@ -10,7 +10,7 @@ use nix::sys::socket::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::datagram::Buffer;
+use crate::datagram::DATAGRAM_BYTES_MAX;
 use crate::handle::Handle;
 
 /// The requested size of each receive buffer. It holds several seconds of acks from seven voters with four addresses each.
@@ -53,7 +53,7 @@ impl Network {
     pub(crate) fn receive(&mut self, mut take: impl FnMut(&[u8], Option<SocketAddr>)) {
         let mut overflowed = 0;
         for socket in [&self.v4, &self.v6].into_iter().flatten() {
-            let mut buffer: Buffer = [0; _];
+            let mut buffer = [0; DATAGRAM_BYTES_MAX];
             let mut control = [0; 64];
             let mut dropped = 0;
             for _ in 0..DATAGRAMS_A_TURN {

@@ -19,6 +19,7 @@ use muster_core::state::fence::{
 use muster_core::state::pause::{LeaseCommand, Pause};
 use muster_core::state::restore::{OldHost, OldHostStatus, Restore, RestoreCommand};
 use muster_core::state::voting::{Pin, VoterCount, Voting, VotingCommand};
+use proptest::array::uniform;
 use proptest::collection::{btree_map, btree_set, vec};
 use proptest::option;
 use proptest::prelude::*;
@@ -209,7 +210,7 @@ fn failover() -> BoxedStrategy<Arc<FailoverRecord>> {
 }
 
 fn failovers() -> BoxedStrategy<Failovers> {
-    let totals = (any::<[u64; _]>(), number(), number(), number(), any::<[u64; _]>()).prop_map(
+    let totals = (uniform(any::<u64>()), number(), number(), number(), uniform(any::<u64>())).prop_map(
         |(recovered, missed, abandoned, sum_ms, buckets)| FailoverTotals {
             recovered,
             missed,

@@ -100,7 +100,7 @@ def test_an_unusable_store_is_refused_and_nothing_changes(site, store):
     private.mkdir(mode=0o700)
     cases = [
         (Key(store.key.id), None, "check the store's keys"),
-        (store.read_only_key, None, "cannot write an object"),
+        (store.read_only_key, None, "on n1, n2, n3: cannot write an object"),
         (store.key, f"{store.url}-missing", "create the bucket"),
         (store.key, site.dir / "missing", "mount a writable directory"),
         (store.key, site.mounts / "local", "is not shared"),

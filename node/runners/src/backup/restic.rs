@@ -86,7 +86,7 @@ impl Restic {
 
     /// All snapshots; `None` if the store has responded that the repository does not exist.
     pub(super) async fn snapshots(&self) -> Result<Option<Vec<Snapshot>>, Error> {
-        let output = request(self.reader("snapshots").arg("--json")).await?;
+        let output = request(self.reader("snapshots").arg("--json"), REQUEST_TIME).await?;
         let lacks_config = !output.status.success() && NO_CONFIG.iter().any(|it| output.stderr.contains(it));
         if lacks_config || output.status.code() == Some(NO_REPOSITORY) {
             return Ok(None);
@@ -119,7 +119,16 @@ impl Restic {
     }
 
     pub(super) async fn run(&self, verb: &str, arguments: &[&str]) -> Result<(), Error> {
-        success(request(self.command(verb).args(arguments)).await?).map(drop)
+        self.run_within(REQUEST_TIME, verb, arguments).await
+    }
+
+    pub(super) async fn run_within(
+        &self,
+        limit: Duration,
+        verb: &str,
+        arguments: &[&str],
+    ) -> Result<(), Error> {
+        success(request(self.command(verb).args(arguments), limit).await?).map(drop)
     }
 
     /// Creates the repository if it is missing, and removes all locks. Only a backup job may call it, whose lease excludes

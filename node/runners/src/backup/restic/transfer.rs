@@ -85,9 +85,9 @@ fn counts(path: &str) -> Option<(u64, u64)> {
     count("rchar: ").zip(count("wchar: "))
 }
 
-pub(super) async fn request(command: &mut Command) -> Result<Output, Error> {
+pub(super) async fn request(command: &mut Command, limit: Duration) -> Result<Output, Error> {
     let process = process::spawn(command).map_err(|error| versions::missing(super::PROGRAM, &error))?;
-    finish(process, task_clock::sleep(REQUEST_TIME)).await
+    finish(process, task_clock::sleep(limit)).await
 }
 
 async fn finish(process: Process, expiry: impl Future<Output = ()>) -> Result<Output, Error> {

@@ -5,6 +5,7 @@ use std::fs::Permissions;
 use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use muster_core::repository::{Access, Store};
 use muster_core::spec::PostgresSpec;
@@ -25,6 +26,9 @@ use crate::replica::process;
 const CLUSTER_MODE: u32 = 0o1777;
 /// pgBackRest retries for about four times as long.
 const IO_TIMEOUT: &str = "--io-timeout=3";
+/// restic retries for minutes. These limits leave time to delete its objects and to report its last error.
+const WRITE_TIME: Duration = Duration::from_secs(25);
+const READ_TIME: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(
     access: &Access,
@@ -96,17 +100,19 @@ async fn use_objects(access: &Access) -> Result<(), Error> {
     // The list comes first, because restic creates a missing bucket.
     request(&files, "repo-ls", &[]).await.map_err(failed("list the store"))?;
     let used = async {
-        restic.run("init", &[]).await.map_err(|error| {
+        restic.run_within(WRITE_TIME, "init", &[]).await.map_err(|error| {
             Error::Failed(format!(
                 "cannot write an object: {error}; check the store's permissions and free space"
             ))
         })?;
         // restic authenticates the content, so this also fails if the store has changed it.
-        restic.run("cat", &["config", "--no-lock"]).await.map_err(failed("read an object"))
+        restic.run_within(READ_TIME, "cat", &["config", "--no-lock"]).await.map_err(failed("read an object"))
     };
     let used = used.await;
     let deleted = request(&files, "repo-rm", &["--recurse", &name]).await;
+    // Hosts with the same message are reported together, so it must not contain the random name.
     used.and(deleted.map_err(failed("delete an object")))
+        .map_err(|error| Error::Failed(error.to_string().replace(&name, "_probe")))
 }
 
 async fn request(program: &PgBackRest, verb: &str, arguments: &[&str]) -> Result<(), Error> {

@@ -10,7 +10,11 @@ def test_file_system_that_refuses_writes_fails_over(lab):
     with Ledger(lab) as ledger:
         old, new = ledger.hosts()
         ledger.wait_confirmed()
-        old.run(f"python3 - /proc/{server_pid(old)}/root{MOUNT} <<'END'\n{SHUT_DOWN}\nEND")
+        pid = server_pid(old)
+        # On Linux 6.1, an fsync that overlaps this ioctl can succeed and lose its data, on any block device.
+        old.run(f"kill -STOP {pid}; until grep -q '^State:.T' /proc/{pid}/status; do sleep 0.05; done")
+        old.run(f"python3 - /proc/{pid}/root{MOUNT} <<'END'\n{SHUT_DOWN}\nEND")
+        old.run(f"kill -CONT {pid}")
         ledger.wait_writes(new)
         ledger.wait_confirmed()
 

@@ -108,7 +108,7 @@ def test_an_unusable_store_is_refused_and_nothing_changes(site, store):
     ]
     for key, url, cause in cases:
         done = enable(site, store, key, url, check=False)
-        assert done.returncode != 0 and cause in done.stderr, done
+        assert done.returncode != 0 and cause in done.stderr, done.stderr
         assert key.secret not in done.stdout + done.stderr
     assert repository(site) is None
     assert store.objects() == [] and not any(private.iterdir())

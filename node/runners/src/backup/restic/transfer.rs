@@ -112,8 +112,11 @@ pub fn success(output: Output) -> Result<String, Error> {
     }
     // Newer versions write the error of a command with `--json` as a JSON string.
     let fatal = output.stderr.lines().find_map(|line| line.split_once("Fatal: ")?.1.split("\\n").next());
-    let fatal = fatal.map(|cause| cause.trim_end_matches("\"}"));
+    let fatal = fatal.map(|cause| cause.trim_start_matches("Fatal: ").trim_end_matches("\"}"));
     let first = output.stderr.lines().find(|line| !line.is_empty()).filter(|line| !line.contains("Fatal: "));
-    let causes: Vec<&str> = fatal.into_iter().chain(first).collect();
+    let is_repeated = |line: &str| {
+        line.split_once(": ").zip(fatal).is_some_and(|((_, cause), fatal)| fatal.ends_with(cause))
+    };
+    let causes: Vec<&str> = fatal.into_iter().chain(first.filter(|line| !is_repeated(line))).collect();
     Err(Error::Failed(format!("restic failed ({}): {}", output.status, causes.join("; "))))
 }

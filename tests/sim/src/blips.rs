@@ -3,7 +3,7 @@
 use muster_core::id::{NodeId, SessionId};
 
 use super::check::Violation;
-use super::clocks::{MS, Slew, Time};
+use super::clocks::{MS, Time};
 use super::events::Event;
 use super::replica::Replica;
 use super::suspension::ADDRESS;
@@ -60,11 +60,7 @@ impl World {
         log_event!(self, "{script:?} at host {host}");
         match script {
             Script::Blackout => self.blackout(host, 2 * ttl, ttl / 2),
-            Script::LateHost => {
-                // A slewed clock understates the outage, which shortens the wait. `Blackout` covers such clocks.
-                self.replicas.values_mut().for_each(|replica| replica.clocks.slew(at, Slew::None));
-                self.blackout(host, 7 * ttl / 2, LATEST_RETURN.min(2 * ttl));
-            }
+            Script::LateHost => self.blackout(host, 7 * ttl / 2, LATEST_RETURN.min(2 * ttl)),
             Script::OnlyHostCutOff => {
                 self.tally.fault("host cut off");
                 (self.only_host, self.protected_until) = (Some(host), Time::MAX);

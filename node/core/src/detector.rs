@@ -187,6 +187,7 @@ impl Detector {
                 }
                 let reported = Reported {
                     age: report.age,
+                    raw_age: report.raw_age.unwrap_or(report.age),
                     closing_age: report.wait.map_or_else(|| watched.closing_age(), |wait| report.age + wait),
                     promised: report.promised,
                     agent: (report.seq, report.agent),
@@ -220,7 +221,15 @@ impl Detector {
                 watched.closing_age().checked_sub(wait).or(watched.age_at(voter, now)).unwrap_or_default();
             let agent = (0, AgentHeard::Nothing);
             let has_heard = watched.report_of(voter).is_some_and(|report| report.has_heard);
-            let report = Reported { age, closing_age: age + wait, promised: None, agent, has_heard, at: now };
+            let report = Reported {
+                age,
+                raw_age: age,
+                closing_age: age + wait,
+                promised: None,
+                agent,
+                has_heard,
+                at: now,
+            };
             watched.report(voter, report);
             // The wait shrinks if the session settles or a pause ends, which the next age report shows.
             watched.ask_again_at.insert(voter, plus(now, wait.min(watched.closing_age())));

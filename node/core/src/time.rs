@@ -64,6 +64,12 @@ impl HostInstant {
         Duration::from_nanos(boot.min(raw))
     }
 
+    /// Time since `earlier` on the clock that is never slewed. It bounds nothing, so no lease may depend on it.
+    #[must_use]
+    pub fn raw_since(self, earlier: Self) -> Duration {
+        Duration::from_nanos(self.differences(earlier).1)
+    }
+
     /// The reading of both clocks `ms` milliseconds later.
     #[must_use]
     pub fn plus_ms(self, ms: u64) -> Self {

@@ -127,6 +127,7 @@ pub fn age_to_proto(report: &AgeReport) -> v1::LeaseAge {
     v1::LeaseAge {
         session: report.session.0,
         age_us: micros(report.age),
+        raw_age_us: report.raw_age.map(micros),
         promised: report.promised.map(|reopens| reopens.0),
         seq: report.seq,
         agent_absent_us: match report.agent {
@@ -151,6 +152,7 @@ pub fn age_from_proto(age: &v1::LeaseAge) -> AgeReport {
     AgeReport {
         session: SessionId(age.session),
         age: Duration::from_micros(age.age_us),
+        raw_age: age.raw_age_us.map(Duration::from_micros),
         promised: age.promised.map(Reopens),
         seq: age.seq,
         agent: match age.agent_absent_us {

@@ -56,6 +56,7 @@ mutants! {
     "R15" OldAcksCountInFull { const OLD_ACKS_ARE_CAPPED: bool = false; }
     "R29" HeartbeatsWithoutProbes { const HEARTBEATS_FOLLOW_PROBES: bool = false; }
     "R29" ProbeRenews { const PROBE_RENEWS_NOTHING: bool = false; }
+    "R29" OutageTimedBySlewedClock { const REPORTS_RAW_AGE: bool = false; }
 }
 
 /// Mutants of guard, shim and replicated state.

@@ -37,9 +37,10 @@ impl Watched {
             return self.reports.iter().any(|(_, report)| may_resume(report));
         }
         let Some((ended, election)) = self.outage.ended else { return false };
-        let waited = now.longest_since(ended);
+        // A slewed clock, of a voter or of the leader, would shorten the wait by up to half.
+        let waited = now.raw_since(ended);
         let saw_longer_outage = |report: &Reported| {
-            let length = report.age_at(now).saturating_sub(waited + election);
+            let length = (report.raw_age + now.raw_since(report.at)).saturating_sub(waited + election);
             may_resume(report)
                 && now.longest_since(report.at) <= heard_within
                 && waited < length.min(MAX_OUTAGE_WAIT)

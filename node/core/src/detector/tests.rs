@@ -30,6 +30,7 @@ fn report(detector: &mut Detector, now_ms: u64, voter: u64, age_ms: u64, promise
     let report = AgeReport {
         session: SESSION,
         age: Duration::from_millis(age_ms),
+        raw_age: None,
         promised: promised.map(Reopens),
         agent: AgentHeard::Present,
         seq: 1,
@@ -53,6 +54,7 @@ fn report_agent(detector: &mut Detector, voter: u64, seq: u64, agent: AgentHeard
     let report = AgeReport {
         session: SESSION,
         age: Duration::ZERO,
+        raw_age: None,
         promised: None,
         agent,
         seq,

@@ -15,6 +15,8 @@ use crate::time::{HostInstant, closing_age_ms};
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reported {
     pub(super) age: Duration,
+    /// The age without clock slew, or else `age`.
+    pub(super) raw_age: Duration,
     /// The age at which the voter may promise: W, or more under a longer grant (R15).
     pub(super) closing_age: Duration,
     pub(super) promised: Option<Reopens>,

@@ -93,6 +93,8 @@ pub trait Rules: Copy + Debug + Default + Send + Sync + 'static {
     const HEARTBEATS_FOLLOW_PROBES: bool = true;
     /// R29: the reply to a probe does not count as an ack.
     const PROBE_RENEWS_NOTHING: bool = true;
+    /// R29: a voter also reports each age without clock slew.
+    const REPORTS_RAW_AGE: bool = true;
 }
 
 /// The rules as LEASES.md states them: the only ones that production uses.

@@ -385,6 +385,7 @@ impl<R: Rules> VoterLease<R> {
         let report = |(session, known): (&SessionId, &Tracked)| AgeReport {
             session: *session,
             age: known.age(now),
+            raw_age: R::REPORTS_RAW_AGE.then(|| now.raw_since(known.last_ack)),
             promised: known.promised,
             agent: known.agent.to_report(),
             seq: known.newest_seq(),

@@ -55,6 +55,16 @@ fn the_sound_protocol_survives_the_removal_of_the_leader() {
     }
 }
 
+/// In these seeds, a host returns late from a network outage while the voters' clocks are slewed.
+#[test]
+fn the_sound_protocol_awaits_a_late_host_despite_clock_slew() {
+    for seed in [430, 549, 1501].map(|offset| FIRST_SUSPENSION_SEED + offset) {
+        if let Some(violation) = run(sound(), seed, false).violation {
+            panic!("{violation}\n{}", end_of_story(sound(), seed));
+        }
+    }
+}
+
 /// The first seed that catches each mutant, in the order of the mutants.
 fn caught(all: &[Protocol]) -> Vec<Option<(u64, Violation)>> {
     let next = AtomicUsize::new(0);

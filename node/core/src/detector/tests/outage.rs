@@ -28,6 +28,7 @@ fn reports(detector: &Detector, now: u64, voter: u64, silent: &[u64]) -> AgeRepo
     let report = |session: SessionId| AgeReport {
         session,
         age: Duration::from_millis(age_ms(session)),
+        raw_age: None,
         promised: None,
         agent: AgentHeard::Present,
         seq: 1,
@@ -173,6 +174,24 @@ fn suspended_tasks_are_awaited_for_as_long_as_the_outage_lasted() {
         let mut detector = cluster(3, &[1, 2, 3]);
         detector.set_deferral(SessionId(3), suspended(60, false));
         assert_eq!(first_request(&mut detector, elected_at..40_000, &[1, 2], &[3]), Some(expected));
+    }
+}
+
+#[test]
+fn clock_slew_does_not_change_the_wait_after_an_outage() {
+    for (leader_percent, voter_percent) in [(100, 80), (120, 100), (80, 100), (120, 80)] {
+        let mut detector = cluster(3, &[1, 2, 3]);
+        detector.set_deferral(SessionId(3), suspended(60, false));
+        let asked_at = (8000..40_000).find(|&ms| {
+            let now = HostInstant { boottime_ns: at(ms * leader_percent / 100).boottime_ns, ..at(ms) };
+            for voter in [1, 2] {
+                let mut ages = reports(&detector, ms * voter_percent / 100, voter, &[3]);
+                ages.sessions[2].raw_age = Some(Duration::from_millis(ms));
+                detector.on_ages(now, &ages);
+            }
+            detector.poll(now).iter().any(|request| matches!(request, Request::AskPromise { .. }))
+        });
+        assert_eq!(asked_at, Some(16_000 - W), "leader {leader_percent} %, voters {voter_percent} %");
     }
 }
 

@@ -75,6 +75,8 @@ pub struct AgeReport {
     pub session: SessionId,
     /// Its age on the voter's slowest clock.
     pub age: Duration,
+    /// Its age on the clock that is never slewed, for the length of an outage (R29). `None` from an older voter.
+    pub raw_age: Option<Duration>,
     /// The reopen count in the voter's promise; `None` if it has not promised.
     pub promised: Option<Reopens>,
     /// The presence of the host's agent, according to the heartbeats.

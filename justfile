@@ -76,7 +76,8 @@ deny:
 
 # Measures the figures of docs/reference/benchmarks.md: a table and JSON.
 bench *ARGS: _dist
-    cargo build --profile dist -p muster-tools --features tools --bin bench
+    @# With both programs selected, the libraries have the same features as in their build, and are not compiled again.
+    cargo build --profile dist -p muster -p musterctl -p muster-tools --features muster-tools/tools --bin bench
     just _stage bench dist/bench
     "{{target}}/bench/bench" {{ARGS}}
 

@@ -4,6 +4,7 @@ use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 
 use nix::errno::Errno;
+use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit, setrlimit};
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
@@ -265,10 +266,18 @@ pub(crate) fn try_flock(file: BorrowedFd<'_>) -> nix::Result<()> {
     Errno::result(unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) }).map(drop)
 }
 
-/// Locks current and future pages in memory once they are touched. Does nothing without privileges.
+/// Locks current and future pages in memory once they are touched. Does nothing if `RLIMIT_MEMLOCK` restricts this process,
+/// because allocations beyond that limit would then fail.
 pub(crate) fn lock_memory() {
+    let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_MEMLOCK) else { return };
+    // With a limit of 0, the kernel accepts the call only from a process that is exempt from the limit.
+    if soft != RLIM_INFINITY && setrlimit(Resource::RLIMIT_MEMLOCK, 0, hard).is_err() {
+        return;
+    }
     // SAFETY: integers only.
     unsafe { libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT) };
+    // Tasks inherit the limit. Any process may raise it up to the hard limit.
+    let _restored = setrlimit(Resource::RLIMIT_MEMLOCK, soft, hard);
 }
 
 /// Gives every signal its default action: handlers don't survive an exec, but ignored signals do.

@@ -27,6 +27,7 @@ pub fn trials() -> Vec<Trial> {
         trial("a_task_gets_ordinary_priority_back", true, a_task_gets_ordinary_priority_back),
         trial("an_init_has_the_priority_of_its_guard", false, an_init_has_the_priority_of_its_guard),
         trial("guard_and_helpers_are_locked_in_memory", true, guard_and_helpers_are_locked_in_memory),
+        trial("an_unprivileged_guard_locks_no_memory", false, an_unprivileged_guard_locks_no_memory),
         trial("guard_and_helpers_are_not_dumpable", true, guard_and_helpers_are_not_dumpable),
         trial("slow_client_loses_no_reply", false, slow_client_loses_no_reply),
         trial(
@@ -264,13 +265,22 @@ fn guard_and_helpers_are_locked_in_memory() -> TestResult {
     host.start_task(order)?;
     for name in ["muster-shim", "muster-init", &host.own_name()] {
         let pid = descendants(host.pid(), name)[0];
-        eventually("it is locked", || {
-            let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-            let locked = status.lines().find_map(|line| line.strip_prefix("VmLck:"))?;
-            (locked.trim() != "0 kB").then_some(())
-        })?;
+        eventually("it is locked", || has_locked_memory(pid)?.then_some(()))?;
     }
     Ok(())
+}
+
+/// With locked memory, it would abort at the first allocation beyond `RLIMIT_MEMLOCK`.
+fn an_unprivileged_guard_locks_no_memory() -> TestResult {
+    let host = Host::start_as(nix::unistd::Uid::effective().is_root().then_some(NOBODY))?;
+    assert_eq!(has_locked_memory(host.pid()), Some(false));
+    Ok(())
+}
+
+fn has_locked_memory(pid: i32) -> Option<bool> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let locked = status.lines().find_map(|line| line.strip_prefix("VmLck:"))?;
+    Some(locked.trim() != "0 kB")
 }
 
 /// An operator who looks for a service's processes finds them in `ps`, and in the tree of cgroups.

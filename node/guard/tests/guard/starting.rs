@@ -2,13 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use libtest_mimic::Trial;
+use libtest_mimic::{Failed, Trial};
 use muster_core::id::{Generation, SessionId};
 use muster_guard::client::ClientError;
 use muster_guard::protocol::{
     Binding, ClientRole, Enforcement, Event, ExitHow, Limits, LogSpec, Refusal, Reply, Request, TaskSpec,
     TaskState,
 };
+use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
 use nix::sys::signal::Signal;
 
 use crate::harness::{
@@ -28,6 +29,7 @@ pub fn trials() -> Vec<Trial> {
         trial("an_init_has_the_priority_of_its_guard", false, an_init_has_the_priority_of_its_guard),
         trial("guard_and_helpers_are_locked_in_memory", true, guard_and_helpers_are_locked_in_memory),
         trial("an_unprivileged_guard_locks_no_memory", false, an_unprivileged_guard_locks_no_memory),
+        trial("a_task_inherits_the_memlock_limit", false, a_task_inherits_the_memlock_limit),
         trial("guard_and_helpers_are_not_dumpable", true, guard_and_helpers_are_not_dumpable),
         trial("slow_client_loses_no_reply", false, slow_client_loses_no_reply),
         trial(
@@ -273,7 +275,21 @@ fn guard_and_helpers_are_locked_in_memory() -> TestResult {
 /// With locked memory, it would abort at the first allocation beyond `RLIMIT_MEMLOCK`.
 fn an_unprivileged_guard_locks_no_memory() -> TestResult {
     let host = Host::start_as(nix::unistd::Uid::effective().is_root().then_some(NOBODY))?;
-    assert_eq!(has_locked_memory(host.pid()), Some(false));
+    let is_unlimited = getrlimit(Resource::RLIMIT_MEMLOCK)?.0 == RLIM_INFINITY;
+    assert_eq!(has_locked_memory(host.pid()), Some(is_unlimited));
+    Ok(())
+}
+
+/// The guard lowers that limit while it locks its own memory.
+fn a_task_inherits_the_memlock_limit() -> TestResult {
+    let mut host = Host::start()?;
+    let order = host.order("web", 3, Binding::Free, shell("exec sleep 1000"));
+    let task = host.start_task(order)?;
+    let limit = |process: &str| -> Result<String, Failed> {
+        let limits = std::fs::read_to_string(format!("/proc/{process}/limits"))?;
+        Ok(limits.lines().find(|line| line.starts_with("Max locked memory")).ok_or("no limit")?.to_owned())
+    };
+    assert_eq!(limit(&task.to_string())?, limit("self")?);
     Ok(())
 }
 

@@ -20,10 +20,6 @@ pub(super) struct Contacts {
 }
 
 impl Controller {
-    pub(super) fn start_contacts(&self) -> Contacts {
-        Contacts::new(clock::monotonic(), self.raft.status().last_log_index.unwrap_or_default())
-    }
-
     pub(super) fn note_contacts(&self, leading: &mut Leading, state: &State) {
         let detector = &leading.detector;
         if let Some(note) = leading.contacts.due_note(clock::monotonic(), state, |id| detector.is_heard(id)) {
@@ -33,7 +29,7 @@ impl Controller {
 }
 
 impl Contacts {
-    fn new(now: Instant, last_log_index: u64) -> Self {
+    pub(super) fn new(now: Instant, last_log_index: u64) -> Self {
         Self { inherited: Some((now, last_log_index)), proposed: None }
     }
 

@@ -135,7 +135,8 @@ impl Leading {
             return Some(wall.minus(silence));
         }
         let (health, opened) = (self.detector.health(now, session)?, state.sessions.get(&session)?.opened);
-        let before_restart = self.last_contact.filter(|_| health.guard.is_none()).map(|at| at.max(opened));
+        let before_restart =
+            self.last_contact.outage_start.filter(|_| health.guard.is_none()).map(|at| at.max(opened));
         health.lease_age.map(|age| wall.minus(age)).into_iter().chain(before_restart).min()
     }
 }

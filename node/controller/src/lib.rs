@@ -20,6 +20,7 @@ mod deferrals;
 mod failover;
 mod features;
 mod followed;
+mod last_contact;
 mod leases;
 mod members;
 mod placing;
@@ -65,8 +66,6 @@ const NEWS_QUEUE: usize = 4096;
 const LONGEST_WAIT: Duration = Duration::from_millis(500);
 /// The minimum time before a command that is not applied yet is proposed again.
 const PROPOSAL_REPEAT: Duration = Duration::from_millis(300);
-/// A node whose session is newer than its recorded contact by more than this may have been off while the cluster ran.
-const CONTACT_SLACK: Duration = Duration::from_secs(10);
 
 /// The controller's dependencies.
 pub struct Options {
@@ -149,8 +148,7 @@ struct Leading {
     detector: Detector,
     failovers: failover::Failovers,
     deferrals: deferrals::Deferrals,
-    /// [`Options::last_contact`] at the start of the leadership, unless the cluster has run without this node.
-    last_contact: Option<Timestamp>,
+    last_contact: last_contact::LastContact,
     synced: Option<Revision>,
     /// The plan that is being computed. Dropping it abandons the plan.
     planning: Option<AbortOnDropHandle<()>>,
@@ -246,13 +244,10 @@ impl Controller {
         fenced: &mut mpsc::Receiver<SessionId>,
         inbox: &mut mpsc::Receiver<News>,
     ) {
-        let contacts = self.start_contacts();
+        let last_log_index = self.raft.status().last_log_index.unwrap_or_default();
+        let contacts = contact::Contacts::new(clock::monotonic(), last_log_index);
         let mut leading = Leading::new(&self.state.borrow(), self.start_failovers(), contacts);
-        let own_session = self.state.borrow().session_of(self.me).map(|session| session.opened);
-        leading.last_contact = self
-            .last_contact
-            .borrow()
-            .filter(|at| own_session.is_some_and(|opened| opened <= at.plus(CONTACT_SLACK)));
+        leading.last_contact = last_contact::LastContact::new(*self.last_contact.borrow(), last_log_index);
         loop {
             let view = Arc::clone(&self.state.borrow());
             self.act(&mut leading, &view);
@@ -280,6 +275,7 @@ impl Controller {
     /// Performs all actions that are due. Safe to run at any time.
     fn act(&self, leading: &mut Leading, state: &Arc<State>) {
         leading.sync(state);
+        leading.last_contact.update(state, self.me);
         self.run_detector(leading, state);
         self.look_after_deferrals(leading, state);
         self.raise_features(leading, state);
@@ -380,7 +376,7 @@ impl Leading {
             detector: Detector::new(timing, state.membership.clone()),
             failovers,
             deferrals: deferrals::Deferrals::default(),
-            last_contact: None,
+            last_contact: last_contact::LastContact::default(),
             synced: None,
             planning: None,
             plan_in_flight: false,

@@ -205,12 +205,11 @@ pub fn run(vip: &VipSpec, log: impl Fn(&str)) -> Result<(), HoldError> {
         // The kernel takes 10 ms or more to close the socket, and clients are served meanwhile. Then the signal terminates this
         // process.
         let device = holder.into_device();
-        if let Err(error) = connections::reset(address) {
+        if let Err(error) = connections::close_all(&device) {
             log(&format!(
                 "cannot reset all connections to {address}, so some clients will wait for their timeouts: {error}"
             ));
         }
-        // At once, because the clients connect again.
         let _removed_by_the_exit = device.withdraw();
         stop.thread_unblock().map_err(failed("stop"))?;
     }

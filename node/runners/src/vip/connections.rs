@@ -3,6 +3,9 @@
 //! Without the address, a server can no longer close them. A client that awaits a response sends nothing, so it would never
 //! learn of the move.
 
+#[cfg(test)]
+mod tests;
+
 use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -10,7 +13,7 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::sys::socket::SockProtocol;
 
-use super::device::{IPV4, IPV6, Kernel};
+use super::device::{Device, IPV4, IPV6, Kernel};
 use crate::task_clock;
 
 // From linux/netlink.h, linux/sock_diag.h and linux/inet_diag.h.
@@ -28,8 +31,14 @@ const REPLY_BYTES: usize = 32 << 10;
 /// The longest delay of a move. It suffices for thousands of connections.
 const LIMIT: Duration = Duration::from_millis(250);
 
-/// Resets the connections, and then those that their clients have opened meanwhile. It needs `CONFIG_INET_DIAG_DESTROY`.
-pub(super) fn reset(address: IpAddr) -> io::Result<()> {
+/// Prevents new connections to the device's address, because clients connect again at once, and resets the existing ones.
+pub(super) fn close_all(device: &Device) -> io::Result<()> {
+    let stopped = device.stop_receiving();
+    reset(device.address).and(stopped)
+}
+
+/// Resets the connections, and then those that were established meanwhile. It needs `CONFIG_INET_DIAG_DESTROY`.
+fn reset(address: IpAddr) -> io::Result<()> {
     let (kernel, begin) = (Kernel::with(SockProtocol::NetlinkSockDiag)?, task_clock::now());
     loop {
         // A dual-stack socket with an IPv4 connection is listed under IPv6.

@@ -22,10 +22,13 @@ const DELETE_ADDRESS: u16 = 21;
 /// `NLM_F_REQUEST | NLM_F_ACK`.
 const FLAGS: u16 = 1 | 4;
 const NEW_ROUTE: u16 = 24;
+const DELETE_ROUTE: u16 = 25;
 /// `NLM_F_CREATE | NLM_F_APPEND`: other holders may have routes to the same subnet.
 const APPEND: u16 = 0x400 | 0x800;
 /// The fields of `rtmsg`: the main table, a static route, link scope, unicast.
 const ON_LINK: [u8; 4] = [254, 4, 253, 1];
+/// The same fields for local delivery: the local table, a route of the kernel, host scope, local.
+const TO_HOST: [u8; 4] = [255, 2, 254, 2];
 const DESTINATION: u16 = 1;
 const INTERFACE: u16 = 4;
 const METRIC: u16 = 6;
@@ -49,7 +52,7 @@ const ANSWER_BYTES: usize = 20;
 #[derive(Debug)]
 pub struct Device {
     pub name: String,
-    address: IpAddr,
+    pub address: IpAddr,
     index: u32,
     _file: File,
 }
@@ -72,6 +75,22 @@ impl Device {
         match self.change_address(DELETE_ADDRESS) {
             Err(error) if error.raw_os_error().map(Errno::from_raw).is_some_and(is_gone) => Ok(()),
             removed => removed.map_err(failed("remove the address")),
+        }
+    }
+
+    /// Removes the address's local route. The host then accepts no packet for the address, but can still send from it.
+    pub fn stop_receiving(&self) -> io::Result<()> {
+        let (family, bytes) = family_and_bytes(self.address);
+        let whole = u8::try_from(bytes.len() * 8).unwrap_or(u8::MAX);
+        let message = [
+            [[family, whole, 0, 0], TO_HOST, [0; 4]].concat(),
+            attribute(DESTINATION, &bytes),
+            attribute(INTERFACE, &self.index.to_ne_bytes()),
+        ];
+        match Kernel::open()?.ask(DELETE_ROUTE, 0, &message.concat()) {
+            // A suspension has removed the route with the address.
+            Err(error) if error.raw_os_error().map(Errno::from_raw) == Some(Errno::ESRCH) => Ok(()),
+            removed => removed,
         }
     }
 

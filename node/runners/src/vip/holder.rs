@@ -1,7 +1,7 @@
 //! The holder's loop: answers and announces, verifies that clients can reach the address, and repairs faults where possible.
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
 use std::time::Duration;
 

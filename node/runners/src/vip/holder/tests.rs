@@ -11,12 +11,12 @@ use super::super::orders::tests::connected;
 use super::*;
 
 #[expect(clippy::disallowed_methods, reason = "it configures the test's network")]
-fn ip(line: &str) -> bool {
+pub fn ip(line: &str) -> bool {
     std::process::Command::new("ip").args(line.split(' ')).status().is_ok_and(|status| status.success())
 }
 
 /// Moves the calling thread to a network of its own, with the interface `one`. Returns false if the test is skipped.
-fn enter_network() -> bool {
+pub fn enter_network() -> bool {
     let lines = [
         "link set lo up",
         "link add one up type veth peer name two",
@@ -33,7 +33,7 @@ fn enter_network() -> bool {
     is_possible
 }
 
-fn eventually<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
+pub fn eventually<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
     let begin = clock::monotonic();
     loop {
         if let Some(value) = attempt() {

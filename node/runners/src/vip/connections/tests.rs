@@ -36,7 +36,8 @@ fn a_client_is_reset_and_cannot_connect_again_before_the_address_is_removed() {
         let device = Device::with(address).unwrap();
         let listener = eventually(|| TcpListener::bind((address, 0)).ok());
         let (server, host) = (listener.local_addr().unwrap(), gettid());
-        let ((connected, is_connected), (finished, is_finished)) = (mpsc::channel(), mpsc::channel());
+        let (connected, is_connected) = mpsc::sync_channel(1);
+        let (finished, is_finished) = mpsc::sync_channel(1);
         let client = std::thread::spawn(move || {
             enter_client_network(host);
             let mut waiting = eventually(|| connect(server).ok());

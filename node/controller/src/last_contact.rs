@@ -24,11 +24,13 @@ impl LastContact {
     }
 
     /// A crash can lose the commit index, so the entry that opened or closed this node's session may be applied only after the
-    /// election. Later entries do not count, because this leader closes its own old session too.
+    /// election. A state with later entries cannot revoke the date, because this leader closes its own old session too.
     pub(super) fn update(&mut self, state: &State, me: NodeId) {
         let Some((at, last_log_index)) = self.pending else { return };
         let was_alive = state.session_of(me).is_some_and(|session| session.opened <= at.plus(CONTACT_SLACK));
-        self.outage_start = was_alive.then_some(at);
+        if was_alive || state.revision.0 <= last_log_index {
+            self.outage_start = was_alive.then_some(at);
+        }
         if state.revision.0 >= last_log_index {
             self.pending = None;
         }
@@ -68,6 +70,7 @@ mod tests {
     #[test]
     fn the_date_outlasts_the_leaders_own_session() {
         assert_eq!(outage_start(&[(200, Some(48_000)), (201, None), (202, Some(90_000))]), Some(RECORDED));
+        assert_eq!(outage_start(&[(199, Some(48_000)), (201, None)]), Some(RECORDED), "applied in one batch");
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! The two settings are independent: `MUSTER_REQUIRE_ALL=1` turns every skip into a failure, and `MUSTER_LONG=1`
 //! selects the long forms (see [`length`]).
 
+mod cpu_users;
 pub mod length;
 mod metronome;
 mod moment;

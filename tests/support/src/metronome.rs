@@ -45,20 +45,20 @@ impl Metronome {
         stalls.iter().filter(|(at, _)| *at >= from && *at <= to).map(|(_, late)| *late).sum()
     }
 
-    /// The largest sum of the delays that began within any period of this length.
+    /// The largest sum of the delays that began within any period of this length, and the start of that period.
     #[must_use]
-    pub fn worst_stall(&self, period: Duration) -> Duration {
+    pub fn worst_stall(&self, period: Duration) -> (Duration, Moment) {
         worst_stall(&self.stalls.lock().unwrap_or_else(PoisonError::into_inner), period)
     }
 }
 
 /// `stalls` holds the start and the length of each stall, in chronological order.
-fn worst_stall(stalls: &[(Moment, Duration)], period: Duration) -> Duration {
+fn worst_stall(stalls: &[(Moment, Duration)], period: Duration) -> (Duration, Moment) {
     let from = |first: usize| {
         let within = stalls[first..].iter().take_while(|(at, _)| at.since(stalls[first].0) <= period);
-        within.map(|(_, late)| *late).sum()
+        (within.map(|(_, late)| *late).sum(), stalls[first].0)
     };
-    (0..stalls.len()).map(from).max().unwrap_or_default()
+    (0..stalls.len()).map(from).max().unwrap_or((Duration::ZERO, Moment(0)))
 }
 
 impl Drop for Metronome {
@@ -79,7 +79,7 @@ mod tests {
         let ms = Duration::from_millis;
         let stalls = [(0, 300), (2000, 400), (2500, 200), (3100, 100)];
         let stalls = stalls.map(|(at, late)| (Moment(0) + ms(at), ms(late)));
-        assert_eq!(worst_stall(&stalls, ms(1000)), ms(600));
-        assert_eq!(worst_stall(&[], ms(1000)), Duration::ZERO);
+        assert_eq!(worst_stall(&stalls, ms(1000)), (ms(600), Moment(0) + ms(2000)));
+        assert_eq!(worst_stall(&[], ms(1000)).0, Duration::ZERO);
     }
 }

@@ -8,7 +8,7 @@ use std::io::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-use crate::Metronome;
+use crate::{Metronome, cpu_users};
 
 /// The lease of the default timing profile. No test that is repeated has a shorter one.
 const LEASE: Duration = Duration::from_secs(1);
@@ -24,30 +24,38 @@ pub fn safety_violation(detail: impl Display) -> String {
 }
 
 /// Runs a test, and runs it a second time if it failed, the machine stalled for longer than the lease's margin, and the
-/// failure is not a [`safety_violation`]. A repetition prints a line that starts with `REPEATED AFTER A STALL: `.
+/// failure is not a [`safety_violation`]. A repetition prints a line that starts with `REPEATED AFTER A STALL: `, and names
+/// the processes that held the CPUs.
 ///
 /// # Errors
 /// Returns the message of the last run's error or panic.
 pub fn repeat_after_stall(name: &str, test: impl FnMut() -> Result<(), String>) -> Result<(), String> {
+    cpu_users::start();
     let metronome = Metronome::start();
+    let worst_stall = move || {
+        let (length, start) = metronome.worst_stall(LEASE);
+        (length, cpu_users::describe(start, start + length.max(LEASE)))
+    };
     // The test runner may have printed a test's name without a line break.
     let report = |text: String| drop(std::io::stderr().write_all(format!("\n{text}\n").as_bytes()));
-    repeat_if_stalled(name, test, move || metronome.worst_stall(LEASE), report)
+    repeat_if_stalled(name, test, worst_stall, report)
 }
 
 fn repeat_if_stalled(
     name: &str,
     mut test: impl FnMut() -> Result<(), String>,
-    worst_stall: impl FnOnce() -> Duration,
+    worst_stall: impl FnOnce() -> (Duration, String),
     report: impl FnOnce(String),
 ) -> Result<(), String> {
     let Err(failure) = run(&mut test) else { return Ok(()) };
-    let stall = worst_stall();
+    let (stall, cause) = worst_stall();
     if stall <= LEASE_MARGIN || failure.contains(SAFETY) {
         return Err(failure);
     }
     let stall_ms = stall.as_millis();
-    report(format!("REPEATED AFTER A STALL: {name} ({stall_ms} ms). The first run failed with:\n{failure}"));
+    report(format!(
+        "REPEATED AFTER A STALL: {name} ({stall_ms} ms; {cause}). The first run failed with:\n{failure}"
+    ));
     run(&mut test)
 }
 
@@ -69,8 +77,12 @@ mod tests {
             runs += 1;
             outcome(runs)
         };
-        let result = repeat_if_stalled("case", test, || stall, |text| reported = Some(text));
-        assert_eq!(reported.is_some_and(|text| text.starts_with("REPEATED AFTER A STALL: case")), runs > 1);
+        let result =
+            repeat_if_stalled("case", test, || (stall, "busy".to_owned()), |text| reported = Some(text));
+        assert_eq!(
+            reported.is_some_and(|text| text.starts_with("REPEATED AFTER A STALL: case (1000 ms; busy)")),
+            runs > 1
+        );
         (result.is_ok(), runs)
     }
 

@@ -51,7 +51,7 @@ groups:
           summary: "systemd runs a second copy of {{ $labels.service }} on {{ $labels.node }}"
           description: "Run 'systemctl mask --now UNIT' there; 'musterctl check' names the unit."
       - alert: MusterHostProblem
-        expr: max by (cluster, node, kind, service) (muster_problem{kind!~"disk_hung|disk_failed|log_stalled|second_copy|restart_loop|paused|backup_.+|no_backup|archive_gap|restore_failed|restore_keeps_data|rto_missed|fence_pending|fence_device|no_primary|commits_blocked|confirmations_reduced|cannot_fail_over|failover_paused|replica_fault|replica_stale|pending_restart|slot_unprotected|not_suspendable|library_replaced|secret_outdated|database_repaired|containers_isolated|hook_failing|job_failed|volume_.+|address_unclaimed|no_ingress|route_down|route_failing|certificate_(pending|missing|order_failed|expiring|expired)"}) > 0
+        expr: max by (cluster, node, kind, service) (muster_problem{kind!~"disk_hung|disk_failed|log_stalled|second_copy|restart_loop|paused|backup_.+|no_backup|archive_gap|restore_failed|restore_keeps_data|rto_missed|fence_pending|fence_device|no_primary|commits_blocked|confirmations_reduced|cannot_fail_over|failover_paused|replica_fault|replica_stale|pending_restart|slot_unprotected|not_suspendable|process_demoted|library_replaced|secret_outdated|database_repaired|containers_isolated|hook_failing|job_failed|volume_.+|address_unclaimed|no_ingress|route_down|route_failing|certificate_(pending|missing|order_failed|expiring|expired)"}) > 0
         for: 1m
         labels: { severity: warning }
         annotations:

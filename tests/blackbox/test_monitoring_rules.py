@@ -110,6 +110,7 @@ CASES = [
     problem("MusterHostProblem", "clock_skew", "node", "kind", "service"),
     problem(None, "hook_failing"),
     problem(None, "library_replaced"),
+    problem(None, "process_demoted"),
     problem(None, "secret_outdated"),
     problem(None, "database_repaired"),
     problem("MusterHostProblem", "database_missing", "node", "kind", "service"),

@@ -64,6 +64,7 @@ impl Problem {
             kind::NO_FAILOVER_TARGET,
             kind::PUBLIC_PORT,
             kind::NOT_SUSPENDABLE,
+            kind::PROCESS_DEMOTED,
             kind::LIBRARY_REPLACED,
             kind::SECRET_OUTDATED,
             kind::DATABASE_REPAIRED,

@@ -3,6 +3,7 @@
 use std::os::fd::AsFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::mount::{MsFlags, mount};
 use nix::sys::wait::{WaitStatus, waitpid};
@@ -84,9 +85,13 @@ pub(crate) const SOON_MS: i32 = muster_test_support::PATIENCE.as_millis() as i32
 /// Long enough for a killed process to exit.
 pub(crate) const A_MOMENT_MS: i32 = 20;
 
-/// Whether an unreaped child exits within `ms` milliseconds.
+/// Whether a child has exited, or exits within `ms` milliseconds.
 pub(crate) fn ends_within(pid: Pid, ms: i32) -> bool {
-    kernel::wait_readable(kernel::pidfd_open(pid).unwrap().as_fd(), ms).unwrap()
+    match kernel::pidfd_open(pid) {
+        // Older kernels return `EINVAL` while a process releases itself.
+        Err(Errno::ESRCH | Errno::EINVAL) => true,
+        pidfd => kernel::wait_readable(pidfd.unwrap().as_fd(), ms).unwrap(),
+    }
 }
 
 pub(crate) fn is_closed_by_exec(file: impl AsFd) -> bool {

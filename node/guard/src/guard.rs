@@ -11,11 +11,13 @@ mod attempts;
 mod blocked_thread;
 mod calls;
 mod cgroup;
+mod cgroup_remover;
 mod children;
 mod clean_up;
 mod client;
 mod connections;
 mod crash_recovery;
+mod demotion;
 mod ending;
 mod epochs;
 mod freezer;
@@ -58,11 +60,14 @@ use crate::launch::{Isolation, Ordinary};
 use crate::notify::WatchdogPing;
 use crate::options::Options;
 use crate::protocol::{Enforcement, Event, GuardFrame, LeasePhase, LeaseStatus, Suspensions};
+use crate::reaping;
 use crate::report::report;
 use cgroup::Cgroups;
+use cgroup_remover::CgroupRemover;
 use client::{CLIENTS_MAX, Client};
 use crash_recovery::CrashRecovery;
 pub use crash_recovery::has_unclean_resources;
+use demotion::Demotions;
 use ending::Stopping;
 use handover::Reload;
 use network::Network;
@@ -88,7 +93,9 @@ pub(crate) struct Guard {
     boot: BootId,
     pub(crate) isolation: Isolation,
     pub(crate) ordinary: Ordinary,
-    realtime: bool,
+    pub(crate) realtime: bool,
+    #[serde(skip)]
+    demotions: Demotions,
     /// Hold the flocks on the data directory and on the run directory.
     locks: [Handle; 2],
     listener: Handle,
@@ -114,6 +121,8 @@ pub(crate) struct Guard {
     #[serde(skip)]
     resets: Resets,
     cgroups: Cgroups,
+    #[serde(default)]
+    cgroup_remover: CgroupRemover,
     #[serde(rename = "succession")]
     crash_recovery: CrashRecovery,
     #[serde(default)]
@@ -149,26 +158,28 @@ pub(crate) struct Startup {
     pub(crate) boot: BootId,
     pub(crate) isolation: Isolation,
     pub(crate) ordinary: Ordinary,
-    pub(crate) realtime: bool,
     pub(crate) locks: [std::fs::File; 2],
     pub(crate) listener: UnixListener,
 }
 
 impl Guard {
-    /// Creates a guard. Blocks until the processes of the previous guard have exited.
+    /// Creates a guard. Blocks until the processes of the previous guard have exited. The caller must not have real-time priority
+    /// yet, because this inspects exiting processes and removes their cgroups ([`crate::reaping`]).
     pub(crate) fn new(startup: Startup) -> Self {
-        let Startup { options, boot, isolation, ordinary, realtime, locks, listener } = startup;
+        let Startup { options, boot, isolation, ordinary, locks, listener } = startup;
         let (crash_recovery, unclean, watchdog) = CrashRecovery::enter(&options.run_dir);
         let cgroups = Cgroups::find(&options.data_dir, crate::notify::is_wanted());
         leftovers::end(&options.data_dir, &cgroups);
         cgroups.remove();
         Self {
             cgroups,
+            cgroup_remover: CgroupRemover::default(),
             options,
             boot,
             isolation,
             ordinary,
-            realtime,
+            realtime: false,
+            demotions: Demotions::default(),
             locks: locks.map(Into::into),
             listener: listener.into(),
             program: crate::version::get().to_owned(),
@@ -198,9 +209,17 @@ impl Guard {
     pub(crate) fn run(&mut self) -> std::io::Result<()> {
         self.listen_to_signals()?;
         self.packet_filter = Some(PacketFilter::load());
+        reaping::let_children_release_themselves();
+        self.check_children();
+        if self.cgroups.are_available() {
+            // A fork during a kill could delay the guard.
+            self.cgroup_remover.prepare();
+        }
+
         loop {
             let now = clock::now();
             self.keep_lease(now);
+            self.advance_demotions(now);
             self.advance_tasks(now);
             self.feed_watchdog_if_due();
             self.resets.repeat(now.boottime_ns, self.suspension.is_some());
@@ -259,7 +278,7 @@ impl Guard {
         }
     }
 
-    /// Handles pending signals: SIGTERM and SIGINT stop the guard, SIGHUP upgrades it, and SIGCHLD reaps children.
+    /// Handles pending signals: SIGTERM and SIGINT stop the guard, SIGHUP upgrades it, and SIGCHLD reports an exit.
     pub(super) fn handle_signals(&mut self) {
         while let Some(Ok(Some(signal))) = self.signals.as_ref().map(|signals| signals.read_signal()) {
             match i32::try_from(signal.ssi_signo).map(Signal::try_from) {
@@ -270,7 +289,7 @@ impl Guard {
                         report!("upgrade refused: {refusal}");
                     }
                 }
-                _ => self.reap(),
+                _ => self.check_children(),
             }
         }
     }
@@ -412,6 +431,7 @@ impl Guard {
         sooner(self.reload.as_ref().map(|reload| clock::until(now, reload.give_up_at_ns)));
         sooner(self.stopping.as_ref().map(|_| KILL_POLL_INTERVAL));
         sooner(self.resets.due_at_ns().map(|at_ns| clock::until(now, at_ns)));
+        sooner(self.demotions_due_ns().map(|at_ns| clock::until(now, at_ns)));
         sooner(self.watchdog.due_at_ns().map(|at_ns| clock::until(now, at_ns)));
         sooner(self.watchdog_ping.due_at_ns().map(|at_ns| clock::until(now, at_ns)));
         sooner(self.tasks.with_cleaners().any(tasks::Task::is_lost).then_some(KILL_POLL_INTERVAL));
@@ -467,6 +487,7 @@ impl Guard {
                 loaded.as_ref().map(drop).map_err(|error| format!("cannot load a BPF program: {error}"))
             }),
             realtime: self.realtime,
+            demotion: self.demotions.latest(now),
             overflowed: self.network.overflowed,
             watchdog: self.watchdog.config().map(|config| config.device.display().to_string()),
             ..LeaseStatus::default()

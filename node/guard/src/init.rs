@@ -1,7 +1,8 @@
 //! A task's init: PID 1 of the task's PID namespace. It is always Muster's code, never the user's command (LEASES.md R4).
 //!
-//! The process tree is guard → shim → init → command. The init keeps the guard's user and priority. It starts the command, reaps
-//! children and forwards signals. Two helper processes, [`log`] and [`checks`], write the task's log and run its health checks.
+//! The process tree is guard → shim → init → reaper → command. The init keeps the guard's user and priority. It starts the task and
+//! forwards signals. Three helper processes, [`reaper`], [`log`] and [`checks`], reap the task's processes, write its log and run
+//! its health checks.
 //! When the command exits, the init kills the task's remaining processes, except during a graceful stop ([`stopping`]).
 //!
 //! # Lease expiry
@@ -26,8 +27,8 @@
 //! up to a second for it to exit before SIGKILL ([`Init::release_resource`]). If the init is killed first, the guard allows a second from
 //! then. Once all exclusive tasks have exited and their clean-up has succeeded, the guard sends `Fenced` to the voters.
 //!
-//! To kill on time, the init blocks only in `poll` while the task runs. It leaves disk I/O and routine forks, which take
-//! contended locks, to its helpers.
+//! To kill on time, the init blocks only in `poll` while the task runs. It leaves disk I/O, reaping and routine forks,
+//! which wait for other processes, to its helpers.
 
 mod alarm;
 mod backstop;
@@ -43,6 +44,7 @@ pub(crate) mod namespace;
 mod others;
 pub(crate) mod program;
 pub(crate) mod readiness;
+mod reaper;
 mod stopping;
 mod terminal;
 #[cfg(test)]
@@ -63,7 +65,9 @@ use crate::kernel;
 use crate::launch::{Isolation, Launch};
 use crate::link::{self, FromInit, Received, ToInit};
 use crate::memory;
+use crate::priority;
 use crate::protocol::ExitHow;
+use crate::reaping;
 use crate::stray;
 use crate::timer_page::TimerView;
 use crate::title;
@@ -71,6 +75,7 @@ use alarm::Alarm;
 use checks::Checks;
 use child::{Command, Failure};
 use log::Output;
+use reaper::Reaper;
 use stopping::Ended;
 
 const WIRE_FD: i32 = 3;
@@ -86,6 +91,7 @@ pub(crate) fn run(file: BorrowedFd<'_>, wire: BorrowedFd<'_>, ids: (Uid, Gid), l
         // Set-up failed, so there may be no socket on which to report the error. The guard sees the hang-up.
         Err(_) => 1,
     };
+    priority::leave_realtime();
     kernel::exit_now(code);
 }
 
@@ -99,7 +105,7 @@ struct Init {
     timer: Option<TimerView>,
     /// The command's standard input, until it is started.
     input: Option<OwnedFd>,
-    main: Option<Pid>,
+    reaper: Reaper,
     /// A pipe from the command's process, open until its exec. It delivers the error if the start fails, and EOF otherwise.
     starting: Option<OwnedFd>,
     /// Set once the main process has exited. The init may still wait for the other processes in a graceful stop, and for the log.
@@ -149,9 +155,9 @@ impl Init {
         nix::sys::prctl::set_name(c"muster-init")?;
         title::show(&format!("init {}", launch.name));
         kernel::default_signal_actions();
+        reaping::let_children_release_themselves();
         let mut mask = SigSet::empty();
         mask.add(Signal::SIGCHLD);
-        mask.add(kernel::HELPER_ENDED);
         let signals = SignalFd::with_flags(&mask, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
         SigSet::all().thread_set_mask()?;
         kernel::keep_priority_from_children()?;
@@ -172,7 +178,7 @@ impl Init {
             alarm: Alarm::new()?,
             timer: None,
             input: None,
-            main: None,
+            reaper: Reaper::default(),
             starting: None,
             ended: None,
             stopping: false,
@@ -183,7 +189,7 @@ impl Init {
         })
     }
 
-    /// Sets up the namespaces, runs the task, reaps its processes and reports the result to the guard. Returns the init's exit status.
+    /// Sets up the namespaces, runs the task, waits for its processes and reports the result to the guard. Returns the init's exit status.
     fn live(&mut self) -> i32 {
         let mounts_of = self.launch.mounts_of;
         let taken = mounts_of.map_or(Ok(()), |pid| namespace::take_mounts_of(pid, self.launch.isolation));
@@ -195,7 +201,13 @@ impl Init {
         let mut notes: Vec<String> = namespace::own_proc(self.launch.isolation).into_iter().collect();
         self.has_own_proc = notes.is_empty();
         notes.extend(namespace::randomize_first_pid(self.launch.isolation));
-        self.send(&FromInit::Hello { notes, takes_deadline: true, takes_stop: true, takes_calls: true });
+        self.send(&FromInit::Hello {
+            notes,
+            takes_deadline: true,
+            takes_stop: true,
+            takes_calls: true,
+            has_reaper: true,
+        });
         if self.wait_for_go().is_none() {
             return 0;
         }
@@ -213,7 +225,11 @@ impl Init {
                 ExitHow::Signal(Signal::SIGKILL as i32)
             }
         };
+
+        // The kill is over. The init's own exit removes a directory in `/proc` too, even if the guard kills it first.
+        priority::leave_realtime();
         let unfinished = self.checks.give_up();
+        // The children release themselves, so this only waits until none is left.
         while !matches!(waitpid(None, Some(WaitPidFlag::__WALL)), Err(Errno::ECHILD)) {}
         unfinished.iter().for_each(|news| self.send(news));
         let log_dropped_bytes = self.output.as_ref().map_or(0, Output::dropped_bytes);
@@ -232,6 +248,9 @@ impl Init {
             }
         };
         self.release_resource();
+        if self.launch.isolation == Isolation::Nothing {
+            self.reaper.prepare_for_kill();
+        }
         // Kill before reporting to the guard: a report takes time, and the remaining processes may no longer run.
         while !self.signal_all(Some(Signal::SIGKILL)) {
             std::thread::sleep(KILL_AGAIN_AFTER);
@@ -280,7 +299,7 @@ impl Init {
         self.timer.as_ref().map(drop)
     }
 
-    /// Forks the log and health check processes, then the command. After this, the init forks only to replace a helper that was
+    /// Forks the log and health check processes, then the reaper. After this, the init forks only to replace a helper that was
     /// killed, or to serve checks that the task's spec did not announce.
     fn start_main(&mut self) -> Result<(), Failure> {
         let failed = |step: &'static str| move |errno| Failure { step: step.to_owned(), errno };
@@ -314,7 +333,7 @@ impl Init {
             wire: Some(self.wire.as_fd()),
             stdio: None,
         };
-        self.main = Some(command.fork(failing.as_fd())?);
+        self.reaper = Reaper::start(&command, failing.as_fd()).map_err(failed("fork"))?;
         self.starting = Some(failure);
         Ok(())
     }
@@ -333,6 +352,11 @@ impl Init {
                 }
             }
         }
+        self.reaper.receive();
+        if !self.reaper.has_forked() {
+            // The reaper was killed, which closes the pipe too.
+            return Some(End::Killed);
+        }
         self.send(&FromInit::Started);
         memory::release_program_pages();
         kernel::lock_memory();
@@ -350,17 +374,25 @@ impl Init {
         let signals = self.signals.as_fd().as_raw_fd();
         let starting = self.starting.as_ref().map_or(-1, AsRawFd::as_raw_fd);
         let log = self.output.as_ref().map_or(-1, Output::drop_count_fd);
-        // Poll the exec pipe after the signals: a process closes it before exiting, so an exit is never seen before the exec's result.
         let (wire, life, checks) = (self.wire.as_raw_fd(), self.life.as_raw_fd(), self.checks.wire_fd());
-        let fds = [signals, wire, life, starting, checks, log, self.alarm.fd()];
+        let reaper = self.reaper.wire_fd();
+        let main = self.reaper.main_exit_fd();
+        let fds = [signals, wire, life, starting, checks, log, reaper, main, self.alarm.fd()];
         let mut entries = fds.map(|fd| libc::pollfd { fd, events: libc::POLLIN, revents: 0 });
         kernel::poll_for(&mut entries, None).map_err(|_| Errno::EIO)?;
         if self.lease_is_over() {
             return Ok(Some(End::Lapsed));
         }
-        let [signals, wire, life, starting, checks, log, _] = entries.map(|entry| entry.revents != 0);
+        let [signals, wire, life, starting, checks, log, reaper, main, _] =
+            entries.map(|entry| entry.revents != 0);
         if life {
             return Ok(Some(End::Abandoned));
+        }
+        if main {
+            self.reaper.note_main_exit();
+        }
+        if reaper {
+            self.reaper.receive();
         }
         if wire && let Some(end) = self.handle_message()? {
             return Ok(Some(end));
@@ -374,8 +406,15 @@ impl Init {
             output.advance(log);
         }
         if signals {
-            while self.signals.read_signal()?.is_some() {}
-            self.reap()?;
+            self.reaper.handle_child_signal(&self.signals)?;
+            if let Some(output) = &mut self.output {
+                output.check_process();
+            }
+        }
+        self.kill_if_reaper_is_overdue();
+        // An exit is never handled before the result of the exec.
+        if self.starting.is_none() {
+            self.note_exit();
         }
         Ok(self.exited())
     }
@@ -384,6 +423,7 @@ impl Init {
     fn next_wakeup_ns(&self) -> Option<u64> {
         let due_ns = [
             self.checks.due_ns(),
+            self.reaper_overdue_at_ns(),
             self.timer.as_ref().and_then(TimerView::init_kills_at_ns),
             self.output.as_ref().and_then(Output::due_ns),
             self.ended.as_ref().and_then(Ended::wait_until_ns),
@@ -405,15 +445,18 @@ impl Init {
             Some(ToInit::Signal { .. } | ToInit::Stop { .. } | ToInit::SignalAll { .. })
                 if self.starting.is_some() => {}
             Some(ToInit::Signal { signal }) => {
-                if let (Some(main), Ok(signal)) = (self.main, Signal::try_from(signal)) {
-                    // The process may have just exited; `reap` reports that.
-                    let _ended = kill(main, signal);
+                if let Ok(signal) = Signal::try_from(signal) {
+                    self.reaper.signal_main(signal);
                 }
             }
             Some(ToInit::Stop { signal, whom }) => self.stop(signal, whom),
             Some(ToInit::SignalAll { signal }) => self.signal_task_processes(signal),
             // If forwarding fails, the agent notices that nothing connects to its socket.
             Some(run @ ToInit::Run { .. }) => drop(self.checks.forward(&self.launch, &run)),
+            // The command has not run yet, so there is no output to wait for.
+            Some(ToInit::Kill) if self.starting.is_some() && !self.reaper.has_forked() => {
+                return Ok(Some(End::Killed));
+            }
             Some(ToInit::Kill) => {
                 if self.stopping {
                     self.killed = self.left_over();
@@ -432,23 +475,16 @@ impl Init {
         Ok(None)
     }
 
-    fn reap(&mut self) -> nix::Result<()> {
-        let mut has_done_well = false;
-        while let Some((pid, how)) = kernel::ended_child()? {
-            if self.main == Some(pid) {
-                self.main = None;
-                self.ended = Some(Ended::now(how));
-                has_done_well = how == ExitHow::Code(0);
-            } else if let Some(output) = &mut self.output {
-                output.note_ended(pid, how);
+    /// Handles the exit of the command, and that of the task's last process.
+    fn note_exit(&mut self) {
+        if let Some(how) = self.reaper.take_exit() {
+            self.ended = Some(Ended::now(how));
+            if how == ExitHow::Code(0) && !self.stopping {
+                // A program that daemonized also exits with status 0. Only the processes that it leaves behind reveal the difference.
+                self.killed = self.left_over();
             }
         }
-        if has_done_well && !self.stopping {
-            // A program that daemonized also exits with status 0. Only the processes that it leaves behind reveal the difference.
-            self.killed = self.left_over();
-        }
         self.conclude();
-        Ok(())
     }
 
     /// Sends a signal to all other processes of the task. `None` is a dry run, which pages in the code that kills; both uses must

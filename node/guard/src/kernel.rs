@@ -1,7 +1,7 @@
 //! System calls that have no safe wrapper, each behind a safe function.
 
 use std::io;
-use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 
 use nix::errno::Errno;
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit, setrlimit};
@@ -45,17 +45,6 @@ pub(crate) fn fork_into_cgroup(cgroup: BorrowedFd<'_>) -> nix::Result<Fork> {
     side_of(unsafe { libc::syscall(libc::SYS_clone3, &raw mut arguments, size_of::<libc::clone_args>()) })
 }
 
-/// The signal that a process receives instead of SIGCHLD when one of its helpers exits.
-pub(crate) const HELPER_ENDED: Signal = Signal::SIGUSR1;
-
-/// Forks a helper: a child that `wait` ignores without `__WALL`. The parent can therefore test whether it has any other children.
-/// The restrictions of [`fork`] apply.
-pub(crate) fn fork_helper() -> nix::Result<Fork> {
-    let flags = libc::c_long::from(HELPER_ENDED as libc::c_int);
-    // SAFETY: without a stack and without CLONE_VM this is a fork; all further arguments are unused.
-    side_of(unsafe { libc::syscall(libc::SYS_clone, flags, 0, 0, 0, 0) })
-}
-
 fn side_of(result: libc::c_long) -> nix::Result<Fork> {
     match Errno::result(result)? {
         0 => Ok(Fork::Child),
@@ -63,8 +52,8 @@ fn side_of(result: libc::c_long) -> nix::Result<Fork> {
     }
 }
 
-/// Reaps one exited child or helper, if there is one. nix's wrapper does not support real-time signals: it would reap a child that
-/// was killed by one, and then return an error.
+/// Reaps one exited child, if there is one. The caller must not have real-time priority ([`crate::reaping`]). nix's wrapper does not
+/// support real-time signals: it would reap a child that was killed by one, and then return an error.
 pub(crate) fn ended_child() -> nix::Result<Option<(Pid, ExitHow)>> {
     loop {
         let mut status = 0;
@@ -196,6 +185,15 @@ pub(crate) fn place_fd(source: BorrowedFd<'_>, target: RawFd) -> nix::Result<()>
     Errno::result(unsafe { libc::dup2(source.as_raw_fd(), target) }).map(drop)
 }
 
+/// Moves `fd` to the number `target`, and closes all higher descriptors. For a forked process that uses none of them again.
+pub(crate) fn keep_only(fd: OwnedFd, target: RawFd) -> nix::Result<OwnedFd> {
+    place_fd(fd.as_fd(), target)?;
+    // The descriptor is either `target` or closed by the next call, so `drop` must not close it.
+    std::mem::forget(fd);
+    close_from(target + 1, false);
+    Ok(inherited(target))
+}
+
 /// Sets `O_NONBLOCK`.
 pub(crate) fn set_nonblocking(fd: BorrowedFd<'_>) -> nix::Result<()> {
     let flags = nix::fcntl::fcntl(fd, nix::fcntl::FcntlArg::F_GETFL)?;
@@ -210,7 +208,7 @@ pub(crate) fn set_realtime(priority: i32) -> bool {
 
 /// Switches to ordinary scheduling (`SCHED_OTHER`) with the given nice value.
 pub(crate) fn set_ordinary_priority(nice: i32) -> nix::Result<()> {
-    set_scheduler(THIS, libc::SCHED_OTHER, 0)?;
+    take_priority(THIS)?;
     // SAFETY: integers only.
     Errno::result(unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, nice) }).map(drop)
 }
@@ -221,14 +219,22 @@ pub(crate) fn keep_priority_from_children() -> nix::Result<()> {
     set_scheduler(THIS, policy | libc::SCHED_RESET_ON_FORK, priority)
 }
 
-/// Gives another process the priority of this one, and preserves its `SCHED_RESET_ON_FORK` flag.
-pub(crate) fn give_own_priority(pid: Pid) -> nix::Result<()> {
-    let (policy, priority) = scheduler(THIS)?;
+/// Switches another process to real-time scheduling, and preserves its `SCHED_RESET_ON_FORK` flag.
+pub(crate) fn give_priority(pid: Pid, priority: i32) -> nix::Result<()> {
     let kept_from_children = scheduler(pid)?.0 & libc::SCHED_RESET_ON_FORK;
-    set_scheduler(pid, policy | kept_from_children, priority)
+    set_scheduler(pid, libc::SCHED_RR | kept_from_children, priority)
 }
 
-/// Switches another process from real-time to ordinary scheduling.
+/// The real-time priority of a process, which is 0 under ordinary scheduling.
+pub(crate) fn realtime_priority(pid: Pid) -> nix::Result<i32> {
+    // SAFETY: a structure of integers, for which zero is a valid value.
+    let mut parameters: libc::sched_param = unsafe { std::mem::zeroed() };
+    // SAFETY: the structure outlives the call.
+    Errno::result(unsafe { libc::sched_getparam(pid.as_raw(), &raw mut parameters) })?;
+    Ok(parameters.sched_priority)
+}
+
+/// Switches a process from real-time to ordinary scheduling. Clearing its `SCHED_RESET_ON_FORK` flag would need privileges.
 pub(crate) fn take_priority(pid: Pid) -> nix::Result<()> {
     let kept_from_children = scheduler(pid)?.0 & libc::SCHED_RESET_ON_FORK;
     set_scheduler(pid, libc::SCHED_OTHER | kept_from_children, 0)
@@ -239,11 +245,7 @@ const THIS: Pid = Pid::from_raw(0);
 fn scheduler(pid: Pid) -> nix::Result<(libc::c_int, i32)> {
     // SAFETY: integers only.
     let policy = Errno::result(unsafe { libc::sched_getscheduler(pid.as_raw()) })?;
-    // SAFETY: a structure of integers, for which zero is a valid value.
-    let mut parameters: libc::sched_param = unsafe { std::mem::zeroed() };
-    // SAFETY: the structure outlives the call.
-    Errno::result(unsafe { libc::sched_getparam(pid.as_raw(), &raw mut parameters) })?;
-    Ok((policy, parameters.sched_priority))
+    Ok((policy, realtime_priority(pid)?))
 }
 
 fn set_scheduler(pid: Pid, policy: libc::c_int, priority: i32) -> nix::Result<()> {

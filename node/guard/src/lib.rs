@@ -9,9 +9,12 @@
 //! guard            renews the lease and serves the agent (guard.rs)
 //! └─ shim          owns the kernel's kill timer; all exclusive tasks share one (shim.rs)
 //!    └─ init       one per task; PID 1 of the task's PID namespace (init.rs)
-//!       ├─ the task's command
-//!       └─ the health check process (init/checks.rs)
+//!       ├─ the health check process (init/checks.rs)
+//!       └─ reaper  reaps the task's processes (init/reaper.rs)
+//!          └─ the task's command
 //! ```
+//!
+//! The guard, the shims and the inits have real-time priority. None of them reaps, because that can hang the host (`reaping.rs`).
 //!
 //! # Stopping tasks at lease expiry
 //!
@@ -71,6 +74,7 @@ pub mod account;
 pub mod atomic_file;
 pub mod client;
 mod clock;
+mod cpu_meter;
 pub mod datagram;
 pub mod disk;
 #[cfg(test)]
@@ -95,6 +99,7 @@ pub mod priority;
 mod probe_paths;
 mod process;
 pub mod protocol;
+mod reaping;
 mod report;
 mod retry;
 mod run;

@@ -23,6 +23,7 @@ use crate::protocol::{ExitHow, KillMode};
 pub(crate) const MESSAGE_BYTES_MAX: usize = 64 * 1024;
 const ARM: u8 = 1;
 const SPAWN: u8 = 2;
+const PING: u8 = 3;
 const TO_SHIM_BYTES: usize = 10;
 
 /// From the guard to a shim.
@@ -33,6 +34,8 @@ pub(crate) enum ToShim {
     /// Start an init; if `leased` is set, the timer must be armed. Carries two descriptors: a file with the
     /// [`crate::launch::Launch`], and the init's end of its socket to the guard.
     Spawn { isolation: Isolation, leased: bool },
+    /// The guard is busy, but its loop still runs. Older shims ignore this.
+    Ping,
 }
 
 impl ToShim {
@@ -46,6 +49,7 @@ impl ToShim {
             Self::Spawn { isolation, leased } => {
                 bytes[..3].copy_from_slice(&[SPAWN, isolation.number(), u8::from(leased)]);
             }
+            Self::Ping => bytes[0] = PING,
         }
         bytes
     }
@@ -58,6 +62,7 @@ impl ToShim {
                 confirm: head[1] == 1,
             }),
             SPAWN => Some(Self::Spawn { isolation: Isolation::from_number(head[1])?, leased: value[0] == 1 }),
+            PING => Some(Self::Ping),
             _ => None,
         }
     }
@@ -108,6 +113,9 @@ pub(crate) enum FromInit {
         /// Whether it understands [`ToInit::SignalAll`] and [`ToInit::Run`].
         #[serde(default)]
         takes_calls: bool,
+        /// Whether it leaves reaping to a process of ordinary priority.
+        #[serde(default)]
+        has_reaper: bool,
     },
     /// Sent by the task's process itself just before its exec.
     Exec,

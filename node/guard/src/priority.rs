@@ -37,16 +37,45 @@ pub(crate) fn raise_guard() -> bool {
     raise(GUARD)
 }
 
-/// Gives a shim or an init the guard's own priority: an older binary may have started it with less.
-pub(crate) fn raise_to_own(pid: Pid) {
+/// Gives another process the guard's priority, as far as that is permitted.
+pub(crate) fn raise_helper(pid: Pid) {
     // Fails without privileges, or if the process has exited. Both are harmless.
-    let _refused = kernel::give_own_priority(pid);
+    let _refused =
+        kernel::give_priority(pid, GUARD).or_else(|_| kernel::give_priority(pid, GUARD.min(allowed())));
 }
 
-/// Removes real-time priority from an init that enforces no lease.
+/// Removes real-time priority from another process.
 pub(crate) fn lower(pid: Pid) {
     // Fails only if the process has exited.
     let _ended = kernel::take_priority(pid);
+}
+
+/// Whether the process exists and has real-time priority.
+pub(crate) fn is_realtime(pid: Pid) -> bool {
+    kernel::realtime_priority(pid).is_ok_and(|priority| priority > 0)
+}
+
+/// Switches the calling thread to ordinary scheduling.
+pub(crate) fn make_ordinary(nice: i32) {
+    // A negative nice value is refused without privileges, but the policy is changed first.
+    let _refused = kernel::set_ordinary_priority(nice);
+}
+
+/// Gives up real-time priority, but stays ahead of ordinary processes. Unlike real-time priority, that starves none of them.
+pub(crate) fn leave_realtime() {
+    if is_realtime(Pid::this()) {
+        make_ordinary(URGENT_NICE);
+    }
+}
+
+/// Runs `work` without real-time priority. A busy host can delay it, so this is only for rare events.
+pub(crate) fn without_realtime(work: impl FnOnce()) {
+    let was_realtime = is_realtime(Pid::this());
+    lower(Pid::this());
+    work();
+    if was_realtime {
+        raise_helper(Pid::this());
+    }
 }
 
 fn raise(wanted: i32) -> bool {
@@ -68,6 +97,17 @@ fn allowed() -> i32 {
 mod tests {
     use super::*;
     use crate::fixture::{as_root, become_stranger};
+
+    #[test]
+    fn an_init_without_privileges_can_leave_realtime_priority() {
+        as_root(|| {
+            raise_guard();
+            kernel::keep_priority_from_children().unwrap();
+            become_stranger();
+            leave_realtime();
+            assert!(!is_realtime(Pid::this()));
+        });
+    }
 
     #[test]
     fn realtime_priority_is_reported_only_if_granted() {

@@ -10,6 +10,7 @@
 mod attempt;
 mod calls;
 pub mod codec;
+mod demotion;
 mod env;
 mod links;
 mod refusal;
@@ -25,6 +26,7 @@ use crate::datagram::Rejections;
 
 pub use attempt::{AttemptOrder, AttemptRecord, Verdict};
 pub use calls::{Call, RunOrder, RunOutcome, TaskCall};
+pub use demotion::{DemotedProcess, Demotion};
 pub use env::EnvText;
 pub use links::LinkStatus;
 pub use muster_core::spec::Enforcement;
@@ -419,6 +421,9 @@ pub struct LeaseStatus {
     /// Whether the guard can drop the packets of frozen tasks, or why not. Older guards report nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub packet_filter: Option<Result<(), String>>,
+    /// The latest demotion since the guard was started or upgraded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub demotion: Option<Demotion>,
 }
 
 /// The suspensions of a guard (R29). Those that ended with a kill are not counted.

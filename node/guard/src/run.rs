@@ -110,22 +110,17 @@ fn begin(mut options: Options) -> Result<Guard, RunError> {
     }
     let isolation = find_isolation().map_err(io_error("probing namespace support"))?;
     let boot = random_boot().map_err(io_error("getting random bytes"))?;
-    let realtime = raise_priority();
+    protect_process();
     memory::keep_out_of_core_dumps(isolation);
     fs::write(options.run_dir.join("guard.pid"), format!("{}\n", std::process::id()))
         .map_err(io_error("writing the process id"))?;
-    report!("starting: boot {boot}, isolation {isolation:?}, real-time priority: {realtime}");
+    report!("starting: boot {boot}, isolation {isolation:?}");
     let socket = options.run_dir.join("guard.sock");
     let listener = listen(&socket).map_err(io_error("opening the socket"))?;
-    let guard = Guard::new(Startup {
-        options,
-        boot,
-        isolation,
-        ordinary,
-        realtime,
-        locks: [lock, run_lock],
-        listener,
-    });
+    let mut guard =
+        Guard::new(Startup { options, boot, isolation, ordinary, locks: [lock, run_lock], listener });
+    guard.realtime = priority::raise_guard();
+    report!("real-time priority: {}", guard.realtime);
     // Accept connections only now that the previous guard's processes have exited.
     nix::sys::socket::listen(
         guard.listener_fd(),
@@ -139,7 +134,8 @@ fn begin(mut options: Options) -> Result<Guard, RunError> {
 fn resume(fd: i32) -> Result<Guard, RunError> {
     let mut guard = handover::restore(kernel::inherited(fd)).map_err(RunError::Handover)?;
     // Reapply the process settings that may not have survived the exec.
-    raise_priority();
+    protect_process();
+    priority::raise_guard();
     guard.ordinary.core_bytes = guard.ordinary.core_bytes.or_else(memory::core_bytes);
     memory::keep_out_of_core_dumps(guard.isolation);
     guard.resumed();
@@ -218,13 +214,13 @@ fn start_log_writer(data_dir: &Path) -> io::Result<Option<i32>> {
     }
 }
 
-fn raise_priority() -> bool {
+/// Keeps the guard from waiting for memory or for coalesced timers.
+fn protect_process() {
     // Each of these can fail without privileges; the guard then runs without it.
     let _refused = fs::write(OOM_SCORE_ADJ_PATH, OOM_SCORE_ADJ);
     let _refused = nix::sys::prctl::set_timerslack(TIMER_SLACK_NS);
     memory::release_program_pages();
     kernel::lock_memory();
-    priority::raise_guard()
 }
 
 fn oom_score_adj() -> i32 {

@@ -58,6 +58,11 @@ pub(crate) fn signal_descendants(spared: &[Pid], signal: Signal) {
     }
 }
 
+/// Whether any process that [`kill_descendants`] would kill is still running.
+pub(crate) fn has_descendants(spared: &[Pid]) -> bool {
+    descendants(spared).unwrap_or_default().iter().any(|process| !process.zombie)
+}
+
 fn descendants(spared: &[Pid]) -> std::io::Result<Vec<Process>> {
     let mut found: Vec<Process> = Vec::new();
     let mut parents = vec![getpid()];

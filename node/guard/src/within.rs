@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::sys::signal::Signal;
-use nix::unistd::{Pid, getpid, pipe2};
+use nix::unistd::{Pid, getpgid, getpid, getppid, pipe2};
 
 use crate::guard::starting::refusal_of;
 use crate::init::child::{self, Command, FAILURE_BYTES_MAX, Failure};
@@ -103,6 +103,14 @@ pub fn environment(spec: &TaskSpec) -> Result<BTreeMap<String, EnvText>, Refusal
 /// The path of a file that cannot be read, and the cause.
 pub fn unit_variables(paths: &[String]) -> Result<Vec<(String, String)>, (String, io::Error)> {
     env_file::read_with(paths, false)
+}
+
+/// Whether the parent is one of the helpers in a task's PID namespace, rather than a process of the task. The helpers are in the
+/// process group of their shim, which has no ID in that namespace.
+#[must_use]
+pub fn is_started_by_guard() -> bool {
+    let parent = getppid();
+    parent.as_raw() != 0 && getpgid(Some(parent)) == Ok(Pid::from_raw(0))
 }
 
 /// Restores the default action of all signals. A Rust program ignores `SIGPIPE`, and an `exec` preserves that.

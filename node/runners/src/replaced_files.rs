@@ -118,12 +118,12 @@ fn executable(pid: &str) -> PathBuf {
     link.to_str().and_then(|text| text.strip_suffix(DELETED)).map(PathBuf::from).unwrap_or(link)
 }
 
-/// Lists the descendants of the task's init, which is the parent of its command and adopts its orphans.
+/// Lists the descendants of the command's parent, which also adopts the task's orphans.
 fn task_of(command: i32, limit: usize) -> Vec<String> {
     let status = fs::read(format!("/proc/{command}/status")).unwrap_or_default();
     let status = String::from_utf8_lossy(&status);
-    let Some(init) = status.lines().find_map(|line| line.strip_prefix("PPid:")) else { return Vec::new() };
-    let (mut processes, mut next) = (children(init.trim()), 0);
+    let Some(reaper) = status.lines().find_map(|line| line.strip_prefix("PPid:")) else { return Vec::new() };
+    let (mut processes, mut next) = (children(reaper.trim()), 0);
     while let Some(parent) = processes.get(next).filter(|_| processes.len() < limit) {
         processes.extend(children(parent));
         next += 1;

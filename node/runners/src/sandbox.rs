@@ -26,7 +26,6 @@ use muster_core::spec::driver::NOT_UP;
 use muster_guard::protocol::{EnvText, TaskSpec};
 use muster_guard::within;
 use nix::sys::prctl;
-use nix::unistd::{Pid, getppid};
 use serde::{Deserialize, Serialize};
 
 use self::identity::Identity;
@@ -173,8 +172,8 @@ fn execute(order: &Order, argv: &[String], is_beside: bool) -> Result<Infallible
     let filters = filters::compile(sandbox)?;
     let users = sandbox.private_users.then(|| users::create(identity.ids())).transpose()?;
     redirect(&order.output)?;
-    // Directly under the init, this is the mount namespace of the task, in which its checks run too.
-    if sandbox.private_tmp && !is_beside && order.report.is_none() && getppid() == Pid::from_raw(1) {
+    // For the task's command, this is the mount namespace of the task, in which its checks run too.
+    if sandbox.private_tmp && !is_beside && order.report.is_none() && within::is_started_by_guard() {
         mounts::provide_scratch()?;
     }
     mounts::apply(sandbox, &order.writable)?;

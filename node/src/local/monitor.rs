@@ -99,6 +99,7 @@ enum Inspection {
     Components,
     PublicPorts,
     Suspension,
+    Demotion,
     Secrets,
     Libraries,
 }

@@ -219,6 +219,9 @@ problem_kinds! {
     /// An instance was started before an [upgrade](../how-to/upgrade.md#from-030-or-older) enabled suspension, so it is killed
     /// when its lease expires. Reported once all agents are upgraded. A host names at most eight instances at a time.
     NOT_SUSPENDABLE = "not_suspendable": Host, Advice, None, InMessage;
+    /// Within the last 10 minutes, the guard or one of its helpers [occupied a CPU](../decisions/0047-reaping.md) at real-time priority,
+    /// and was demoted for a moment. Other processes on that CPU may have stalled for up to half a second.
+    PROCESS_DEMOTED = "process_demoted": Host, Advice, None, InMessage;
     /// The round trip between two voters stays above the [limit of the timing](configuration.md#timing), or 20 % of the
     /// heartbeats between them are lost.
     VOTER_SLOW = "voter_slow": Host, Warning, None, InMessage;

@@ -52,6 +52,11 @@ impl Cgroups {
         Self { base, made: 0 }
     }
 
+    /// Whether this host has a cgroup v2 hierarchy for the tasks. It may still be read-only.
+    pub(crate) const fn are_available(&self) -> bool {
+        self.base.is_some()
+    }
+
     /// Returns the processes in all task cgroups, including those of an earlier guard.
     ///
     /// # Errors
@@ -145,11 +150,6 @@ impl Cgroup {
         let events = fs::read_to_string(self.path.join("memory.events")).unwrap_or_default();
         let count = events.lines().find_map(|line| line.strip_prefix("oom_kill "));
         count.and_then(|count| count.trim().parse().ok()).unwrap_or(0)
-    }
-
-    /// Removes the cgroup if it is empty.
-    pub(crate) fn remove(&self) {
-        let _stays = fs::remove_dir(&self.path);
     }
 }
 
@@ -262,8 +262,6 @@ mod tests {
         first.kill();
         assert_eq!(fs::read_to_string(&switch).unwrap(), "1");
         fs::remove_file(switch).unwrap();
-        first.remove();
-        assert!(!first.path.exists());
         // In a real cgroup, the control files do not prevent `rmdir`.
         fs::remove_file(first.path.with_file_name("cgroup.subtree_control")).unwrap();
         cgroups.remove();

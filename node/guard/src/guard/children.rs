@@ -53,9 +53,10 @@ impl Guard {
 
     fn handle_init_message(&mut self, number: u64, message: FromInit, pid: Option<nix::unistd::Pid>) {
         match message {
-            FromInit::Hello { notes, takes_deadline, takes_stop, takes_calls } => {
+            FromInit::Hello { notes, takes_deadline, takes_stop, takes_calls, has_reaper } => {
                 if let Some(task) = self.tasks.numbered(number) {
                     (task.takes_stop, task.takes_calls) = (takes_stop, takes_calls);
+                    task.has_reaper = has_reaper;
                 }
                 self.init_is_ready(number, notes, takes_deadline, pid);
             }
@@ -182,7 +183,7 @@ impl Guard {
                 task.out_of_memory = true;
             }
             cgroup.kill();
-            cgroup.remove();
+            self.cgroup_remover.remove(&cgroup);
         }
         for (_, asked) in std::mem::take(&mut task.checks) {
             self.answer(Some(asked), Err(Refusal::NoSuchTask));
@@ -307,21 +308,20 @@ impl Guard {
         }
     }
 
-    /// Reaps exited children. An init is a child of its shim, and is reaped here only if the shim died first.
-    pub(super) fn reap(&mut self) {
-        while let Ok(Some((pid, how))) = kernel::ended_child() {
-            self.reaped(pid, how == ExitHow::Code(0));
-        }
+    /// Handles the exits of shims and of an upgrade's trial. The guard reaps none of them ([`crate::reaping`]).
+    pub(super) fn check_children(&mut self) {
+        self.check_shims();
+        self.check_trial();
     }
 
-    fn reaped(&mut self, pid: nix::unistd::Pid, well: bool) {
-        self.handover_tried(pid, well);
-        let Some(bound) = self.shims.note_reaped(pid) else { return };
-        let now = clock::now();
-        let phase = self.session.as_mut().map(|session| session.phase(now));
-        report!("shim {pid} exited, lease phase {:?}", phase.unwrap_or(LeasePhase::None));
-        if let (true, Some(session)) = (bound, &mut self.session) {
-            session.end_if_timer_fired(now);
+    pub(super) fn check_shims(&mut self) {
+        while let Some((pid, is_bound)) = self.shims.take_exit() {
+            let now = clock::now();
+            let phase = self.session.as_mut().map(|session| session.phase(now));
+            report!("shim {pid} exited, lease phase {:?}", phase.unwrap_or(LeasePhase::None));
+            if is_bound && let Some(session) = &mut self.session {
+                session.end_if_timer_fired(now);
+            }
         }
     }
 
@@ -336,13 +336,13 @@ impl Guard {
             Err(Errno::EAGAIN | Errno::EINTR) => {}
             Ok(None) | Err(_) => {
                 let asked = shim.confirm_to.take().map(|(client, request)| Asked { client, request });
-                // A shim without its socket is unusable, so kill and reap it.
+                // A shim without its socket is unusable, so kill it.
                 shim.kill();
                 let pidfd = kernel::pidfd_open(shim.pid());
                 if let Ok(pidfd) = pidfd {
                     let _dying = kernel::wait_readable(pidfd.as_fd(), 5);
                 }
-                self.reap();
+                self.check_children();
                 self.answer(asked, Err(Refusal::NoSuchTask));
             }
         }
@@ -353,6 +353,7 @@ impl Guard {
         let mut known: Vec<nix::unistd::Pid> =
             self.shims.all.iter().filter(|shim| !shim.dead).map(super::shims::Shim::pid).collect();
         known.extend(self.reload.as_ref().map(super::Reload::pid));
+        known.extend(self.cgroup_remover.pid());
         known.extend(self.options.log_writer.map(nix::unistd::Pid::from_raw));
         stray::kill_descendants(&known)
     }

@@ -232,7 +232,7 @@ impl Guard {
         let cleaner = self.tasks.cleaners.swap_remove(index);
         if let Some(cgroup) = &cleaner.cgroup {
             cgroup.kill();
-            cgroup.remove();
+            self.cgroup_remover.remove(cgroup);
         }
         if let Some(asked) = cleaner.started_for {
             return self.finish_path_probe(&cleaner, asked);

@@ -9,6 +9,7 @@ use super::tasks::{Asked, Task};
 use crate::clock;
 use crate::launch::Isolation;
 use crate::notify::WatchdogPing;
+use crate::priority;
 use crate::protocol::{LeasePhase, Refusal, Reply};
 use crate::report::report;
 
@@ -49,7 +50,7 @@ impl Guard {
         if self.isolation == Isolation::Nothing {
             self.kill_strays();
         }
-        self.reap();
+        self.check_children();
         if self.nothing_bound_is_left()
             && let Some(session) = &mut self.session
         {
@@ -142,6 +143,7 @@ impl Guard {
             shim.kill();
         }
         self.renew_note();
+        priority::leave_realtime();
         self.cgroups.remove();
         true
     }

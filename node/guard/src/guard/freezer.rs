@@ -18,7 +18,7 @@ use super::packet_filter::PacketFilter;
 use crate::process::is_gone;
 
 /// The processes that the init keeps beside the task. They run only Muster's code, and fork into the task's cgroup.
-const HELPERS: [&str; 4] = ["muster-init", "muster-check", "muster-log", "muster-exec"];
+const HELPERS: [&str; 5] = ["muster-init", "muster-reap", "muster-check", "muster-log", "muster-exec"];
 /// The maximum number of cgroups that are frozen for one task.
 const CGROUPS_MAX: usize = 16;
 

@@ -4,13 +4,15 @@
 use std::ffi::CString;
 use std::fs::File;
 use std::io::{Read, Seek, Write};
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use muster_core::time::HostInstant;
+use nix::fcntl::OFlag;
 use nix::sys::memfd::{MFdFlags, memfd_create};
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::Signal;
+use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +27,7 @@ use crate::notify::WatchdogPing;
 use crate::priority;
 use crate::process::Process;
 use crate::protocol::{Refusal, Reply};
+use crate::reaping;
 use crate::report::report;
 
 /// The versions (*forms*) of the handover state that this binary supports. A binary that does not support the current form fails
@@ -52,6 +55,9 @@ pub(crate) struct Reload {
     /// The form of the state that is being checked.
     #[serde(default)]
     form: u32,
+    /// A pipe that receives a byte if the check succeeds. The guard does not reap, so it gets no exit status.
+    #[serde(skip)]
+    verdict: Option<OwnedFd>,
 }
 
 impl Reload {
@@ -100,7 +106,7 @@ pub(crate) fn restore(state: OwnedFd) -> Result<Guard, HandoverError> {
 }
 
 impl Guard {
-    /// Runs the new binary with `--check-handover` in a child process. [`Self::handover_tried`] upgrades the guard if that succeeds.
+    /// Runs the new binary with `--check-handover` in a child process. [`Self::check_trial`] upgrades the guard if that succeeds.
     pub(super) fn begin_reload(&mut self, exe: PathBuf, asked: Option<Asked>) -> Result<(), Refusal> {
         if self.stopping.is_some() {
             return Err(Refusal::Stopping);
@@ -114,42 +120,59 @@ impl Guard {
         let refused = |error: std::io::Error| cannot(&exe, &error.to_string());
         let state = self.save().map_err(refused)?;
         let arguments = arguments(&exe, "--check-handover", TRIED_FD).map_err(refused)?;
-        match kernel::fork(0).map_err(|errno| refused(errno.into()))? {
+        let (verdict, to_guard) = nix::unistd::pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)
+            .map_err(|errno| refused(errno.into()))?;
+
+        match reaping::fork_helper().map_err(|errno| refused(errno.into()))? {
             Fork::Child => {
-                let _failed = self.execute_trial(state, &arguments);
+                let _failed = self.supervise_trial(state, &arguments, to_guard);
                 kernel::exit_now(1);
             }
             Fork::Parent(pid) => {
                 let give_up_at_ns = clock::now().boottime_ns + TRY_NS;
-                self.reload =
-                    Some(Reload { exe, asked, pid: pid.as_raw(), give_up_at_ns, form: self.form() });
+                self.reload = Some(Reload {
+                    exe,
+                    asked,
+                    pid: pid.as_raw(),
+                    give_up_at_ns,
+                    form: self.form(),
+                    verdict: Some(verdict),
+                });
                 Ok(())
             }
         }
     }
 
-    fn execute_trial(&self, state: OwnedFd, arguments: &[CString]) -> nix::Result<()> {
+    /// Runs the trial in a further process, and reaps that at ordinary priority.
+    fn supervise_trial(&self, state: OwnedFd, arguments: &[CString], verdict: OwnedFd) -> nix::Result<()> {
         kernel::die_with_parent(None)?;
         kernel::set_ordinary_priority(self.ordinary.nice)?;
-        kernel::place_fd(state.as_fd(), TRIED_FD)?;
-        std::mem::forget(state);
-        kernel::close_from(TRIED_FD + 1, false);
-        nix::sys::signal::SigSet::empty().thread_set_mask()?;
-        nix::unistd::execv(&arguments[0], arguments).map(|never| match never {})
+        let supervisor = Pid::this();
+        let Fork::Parent(trial) = kernel::fork(0)? else {
+            return execute_trial(supervisor, state, arguments);
+        };
+
+        let verdict = kernel::keep_only(verdict, TRIED_FD)?;
+        if waitpid(trial, None)? == WaitStatus::Exited(trial, 0) {
+            nix::unistd::write(verdict, &[1])?;
+        }
+        Ok(())
     }
 
     pub(super) fn advance_reload(&mut self, now: HostInstant) {
         if let Some(reload) = self.reload.take_if(|reload| reload.give_up_at_ns <= now.boottime_ns) {
-            // It is reaped like any other child.
-            let _ended = kill(reload.pid(), Signal::SIGKILL);
+            reaping::signal_child(reload.pid(), Signal::SIGKILL);
             self.no_upgrade(reload, "it did not respond in time");
         }
     }
 
-    /// Called for each reaped child. If it was the `--check-handover` process, performs or refuses the upgrade.
-    pub(super) fn handover_tried(&mut self, pid: Pid, well: bool) {
-        let Some(reload) = self.reload.take_if(|reload| reload.pid() == pid) else { return };
-        if !well {
+    /// Performs or refuses the upgrade if its `--check-handover` process has exited.
+    pub(super) fn check_trial(&mut self) {
+        let Some(mut reload) = self.reload.take_if(|reload| !reaping::is_running(reload.pid())) else {
+            return;
+        };
+        let has_passed = reload.verdict.take().is_some_and(|pipe| nix::unistd::read(pipe, &mut [0]) == Ok(1));
+        if !has_passed {
             return self.no_upgrade(reload, "it cannot read this guard's state");
         }
         if self.suspension.is_some() {
@@ -188,6 +211,11 @@ impl Guard {
         self.watch = Watch::default();
         // The new binary would not know these descriptors.
         (self.packet_filter, self.resets) = (None, Resets::default());
+        self.end_all_demotions();
+        // An older binary learns of a shim's exit only by reaping it.
+        reaping::keep_zombies();
+        self.check_shims();
+
         let executed = (|| {
             let state = self.save()?;
             let arguments = arguments(exe, "--resume", state.as_raw_fd())?;
@@ -197,6 +225,8 @@ impl Guard {
         })();
         kernel::close_from(3, true);
         self.packet_filter = Some(PacketFilter::load());
+        reaping::let_children_release_themselves();
+        self.check_shims();
         let listens = self.listen_to_signals().map_err(std::io::Error::from);
         match executed.and(listens) {
             Ok(()) => std::io::ErrorKind::Other.into(),
@@ -234,9 +264,13 @@ impl Guard {
         for shim in self.shims.all.iter_mut().filter(|shim| !shim.dead && shim.process.is_none()) {
             shim.process = Process::of_child(shim.pid()).ok();
         }
-        let inits = self.tasks.all.iter().filter(|task| task.is_alive()).filter_map(|task| task.init);
-        let family = self.shims.all.iter().filter(|shim| !shim.dead).filter_map(|shim| shim.process);
-        family.chain(inits).for_each(|process| priority::raise_to_own(process.pid()));
+
+        // An older binary may have started the helpers with another priority.
+        for shim in self.shims.all.iter().filter(|shim| !shim.dead).filter_map(|shim| shim.process) {
+            priority::raise_helper(shim.pid());
+        }
+        self.tasks.all.iter().for_each(Task::set_priority_of_init);
+
         report!("continuing as version {}", crate::version::get());
         crate::notify::ready();
         if let Some(reload) = self.reload.take() {
@@ -251,6 +285,15 @@ impl Guard {
             self.forget_gone_clients();
         }
     }
+}
+
+fn execute_trial(supervisor: Pid, state: OwnedFd, arguments: &[CString]) -> nix::Result<()> {
+    if !kernel::die_with_parent(Some(supervisor))? {
+        return Ok(());
+    }
+    let _state = kernel::keep_only(state, TRIED_FD)?;
+    nix::sys::signal::SigSet::empty().thread_set_mask()?;
+    nix::unistd::execv(&arguments[0], arguments).map(|never| match never {})
 }
 
 fn cannot(exe: &Path, reason: &str) -> Refusal {
@@ -277,8 +320,6 @@ fn keep_all_open() -> std::io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use nix::sys::wait::{WaitStatus, waitpid};
-
     use super::super::shims::ShimKind;
     use super::super::{shims, tasks, tests};
     use super::*;
@@ -312,7 +353,8 @@ mod tests {
         let (_directory, mut guard) = tests::guard();
         let pid = crate::fixture::idle(0);
         let exe = PathBuf::from("/bin/false");
-        guard.reload = Some(Reload { exe, asked: None, pid: pid.as_raw(), give_up_at_ns: 1000, form: 1 });
+        guard.reload =
+            Some(Reload { exe, asked: None, pid: pid.as_raw(), give_up_at_ns: 1000, form: 1, verdict: None });
         guard.advance_reload(HostInstant::both(999));
         assert!(guard.reload.is_some());
         guard.advance_reload(HostInstant::both(1000));

@@ -85,7 +85,12 @@ impl Guard {
             }
             Request::SetQuorumLossPolicy { slot, stop } => {
                 let tasks = self.tasks.all.iter_mut().filter(|task| task.order.slot == slot);
-                tasks.for_each(|task| task.order.stop_on_quorum_loss = stop);
+                for task in tasks {
+                    task.order.stop_on_quorum_loss = stop;
+                    if !task.has_reaper {
+                        task.set_priority_of_init();
+                    }
+                }
                 Ok(Some(Reply::Ok))
             }
             Request::ArmWatchdog(config) => self.arm_watchdog(config).map(Reply::Watchdog).map(Some),

@@ -3,17 +3,17 @@
 use std::os::fd::AsFd;
 
 use muster_core::id::{Epoch, SlotId};
-use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
-use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
 use super::tasks::Task;
 use crate::handle::Handle;
 use crate::link::{self, ToInit, ToShim};
+use crate::priority;
 use crate::process::Process;
 use crate::protocol::{Binding, PROTOCOL_HIGHEST};
+use crate::reaping;
 use crate::shim;
 use crate::timer_page::{INIT_KILLS_WITHIN_NS, TimerPage};
 
@@ -61,7 +61,7 @@ pub(crate) struct Shim {
     /// Its identity in the crash recovery file. `None` only if an older guard failed to read it.
     pub(crate) process: Option<Process>,
     pub(crate) wire: Handle,
-    /// The shim has been reaped or retired. Its inits may still be exiting.
+    /// The shim has exited or was retired. Its inits may still be exiting.
     pub(crate) dead: bool,
     /// The client and request to answer when the shim confirms its timer.
     pub(crate) confirm_to: Option<(u64, u64)>,
@@ -74,6 +74,9 @@ pub(crate) struct Shim {
     /// The protocol version of the guard that forked it. Its inits support nothing newer.
     #[serde(default)]
     version: u32,
+    /// Whether its inits leave reaping to a process of ordinary priority. Those of 0.5.0 and older do not.
+    #[serde(default)]
+    has_reapers: bool,
     /// The epoch for which it was asked to re-arm and has not replied yet. That reply precedes the one for `confirm_to`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     requested_epoch: Option<Epoch>,
@@ -107,7 +110,7 @@ impl Shim {
     fn is_old(&self) -> bool {
         let is_shared = !matches!(self.kind, ShimKind::Promotable { .. });
         let has_no_page = self.kind == ShimKind::Leased && self.timer_page.is_none();
-        is_shared && (self.version < PROTOCOL_HIGHEST || has_no_page)
+        is_shared && (self.version < PROTOCOL_HIGHEST || has_no_page || !self.has_reapers)
     }
 
     /// Records whether its slot is primary. The caller sets the timer with [`Self::arm`].
@@ -205,26 +208,21 @@ impl Shim {
     /// Kills the shim and all inits under it, which share its process group.
     pub(crate) fn kill(&self) {
         if !self.dead {
-            let _ended = kill(self.pid(), Signal::SIGKILL);
+            reaping::signal_child(self.pid(), Signal::SIGKILL);
         }
-        let _ended = kill(Pid::from_raw(-self.pid), Signal::SIGKILL);
+        // The ID of an empty group may have been reused.
+        if reaping::has_child_in(self.pid()) {
+            let _ended = kill(Pid::from_raw(-self.pid), Signal::SIGKILL);
+        }
     }
 
     /// Whether the shim and all its inits have exited, each with its PID namespace. The guard is a subreaper and adopts the inits
     /// of a dead shim, so none is left once the guard has no child in the shim's process group.
     pub(crate) fn is_gone(&mut self) -> bool {
-        loop {
-            match waitpid(Pid::from_raw(-self.pid), Some(WaitPidFlag::WNOHANG)) {
-                Err(Errno::ECHILD) => {
-                    // The shim leads the group, so it has been reaped too, possibly by this loop.
-                    self.dead = true;
-                    return true;
-                }
-                Ok(WaitStatus::StillAlive) => return false,
-                // A child was reaped; check for more.
-                Ok(_) | Err(_) => {}
-            }
-        }
+        let is_gone = !reaping::has_child_in(self.pid());
+        // The shim leads the group, so it has exited too.
+        self.dead |= is_gone;
+        is_gone
     }
 }
 
@@ -246,10 +244,8 @@ impl Shims {
                 let timer_page = if with_timer { Some(TimerPage::new()?) } else { None };
                 let forked = shim::fork(with_timer)?;
                 // A shim that cannot be recorded for crash recovery must not run tasks.
-                let process = Process::of_child(forked.pid).inspect_err(|_| {
-                    // It is reaped like any other child.
-                    let _ended = kill(forked.pid, Signal::SIGKILL);
-                })?;
+                let process = Process::of_child(forked.pid)
+                    .inspect_err(|_| reaping::signal_child(forked.pid, Signal::SIGKILL))?;
                 self.made += 1;
                 self.all.push(Shim {
                     number: self.made,
@@ -262,6 +258,7 @@ impl Shims {
                     timer_page,
                     kill_shim_at_ns: None,
                     version: PROTOCOL_HIGHEST,
+                    has_reapers: true,
                     requested_epoch: None,
                     armed_epoch: None,
                     is_postponed: false,
@@ -271,6 +268,36 @@ impl Shims {
             }
         };
         Ok(&self.all[index])
+    }
+
+    /// Like [`Self::get_or_fork`], for a task of this slot. After an upgrade, a slot changes to a new shim only as a whole if its
+    /// tasks must share a timer.
+    pub(crate) fn for_task(&mut self, kind: &ShimKind, slot: &SlotId, tasks: &[Task]) -> nix::Result<&Shim> {
+        let runs_slot = |shim: &Shim| {
+            tasks
+                .iter()
+                .any(|task| task.shim == shim.number && task.order.slot == *slot && task.has_processes())
+        };
+
+        match kind {
+            ShimKind::Suspendable { .. } => {
+                let used =
+                    self.all.iter().position(|shim| shim.kind == *kind && !shim.dead && runs_slot(shim));
+                if let Some(index) = used {
+                    return Ok(&self.all[index]);
+                }
+            }
+            ShimKind::Promotable { .. } => {
+                if self
+                    .of_slot(slot)
+                    .is_some_and(|shim| !shim.has_reapers && !shim.is_bound() && !runs_slot(shim))
+                {
+                    self.retire(slot);
+                }
+            }
+            ShimKind::Leased | ShimKind::Free => {}
+        }
+        self.get_or_fork(kind)
     }
 
     /// Chooses the shim for a suspendable task: that of its slot's other tasks, or else the one with the fewest tasks.
@@ -294,6 +321,8 @@ impl Shims {
     pub(crate) fn retire(&mut self, slot: &SlotId) {
         if let Some(shim) = self.of_slot(slot).filter(|shim| shim.confirm_to.is_none()) {
             shim.set_primary(false);
+            // No kill depends on its exit.
+            priority::lower(shim.pid());
             shim.kill();
             shim.dead = true;
         }
@@ -340,11 +369,19 @@ impl Shims {
         self.all.iter().filter(|shim| shim.is_bound())
     }
 
-    /// Records that a child was reaped. If it was a shim, returns whether that shim was bound to the lease.
-    pub(crate) fn note_reaped(&mut self, pid: Pid) -> Option<bool> {
-        let shim = self.all.iter_mut().find(|shim| shim.pid() == pid)?;
+    /// Finds a shim that has exited, and marks it as dead. Returns its PID, and whether it was bound to the lease.
+    pub(crate) fn take_exit(&mut self) -> Option<(Pid, bool)> {
+        let shim = self.all.iter_mut().find(|shim| !shim.dead && !reaping::is_running(shim.pid()))?;
         shim.dead = true;
-        Some(shim.is_bound())
+        Some((shim.pid(), shim.is_bound()))
+    }
+
+    /// Tells the shims that the guard's loop runs.
+    pub(crate) fn ping(&self) {
+        for shim in self.all.iter().filter(|shim| !shim.dead) {
+            // A shim with unread messages needs no further one.
+            let _full = link::send_bytes(shim.wire.as_fd(), &ToShim::Ping.encode());
+        }
     }
 }
 

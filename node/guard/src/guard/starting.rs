@@ -57,7 +57,7 @@ impl Guard {
             }
             Err(refusal) => {
                 // Remove the cgroup, or repeated failures would leak one each.
-                cgroup.iter().for_each(Cgroup::remove);
+                cgroup.iter().for_each(|cgroup| self.cgroup_remover.remove(cgroup));
                 Err(refusal)
             }
         }
@@ -106,7 +106,8 @@ impl Guard {
             }
             kind => kind,
         };
-        let shim = self.shims.get_or_fork(&kind).map_err(failed("fork the shim"))?;
+        let shim =
+            self.shims.for_task(&kind, &order.slot, &self.tasks.all).map_err(failed("fork the shim"))?;
         if leased {
             // The timer is armed before the task starts (R4), because the shim handles its messages in order.
             let timer_ns = timer_ns.ok_or(Refusal::NoValidLease)?;

@@ -14,6 +14,7 @@ use super::suspended_task::Suspended;
 use crate::handle::Handle;
 use crate::kernel;
 use crate::link::{self, ToInit};
+use crate::priority;
 use crate::process::Process;
 use crate::protocol::{Binding, ExitHow, InventoryEntry, Refusal, StartTask, TaskState};
 use crate::timer_page::INIT_KILLS_WITHIN_NS;
@@ -90,6 +91,9 @@ pub(crate) struct Task {
     /// Its init supports [`ToInit::SignalAll`] and [`ToInit::Run`].
     #[serde(default)]
     pub(crate) takes_calls: bool,
+    /// Its init leaves reaping to a process of ordinary priority. Those of 0.5.0 and older do not.
+    #[serde(default)]
+    pub(crate) has_reaper: bool,
     #[serde(default)]
     pub(crate) traces: Traces,
     /// For a cleaner, the number of the task that it cleans up. For a path probe, `NO_TASK`.
@@ -134,6 +138,7 @@ impl Task {
             killed: None,
             out_of_memory: false,
             takes_calls: false,
+            has_reaper: false,
             traces: Traces::None,
             cleans: None,
             withdrawal: None,
@@ -178,6 +183,21 @@ impl Task {
     /// Whether it is killed when the lease expires. This includes unbound tasks with `stop_on_quorum_loss`.
     pub(crate) fn ends_with_lease(&self) -> bool {
         self.is_bound() || self.order.stop_on_quorum_loss
+    }
+
+    /// Whether it is killed when the lease expires, or would be after a promotion.
+    pub(crate) fn may_end_with_lease(&self) -> bool {
+        self.order.binding != Binding::Free || self.order.stop_on_quorum_loss
+    }
+
+    /// Gives its init the guard's priority. An init that reaps could then hang the host, so it gets that only if a kill depends on it.
+    pub(crate) fn set_priority_of_init(&self) {
+        let Some(init) = self.init.filter(|_| self.is_alive()) else { return };
+        if self.has_reaper || self.may_end_with_lease() {
+            priority::raise_helper(init.pid());
+        } else {
+            priority::lower(init.pid());
+        }
     }
 
     /// Sends a message to its init without blocking. Fails if the socket is closed or full.

@@ -32,7 +32,6 @@ pub(super) fn guard() -> (tempfile::TempDir, Guard) {
         boot: BootId(1),
         isolation: Isolation::Namespaces,
         ordinary: Ordinary { nice: 0, oom_score_adj: 0, core_bytes: None },
-        realtime: false,
         locks: [lock(), lock()],
     });
     // The peer is unused, so replies are discarded.

@@ -5,7 +5,7 @@ use nix::unistd::Pid;
 
 use super::Init;
 use crate::launch::Isolation;
-use crate::stray;
+use crate::{reaping, stray};
 
 impl Init {
     /// Sends a signal to all processes of the task. The init's helpers block all signals that can be blocked.
@@ -13,7 +13,7 @@ impl Init {
         let Ok(signal) = Signal::try_from(signal) else { return };
         if signal == Signal::SIGKILL {
             // Kill only the main process, so that the log process can write the final output. The init then kills the rest.
-            let _ended = self.main.map(|main| kill(main, signal));
+            self.reaper.signal_main(signal);
         } else if self.launch.isolation == Isolation::Nothing {
             stray::signal_descendants(&[], signal);
         } else {
@@ -23,7 +23,7 @@ impl Init {
             // SIGSTOP cannot be blocked, so resume the helpers. Otherwise the init would have to fork replacements while it
             // enforces the lease.
             for helper in self.helpers() {
-                let _ended = kill(helper, Signal::SIGCONT);
+                reaping::signal_child(helper, Signal::SIGCONT);
             }
         }
     }

@@ -30,7 +30,7 @@ use crate::launch::Launch;
 use crate::link::{self, FromInit, ToInit};
 use crate::memory;
 use crate::protocol::ExitHow;
-use crate::title;
+use crate::{priority, reaping, title};
 
 /// The maximum number of concurrent health checks per task. Any further check is reported as timed out.
 const CHECKS_MAX: usize = 8;
@@ -205,8 +205,7 @@ impl Checks {
     pub(super) fn give_up(&mut self) -> Vec<FromInit> {
         self.end_flush();
         if let Some(process) = self.process.take() {
-            // Not yet reaped, so the PID cannot have been reused.
-            let _ended = kill(process.pid, Signal::SIGKILL);
+            reaping::signal_child(process.pid, Signal::SIGKILL);
         }
         self.under_way.drain(..).map(|(id, _)| FromInit::Checked { id, how: None }).collect()
     }
@@ -217,12 +216,11 @@ fn start(launch: &Launch) -> nix::Result<Process> {
     let name = launch.spec.env.get(readiness::VARIABLE).filter(|_| launch.spec.notify);
     // Open the socket before the fork, so that it exists before the command starts.
     let listening = name.map(|name| readiness::open(name.as_str())).transpose()?;
-    match kernel::fork_helper()? {
+    match reaping::fork_helper()? {
         Fork::Parent(pid) => Ok(Process { pid, wire: ours }),
         Fork::Child => {
             drop(ours);
-            // A negative nice value is refused without privileges.
-            let _refused = kernel::set_ordinary_priority(launch.ordinary.nice);
+            priority::make_ordinary(launch.ordinary.nice);
             kernel::exit_now(i32::from(live(launch, theirs, listening).is_err()));
         }
     }

@@ -47,6 +47,15 @@ impl Failure {
         move |errno| Self { step: step.to_owned(), errno }
     }
 
+    /// Sends the failure to the process that awaits the exec.
+    pub(crate) fn write_to(&self, pipe: BorrowedFd<'_>) {
+        let mut message = (self.errno as i32).to_be_bytes().to_vec();
+        message.extend_from_slice(self.step.as_bytes());
+        message.truncate(FAILURE_BYTES_MAX);
+        // If that process has exited, there is no reader for the error.
+        let _unread = nix::unistd::write(pipe, &message);
+    }
+
     /// A failure caused by the value of `key` in the task's spec.
     fn of(key: &str, fault: &str, errno: Errno) -> Self {
         Self { step: format!("{USE}{key}: {fault}"), errno }
@@ -72,18 +81,21 @@ pub(crate) struct Command<'a> {
 impl Command<'_> {
     /// Forks the process and returns without waiting for the exec. The child writes any error up to and including the exec to `failure`.
     pub(crate) fn fork(&self, failure: BorrowedFd<'_>) -> Result<Pid, Failure> {
+        self.fork_with(failure, || Ok(()))
+    }
+
+    /// Like [`Self::fork`]. The child calls `report` before it does anything else.
+    pub(crate) fn fork_with(
+        &self,
+        failure: BorrowedFd<'_>,
+        report: impl FnOnce() -> nix::Result<()>,
+    ) -> Result<Pid, Failure> {
         match self.fork_in_cgroup().map_err(Failure::at("fork"))? {
             Fork::Parent(pid) => Ok(pid),
             Fork::Child => {
-                let failed = match self.become_task() {
-                    Ok(never) => match never {},
-                    Err(failed) => failed,
-                };
-                let mut message = (failed.errno as i32).to_be_bytes().to_vec();
-                message.extend_from_slice(failed.step.as_bytes());
-                message.truncate(FAILURE_BYTES_MAX);
-                // If the init has exited, there is no reader for the error.
-                let _unread = nix::unistd::write(failure, &message);
+                let reported = report().map_err(Failure::at("notify the init"));
+                let Err(failed) = reported.and_then(|()| self.become_task());
+                failed.write_to(failure);
                 kernel::exit_now(CANNOT_EXECUTE);
             }
         }

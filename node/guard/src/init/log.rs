@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
+use nix::sys::socket::{MsgFlags, recv};
 use nix::unistd::Pid;
 
 use crate::clock;
@@ -23,8 +24,8 @@ use crate::kernel::{self, Fork};
 use crate::launch::Launch;
 use crate::log_file::RotatedFile;
 use crate::memory;
-use crate::protocol::{ExitHow, LogLines, LogSpec};
-use crate::title;
+use crate::protocol::{LogLines, LogSpec};
+use crate::{priority, reaping, title};
 
 /// The size of the buffer for output that is waiting to be written, in bytes.
 const WAITING_BYTES: i32 = 256 * 1024;
@@ -130,13 +131,18 @@ impl Output {
         }
     }
 
-    /// Handles the exit of a child. If it was the log process and it failed, schedules a restart, because the output still needs a
-    /// reader. The task may have killed every process that it can see, or the host may have run out of resources.
-    pub(crate) fn note_ended(&mut self, pid: Pid, how: ExitHow) {
-        let Some(process) = self.process.as_mut().filter(|process| process.pid == Some(pid)) else { return };
-        process.pid = None;
-        // The process exits with status 0 once all writers have closed the pipe. Its drop counts are read when the task ends.
-        if how != ExitHow::Code(0) && !self.ending {
+    /// Called when a child has exited. If it was the log process and it failed, schedules a restart, because the output still needs
+    /// a reader. The task may have killed every process that it can see, or the host may have run out of resources.
+    pub(crate) fn check_process(&mut self) {
+        let Some(process) = &mut self.process else { return };
+        if process.pid.take_if(|pid| !reaping::is_running(*pid)).is_none() {
+            return;
+        }
+
+        // The process sends its drop counts and exits once all writers have closed the pipe. They are read when the task ends.
+        let peeked = recv(process.wire.as_raw_fd(), &mut [0], MsgFlags::MSG_PEEK | MsgFlags::MSG_DONTWAIT);
+        let is_done = peeked == Ok(1);
+        if !is_done && !self.ending {
             self.process = None;
             self.start_later();
         }
@@ -168,11 +174,10 @@ impl Output {
 impl LogProcess {
     fn start(output: &Output, again: bool) -> io::Result<Self> {
         let (wire, theirs) = UnixStream::pair()?;
-        match kernel::fork_helper()? {
+        match reaping::fork_helper()? {
             Fork::Parent(pid) => Ok(Self { pid: Some(pid), wire }),
             Fork::Child => {
-                // A negative nice value is refused without privileges.
-                let _refused = kernel::set_ordinary_priority(output.nice);
+                priority::make_ordinary(output.nice);
                 title::show(&format!("log {}", output.name));
                 let log = (&output.spec, &output.lines);
                 let code = i32::from(live(log, output.from_task.as_fd(), theirs, again).is_err());
@@ -318,16 +323,17 @@ mod tests {
     #[test]
     fn output_without_a_process_is_dropped_and_a_process_that_is_done_is_not_replaced() {
         apart(|| {
-            let ((from_task, task), (wire, _theirs)) =
+            let ((from_task, task), (wire, theirs)) =
                 (nix::unistd::pipe().unwrap(), UnixStream::pair().unwrap());
             nix::unistd::write(&task, b"three").unwrap();
             nix::sys::resource::setrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE, 0, 0).unwrap();
             let spec = LogSpec { path: String::new(), max_bytes: 1, keep: 0 };
             let mut output = Output::begin(&spec, &launch(Default::default()), from_task).unwrap();
             assert_eq!((output.dropped_bytes(), output.again_at_ns.take().is_some()), (5, true));
+            nix::unistd::write(&theirs, &[0; 8]).unwrap();
             output.process = Some(LogProcess { pid: Some(Pid::this()), wire });
-            output.note_ended(Pid::this(), ExitHow::Code(0));
-            assert_eq!(output.due_ns(), None);
+            output.check_process();
+            assert_eq!((output.pid(), output.due_ns()), (None, None));
         });
     }
 }

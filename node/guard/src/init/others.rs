@@ -1,11 +1,9 @@
-//! Finds and signals a task's processes, excluding the init's helpers ([`kernel::fork_helper`]).
+//! Finds and signals a task's processes, excluding the init's helpers.
 
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;
 
-use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
-use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
 
 use crate::kernel;
@@ -18,12 +16,6 @@ const INSPECTED_MAX: usize = 128;
 const NAMED_MAX: usize = 5;
 /// The init's own PID.
 const INIT: i32 = 1;
-
-/// Whether any process of the task remains, including zombies. Orphans are reparented to the init, so checking its children suffices.
-pub(super) fn are_left() -> bool {
-    let look = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
-    waitid(Id::All, look) != Err(Errno::ECHILD)
-}
 
 /// Sends a signal to all processes of the task. In a PID namespace it also reaches the helpers, which block all but SIGKILL and SIGSTOP.
 pub(super) fn signal(isolation: Isolation, signal: Signal, helpers: &[Pid]) {

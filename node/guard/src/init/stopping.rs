@@ -3,22 +3,20 @@
 //! Normally a task ends when its main process exits, and all other processes are killed. In a graceful stop, the others may run
 //! until the grace period expires: a start script may exit at once while the database that it started is still writing its data.
 
-use std::time::Duration;
-
-use nix::sys::signal::{Signal, kill};
-use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
+use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
 use super::log::Output;
 use super::{End, Init, others};
-use crate::clock;
+use crate::launch::Isolation;
 use crate::protocol::{ExitHow, KillMode};
+use crate::{clock, kernel, stray};
 
 /// How long to wait for an exited task's final output and readiness notification, in nanoseconds.
 const LAST_OUTPUT_NS: u64 = 1_000_000_000;
 /// How long a command has to release its resource after the release signal, in nanoseconds, followed by the polling interval.
 const RELEASE_TIMEOUT_NS: u64 = 1_000_000_000;
-const POLL_INTERVAL: Duration = Duration::from_millis(1);
+const POLL_INTERVAL_MS: i32 = 1;
 /// Reported in place of the remaining programs' names when these are unavailable.
 const UNNAMED: &str = "its processes";
 
@@ -50,13 +48,9 @@ impl Init {
         self.stopping = true;
         // A stopped process needs SIGCONT to handle the stop signal.
         for signal in [signal, Signal::SIGCONT] {
-            match (kill_mode, self.main) {
-                (KillMode::All, _) => others::signal(self.launch.isolation, signal, &self.helpers()),
-                (KillMode::Main, Some(main)) => {
-                    // The process may have just exited.
-                    let _ended = kill(main, signal);
-                }
-                (KillMode::Main, None) => {}
+            match kill_mode {
+                KillMode::All => others::signal(self.launch.isolation, signal, &self.helpers()),
+                KillMode::Main => self.reaper.signal_main(signal),
             }
         }
     }
@@ -64,7 +58,7 @@ impl Init {
     /// Sends the main process SIGKILL, or its release signal, and ends any graceful stop. Once it has exited, the rest is killed.
     pub(super) fn kill_main(&mut self) {
         self.stopping = false;
-        let _ended = self.main.map(|main| kill(main, self.release_signal().unwrap_or(Signal::SIGKILL)));
+        self.reaper.signal_main(self.release_signal().unwrap_or(Signal::SIGKILL));
         self.conclude();
         self.checks.end_flush();
     }
@@ -75,41 +69,77 @@ impl Init {
 
     /// Sends the command its release signal, if it has one, and waits up to a second for it to release its resource and exit. If
     /// the init is killed meanwhile, the kernel sends the signal again as the parent-death signal.
-    pub(super) fn release_resource(&self) {
-        let (Some(main), Some(signal)) = (self.main, self.release_signal()) else { return };
-        for signal in [signal, Signal::SIGCONT] {
-            // The process may have just exited.
-            let _ended = kill(main, signal);
-        }
+    pub(super) fn release_resource(&mut self) {
+        let Some(signal) = self.release_signal() else { return };
+        // The command may have started since the last iteration of the loop.
+        self.reaper.receive();
+        let Some(main) = self.reaper.main() else { return };
+        self.reaper.signal_main(signal);
+        self.reaper.signal_main(Signal::SIGCONT);
+        // The command has its signal, and the guard may kill the init during the wait.
+        self.reaper.prepare_for_kill();
+
         let until_ns = clock::now().boottime_ns.saturating_add(RELEASE_TIMEOUT_NS);
-        let look = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
-        while waitid(Id::Pid(main), look) == Ok(WaitStatus::StillAlive) && clock::now().boottime_ns < until_ns
-        {
-            std::thread::sleep(POLL_INTERVAL);
+        while clock::now().boottime_ns < until_ns {
+            if kernel::wait_readable(main, POLL_INTERVAL_MS).unwrap_or(true) {
+                return;
+            }
         }
     }
 
     /// Returns a human-readable list of the task's programs that are still running.
     pub(super) fn left_over(&self) -> Option<String> {
-        if !others::are_left() {
+        if !self.has_processes() {
             return None;
         }
-        if self.has_own_proc { others::named(&self.helpers()) } else { Some(UNNAMED.to_owned()) }
+        if !self.has_own_proc {
+            return Some(UNNAMED.to_owned());
+        }
+
+        let mut helpers = self.helpers();
+        helpers.extend(self.reaper.pid());
+        others::named(&helpers)
     }
 
+    /// Whether any process of the task remains. Without the reaper, only a `/proc` with this process's PIDs can tell.
+    fn has_processes(&self) -> bool {
+        self.reaper.has_processes().unwrap_or_else(|| {
+            let has_matching_proc = self.has_own_proc || self.launch.isolation == Isolation::Nothing;
+            self.reaper.main().is_some() || (has_matching_proc && stray::has_descendants(&self.helpers()))
+        })
+    }
+
+    /// The log process and the health check process. Their descendants do not belong to the task, unlike those of the reaper.
     pub(super) fn helpers(&self) -> Vec<Pid> {
         self.output.as_ref().and_then(Output::pid).into_iter().chain(self.checks.pid()).collect()
     }
 
+    /// When to stop waiting for the reaper's report of an exit. A graceful stop has its own limit.
+    pub(super) fn reaper_overdue_at_ns(&self) -> Option<u64> {
+        self.reaper.overdue_at_ns().filter(|_| !self.stopping)
+    }
+
+    /// Kills the task if its command has exited and the reaper gets no CPU, for example because a real-time process of the task
+    /// spins. The exit status then arrives with `SIGCHLD`.
+    pub(super) fn kill_if_reaper_is_overdue(&mut self) {
+        if self.reaper_overdue_at_ns().is_some_and(|at_ns| at_ns <= clock::now().boottime_ns) {
+            self.reaper.note_main_exit();
+            self.reaper.prepare_for_kill();
+            self.signal_all(Some(Signal::SIGKILL));
+        }
+    }
+
     /// Starts the final log flush, if the main process has exited and no other process needs to be waited for.
     pub(super) fn conclude(&mut self) {
-        let Some(ended) = self.ended.as_mut().filter(|ended| ended.wait_until_ns.is_none()) else { return };
+        let Some(Ended { how, wait_until_ns: None }) = self.ended else { return };
         // A command with a release signal leaves no processes to wait for.
-        if self.stopping && self.launch.spec.release_signal.is_none() && others::are_left() {
+        if self.stopping && self.launch.spec.release_signal.is_none() && self.has_processes() {
             return;
         }
-        ended.wait_until_ns = Some(clock::now().boottime_ns.saturating_add(LAST_OUTPUT_NS));
-        if matches!(ended.how, ExitHow::Code(1..)) {
+
+        let wait_until_ns = Some(clock::now().boottime_ns.saturating_add(LAST_OUTPUT_NS));
+        self.ended = Some(Ended { how, wait_until_ns });
+        if matches!(how, ExitHow::Code(1..)) {
             // Readiness distinguishes the exit status of a job's program from that of a failed start.
             self.checks.flush(&self.launch);
         }
@@ -125,7 +155,7 @@ impl Init {
         let wait_until_ns = ended.wait_until_ns?;
         // A readiness notification is no reason to postpone the kill of remaining processes.
         let waits = self.output.as_ref().is_some_and(|output| output.drop_count_fd() >= 0)
-            || (self.checks.is_flushing() && !others::are_left());
+            || (self.checks.is_flushing() && !self.has_processes());
         (!waits || wait_until_ns <= clock::now().boottime_ns).then_some(End::Exited(ended.how))
     }
 }

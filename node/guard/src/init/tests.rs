@@ -48,7 +48,7 @@ fn signal_before_exec_is_not_forwarded() {
     let (mut init, guard) =
         init_with_messages(&[libc::SIGKILL, libc::SIGUSR1].map(|signal| ToInit::Signal { signal }));
     let mut main = std::process::Command::new("sleep").arg("20").spawn().unwrap();
-    init.main = Some(Pid::from_raw(main.id().cast_signed()));
+    init.reaper = Reaper::adopting(Pid::from_raw(main.id().cast_signed()));
     for starting in [guard.try_clone().ok(), None] {
         init.starting = starting;
         assert!(matches!(init.handle_message(), Ok(None)));
@@ -71,7 +71,8 @@ fn an_init_wakes_at_its_deadline_by_itself() {
 fn holder_that_ignores_the_release_signal_gets_one_second() {
     crate::fixture::apart(|| {
         let (mut init, main, begun_ns) = (init_with_messages(&[]).0, idle(0), clock::now().boottime_ns);
-        (init.main, init.launch.spec.release_signal) = (Some(main), Some(libc::SIGURG));
+        init.reaper = Reaper::adopting(main);
+        init.launch.spec.release_signal = Some(libc::SIGURG);
         init.release_resource();
         assert!(clock::now().boottime_ns >= begun_ns + 1_000_000_000 && !ends_within(main, 0));
     });

@@ -12,8 +12,8 @@ use muster_test_support::safety_violation;
 use nix::sys::signal::Signal;
 
 use crate::harness::{
-    Host, NOBODY, TTL_MS, TestResult, assert_dead, boottime_ns, descendants, dies, eventually, last_stamp_ns,
-    parent_of, runs, shell, signal, skipped, slot, trial,
+    Host, NOBODY, TTL_MS, TestResult, assert_dead, boottime_ns, descendants, dies, eventually, init_of,
+    last_stamp_ns, parent_of, runs, shell, signal, skipped, slot, trial,
 };
 
 pub fn trials() -> Vec<Trial> {
@@ -139,7 +139,7 @@ fn a_forgotten_primary_leaves_no_shim() -> TestResult {
     let session = host.open_session()?;
     for generation in [5, 6] {
         let order = host.order("a", generation, Binding::Promotable, host.stamping("stamp", "a"));
-        let shim = parent_of(parent_of(host.start_task(order)?)?)?;
+        let shim = parent_of(init_of(host.start_task(order)?)?)?;
         host.call(Request::SetPrimary { slot: slot("a"), session, primary: true })?;
         host.call(Request::Revoke { slot: slot("a"), generation: Generation(generation) })?;
         assert!(runs(shim));

@@ -21,7 +21,9 @@ use muster_guard::protocol::{
 use muster_test_support::{PATIENCE, repeat_after_stall, safety_violation};
 
 pub use self::cgroups::{Cgroup, cgroup_of, is_frozen};
-pub use self::processes::{descendants, parent_of, processor_time, runs, scheduling, signal};
+pub use self::processes::{
+    descendants, faults_of_reaped, init_of, parent_of, processor_time, runs, scheduling, signal,
+};
 use crate::voter::Voter;
 
 pub const TTL_MS: u32 = 1000;
@@ -88,6 +90,7 @@ pub fn task_role(arguments: &[String]) -> Option<ExitCode> {
             let status = Command::new("/bin/sh").args(["-c", &script]).status();
             Some(ExitCode::from(u8::from(status.is_err())))
         }
+        [role] if role == "threads" => Some(crate::one_cpu::run_threads()),
         [role, path] if role == "hold" => Some(crate::crowd::hold(Path::new(path))),
         [role, path] if role.starts_with("withdraw-") => {
             Some(crate::suspension::withdraw(role, Path::new(path)))

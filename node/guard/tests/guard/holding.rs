@@ -11,7 +11,7 @@ use muster_guard::protocol::{
 use nix::sys::signal::Signal;
 
 use crate::harness::{
-    Host, TestResult, assert_dead, eventually, parent_of, runs, shell, signal, slot, task_name, trial,
+    Host, TestResult, assert_dead, eventually, init_of, runs, shell, signal, slot, task_name, trial,
 };
 
 pub fn trials() -> Vec<Trial> {
@@ -138,7 +138,7 @@ fn a_holder_without_its_init_is_waited_for() -> TestResult {
     let mut host = Host::start()?;
     let script = format!("trap '' PWR TERM; {READY}; while :; do sleep 0.01; done");
     let holder = start_holder(&mut host, &script, TaskSpec::default())?;
-    signal(parent_of(holder).expect("its init"), Signal::SIGKILL);
+    signal(init_of(holder).expect("its init"), Signal::SIGKILL);
     host.wait_for_event(|event| matches!(event, Event::TaskExited { .. }))?;
     assert_dead(holder, "its exit was reported");
     Ok(())
@@ -152,7 +152,7 @@ fn users_are_killed_before_a_lingering_holder() -> TestResult {
     let name = TaskName::new("user").expect("a name");
     let user = TaskSpec { among_held: true, ..shell("exec sleep 1000") };
     host.start_task(StartTask { task: name.clone(), ..host.order("db", 5, Binding::Free, user) })?;
-    signal(parent_of(holder).expect("its init"), Signal::SIGKILL);
+    signal(init_of(holder).expect("its init"), Signal::SIGKILL);
     for expected in [name, task_name()] {
         let ended = host.wait_for_event(|event| matches!(event, Event::TaskExited { .. }))?;
         assert!(matches!(ended, Event::TaskExited { task, .. } if task == expected));

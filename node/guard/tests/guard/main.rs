@@ -16,8 +16,10 @@ mod holding;
 mod lan;
 mod lease;
 mod logs;
+mod one_cpu;
 mod probe_paths;
 mod readiness;
+mod reaping;
 mod runaway;
 mod silence;
 mod standstill;
@@ -64,8 +66,10 @@ fn main() -> ExitCode {
         lan::trials(),
         lease::trials(),
         logs::trials(),
+        one_cpu::trials(),
         probe_paths::trials(),
         readiness::trials(),
+        reaping::trials(),
         runaway::trials(),
         silence::trials(),
         standstill::trials(),

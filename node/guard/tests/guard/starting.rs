@@ -314,6 +314,7 @@ fn helpers_have_descriptive_process_names() -> TestResult {
     for (process, name) in [
         ("muster-shim", "muster: shim"),
         ("muster-init", "muster: init orders-db/0 main"),
+        ("muster-reap", "muster: reap orders-db/0 main"),
         ("muster-log", "muster: log orders-db/0 main"),
         ("muster-check", "muster: check orders-db/0 main"),
     ] {

@@ -207,10 +207,10 @@ fn memory_use_with_seven_tasks_is_small() -> TestResult {
     }
     let named = |name: &str| descendants(host.pid(), name);
     eventually("each log has its process", || (named("muster-log").len() == 7).then_some(()))?;
-    let names = ["muster-shim", "muster-init", "muster-log", "muster-check", &host.own_name()];
+    let names = ["muster-shim", "muster-init", "muster-reap", "muster-log", "muster-check", &host.own_name()];
     let family: Vec<i32> = names.into_iter().flat_map(named).collect();
     // The four tasks that are bound to the lease have a process for checks and commands.
-    assert_eq!(family.len(), 1 + 2 + 7 + 7 + 4);
+    assert_eq!(family.len(), 1 + 2 + 7 + 7 + 7 + 4);
     let figure = |pid: i32, name: &str| -> u64 {
         let text = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap_or_default();
         let line = text.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();

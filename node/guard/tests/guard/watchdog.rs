@@ -1,6 +1,6 @@
 //! The hardware watchdog (LEASES.md R22), with a test device that kills the guard and its tasks when it expires.
 
-mod device;
+pub mod device;
 
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;

@@ -1,11 +1,12 @@
-//! Probes that ask the guard: its links to the voters, its watchdog, suspension, and instances that a recovered state does not have.
+//! Probes that ask the guard: its links to the voters, its watchdog, suspension, demotions, and instances that a recovered state
+//! does not have.
 
 use muster_base::probes::Recorder;
 use muster_core::id::NodeName;
 use muster_core::probe::{self, Outcome, Probe};
 use muster_core::problem::{Problem, kind, suspension};
 use muster_core::state::features;
-use muster_guard::protocol::{LeasePhase, LeaseStatus};
+use muster_guard::protocol::{DemotedProcess, Demotion, LeasePhase, LeaseStatus};
 use muster_host::agent::WatchdogState;
 use tokio::sync::watch;
 
@@ -16,6 +17,8 @@ use super::{Findings, Inspection, LinkReport, Monitor, TICK, record};
 
 /// The maximum number of unknown instances that are reported individually.
 const MAX_INSTANCES_NAMED: usize = 8;
+/// A demotion is reported for this long.
+const DEMOTION_REPORTED_MS: u64 = 600_000;
 
 impl Monitor {
     pub(super) async fn watch_guard(&self, findings: &Findings, report: &watch::Sender<LinkReport>) {
@@ -43,6 +46,8 @@ impl Monitor {
                 record(findings, Inspection::Watchdog, problem.into_iter().collect());
                 let advice = suspension::problems(&state, self.me, &lease.without_suspension);
                 record(findings, Inspection::Suspension, advice);
+                let problem = lease.demotion.as_ref().and_then(|it| demotion_problem(&self.name, it));
+                record(findings, Inspection::Demotion, problem.into_iter().collect());
                 recorder.replace(packet_filter_failure(lease));
             }
             record(findings, Inspection::UnknownInstances, self.unknown_instances());
@@ -78,6 +83,26 @@ fn packet_filter_failure(lease: &LeaseStatus) -> Option<(Probe, Outcome)> {
     Some((Probe::of_host(probe::kind::PACKET_FILTER), Outcome::failed(message)))
 }
 
+fn demotion_problem(name: &NodeName, demotion: &Demotion) -> Option<Problem> {
+    if demotion.ago_ms > DEMOTION_REPORTED_MS {
+        return None;
+    }
+
+    let remedy = match &demotion.process {
+        DemotedProcess::Init { slot, is_outdated: true, .. } => format!(
+            "it was started by Muster 0.5.0 or older; if the instance still runs, run 'musterctl service restart {}' at a \
+             convenient time",
+            slot.service
+        ),
+        _ => "if this recurs, look for pauses of the virtual machine, and see the kernel's log".to_owned(),
+    };
+    let message = format!(
+        "{} on {name} occupied a CPU at real-time priority, and was demoted for a moment; {remedy}",
+        demotion.process
+    );
+    Some(Problem::new(kind::PROCESS_DEMOTED, message))
+}
+
 /// `fed` is the device that the guard feeds.
 fn watchdog_problem(name: &NodeName, state: WatchdogState, fed: Option<&str>) -> Option<Problem> {
     let outdated = |settings: String| {
@@ -102,7 +127,25 @@ fn watchdog_problem(name: &NodeName, state: WatchdogState, fed: Option<&str>) ->
 
 #[cfg(test)]
 mod tests {
+    use muster_core::id::{ServiceName, SlotId, TaskName};
+
     use super::*;
+
+    #[test]
+    fn a_demotion_is_reported_for_ten_minutes() {
+        let slot = SlotId { service: ServiceName::new("web").unwrap(), index: 0 };
+        let process = DemotedProcess::Init { slot, task: TaskName::new("main").unwrap(), is_outdated: true };
+        let reported = |ago_ms| {
+            demotion_problem(&NodeName::new("n1").unwrap(), &Demotion { process: process.clone(), ago_ms })
+        };
+
+        let problem = reported(600_000).unwrap();
+        assert!(
+            problem.is_advisory() && problem.message.starts_with("the init of task main of web/0 on n1 ")
+        );
+        assert!(problem.message.contains("'musterctl service restart web'"));
+        assert_eq!(reported(600_001), None);
+    }
 
     #[test]
     fn only_a_known_failure_of_the_packet_filter_is_reported() {

@@ -27,7 +27,10 @@ impl Host {
     #[must_use]
     pub fn shims(&self) -> Vec<Pid> {
         let children = self.guard_pid().map(processes::children).unwrap_or_default();
-        children.into_iter().filter(|pid| processes::is_alive(*pid)).collect()
+        let is_shim = |pid: &Pid| {
+            std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "muster-shim\n")
+        };
+        children.into_iter().filter(|pid| processes::is_alive(*pid) && is_shim(pid)).collect()
     }
 
     /// The voter process, `muster run-voter`.

@@ -82,7 +82,7 @@ fn group(host: &Host, muster: &Path) -> Result<Group, HarnessError> {
     let others = others.into_iter().filter(|pid| *pid != agent && Some(*pid) != voter && is_muster(pid));
     let of_task = |pid: &Pid| {
         let name = std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
-        ["muster-init", "muster-log", "muster-check"].contains(&name.trim_end())
+        ["muster-init", "muster-reap", "muster-log", "muster-check"].contains(&name.trim_end())
     };
     let (of_tasks, guards) = others.partition(of_task);
     Ok(Group { node: host.name().to_owned(), agent, guards, voter, of_tasks })

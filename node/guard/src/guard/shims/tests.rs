@@ -1,5 +1,5 @@
 use super::*;
-use crate::fixture::{A_MOMENT_MS, SOON_MS, ends_within, idle};
+use crate::fixture::{A_MOMENT_MS, SOON_MS, apart, ends_within, idle};
 
 pub(in crate::guard) fn shim(kind: ShimKind, pid: i32) -> Shim {
     let (wire, _shims) = link::pair().expect("a wire");
@@ -14,6 +14,7 @@ pub(in crate::guard) fn shim(kind: ShimKind, pid: i32) -> Shim {
         timer_page: Some(TimerPage::new().expect("a page")),
         kill_shim_at_ns: None,
         version: PROTOCOL_HIGHEST,
+        has_reapers: true,
         requested_epoch: None,
         armed_epoch: None,
         is_postponed: false,
@@ -36,15 +37,18 @@ fn inits_get_a_grace_period_before_their_shim_is_killed() {
 
 #[test]
 fn a_shim_is_gone_once_its_inits_are() {
-    let mut shim = shim(ShimKind::Leased, idle(0).as_raw());
-    let init = idle(shim.pid);
-    assert!(!shim.is_gone());
-    kill(shim.pid(), Signal::SIGKILL).expect("it runs");
-    assert!(ends_within(shim.pid(), SOON_MS));
-    assert!(!shim.is_gone(), "the init runs");
-    shim.dead = true;
-    shim.kill();
-    assert!(ends_within(init, SOON_MS) && shim.is_gone());
+    apart(|| {
+        reaping::let_children_release_themselves();
+        let mut shim = shim(ShimKind::Leased, idle(0).as_raw());
+        let init = idle(shim.pid);
+        assert!(!shim.is_gone());
+        kill(shim.pid(), Signal::SIGKILL).expect("it runs");
+        assert!(ends_within(shim.pid(), SOON_MS));
+        assert!(!shim.is_gone(), "the init runs");
+        shim.dead = true;
+        shim.kill();
+        assert!(ends_within(init, SOON_MS) && shim.is_gone());
+    });
 }
 
 #[test]
@@ -64,6 +68,24 @@ fn shims_of_older_guards_get_no_more_tasks() {
             shim.timer_page = None;
         }
         assert_eq!(shim.is_old(), is_old, "{shim:?}");
+    }
+}
+
+#[test]
+fn after_an_upgrade_a_slot_changes_to_a_shim_with_reapers_as_a_whole() {
+    use super::super::tasks::tests::{slot, task};
+    let promotable = ShimKind::of(Binding::Promotable, &slot("db"));
+    for (kind, is_shared) in
+        [(ShimKind::Suspendable { group: 0 }, true), (promotable, true), (ShimKind::Free, false)]
+    {
+        apart(|| {
+            let old = Shim { has_reapers: false, ..shim(kind.clone(), idle(0).as_raw()) };
+            let mut shims = Shims { all: vec![old], made: 1 };
+            let mut chosen = |tasks: &[Task]| shims.for_task(&kind, &slot("db"), tasks).unwrap().number;
+
+            assert_eq!(chosen(&[Task { shim: 1, ..task("db", 1) }]) == 1, is_shared, "{kind:?}");
+            assert_eq!(chosen(&[]), 2, "{kind:?}");
+        });
     }
 }
 

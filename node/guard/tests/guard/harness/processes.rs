@@ -27,6 +27,17 @@ pub fn parent_of(pid: i32) -> Result<i32, Failed> {
     Ok(parent.parse()?)
 }
 
+/// The init of the task that has this command. The command's parent is the task's reaper.
+pub fn init_of(command: i32) -> Result<i32, Failed> {
+    parent_of(parent_of(command)?)
+}
+
+/// The page faults of all children that the process has reaped. Each reaped child adds some.
+pub fn faults_of_reaped(pid: i32) -> Result<u64, Failed> {
+    let [faults] = stat(pid, [11])?;
+    Ok(faults.parse()?)
+}
+
 /// Nice value, real-time priority and policy.
 pub fn scheduling(pid: i32) -> Result<[String; 3], Failed> {
     stat(pid, [19, 40, 41])
@@ -43,7 +54,7 @@ pub fn processor_time(pid: i32) -> Result<u32, Failed> {
 /// A forked process has its parent's name until it sets its own or executes a program. Such a process is not counted as
 /// a shim or an init, and a search for an init's helper waits until the helpers have their names.
 pub fn descendants(parent: i32, name: &str) -> Vec<i32> {
-    let all = if matches!(name, "muster-log" | "muster-check") {
+    let all = if matches!(name, "muster-log" | "muster-check" | "muster-reap") {
         let named = || Some(below(parent)).filter(|all| all.iter().all(|(_, name)| name.is_some()));
         super::eventually("the helpers have their names", named).expect("no fork keeps the name of its init")
     } else {
@@ -52,7 +63,7 @@ pub fn descendants(parent: i32, name: &str) -> Vec<i32> {
     all.into_iter().filter(|(_, own)| own.as_deref() == Some(name)).map(|(pid, _)| pid).collect()
 }
 
-/// `root` and all processes below it, with their names; `None` for a fork of a shim or init that has no name of its own yet.
+/// `root` and all processes below it, with their names; `None` for a fork of a shim, init or reaper that has no name of its own yet.
 fn below(root: i32) -> Vec<(i32, Option<String>)> {
     let mut found = Vec::new();
     let mut waiting = vec![(root, String::new())];
@@ -64,7 +75,8 @@ fn below(root: i32) -> Vec<(i32, Option<String>)> {
             let children = children.split_ascii_whitespace().filter_map(|pid| pid.parse::<i32>().ok());
             waiting.extend(children.map(|child| (child, name.clone())));
         }
-        let is_inherited = name == parent_name && matches!(name.as_str(), "muster-shim" | "muster-init");
+        let is_inherited =
+            name == parent_name && matches!(name.as_str(), "muster-shim" | "muster-init" | "muster-reap");
         found.push((pid, (!is_inherited).then_some(name)));
     }
     found

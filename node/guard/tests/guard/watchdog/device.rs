@@ -33,8 +33,14 @@ pub enum Timer {
 
 /// Compiles the library into `directory` and returns the assignment that preloads it.
 pub fn preload(directory: &Path) -> io::Result<String> {
-    let (source, library) = (directory.join("device.c"), directory.join("device.so"));
-    std::fs::write(&source, include_str!("device.c"))?;
+    preload_code(directory, include_str!("device.c"))
+}
+
+/// Like [`preload`], for any C code.
+pub fn preload_code(directory: &Path, code: &str) -> io::Result<String> {
+    let source = directory.join("preload.c");
+    let library = directory.join("preload.so");
+    std::fs::write(&source, code)?;
     let mut compiler = std::process::Command::new(COMPILER);
     let output = compiler.args(["-shared", "-fPIC", "-o"]).args([&library, &source]).output()?;
     if !output.status.success() {

@@ -1,6 +1,7 @@
 """Test support that does not depend on a cluster: prerequisites, waiting, ports and processes."""
 
 import contextlib
+import functools
 import os
 import random
 import re
@@ -8,6 +9,7 @@ import shutil
 import signal
 import socket
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -75,7 +77,16 @@ def released_program(name: str, commit: str | None = None) -> Path:
     path = (directory / (commit or newest_release()) / name).resolve()
     if not path.exists():
         missing(f"{path} does not exist: run .ci/releases, or set MUSTER_RELEASED")
+    _demote_spinning_inits()
     return path
+
+
+@functools.cache
+def _demote_spinning_inits() -> subprocess.Popen[bytes]:
+    """Starts the program that keeps released inits from hanging the machine. It exits with this process."""
+    program = Path(__file__).with_name("demote_released.py")
+    silent = subprocess.DEVNULL
+    return subprocess.Popen([sys.executable, program], stdin=silent, stdout=silent, stderr=silent)
 
 
 def wait_for(condition: Callable[[], T | None], what: str, timeout: float = TIMEOUT, interval: float = 0.0) -> T:

@@ -73,6 +73,7 @@ fn skipped(name: &str) -> Trial {
 
 /// The release at this position, from which a cluster is upgraded.
 fn release(position: usize) -> Result<Binaries, HarnessError> {
+    muster_harness::binaries::demote_spinning_inits()?;
     let release = Binaries::releases()?.into_iter().nth(position);
     release.ok_or_else(|| HarnessError::broken("the released binaries were removed"))
 }

@@ -30,7 +30,13 @@ fn main() -> ExitCode {
     arguments.test_threads = Some(1);
     let mut trials = vec![
         Trial::ignorable_test("harness::a_killed_test_leaves_no_process", killed),
-        Trial::ignorable_test("campaign::of_faults", faults),
+        Trial::ignorable_test("campaign::of_faults", || faults("campaign::of_faults", &options())),
+        Trial::ignorable_test("campaign::with_one_cpu_per_host", || {
+            // The short form has the faults in which processes die.
+            let only = (!length::is_long()).then(|| "killed".to_owned());
+            let options = Options { has_one_cpu_per_host: true, only, ..options() };
+            faults("campaign::with_one_cpu_per_host", &options)
+        }),
     ];
     trials.extend(fault::all().into_iter().filter_map(|kind| {
         let skip_reason = kind.skip_reason()?;
@@ -89,23 +95,27 @@ fn left(namespaces: &str) -> Result<usize, HarnessError> {
     })
 }
 
-fn faults() -> Result<Completion, Failed> {
+fn faults(name: &str, options: &Options) -> Result<Completion, Failed> {
     if let Some(skip_reason) = binaries::skip_reason() {
         return skipped(skip_reason);
     }
-    repeat_after_stall("campaign::of_faults", play)?;
+    repeat_after_stall(name, || play(options))?;
     Ok(Completion::Completed)
 }
 
-fn play() -> Result<(), String> {
-    let options = Options {
+fn options() -> Options {
+    Options {
         seed: length::number_from("MUSTER_CAMPAIGN_SEED").unwrap_or(SEED),
         rounds: length::number("MUSTER_CAMPAIGN_ROUNDS", FEW_ROUNDS, ROUNDS),
         only: None,
         verbose: true,
         pairs_percent: campaign::options::PAIRS_PERCENT,
-    };
-    let tally = campaign::play(&options, || false).map_err(|error| error.to_string())?;
+        has_one_cpu_per_host: false,
+    }
+}
+
+fn play(options: &Options) -> Result<(), String> {
+    let tally = campaign::play(options, || false).map_err(|error| error.to_string())?;
     let section = section("campaign on real processes", &tally);
     let mut report = Report::new(&muster_tools::soak::Options { seed: options.seed, ..Default::default() });
     report.sections = vec![section];

@@ -224,6 +224,21 @@ impl Cluster {
         Ok(host)
     }
 
+    /// Gives each host a single CPU. The machine's CPUs are dealt out in turn. Must precede [`Cluster::form`].
+    ///
+    /// # Errors
+    /// If the CPUs of this process cannot be read.
+    pub fn with_one_cpu_per_host(mut self) -> Result<Self, HarnessError> {
+        let allowed = nix::sched::sched_getaffinity(nix::unistd::Pid::from_raw(0))
+            .map_err(|errno| HarnessError::io("reading the CPU affinity")(errno.into()))?;
+        let cpus = (0..nix::sched::CpuSet::count()).filter(|cpu| allowed.is_set(*cpu) == Ok(true));
+
+        for (host, cpu) in self.hosts.iter_mut().zip(cpus.cycle()) {
+            host.bind_to_cpu(cpu);
+        }
+        Ok(self)
+    }
+
     /// Adds a host without joining or starting it, and returns its name.
     ///
     /// # Errors

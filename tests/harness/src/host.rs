@@ -66,6 +66,11 @@ impl Host {
         self.binaries = binaries;
     }
 
+    /// Binds every program that is started from now on to this CPU, also after a reboot.
+    pub fn bind_to_cpu(&mut self, cpu: usize) {
+        self.machine.cpu = Some(cpu);
+    }
+
     /// Whether the host runs these binaries.
     #[must_use]
     pub fn has_installed(&self, binaries: &Binaries) -> bool {
@@ -476,7 +481,9 @@ impl Host {
             }
             _ => {}
         }
+        let cpu = self.machine.cpu;
         self.machine = Machine::boot(&self.namespace, uptime_s, &self.dir.join(MACHINE_LOG))?;
+        self.machine.cpu = cpu;
         self.attach_freezer()?;
         self.volatile.iter().try_for_each(|directory| self.mount_tmpfs(directory))
     }

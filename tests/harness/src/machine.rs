@@ -28,6 +28,8 @@ pub struct Machine {
     keeper: Child,
     init: Pid,
     is_on: bool,
+    /// The only CPU that the programs of this host may use.
+    pub(crate) cpu: Option<usize>,
 }
 
 impl Machine {
@@ -50,7 +52,7 @@ impl Machine {
             child.filter(|init| is_ready(*init)).ok_or_else(|| "it is not there".to_owned())
         });
         match found {
-            Ok(init) => Ok(Self { namespace: namespace.to_owned(), keeper, init, is_on: true }),
+            Ok(init) => Ok(Self { namespace: namespace.to_owned(), keeper, init, is_on: true, cpu: None }),
             Err(error) => {
                 tool::end(&mut keeper)?;
                 Err(error)
@@ -60,12 +62,19 @@ impl Machine {
 
     /// The `nsenter` arguments that run a program. Only children enter a PID namespace, so a shell forks the program. If
     /// `nsenter` forked it, `nsenter` would stop and resume together with the program.
-    fn enter<'a>(init: &'a str, program: &'a str, args: &[&'a str]) -> Vec<&'a str> {
+    fn enter(&self, program: &Path, args: &[&str]) -> Vec<String> {
+        let init = self.init.to_string();
+        let cpu = self.cpu.map(|cpu| cpu.to_string());
+        let program = program.display().to_string();
+
         let mut line =
-            vec!["--target", init, "--net", "--pid", "--mount", "--ipc", "--time", "--no-fork", "--"];
-        line.extend(["sh", "-c", "\"$@\"; exit $?", "sh", program]);
+            vec!["--target", &init, "--net", "--pid", "--mount", "--ipc", "--time", "--no-fork", "--"];
+        if let Some(cpu) = &cpu {
+            line.extend(["taskset", "-c", cpu]);
+        }
+        line.extend(["sh", "-c", "\"$@\"; exit $?", "sh", &program]);
         line.extend_from_slice(args);
-        line
+        line.into_iter().map(str::to_owned).collect()
     }
 
     /// Runs a program on this host and waits for it.
@@ -73,8 +82,8 @@ impl Machine {
     /// # Errors
     /// If it cannot be started. Its exit status is not checked.
     pub fn run(&self, program: &Path, args: &[&str]) -> Result<Finished, HarnessError> {
-        let (init, program) = (self.init.to_string(), program.display().to_string());
-        tool::run("nsenter", &Self::enter(&init, &program, args))
+        let line = self.enter(program, args);
+        tool::run("nsenter", &Vec::from_iter(line.iter().map(String::as_str)))
     }
 
     /// Starts a program on this host, and appends its standard output and error to `log`.
@@ -82,8 +91,9 @@ impl Machine {
     /// # Errors
     /// If it cannot be started.
     pub fn spawn(&self, program: &Path, args: &[&str], log: &Path) -> Result<Started, HarnessError> {
-        let (init, program) = (self.init.to_string(), program.display().to_string());
-        let waiter = tool::spawn(Path::new("nsenter"), &Self::enter(&init, &program, args), log)?;
+        let line = self.enter(program, args);
+        let waiter =
+            tool::spawn(Path::new("nsenter"), &Vec::from_iter(line.iter().map(String::as_str)), log)?;
         Ok(Started { waiter })
     }
 

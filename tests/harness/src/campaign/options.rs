@@ -13,6 +13,8 @@ pub struct Options {
     pub verbose: bool,
     /// The percentage of rounds with a second, simultaneous fault.
     pub pairs_percent: u64,
+    /// Whether each host is bound to one CPU.
+    pub has_one_cpu_per_host: bool,
 }
 
 /// The default percentage of rounds with two faults.
@@ -29,8 +31,9 @@ impl Options {
     pub fn replay(&self, rounds: u64) -> String {
         let fault = self.only.as_ref().map_or(String::new(), |only| format!(" --fault '{only}'"));
         let (seed, pairs) = (self.seed, self.pairs_percent);
+        let cpus = if self.has_one_cpu_per_host { " --one-cpu" } else { "" };
         format!(
-            "cargo run --release -p muster-tools --features tools --bin soak -- --only campaign --seed {seed} --rounds {rounds} --pairs {pairs}{fault} --story"
+            "cargo run --release -p muster-tools --features tools --bin soak -- --only campaign --seed {seed} --rounds {rounds} --pairs {pairs}{fault}{cpus} --story"
         )
     }
 }

@@ -64,7 +64,7 @@ impl Campaign {
         for kind in fault::all() {
             tally.kinds.entry(kind.name().to_owned()).or_default().skipped = kind.skip_reason();
         }
-        let scene = Scene::open(options.seed)?;
+        let scene = Scene::open(options)?;
         story.log("it is whole, and every service runs");
         Ok(Self { scene, story, tally, options: options.clone(), is_lost: false })
     }

@@ -9,7 +9,7 @@ use muster_test_support::PATIENCE;
 use super::counter::Counter;
 use super::ledger::Ledger;
 use super::limits::Limits;
-use super::options::HOSTS;
+use super::options::{HOSTS, Options};
 use super::services::SERVICES;
 use crate::history::Clients;
 use crate::wait::{self, Moment};
@@ -38,8 +38,12 @@ impl Scene {
     ///
     /// # Errors
     /// If it does not start.
-    pub fn open(seed: u64) -> Result<Self, HarnessError> {
-        let mut cluster = Cluster::start(HOSTS)?;
+    pub fn open(options: &Options) -> Result<Self, HarnessError> {
+        let mut cluster = Cluster::prepare(HOSTS)?;
+        if options.has_one_cpu_per_host {
+            cluster = cluster.with_one_cpu_per_host()?;
+        }
+        cluster.form()?;
         // A fault that needs the quorum is skipped if another fault has taken it.
         cluster.api_mut().attempt_operations_once();
         let (muster, stamps) = (cluster.binaries().muster.clone(), cluster.stamps().clone());
@@ -48,7 +52,7 @@ impl Scene {
         cluster.api().apply(&files)?;
         let counter = Counter::open(&cluster)?;
         cluster.wait_until_healthy()?;
-        let clients = Clients::start(cluster.second_api()?, seed)?;
+        let clients = Clients::start(cluster.second_api()?, options.seed)?;
         let ledger = Ledger::new(stamps)?;
         let leases = cluster.watch_leases()?;
         let metronome = Metronome::start();

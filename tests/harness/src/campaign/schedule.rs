@@ -63,8 +63,14 @@ mod tests {
     use super::*;
 
     fn names(seed: u64, rounds: usize) -> Vec<(&'static str, u64)> {
-        let mut schedule =
-            Schedule::new(&Options { seed, rounds: 0, only: None, verbose: false, pairs_percent: 15 });
+        let mut schedule = Schedule::new(&Options {
+            seed,
+            rounds: 0,
+            only: None,
+            verbose: false,
+            pairs_percent: 15,
+            has_one_cpu_per_host: false,
+        });
         let next = |_| schedule.draw().map(|mut planned| (planned.fault.name(), planned.rng.number()));
         (0..rounds).filter_map(next).collect()
     }
@@ -77,9 +83,15 @@ mod tests {
 
     #[test]
     fn every_fault_kind_is_scheduled_before_any_repeats() {
-        let kinds =
-            Schedule::new(&Options { seed: 3, rounds: 0, only: None, verbose: false, pairs_percent: 15 })
-                .kinds();
+        let kinds = Schedule::new(&Options {
+            seed: 3,
+            rounds: 0,
+            only: None,
+            verbose: false,
+            pairs_percent: 15,
+            has_one_cpu_per_host: false,
+        })
+        .kinds();
         let mut first: Vec<_> = names(3, kinds).into_iter().map(|(name, _)| name).collect();
         first.sort_unstable();
         first.dedup();

@@ -19,9 +19,16 @@ impl CampaignStage {
     /// Creates the stage from the command-line options.
     #[must_use]
     pub fn new(options: &Options) -> Self {
-        let Options { seed, fault, pairs, story, rounds, .. } = options.clone();
+        let Options { seed, fault, pairs, story, rounds, one_cpu, .. } = options.clone();
         let pairs_percent = pairs.unwrap_or(campaign::options::PAIRS_PERCENT);
-        let options = campaign::Options { seed, rounds: 0, only: fault, verbose: story, pairs_percent };
+        let options = campaign::Options {
+            seed,
+            rounds: 0,
+            only: fault,
+            verbose: story,
+            pairs_percent,
+            has_one_cpu_per_host: one_cpu,
+        };
         Self { options, rounds: rounds.unwrap_or(u64::MAX) }
     }
 }

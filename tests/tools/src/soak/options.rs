@@ -1,6 +1,6 @@
 //! The command line.
 
-pub const USAGE: &str = "usage: soak [MINUTES] [--only STAGE] [--seed N] [--rounds N] [--fault NAME] [--pairs PERCENT] \
+pub const USAGE: &str = "usage: soak [MINUTES] [--only STAGE] [--seed N] [--rounds N] [--fault NAME] [--pairs PERCENT] [--one-cpu] \
                          [--beside] [--story] [--json FILE]\n\
                          it needs root for network namespaces, and the binaries: cargo build --release -p muster -p musterctl";
 const MINUTES: u64 = 60;
@@ -20,6 +20,8 @@ pub struct Options {
     pub fault: Option<String>,
     /// The percentage of rounds with a second, simultaneous fault. Defaults to the campaign's own value.
     pub pairs: Option<u64>,
+    /// Whether each host of the campaign is bound to one CPU.
+    pub one_cpu: bool,
     /// Whether the CPU-bound stages run alongside those that check time bounds, instead of after them.
     pub beside: bool,
     /// Whether the campaign prints its log as it runs.
@@ -38,6 +40,7 @@ impl Default for Options {
             rounds: None,
             fault: None,
             pairs: None,
+            one_cpu: false,
             beside: false,
             story: false,
             json: None,
@@ -58,6 +61,7 @@ impl Options {
                 "--only" => options.only = Some(value()?),
                 "--seed" => options.seed = number(&value()?)?,
                 "--rounds" => options.rounds = Some(number(&value()?)?),
+                "--one-cpu" => options.one_cpu = true,
                 "--pairs" => options.pairs = Some(number(&value()?)?),
                 "--fault" => options.fault = Some(value()?),
                 "--json" => options.json = Some(value()?),

@@ -60,7 +60,6 @@ use crate::launch::{Isolation, Ordinary};
 use crate::notify::WatchdogPing;
 use crate::options::Options;
 use crate::protocol::{Enforcement, Event, GuardFrame, LeasePhase, LeaseStatus, Suspensions};
-use crate::reaping;
 use crate::report::report;
 use cgroup::Cgroups;
 use cgroup_remover::CgroupRemover;
@@ -209,7 +208,6 @@ impl Guard {
     pub(crate) fn run(&mut self) -> std::io::Result<()> {
         self.listen_to_signals()?;
         self.packet_filter = Some(PacketFilter::load());
-        reaping::let_children_release_themselves();
         self.check_children();
         if self.cgroups.are_available() {
             // A fork during a kill could delay the guard.

@@ -23,6 +23,7 @@ use crate::memory;
 use crate::options::{Options, Role, USAGE};
 use crate::priority;
 use crate::protocol::{LogLines, LogSpec};
+use crate::reaping;
 use crate::report::{self, report};
 
 /// Replaces the kernel's default timer slack, which delays a wake-up by up to 50 µs.
@@ -109,6 +110,7 @@ fn begin(mut options: Options) -> Result<Guard, RunError> {
         kernel::set_nonblocking(io::stderr().as_fd()).map_err(io_error("opening the log"))?;
     }
     let isolation = find_isolation().map_err(io_error("probing namespace support"))?;
+    reaping::let_children_release_themselves();
     let boot = random_boot().map_err(io_error("getting random bytes"))?;
     protect_process();
     memory::keep_out_of_core_dumps(isolation);
@@ -132,6 +134,7 @@ fn begin(mut options: Options) -> Result<Guard, RunError> {
 }
 
 fn resume(fd: i32) -> Result<Guard, RunError> {
+    reaping::let_children_release_themselves();
     let mut guard = handover::restore(kernel::inherited(fd)).map_err(RunError::Handover)?;
     // Reapply the process settings that may not have survived the exec.
     protect_process();

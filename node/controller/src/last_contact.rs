@@ -1,10 +1,12 @@
 //! Decides whether this node's last contact with a quorum before its restart dates an outage of the whole cluster.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use muster_core::id::NodeId;
 use muster_core::state::State;
 use muster_core::time::Timestamp;
+use tokio::sync::watch;
 
 /// A node whose session is newer than its recorded contact by more than this may have been off while the cluster ran.
 const CONTACT_SLACK: Duration = Duration::from_secs(10);
@@ -35,11 +37,48 @@ impl LastContact {
             self.pending = None;
         }
     }
+
+    /// Adds the result of [`confirm_at_own_close`].
+    pub(super) fn confirm(&mut self, contact: Option<Timestamp>) {
+        self.outage_start = self.outage_start.or(contact);
+    }
+}
+
+/// Sends the recorded contact to `confirmed` if this node's old session is closed only after the agent has `started`. The cluster
+/// has then not run without this node. That evidence disappears with the node's next session, so a node that becomes the leader in
+/// a second election must have seen it as a follower.
+pub(super) async fn confirm_at_own_close(
+    mut recorded: watch::Receiver<Option<Timestamp>>,
+    mut states: watch::Receiver<Arc<State>>,
+    me: NodeId,
+    started: Timestamp,
+    confirmed: watch::Sender<Option<Timestamp>>,
+) {
+    let Some(contact) = *recorded.borrow() else { return };
+    let closed_at = |state: &State| {
+        let lost = state.nodes.get(&me)?.lost.as_ref()?;
+        (lost.since > contact).then_some(lost.since)
+    };
+
+    let observe = async {
+        let state = states.wait_for(|state| closed_at(state).is_some()).await;
+        if state.is_ok_and(|state| closed_at(&state) >= Some(started)) {
+            confirmed.send_replace(Some(contact));
+        }
+        std::future::pending::<()>().await;
+    };
+    tokio::select! {
+        biased;
+        _withdrawn = recorded.wait_for(Option::is_none) => {}
+        () = observe => {}
+    }
+    confirmed.send_replace(None);
 }
 
 #[cfg(test)]
 mod tests {
     use muster_core::id::Revision;
+    use muster_core::state::node::{Lost, LostCause};
 
     use super::*;
 
@@ -71,6 +110,38 @@ mod tests {
     fn the_date_outlasts_the_leaders_own_session() {
         assert_eq!(outage_start(&[(200, Some(48_000)), (201, None), (202, Some(90_000))]), Some(RECORDED));
         assert_eq!(outage_start(&[(199, Some(48_000)), (201, None)]), Some(RECORDED), "applied in one batch");
+    }
+
+    #[tokio::test]
+    async fn a_follower_confirms_the_date_only_if_its_session_outlasted_its_absence() {
+        const STARTED: Timestamp = Timestamp(80_000);
+        for (closed_at, expected) in [(81_000, Some(RECORDED)), (52_000, None)] {
+            let mut state = crate::agents::tests::cluster(&[Some(0)]).0;
+            let me = *state.nodes.keys().next().unwrap();
+            let states = watch::Sender::new(Arc::new(state.clone()));
+            let recorded = watch::Sender::new(Some(RECORDED));
+            let (confirm, confirmed) = watch::channel(None);
+            let task = tokio::spawn(confirm_at_own_close(
+                recorded.subscribe(),
+                states.subscribe(),
+                me,
+                STARTED,
+                confirm,
+            ));
+
+            // An older loss is replayed, the old session is closed, and a new one is opened.
+            for since in [Some(40_000), Some(closed_at), None] {
+                let lost = since.map(|since| Lost { since: Timestamp(since), cause: LostCause::Silent });
+                state.nodes.get_mut(&me).unwrap().lost = lost;
+                states.send_replace(Arc::new(state.clone()));
+                tokio::task::yield_now().await;
+            }
+            assert_eq!(*confirmed.borrow(), expected);
+
+            recorded.send_replace(None);
+            task.await.unwrap();
+            assert_eq!(*confirmed.borrow(), None);
+        }
     }
 
     #[test]

@@ -137,6 +137,8 @@ struct Controller {
     stalled: watch::Sender<BTreeSet<NodeId>>,
     planner: Arc<dyn Planner>,
     last_contact: watch::Receiver<Option<Timestamp>>,
+    /// The same, once [`last_contact::confirm_at_own_close`] has confirmed that it dates an outage.
+    confirmed_contact: watch::Receiver<Option<Timestamp>>,
     news: mpsc::Sender<News>,
     /// The proposals whose outcome is not known yet.
     pending: Arc<Mutex<BTreeSet<(Proposed, Bytes)>>>,
@@ -200,6 +202,15 @@ async fn follow_leadership(options: Options, stop: CancellationToken) {
     } = options;
     let (news, mut inbox) = mpsc::channel(NEWS_QUEUE);
     let mut leadership = raft.leadership();
+    let (confirm, confirmed_contact) = watch::channel(None);
+    let confirming = last_contact::confirm_at_own_close(
+        last_contact.clone(),
+        state.clone(),
+        me,
+        clock::wall_now(),
+        confirm,
+    );
+    let _confirming = AbortOnDropHandle::new(tokio::spawn(confirming));
     let controller = Controller {
         me,
         raft,
@@ -212,6 +223,7 @@ async fn follow_leadership(options: Options, stop: CancellationToken) {
         stalled,
         planner,
         last_contact,
+        confirmed_contact,
         news,
         pending: Arc::default(),
     };
@@ -276,6 +288,7 @@ impl Controller {
     fn act(&self, leading: &mut Leading, state: &Arc<State>) {
         leading.sync(state);
         leading.last_contact.update(state, self.me);
+        leading.last_contact.confirm(*self.confirmed_contact.borrow());
         self.run_detector(leading, state);
         self.look_after_deferrals(leading, state);
         self.raise_features(leading, state);

@@ -17,25 +17,7 @@ class Listed:
         return bool(re.fullmatch(".*".join(map(re.escape, self.pattern.split("*"))), line))
 
 
-_NEW_ADVICE = "Data without a backup is new advice, which changes no exit status."
-LISTED: list[Listed] = [
-    Listed(
-        ("musterctl",),
-        'musterctl.backup: "snapshot" -> present',
-        "The alias has become a command, which also has every verb of `snapshot`.",
-    ),
-    Listed(
-        ("promotable", "postgres", "faulty", "crashing", "paused", "node_lost", "no_quorum"),
-        "*[no_backup db*]: absent -> *",
-        _NEW_ADVICE,
-    ),
-    Listed(("postgres",), "*[no_backup orders*]: absent -> *", _NEW_ADVICE),
-    Listed(
-        ("schema", "openapi"),
-        "*.PortEntry.properties.port.*: * -> absent",
-        'The key also accepts "auto" and names. The same numbers are now one alternative of its schema.',
-    ),
-]
+LISTED: list[Listed] = []
 
 
 def complaints(state: str, lines: list[str], listed: list[Listed] = LISTED) -> tuple[list[str], list[Listed]]:

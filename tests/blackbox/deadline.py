@@ -1,17 +1,34 @@
-"""The pytest option `--deadline` of `.ci/run`: orders the files, and omits those that would end too late.
+"""The pytest options `--deadline` and `--files`: they order the files, and omit those that would end too late.
 
-A file runs completely or not at all, because its tests share a cluster.
+A file runs completely or not at all, because its tests share a cluster. CI runs all short files before any long one.
 """
 
 import subprocess
 import time
 from collections import defaultdict
+from fnmatch import fnmatch
 from pathlib import Path
 
 import pytest
 
-# The files that so many commits have changed run first.
+# A file that takes so many seconds is long.
+LONG_FROM = 150
+# A long file is due if one of so many commits has changed it, or the code that it covers.
 RECENT_COMMITS = 30
+# The code that each long file covers, as patterns for paths in the repository.
+COVERS = {
+    "test_acme.py": ("*acme*", "*certificates*", "node/outbound/*"),
+    "test_archive.py": ("*archive*", "node/runners/src/replica/postgres/*"),
+    "test_backups.py": ("*backup*", "*restore*"),
+    "test_browser.py": ("ctl/dashboard/*", "ctl/http/*"),
+    "test_campaign.py": ("node/core/src/promotion*", "node/controller/*", "node/guard/src/*", "node/host/src/agent*"),
+    "test_clustered_systems.py": ("deploy/examples/*", "node/template/*", "*min_ready*", "*pinning*"),
+    "test_compatibility.py": ("ctl/commands/*", "ctl/http/*", "node/view/*", "node/api/*", "proto/*", "*releases.txt"),
+    "test_container_groups.py": ("*container*",),
+    "test_draining.py": ("node/balancer/*", "*ingress*", "*drain*"),
+    "test_postgres_upgrade.py": ("node/core/src/promotion/upgrade*", "node/runners/src/replica/postgres/upgrade*"),
+    "test_shop.py": ("deploy/examples/shop*", "docs/tutorials/shop.md", "node/core/src/spec/*"),
+}
 # The seconds that are assumed for a file without a line in durations.txt, and the margin for a slower machine.
 UNKNOWN_DURATION = 120
 MARGIN = 1.5
@@ -26,18 +43,29 @@ CPU_BOUND = {
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--deadline", type=float, help="start no file that would end after this time (seconds since 1970)")
+    parser.addoption("--files", choices=["short", "long"], help="with --deadline, run only these files")
 
 
 def pytest_configure(config: pytest.Config) -> None:
     if (deadline := config.getoption("--deadline")) is not None:
-        config.pluginmanager.register(Schedule(config.rootpath, deadline))
+        config.pluginmanager.register(Schedule(config.rootpath, deadline, config.getoption("--files")))
+
+
+def is_due(name: str, changed: list[str]) -> bool:
+    """Tells whether one of these paths is the file, its support code, or code that it covers."""
+    # The package or module NAME belongs to test_NAME.py.
+    support = f"tests/blackbox/{name.removeprefix('test_').removesuffix('.py')}[./]*"
+    patterns = (f"*{name}", support, *COVERS.get(name, ()))
+    return any(fnmatch(path, pattern) for path in changed for pattern in patterns)
 
 
 class Schedule:
     """The hooks of a run with a deadline. With xdist, the workers order and omit, and the controller reports."""
 
-    def __init__(self, directory: Path, deadline: float) -> None:
-        self._directory, self._deadline = directory, deadline
+    def __init__(self, directory: Path, deadline: float, files: str | None) -> None:
+        self._directory = directory
+        self._deadline = deadline
+        self._files = files
         lines = map(str.split, (directory / "durations.txt").read_text().splitlines())
         self._expected = defaultdict(lambda: UNKNOWN_DURATION, {name: int(seconds) for seconds, name in lines})
         self._fits: dict[str, bool] = {}
@@ -46,15 +74,28 @@ class Schedule:
 
     @pytest.hookimpl(trylast=True)
     def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
-        """Puts the recently changed files first, and otherwise the longest, so that the workers end together."""
-        command = ["git", "diff", "--name-only", "--relative", f"HEAD~{RECENT_COMMITS}", "HEAD"]
-        # Without that much history, no file counts as changed.
-        paths = subprocess.run(command, cwd=self._directory, capture_output=True, text=True).stdout.split()
-        # The package or module NAME belongs to test_NAME.py.
-        changed = {*paths, *(f"test_{Path(path).parts[0].removesuffix('.py')}.py" for path in paths)}
-        items.sort(key=lambda item: (item.path.name not in changed, -self._expected[item.path.name], item.path.name))
+        """Puts the short files first, shortest first. The long ones follow in rotation, due ones first."""
+        names = {item.path.name for item in items}
+        long = self._in_rotation(sorted(name for name in names if self._expected[name] >= LONG_FROM))
+        short = sorted(names.difference(long), key=lambda name: (self._expected[name], name))
+        order = {"short": short, "long": long, None: short + long}[self._files]
+
+        items[:] = sorted((it for it in items if it.path.name in order), key=lambda it: order.index(it.path.name))
         for item in items:
             item.add_marker(pytest.mark.xdist_group("cpu" if item.path.name in CPU_BOUND else item.path.name))
+
+    def _in_rotation(self, names: list[str]) -> list[str]:
+        """Each commit gives another file the first turn, so that no file is omitted in every run."""
+        commits = int(self._git("rev-list", "--count", "HEAD") or 0)
+        first = commits % max(len(names), 1)
+        rotated = names[first:] + names[:first]
+
+        # Without that much history, no file is due.
+        changed = self._git("diff", "--name-only", f"HEAD~{RECENT_COMMITS}", "HEAD").split()
+        return sorted(rotated, key=lambda name: not is_due(name, changed))
+
+    def _git(self, *arguments: str) -> str:
+        return subprocess.run(["git", *arguments], cwd=self._directory, capture_output=True, text=True).stdout
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_setup(self, item: pytest.Item) -> None:

@@ -8,7 +8,12 @@ default:
     @just --list
 
 _dist:
-    [ -n "${MUSTER_BIN_DIR:-}" ] || cargo build --profile dist -p muster -p musterctl
+    [ -n "${MUSTER_BIN_DIR:-}" ] || SOURCE_DATE_EPOCH=0 cargo build --profile dist -p muster -p musterctl
+
+# The two programs of the test build. After 'cargo test --workspace', this compiles nothing: a selected test enables the same
+# features, and 'repository' has a dependency that a build script shares (see .ci/long-forms).
+_programs:
+    cargo build --profile test --workspace --bins --test repository
 
 # The Rust tools run the programs in their own directory. This copies the programs and TOOLS to target/DIRECTORY.
 _stage DIRECTORY +TOOLS:
@@ -39,13 +44,11 @@ real-long:
     .ci/long-forms real-upgrade real-control real-recovery real-fencing real-postgres real-roles
 
 # Lints and tests that drive the built programs with real clients (tests/blackbox/README.md).
-blackbox:
-    cargo build -p muster -p musterctl
+blackbox: _programs
     . .ci/env && tests/blackbox/run
 
 # Tests replicated volumes in emulated guests (docs/internals/vm-tests.md); needs root and '.ci/install vm'.
-vm *ARGS:
-    cargo build -p muster -p musterctl
+vm *ARGS: _programs
     . .ci/env && tests/vm/run test {{ARGS}}
 
 # Runs the PostgreSQL tests with other major versions, from conda-forge; needs root and micromamba.
@@ -67,8 +70,8 @@ fix:
     cargo clippy --workspace --all-targets --all-features --fix --allow-dirty --allow-staged
 
 # Demonstrates and measures failovers on this machine.
-tour:
-    cargo run --release -p muster -- dev --tour
+tour: _programs
+    "{{target}}/debug/muster" dev --tour
 
 # Advisories, licenses, sources and forbidden crates, as CI judges them: with cargo-deny, which is installed if it is missing.
 deny:
@@ -77,7 +80,7 @@ deny:
 # Measures the figures of docs/reference/benchmarks.md: a table and JSON.
 bench *ARGS: _dist
     @# With both programs selected, the libraries have the same features as in their build, and are not compiled again.
-    cargo build --profile dist -p muster -p musterctl -p muster-tools --features muster-tools/tools --bin bench
+    SOURCE_DATE_EPOCH=0 cargo build --profile dist -p muster -p musterctl -p muster-tools --features muster-tools/tools --bin bench
     just _stage bench dist/bench
     "{{target}}/bench/bench" {{ARGS}}
 
@@ -160,15 +163,15 @@ fuzz-all SECONDS="300":
 
 # Writes the generated tables of docs/internals/proof.md.
 proof-tables:
-    MUSTER_WRITE_DOCS=1 MUSTER_LONG=1 cargo test -p muster-sim --test protocol -- every_mutant sound_rules
+    MUSTER_WRITE_DOCS=1 MUSTER_LONG=1 cargo test --workspace --test protocol -- every_mutant sound_rules
 
 # Writes the generated tables of docs/reference/json.md and docs/reference/events.md.
 reference:
-    MUSTER_WRITE_DOCS=1 cargo test -p musterctl --test reference
+    MUSTER_WRITE_DOCS=1 cargo test --workspace --test reference
 
 # One run of the simulated stack, with its story.
 story SEED *ARGS:
-    cargo test -q -p muster-fullstack --test fullstack -- --seed {{SEED}} {{ARGS}}
+    cargo test -q --workspace --test fullstack -- --seed {{SEED}} {{ARGS}}
 
 # In how many seeds the simulated stack sees each thing that is broken on purpose.
 mutants-fullstack SEEDS="100":

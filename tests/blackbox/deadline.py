@@ -1,6 +1,7 @@
 """The pytest options `--deadline` and `--files`: they order the files, and omit those that would end too late.
 
-A file runs completely or not at all, because its tests share a cluster. CI runs all short files before any long one.
+A file runs completely or not at all, because its tests share a cluster. CI first runs the short files and the
+tests marked `smoke`, which together cover every feature, and then the long files.
 """
 
 import subprocess
@@ -76,13 +77,24 @@ class Schedule:
     def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
         """Puts the short files first, shortest first. The long ones follow in rotation, due ones first."""
         names = {item.path.name for item in items}
-        long = self._in_rotation(sorted(name for name in names if self._expected[name] >= LONG_FROM))
+        long = self._in_rotation(sorted(name for name in names if self._is_long(name)))
         short = sorted(names.difference(long), key=lambda name: (self._expected[name], name))
-        order = {"short": short, "long": long, None: short + long}[self._files]
+        order = short + long
 
-        items[:] = sorted((it for it in items if it.path.name in order), key=lambda it: order.index(it.path.name))
+        items[:] = sorted(filter(self._is_selected, items), key=lambda item: order.index(item.path.name))
         for item in items:
             item.add_marker(pytest.mark.xdist_group("cpu" if item.path.name in CPU_BOUND else item.path.name))
+
+    def _is_long(self, name: str) -> bool:
+        return self._expected[name] >= LONG_FROM
+
+    def _is_selected(self, item: pytest.Item) -> bool:
+        if self._is_long(item.path.name):
+            return self._files != "short" or item.get_closest_marker("smoke") is not None
+        return self._files != "long"
+
+    def _runs_only_smoke_tests(self, name: str) -> bool:
+        return self._files == "short" and self._is_long(name)
 
     def _in_rotation(self, names: list[str]) -> list[str]:
         """Each commit gives another file the first turn, so that no file is omitted in every run."""
@@ -100,7 +112,8 @@ class Schedule:
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_setup(self, item: pytest.Item) -> None:
         name = item.path.name
-        if not self._fits.setdefault(name, time.time() + MARGIN * self._expected[name] <= self._deadline):
+        seconds = UNKNOWN_DURATION if self._runs_only_smoke_tests(name) else self._expected[name]
+        if not self._fits.setdefault(name, time.time() + MARGIN * seconds <= self._deadline):
             pytest.skip(OMITTED)
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
@@ -111,6 +124,7 @@ class Schedule:
     def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
         terminalreporter.section("seconds of each file, for durations.txt")
         for name in sorted(self._measured.keys() - self._omitted):
-            terminalreporter.line(f"{self._measured[name]:4.0f} {name}")
+            remark = ", only its smoke tests" if self._runs_only_smoke_tests(name) else ""
+            terminalreporter.line(f"{self._measured[name]:4.0f} {name}{remark}")
         for name in sorted(self._omitted):
             terminalreporter.line(f"NOT VERIFIED: {name}, {OMITTED}: tests/blackbox/run test {name}")

@@ -114,6 +114,7 @@ def site():
             yield site
 
 
+@pytest.mark.smoke
 def test_one_order_serves_a_host_on_all_nodes(site):
     assert site.leader() is not site.worker
     assert [len(site.ca.seen("new-order", SHOP)), site.ca.issued(SHOP)] == [1, 1]

@@ -72,6 +72,7 @@ def wait_for_search(primary):
     wait_for(lambda: primary.sql("SHOW wal_keep_size") == "6MB", "the search for missing segments")
 
 
+@pytest.mark.smoke
 def test_a_short_backlog_survives_a_crash_without_a_gap(site):
     archive = site.memory / "archive"
     wait_for((archive / write_wal(site, 10)).exists, "the archiver")

@@ -97,6 +97,7 @@ def site():
         yield site
 
 
+@pytest.mark.smoke
 def test_enable_returns_after_a_restore_test_on_another_host(site):
     backups = site.backups()
     assert (backups["method"], backups["condition"], backups["gaps"]) == ("postgres", "ok", [])

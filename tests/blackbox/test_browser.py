@@ -267,6 +267,7 @@ def test_a_viewer_can_change_nothing(browser, cluster, kind):
     assert settings() == before
 
 
+@pytest.mark.smoke
 def test_service_actions_show_their_plan_and_then_take_effect(cluster, tab):
     root = tab.visit("/services/web", "service")
     review(tab, "scale", "web/2", "^musterctl service scale .*web.* 3", count="3")

@@ -105,6 +105,7 @@ def check_steps(system, steps):
     assert not system.admits_without_credentials()
 
 
+@pytest.mark.smoke
 def test_etcd_loses_no_write():
     with running(Etcd) as etcd:
         check_steps(etcd, STEPS)

@@ -38,6 +38,7 @@ def both_programs(name):
 
 
 @pytest.mark.parametrize("name", ["muster", "musterctl"])
+@pytest.mark.smoke
 def test_subcommands_and_options(name):
     with ThreadPoolExecutor() as threads:
         released, current = threads.map(interfaces.command_line, both_programs(name))
@@ -45,11 +46,13 @@ def test_subcommands_and_options(name):
     assert_listed(name, differences(released, current, name))
 
 
+@pytest.mark.smoke
 def test_service_file_schema():
     schemas = [json.loads(run(program, "service", "schema").stdout) for program in both_programs("musterctl")]
     assert_listed("schema", differences(*map(interfaces.schema, schemas), "schema"))
 
 
+@pytest.mark.smoke
 def test_openapi_document(pair):
     documents = [client.get("/v1/openapi.json")[1] for client in (pair.released, pair.current)]
     assert documents[0]["paths"]

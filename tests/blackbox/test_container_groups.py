@@ -173,6 +173,7 @@ def test_a_container_writes_to_process_1_but_cannot_inspect_it(site, engine):
 
 
 @BOTH
+@pytest.mark.smoke
 def test_a_compose_project_keeps_its_ports_names_and_order(site, engine, tmp_path):
     def container(script, **keys):
         return {"image": IMAGE, "pull_policy": "never", "restart": "always", "command": ["sh", "-c", script]} | keys

@@ -15,7 +15,8 @@ def run_files(tmp_path, durations, workers, *arguments, commits=RECENT_COMMITS):
     tmp_path.mkdir(exist_ok=True)
     (tmp_path / "durations.txt").write_text("".join(f"{seconds} {name}\n" for name, seconds in durations.items()))
     for name in durations:
-        (tmp_path / name).write_text("def test_it(): pass\n")
+        mark = "import pytest\n@pytest.mark.smoke\n" if name == "test_c.py" else ""
+        (tmp_path / name).write_text(f"{mark}def test_it(): pass\n")
     git = ["git", "-C", tmp_path, "-c", "user.name=test", "-c", "user.email=test@example.invalid"]
     run(*git, "init")
     for _ in range(commits):
@@ -45,7 +46,7 @@ def test_short_files_run_first_then_due_ones_and_one_that_would_end_late_is_name
     output = run_files(tmp_path / "all", durations, 1)
     assert passed(output) == ["b", "a", "changed", "c"]
     assert re.findall(r"^NOT VERIFIED: (\S+),", output, re.MULTILINE) == ["test_late.py"]
-    assert passed(run_files(tmp_path / "short", durations, 1, "--files=short")) == ["b", "a"]
+    assert passed(run_files(tmp_path / "short", durations, 1, "--files=short")) == ["b", "a", "c"]
 
 
 def test_long_files_that_are_not_due_take_turns(tmp_path):
@@ -54,11 +55,14 @@ def test_long_files_that_are_not_due_take_turns(tmp_path):
     assert orders == [["a", "b"], ["b", "a"]]
 
 
-def test_each_long_file_names_existing_code():
+def test_each_long_file_has_a_smoke_test_and_names_existing_code():
     lines = map(str.split, Path(__file__).with_name("durations.txt").read_text().splitlines())
     long = {name for seconds, name in lines if int(seconds) >= LONG_FROM}
     # CI runs these two in steps of their own.
     assert long - {"test_sites.py", "test_terraform.py"} == set(COVERS)
+    # The campaign has no feature of its own.
+    for name in COVERS.keys() - {"test_campaign.py"}:
+        assert "@pytest.mark.smoke" in Path(__file__).with_name(name).read_text(), name
 
     paths = run("git", "-C", REPOSITORY, "ls-files").stdout.splitlines()
     for patterns in COVERS.values():

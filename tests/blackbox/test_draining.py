@@ -210,6 +210,7 @@ def test_without_draining_an_update_fails_requests(web: Web) -> None:
     assert all(load.failures for load in loads.values())
 
 
+@pytest.mark.smoke
 def test_a_rolling_update_in_place_and_a_scale_down_fail_no_request(web: Web) -> None:
     for number in range(ROUNDS):
         web.apply(count=3)

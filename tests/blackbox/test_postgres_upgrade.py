@@ -253,6 +253,7 @@ def test_a_failed_check_changes_nothing(site, text, create, remove):
         primary.sql(remove)
 
 
+@pytest.mark.smoke
 def test_the_old_version_takes_over_when_the_host_crashes_during_the_conversion(site):
     primary, standby, _ = site.settle()
     primary.sql("INSERT INTO ledger VALUES (0)")
@@ -268,6 +269,7 @@ def test_the_old_version_takes_over_when_the_host_crashes_during_the_conversion(
     wait_for(lambda: not files_of(primary, 18), "the unfinished conversion to be removed")
 
 
+@pytest.mark.smoke
 def test_an_upgrade_survives_the_leader_and_keeps_settings_and_statistics(site):
     primary, *_ = site.settle()
     primary.sql("ALTER SYSTEM SET lock_timeout = '7s'", "CREATE UNLOGGED TABLE cache AS SELECT 1 id")

@@ -162,6 +162,7 @@ def printed_curl(dev):
     return re.search(r"^  (.*curl --noproxy .*)$", dev.output(), re.MULTILINE)[1]
 
 
+@pytest.mark.smoke
 def test_the_web_example_serves_https_for_an_ordinary_user():
     require_namespaces()
     require_tool("haproxy")

@@ -95,7 +95,7 @@ fn report_failed_start(error: &RunError) -> ExitCode {
 }
 
 fn begin(mut options: Options) -> Result<Guard, RunError> {
-    // Orphaned descendants are reparented to the guard, so that it can kill and reap them.
+    // Orphaned descendants are reparented to the guard, so that it can kill them and see their exit.
     nix::sys::prctl::set_child_subreaper(true).map_err(io_error("becoming a subreaper"))?;
     make_directory(&options.run_dir, 0o755).map_err(io_error("creating the run directory"))?;
     make_directory(&options.data_dir, 0o700).map_err(io_error("creating the data directory"))?;

@@ -356,7 +356,9 @@ async fn raft_calls_with_a_missing_or_wrong_origin_are_refused() {
         pre_vote: true,
         ..v1::VoteRequest::default()
     };
-    let mut client = RaftClient::connect(format!("http://{}", node.address)).await.unwrap();
+    let mut client = RaftClient::new(
+        tonic::transport::Endpoint::new(format!("http://{}", node.address)).unwrap().connect().await.unwrap(),
+    );
     let mut ask = async |origin: Option<v1::RaftOrigin>| {
         let mut request = tonic::Request::new(vote);
         if let Some(origin) = origin {

@@ -5,11 +5,11 @@
 use std::any::TypeId;
 use std::marker::PhantomData;
 
-use bytes::Buf;
+use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, skip_field};
 use tonic::Status;
-use tonic::codec::{BufferSettings, DecodeBuf};
+use tonic::codec::{BufferSettings, DecodeBuf, EncodeBuf};
 use tonic::metadata::MetadataValue;
 use tonic_prost::{ProstCodec, ProstEncoder};
 
@@ -55,15 +55,68 @@ impl<U: Message + Default + 'static> tonic::codec::Decoder for Decoder<U> {
     type Error = Status;
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
-        let bytes = buffer.copy_to_bytes(buffer.remaining());
-        if TypeId::of::<U>() == TypeId::of::<ApplyRequest>()
-            && let Some((message, number)) = unknown_field(0, &bytes)
-        {
-            return Err(agent_too_old(format!(
-                "the agent does not know field {number} of {message} and would ignore it; nothing was applied"
-            )));
-        }
-        U::decode(bytes).map(Some).map_err(|error| Status::internal(error.to_string()))
+        decode(buffer.copy_to_bytes(buffer.remaining())).map(Some)
+    }
+}
+
+/// Passes messages on as bytes, for callers that use [`encode`] and [`decode`] themselves.
+pub(crate) struct BytesCodec;
+
+impl tonic::codec::Codec for BytesCodec {
+    type Encode = Bytes;
+    type Decode = Bytes;
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        Self
+    }
+
+    fn decoder(&mut self) -> Self {
+        Self
+    }
+}
+
+impl tonic::codec::Encoder for BytesCodec {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn encode(&mut self, message: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        buffer.put_slice(&message);
+        Ok(())
+    }
+}
+
+impl tonic::codec::Decoder for BytesCodec {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
+    }
+}
+
+pub(crate) fn encode<T: Message>(message: T) -> Bytes {
+    message.encode_to_vec().into()
+}
+
+pub(crate) fn decode<U: Message + Default + 'static>(bytes: Bytes) -> Result<U, Status> {
+    if TypeId::of::<U>() == TypeId::of::<ApplyRequest>() {
+        refuse_unknown_fields(&bytes)?;
+    }
+    U::decode(bytes).map_err(undecodable)
+}
+
+fn undecodable(error: prost::DecodeError) -> Status {
+    Status::internal(error.to_string())
+}
+
+fn refuse_unknown_fields(apply_request: &[u8]) -> Result<(), Status> {
+    match unknown_field(0, apply_request) {
+        None => Ok(()),
+        Some((message, number)) => Err(agent_too_old(format!(
+            "the agent does not know field {number} of {message} and would ignore it; nothing was applied"
+        ))),
     }
 }
 

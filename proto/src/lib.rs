@@ -1,11 +1,12 @@
-//! The wire format of Muster: code generated from `muster/v1/*.proto`, no logic.
+//! The wire format of Muster: code generated from `muster/v1/*.proto`, and the gRPC code that it needs.
 
 #![forbid(unsafe_code)]
 
-/// Protobuf package `muster.v1`: messages, clients and servers.
 pub mod codec;
 pub mod outcome;
+pub mod rpc;
 
+/// Protobuf package `muster.v1`: messages, clients and servers.
 #[allow(clippy::all, clippy::pedantic, reason = "generated code")]
 pub mod v1 {
     tonic::include_proto!("muster.v1");

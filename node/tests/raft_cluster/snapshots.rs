@@ -97,7 +97,9 @@ fn request<T>(leader: v1::RaftVote, message: T) -> tonic::Request<T> {
 }
 
 async fn connect(node: &Node) -> RaftClient<Channel> {
-    RaftClient::connect(format!("http://{}", node.address)).await.unwrap()
+    RaftClient::new(
+        tonic::transport::Endpoint::new(format!("http://{}", node.address)).unwrap().connect().await.unwrap(),
+    )
 }
 
 /// Sends the whole log as committed, and waits until the follower has applied it, but not for its acknowledgement.

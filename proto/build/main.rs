@@ -1,5 +1,7 @@
 //! Generates the code of `muster/v1/*.proto` with protox, so that no protoc is needed.
 
+mod services;
+
 use std::error::Error;
 use std::fmt::Write;
 use std::path::PathBuf;
@@ -21,12 +23,12 @@ fn main() -> Result<(), Box<dyn Error>> {
     let pool = DescriptorPool::from_file_descriptor_set(descriptors.clone())?;
     let apply = pool.get_message_by_name("muster.v1.ApplyRequest").ok_or("ApplyRequest is not defined")?;
     std::fs::write(PathBuf::from(std::env::var("OUT_DIR")?).join("apply_schema.rs"), schema(apply)?)?;
-    tonic_prost_build::configure()
-        .codec_path("crate::codec::Codec")
+    prost_build::Config::new()
+        .service_generator(Box::new(services::Generator))
         // Payloads are passed on without copying them.
-        .bytes(".")
+        .bytes(["."])
         // Equal messages have equal bytes: maps are written in order.
-        .btree_map(".")
+        .btree_map(["."])
         // The status of a service that is no job stays small.
         .boxed(".muster.v1.ServiceStatus.job")
         // So do the messages of a promotable service without a major upgrade.
@@ -41,7 +43,6 @@ fn main() -> Result<(), Box<dyn Error>> {
         .boxed(".muster.v1.RepositoryRestoreCommand.copy")
         .boxed(".muster.v1.StoredLineage.spec")
         .boxed(".muster.v1.StoredDataRestore.kept")
-        .build_transport(true)
         .compile_fds(descriptors)?;
     Ok(())
 }

@@ -12,13 +12,13 @@ use muster_core::id::{Generation, NodeId, ServiceName};
 use muster_core::repository::{JobKind, JobReport, RepositoryCommand};
 use muster_core::state::State;
 use muster_runners::backup::job::Receipt;
-use muster_runners::replica::channel::Connection;
 use muster_runners::socket_name::Socket;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{LocalInstance, Options};
 use crate::driver::TaskId;
+use crate::guard_link::door::GuardConnector;
 
 /// The pause between attempts to connect to a job.
 const CONNECT_PAUSE: Duration = Duration::from_millis(200);
@@ -31,6 +31,7 @@ pub(super) fn watch(
     submit: Arc<dyn Submit>,
 ) -> BoxFuture<'static, ()> {
     let (cluster, node, name) = (options.cluster, options.node, options.node_name.clone());
+    let connector = Arc::clone(&options.guard);
     Box::pin(async move {
         let mut links = BTreeMap::new();
         while local.changed().await.is_ok() {
@@ -41,8 +42,14 @@ pub(super) fn watch(
                 let generation = instance.generation;
                 let link = previous.remove(&(generation, pid)).unwrap_or_else(|| {
                     let names = Socket::Backup.candidates(cluster, name.as_str(), &id, generation);
-                    let link =
-                        Link { node, job: id.slot.service, generation, kind, submit: Arc::clone(&submit) };
+                    let link = Link {
+                        node,
+                        job: id.slot.service,
+                        generation,
+                        kind,
+                        connector: Arc::clone(&connector),
+                        submit: Arc::clone(&submit),
+                    };
                     AbortOnDropHandle::new(tokio::spawn(link.run(names, pid)))
                 });
                 links.insert((generation, pid), link);
@@ -65,6 +72,7 @@ struct Link {
     job: ServiceName,
     generation: Generation,
     kind: JobKind,
+    connector: Arc<dyn GuardConnector>,
     submit: Arc<dyn Submit>,
 }
 
@@ -78,7 +86,7 @@ impl Link {
     }
 
     async fn exchange(&self, names: &[String], pid: i32) -> io::Result<()> {
-        let mut connection = Connection::open(names, pid).await?;
+        let mut connection = self.connector.connect_runner(names, pid).await?;
         loop {
             let report = connection.receive().await?;
             let has_ended = matches!(report, JobReport::Ended(_));

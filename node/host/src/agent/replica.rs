@@ -44,6 +44,7 @@ use super::session::SessionKeeper;
 use crate::driver::TaskId;
 use crate::driver::calls::ORDER_TIME;
 use crate::guard_link::GuardLink;
+use crate::guard_link::door::GuardConnector;
 
 /// The pause between attempts to connect doubles from the first to the second of these.
 const CONNECT_PAUSES: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(200));
@@ -72,6 +73,7 @@ struct Shared {
     node_name: NodeName,
     state: watch::Receiver<Arc<State>>,
     guard: GuardLink,
+    connector: Arc<dyn GuardConnector>,
     submit: Arc<dyn Submit>,
     secrets: Arc<dyn SecretSource>,
     reports: mpsc::Sender<(Runner, Report)>,
@@ -101,6 +103,7 @@ impl Links {
             secrets: Arc::clone(&options.secrets),
             state: keeper.state.clone(),
             guard: keeper.guard.clone(),
+            connector: Arc::clone(&options.guard),
             submit: Arc::clone(&keeper.submit),
             reports,
             health: health.clone(),
@@ -141,7 +144,7 @@ impl Link {
         let names = Socket::Replica.candidates(cluster, node, &self.runner.id, self.runner.generation);
         let mut pause = CONNECT_PAUSES.first;
         loop {
-            let error = match Connection::open(&names, self.runner.pid).await {
+            let error = match self.shared.connector.connect_runner(&names, self.runner.pid).await {
                 Ok(connection) => self.exchange(connection).await.unwrap_or_else(|error| error),
                 Err(error) => error,
             };

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use muster_runners::replica::channel::Connection;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 
@@ -24,6 +25,11 @@ pub trait GuardConnector: Debug + Send + Sync + 'static {
     /// # Errors
     /// If the guard cannot be started.
     fn start_guard(&self) -> io::Result<bool>;
+
+    /// Connects to a runner that the guard has started, under one of the names of its socket.
+    fn connect_runner<'a>(&'a self, names: &'a [String], pid: i32) -> BoxFuture<'a, io::Result<Connection>> {
+        Connection::open(names, pid).boxed()
+    }
 
     /// The program that guards are started from; `None` where there are no real processes.
     fn program(&self) -> Option<&Path> {

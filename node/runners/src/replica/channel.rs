@@ -11,7 +11,8 @@ use futures::{SinkExt, StreamExt};
 use muster_core::promotion::{Directive, Report};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::net::{UnixListener, UnixStream};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::UnixListener;
 use tokio::sync::watch;
 use tokio_util::codec::{Framed, LinesCodec};
 
@@ -44,12 +45,18 @@ pub struct Diagnostics {
     pub findings: Vec<Finding>,
 }
 
+/// The transport of a connection.
+pub trait Transport: AsyncRead + AsyncWrite + Send + Sync + Unpin + 'static {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Sync + Unpin + 'static> Transport for S {}
+
 /// One end of a connection.
-pub struct Connection(Framed<UnixStream, LinesCodec>);
+pub struct Connection(Framed<Box<dyn Transport>, LinesCodec>);
 
 impl Connection {
-    pub(crate) fn new(stream: UnixStream) -> Self {
-        Self(Framed::new(stream, LinesCodec::new_with_max_length(MAX_LINE_BYTES)))
+    /// Uses a stream whose peer the caller has checked.
+    pub fn new(stream: impl Transport) -> Self {
+        Self(Framed::new(Box::new(stream), LinesCodec::new_with_max_length(MAX_LINE_BYTES)))
     }
 
     /// Connects to the runner with this process ID.
@@ -162,6 +169,8 @@ impl Endpoint {
 
 #[cfg(test)]
 mod tests {
+    use tokio::net::UnixStream;
+
     use super::*;
 
     #[tokio::test]

@@ -132,7 +132,7 @@ campaign MINUTES="60" *ARGS: _dist
 # Faults and simulations for so many minutes, one table, and then the campaign for as long (docs/internals/soak.md); needs root.
 soak MINUTES="60" *ARGS: _dist
     @# The tools do not measure their own speed. With 'repository' selected, they reuse the build of 'cargo test --workspace'.
-    cargo build --profile test --workspace --features muster-tools/tools,muster-fullstack/tools --bin soak --bin fullstack --test repository
+    cargo build --profile test --workspace --features muster-tools/tools --bin soak --bin fullstack --test repository
     just _stage soak debug/soak debug/fullstack
     "{{target}}/soak/soak" {{MINUTES}} {{ARGS}}
     {{ if ARGS =~ "--only" { "" } else { "just campaign " + MINUTES } }}

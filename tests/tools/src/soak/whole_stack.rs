@@ -124,9 +124,7 @@ fn program() -> Option<PathBuf> {
 
 fn skip_reason() -> Option<String> {
     let missing = program().is_none_or(|program| !program.is_file());
-    missing.then(|| {
-        "its program is not built: cargo build --release -p muster-fullstack --features tools".to_owned()
-    })
+    missing.then(|| "its program is not built: cargo build --release -p muster-fullstack".to_owned())
 }
 
 #[allow(

@@ -315,7 +315,7 @@ def test_waiting_survives_the_restart_of_the_leader_and_of_the_agent_of_the_run(
 @pytest.mark.long
 def test_a_run_whose_host_dies_is_lost():
     with Cluster() as cluster:
-        cluster.apply(job_file("doomed", FOREVER))
+        cluster.apply(job_file("doomed", FOREVER, 'suspend_for = "5s"'))
         with Waiting(cluster, "doomed") as waiting:
             wait_for(waiting.output, "the output")
             cluster.node(runs(cluster, "doomed")[0]["attempts"][0]["node"]).kill()

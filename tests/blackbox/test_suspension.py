@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from cluster import service_file
 from hosts import VIRTUAL_IP, Hosts, Namespace
 from routes import PLAIN, fetch, require_haproxy, routed_service
 from support import TIMEOUT, require_tool, wait_for
@@ -136,3 +137,25 @@ def test_a_host_without_peers_and_without_an_agent_releases_its_clients(hosts):
 
     n1.run("nft", "delete table ip peers")
     assert [ask(connection)[:2] for connection in unaffected] == ["n2", "n2"]
+
+
+def test_a_run_that_no_other_host_takes_over_survives_an_outage():
+    with Hosts() as hosts:
+        marks, go = hosts.dir / "marks", hosts.dir / "go"
+        script = f"echo begun >> {marks}; until [ -e {go} ]; do sleep 0.05; done; echo done >> {marks}"
+        host, other, _ = hosts.nodes
+        hosts.apply(service_file("dump", mode="job", script=script, extra='placement.require = ["node == n1"]'))
+        hosts.run("job", "run", "dump")
+        wait_for(marks.exists, "the run to start")
+
+        def last_run():
+            return hosts.ctl("job", "history", "dump", node=other)["last"]
+
+        host.cut()
+        wait_for(lambda: hosts.ctl("status", node=other)["nodes"][0]["state"] == "lost", "the host to be lost")
+        assert last_run() is None
+        go.touch()
+        host.heal()
+
+        assert wait_for(last_run, "the run to end")["state"] == "succeeded"
+        assert marks.read_text().split() == ["begun", "done"]

@@ -7,7 +7,7 @@ use super::budget::Budget;
 use super::plan;
 use super::simulate::{longest_replace_after, settle};
 use crate::control_plane::{Facts, next_change};
-use crate::id::{NodeId, SessionId, SlotId};
+use crate::id::{NodeId, ServiceName, SessionId, SlotId};
 use crate::spec::Mode;
 use crate::state::session::{Contact, Session};
 use crate::state::slot::{Phase, Placement};
@@ -57,8 +57,11 @@ pub fn irreplaceable(
     if kept.is_empty() {
         return BTreeSet::new();
     }
-    let closed =
+    let mut closed =
         silent.iter().fold(State { now: facts.now, ..state.clone() }, |state, id| state.without_session(*id));
+    for job in kept.iter().flat_map(|session| jobs_due_again(state, session)) {
+        closed.simulate_run(job);
+    }
     // An overdue session blocks every change of the membership (R14).
     if next_change(&closed, &Facts { sessions_in_time: true, guards_adopted: true, ..facts.clone() })
         .is_some()
@@ -80,7 +83,14 @@ pub fn irreplaceable(
     kept.into_iter().map(|session| session.id).collect()
 }
 
-/// Whether something other than a placement waits for the close: a stop, a move, an update, a fence, the result of a job,
+/// The jobs that run in a deferred session, and have had a tick since. Another host may be able to take their next runs.
+fn jobs_due_again<'a>(state: &'a State, session: &Session) -> Vec<&'a ServiceName> {
+    let Some(deferred) = session.deferred_close else { return Vec::new() };
+    let services = state.placements_on(session.node).map(|(id, _)| &id.service);
+    services.filter(|name| state.job(name).is_some_and(|job| job.cursor.at() > deferred.since)).collect()
+}
+
+/// Whether something other than a placement waits for the close: a stop, a move, an update, a fence, the result of a killed job,
 /// or the other copies of a database or volume.
 fn is_close_awaited(state: &State, node: NodeId) -> bool {
     let is_settled = |(id, placement): (&SlotId, &Placement)| {
@@ -90,7 +100,8 @@ fn is_close_awaited(state: &State, node: NodeId) -> bool {
             && state.slots.get(id).is_some_and(|slot| slot.requested_node.is_none())
             && !service.is_outdated(placement)
             && service.declaration_of(placement).fence.or(service.spec.fence).is_none()
-            && service.spec.mode != Mode::Job
+            // The result of a run that cannot be suspended is known already.
+            && (service.spec.mode != Mode::Job || !service.declaration_of(placement).suspension_limit().is_zero())
             && state.replica_sets.get(&id.service).is_none_or(|set| set.members.len() == 1)
     };
     !state.placements_on(node).all(is_settled)

@@ -12,7 +12,7 @@ use crate::refusal::Refusal;
 use crate::spec::OnQuorumLoss;
 use crate::state::node::LostCause;
 use crate::state::session::{Contact, DeferredClose};
-use crate::state::slot::InstanceState;
+use crate::state::slot::{InstanceState, Placement, Slot};
 use crate::state::{State, features};
 use crate::time::Timestamp;
 
@@ -29,10 +29,28 @@ impl State {
                 state.now = deferred.since;
                 state.close_session(session.id, LostCause::Silent, None, &mut events);
                 state.advance_replica_sets(&mut events);
+                state.keep_runs_of(&self, session.node);
             }
         }
         state.now = self.now;
         Arc::new(state)
+    }
+
+    /// Undoes the end of the runs on a node whose close is only simulated. They may still succeed, and a client that waits for a
+    /// result must not be told otherwise.
+    fn keep_runs_of(&mut self, actual: &Self, node: NodeId) {
+        for (id, placement) in actual.placements_on(node) {
+            let Some(job) = actual.services.get(&id.service).filter(|service| service.job.is_some()) else {
+                continue;
+            };
+            let mut suspended = Placement { session: None, ..placement.clone() };
+            suspended.observed.state = InstanceState::Lost;
+            suspended.observed.message =
+                Some("the run continues if its host returns within suspend_for".to_owned());
+
+            self.services.insert(id.service.clone(), Arc::clone(job));
+            self.slots.insert(id.clone(), Slot { placements: vec![suspended], ..Slot::default() });
+        }
     }
 
     pub(super) fn defer_close(

@@ -172,6 +172,12 @@ impl State {
         Ok(())
     }
 
+    /// Queues a run in a simulated copy of the state, unless the job would refuse it.
+    pub(crate) fn simulate_run(&mut self, name: &ServiceName) {
+        self.revision = Revision(self.revision.0 + 1);
+        let _refused = self.queue_run(name, None, None, &mut Vec::new());
+    }
+
     /// Cancels the unfinished runs in favour of the run `by`.
     fn replace_runs(&mut self, name: &ServiceName, by: Revision, events: &mut Vec<Event>) {
         let is_recorded = self.has_features(features::LEVEL_15_PROBES)

@@ -7,6 +7,8 @@ use crate::command::{DrainOptions, NodeChange};
 use crate::control_plane::Facts;
 use crate::event::EventKind::{self, InstanceLost, InstanceRecovered, InstanceRunning, NodeAlive, NodeLost};
 use crate::scheduler::{self, Budget};
+use crate::spec::job::{JobSpec, Missed, OnLost, ScheduleSpec};
+use crate::state::job::{Firing, JobCommand, Tick};
 use crate::state::pause::LeaseCommand;
 
 /// Each node is full with one exclusive service. Returns the session of n1, which runs `a`.
@@ -124,4 +126,52 @@ fn one_replaceable_instance_or_no_suspendable_one_prevents_the_deferral() {
     cluster.put(ServiceSpec { suspend_for: Some(Duration::ZERO), ..spec("a", Mode::Exclusive) });
     cluster.place(&slot("a", 0), cluster.nodes[0]);
     assert!(scheduler::suspension_limits(&cluster.state).is_empty());
+}
+
+/// A run of a job on n1. Returns that node's session too.
+fn running_job(mut job: ServiceSpec) -> (Cluster, SessionId) {
+    job.tasks[0].restart = crate::spec::Restart::Once;
+    let mut cluster = Cluster::new(3);
+    cluster.put(job);
+    cluster.must(Command::Job { service: name("dump"), command: JobCommand::Run });
+    cluster.place(&slot("dump", 0), cluster.nodes[0]);
+    let session = cluster.session(cluster.nodes[0]).unwrap();
+    (cluster, session)
+}
+
+#[test]
+fn a_run_that_no_other_host_takes_over_is_awaited_and_has_no_result_meanwhile() {
+    let (mut cluster, session) = running_job(spec("dump", Mode::Job));
+    assert!(stays_open(&cluster, session));
+    defer(&mut cluster, session);
+    let reported = Arc::new(cluster.state.clone()).reported();
+    assert!(reported.job(&name("dump")).unwrap().current().is_some_and(|run| run.end.is_none()));
+
+    let retried = JobSpec { on_lost: OnLost::Retry, retries: 1, ..JobSpec::default() };
+    let (cluster, session) = running_job(ServiceSpec { job: Some(retried), ..spec("dump", Mode::Job) });
+    assert!(!stays_open(&cluster, session));
+}
+
+#[test]
+fn a_tick_ends_the_wait_for_a_run_if_another_host_can_take_the_next_one() {
+    for is_only_host in [false, true] {
+        let schedule = ScheduleSpec { cron: "* * * * *".into(), zone: "UTC".into(), missed: Missed::Last };
+        let job = JobSpec { schedule: Some(schedule), ..JobSpec::default() };
+        let (mut cluster, session) = running_job(ServiceSpec { job: Some(job), ..spec("dump", Mode::Job) });
+        if is_only_host {
+            for node in [cluster.nodes[1], cluster.nodes[2]] {
+                let other = cluster.session(node).unwrap();
+                cluster.state = cluster.state.without_session(other);
+            }
+        }
+        defer(&mut cluster, session);
+        assert!(stays_open(&cluster, session));
+
+        cluster.wait(5);
+        let epoch = cluster.state.job(&name("dump")).unwrap().epoch;
+        let tick = Some(Tick { key: 1, at: cluster.now });
+        let firing = Firing { epoch, missed: None, tick, is_catching_up: false };
+        cluster.must(Command::Job { service: name("dump"), command: JobCommand::Fire(firing) });
+        assert_eq!(stays_open(&cluster, session), is_only_host);
+    }
 }

@@ -121,6 +121,7 @@ enum Proposed {
     Settle,
     AwaitHosts,
     Advance(muster_core::id::ServiceName),
+    EndWaits,
     Plan,
 }
 
@@ -454,7 +455,8 @@ impl Leading {
             | Proposed::Retime
             | Proposed::Settle
             | Proposed::AwaitHosts
-            | Proposed::Advance(_) => {}
+            | Proposed::Advance(_)
+            | Proposed::EndWaits => {}
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Ends the waits of promotable services. Every other step of an election is taken when a report is applied.
+//! Ends the waits of promotable services, restores and release commands. Every other step is taken when a report is applied.
 
 use std::time::Duration;
 
@@ -14,10 +14,13 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(400);
 
 impl Controller {
     pub(super) fn advance_replica_sets(&self, leading: &mut Leading, state: &State) {
-        if state.replica_sets.is_empty()
-            || !leading.sets_checked.is_due(clock::monotonic(), (), CHECK_INTERVAL)
-        {
+        if !leading.sets_checked.is_due(clock::monotonic(), (), CHECK_INTERVAL) {
             return;
+        }
+        if state.has_expired_wait(self.proposer.now(state))
+            && leading.proposed.is_due(clock::monotonic(), Proposed::EndWaits, PROPOSAL_REPEAT)
+        {
+            self.propose(Proposed::EndWaits, Command::KeepServices { services: Vec::new() });
         }
         for service in state.overdue_replica_sets(self.proposer.now(state)) {
             let kind = Proposed::Advance(service.clone());

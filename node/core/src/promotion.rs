@@ -1,4 +1,4 @@
-//! Promotable services: several copies of a database, of which one is the primary. The rules P1 to P18 are in
+//! Promotable services: several copies of a database, of which one is the primary. The rules P1 to P19 are in
 //! `docs/internals/PROMOTION.md`.
 //!
 //! ```text
@@ -15,6 +15,7 @@ pub mod failback;
 mod history;
 pub mod instance;
 mod members;
+mod need;
 pub mod notes;
 mod opening;
 mod operator;
@@ -37,6 +38,7 @@ pub use directive::{Directive, Order, Settings};
 pub use disk_mark::DiskMark;
 pub use history::{Fork, KEPT_FORKS, Position, is_prefix};
 pub use members::MAX_MEMBERS;
+pub use need::{DRAIN_EXEMPTION_DELAY, DrainExemption, Need};
 pub use passwords::{Password, Passwords};
 pub use report::{Activity, Data, MAX_TEXT_BYTES, Report};
 
@@ -104,6 +106,8 @@ pub struct Member {
     pub reinit: u64,
     /// The delay of a read-only standby (P14); `None` for an ordinary member. Only a forced promotion changes its kind.
     pub read_only: Option<Duration>,
+    /// Whether it may run on a drained node (P19).
+    pub drain_exemption: DrainExemption,
 }
 
 /// A write is acknowledged once `confirmed_by` of these members, other than the primary, have it.
@@ -207,6 +211,8 @@ pub struct Context {
     pub is_level_14: bool,
     /// Whether the rules of feature level 15 are active.
     pub is_level_15: bool,
+    /// Whether the rules of feature level 19 are active.
+    pub is_level_19: bool,
     /// Whether clients may connect once the fork is confirmed (P9): the database makes their commits wait for standbys.
     pub admits_early: bool,
     /// From the service spec.
@@ -250,6 +256,24 @@ pub struct Host {
     pub weight: i64,
     /// A failed probe because of which this standby is not chosen for a switchover.
     pub failed_probe: Option<String>,
+    /// Whether the member's task has failed, and has not come up since.
+    pub is_failing: bool,
+    /// An operator's restriction of a host that is up. There is none below feature level 19.
+    pub restriction: Restriction,
+}
+
+/// The reason why a host that is up starts no instance.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Restriction {
+    /// It starts them.
+    #[default]
+    None,
+    /// It is drained, but starts a member that is needed.
+    Drain,
+    /// The deadline of its drain is near, or has passed.
+    Shutdown,
+    /// It is in maintenance.
+    Maintenance,
 }
 
 /// A result of [`ReplicaSet::advance`] or of an operator's request.
@@ -286,6 +310,8 @@ pub enum Change {
     DirectoriesSwitched,
     /// A member runs the directories that the set no longer uses. The caller must restart its placement.
     Restart(MemberId),
+    /// A member may start on its drained node, because the set needs it.
+    ExemptFromDrain(MemberId),
 }
 
 impl ReplicaSet {
@@ -345,6 +371,7 @@ impl ReplicaSet {
         self.watch_primary(context, &mut changes);
         self.advance_upgrade::<R>(context, &mut changes);
         if self.is_offline_for_upgrade() {
+            self.update_drain_exemptions(context, &mut changes);
             return changes;
         }
         if context.is_wanted {
@@ -359,6 +386,7 @@ impl ReplicaSet {
         self.confirm_fork::<R>(context);
         // A member that has just left may have been the last one that the checks waited for.
         self.conclude_checks::<R>(context, &mut changes);
+        self.update_drain_exemptions(context, &mut changes);
         changes
     }
 }

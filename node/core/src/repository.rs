@@ -13,6 +13,7 @@ mod copy;
 mod grant;
 mod jobs;
 mod messages;
+mod obstacle;
 mod restore;
 mod upkeep;
 

@@ -54,7 +54,7 @@ pub use job::JobSpec;
 pub use mount::Mount;
 pub use port::{PortSpec, ServedBy};
 pub use reload::Reload;
-pub use replication::{Replication, RoleSpec, WhenAlone};
+pub use replication::{Confirmations, Replication, RoleSpec, WhenAlone};
 pub use route::RouteSpec;
 pub use scale::{ScaleMetric, ScaleSpec};
 use selector::Requirement;
@@ -403,6 +403,7 @@ impl ServiceSpec {
             || self.placement.max_per_node.is_some()
             || !self.ports.is_empty();
         let own = match self.fenced_by_operator {
+            _ if self.update.release_timeout.is_some() => features::LEVEL_19_SAFE_RELEASES,
             _ if self.automatic_ports().next().is_some() => features::LEVEL_18_AUTOMATIC_PORTS,
             _ if self.has_route_options() => features::LEVEL_18_ROUTE_OPTIONS,
             _ if self.has_backup_keys() => features::LEVEL_17_REPOSITORY,

@@ -19,6 +19,7 @@ pub mod job;
 pub mod labels;
 pub mod min_ready;
 pub mod modified_revision;
+mod need;
 pub mod node;
 pub mod pause;
 pub mod pinning;

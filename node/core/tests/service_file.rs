@@ -200,6 +200,7 @@ fn every_key_is_read() {
         scale: None,
         job: None,
         update: UpdatePolicy {
+            release_timeout: None,
             max_parallel: 2,
             min_healthy: Duration::from_secs(10),
             on_failure: OnUpdateFailure::Revert,

@@ -234,10 +234,7 @@ async fn a_switchover_and_a_reinit_are_checked_and_can_be_repeated() {
     assert!(first.changed && first.warnings.is_empty() && db.replication().await.instances[0].reinit_pending);
     assert!(!db.act(reinit("n2")).await.unwrap().changed);
     db.report(0, |report| (report.activity, report.copy) = (Activity::Copying, 2)).await;
-    assert!(
-        db.act(reinit("n4")).await.unwrap().warnings[0]
-            .starts_with("commits wait until the copy has finished")
-    );
+    assert_refused(db.act(reinit("n4")).await, "commits would wait without this standby");
     db.solo.stop().await;
 }
 

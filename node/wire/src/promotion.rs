@@ -5,8 +5,8 @@ use std::time::Duration;
 use muster_core::command::Command;
 use muster_core::id::{BootId, Generation, NodeId, ServiceName, SessionId};
 use muster_core::promotion::{
-    Activity, Data, DiskMark, Election, ElectionCause, Fork, Member, Phase, Position, Primary, Quorum,
-    ReplicaSet, Report,
+    Activity, Data, DiskMark, DrainExemption, Election, ElectionCause, Fork, Member, Phase, Position,
+    Primary, Quorum, ReplicaSet, Report,
 };
 use muster_core::state::replica_sets::PromotionCommand;
 use muster_core::time::Timestamp;
@@ -112,6 +112,10 @@ fn report_to_proto(report: &Report) -> v1::ReplicaReport {
         barrier: report.barrier.map_or(0, |(number, _)| number),
         barrier_position: report.barrier.map(|(_, position)| position_to_proto(position)),
         is_source: report.is_source,
+        declared_roles: report
+            .declared_roles
+            .as_ref()
+            .map(|names| v1::ReplicaRoles { names: names.iter().cloned().collect() }),
         lists_standbys: report.standbys.is_some(),
         standby_lags: report.standbys.clone().unwrap_or_default(),
         standby_lag_seconds: report.time_lags.clone(),
@@ -135,6 +139,7 @@ fn report_to_proto(report: &Report) -> v1::ReplicaReport {
 
 fn report_from_proto(report: v1::ReplicaReport) -> Result<Report, DecodeError> {
     Ok(Report {
+        declared_roles: report.declared_roles.map(|roles| roles.names.into_iter().collect()),
         run: report.run,
         copy: report.copy,
         data: data_from_proto(report.data)?,
@@ -187,6 +192,11 @@ fn member_to_proto(member: &Member) -> v1::StoredReplica {
         down_since_ms: member.down_since.map(|since| since.0),
         read_only_delay_ms: member.read_only.map(to_ms),
         reinit: member.reinit,
+        needed_since_ms: match member.drain_exemption {
+            DrainExemption::Pending(since) => Some(since.0),
+            DrainExemption::None | DrainExemption::Granted => None,
+        },
+        exempt_from_drain: member.drain_exemption == DrainExemption::Granted,
     }
 }
 
@@ -201,6 +211,11 @@ fn member_from_proto(member: v1::StoredReplica) -> Result<Member, DecodeError> {
         down_since: member.down_since_ms.map(Timestamp),
         read_only: member.read_only_delay_ms.map(Duration::from_millis),
         reinit: member.reinit,
+        drain_exemption: match member.needed_since_ms {
+            _ if member.exempt_from_drain => DrainExemption::Granted,
+            Some(since) => DrainExemption::Pending(Timestamp(since)),
+            None => DrainExemption::None,
+        },
     })
 }
 

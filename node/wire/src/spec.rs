@@ -16,8 +16,8 @@ use std::time::Duration;
 use muster_core::spec::backup::BackupPolicy;
 use muster_core::spec::selector::{Requirement, Test};
 use muster_core::spec::{
-    Failback, Mode, OnQuorumLoss, OnUpdateFailure, PlacementSpec, Preference, Replication, RestartPolicy,
-    ServiceSpec, UpdatePolicy, WhenAlone,
+    Confirmations, Failback, Mode, OnQuorumLoss, OnUpdateFailure, PlacementSpec, Preference, Replication,
+    RestartPolicy, ServiceSpec, UpdatePolicy, WhenAlone,
 };
 use muster_proto::v1;
 
@@ -129,11 +129,30 @@ fn mode_to_proto(mode: Mode) -> v1::service_spec::Mode {
         Mode::Replicated { count } => Wire::Replicated(v1::ReplicatedMode { count }),
         Mode::Job => Wire::JobMode(v1::JobMode {}),
         Mode::Everywhere => Wire::Everywhere(v1::EverywhereMode {}),
-        Mode::Promotable(Replication { count, confirmed_by, when_alone, max_lag }) => {
-            let go_on_when_alone = when_alone == WhenAlone::GoOn;
-            Wire::Promotable(v1::PromotableMode { count, confirmed_by, go_on_when_alone, max_lag })
-        }
+        Mode::Promotable(replication) => Wire::Promotable(replication_to_proto(replication)),
     }
+}
+
+/// Older agents and clients read the effective `confirmed_by`, and a spec without that key keeps its earlier encoding.
+fn replication_to_proto(replication: Replication) -> v1::PromotableMode {
+    let confirmed_by = replication.confirmed_by();
+    v1::PromotableMode {
+        count: replication.count,
+        confirmed_by,
+        confirmed_by_stated: replication.with_bare_number(confirmed_by) != replication,
+        go_on_when_alone: replication.when_alone == WhenAlone::GoOn,
+        max_lag: replication.max_lag,
+    }
+}
+
+fn replication_from_proto(mode: v1::PromotableMode) -> Replication {
+    let stated = Replication {
+        count: mode.count,
+        confirmations: Confirmations::Stated(mode.confirmed_by),
+        when_alone: if mode.go_on_when_alone { WhenAlone::GoOn } else { WhenAlone::Wait },
+        max_lag: mode.max_lag,
+    };
+    if mode.confirmed_by_stated { stated } else { stated.with_bare_number(mode.confirmed_by) }
 }
 
 fn mode_from_proto(mode: v1::service_spec::Mode) -> Mode {
@@ -143,10 +162,7 @@ fn mode_from_proto(mode: v1::service_spec::Mode) -> Mode {
         Wire::Replicated(v1::ReplicatedMode { count }) => Mode::Replicated { count },
         Wire::JobMode(v1::JobMode {}) => Mode::Job,
         Wire::Everywhere(v1::EverywhereMode {}) => Mode::Everywhere,
-        Wire::Promotable(v1::PromotableMode { count, confirmed_by, go_on_when_alone, max_lag }) => {
-            let when_alone = if go_on_when_alone { WhenAlone::GoOn } else { WhenAlone::Wait };
-            Mode::Promotable(Replication { count, confirmed_by, when_alone, max_lag })
-        }
+        Wire::Promotable(mode) => Mode::Promotable(replication_from_proto(mode)),
     }
 }
 
@@ -174,6 +190,7 @@ fn update_to_proto(update: UpdatePolicy) -> v1::UpdatePolicy {
         min_healthy_ms: to_ms(update.min_healthy),
         revert_on_failure: update.on_failure == OnUpdateFailure::Revert,
         canary: update.canary,
+        release_timeout_ms: update.release_timeout.map(to_ms),
     }
 }
 
@@ -183,6 +200,7 @@ fn update_from_proto(update: v1::UpdatePolicy) -> UpdatePolicy {
         min_healthy: Duration::from_millis(update.min_healthy_ms),
         on_failure: if update.revert_on_failure { OnUpdateFailure::Revert } else { OnUpdateFailure::Pause },
         canary: update.canary,
+        release_timeout: update.release_timeout_ms.map(Duration::from_millis),
     }
 }
 

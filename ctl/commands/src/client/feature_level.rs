@@ -24,7 +24,7 @@ pub(super) async fn require(grpc: &mut Grpc, needed: u32, subject: &str) -> Resu
     )))
 }
 
-async fn query(grpc: &mut Grpc) -> Result<u32, Status> {
+pub(super) async fn query(grpc: &mut Grpc) -> Result<u32, Status> {
     let level = grpc.get_raft(pb::GetRaftRequest { stale: true }).await?.into_inner().feature_level;
     if level > 0 {
         return Ok(level);

@@ -276,7 +276,7 @@ fn crashing(service: &pb::ServiceStatus) -> Failure {
     }
 }
 
-/// Describes the stop that `min_ready` prevents in this service, if there is one.
+/// Describes the stop that `min_ready` or the needs of a database prevent in this service, if there is one.
 fn blocked_stop(status: &pb::ClusterStatus, service: &str) -> Option<String> {
     let problem = status.problems.iter().find(|it| it.kind == kind::STOP_BLOCKED && it.service == service)?;
     Some(format!("more ready instances, because {}", problem.message))

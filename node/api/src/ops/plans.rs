@@ -111,6 +111,13 @@ pub(super) fn drain(
         ));
     }
     items.extend(runs);
+    let has_member = state.replica_sets.values().any(|set| set.member_on(node.id).is_some());
+    if has_member && state.has_features(muster_core::state::features::LEVEL_19_NEEDED_MEMBERS) {
+        summary.push_str(&format!(
+            "; a database that needs its copy on {0} starts it again, unless 'musterctl node maintenance on {0}' follows the drain",
+            node.name
+        ));
+    }
     if let Some(effects) = volumes::after_loss(state, &[node.id]) {
         summary.push_str(&format!("; while {} is off: {effects}", node.name));
     }

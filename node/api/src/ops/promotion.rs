@@ -7,10 +7,9 @@ use std::sync::Arc;
 use muster_auth::api_error::ApiError;
 use muster_core::command::Command;
 use muster_core::id::{NodeId, Revision, ServiceName, SlotId};
-use muster_core::problem::replication::Assessment;
-use muster_core::promotion::{Phase, Position};
+use muster_core::promotion::{Need, Phase, Position};
 use muster_core::refusal::Refusal;
-use muster_core::spec::{HostPath, WhenAlone};
+use muster_core::spec::HostPath;
 use muster_core::state::State;
 use muster_core::state::replica_sets::PromotionCommand;
 use muster_core::time::Timestamp;
@@ -251,17 +250,15 @@ fn deletion_warning(state: &State, service: &ServiceName) -> Option<String> {
 }
 
 fn reinit_warning(state: &State, service: &ServiceName, node: NodeId) -> Option<String> {
-    let assessment = Assessment::of(state, service, state.now)?;
-    let (id, quorum) = (assessment.set.member_on(node)?, assessment.set.active_quorum());
-    if assessment.set.is_delayed(id) {
+    let (set, context) = state.replica_set(service, state.now)?;
+    let id = set.member_on(node)?;
+    if set.is_delayed(id) {
         return Some(
             "the new copy has the current data, so the standby's delay begins again from zero".to_owned(),
         );
     }
-    let is_needed = quorum.members.contains(&id)
-        && assessment.is_streaming(id)
-        && assessment.confirming() <= quorum.confirmed_by
-        && assessment.context.policy.when_alone == WhenAlone::Wait;
+    // `apply` refuses the request if waiting would help.
+    let is_needed = set.need_of(&context, id) == Some(Need::Confirmations) && set.is_streaming(&context, id);
     is_needed.then(|| {
         "commits wait until the copy has finished, because too few other standbys replicate".to_owned()
     })

@@ -104,7 +104,7 @@ impl Act {
     }
 }
 
-/// The leader proposes an empty `KeepServices` to end the records of stable failovers.
+/// The leader proposes an empty `KeepServices` to end the records of stable failovers, and waits that have expired.
 fn ends_recoveries(state: &State, services: &[ServiceName]) -> bool {
     services.is_empty() && state.has_features(features::LEVEL_14_STABLE_RECOVERIES)
 }

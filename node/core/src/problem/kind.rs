@@ -122,7 +122,8 @@ problem_kinds! {
     /// An instance cannot leave a draining node, for lack of capacity or of a current copy, or because of `min_ready`.
     DRAIN_BLOCKED = "drain_blocked": Cluster, Warning, None,
         Step("add capacity, or end the drain with 'musterctl undrain NODE'");
-    /// An update, move or scale-down waits because of `min_ready`. Advisory while enough other instances are starting.
+    /// An update, move or scale-down waits because of `min_ready`, or because a database needs the instance. Advisory while
+    /// enough other instances are starting.
     STOP_BLOCKED = "stop_blocked": Cluster, Warning, None,
         Step("restore the other instances (see 'musterctl service show SERVICE'), or lower or remove min_ready");
     /// No instance of a service runs.
@@ -242,6 +243,9 @@ problem_kinds! {
     /// A copy, or a service of a rebuilt cluster, stays stopped because its restore has failed.
     RESTORE_FAILED = "restore_failed": Host, Critical, None,
         Step("correct the cause and repeat 'musterctl service restore', or remove the service");
+    /// A restore has prepared its data, and waits for a host that is drained, in maintenance or without its agent. The service
+    /// keeps its present data meanwhile.
+    RESTORE_BLOCKED = "restore_blocked": Host, Warning, None, InMessage;
     /// The data that a restore or its rollback has replaced still takes space.
     RESTORE_KEEPS_DATA = "restore_keeps_data": Host, Advice, None,
         Step("check the data in use, and then delete the other with 'musterctl service restore SERVICE --finish'");
@@ -306,6 +310,9 @@ problem_kinds! {
     /// The primary commits with fewer confirmations than declared: after an adoption or a forced promotion, or with `when_alone
     /// = "go-on"`.
     CONFIRMATIONS_REDUCED = "confirmations_reduced": Promotable, Warning, None, InMessage;
+    /// A service has standbys, but commits wait for none of them, and no file has asked for that. Versions up to 0.5.0 kept
+    /// `confirmed_by = 0` when a database grew from one instance.
+    COMMITS_UNCONFIRMED = "commits_unconfirmed": Promotable, Warning, None, InMessage;
     /// No standby would be promoted if the primary's host failed now, or a standby has failed a probe. Advisory if `count` is 1.
     CANNOT_FAIL_OVER = "cannot_fail_over": Promotable, Warning, None, InMessage;
     /// A service has copies in several zones, and would accept no writes after the [loss of

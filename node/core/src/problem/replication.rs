@@ -198,7 +198,7 @@ impl<'a> Assessment<'a> {
                 && context.hosts.get(id).is_some_and(|host| !host.is_stopping)
                 && self.is_in_sync(**id)
         };
-        if context.policy.confirmed_by == 0 && set.active_quorum().confirmed_by == 0 {
+        if context.policy.confirmed_by() == 0 && set.active_quorum().confirmed_by == 0 {
             let is_close =
                 |id: &MemberId| set.lag(context, *id).is_some_and(|lag| lag <= context.policy.max_lag);
             return set.active_quorum().members.iter().filter(responds).any(is_close);

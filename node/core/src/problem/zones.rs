@@ -43,7 +43,7 @@ pub fn outages(state: &State, name: &ServiceName, assessment: &Assessment<'_>) -
         if !keeps_quorum(state, &nodes) {
             return None;
         }
-        let (needed, left) = (policy.confirmed_by, total - copies - 1);
+        let (needed, left) = (policy.confirmed_by(), total - copies - 1);
         let cause = if is_lost(primary) && (1..copies).contains(&needed) {
             format!(
                 "no standby would be promoted, because the zone has {copies} of the {total} copies and confirmed_by is {needed}; {}",
@@ -62,8 +62,8 @@ pub fn outages(state: &State, name: &ServiceName, assessment: &Assessment<'_>) -
 
 /// The settings with which a service survives a zone that has `copies`, wherever its primary is. `left` standbys would remain.
 fn remedy(policy: Replication, copies: u32, left: u32) -> String {
-    let confirmed_by = (policy.confirmed_by < copies).then(|| format!("confirmed_by = {copies}"));
-    let would_wait = policy.when_alone == WhenAlone::Wait && left < policy.confirmed_by.max(copies);
+    let confirmed_by = (policy.confirmed_by() < copies).then(|| format!("confirmed_by = {copies}"));
+    let would_wait = policy.when_alone == WhenAlone::Wait && left < policy.confirmed_by().max(copies);
     let go_on = would_wait.then(|| "when_alone = \"go-on\"".to_owned());
     let keys: Vec<String> = confirmed_by.into_iter().chain(go_on).collect();
     format!("set {}, or spread the instances over more zones", keys.join(" and "))

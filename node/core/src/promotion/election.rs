@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::rules::{Rules, Sound};
 use super::{
-    Activity, Change, Context, Data, Election, ElectionCause, Fork, KEPT_FORKS, MemberId, Phase, Position,
-    Primary, Quorum, ReplicaSet,
+    Activity, Change, Context, Data, Election, ElectionCause, Fork, Host, KEPT_FORKS, MemberId, Phase,
+    Position, Primary, Quorum, ReplicaSet,
 };
 use crate::id::Generation;
 use crate::time::Timestamp;
@@ -81,7 +81,7 @@ impl ReplicaSet {
         let data = |id: &MemberId| self.live_report(context, *id).map(|report| report.data);
         let kept =
             self.seed.filter(|seed| self.members.contains_key(seed) && data(seed) != Some(Data::Foreign));
-        let are_empty = context.hosts.len() > context.policy.confirmed_by as usize
+        let are_empty = context.hosts.len() > context.policy.confirmed_by() as usize
             && context.hosts.keys().all(|id| data(id) == Some(Data::Empty));
         let best = context.hosts.iter().max_by_key(|(id, host)| (host.weight, Reverse(**id)));
         let adopted = context.adopt.filter(|id| self.members.contains_key(id));
@@ -225,7 +225,7 @@ impl ReplicaSet {
 
     /// Whether the service guarantees no durability: it is declared without confirmations, and runs without them.
     fn is_asynchronous(&self, context: &Context) -> bool {
-        context.policy.confirmed_by == 0 && self.active_quorum().confirmed_by == 0
+        context.policy.confirmed_by() == 0 && self.active_quorum().confirmed_by == 0
     }
 
     fn is_within_max_lag(context: &Context, election: &Election, position: Position) -> bool {
@@ -269,7 +269,7 @@ impl ReplicaSet {
             } else {
                 let members: BTreeSet<_> = context.hosts.keys().copied().collect();
                 let standbys = u32::try_from(members.len().saturating_sub(1)).unwrap_or(u32::MAX);
-                Quorum { members, confirmed_by: context.policy.confirmed_by.min(standbys) }
+                Quorum { members, confirmed_by: context.policy.confirmed_by().min(standbys) }
             };
         }
         if context.is_level_14 && self.is_restored() {
@@ -384,7 +384,7 @@ impl ReplicaSet {
             }
             None => format!(
                 "{} instances must be placed before the data is created",
-                context.policy.confirmed_by + 1
+                context.policy.confirmed_by() + 1
             ),
         }
     }
@@ -396,7 +396,7 @@ impl ReplicaSet {
         match report {
             _ if host.is_some_and(|host| host.is_removed) => "has left the cluster".to_owned(),
             _ if host.is_some_and(|host| host.lost_since.is_some()) => "is lost".to_owned(),
-            None => "is not running".to_owned(),
+            None => host.map_or_else(|| "is not running".to_owned(), Host::why_not_running),
             Some(report) => match (report.data, &report.problem) {
                 (Data::Empty, _) => "has no data".to_owned(),
                 (Data::Partial, _) => "has an unfinished copy of the data".to_owned(),

@@ -151,9 +151,18 @@ impl ReplicaSet {
     /// Makes a standby set its data aside and copy the primary's. `request` is a number that was not used before.
     ///
     /// # Errors
-    /// If there is no primary, or the member is the primary.
+    /// If there is no primary, the member is the primary, or commits need it until another standby is back (P19).
     pub fn request_reinit(&mut self, context: &Context, id: MemberId, request: u64) -> Result<(), String> {
         self.check_standby(context, id)?;
+        if context.is_level_19
+            && let Some(need) = self.need_against_reinit(context, id)
+        {
+            let name = context.name(id);
+            let cause = self.describe_wait(context, need);
+            return Err(format!(
+                "{name} cannot be copied now: {cause}; repeat this when the other instances are in sync"
+            ));
+        }
         if let Some(member) = self.members.get_mut(&id).filter(|member| member.reinit == 0) {
             member.reinit = request;
         }

@@ -125,7 +125,7 @@ impl ReplicaSet {
         let mut members: BTreeSet<MemberId> = staying.map(|(id, _)| *id).chain([primary]).collect();
         let raised =
             if self.keeps_raised_confirmations(context) { self.active_quorum().confirmed_by } else { 0 };
-        let kept = current.confirmed_by.max(raised).min(policy.confirmed_by);
+        let kept = current.confirmed_by.max(raised).min(policy.confirmed_by());
         // A retiring member stays until its replacement is in sync, if it works or the quorum would be too small.
         for id in &current.members {
             let is_useful = members.len() < policy.count as usize && self.is_streaming(context, *id);
@@ -137,7 +137,7 @@ impl ReplicaSet {
         // More confirmations are required only once the standbys for them replicate; otherwise commits would wait.
         let ready = desired.count(|id| self.is_streaming(context, id) && self.is_in_sync(context, id));
         let standbys = desired.count(|id| id != primary);
-        desired.confirmed_by = kept.min(standbys).max(ready.min(policy.confirmed_by));
+        desired.confirmed_by = kept.min(standbys).max(ready.min(policy.confirmed_by()));
         let is_silent = self.lowers_on_response(context) && self.barrier().is_none();
         if policy.when_alone == WhenAlone::GoOn && !is_silent {
             desired.confirmed_by =

@@ -32,7 +32,7 @@ impl ReplicaSet {
         self.next_member = self.next_member.max(known.min(u64::from(u32::MAX)));
         let standbys = u32::try_from(self.quorum.members.len().saturating_sub(1)).unwrap_or(u32::MAX);
         let declared =
-            Quorum { confirmed_by: context.policy.confirmed_by.min(standbys), ..self.quorum.clone() };
+            Quorum { confirmed_by: context.policy.confirmed_by().min(standbys), ..self.quorum.clone() };
         self.next_quorum = Some(declared).filter(|declared| *declared != self.quorum);
     }
 
@@ -66,7 +66,7 @@ impl ReplicaSet {
             self.distrust(context.now);
             return false;
         }
-        let is_new = found.len() > context.policy.confirmed_by as usize && !found.contains(&Data::Unknown);
+        let is_new = found.len() > context.policy.confirmed_by() as usize && !found.contains(&Data::Unknown);
         if is_new {
             election.cause = ElectionCause::Bootstrap;
         }

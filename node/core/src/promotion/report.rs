@@ -1,6 +1,6 @@
 //! The reports of instances, and the facts that a set derives from them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -10,12 +10,15 @@ use super::upgrade::UpgradeReport;
 use super::{Context, DiskMark, MAX_MEMBERS, MemberId, Position, ReplicaSet};
 use crate::id::Generation;
 use crate::repository::ArchiveReport;
+use crate::spec::driver::postgres::MAX_DATABASES;
 use crate::time::Timestamp;
 
 /// The longest message in a report.
 pub const MAX_TEXT_BYTES: usize = 1024;
 /// The most parameters that a report lists as waiting for a restart.
 const MAX_PENDING_RESTART: usize = 32;
+/// Each declared database has an owner, and may have an alternate role.
+const MAX_DECLARED_ROLES: usize = 2 * MAX_DATABASES;
 
 /// The state of one instance, as its task reports it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,6 +70,9 @@ pub struct Report {
     pub slots: Option<SlotReport>,
     /// PostgreSQL primary: the state of its WAL archive.
     pub archive: Option<ArchiveReport>,
+    /// PostgreSQL: the declared roles that exist with their databases, as far as this run has seen as a primary. `None`: the task
+    /// declares none, or its runner is older than feature level 19.
+    pub declared_roles: Option<BTreeSet<String>>,
 }
 
 /// The contents of a data directory.
@@ -143,6 +149,10 @@ impl Report {
         while let Some(standbys) = self.standbys.as_mut().filter(|all| all.len() > MAX_MEMBERS) {
             standbys.pop_last();
         }
+        if let Some(roles) = &mut self.declared_roles {
+            let short = std::mem::take(roles).into_iter().filter(|name| name.len() <= MAX_TEXT_BYTES);
+            roles.extend(short.take(MAX_DECLARED_ROLES));
+        }
         while self.time_lags.len() > MAX_MEMBERS {
             self.time_lags.pop_last();
         }
@@ -177,6 +187,7 @@ impl Report {
             || self.log_bound != old.log_bound
             || self.upgrade != old.upgrade
             || self.slots != old.slots
+            || self.declared_roles != old.declared_roles
             || self.archive.as_ref().map(|it| &it.gap) != old.archive.as_ref().map(|it| &it.gap)
             || !self.time_lags.keys().eq(old.time_lags.keys())
     }

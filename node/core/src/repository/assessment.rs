@@ -358,6 +358,11 @@ impl State {
                     restore.message
                 );
                 problems.push(Problem::new(kind::RESTORE_FAILED, message).of(service));
+            } else if let Some(obstacle) = self.restore_wait(service) {
+                let message = format!(
+                    "the restore of service {service} is {obstacle}, or cancel it with 'musterctl service restore {service} --rollback'"
+                );
+                problems.push(Problem::new(kind::RESTORE_BLOCKED, message).of(service));
             } else if restore.stage.keeps_data() {
                 let message = format!("service {service} keeps unused data of its last restore");
                 problems.push(Problem::new(kind::RESTORE_KEEPS_DATA, message).of(service));

@@ -104,7 +104,7 @@ impl State {
                 self.data_backups
                     .restores
                     .get(service)
-                    .filter(|it| it.stage == RestoreStage::Preparing)?
+                    .filter(|it| it.stage == RestoreStage::Preparing && it.prepared.is_none())?
                     .request
             }
         };

@@ -1,7 +1,7 @@
 //! The restore of one service's data (B14 to B16).
 //!
 //! ```text
-//!   Preparing ─▶ Stopping ─▶ Restored ──────────────────────▶ Finished
+//!   Preparing ◀▶ Stopping ─▶ Restored ──────────────────────▶ Finished
 //!       │           │           └─▶ Reverting ─▶ RolledBack ──▶┘
 //!       └─▶ Failed ◀┘
 //! ```
@@ -74,6 +74,8 @@ pub struct DataRestore {
     pub data: String,
     /// The node that has prepared the data, and the time of the data.
     pub prepared: Option<(NodeId, Timestamp)>,
+    /// Since when it has waited for an obstacle to end, or for the service to stop (B18).
+    pub waiting_since: Option<Timestamp>,
     /// The current step, or the cause of the failure.
     pub message: String,
     /// The replica set whose directories are kept: the previous one, or after a rollback the restored one.
@@ -85,7 +87,7 @@ pub struct DataRestore {
 /// The stage of a [`DataRestore`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RestoreStage {
-    /// A job restores the data beside the running service.
+    /// A job restores the data beside the running service. The prepared data waits here while a host prevents the switch.
     Preparing,
     /// The data is ready, and the service is being stopped.
     Stopping,

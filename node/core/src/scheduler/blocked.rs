@@ -1,4 +1,4 @@
-//! Finds the stops that the scheduler would plan now, but that `min_ready` forbids.
+//! Finds the stops that the scheduler would plan now, but that `min_ready` or the needs of a database forbid.
 
 use super::moves::{ask, settled};
 use super::placement_query::Purpose;
@@ -8,6 +8,7 @@ use super::work_queue::is_at_rest;
 use crate::id::{NodeId, SlotId};
 use crate::plan::{Action, ActionKind};
 use crate::state::State;
+use crate::state::service::Service;
 use crate::state::slot::Placement;
 use crate::time::Timestamp;
 
@@ -27,7 +28,7 @@ pub struct BlockedStop {
 /// Returns the first blocked stop of each service. Those of drains are left to [`drain_blocked`](super::drain_blocked).
 #[must_use]
 pub fn blocked_stops(state: &State, now: Timestamp) -> Vec<BlockedStop> {
-    let limited = state.services.values().filter(|service| service.spec.min_ready.is_some());
+    let limited = state.services.values().filter(|service| limits_stops(service));
     let is_busy = limited
         .flat_map(|service| state.slots_of(&service.spec.name).map(move |it| (service, it)))
         .any(|(service, (id, slot))| {
@@ -38,7 +39,7 @@ pub fn blocked_stops(state: &State, now: Timestamp) -> Vec<BlockedStop> {
         return Vec::new();
     }
     let is_limited =
-        |id: &SlotId| state.services.get(&id.service).is_some_and(|s| s.spec.min_ready.is_some());
+        |id: &SlotId| state.services.get(&id.service).is_some_and(|service| limits_stops(service));
     let mut context = PlanContext::new(state, now);
     context.work_queue.retain_vacant(|_| false);
     context.work_queue.held.retain(is_limited);
@@ -50,6 +51,10 @@ pub fn blocked_stops(state: &State, now: Timestamp) -> Vec<BlockedStop> {
     stops.sort_by(|a, b| a.slot.cmp(&b.slot));
     stops.dedup_by(|a, b| a.slot.service == b.slot.service);
     stops
+}
+
+fn limits_stops(service: &Service) -> bool {
+    service.spec.min_ready.is_some() || service.spec.mode.is_promotable()
 }
 
 fn blocked_stop(context: &PlanContext<'_>, action: Action, reason: String) -> Option<BlockedStop> {

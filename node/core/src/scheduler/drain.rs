@@ -10,13 +10,6 @@ use crate::id::{Generation, NodeId, ServiceName, SlotId};
 use crate::spec::Mode;
 use crate::state::node::Node;
 use crate::state::slot::{Phase, Placement};
-use crate::time::Timestamp;
-
-/// The deadline of a node's drain; `None` if it has none, or the node is not being drained.
-pub(super) fn deadline(node: &Node) -> Option<Timestamp> {
-    let drain = node.drain?;
-    Some(drain.since.plus(drain.options.deadline?))
-}
 
 pub(super) fn drain(context: &mut PlanContext<'_>) {
     let draining =
@@ -27,7 +20,7 @@ pub(super) fn drain(context: &mut PlanContext<'_>) {
 }
 
 fn drain_node(context: &mut PlanContext<'_>, node: NodeId) {
-    let overdue = context.node(node).and_then(deadline).is_some_and(|at| at <= context.now);
+    let overdue = context.node(node).and_then(Node::drain_deadline).is_some_and(|at| at <= context.now);
     let here = placements(context, node);
     let everywhere =
         |id: &SlotId| context.service(&id.service).is_some_and(|s| s.spec.mode == Mode::Everywhere);
@@ -90,7 +83,7 @@ fn empty(context: &mut PlanContext<'_>, node: NodeId, slot: &SlotId, generation:
         relocate(context, slot, &from, &choice, &why);
     }
     let last_standby =
-        context.state.drain_obstacle(slot).filter(|_| overdue && is_active(context, slot, generation));
+        context.state.describe_need(slot).filter(|_| overdue && is_active(context, slot, generation));
     if let Some((primary, generation)) =
         last_standby.and_then(|_| context.state.primary_to_stop_before(slot, context.now))
     {
@@ -105,7 +98,7 @@ fn empty(context: &mut PlanContext<'_>, node: NodeId, slot: &SlotId, generation:
     // An instance of a promotable or pinned service is stopped, and returns to its data after the drain.
     if context.state.stays_with_data(&slot.service)
         && is_active(context, slot, generation)
-        && context.state.drain_obstacle(slot).is_none()
+        && context.state.describe_need(slot).is_none()
     {
         context.revoke(slot, generation, &why);
     }

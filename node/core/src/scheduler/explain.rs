@@ -19,6 +19,7 @@ use crate::plan::{ActionKind, Plan};
 use crate::refusal::Refusal;
 use crate::spec::{Enforcement, ServiceSpec};
 use crate::state::State;
+use crate::state::node::Node;
 use crate::state::slot::{InstanceState, Phase, Placement};
 use crate::time::Timestamp;
 use crate::volume::VolumeCopy;
@@ -185,7 +186,7 @@ fn why_kept(context: &PlanContext<'_>, slot: &SlotId, placement: &Placement) -> 
         }
         Phase::Active if is_bound && drained && context.allows_changes(placement.node) => {
             let obstacle =
-                context.state.drain_obstacle(slot).unwrap_or_else(|| "it is about to stop".to_owned());
+                context.state.describe_need(slot).unwrap_or_else(|| "it is about to stop".to_owned());
             format!("{} is being drained; {obstacle}", context.name(placement.node))
         }
         Phase::Orphaned { since } => why_awaited(context, slot, placement.node, since),
@@ -312,9 +313,9 @@ pub fn drain_blocked(state: &State, node: NodeId, now: Timestamp) -> Vec<(SlotId
     let stuck = |slot: &SlotId| {
         if state.replica_sets.contains_key(&slot.service) {
             let is_overdue =
-                state.nodes.get(&node).and_then(super::drain::deadline).is_some_and(|at| at <= now);
+                state.nodes.get(&node).and_then(Node::drain_deadline).is_some_and(|at| at <= now);
             let follows_primary = is_overdue && state.primary_to_stop_before(slot, now).is_some();
-            return state.drain_obstacle(slot).filter(|_| !follows_primary);
+            return state.describe_need(slot).filter(|_| !follows_primary);
         }
         // Neither needs another node: the drain waits for the end of a run, and stops a pinned instance.
         if state.job(&slot.service).is_some() || state.is_pinned(&slot.service) {

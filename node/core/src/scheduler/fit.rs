@@ -131,9 +131,13 @@ impl<'a> Fit<'a> {
         if !site.node.maintenance && site.node.drain.is_none() && !site.node.cordoned {
             return Vec::new();
         }
+        let is_drained = site.node.drain.is_some();
         let preferences = [
             (site.node.maintenance, Refused::Maintenance),
-            (site.node.drain.is_some(), Refused::Draining),
+            (
+                is_drained && !self.state.is_exempt_from_drain(&self.spec().name, site.node.id),
+                Refused::Draining,
+            ),
             (site.node.cordoned && !self.has_data_on(site.node.id), Refused::Cordoned),
         ];
         preferences.into_iter().filter_map(|(refuses, why)| refuses.then_some(why)).collect()

@@ -187,7 +187,9 @@ impl<'a> PlanContext<'a> {
         let action = Action { slot: slot.clone(), kind, reason };
         let declared = self.state.services.clone();
         if let Err(why) = self.state.try_action(&action, &mut self.occupancy) {
-            if let Some(blocked) = self.blocked.as_mut().filter(|_| min_ready::is_cause_of(&why)) {
+            if let Some(blocked) = &mut self.blocked
+                && (min_ready::is_cause_of(&why) || self.state.need_against(&action).is_some())
+            {
                 blocked.push((action, why.into_owned()));
             }
             return false;

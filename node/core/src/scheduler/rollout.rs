@@ -33,7 +33,7 @@ fn roll_out_service(context: &mut PlanContext<'_>, service: &Service, slots: &[S
         return;
     }
     // The primary of a promotable service comes last, so that its role moves only once.
-    if old.len() > 1 {
+    if old.len() > 1 || has_outdated_needed_standby(context, service) {
         old.retain(|(slot, _)| !context.state.is_primary(slot));
     }
     old.retain(|(slot, from)| !(from.is_running() && has_only_unfit_successors(context, slot)));
@@ -58,6 +58,26 @@ fn roll_out_service(context: &mut PlanContext<'_>, service: &Service, slots: &[S
             return;
         }
     }
+}
+
+/// Whether commits depend on a standby that a drain or maintenance keeps from its update. No standby may have tried the new version.
+fn has_outdated_needed_standby(context: &PlanContext<'_>, service: &Service) -> bool {
+    let name = &service.spec.name;
+    let Some((set, members)) = context.state.replica_set(name, context.now) else { return false };
+    context.state.slots_of(name).any(|(id, slot)| {
+        let is_outdated = slot.current().is_some_and(|placement| service.is_outdated(placement));
+        is_outdated && set.need_against_restart(&members, id.index).is_some()
+    })
+}
+
+/// The times at which the rollouts of promotable services stop waiting for an election.
+pub(super) fn ends_of_settling(state: &State) -> impl Iterator<Item = Timestamp> {
+    let is_updating = |name| state.services.get(name).is_some_and(|service| state.has_outdated(service));
+    state
+        .replica_sets
+        .iter()
+        .filter(move |(name, _)| is_updating(*name))
+        .filter_map(|(_, set)| set.settles_at())
 }
 
 /// Whether this is a primary whose restart would elect a standby with a failed probe.

@@ -1,23 +1,25 @@
 //! Computes when the passage of time alone next changes the plan.
 
 use super::backoff::{REMEMBERED, refused_until, retry_at};
-use super::drain::deadline;
 use super::plan_context::{MASS_FAILURE_WINDOW, recent_losses};
 use super::{pending, rollout};
 use crate::spec::ServiceSpec;
 use crate::state::State;
+use crate::state::node::Node;
 use crate::state::slot::{Phase, Slot};
 use crate::time::Timestamp;
 
 /// The earliest deadline after `now`.
 pub(super) fn next(state: &State, now: Timestamp) -> Option<Timestamp> {
-    let drains = state.nodes.values().filter_map(deadline);
+    let drains = state.nodes.values().filter_map(Node::drain_deadline);
     let brake = recent_losses(state, now).map(|since| since.plus(MASS_FAILURE_WINDOW));
     let slots = state.slots_with_services().filter_map(|(service, _, slot)| {
         let service = service.filter(|service| service.wanted)?;
         of_slot(slot, &service.spec, now)
     });
-    let steps = rollout::next_steps(state).chain(pending::deadlines(state, now));
+    let steps = rollout::next_steps(state)
+        .chain(rollout::ends_of_settling(state))
+        .chain(pending::deadlines(state, now));
     let ready = state.ready_times().map(|(_, _, at)| at);
     drains.chain(brake).chain(slots).chain(steps).chain(ready).filter(|at| *at > now).min()
 }

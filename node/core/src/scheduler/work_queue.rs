@@ -53,7 +53,8 @@ impl WorkQueue {
             wanted.for_each(vacant);
             let required = service.spec.placement.require.as_slice();
             let mut is_suited = || *suited.entry(required).or_insert_with(|| context.has_open_node(required));
-            if work_queue.vacant.len() > before && (context.waits(service) || !is_suited()) {
+            let mut has_node = || is_suited() || context.state.drain_exemptions(name).next().is_some();
+            if work_queue.vacant.len() > before && (context.waits(service) || !has_node()) {
                 work_queue.vacant.truncate(before);
             }
         }

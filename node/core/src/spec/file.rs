@@ -66,7 +66,7 @@ table!(
         /// The number of ready instances that drains, updates, moves and preemption must leave. Default: no limit.
         min_ready: Option<u32>,
         /// Promotable services: the number of standbys that must have a write before it is acknowledged. With 0, a failover
-        /// can lose acknowledged writes. Default: 1, or 0 if `count` is 1.
+        /// can lose acknowledged writes. Default: 1, and 0 while the service has one instance.
         confirmed_by: Option<u32>,
         /// Promotable services: with fewer standbys than `confirmed_by`, commits `wait`, or `go-on` with fewer confirmations.
         /// Default: `wait`.
@@ -272,6 +272,8 @@ table!(
         on_failure: Option<Choice<OnUpdateFailure>>,
         /// The number of new instances after which the update waits for approval. Default: 0, no wait.
         canary: Option<u32>,
+        /// The time limit of the `release` command. Default: `1h`.
+        release_timeout: Option<Time>,
     }
 );
 

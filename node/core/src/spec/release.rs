@@ -1,12 +1,17 @@
 //! `release` in a task: a command that runs once for each new version of its service, as a generated job.
 
+use std::time::Duration;
+
 use super::job::generated_name;
-use super::validate::{self, SpecError, wrong};
+use super::validate::{self, MAX_DURATION, SpecError, wrong};
 use super::{
     Driver, FileSpec, JobSpec, Mode, OnFileChange, PlacementSpec, Restart, ServiceSpec, TaskSpec, delegate,
     lint,
 };
 use crate::id::ServiceName;
+
+/// The default time limit of a release command. `service apply` waits equally long.
+pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The name of the job that runs the release command of a service.
 #[must_use]
@@ -33,7 +38,11 @@ impl ServiceSpec {
         let task = job_task(self.release_task()?)?;
         let PlacementSpec { require, prefer, with, after, .. } = self.placement.clone();
         Some(Self {
-            job: Some(JobSpec { release_of: Some(self.name.clone()), ..JobSpec::default() }),
+            job: Some(JobSpec {
+                release_of: Some(self.name.clone()),
+                timeout: self.update.release_timeout,
+                ..JobSpec::default()
+            }),
             priority: self.priority,
             stop_timeout: self.stop_timeout,
             enforcement: self.enforcement.min(task.enforcement()),
@@ -72,7 +81,24 @@ fn path(task: &TaskSpec) -> String {
     format!("task.{}.release", task.name)
 }
 
+fn check_timeout(spec: &ServiceSpec) -> Result<(), SpecError> {
+    const KEY: &str = "update.release_timeout";
+    let Some(timeout) = spec.update.release_timeout else { return Ok(()) };
+    if spec.release_task().is_none() {
+        return Err(wrong(
+            KEY,
+            "has no effect without a release command",
+            "remove it, or add release to a task",
+        ));
+    }
+    if timeout < Duration::from_secs(1) || timeout > MAX_DURATION {
+        return Err(wrong(KEY, "is out of range", "use 1s to 7d"));
+    }
+    Ok(())
+}
+
 pub(super) fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
+    check_timeout(spec)?;
     let Some(task) = spec.release_task() else { return Ok(()) };
     let is_exec = task.driver.as_exec().is_some();
     let (problem, remedy) = if matches!(spec.mode, Mode::Job | Mode::Promotable(_)) {

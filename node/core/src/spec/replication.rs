@@ -23,8 +23,8 @@ pub const NODE_PLACEHOLDER: &str = "${MUSTER_NODE}";
 pub struct Replication {
     /// The number of instances, including the primary.
     pub count: u32,
-    /// The number of standbys that must have a write before it is acknowledged.
-    pub confirmed_by: u32,
+    /// The key `confirmed_by`; see [`Self::confirmed_by`] for the effective value.
+    pub confirmations: Confirmations,
     /// The behaviour with fewer standbys than that.
     pub when_alone: WhenAlone,
     /// With `confirmed_by = 0`: how far behind the last primary a standby may be and still be promoted.
@@ -37,9 +37,59 @@ impl Replication {
     pub fn new(count: u32) -> Self {
         Self {
             count,
-            confirmed_by: u32::from(count > 1),
+            confirmations: Confirmations::Unset,
             when_alone: WhenAlone::Wait,
             max_lag: DEFAULT_MAX_LAG,
+        }
+    }
+
+    /// The number of standbys that must have a write before it is acknowledged.
+    #[must_use]
+    pub fn confirmed_by(&self) -> u32 {
+        self.confirmations.number().unwrap_or(u32::from(self.count > 1))
+    }
+
+    /// The same settings for another number of instances.
+    #[must_use]
+    pub fn with_count(self, count: u32) -> Self {
+        match self.confirmations {
+            Confirmations::AmbiguousZero => Self { count, ..self }.with_bare_number(0),
+            Confirmations::Unset | Confirmations::Stated(_) => Self { count, ..self },
+        }
+    }
+
+    /// The settings with a `confirmed_by` of unknown origin, as versions up to 0.5.0 store and send it. They wrote their default
+    /// into that field, so a number that equals the default counts as unset.
+    #[must_use]
+    pub fn with_bare_number(self, confirmed_by: u32) -> Self {
+        let confirmations = match confirmed_by {
+            _ if confirmed_by == Self::new(self.count).confirmed_by() => Confirmations::Unset,
+            0 => Confirmations::AmbiguousZero,
+            _ => Confirmations::Stated(confirmed_by),
+        };
+        Self { confirmations, ..self }
+    }
+}
+
+/// The key `confirmed_by`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Confirmations {
+    /// The default applies, which depends on the count.
+    Unset,
+    /// The service file has this value.
+    Stated(u32),
+    /// An earlier version has stored 0 for several instances. That is either a choice, or the default from when there was one.
+    AmbiguousZero,
+}
+
+impl Confirmations {
+    /// The stored value.
+    #[must_use]
+    pub fn number(self) -> Option<u32> {
+        match self {
+            Self::Unset => None,
+            Self::Stated(number) => Some(number),
+            Self::AmbiguousZero => Some(0),
         }
     }
 }
@@ -260,7 +310,8 @@ pub(super) fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
         let path = format!("task.{}.{key}", task.name);
         return Err(wrong(path, "applies only to promotable services", "add mode = \"promotable\""));
     };
-    let Replication { count, confirmed_by, .. } = replication;
+    let count = replication.count;
+    let confirmed_by = replication.confirmed_by();
     if !(1..=MAX_INSTANCES).contains(&count) {
         return Err(wrong(
             "count",

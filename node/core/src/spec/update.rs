@@ -13,6 +13,8 @@ pub struct UpdatePolicy {
     pub on_failure: OnUpdateFailure,
     /// The number of new instances after which the update waits for an operator; 0 means that it does not wait.
     pub canary: u32,
+    /// The time limit of the release command. `None` means [`super::release::DEFAULT_TIMEOUT`].
+    pub release_timeout: Option<Duration>,
 }
 
 impl Default for UpdatePolicy {
@@ -22,6 +24,7 @@ impl Default for UpdatePolicy {
             min_healthy: Duration::from_secs(5),
             on_failure: OnUpdateFailure::Pause,
             canary: 0,
+            release_timeout: None,
         }
     }
 }

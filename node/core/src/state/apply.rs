@@ -50,6 +50,7 @@ mod tokens;
 mod upgrades;
 mod volumes;
 mod voting;
+mod waits;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -275,6 +276,7 @@ impl State {
             Command::Stopped(stopped) => self.stopped(stopped, events),
             Command::Observe(observation) => self.observe(observation, events),
             Command::PutServices { services, if_revision: at } => self.put_services(services, *at, events),
+            Command::KeepServices { services } if services.is_empty() => Ok(self.end_expired_waits()),
             Command::KeepServices { services } => Ok(Effect::NONE.with(ReplyValue::unchanged(services))),
             Command::RemoveService { service } => {
                 self.check_not_generated(service)?;

@@ -24,6 +24,7 @@
 //! | 16 | [`LEVEL_16_IMAGE_FALLBACK`], [`LEVEL_16_DEFERRED_CLOSE`], [`LEVEL_16_SOCKET_NAMES`], [`LEVEL_16_LEASE_REPORTS`], [`LEVEL_16_HEALTH_KEYS`], [`LEVEL_16_FAILING_INSTANCES`], [`LEVEL_16_LOG_BOUNDS`] |
 //! | 17 | [`LEVEL_17_REPOSITORY`] |
 //! | 18 | [`LEVEL_18_REBOOT_TURNS`], [`LEVEL_18_REVOCATION`], [`LEVEL_18_HOST_UPDATES`], [`LEVEL_18_RELEASES`], [`LEVEL_18_AUTOMATIC_PORTS`], [`LEVEL_18_DATABASE_WATCH`], [`LEVEL_18_ROUTE_OPTIONS`] |
+//! | 19 | [`LEVEL_19_DERIVED_DEFAULTS`], [`LEVEL_19_NEEDED_MEMBERS`], [`LEVEL_19_SAFE_RESTORES`], [`LEVEL_19_SAFE_RELEASES`] |
 
 use super::State;
 use super::bearer::BearerCommand;
@@ -36,7 +37,7 @@ use crate::volume::{OperatorCommand, VolumeCommand};
 /// The lowest level that this version supports.
 pub const LOWEST: u32 = 1;
 /// The highest level that this version supports.
-pub const HIGHEST: u32 = 18;
+pub const HIGHEST: u32 = 19;
 /// Agents support [`Command::NoteAgent`]; an older agent would stop at it.
 pub const LEVEL_2_AGENT_NOTES: u32 = 2;
 /// `Stopped` is accepted only from the guard that holds the session. An assignment must respect `apart`, `with` and the node's
@@ -204,6 +205,14 @@ pub const LEVEL_18_AUTOMATIC_PORTS: u32 = 18;
 pub const LEVEL_18_DATABASE_WATCH: u32 = 18;
 /// Routes can withhold the password of basic authentication, and keep the query in a redirect.
 pub const LEVEL_18_ROUTE_OPTIONS: u32 = 18;
+/// The state records whether a file has set `confirmed_by`, and the default follows the count.
+pub const LEVEL_19_DERIVED_DEFAULTS: u32 = 19;
+/// Planned stops spare the members that a database needs, and a needed member starts on a drained node (PROMOTION.md P19).
+pub const LEVEL_19_NEEDED_MEMBERS: u32 = 19;
+/// A restore stops a service only if it can start it again (BACKUPS.md B18), and reboots wait for it.
+pub const LEVEL_19_SAFE_RESTORES: u32 = 19;
+/// A release command has a time limit, and waits for new databases and for the statements of a lost run. Reboots wait for it.
+pub const LEVEL_19_SAFE_RELEASES: u32 = 19;
 
 impl Command {
     /// The level that must be active before this command is proposed, because older agents stop at a command that they do not

@@ -95,10 +95,15 @@ impl Node {
         });
     }
 
+    /// The deadline of its drain, if it has one.
+    pub(crate) fn drain_deadline(&self) -> Option<Timestamp> {
+        let drain = self.drain?;
+        Some(drain.since.plus(drain.options.deadline?))
+    }
+
     /// Whether its drain has a deadline that has passed or is near.
     pub(crate) fn is_shutting_down(&self, now: Timestamp) -> bool {
-        let deadline = self.drain.and_then(|drain| Some(drain.since.plus(drain.options.deadline?)));
-        deadline.is_some_and(|deadline| deadline <= now.plus(SHUTDOWN_TIME))
+        self.drain_deadline().is_some_and(|deadline| deadline <= now.plus(SHUTDOWN_TIME))
     }
 
     /// Whether it has ever had a session.

@@ -5,13 +5,15 @@
 //!
 //! No state blocks a reboot for ever: a turn expires, and so does a wait.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::State;
 use super::node::Node;
 use super::slot::{InstanceState, Phase};
+use super::{State, features};
 use crate::id::{BootId, NodeId, ServiceName, SlotId};
 use crate::problem::replication::Assessment;
+use crate::promotion::ReplicaSet;
 use crate::time::Timestamp;
 
 /// How long a host may take to return from its reboot, and then to recover, before it counts as any other absent host.
@@ -51,10 +53,11 @@ pub enum RebootStage {
     Returned,
 }
 
-/// A reason why the hosts other than `node` should not reboot now.
+/// A reason why hosts should not reboot now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RebootObstacle {
-    pub(super) node: NodeId,
+    /// The host that causes it, and need not wait for it. `None`: work that the reboot of any host could interrupt.
+    pub(super) node: Option<NodeId>,
     pub(super) cause: String,
 }
 
@@ -100,7 +103,36 @@ impl State {
             Some((node, format!("the volumes of {service} are not redundant: {cause}")))
         });
         let all = hosts.chain(databases).chain(volumes).chain(self.unready_instances(now));
-        all.map(|(node, cause)| RebootObstacle { node, cause }).collect()
+        let of_hosts = all.map(|(node, cause)| RebootObstacle { node: Some(node), cause });
+        of_hosts
+            .chain(self.unrepeatable_work().into_iter().map(|cause| RebootObstacle { node: None, cause }))
+            .collect()
+    }
+
+    /// The release commands and restores in progress. A reboot would end them, also from the host of their database.
+    fn unrepeatable_work(&self) -> Vec<String> {
+        let mut causes = Vec::new();
+        if self.has_features(features::LEVEL_19_SAFE_RELEASES) {
+            for (name, job) in &self.services {
+                let Some(service) = job.spec.release_of() else { continue };
+                if self.slots_of(name).any(|(_, slot)| slot.current().is_some()) {
+                    causes.push(format!("the release command of {service} is running"));
+                }
+            }
+        }
+        if self.has_features(features::LEVEL_19_SAFE_RESTORES) {
+            for (name, restore) in &self.data_backups.restores {
+                let is_wanted = self.services.get(name).is_some_and(|service| service.wanted);
+                let is_new = |set: &Arc<ReplicaSet>| set.id == restore.data && set.forks.len() <= 1;
+                // Restored data has only one copy until its first primary is open.
+                let is_opening =
+                    is_wanted && self.replica_sets.get(name).is_some_and(is_new) && !self.is_running(name);
+                if restore.stage.is_running() || is_opening {
+                    causes.push(format!("service {name} is being restored"));
+                }
+            }
+        }
+        causes
     }
 
     /// The first of these obstacles for which a node must wait. Its own instances and copies go down with it in any case.
@@ -122,8 +154,14 @@ impl State {
                 waited < REPAIR_WAIT && other.lost.is_none_or(|lost| now.since(lost.since) < REPAIR_WAIT)
             }
         };
-        let mut others = obstacles.iter().filter(|it| it.node != node.id && waited < MAX_WAIT);
-        others.find(|it| self.nodes.get(&it.node).is_some_and(is_awaited)).map(|it| it.cause.as_str())
+        let applies = |obstacle: &&RebootObstacle| match obstacle.node {
+            Some(other) => other != node.id && self.nodes.get(&other).is_some_and(is_awaited),
+            None => waited < REPAIR_WAIT,
+        };
+        if waited >= MAX_WAIT {
+            return None;
+        }
+        obstacles.iter().find(applies).map(|it| it.cause.as_str())
     }
 
     /// For a node in the stage [`RebootStage::Returned`].

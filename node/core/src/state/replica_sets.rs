@@ -10,7 +10,7 @@ use crate::command::Role;
 use crate::id::{BootId, Generation, NodeId, ServiceName, SlotId};
 use crate::promotion::rules::Sound;
 use crate::promotion::upgrade::UpgradeRequest;
-use crate::promotion::{Activity, Context, Directive, Host, MemberId, ReplicaSet, Report};
+use crate::promotion::{Activity, Context, Directive, Host, MemberId, ReplicaSet, Report, Restriction};
 use crate::spec::Mode;
 use crate::spec::replication::NODE_PLACEHOLDER;
 use crate::time::Timestamp;
@@ -48,7 +48,7 @@ impl State {
         let failed = self.failed_replica_probes(name, set);
         let hosts = set.members.iter().filter_map(|(id, member)| {
             let failed_probe = failed.iter().find(|it| it.unfit == Some(*id)).map(|it| it.text.clone());
-            Some((*id, Host { failed_probe, ..self.member_host(service, *id, member.node?) }))
+            Some((*id, Host { failed_probe, ..self.member_host(service, *id, member.node?, now) }))
         });
         let adopted = self.adopting_node(&service.spec, set);
         let role = service.spec.replicated_task().and_then(|task| task.role.as_ref());
@@ -58,6 +58,7 @@ impl State {
             revision: self.revision,
             is_level_14: self.has_features(features::LEVEL_14_VERIFIED_POSITIONS),
             is_level_15: self.has_features(features::LEVEL_15_DISK_MARKS),
+            is_level_19: self.has_features(features::LEVEL_19_NEEDED_MEMBERS),
             admits_early: self.has_features(features::LEVEL_15_CONFIRMED_FORKS)
                 && service.spec.replicated_task().is_some_and(|task| task.driver.as_postgres().is_some()),
             policy,
@@ -96,7 +97,7 @@ impl State {
         })
     }
 
-    fn member_host(&self, service: &Service, index: MemberId, id: NodeId) -> Host {
+    fn member_host(&self, service: &Service, index: MemberId, id: NodeId, now: Timestamp) -> Host {
         let slot = self.slots.get(&SlotId { service: service.spec.name.clone(), index });
         let placement = slot.and_then(|slot| slot.current());
         let node = self.nodes.get(&id);
@@ -117,6 +118,22 @@ impl State {
                 || placement.is_some_and(|placement| service.is_outdated(placement)),
             weight,
             failed_probe: None,
+            is_failing: placement.is_some_and(|placement| placement.is_failing()),
+            restriction: node.map_or(Restriction::None, |node| self.restriction_of(node, now)),
+        }
+    }
+
+    fn restriction_of(&self, node: &Node, now: Timestamp) -> Restriction {
+        if node.session.is_none() || !self.has_features(features::LEVEL_19_NEEDED_MEMBERS) {
+            Restriction::None
+        } else if node.maintenance {
+            Restriction::Maintenance
+        } else if node.is_shutting_down(now) {
+            Restriction::Shutdown
+        } else if node.drain.is_some() {
+            Restriction::Drain
+        } else {
+            Restriction::None
         }
     }
 
@@ -218,39 +235,5 @@ impl State {
         let is_reachable = self.session_of(node.id).is_some_and(|session| session.agent_gone.is_none());
         (is_reachable && !node.maintenance && node.is_shutting_down(now))
             .then(|| (SlotId { service: standby.service.clone(), index: primary.member }, primary.generation))
-    }
-
-    /// Why a running instance of a promotable service must not be stopped for a drain yet.
-    #[must_use]
-    pub fn drain_obstacle(&self, slot: &SlotId) -> Option<String> {
-        let (set, context) = self.replica_set(&slot.service, self.now)?;
-        let needed = context.policy.confirmed_by.min(set.active_quorum().confirmed_by);
-        match set.primary() {
-            _ if set.is_read_only(slot.index) => None,
-            None if set.is_initialized() => {
-                Some("the service has no primary, and the election needs this instance".to_owned())
-            }
-            None => None,
-            Some(primary) if primary.member == slot.index => Some(if set.is_paused {
-                "it is the primary and failover is paused; run 'musterctl service switchover'".to_owned()
-            } else if set.has_successor(&context) {
-                "it is the primary; a switchover is in progress".to_owned()
-            } else {
-                let probe = context.hosts.values().find_map(|host| host.failed_probe.as_ref());
-                let cause = probe.map(|probe| format!(": {probe}")).unwrap_or_default();
-                format!("it is the primary, and no standby can take over{cause}")
-            }),
-            Some(primary) if primary.switchover.is_some_and(|(target, _)| target == slot.index) => {
-                Some("it is the target of a switchover that is in progress".to_owned())
-            }
-            Some(_) if context.policy.when_alone == crate::spec::WhenAlone::GoOn => None,
-            Some(primary) => {
-                let confirms = set.active_quorum().members.contains(&slot.index)
-                    && set.is_streaming(&context, slot.index);
-                let is_needed = !primary.is_open || (confirms && set.confirming_standbys(&context) <= needed);
-                is_needed
-                    .then(|| format!("commits would wait without this standby (confirmed_by = {needed})"))
-            }
-        }
     }
 }

@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-use super::State;
-use crate::spec::{Mode, ServiceSpec};
+use super::{State, features};
+use crate::spec::{Confirmations, Mode, ServiceSpec};
 
 /// The maximum length of the reason for a decision.
 pub const MAX_REASON_BYTES: usize = 256;
@@ -29,6 +29,13 @@ impl State {
     /// has set it.
     #[must_use]
     pub fn with_present_count<'a>(&self, spec: &'a ServiceSpec) -> Cow<'a, ServiceSpec> {
+        if let Mode::Promotable(replication) = spec.mode
+            && !self.has_features(features::LEVEL_19_DERIVED_DEFAULTS)
+        {
+            // Older agents store only the number.
+            let mode = Mode::Promotable(replication.with_bare_number(replication.confirmed_by()));
+            return Cow::Owned(ServiceSpec { mode, ..spec.clone() });
+        }
         let (Some(scale), Mode::Replicated { count: declared }) = (&spec.scale, spec.mode) else {
             return Cow::Borrowed(spec);
         };
@@ -49,6 +56,15 @@ impl State {
     /// Whether applying this spec would change nothing.
     #[must_use]
     pub fn has_spec(&self, spec: &ServiceSpec) -> bool {
-        self.services.get(&spec.name).is_some_and(|known| *known.spec == *self.with_present_count(spec))
+        let Some(known) = self.services.get(&spec.name) else { return false };
+        let mut spec = self.with_present_count(spec);
+
+        // An earlier version has stored a stated default as unset. The same file is no change after an upgrade.
+        if let (Mode::Promotable(stored), Mode::Promotable(given)) = (known.spec.mode, spec.mode)
+            && stored.confirmations == Confirmations::Unset
+        {
+            spec.to_mut().mode = Mode::Promotable(given.with_bare_number(given.confirmed_by()));
+        }
+        *known.spec == *spec
     }
 }

@@ -186,6 +186,13 @@ impl Placement {
         self.is_running() && now >= self.observed.since.plus(time)
     }
 
+    /// Whether a task has failed, and has not come up since.
+    #[must_use]
+    pub fn is_failing(&self) -> bool {
+        self.observed.state == InstanceState::Failed
+            || (self.observed.state == InstanceState::Starting && self.observed.restarts > 0)
+    }
+
     /// Whether it is being stopped.
     #[must_use]
     pub fn is_revoking(&self) -> bool {

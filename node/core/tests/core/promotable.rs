@@ -7,6 +7,10 @@ mod backups;
 mod deferred_close;
 #[path = "promotable/failback.rs"]
 mod failback;
+#[path = "promotable/growth.rs"]
+mod growth;
+#[path = "promotable/needs.rs"]
+mod needs;
 #[path = "promotable/probes.rs"]
 mod probes;
 #[path = "promotable/read_only.rs"]
@@ -289,8 +293,6 @@ fn scaling_keeps_the_primary_and_enough_standbys() {
         assert_eq!(Vec::from_iter(set(&world).quorum.members.clone()), members);
         assert_eq!(world.state.slots.len(), members.len());
     }
-    let refused = world.apply(Command::ScaleService { service: name("db"), count: 1 }).reply;
-    assert!(matches!(refused, Err(Refusal::InvalidService { .. })), "{refused:?}");
 }
 
 #[test]

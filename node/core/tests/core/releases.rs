@@ -17,6 +17,7 @@ use muster_core::state::restore::RestoreCommand;
 use muster_core::state::service::Service;
 use muster_core::state::slot::Placement;
 
+use super::reboots::{gets_turn, obstacle};
 use super::world::{GUARD, World, name, slot, spec};
 
 const JOB: &str = "muster-release-web";
@@ -159,7 +160,7 @@ fn the_old_version_is_placed_until_a_failed_or_lost_command_has_been_repeated() 
         } else {
             finish(&mut world, RunOutcome::Failed);
         }
-        world.wait(Duration::from_secs(10));
+        world.wait(Duration::from_secs(30));
         deploy(&mut world, 2);
         command(&mut world, Command::RestartService { service: name("web") });
         command(&mut world, Command::ScaleService { service: name("web"), count: 3 });
@@ -349,4 +350,63 @@ fn a_service_that_is_vacant_at_the_release_starts_its_previous_version_meanwhile
 fn a_pinned_service_has_no_release_command() {
     let error = validate::check(&ServiceSpec { pinned: true, ..version("web", 1) }).unwrap_err();
     assert!(error.to_string().contains("without the data of a pinned service"), "{error}");
+}
+
+#[test]
+fn the_command_has_a_time_limit_of_an_hour_unless_the_file_sets_one() {
+    let mut world = released();
+    let timeout = |world: &World| service(world, JOB).spec.job.as_ref().unwrap().timeout.unwrap().as_secs();
+    assert_eq!((timeout(&world), service(&world, "web").spec.update.release_timeout), (3600, None));
+
+    let mut web = version("web", 2);
+    web.update.release_timeout = Some(Duration::from_secs(5));
+    assert_eq!(web.features(), features::LEVEL_19_SAFE_RELEASES);
+    put(&mut world, vec![web.clone()]);
+    assert_eq!(timeout(&world), 5);
+
+    web.tasks[0].release = None;
+    assert_eq!(validate::check(&web).unwrap_err().path, "update.release_timeout");
+}
+
+/// Lets the leader end the waits that have expired.
+fn tick(world: &mut World, seconds: u64) {
+    world.wait(Duration::from_secs(seconds));
+    if world.state.has_expired_wait(world.now) {
+        command(world, Command::KeepServices { services: Vec::new() });
+    }
+    assert!(!world.state.has_expired_wait(world.now), "the leader would propose for ever");
+}
+
+#[test]
+fn only_a_lost_run_delays_the_next_one() {
+    let mut world = released();
+    deploy(&mut world, 2);
+    finish(&mut world, RunOutcome::Failed);
+    deploy(&mut world, 3);
+    let session = attempt(&world).expect("a failed run has ended its statements").session.unwrap();
+
+    world.close(session);
+    deploy(&mut world, 4);
+    tick(&mut world, 29);
+    assert_eq!(attempt(&world), None);
+    tick(&mut world, 1);
+    assert!(attempt(&world).is_some());
+}
+
+#[test]
+fn every_host_waits_with_its_reboot_for_a_running_command_but_not_for_ever() {
+    let mut world = released();
+    deploy(&mut world, 2);
+    let host = attempt(&world).unwrap().node;
+    for node in world.state.nodes.keys() {
+        assert_eq!(obstacle(&world, *node).as_deref(), Some("the release command of web is running"));
+    }
+
+    let mut finished = world.clone();
+    finish(&mut finished, RunOutcome::Succeeded);
+    assert!(gets_turn(&mut finished, host));
+
+    assert!(!gets_turn(&mut world, host));
+    world.wait(muster_core::state::reboot::REPAIR_WAIT);
+    assert!(gets_turn(&mut world, host));
 }

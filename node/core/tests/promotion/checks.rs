@@ -188,7 +188,7 @@ impl World {
     pub fn has_converged(&self) -> bool {
         let (set, Some(primary)) = (&self.set, self.primary_node()) else { return false };
         let members = set.members.keys().copied().filter(|id| !set.is_read_only(*id));
-        let declared = Quorum { members: members.collect(), confirmed_by: self.policy.confirmed_by };
+        let declared = Quorum { members: members.collect(), confirmed_by: self.policy.confirmed_by() };
         let context = self.context();
         let is_ready = |id: &MemberId| {
             (set.is_primary(*id) || set.can_take_over(&context, *id) || set.is_read_only(*id))

@@ -486,11 +486,11 @@ fn the_copy_of_a_removed_member_is_replaced_after_the_promotion_of_an_unverified
     (0..2).for_each(|node| world.lose_host(node, false));
     world.quiesce();
     world.force(2, true).unwrap();
-    (world.policy.count, world.policy.confirmed_by) = (1, 0);
+    world.resize(1, 0);
     world.quiesce();
     assert_eq!(world.set.members.len(), 1);
     (0..2).for_each(|node| world.return_host(node));
-    (world.policy.count, world.policy.confirmed_by) = (3, 1);
+    world.resize(3, 1);
     world.quiesce();
     assert!(world.set.member_on(node_id(1)).is_some() && world.has_converged());
 }

@@ -44,6 +44,10 @@ pub enum Fault {
     /// Pauses or resumes automatic failover.
     Pause,
     Reinit,
+    /// Begins or ends the drain of a host.
+    Drain,
+    /// Restarts a standby, as a step of a rollout does.
+    Restart,
     /// Changes `count` and `confirmed_by`.
     Reconfigure,
     /// The node of a member is added to the read-only standbys, or removed from them.
@@ -94,14 +98,26 @@ impl World {
                 self.restart_agent(index);
             }
             Fault::Recover => self.recover(),
+            Fault::Drain => {
+                self.nodes[index].is_drained = !self.nodes[index].is_drained;
+                self.advance();
+            }
+            Fault::Restart => {
+                if !self.set.is_primary(member)
+                    && self.set.need_against_restart(&self.context(), member).is_none()
+                {
+                    self.stop_as_planned(index);
+                }
+            }
             Fault::Pause => self.request(|set, _| {
                 set.is_paused = !set.is_paused;
                 Ok(None)
             }),
             Fault::StopService => self.is_wanted = !self.is_wanted,
             Fault::Reconfigure => {
-                (self.policy.count, self.policy.confirmed_by) = self.random.pick(self.scenario.sizes);
-                note!(self, "count {}, confirmed_by {}", self.policy.count, self.policy.confirmed_by);
+                let (count, confirmed_by) = self.random.pick(self.scenario.sizes);
+                note!(self, "count {count}, confirmed_by {confirmed_by}");
+                self.resize(count, confirmed_by);
                 self.advance();
             }
             Fault::Switchover | Fault::Reinit | Fault::Replace | Fault::Promote | Fault::ForcePromotion => {

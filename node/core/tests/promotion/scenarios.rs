@@ -242,6 +242,23 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     MIXED_READ_ONLY,
     Scenario {
+        name: "planned-stops",
+        sizes: &[(3, 1), (5, 2), (2, 1)],
+        faults: &[
+            Drain,
+            Drain,
+            Drain,
+            Restart,
+            Reinit,
+            Switchover,
+            Reconfigure,
+            KillPrimary,
+            IsolatePrimary,
+            LoseHost,
+        ],
+        ..FAILOVERS
+    },
+    Scenario {
         name: "recovered-kinds",
         faults: &[KillPrimary, IsolatePrimary, Switchover, ChangeKind, ChangeKind, Recover, ForcePromotion],
         ..READ_ONLY

@@ -165,6 +165,7 @@ impl World {
         (self.noise, self.is_wanted) = (0, true);
         for index in 0..self.nodes.len() {
             (self.nodes[index].pace, self.nodes[index].is_leaving) = (Pace::default(), false);
+            self.nodes[index].is_drained = false;
             if stays_lost != Some(index) || !self.set.is_initialized() {
                 self.return_host(index);
             }

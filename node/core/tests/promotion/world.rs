@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use muster_core::id::{Generation, NodeId, Revision, SessionId};
-use muster_core::promotion::{Change, Context, Host, MemberId, ReplicaSet};
+use muster_core::promotion::{Change, Context, DrainExemption, Host, MemberId, ReplicaSet, Restriction};
 use muster_core::spec::Replication;
 use muster_core::time::Timestamp;
 
@@ -46,6 +46,7 @@ pub struct Node {
     pub lost_since: Option<Timestamp>,
     pub is_removed: bool,
     pub is_leaving: bool,
+    pub is_drained: bool,
     pub weight: i64,
     /// The revision that its agent has applied.
     pub view: usize,
@@ -103,7 +104,8 @@ impl World {
             variant,
             random: Random::new(seed),
             now,
-            policy: Replication { confirmed_by, when_alone: scenario.when_alone, ..Replication::new(count) },
+            policy: Replication { when_alone: scenario.when_alone, ..Replication::new(count) }
+                .with_bare_number(confirmed_by),
             read_only: scenario
                 .read_only
                 .iter()
@@ -136,6 +138,17 @@ impl World {
         self.serial
     }
 
+    pub fn resize(&mut self, count: u32, confirmed_by: u32) {
+        self.policy = Replication { count, ..self.policy }.with_bare_number(confirmed_by);
+    }
+
+    pub fn stop_as_planned(&mut self, index: usize) {
+        if let Some(placement) = &mut self.nodes[index].placement {
+            placement.is_stopping = true;
+            self.advance();
+        }
+    }
+
     pub fn has(&self, flaw: Flaw) -> bool {
         self.variant.flaw == Some(flaw)
     }
@@ -152,6 +165,7 @@ impl World {
         let node = &self.nodes[index];
         !self.read_only.contains_key(&index)
             && node.lost_since.is_none()
+            && !node.is_drained
             && node.placement.is_none()
             && self.set.member_on(node_id(index)).is_none()
     }
@@ -170,9 +184,15 @@ impl World {
                 is_stopping: placement.is_some_and(|placed| placed.is_stopping),
                 lost_since: node.lost_since.filter(|_| !node.is_removed),
                 is_removed: node.is_removed,
-                is_leaving: node.is_leaving,
+                is_leaving: node.is_leaving || node.is_drained,
                 weight: node.weight,
                 failed_probe: None,
+                is_failing: false,
+                restriction: if node.is_drained && node.lost_since.is_none() {
+                    Restriction::Drain
+                } else {
+                    Restriction::None
+                },
             };
             hosts.insert(*id, host);
         }
@@ -181,6 +201,7 @@ impl World {
             revision: Revision(self.history.len() as u64),
             is_level_14: true,
             is_level_15: true,
+            is_level_19: true,
             admits_early: !self.scenario.is_volatile,
             policy: self.policy,
             replace_after: REPLACE_AFTER,
@@ -252,6 +273,7 @@ impl World {
             | Change::QuorumChanged
             | Change::SlotsLost(..)
             | Change::SwitchoverAbandoned(_)
+            | Change::ExemptFromDrain(_)
             | Change::Replacing(_) => {}
         }
     }
@@ -268,7 +290,13 @@ impl World {
             let Some(index) = node_of(&set, id).or_else(spare) else { continue };
             let generation = self.history.len();
             let node = &mut self.nodes[index];
-            if self.is_wanted && node.placement.is_none() && node.lost_since.is_none() {
+            let is_open =
+                !node.is_drained || self.set.members[&id].drain_exemption == DrainExemption::Granted;
+            if node.is_drained && node.placement.is_some_and(|placed| !placed.is_stopping) {
+                if self.set.need_of(&self.context(), id).is_none() {
+                    self.stop_as_planned(index);
+                }
+            } else if self.is_wanted && is_open && node.placement.is_none() && node.lost_since.is_none() {
                 node.placement =
                     Some(Placement { member: id, generation, since: self.now, is_stopping: false });
                 Rc::make_mut(&mut self.set).members.get_mut(&id).unwrap().node = Some(node_id(index));

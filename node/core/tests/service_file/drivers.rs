@@ -170,8 +170,6 @@ redis_password = "redis-password"
 
 [service.task.health]
 exec = ["redis-cli", "ping"]
-interval = "5s"
-timeout = "5s"
 "#;
 
 #[test]
@@ -180,8 +178,8 @@ fn a_container_is_read_and_printed() {
     assert_eq!(specs[0].features(), features::LEVEL_6_DRIVERS);
     assert_eq!(specs[0].secrets().count(), 1);
     assert_eq!(toml::to_string(&specs.iter().collect::<ServiceFile>()).unwrap().trim(), CONTAINER.trim());
-    let plain = CONTAINER.replace("interval = \"5s\"\ntimeout = \"5s\"\n", "");
-    assert_eq!(read(&plain), Ok(specs), "each command costs an engine much more than a host");
+    let explicit = format!("{CONTAINER}interval = \"5s\"\ntimeout = \"5s\"\n");
+    assert_eq!(read(&explicit), Ok(specs), "each command costs an engine much more than a host");
 }
 
 #[test]

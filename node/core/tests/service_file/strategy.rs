@@ -158,6 +158,7 @@ fn update() -> impl Strategy<Value = UpdatePolicy> {
     let on_failure = select(vec![OnUpdateFailure::Pause, OnUpdateFailure::Revert]);
     (1..=u32::MAX, time(), on_failure, any::<u32>()).prop_map(
         |(max_parallel, min_healthy, on_failure, canary)| UpdatePolicy {
+            release_timeout: None,
             max_parallel,
             min_healthy,
             on_failure,

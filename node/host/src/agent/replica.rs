@@ -310,4 +310,7 @@ fn remove_unsupported_fields(state: &State, report: &mut Report) {
     }
     report.log_bound.take_if(|_| !state.has_features(features::LEVEL_16_LOG_BOUNDS));
     report.archive.take_if(|_| !state.has_features(features::LEVEL_17_REPOSITORY));
+    if !state.has_features(features::LEVEL_19_SAFE_RELEASES) {
+        report.declared_roles = None;
+    }
 }

@@ -1,7 +1,7 @@
 //! The operations that the runner needs from a database. The order of the operations is decided by
 //! [`muster_core::promotion::instance`], and the data directory is managed by [`super::data_dir`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use muster_core::promotion::instance::Sample;
@@ -142,6 +142,11 @@ pub trait Backend {
 
     /// Measures the server, and applies changed settings. It is called every few milliseconds during a failover.
     async fn observe(&mut self, directive: &Directive, activity: Activity) -> Result<Observation, Error>;
+
+    /// [`Report::declared_roles`] at the latest measurement.
+    fn declared_roles(&self) -> Option<BTreeSet<String>> {
+        None
+    }
 
     /// [`Report::time_lags`] at the latest measurement.
     fn time_lags(&self) -> BTreeMap<MemberId, u64> {

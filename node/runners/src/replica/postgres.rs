@@ -40,7 +40,7 @@ mod wal_directory;
 mod wal_end;
 mod wal_hold;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -325,6 +325,10 @@ impl Backend for Postgres {
         self.add_slots(directive, &mut observation).await?;
         self.add_health(directive, &mut observation).await?;
         Ok(observation)
+    }
+
+    fn declared_roles(&self) -> Option<BTreeSet<String>> {
+        (!self.layout.spec.databases.is_empty()).then(|| self.primary.databases.applied_roles())
     }
 
     fn time_lags(&self) -> BTreeMap<MemberId, u64> {

@@ -366,6 +366,7 @@ impl<B: Backend> Supervisor<B> {
         report.last_commit =
             self.backend.last_commit().filter(|_| is_read_only && report.activity == Activity::Detached);
         report.time_lags = self.backend.time_lags();
+        report.declared_roles = self.backend.declared_roles();
         report.archive = self.backend.archive();
         let doubt = self.dir.notes().doubt.as_ref().map(|doubt| {
             format!("{doubt}; this copy does not count in elections, and is replaced by a copy of the primary's data")

@@ -4,8 +4,9 @@ use muster_core::problem::kind::{self, Group, Kind, Remedy};
 use muster_core::problem::runbook::{MANUAL_ROOT, Runbook};
 
 use super::{Finding, Severity};
+use crate::node::Node;
 use crate::some;
-use crate::state::ReplicationState;
+use crate::state::{NodeState, ReplicaState, ReplicationState};
 use crate::status::{Problem, Status};
 
 /// The timeline of a promotable service until its first primary is elected.
@@ -59,11 +60,24 @@ pub(super) fn finding(status: &Status, problem: &Problem) -> Finding {
     };
     match kind {
         kind::NO_PRIMARY => no_primary(status, finding),
+        kind::STOP_BLOCKED => stop_blocked(status, finding),
         kind::LEASE_PENDING if status.cluster.pause.is_some() => {
             finding.with_runbook(Runbook::HostFailsInPause)
         }
         _ => finding,
     }
+}
+
+/// A promotable service has no `min_ready`.
+fn stop_blocked(status: &Status, finding: Finding) -> Finding {
+    let name = finding.service.as_deref().unwrap_or("SERVICE");
+    if !status.services.iter().any(|service| service.name == name && service.replication.is_some()) {
+        return finding;
+    }
+    let remedy = format!(
+        "bring the missing standby back, lower the count with 'musterctl service scale {name}', or set when_alone = \"go-on\""
+    );
+    finding.with_remedy(remedy)
 }
 
 /// A forced promotion is offered only during an election among copies that have had a primary.
@@ -77,6 +91,25 @@ fn no_primary(status: &Status, finding: Finding) -> Finding {
     if is_starting && !is_held {
         return Finding { runbook: None, ..finding };
     }
+
+    // Nothing needs to be given up for a copy that only an operator keeps from running.
+    let instances =
+        service.and_then(|service| service.replication.as_ref()).map_or(&[][..], |it| &it.instances);
+    let is_restricted = |node: &&Node| {
+        node.state != NodeState::Lost
+            && (node.drain.is_some() || node.maintenance)
+            && instances
+                .iter()
+                .any(|it| it.node.as_ref() == Some(&node.name) && it.state == ReplicaState::Down)
+    };
+    if let Some(node) = status.nodes.iter().find(is_restricted)
+        && !is_held
+    {
+        let command = if node.maintenance { "node maintenance off" } else { "undrain" };
+        let remedy = format!("let its copy on {0} start with 'musterctl {command} {0}'", node.name);
+        return Finding { runbook: None, ..finding.with_remedy(remedy) };
+    }
+
     let first = if is_held { "finish the recovery" } else { "start the hosts of its instances" };
     let remedy = format!(
         "{first}, and see 'musterctl service show {name}'; only if the missing copies are lost for good, promote one \

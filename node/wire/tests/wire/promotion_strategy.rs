@@ -8,11 +8,11 @@ use muster_core::promotion::upgrade::{
     Installation, Stage, Upgrade, UpgradeReport, UpgradeRequest, UpgradeResult,
 };
 use muster_core::promotion::{
-    Activity, Data, DiskMark, Election, ElectionCause, Fork, Member, Phase, Position, Primary, Quorum,
-    ReplicaSet, Report, Settings,
+    Activity, Data, DiskMark, DrainExemption, Election, ElectionCause, Fork, Member, Phase, Position,
+    Primary, Quorum, ReplicaSet, Report, Settings,
 };
 use muster_core::spec::driver::postgres::{CopySettings, Directories, PgBackRest, Programs, Tls};
-use muster_core::spec::{PostgresSpec, Replication, RoleSpec, WhenAlone};
+use muster_core::spec::{Confirmations, PostgresSpec, Replication, RoleSpec, WhenAlone};
 use muster_core::state::replica_sets::PromotionCommand;
 use proptest::collection::{btree_map, btree_set, vec};
 use proptest::option;
@@ -23,12 +23,16 @@ use crate::command_strategy::{node_id, node_name, session_id, stamp};
 use crate::spec_strategy::{secret_name, service_name, text, text_map, texts};
 
 pub fn replication() -> impl Strategy<Value = Replication> {
-    (any::<(u32, u32, u64)>(), select(vec![WhenAlone::Wait, WhenAlone::GoOn])).prop_map(
-        |((count, confirmed_by, max_lag), when_alone)| Replication {
-            count,
-            confirmed_by,
-            when_alone,
-            max_lag,
+    let number = || prop_oneof![0..3_u32, any::<u32>()];
+    (number(), number(), any::<(u64, bool)>(), select(vec![WhenAlone::Wait, WhenAlone::GoOn])).prop_map(
+        |(count, confirmed_by, (max_lag, is_stated), when_alone)| {
+            let stated = Replication {
+                count,
+                confirmations: Confirmations::Stated(confirmed_by),
+                when_alone,
+                max_lag,
+            };
+            if is_stated { stated } else { stated.with_bare_number(confirmed_by) }
         },
     )
 }
@@ -174,6 +178,7 @@ fn report() -> BoxedStrategy<Report> {
                     last_commit: delayed_since.filter(|_| is_source),
                     archive: is_unverified.then(crate::golden::repository::archive_report),
                     log_bound: position.filter(|_| is_unverified).map(|position| (run, position)),
+                    declared_roles: is_source.then(|| pending_restart.iter().cloned().collect()),
                     standbys,
                     reinit,
                     is_unverified,
@@ -362,6 +367,11 @@ fn member() -> BoxedStrategy<Member> {
                     down_since,
                     read_only,
                     reinit,
+                    drain_exemption: match down_since {
+                        Some(since) if is_retiring => DrainExemption::Pending(since),
+                        Some(_) => DrainExemption::Granted,
+                        None => DrainExemption::None,
+                    },
                 }
             },
         )

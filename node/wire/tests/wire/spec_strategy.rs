@@ -428,6 +428,7 @@ fn update() -> impl Strategy<Value = UpdatePolicy> {
     let on_failure = select(vec![OnUpdateFailure::Pause, OnUpdateFailure::Revert]);
     (any::<u32>(), time(), on_failure, any::<u32>()).prop_map(
         |(max_parallel, min_healthy, on_failure, canary)| UpdatePolicy {
+            release_timeout: (canary % 2 == 1).then_some(min_healthy),
             max_parallel,
             min_healthy,
             on_failure,

@@ -37,8 +37,8 @@ impl<'a> View<'a> {
         let services = self.state.replica_sets.keys().filter_map(|name| self.state.services.get(name));
         let of_service = |service: &Service| {
             let (status, assessment) = (self.replication(service)?, self.assess(service)?);
-            let mut found =
-                problems::problems(service.spec.name.as_str(), &status, assessment.has_voter_margin);
+            let mut found = problems::problems(service.spec.name.as_str(), &status, &assessment);
+            found.extend(problems::unconfirmed_commits(self.state, &service.spec.name, &assessment));
             found.extend(slots::problems(&service.spec.name, &assessment));
             found.extend(recovery_point::problems(self.state, &service.spec, &assessment));
             let outages = zones::outages(self.state, &service.spec.name, &assessment);
@@ -109,7 +109,7 @@ impl<'a> View<'a> {
             primary: node_of(primary.filter(|_| !is_stopping)),
             timeline: set.timeline,
             confirmed_by: assessment.confirmed_by(),
-            declared_confirmed_by: assessment.context.policy.confirmed_by,
+            declared_confirmed_by: assessment.context.policy.confirmed_by(),
             failover_paused: set.is_paused,
             can_fail_over: is_serving && assessment.can_fail_over(),
             failover_obstacle: assessment.failover_obstacle().filter(|_| is_serving).unwrap_or_default(),

@@ -6,7 +6,7 @@ mod storage;
 
 use serde::{Deserialize, Serialize};
 
-pub use databases::{DatabaseEntry, Databases, alternate_role};
+pub use databases::{DatabaseEntry, Databases, MAX_DATABASES, alternate_role};
 pub use file::{PgBackRestEntry, PostgresEntry, TlsEntry};
 pub use storage::{CopySettings, Directories, PgBackRest};
 

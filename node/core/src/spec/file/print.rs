@@ -1,6 +1,6 @@
 //! Converts service specs to the tables of a service file, omitting defaults.
 
-use super::read::{DEFAULT_HEALTH_FAILURES, DEFAULT_HEALTH_INTERVAL, DEFAULT_HEALTH_TIMEOUT};
+use super::read::{DEFAULT_HEALTH_FAILURES, default_health_times};
 use super::{
     Choice, CommandEntry, HealthEntry, ModeName, Paths, PlacementEntry, PreferEntry, ResourcesEntry,
     RestartEntry, ServiceEntry, ServiceFile, Size, TaskEntry, UpdateEntry,
@@ -8,8 +8,8 @@ use super::{
 use crate::spec::duration::{Time, TimeRange};
 use crate::spec::replication::{DEFAULT_MAX_LAG, Only, WhenAlone};
 use crate::spec::{
-    Check, HealthSpec, HostPath, Mode, OnTaskFailure, PlacementSpec, Restart, RestartPolicy, ServiceSpec,
-    TaskSpec, UpdatePolicy,
+    Check, Driver, HealthSpec, HostPath, Mode, OnTaskFailure, PlacementSpec, Restart, RestartPolicy,
+    ServiceSpec, TaskSpec, UpdatePolicy,
 };
 
 impl<'a> FromIterator<&'a ServiceSpec> for ServiceFile {
@@ -43,7 +43,7 @@ impl From<&ServiceSpec> for ServiceEntry {
             count,
             pinned: spec.pinned,
             min_ready: spec.min_ready,
-            confirmed_by: replication.map(|replication| replication.confirmed_by),
+            confirmed_by: replication.and_then(|replication| replication.confirmations.number()),
             when_alone: replication.and_then(|r| unless(r.when_alone, &WhenAlone::default())).map(Choice),
             max_lag: replication.and_then(|r| unless(r.max_lag, &DEFAULT_MAX_LAG)).map(Size),
             priority: unless(spec.priority, &base.priority),
@@ -115,6 +115,7 @@ fn update(policy: &UpdatePolicy) -> UpdateEntry {
         min_healthy: unless(policy.min_healthy, &base.min_healthy).map(Time),
         on_failure: unless(policy.on_failure, &base.on_failure).map(Choice),
         canary: unless(policy.canary, &base.canary),
+        release_timeout: policy.release_timeout.map(Time),
     }
 }
 
@@ -133,7 +134,7 @@ fn task(spec: &TaskSpec) -> TaskEntry {
         on_failure: unless(spec.on_failure, &OnTaskFailure::default()).map(Choice),
         only: spec.only_primary.then_some(Choice(Only::Primary)),
         role: spec.role.as_deref().map(Into::into),
-        health: spec.health.as_ref().map(health),
+        health: spec.health.as_ref().map(|check| health(check, &spec.driver)),
         files: spec.files.iter().map(Into::into).collect(),
         after: spec.after.clone(),
         release: spec.release.clone().map(CommandEntry),
@@ -143,10 +144,11 @@ fn task(spec: &TaskSpec) -> TaskEntry {
     entry
 }
 
-fn health(spec: &HealthSpec) -> HealthEntry {
+fn health(spec: &HealthSpec, driver: &Driver) -> HealthEntry {
+    let (interval, timeout) = default_health_times(&spec.check, driver);
     let entry = HealthEntry {
-        interval: unless(spec.interval, &DEFAULT_HEALTH_INTERVAL).map(Time),
-        timeout: unless(spec.timeout, &DEFAULT_HEALTH_TIMEOUT).map(Time),
+        interval: unless(spec.interval, &interval).map(Time),
+        timeout: unless(spec.timeout, &timeout).map(Time),
         failures: unless(spec.failures, &DEFAULT_HEALTH_FAILURES),
         start_timeout: spec.start_timeout.map(Time),
         restart_after: spec.restart_after.map(Time),

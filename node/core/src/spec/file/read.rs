@@ -8,7 +8,7 @@ use super::{
     ServiceFile, TaskEntry, UpdateEntry, VolumeEntry,
 };
 use crate::spec::job::{JobSpec, not_restarted};
-use crate::spec::replication::{DEFAULT_COUNT, Replication};
+use crate::spec::replication::{Confirmations, DEFAULT_COUNT, Replication};
 use crate::spec::validate::{SpecError, check, wrong};
 use crate::spec::{
     Check, Driver, HealthSpec, HostPath, Mode, OnTaskFailure, PlacementSpec, Preference, Resources, Restart,
@@ -103,8 +103,14 @@ fn mode(entry: &ServiceEntry) -> Result<Mode, SpecError> {
         (ModeName::Everywhere, None) => Mode::Everywhere,
         (ModeName::Promotable, count) => {
             let base = Replication::new(count.unwrap_or(DEFAULT_COUNT));
+            let confirmations = match entry.confirmed_by {
+                // One instance allows no other value, and 0.5.0 has written this one into its exports.
+                Some(0) if base.count == 1 => Confirmations::Unset,
+                Some(number) => Confirmations::Stated(number),
+                None => Confirmations::Unset,
+            };
             Mode::Promotable(Replication {
-                confirmed_by: entry.confirmed_by.unwrap_or(base.confirmed_by),
+                confirmations,
                 when_alone: entry.when_alone.map_or(base.when_alone, |choice| choice.0),
                 max_lag: entry.max_lag.map_or(base.max_lag, |size| size.0),
                 ..base
@@ -189,6 +195,7 @@ fn update(entry: &UpdateEntry) -> UpdatePolicy {
         min_healthy: entry.min_healthy.map_or(base.min_healthy, |t| t.0),
         on_failure: entry.on_failure.map_or(base.on_failure, |c| c.0),
         canary: entry.canary.unwrap_or(base.canary),
+        release_timeout: entry.release_timeout.map(|t| t.0),
     }
 }
 
@@ -251,12 +258,7 @@ fn health(path: &str, entry: HealthEntry, driver: &Driver) -> Result<HealthSpec,
     if declared.next().is_some() {
         return Err(wrong(path, "has more than one check", "keep one of path, tcp, http, exec and notify"));
     }
-    let (interval, timeout) = match check {
-        Check::Exec(_) => (driver.command_check_time(), driver.command_check_time()),
-        Check::Tcp(_) | Check::Http(_) | Check::Path(_) | Check::Notify => {
-            (DEFAULT_HEALTH_INTERVAL, DEFAULT_HEALTH_TIMEOUT)
-        }
-    };
+    let (interval, timeout) = default_health_times(&check, driver);
     Ok(HealthSpec {
         check,
         interval: entry.interval.map_or(interval, |t| t.0),
@@ -265,4 +267,14 @@ fn health(path: &str, entry: HealthEntry, driver: &Driver) -> Result<HealthSpec,
         start_timeout: entry.start_timeout.map(|t| t.0),
         restart_after: entry.restart_after.map(|t| t.0),
     })
+}
+
+/// The default interval and timeout of a check. Only a new file changes the check or the driver, so they never go out of date.
+pub(super) fn default_health_times(check: &Check, driver: &Driver) -> (Duration, Duration) {
+    match check {
+        Check::Exec(_) => (driver.command_check_time(), driver.command_check_time()),
+        Check::Tcp(_) | Check::Http(_) | Check::Path(_) | Check::Notify => {
+            (DEFAULT_HEALTH_INTERVAL, DEFAULT_HEALTH_TIMEOUT)
+        }
+    }
 }

@@ -73,6 +73,9 @@ impl State {
         if self.is_held() {
             return Err("a disaster recovery is not finished".into());
         }
+        if let Some(why) = self.need_against(action) {
+            return Err(why.into());
+        }
         if let ActionKind::Assign(target) = action.kind {
             let left = self.slots.get(slot).and_then(Slot::current).map(|p| p.node);
             self.check_assignment(slot, target)?;

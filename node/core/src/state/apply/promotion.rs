@@ -9,7 +9,9 @@ use crate::id::{NodeId, ServiceName, SlotId};
 use crate::plan::Target;
 use crate::problem::kind;
 use crate::promotion::rules::Sound;
-use crate::promotion::{Change, Context, ElectionCause, MemberId, Quorum, ReplicaSet, Report};
+use crate::promotion::{
+    Change, Context, DrainExemption, ElectionCause, Member, MemberId, Quorum, ReplicaSet, Report,
+};
 use crate::refusal::Refusal;
 use crate::spec::{PostgresSpec, ServiceSpec};
 use crate::state::failover::FailoverCause;
@@ -119,7 +121,11 @@ impl State {
     fn storable_report(&self, report: &Report) -> Report {
         let log_bound = report.log_bound.filter(|_| self.has_features(features::LEVEL_16_LOG_BOUNDS));
         let archive = report.archive.clone().filter(|_| self.has_features(features::LEVEL_17_REPOSITORY));
-        Report { log_bound, archive, ..report.clone() }
+        let mut report = Report { log_bound, archive, ..report.clone() };
+        if !self.has_features(features::LEVEL_19_SAFE_RELEASES) {
+            report.declared_roles = None;
+        }
+        report
     }
 
     pub(super) fn change_promotion(
@@ -321,6 +327,14 @@ impl State {
         event.with("confirmed_by", count).with("members", members)
     }
 
+    fn restart_primary(&mut self, slot: &SlotId, set: &ReplicaSet, events: &mut Vec<Event>) {
+        let Some(primary) = set.primary() else { return };
+        let Some(node) = set.members.get(&slot.index).and_then(|member| member.node) else { return };
+        let target = Some(Target { node, session: Some(primary.session) });
+        let revoked = self.revoke(slot, primary.generation, target, "it is restarted as a standby", events);
+        debug_assert!(revoked.is_ok(), "a primary has a placement");
+    }
+
     fn carry_out(
         &mut self,
         name: &ServiceName,
@@ -378,13 +392,7 @@ impl State {
             Change::DirectoriesSwitched => self.declare_installation(name, set),
             Change::Restart(member) => self.restart_member(name, (set, context), member, events),
             Change::QuorumChanged => events.push(self.quorum_event(name, &set.quorum)),
-            Change::StopPrimary(member) => {
-                let (Some(primary), Some(node)) = (set.primary(), node_of(member)) else { return };
-                let target = Some(Target { node, session: Some(primary.session) });
-                let reason = "it is restarted as a standby";
-                let revoked = self.revoke(&slot(member), primary.generation, target, reason, events);
-                debug_assert!(revoked.is_ok(), "a primary has a placement");
-            }
+            Change::StopPrimary(member) => self.restart_primary(&slot(member), set, events),
             Change::SlotsLost(member, names) => {
                 let text = format!("lacks the logical replication slots {}", names.join(", "));
                 events.push(event(self, EventKind::ReplicationSlotLost, member, &text));
@@ -392,6 +400,10 @@ impl State {
             Change::SwitchoverAbandoned(member) => {
                 let text = "did not catch up; the primary is unchanged";
                 events.push(event(self, EventKind::SwitchoverAbandoned, member, text));
+            }
+            Change::ExemptFromDrain(member) => {
+                let text = "starts although its node is drained, because the service needs it";
+                events.push(event(self, EventKind::ReplicationChanged, member, text));
             }
             Change::Replacing(member) => {
                 let text = "is being replaced by a new instance";
@@ -412,6 +424,10 @@ fn summary(set: &ReplicaSet, context: &Context) -> impl PartialEq + use<> {
     let stage = set.upgrade.as_ref().map(|upgrade| upgrade.stage);
     // A queued backup waits until the primary archives to its lineage.
     let lineage = set.primary_report().and_then(|report| report.archive.as_ref()?.lineage.clone());
+    let need = |(id, member): (&MemberId, &Member)| {
+        (set.need_of(context, *id), member.drain_exemption == DrainExemption::Granted, member.reinit != 0)
+    };
+    let needs = context.is_level_19.then(|| set.members.iter().map(need).collect::<Vec<_>>());
     (
         members.collect::<Vec<_>>(),
         primary,
@@ -420,5 +436,6 @@ fn summary(set: &ReplicaSet, context: &Context) -> impl PartialEq + use<> {
         set.active_quorum().clone(),
         set.is_paused,
         stage,
+        needs,
     )
 }

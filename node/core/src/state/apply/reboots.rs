@@ -38,7 +38,7 @@ impl State {
                     node.reboot = record(RebootStage::Rebooting);
                     node.start_drain(options, now);
                 });
-                let ignored = obstacles.iter().find(|obstacle| obstacle.node != id);
+                let ignored = obstacles.iter().find(|obstacle| obstacle.node != Some(id));
                 let although = ignored.map(|it| format!(", although {}", it.cause)).unwrap_or_default();
                 let message = format!("node {name} is being drained for its reboot{although}");
                 events.push(self.node_event(EventKind::DrainStarted, id, message));

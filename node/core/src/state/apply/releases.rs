@@ -5,17 +5,23 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::{Applied, Effect, MAX_SERVICES};
 use crate::event::{Event, EventKind};
 use crate::id::{ServiceName, SlotId};
 use crate::refusal::Refusal;
 use crate::spec::ServiceSpec;
-use crate::spec::release::job_name;
-use crate::state::State;
+use crate::spec::driver::postgres::alternate_role;
+use crate::spec::release::{DEFAULT_TIMEOUT, job_name};
 use crate::state::job::{Job, Run, RunOutcome};
 use crate::state::release::ReleaseWait;
 use crate::state::service::{Halt, Service};
+use crate::state::{State, features};
+use crate::time::Timestamp;
+
+/// The pause after a lost run. The lease ends its process, but PostgreSQL executes its statement for up to 17 s more.
+const LOST_RUN_PAUSE: Duration = Duration::from_secs(30);
 
 impl State {
     /// Refuses an operation on the job of a release command.
@@ -227,7 +233,7 @@ impl State {
     fn start_release(&mut self, name: &ServiceName, events: &mut Vec<Event>) {
         let Some(service) = self.services.get(name).filter(|it| it.wanted && !it.is_paused()) else { return };
         let is_due = |wait: &ReleaseWait| wait.run.is_none() && wait.services.iter().eq([name]);
-        let Some(spec) = service
+        let Some(mut spec) = service
             .progress
             .release
             .as_ref()
@@ -238,6 +244,17 @@ impl State {
         };
         if spec.placement.after.iter().any(|other| self.is_preparing_databases(other)) {
             return;
+        }
+        if self.has_features(features::LEVEL_19_SAFE_RELEASES) {
+            let is_too_soon = self
+                .lost_release(name)
+                .is_some_and(|at| at <= self.now && self.now < at.plus(LOST_RUN_PAUSE));
+            if is_too_soon || spec.placement.after.iter().any(|other| self.would_fail_migration(other)) {
+                return;
+            }
+            if let Some(job) = &mut spec.job {
+                job.timeout.get_or_insert(DEFAULT_TIMEOUT);
+            }
         }
         let (job, id) = (spec.name.clone(), self.revision);
         if self.release_job(name).is_some() {
@@ -270,6 +287,32 @@ impl State {
             let is_old = slot.and_then(|slot| slot.current()).is_some_and(|it| service.runs_former(it));
             (is_old && !service.is_paused()) || !set.members.get(&index).is_some_and(|it| it.report.is_source)
         })
+    }
+
+    /// When the latest run of a service's release command was lost, if it was.
+    pub(super) fn lost_release(&self, name: &ServiceName) -> Option<Timestamp> {
+        let end = self.release_job(name)?.job.as_ref()?.last_run.as_ref()?.end.as_ref()?;
+        (end.result.outcome == RunOutcome::Lost).then_some(end.at)
+    }
+
+    /// Whether a database is about to change its primary, or has yet to create a declared database or role.
+    fn would_fail_migration(&self, name: &ServiceName) -> bool {
+        let Some((service, set)) = self.services.get(name).zip(self.replica_sets.get(name)) else {
+            return false;
+        };
+        let Some(primary) = set.primary() else { return false };
+        if primary.switchover.is_some() || primary.is_stopping {
+            return true;
+        }
+
+        let slot = self.slots.get(&SlotId { service: name.clone(), index: primary.member });
+        let placement = slot.and_then(|slot| slot.current());
+        let postgres = placement.and_then(|placement| service.declaration_of(placement).postgres());
+        let existing = set.primary_report().and_then(|report| report.declared_roles.as_ref());
+        let Some((postgres, existing)) = postgres.zip(existing) else { return false };
+
+        let alternates = postgres.alternate_passwords.keys().map(|database| alternate_role(database));
+        postgres.databases.keys().cloned().chain(alternates).any(|role| !existing.contains(&role))
     }
 
     /// Gives a run that has not begun the images of the version that waits for it.

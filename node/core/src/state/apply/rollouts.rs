@@ -148,7 +148,7 @@ impl State {
     }
 
     /// Whether an outdated instance still runs and must be replaced.
-    pub(super) fn has_outdated(&self, service: &Service) -> bool {
+    pub(crate) fn has_outdated(&self, service: &Service) -> bool {
         self.slots_of(&service.spec.name).any(|(id, slot)| {
             let current = slot.current().filter(|p| p.session.is_some());
             current.is_some_and(|p| service.is_outdated(p)) && self.wants(id)
@@ -200,11 +200,17 @@ impl State {
         let is_followed = |other: &Former| follows && !other.left && !other.spec.needs_rollout(&started.spec);
         let at = at.max(former.iter().rposition(is_followed)).ok_or_else(nothing)?;
         // The count and the pinning are not part of the rollout.
-        let restored = ServiceSpec {
+        let mut restored = ServiceSpec {
             mode: service.spec.mode,
             pinned: service.spec.pinned,
             ..(*former[at].spec).clone()
         };
+        let has_other_mode = former[at].spec.mode.as_str() != restored.mode.as_str();
+        if has_other_mode && self.has_features(features::LEVEL_19_DERIVED_DEFAULTS) {
+            // Their defaults depend on the mode.
+            restored.on_quorum_loss = service.spec.on_quorum_loss;
+            restored.replace_after = service.spec.replace_after;
+        }
         crate::spec::validate::check(&restored).map_err(|_| nothing())?;
         self.check_secrets(&restored)?;
         self.check_conflicts(std::slice::from_ref(&restored))?;

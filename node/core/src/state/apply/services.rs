@@ -317,7 +317,7 @@ impl State {
         let (old, mode) = match service.spec.mode {
             Mode::Replicated { count: old } => (old, Mode::Replicated { count }),
             Mode::Promotable(replication) => {
-                (replication.count, Mode::Promotable(Replication { count, ..replication }))
+                (replication.count, Mode::Promotable(self.scaled(replication, count)))
             }
             Mode::Exclusive | Mode::Everywhere | Mode::Job => {
                 return Err(Refusal::NotReplicated(name.clone()));
@@ -344,6 +344,15 @@ impl State {
         let message = format!("service {name} was scaled from {old} to {count}");
         events.push(self.service_event(EventKind::ServiceScaled, name, message));
         Ok(Effect::TOPOLOGY)
+    }
+
+    fn scaled(&self, replication: Replication, count: u32) -> Replication {
+        let scaled = replication.with_count(count);
+        if self.has_features(features::LEVEL_19_DERIVED_DEFAULTS) {
+            return scaled;
+        }
+        // Older agents keep the number that was in effect.
+        scaled.with_bare_number(replication.confirmed_by())
     }
 
     pub(super) fn annotate_service(&mut self, name: &ServiceName, key: &str, value: Option<&str>) -> Applied {

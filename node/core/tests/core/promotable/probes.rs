@@ -75,7 +75,7 @@ fn a_drain_waits_for_a_standby_whose_probes_pass() {
     fail(&mut world, 0, &closed);
     drain(&mut world, 0);
     assert_eq!(settle(&mut world), (vec![], vec![]));
-    let obstacle = world.state.drain_obstacle(&slot("db", 0)).unwrap();
+    let obstacle = world.state.describe_need(&slot("db", 0)).unwrap();
     assert!(obstacle.contains("the replication probe from"), "{obstacle}");
     fail(&mut world, 0, &closed[..1]);
     assert_eq!(settle(&mut world).0, [2]);

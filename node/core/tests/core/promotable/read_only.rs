@@ -43,10 +43,10 @@ fn only_a_standby_without_a_delay_receives_clients() {
 fn a_read_only_standby_is_not_moved_or_needed_and_promoted_only_by_force() {
     let (mut world, host) = with_standby(Duration::ZERO);
     lose(&mut world, 1);
-    assert_eq!(world.state.drain_obstacle(&slot("db", 2)), None);
+    assert_eq!(world.state.describe_need(&slot("db", 2)), None);
     lose(&mut world, 0);
     assert!(settle(&mut world).0.is_empty());
-    assert_eq!(world.state.drain_obstacle(&slot("db", 2)), None);
+    assert_eq!(world.state.describe_need(&slot("db", 2)), None);
     for command in [
         promotion(PromotionCommand::Switchover { to: Some(host) }),
         promotion(PromotionCommand::Promote { node: host, accept_loss: false }),

@@ -3,18 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_core::command::Command;
+use muster_core::command::{Command, NodeChange};
 use muster_core::id::NodeId;
 use muster_core::promotion::Order;
 use muster_core::refusal::Refusal;
 use muster_core::repository::{
     DataRestore, JobKind, JobOutcome, RepositoryCommand, RestoreRequest, RestoreSource, RestoreStage,
 };
+use muster_core::state::replica_sets::PromotionCommand;
 use muster_core::state::restore::RestoreCommand;
 use muster_core::time::Timestamp;
 
 use super::backups::{attempt, back_up_lineage, backed_up, end_job, lineage, location, pass_time, send};
-use super::{lose, node, obey, primary, set};
+use super::{drain, lose, node, obey, primary, set};
 use crate::world::{World, name, slot};
 
 fn request(world: &mut World, request: RestoreRequest) -> Result<bool, Refusal> {
@@ -225,4 +226,144 @@ fn a_rebuilt_cluster_never_starts_a_database_empty_or_writes_to_an_old_lineage()
     pass_time(&mut world);
     assert_eq!((restore(&world).stage, primary(&world).is_some()), (RestoreStage::Finished, true));
     assert_ne!(lineage(&world).path, path);
+}
+
+fn change(world: &mut World, node: NodeId, change: NodeChange) {
+    world.must(Command::ChangeNode { node, change });
+}
+
+fn note_agent(world: &mut World, node: NodeId, gone: bool) {
+    let session = world.state.nodes[&node].session.unwrap();
+    world.must(Command::NoteAgent { session, gone, not_replicating: false });
+}
+
+/// Lets the leader end the waits that have expired.
+fn tick(world: &mut World, seconds: u64) {
+    world.wait(Duration::from_secs(seconds));
+    if world.state.has_expired_wait(world.now) {
+        world.must(Command::KeepServices { services: Vec::new() });
+    }
+    assert!(!world.state.has_expired_wait(world.now), "the leader would propose for ever");
+}
+
+#[test]
+fn a_restore_or_rollback_that_could_not_stop_the_service_is_refused() {
+    let mut world = backed_up();
+    let standby = node(&world, 2);
+    change(&mut world, standby, NodeChange::Maintenance(true));
+    assert!(start(&mut world, None).unwrap_err().to_string().contains("node maintenance off"));
+    change(&mut world, standby, NodeChange::Maintenance(false));
+
+    start(&mut world, None).unwrap();
+    prepare(&mut world);
+    pass_time(&mut world);
+    note_agent(&mut world, standby, true);
+    assert!(request(&mut world, RestoreRequest::RollBack).unwrap_err().to_string().contains("the agent on"));
+    assert!(primary(&world).is_some());
+}
+
+#[test]
+fn a_lost_host_or_a_drained_standby_does_not_delay_a_restore() {
+    let absences: [fn(&mut World); 2] = [|world| _ = lose(world, 2), |world| drain(world, 2)];
+    for absence in absences {
+        let mut world = backed_up();
+        absence(&mut world);
+        pass_time(&mut world);
+        start(&mut world, None).unwrap();
+        prepare(&mut world);
+        pass_time(&mut world);
+        assert_eq!((restore(&world).stage, primary(&world).is_some()), (RestoreStage::Restored, true));
+    }
+}
+
+/// The host of the restored data was drained before the job ended. Returns that host too.
+fn waiting() -> (World, NodeId) {
+    let mut world = backed_up();
+    start(&mut world, None).unwrap();
+    let member = primary(&world).unwrap();
+    drain(&mut world, member);
+    pass_time(&mut world);
+    let host = prepare(&mut world);
+    pass_time(&mut world);
+
+    assert_eq!((restore(&world).stage, primary(&world).is_some()), (RestoreStage::Preparing, true));
+    assert!(world.state.backup_problems(world.now).iter().any(|problem| problem.kind == "restore_blocked"));
+    (world, host)
+}
+
+#[test]
+fn prepared_data_waits_for_its_drained_host_for_an_hour_while_the_service_runs() {
+    let (mut world, host) = waiting();
+    tick(&mut world, 3500);
+    change(&mut world, host, NodeChange::Undrain);
+    pass_time(&mut world);
+    assert_eq!((restore(&world).stage, primary(&world).is_some()), (RestoreStage::Restored, true));
+
+    let (mut world, _) = waiting();
+    tick(&mut world, 3600);
+    assert_eq!((restore(&world).stage, primary(&world).is_some()), (RestoreStage::Failed, true));
+}
+
+#[test]
+fn a_service_starts_again_if_an_agent_goes_down_while_it_stops() {
+    let mut world = backed_up();
+    let standby = node(&world, 2);
+    start(&mut world, None).unwrap();
+    prepare(&mut world);
+    note_agent(&mut world, standby, true);
+    assert_eq!(
+        (restore(&world).stage, world.state.services[&name("db")].wanted),
+        (RestoreStage::Preparing, true)
+    );
+
+    note_agent(&mut world, standby, false);
+    pass_time(&mut world);
+    assert_eq!((restore(&world).stage, primary(&world).is_some()), (RestoreStage::Restored, true));
+}
+
+#[test]
+fn a_switch_is_given_up_a_minute_after_the_stop_timeout() {
+    let mut world = backed_up();
+    let old = set(&world).id.clone();
+    start(&mut world, None).unwrap();
+    prepare(&mut world);
+    world.schedule();
+    tick(&mut world, 89);
+    assert_eq!(restore(&world).stage, RestoreStage::Stopping);
+
+    tick(&mut world, 1);
+    assert_eq!(restore(&world).stage, RestoreStage::Failed);
+    pass_time(&mut world);
+    assert_eq!((&set(&world).id, primary(&world).is_some()), (&old, true));
+}
+
+#[test]
+fn restored_data_starts_on_a_host_that_is_drained_after_the_switch() {
+    let mut world = backed_up();
+    start(&mut world, None).unwrap();
+    let host = prepare(&mut world);
+    world.schedule();
+    for report in muster_core::scheduler::reports(&world.state) {
+        world.must(report);
+    }
+    assert_eq!(restore(&world).stage, RestoreStage::Restored);
+    let seed = set(&world).member_on(host).unwrap();
+    drain(&mut world, seed);
+
+    world.wait(Duration::from_secs(10));
+    world.must(super::promotion(PromotionCommand::Advance));
+    pass_time(&mut world);
+    assert!(primary(&world).is_some_and(|primary| primary != seed));
+    assert_eq!(world.state.placements_on(host).count(), 0);
+}
+
+#[test]
+fn every_host_waits_with_its_reboot_until_restored_data_has_a_standby() {
+    let mut preparing = backed_up();
+    start(&mut preparing, None).unwrap();
+    for world in [preparing, promoted()] {
+        for node in world.state.nodes.keys() {
+            assert!(crate::reboots::obstacle(&world, *node).is_some());
+        }
+    }
 }

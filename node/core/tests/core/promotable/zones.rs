@@ -13,7 +13,9 @@ fn in_zones(zones: &[&str], confirmed_by: u32, when_alone: WhenAlone) -> World {
         world.must(Command::ChangeNode { node, change: NodeChange::Cordon(true) });
         label(&mut world, node, &format!("voter-{node}"));
     }
-    let mode = Mode::Promotable(Replication { confirmed_by, when_alone, ..Replication::new(count) });
+    let mode = Mode::Promotable(
+        Replication { when_alone, ..Replication::new(count) }.with_bare_number(confirmed_by),
+    );
     world.put(ServiceSpec { mode, ..database(count) }).reply.unwrap();
     assert_eq!(settle(&mut world).0, [0]);
     for (member, zone) in (0..).zip(zones) {

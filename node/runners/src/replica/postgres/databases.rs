@@ -6,7 +6,7 @@
 mod catalog;
 mod repair;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use muster_core::problem::kind;
@@ -120,6 +120,11 @@ impl State {
         }
         let found = Catalog::read(session, &self.last.declared).await;
         !found.is_ok_and(|found| found == self.last.settled)
+    }
+
+    /// The names of the roles that are known to exist with their databases.
+    pub fn applied_roles(&self) -> BTreeSet<String> {
+        self.applied.iter().map(|role| role.name.clone()).collect()
     }
 
     /// The differences that need an operator, and the recent repairs.

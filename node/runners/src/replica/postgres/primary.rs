@@ -41,7 +41,7 @@ pub(super) struct State {
     /// Creates the replication role, and performs the timeline's first checkpoint.
     preparation: Option<Background<()>>,
     preparation_problem: Option<String>,
-    databases: super::databases::State,
+    pub databases: super::databases::State,
     /// Checkpoints that prove that the checkpointer has loaded the quorum.
     quorum_checkpoints: Option<Background<()>>,
     switchover_checkpoint: Option<Background<()>>,

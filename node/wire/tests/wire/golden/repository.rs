@@ -113,6 +113,7 @@ pub fn tables() -> DataBackups {
         wal_end: Some(wal_end()),
     };
     let restore = DataRestore {
+        waiting_since: None,
         request: Revision(23),
         since: Timestamp(24),
         stage: RestoreStage::RolledBack,

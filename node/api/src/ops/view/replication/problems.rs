@@ -1,6 +1,11 @@
 //! Derives the problems of a promotable service from its replication status.
 
+use muster_core::id::ServiceName;
 use muster_core::problem::kind;
+use muster_core::problem::replication::Assessment;
+use muster_core::promotion::Restriction;
+use muster_core::spec::Confirmations;
+use muster_core::state::{State, features};
 use muster_proto::v1;
 use muster_view::state::{HasState, ReplicationState};
 
@@ -8,18 +13,55 @@ use muster_view::state::{HasState, ReplicationState};
 pub(in crate::ops::view) fn problems(
     name: &str,
     replication: &v1::ReplicationStatus,
-    has_voter_margin: bool,
+    assessment: &Assessment<'_>,
 ) -> Vec<v1::Problem> {
-    let mut found = of_service(name, replication, has_voter_margin);
+    let mut found = of_service(name, replication, assessment);
     found.extend(replication.instances.iter().flat_map(|replica| of_replica(name, replica)));
     found
+}
+
+/// The problem of a service whose `confirmed_by = 0` may not be a choice. Below the feature level, no file could state it.
+pub(in crate::ops::view) fn unconfirmed_commits(
+    state: &State,
+    name: &ServiceName,
+    assessment: &Assessment<'_>,
+) -> Option<v1::Problem> {
+    let is_ambiguous = assessment.context.policy.confirmations == Confirmations::AmbiguousZero;
+    if !is_ambiguous || !state.has_features(features::LEVEL_19_DERIVED_DEFAULTS) {
+        return None;
+    }
+    let message = format!(
+        "a failover of service {name} can lose acknowledged commits, because an earlier version has stored confirmed_by = 0; \
+         apply its file without that key to make commits wait for a standby, or with it to accept the risk"
+    );
+    Some(problem(kind::COMMITS_UNCONFIRMED, name.as_str(), message))
+}
+
+/// Names each standby that a drain or maintenance keeps stopped. Each part ends with a semicolon and a space.
+fn restricted_standbys(assessment: &Assessment<'_>) -> String {
+    let Assessment { set, context, .. } = assessment;
+    let mut text = String::new();
+    for id in set.missing_standbys(context) {
+        if context
+            .hosts
+            .get(&id)
+            .is_some_and(|host| host.placement.is_none() && host.restriction != Restriction::None)
+        {
+            text.push_str(&format!("{}; ", set.describe_missing(context, id)));
+        }
+    }
+    text
 }
 
 fn problem(kind: &str, service: &str, message: String) -> v1::Problem {
     v1::Problem { kind: kind.to_owned(), service: service.to_owned(), message, ..v1::Problem::default() }
 }
 
-fn of_service(name: &str, replication: &v1::ReplicationStatus, has_voter_margin: bool) -> Vec<v1::Problem> {
+fn of_service(
+    name: &str,
+    replication: &v1::ReplicationStatus,
+    assessment: &Assessment<'_>,
+) -> Vec<v1::Problem> {
     let v1::ReplicationStatus { confirmed_by, declared_confirmed_by: declared, obstacle, .. } = replication;
     let (is_serving, see) =
         (replication.state() == ReplicationState::Serving, format!("see 'musterctl service show {name}'"));
@@ -29,7 +71,8 @@ fn of_service(name: &str, replication: &v1::ReplicationStatus, has_voter_margin:
     }
     if replication.commits_blocked {
         let message = format!(
-            "commits of service {name} are blocked: too few standbys replicate from the primary; {see}"
+            "commits of service {name} are blocked: too few standbys replicate from the primary; {}{see}",
+            restricted_standbys(assessment)
         );
         found.push(problem(kind::COMMITS_BLOCKED, name, message));
     }
@@ -43,12 +86,12 @@ fn of_service(name: &str, replication: &v1::ReplicationStatus, has_voter_margin:
         let is_single = replication.instances.iter().filter(|replica| !replica.read_only).count() == 1;
         let cause = if is_single {
             "it has no standby that can be promoted; add one with 'musterctl service scale'".to_owned()
-        } else if !has_voter_margin {
+        } else if !assessment.has_voter_margin {
             "the cluster would lose its quorum with that host; restore or add voters".to_owned()
         } else if let Some(probe) = replication.failed_probes.first() {
             probe.clone()
         } else {
-            format!("too few standbys are running and in sync; {see}")
+            format!("too few standbys are running and in sync; {}{see}", restricted_standbys(assessment))
         };
         let message = format!(
             "service {name} could not fail over if its primary on {} failed: {cause}",

@@ -10,7 +10,7 @@ use crate::spec::file::table::table;
 use crate::spec::validate::{SpecError, wrong};
 
 /// The most databases. Each directive carries all their passwords.
-const MAX_DATABASES: usize = 32;
+pub const MAX_DATABASES: usize = 32;
 /// PostgreSQL truncates a longer name.
 const MAX_NAME_BYTES: usize = 63;
 /// Databases that always exist, and names that no role can have.

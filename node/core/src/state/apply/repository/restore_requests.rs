@@ -111,6 +111,7 @@ impl State {
             starts_service: self.services.get(name).is_some_and(|service| service.wanted),
             data: format!("{name}-restored-{}-{}", self.revision, self.now.0),
             prepared: None,
+            waiting_since: None,
             message: String::new(),
             kept: None,
             discarded: Vec::new(),
@@ -212,7 +213,16 @@ impl State {
                 "its major upgrade is unfinished; run 'musterctl service upgrade' with --finish or --rollback, or restore a copy with --as",
             ))
         } else {
-            Ok(())
+            self.check_can_switch(name)
+        }
+    }
+
+    fn check_can_switch(&self, name: &ServiceName) -> Result<(), Refusal> {
+        match self.data_switch_obstacle(name, None) {
+            Some(obstacle) => {
+                Err(refusal(name, format!("it cannot be stopped for other data, because {obstacle}")))
+            }
+            None => Ok(()),
         }
     }
 
@@ -231,6 +241,7 @@ impl State {
                 if last.kept.is_none() {
                     self.check_volume_rollback(name).map_err(|why| refusal(name, why))?;
                 }
+                self.check_can_switch(name)?;
                 self.enter_restore_stage(name, RestoreStage::Reverting, "", events);
             }
             RestoreStage::Reverting | RestoreStage::RolledBack | RestoreStage::Failed => {

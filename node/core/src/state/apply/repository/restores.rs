@@ -1,6 +1,7 @@
-//! The stages of `service restore` (B14 to B16).
+//! The stages of `service restore` (B14 to B16, B18).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::stored;
 use crate::calendar::UtcTime;
@@ -9,10 +10,16 @@ use crate::id::{NodeId, SecretName, ServiceName};
 use crate::promotion::ReplicaSet;
 use crate::repository::{DataRestore, JobKind, JobOutcome, JobReport, RestoreStage};
 use crate::spec::job::Overlap;
-use crate::state::State;
+use crate::state::{State, features};
 
 /// The number of discarded copies that a host which was away is still told to delete.
 const KEPT_DISCARDED: usize = 16;
+/// How long prepared data waits for an obstacle. A later switch would surprise the operator, and give up every write since.
+const OBSTACLE_LIMIT: Duration = Duration::from_secs(3600);
+/// How much longer than its `stop_timeout` a service may take to stop, before it is started again with its present data.
+const STOP_MARGIN: Duration = Duration::from_secs(60);
+
+const HOST_LOST: &str = "the host with the restored data was lost; repeat the restore";
 
 impl DataRestore {
     fn discard(&mut self, data: String) {
@@ -62,6 +69,7 @@ impl State {
         let Some(restore) = self.restore_mut(name) else { return };
         let was_held = restore.holds_service();
         (restore.stage, restore.message) = (stage, stored(message));
+        restore.waiting_since = None;
         if stage == RestoreStage::Failed {
             restore.discard(restore.data.clone());
         } else if stage == RestoreStage::Finished {
@@ -74,6 +82,9 @@ impl State {
         }
         let point = UtcTime(restore.prepared.map_or(0, |(_, point)| point.0));
         let text = match stage {
+            RestoreStage::Preparing if restore.prepared.is_some() => {
+                format!("keeps its present data, because its restore is {}", restore.message)
+            }
             RestoreStage::Preparing => "is being restored from a backup".to_owned(),
             RestoreStage::Stopping => format!("switches to its data of {point}"),
             RestoreStage::Restored => format!("has its data of {point}, and keeps the previous data"),
@@ -113,7 +124,7 @@ impl State {
             JobReport::Progress(text) => restore.message = stored(text),
             JobReport::Ended(JobOutcome::Restored { point }) => {
                 restore.prepared = Some((node, *point));
-                self.enter_restore_stage(name, RestoreStage::Stopping, "", events);
+                self.begin_switch(name, events);
             }
             JobReport::Ended(JobOutcome::Failed(cause) | JobOutcome::Untested(cause)) => {
                 self.enter_restore_stage(name, RestoreStage::Failed, cause, events);
@@ -126,9 +137,10 @@ impl State {
         for (name, restore) in
             self.data_backups.restores.clone().iter().filter(|(_, it)| it.stage.is_running())
         {
-            let result = match restore.stage == RestoreStage::Preparing {
-                true => self.run_restore_job(name, restore, events),
-                false => self.switch_data(name, restore, events),
+            let result = match (restore.stage == RestoreStage::Preparing, restore.prepared) {
+                (true, None) => self.run_restore_job(name, restore, events),
+                (true, Some((node, _))) => self.await_obstacle(name, node, events),
+                (false, _) => self.switch_data(name, restore, events),
             };
             if let Err(cause) = result {
                 let is_rollback = restore.stage == RestoreStage::Reverting;
@@ -140,6 +152,72 @@ impl State {
                 );
             }
         }
+    }
+
+    /// The obstacle to a switch to the prepared data. A service without data has nothing to lose by waiting for its hosts.
+    fn switch_obstacle(&self, name: &ServiceName) -> Option<String> {
+        let restore = self.data_backups.restores.get(name).filter(|restore| !restore.lacks_data)?;
+        let first = if restore.stage == RestoreStage::Reverting { None } else { restore.prepared };
+        self.data_switch_obstacle(name, first.map(|(node, _)| node))
+    }
+
+    /// Stops the service for the prepared data, or lets it serve for as long as the switch could not finish.
+    fn begin_switch(&mut self, name: &ServiceName, events: &mut Vec<Event>) {
+        let Some(obstacle) = self.switch_obstacle(name) else {
+            return self.enter_restore_stage(name, RestoreStage::Stopping, "", events);
+        };
+        let message = stored(&format!("waiting: {obstacle}"));
+        let Some(restore) = self.data_backups.restores.get(name) else { return };
+        if restore.stage != RestoreStage::Preparing || restore.message != message {
+            self.enter_restore_stage(name, RestoreStage::Preparing, &message, events);
+        }
+    }
+
+    fn await_obstacle(
+        &mut self,
+        name: &ServiceName,
+        node: NodeId,
+        events: &mut Vec<Event>,
+    ) -> Result<(), String> {
+        if self.session_of(node).is_none() {
+            return Err(HOST_LOST.to_owned());
+        }
+        self.begin_switch(name, events);
+        match self.switch_obstacle(name) {
+            Some(obstacle) if self.has_waited(name, OBSTACLE_LIMIT) => {
+                Err(format!("it has waited for an hour, because {obstacle}; then repeat the restore"))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Whether the present wait has lasted so long. The first call in a stage begins it.
+    fn has_waited(&mut self, name: &ServiceName, limit: Duration) -> bool {
+        let now = self.now;
+        match self.data_backups.restores.get(name).and_then(|restore| restore.waiting_since) {
+            Some(since) if since <= now => now.since(since) >= limit,
+            // The cluster time may have been set back.
+            Some(_) | None => {
+                self.restore_mut(name).into_iter().for_each(|restore| restore.waiting_since = Some(now));
+                false
+            }
+        }
+    }
+
+    /// Gives up a switch whose service does not stop.
+    fn await_stop(&mut self, name: &ServiceName) -> Result<(), String> {
+        let stop_timeout =
+            self.services.get(name).map(|service| service.spec.stop_timeout).unwrap_or_default();
+        if !self.has_features(features::LEVEL_19_SAFE_RESTORES)
+            || !self.has_waited(name, stop_timeout + STOP_MARGIN)
+        {
+            return Ok(());
+        }
+        let host = self.users_of_data(name).first().map(|it| format!(" on {}", self.name_of(it.node)));
+        Err(format!(
+            "its instance{} has not stopped in time; repair that host or switch it off, and repeat the command",
+            host.unwrap_or_default()
+        ))
     }
 
     /// Queues the one attempt of a restore. A second one could leave different data under the same ID on another host.
@@ -173,20 +251,30 @@ impl State {
         restore: &DataRestore,
         events: &mut Vec<Event>,
     ) -> Result<(), String> {
-        let users = [name.clone(), JobKind::Backup.job_name(name), JobKind::Restore.job_name(name)];
-        let placements =
-            users.iter().flat_map(|user| self.slots_of(user)).flat_map(|(_, slot)| &slot.placements);
-        let (set, is_rollback) =
-            (self.replica_sets.get(name).cloned(), restore.stage == RestoreStage::Reverting);
-        let is_used = placements.into_iter().any(|it| it.session.is_some());
-        if is_used || set.as_ref().is_some_and(|set| set.primary().is_some()) {
+        let set = self.replica_sets.get(name).cloned();
+        let is_rollback = restore.stage == RestoreStage::Reverting;
+        let is_used =
+            !self.users_of_data(name).is_empty() || set.as_ref().is_some_and(|set| set.primary().is_some());
+
+        // The exchange of volumes takes several entries, and cannot be withdrawn once it has begun.
+        if (is_used || set.is_some())
+            && let Some(obstacle) = self.switch_obstacle(name)
+        {
+            if is_rollback {
+                return Err(format!("the rollback was given up, because {obstacle}"));
+            }
+            self.begin_switch(name, events);
             return Ok(());
         }
+        if is_used {
+            return self.await_stop(name);
+        }
+
         let node = restore
             .prepared
             .map(|(node, _)| node)
             .filter(|node| is_rollback || self.session_of(*node).is_some());
-        let node = node.ok_or("the host with the restored data was lost; repeat the restore")?;
+        let node = node.ok_or(HOST_LOST)?;
         let has_switched = match set {
             Some(set) => {
                 let next = match restore.kept.as_deref().filter(|_| is_rollback) {

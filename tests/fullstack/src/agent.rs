@@ -27,6 +27,7 @@ use muster_core::time::Timing;
 use muster_host::guard_link::door::{GuardConnector, GuardStream};
 use muster_proto::v1;
 use muster_proto::v1::joining_client::JoiningClient;
+use muster_runners::replica::channel::Connection;
 use muster_storage::directory::{DataDirectory, Identity};
 use muster_storage::history::History;
 use muster_storage::seed::Seed;
@@ -240,6 +241,14 @@ impl GuardConnector for SimGuardConnector {
             let stream = tokio::time::timeout(Duration::from_millis(100), connecting).await;
             let stream = stream.unwrap_or(Err(ErrorKind::ConnectionRefused.into()))?;
             Ok(Box::new(stream) as Box<dyn GuardStream>)
+        }
+        .boxed()
+    }
+
+    fn connect_runner<'a>(&'a self, _: &'a [String], pid: i32) -> BoxFuture<'a, std::io::Result<Connection>> {
+        async move {
+            let stream = self.network.connect(self.place.ip(), self.place.runner(pid)).await?;
+            Ok(Connection::new(stream))
         }
         .boxed()
     }

@@ -1,6 +1,7 @@
 //! The guard of a simulated host: the pure host side of the lease behind the guard protocol. The simulated kernel
 //! ([`crate::tasks`]) replaces the Linux facilities that the real guard uses: shims, namespaces and timers.
 
+mod attempts;
 mod clients;
 mod orders;
 mod session;
@@ -14,11 +15,14 @@ use muster_core::id::{BootId, Generation, SlotId};
 use muster_core::lease::Fenced;
 use muster_guard::datagram::{self, DATAGRAM_BYTES_MAX, FromGuard};
 use muster_guard::key::SessionKey;
-use muster_guard::protocol::{Event, GuardFrame, LeasePhase, Outcome, Reply, TaskReport, TaskState};
+use muster_guard::protocol::{
+    AttemptRecord, Event, GuardFrame, LeasePhase, Outcome, Reply, TaskReport, TaskState,
+};
 use tokio::sync::mpsc;
 
 use self::clients::{Asked, Client, ClientEvent};
 use self::session::Session;
+use crate::database::Database;
 use crate::machine::Place;
 use crate::mutant::Mutant;
 use crate::network::{Network, SimUdp};
@@ -37,6 +41,8 @@ pub struct Setting {
     pub network: Network,
     /// The host's kernel.
     pub tasks: Tasks,
+    /// The database that the runners serve.
+    pub database: Database,
     /// The deliberate defect of this run, if any.
     pub mutant: Option<Mutant>,
 }
@@ -52,6 +58,7 @@ struct Guard {
     reports: BTreeMap<u64, TaskReport>,
     revoked: BTreeMap<SlotId, Generation>,
     revoking: Vec<(SlotId, Asked)>,
+    attempts: BTreeMap<(SlotId, Generation), AttemptRecord>,
     stopping: Option<Asked>,
     /// The predecessor's `Fenced`, which is resent until a voter has received it.
     predecessor: Option<Note>,
@@ -83,6 +90,7 @@ pub async fn run(setting: Setting) -> Exit {
         reports: BTreeMap::new(),
         revoked: BTreeMap::new(),
         revoking: Vec::new(),
+        attempts: BTreeMap::new(),
         stopping: None,
     };
     let mut clients_made = 0;
@@ -125,10 +133,7 @@ impl Guard {
                 if !self.setting.mutant.is_some_and(Mutant::spares_tasks) {
                     tasks.kill_bound(world_ns());
                 }
-                if !tasks
-                    .running()
-                    .values()
-                    .any(|task| task.binding == muster_guard::protocol::Binding::Exclusive)
+                if !tasks.running().values().any(|task| task.ends_with_lease)
                     || self.setting.mutant.is_some_and(Mutant::spares_tasks)
                 {
                     session.lease.nothing_left(now);
@@ -176,6 +181,7 @@ impl Guard {
     /// Reports the tasks that have exited.
     fn take_ended(&mut self) {
         for ended in self.setting.tasks.ended() {
+            self.record_exit(&ended);
             let Some(report) = self.reports.get_mut(&ended.number) else { continue };
             let at_boottime_ns = clock::host_now().boottime_ns;
             report.state = TaskState::Exited { how: ended.how, at_boottime_ns };

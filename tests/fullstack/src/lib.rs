@@ -9,6 +9,7 @@
 //! ```
 
 pub mod agent;
+pub mod database;
 pub mod disk;
 pub mod faults;
 pub mod guard;
@@ -18,8 +19,10 @@ pub mod machine;
 pub mod mutant;
 pub mod network;
 pub mod operators;
+pub mod pairs;
 pub mod planning;
 pub mod process;
+pub mod programs;
 pub mod run;
 pub mod runner;
 pub mod tasks;

@@ -20,6 +20,8 @@ const AGENT_PORT: u16 = 7420;
 const GUARD_PORT: u16 = 1;
 /// The source port of a guard's heartbeats.
 const HEARTBEAT_PORT: u16 = 2;
+/// A runner listens on the sum of this port and its process ID.
+const FIRST_RUNNER_PORT: u16 = 1000;
 
 /// The deviation of a host's clocks from true time.
 #[derive(Clone, Copy, Debug)]
@@ -99,6 +101,19 @@ impl Place {
     #[must_use]
     pub fn guard(&self) -> SocketAddr {
         SocketAddr::new(self.ip(), GUARD_PORT)
+    }
+
+    /// The listen address of the runner with this process ID.
+    #[must_use]
+    pub fn runner(&self, pid: i32) -> SocketAddr {
+        let offset = u16::try_from(pid).unwrap_or(u16::MAX);
+        SocketAddr::new(self.ip(), FIRST_RUNNER_PORT.saturating_add(offset))
+    }
+
+    /// The host's position in the simulation's lists.
+    #[must_use]
+    pub fn index(&self) -> usize {
+        usize::from(self.number - 1)
     }
 
     /// The source address of the guard's heartbeats.

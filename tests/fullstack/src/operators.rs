@@ -1,7 +1,7 @@
 //! Simulated operators on a separate host. They use the API to apply services, write and read annotations, and move instances. An
 //! auditor checks every replica.
 
-mod auditor;
+pub(crate) mod auditor;
 mod clients;
 mod mover;
 
@@ -126,7 +126,7 @@ pub fn address() -> IpAddr {
 /// Never; the simulation terminates the process.
 pub async fn run(setting: Setting) -> Exit {
     let mut rng = Rng::new(setting.seed);
-    let channels = Agents::new(&setting, Principal::Local { uid: 0 });
+    let channels = Agents::new(&setting.network, &setting.agents, Principal::Local { uid: 0 });
     declare(&setting, &channels, &mut rng.clone()).await;
     Agreement::set(&setting.agreement.declared);
     tracing::info!("the services are declared");
@@ -137,26 +137,26 @@ pub async fn run(setting: Setting) -> Exit {
         tokio::spawn(mover::run(setting.clone(), channels.clone(), Rng::new(rng.number())));
     }
     // The auditor follows each agent as a node would, in order to see its whole state.
-    let auditor = Agents::new(&setting, node(1));
+    let auditor = Agents::new(&setting.network, &setting.agents, node(1));
     auditor::run(setting, auditor, rng).await;
     Ok(())
 }
 
 /// Channels to all agents.
 #[derive(Clone)]
-struct Agents(Vec<Channel>);
+pub(crate) struct Agents(Vec<Channel>);
 
 impl Agents {
-    fn new(setting: &Setting, principal: Principal) -> Self {
-        let dialer = SimDial { network: setting.network.clone(), from: address(), principal };
+    pub(crate) fn new(network: &Network, addresses: &[String], principal: Principal) -> Self {
+        let dialer = SimDial { network: network.clone(), from: address(), principal };
         let dial = |agent: &String| {
             let settings = peers::settings(agent).expect("the addresses are well-formed");
             dialer.dial(&settings, agent, Expected::AnyNode)
         };
-        Self(setting.agents.iter().map(dial).collect())
+        Self(addresses.iter().map(dial).collect())
     }
 
-    fn channel(&self, index: usize) -> Channel {
+    pub(crate) fn channel(&self, index: usize) -> Channel {
         self.0[index].clone()
     }
 
@@ -166,12 +166,12 @@ impl Agents {
         self.client(usize::try_from(rng.below(count)).unwrap_or(0))
     }
 
-    fn client(&self, index: usize) -> ClusterClient<Channel> {
+    pub(crate) fn client(&self, index: usize) -> ClusterClient<Channel> {
         ClusterClient::new(self.channel(index)).max_decoding_message_size(8 << 20)
     }
 }
 
-fn timed<T>(message: T) -> Request<T> {
+pub(crate) fn timed<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(CALL_TIMEOUT);
     request
@@ -182,7 +182,9 @@ fn now_ns() -> u64 {
 }
 
 /// Waits for a response until the call times out.
-async fn within<T>(call: impl Future<Output = Result<T, tonic::Status>>) -> Result<T, tonic::Status> {
+pub(crate) async fn within<T>(
+    call: impl Future<Output = Result<T, tonic::Status>>,
+) -> Result<T, tonic::Status> {
     let limit = CALL_TIMEOUT + Duration::from_millis(200);
     tokio::time::timeout(limit, call)
         .await

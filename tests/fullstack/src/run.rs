@@ -85,7 +85,7 @@ impl Plan {
         let history = History::default();
         let agreement = Agreement::default();
         let severity = self.severity();
-        world.start_operators(operators::Setting {
+        world.start_operators(operators::run(operators::Setting {
             network: world.network.clone(),
             agents: world.machines.iter().map(|m| m.place.agent().to_string()).collect(),
             names: world.machines.iter().map(|m| m.place.name.clone()).collect(),
@@ -96,7 +96,7 @@ impl Plan {
             moves: severity == Severity::Rough,
             mutant: self.mutant,
             agreement: agreement.clone(),
-        });
+        }));
         let is = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
         while !is(&agreement.declared) && world.now_ns() < MAKING_LIMIT_NS {
             world.step();

@@ -1,6 +1,7 @@
 //! Runs many seeds in parallel processes, checks some of them for determinism, and prints a summary table.
 
 pub mod child;
+mod pairs;
 mod table;
 
 use std::ops::Range;
@@ -13,6 +14,7 @@ use muster_test_support::length;
 use self::child::{RESULT, RunSummary};
 use self::table::Table;
 use crate::mutant::Mutant;
+use crate::pairs::Pair;
 
 /// The number of seeds in the short and in the long form.
 const FEW_SEEDS: u64 = 20;
@@ -43,6 +45,15 @@ pub fn main(arguments: &[String]) -> ExitCode {
     if let Some(seed) = after("--seed") {
         return child::run(seed.parse().expect("a seed"), mutant, true);
     }
+    if let Some(pair) = after("--child-pair") {
+        return pairs::run_child(pair.parse().expect("a pair"), false);
+    }
+    if let Some(pair) = after("--pair") {
+        return pairs::run_child(pair.parse().expect("a pair"), true);
+    }
+    if let Some(rounds) = after("--pairs") {
+        return end(Runner::default().run_pairs(&Pair::all(rounds.parse().expect("a number of rounds"))));
+    }
     if let Some(limit) = after("--mutants") {
         let all: Vec<&str> = Mutant::ALL.iter().map(|(name, _)| *name).collect();
         return end(Runner::default().hunt(&all, limit.parse().expect("a number of seeds")));
@@ -57,7 +68,9 @@ pub fn main(arguments: &[String]) -> ExitCode {
     let is_sound = runner.run(first..first + seeds);
     // Check that the simulation can detect defects at all.
     let is_awake = runner.hunt(&Mutant::SAMPLE, SAMPLE_SEEDS);
-    end(is_sound && is_awake)
+    let pairs = if length::is_long() { Pair::all(1) } else { Pair::sample(first) };
+    let are_pairs_sound = runner.run_pairs(&pairs);
+    end(is_sound && is_awake && are_pairs_sound)
 }
 
 fn end(well: bool) -> ExitCode {

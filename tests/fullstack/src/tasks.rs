@@ -112,6 +112,19 @@ impl Tasks {
         }
     }
 
+    /// Whether a task has not exited yet.
+    #[must_use]
+    pub fn is_running(&self, number: u64) -> bool {
+        self.lock().running.contains_key(&number)
+    }
+
+    /// Sets whether a task is killed when the lease expires.
+    pub fn bind_to_lease(&self, number: u64, is_bound: bool) {
+        if let Some(task) = self.lock().running.get_mut(&number) {
+            task.ends_with_lease = is_bound;
+        }
+    }
+
     /// Kills all lease-bound tasks.
     pub fn kill_bound(&self, world_ns: u64) {
         let mut table = self.lock();

@@ -8,16 +8,17 @@ use muster_storage::directory::Identity;
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::{self, Invitation, Setting};
+use crate::database::Database;
 use crate::disk::Disk;
 use crate::invariants::Checker;
 use crate::machine::{Machine, Place, Skew};
 use crate::mutant::Mutant;
 use crate::network::Network;
 use crate::planning::{Shared, SimPlanner};
-use crate::process::Process;
+use crate::process::{Exit, Process};
 use crate::tasks::Tasks;
 use crate::trace;
-use crate::{guard, kernel, operators};
+use crate::{guard, kernel};
 
 /// Exact clocks, for the operators' host.
 const HONEST: Skew = Skew { boottime_ppm: 0, raw_ppm: 0, up_ns: 1_000_000_000, wall_ms: 0 };
@@ -34,6 +35,7 @@ pub struct World {
     /// The API clients, which run on a separate host.
     operators: Option<Process>,
     pub checker: Checker,
+    pub database: Database,
     /// The time that leaders take to compute a plan.
     pub thinks_ns: Shared,
     profile: &'static str,
@@ -81,6 +83,7 @@ impl World {
             network,
             machines,
             operators: None,
+            database: Database::new(count.into(), checker.clone()),
             checker,
             thinks_ns,
             profile,
@@ -136,6 +139,7 @@ impl World {
             place: machine.place.clone(),
             network: self.network.clone(),
             tasks: machine.tasks.clone(),
+            database: self.database.clone(),
             mutant: self.mutant,
         };
         let clocks = machine.place.skew.read(self.now_ns);
@@ -174,10 +178,11 @@ impl World {
         }
     }
 
-    pub fn start_operators(&mut self, setting: operators::Setting) {
+    /// Starts the process of the API clients.
+    pub fn start_operators(&mut self, main: impl Future<Output = Exit> + Send + 'static) {
         kernel::set_clocks(HONEST.read(self.now_ns));
         let now_ns = HONEST.read(self.now_ns).monotonic_ns;
-        self.operators = Some(Process::start(now_ns, operators::run(setting)));
+        self.operators = Some(Process::start(now_ns, main));
     }
 
     // ---- host faults --------------------------------------------------------------------------------------

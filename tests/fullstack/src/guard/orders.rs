@@ -13,6 +13,7 @@ use muster_guard::protocol::{
 use super::clients::Asked;
 use super::{Guard, Session, world_ns};
 use crate::mutant::Mutant;
+use crate::programs;
 use crate::tasks::Running;
 
 const MS: u64 = 1_000_000;
@@ -65,13 +66,15 @@ impl Guard {
                 }
                 Ok(None)
             }
+            Request::SetPrimary { slot, session, primary } => {
+                self.set_primary(&slot, session, primary).map(done)
+            }
+            Request::Attempt(order) => Ok(Some(Reply::Attempt(self.attempt(order)))),
             // The simulation never sends these requests.
-            Request::SetPrimary { .. }
-            | Request::SetQuorumLossPolicy { .. }
+            Request::SetQuorumLossPolicy { .. }
             | Request::MendCleanUp { .. }
             | Request::IsReady { .. }
             | Request::ArmWatchdog(_)
-            | Request::Attempt(_)
             | Request::Call(_)
             | Request::Reload { .. } => Err(Refusal::UnknownRequest { reason: "not simulated".to_owned() }),
         }
@@ -195,6 +198,8 @@ impl Guard {
         self.reports.retain(|_, report| report.slot != order.slot || report.task != order.task);
         let number = self.setting.tasks.start(world_ns(), running);
         let pid = i32::try_from(number).unwrap_or(i32::MAX);
+        self.record_start(&order);
+        programs::start(&self.setting, &order, pid);
         let report = TaskReport {
             slot: order.slot.clone(),
             task: order.task.clone(),
@@ -212,6 +217,19 @@ impl Guard {
         let (slot, generation, task) = (order.slot, order.generation, order.task);
         self.push(&Event::TaskStarted { slot, generation, task, pid });
         Ok(Reply::Started { pid, notes: Vec::new() })
+    }
+
+    /// R13: the lease binds a promotable instance while it is the primary.
+    fn set_primary(&mut self, slot: &SlotId, session: SessionId, is_primary: bool) -> Result<(), Refusal> {
+        let number = self.alive(slot, None)?;
+        if is_primary {
+            self.check_lease(session)?;
+        }
+        self.setting.tasks.bind_to_lease(number, is_primary);
+        if let Some(report) = self.reports.get_mut(&number) {
+            report.primary = is_primary;
+        }
+        Ok(())
     }
 
     /// R10: under the guard's own session, with a valid lease; the timer is armed before the task starts (R4).
@@ -243,6 +261,9 @@ impl Guard {
 
     fn stop_task(&mut self, slot: &SlotId, task: &TaskName, grace_ms: u64) -> Result<(), Refusal> {
         let number = self.alive(slot, Some(task))?;
+        if self.reports.get(&number).is_some_and(|report| report.binding == Binding::Promotable) {
+            self.setting.database.note_planned_stop(self.setting.place.index());
+        }
         self.end_task(number, grace_ms);
         Ok(())
     }
@@ -258,7 +279,7 @@ impl Guard {
         }
     }
 
-    fn kill_slot(&mut self, slot: &SlotId) {
+    pub(super) fn kill_slot(&mut self, slot: &SlotId) {
         let running = self.setting.tasks.running();
         for (number, _) in running.iter().filter(|(_, task)| task.slot == *slot) {
             self.end_task(*number, 0);

@@ -29,7 +29,7 @@ pub(super) async fn run(setting: Setting, agents: Agents, mut rng: Rng) {
         let mut revisions = BTreeSet::new();
         let mut states = Vec::new();
         for index in &chosen {
-            let Some((state, sum)) = look(&setting, &agents, *index).await else { continue };
+            let Some((state, sum)) = read_state(&setting.cluster, &agents, *index).await else { continue };
             setting.checker.replica(now_ns(), &setting.names[*index], &state, sum);
             revisions.insert(state.revision);
             states.push(state);
@@ -49,8 +49,8 @@ pub(super) async fn run(setting: Setting, agents: Agents, mut rng: Rng) {
 }
 
 /// The state of one node as it streams it to followers, and a checksum of its records.
-async fn look(setting: &Setting, agents: &Agents, index: usize) -> Option<(State, u64)> {
-    let sender = v1::Sender { cluster_id: setting.cluster.clone().into(), incarnation: 1, node: 1 };
+pub(crate) async fn read_state(cluster: &[u8], agents: &Agents, index: usize) -> Option<(State, u64)> {
+    let sender = v1::Sender { cluster_id: cluster.to_vec().into(), incarnation: 1, node: 1 };
     let mut link = NodeLinkClient::new(agents.channel(index)).max_decoding_message_size(8 << 20);
     let following = async {
         let request = v1::FollowRequest { sender: Some(sender), after_revision: 0 };

@@ -23,9 +23,10 @@ SHORT_FORM = [
     "batch+power-cut",
     "move:postgres+restore",
     "store-hung:postgres+switchover",
+    "drain-standby:postgres+fail-over",
 ]
 # Its first rounds have each pair once and one host loss, and the final restore replays the WAL of several timelines.
-SEED = 215
+SEED = 399
 
 
 def test_the_short_form_finds_no_violation():
@@ -45,7 +46,7 @@ def test_the_short_form_finds_no_violation():
 
 
 def test_consecutive_seeds_cover_every_operation():
-    rounds = [plan for seed in range(11) for plan in plans(seed, [])]
+    rounds = [plan for seed in range(12) for plan in plans(seed, [])]
     assert {plan.operations[0].name for plan in rounds} == {operation.name for operation in OPERATIONS}
     assert plans(3, []) == plans(3, [])
 

@@ -39,7 +39,7 @@ class Database(abc.ABC):
         """Returns the service, whose last table belongs to the task `server`."""
         publish = f"publish = {self.published_port}" if self.published_port else ""
         return (
-            f'[[service]]\nname = "{self.name}"\nmode = "promotable"\ncount = {COPIES}\nconfirmed_by = 1\n'
+            f'[[service]]\nname = "{self.name}"\nmode = "promotable"\ncount = {COPIES}\n'
             f'[[service.port]]\nname = "client"\nport = {self.port}\n{publish}\n'
             f'[[service.task]]\nname = "server"\n{self._driver()}'
         )

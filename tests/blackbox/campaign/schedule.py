@@ -17,6 +17,7 @@ from campaign import (
     isolation,
     locks,
     logical,
+    overlaps,
     pinned,
     read_only,
     reboots,
@@ -43,6 +44,8 @@ class Use(Enum):
     FIRST = auto()
     # It takes the whole cluster down.
     SECOND = auto()
+    # It asserts that commits continue, so only a planned operation may precede it.
+    AFTER_PLANNED = auto()
     # It follows a runbook that assumes no other fault.
     ALONE = auto()
 
@@ -72,6 +75,13 @@ OPERATIONS = [
     Operation("switchover", faults.switchover),
     Operation("move", faults.move, engines=ENGINES),
     Operation("drain", faults.drain),
+    Operation("drain-standby", overlaps.drain_standby, Use.FIRST),
+    Operation("grow", overlaps.grow, Use.FIRST, ["postgres"], is_latent=True),
+    Operation("fail-over", overlaps.crash_primary, Use.AFTER_PLANNED),
+    Operation("restart", overlaps.restart, Use.AFTER_PLANNED, ["postgres"]),
+    Operation("reinit", overlaps.reinit, Use.AFTER_PLANNED, ["postgres"]),
+    Operation("refused-restore", overlaps.refuse_restore, Use.ALONE, ["postgres"]),
+    Operation("reboot-during-release", overlaps.reboot_during_release, Use.ALONE, ["postgres"]),
     Operation("read-only", read_only.add_delayed_standby, Use.FIRST, ["postgres"], is_latent=True),
     Operation("pinned", pinned.restart_pinned_service, Use.FIRST, is_latent=True),
     Operation("min-ready", pinned.drain_two_members, Use.ALONE),
@@ -135,6 +145,10 @@ PAIRS = [
     "crash+restore",
     "pg-promote+crash",
     "maintain-standby:mariadb+crash",
+    "drain-standby:postgres+fail-over",
+    "drain-standby:postgres+restart",
+    "drain-standby:postgres+reinit",
+    "grow+fail-over",
 ]
 
 
@@ -187,7 +201,10 @@ def _can_follow(first: Operation, second: Operation, engine: str) -> bool:
     # Most other operations are commands, which need an agent.
     if first.run is agents.kill_agents and second.run is not faults.crash:
         return False
-    is_allowed = first.use in (Use.ANY, Use.FIRST) and second.use in (Use.ANY, Use.SECOND)
+    if second.use is Use.AFTER_PLANNED:
+        is_allowed = first.run in (overlaps.drain_standby, overlaps.grow)
+    else:
+        is_allowed = first.use in (Use.ANY, Use.FIRST) and second.use in (Use.ANY, Use.SECOND)
     return is_allowed and engine in (second.engines or ENGINES)
 
 

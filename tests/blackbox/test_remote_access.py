@@ -175,6 +175,16 @@ def test_a_refused_login_is_explained_and_not_repeated(site, name, options, trus
     assert (logins(operator, "h1"), logins(operator, "h2")) == (1, 1)
 
 
+def test_a_context_does_not_reach_a_host_of_another_cluster(admin):
+    context = admin.home / "context.toml"
+    own = json.loads(admin.run(*over("h1"), "-o", "json", "status").stdout)["cluster"]["id"]
+    context.write_text(f'endpoints = ["ssh://h1"]\ncluster = "{own}"\n')
+    admin.run(f"--context={context}", "status")
+
+    context.write_text(f'endpoints = ["ssh://h1"]\ncluster = "{"0" * 32}"\n')
+    assert f"belongs to the cluster {own}" in admin.run(f"--context={context}", "status", status=77).stderr
+
+
 def test_a_refusal_by_one_host_is_reported_and_not_repeated_while_another_is_awaited(admin):
     refusing = f"{ACCOUNT}@refusing"
     assert f"the login at ssh://{refusing} was not accepted" in admin.run(*over(refusing, "h1"), "status").stderr

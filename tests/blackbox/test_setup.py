@@ -51,7 +51,7 @@ def test_setup_checks_the_hosts_and_forms_a_cluster_without_showing_a_token():
             before = operator.commands.read_text()
             assert "Log in as cloudadmin." in operator.run("setup", both[0], status=107).stderr
             assert operator.commands.read_text().removeprefix(before).count("\n") == 1
-            run(operator.home / "ssh", "-O", "exit", "-S", *operator.home.glob(".ssh/muster-*"), both[0])
+            run(operator.home / "ssh", "-O", "exit", "-S", *operator.home.glob(".ssh/m*"), both[0])
         authorized.write_text(plain)
 
         refused = operator.run("setup", *both, f"root@{both[0]}", "--network", "192.0.2.0/24", status=107).stderr

@@ -202,6 +202,8 @@ struct ContextFile {
     credentials: Option<String>,
     /// The cluster's CAs, as PEM.
     trusted: Option<String>,
+    /// The cluster's ID, which is verified at `ssh://` endpoints. At the others, the CA identifies the cluster.
+    cluster: Option<String>,
 }
 
 /// The agents' addresses and the caller's credentials.
@@ -261,6 +263,7 @@ struct NamedContext {
     endpoints: Vec<String>,
     credentials: Option<String>,
     trusted: Option<String>,
+    cluster: Option<String>,
 }
 
 /// Resolves the agents' addresses and the caller's credentials.
@@ -318,11 +321,11 @@ fn of_config(config: &UserConfig, name: &str, path: &Path) -> Result<Target, Con
         path: path.to_owned(),
         nearest: nearest_name(name, config.contexts.keys().map(String::as_str)),
     })?;
-    let NamedContext { file, endpoints, credentials, trusted } = found.clone();
+    let NamedContext { file, endpoints, credentials, trusted, cluster } = found.clone();
     match file {
         // A relative path is resolved against the directory of the configuration file.
         Some(file) => of_file(&path.parent().unwrap_or(path).join(file)),
-        None => checked(&ContextFile { endpoints, credentials, trusted }, path),
+        None => checked(&ContextFile { endpoints, credentials, trusted, cluster }, path),
     }
 }
 
@@ -330,7 +333,11 @@ fn checked(file: &ContextFile, path: &Path) -> Result<Target, ContextError> {
     if file.endpoints.is_empty() {
         return Err(ContextError::Empty { path: path.to_owned() });
     }
-    let parsed: Result<Vec<Endpoint>, String> = file.endpoints.iter().map(|e| Endpoint::parse(e)).collect();
+    let parse = |text: &String| match Endpoint::parse(text)? {
+        Endpoint::Ssh(destination) => Ok(Endpoint::Ssh(destination.of_cluster(file.cluster.clone()))),
+        other => Ok(other),
+    };
+    let parsed: Result<Vec<Endpoint>, String> = file.endpoints.iter().map(parse).collect();
     let endpoints = parsed.map_err(|message| ContextError::Endpoint { path: path.to_owned(), message })?;
     let wrong = |message: String| ContextError::Credentials { path: path.to_owned(), message };
     let credentials = match (&file.credentials, &file.trusted) {

@@ -24,6 +24,7 @@ pub struct Destination {
     text: String,
     host: String,
     port: Option<u16>,
+    cluster: Option<String>,
 }
 
 /// Whether ssh may ask the user for a passphrase, or to verify an unknown host key.
@@ -60,7 +61,25 @@ impl Destination {
         {
             return Err(wrong());
         }
-        Ok(Self { text: text.to_owned(), host, port })
+        Ok(Self { text: text.to_owned(), host, port, cluster: None })
+    }
+
+    /// Returns the same destination, whose agent must belong to the cluster with this ID.
+    #[must_use]
+    pub fn of_cluster(self, cluster: Option<String>) -> Self {
+        Self { cluster, ..self }
+    }
+
+    /// The ID of the cluster that the context expects on this host.
+    #[must_use]
+    pub fn cluster(&self) -> Option<&str> {
+        self.cluster.as_deref()
+    }
+
+    /// The name of the socket of a shared connection. `%C` covers only the resolved host, the port and the user, which two aliases
+    /// behind different jump hosts can have in common.
+    fn socket_name(&self) -> String {
+        format!("m{:.6}%C", blake3::hash(self.text.as_bytes()).to_hex().as_str())
     }
 
     /// Returns the same host and port with another user.
@@ -94,7 +113,7 @@ impl Destination {
         if let Some(directory) = directory {
             command
                 .args(["-oControlMaster=auto", "-oControlPersist=60", "-S"])
-                .arg(directory.join("muster-%C"));
+                .arg(directory.join(self.socket_name()));
         } else {
             // A connection that the user has opened may have skipped the verification.
             command.args(["-S", "none"]);
@@ -107,6 +126,13 @@ impl Destination {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn two_aliases_never_share_a_connection() {
+        let socket = |text| Destination::parse(text).unwrap().socket_name();
+        assert_eq!(socket("production"), socket("production"));
+        assert_ne!(socket("production"), socket("staging"));
+    }
 
     #[test]
     fn a_destination_has_a_host_and_perhaps_a_user_and_a_port() {

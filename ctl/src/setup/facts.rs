@@ -101,6 +101,7 @@ impl Facts {
             name: text(&cluster["name"]),
             profile: text(&cluster["timing"]["profile"]),
             voters: cluster["quorum"]["voters"].as_u64()?,
+            id: text(&cluster["id"]),
             wanted_voters: cluster["voting"]["target"].as_u64().unwrap_or(0),
             nodes: status["nodes"].as_array()?.iter().map(node).collect(),
             leader: text(&cluster["leader"]),
@@ -171,6 +172,7 @@ impl Host {
 /// The parts of `musterctl status` that `setup` needs.
 #[derive(Clone, Debug)]
 pub struct Cluster {
+    pub id: String,
     pub name: String,
     pub profile: String,
     pub voters: u64,

@@ -204,6 +204,7 @@ impl Setup<'_> {
         self.write_context(name, endpoints.as_deref())?;
         self.out.note("waiting for the nodes");
         let cluster = executor.settle(hosts).await.map_err(failed)?;
+        configured::set_cluster(name, &cluster.id, &Environment::read())?;
         executor.in_order(hosts, |action| *action == Action::FinishRecovery).await.map_err(failed)?;
         Ok(cluster)
     }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
 use muster_core::backoff::Backoff;
+use muster_proto::v1::GetRaftRequest;
 use muster_tls::{DisconnectWatch, Expected, ReloadableCredentials, SecureConnector, WatchedConnector};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, duplex};
 use tokio::sync::watch;
@@ -17,8 +18,9 @@ use tokio::time::Instant;
 use tonic::transport::{Channel, Uri};
 
 use super::relay_session::{LoginError, RelaySession, SOCKET_RELAY, TLS_RELAY};
-use super::{innermost, with_keepalive};
+use super::{Grpc, Transport, innermost, with_keepalive};
 use crate::context::Endpoint;
+use crate::output::plain::one_line;
 use crate::ssh::Destination;
 
 /// The time between the starts of two logins at one endpoint. `ufw limit` blocks a client at six connections in 30 s.
@@ -136,17 +138,40 @@ async fn run(
     };
     let (ours, theirs) = duplex(BUFFER_BYTES);
     let publish = async {
-        match handshake(ours, tls).await {
-            Ok(channel) => state.send_replace(LoginState::Open { channel, took: started.elapsed() }),
-            Err(reason) => return reason,
+        let channel = match handshake(ours, tls).await {
+            Ok(channel) => channel,
+            Err(reason) => return LoginError::Unreachable(reason),
         };
+        if let Some(expected) = destination.cluster()
+            && let Err(error) = verify_cluster(&channel, expected).await
+        {
+            return error;
+        }
+
+        state.send_replace(LoginState::Open { channel, took: started.elapsed() });
         std::future::pending().await
     };
-    LoginError::Unreachable(tokio::select! {
+    tokio::select! {
         biased;
-        reason = publish => reason,
-        reason = session.carry(theirs) => reason,
-    })
+        error = publish => error,
+        reason = session.carry(theirs) => LoginError::Unreachable(reason),
+    }
+}
+
+/// Refuses an agent of another cluster. Agents up to version 0.5.0 do not name theirs in this reply.
+async fn verify_cluster(channel: &Channel, expected: &str) -> Result<(), LoginError> {
+    let mut grpc = Grpc::new(Transport::new(channel.clone()));
+    let reply = grpc.get_raft(GetRaftRequest { stale: true }).await;
+    let found =
+        reply.map_err(|status| LoginError::Unreachable(status.message().to_owned()))?.into_inner().cluster_id;
+    if found.is_empty() || found == expected {
+        return Ok(());
+    }
+    let found = one_line(&found);
+    Err(LoginError::Refused(format!(
+        "this host belongs to the cluster {found}, but the context is for {expected}; check your SSH configuration, or \
+         correct the key 'cluster' in the context"
+    )))
 }
 
 async fn handshake(stream: DuplexStream, tls: Option<WatchedConnector>) -> Result<Channel, String> {

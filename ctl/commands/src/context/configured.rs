@@ -66,7 +66,7 @@ pub fn select(name: &str, environment: &Environment) -> Result<(), Failure> {
 /// If the configuration defines the name in another way, or a file cannot be written.
 pub fn store(name: &str, endpoints: &[String], environment: &Environment) -> Result<(), Failure> {
     let path = environment.config_path();
-    let (config, file) = (user_config(&path)?, format!("{name}.ssh.toml"));
+    let (config, file) = (user_config(&path)?, ssh_file(name));
     let by_hand = || {
         let path = path.display();
         Failure::Usage(format!("cannot edit {path}; set endpoints = {endpoints:?} in its context '{name}'"))
@@ -95,6 +95,34 @@ pub fn store(name: &str, endpoints: &[String], environment: &Environment) -> Res
     // The file may be a symbolic link, which must stay one.
     let target = local::canonicalize(&path).unwrap_or_else(|_| path.clone());
     local::store(&target, text.as_bytes(), IfExists::Replace).map_err(failed)
+}
+
+fn ssh_file(name: &str) -> String {
+    format!("{name}.ssh.toml")
+}
+
+/// Records the cluster's ID in a context that [`store`] has written. Other contexts stay as they are.
+///
+/// # Errors
+/// If a file cannot be read or written.
+pub fn set_cluster(name: &str, id: &str, environment: &Environment) -> Result<(), Failure> {
+    let config_path = environment.config_path();
+    let file = ssh_file(name);
+    let config = user_config(&config_path)?;
+    if config.contexts.get(name).is_none_or(|context| context.file.as_deref() != Some(Path::new(&file))) {
+        return Ok(());
+    }
+
+    let path = config_path.with_file_name(file);
+    let failed = |source| Failure::Io { doing: "writing the context to ~/.config/muster", source };
+    let before = String::from_utf8_lossy(&local::read(&path).map_err(failed)?).into_owned();
+    let is_replaced = |line: &str| line.split('=').next().is_some_and(|key| key.trim() == "cluster");
+    let kept: Vec<&str> = before.lines().filter(|line| !is_replaced(line)).collect();
+    let after = format!("{}\ncluster = {}\n", kept.join("\n"), toml::Value::from(id));
+    if after == before {
+        return Ok(());
+    }
+    local::store(&path, after.as_bytes(), IfExists::Replace).map_err(failed)
 }
 
 /// Replaces or adds the line that sets `current`. Returns `None` if the result would not select the context.
@@ -126,6 +154,18 @@ mod tests {
             |it: &ConfiguredContext| format!("{} {} {}", it.name, it.current, it.endpoints.concat());
         let stored: Vec<String> = list(&environment).unwrap().iter().map(describe).collect();
         assert_eq!(stored, ["lab.a false ssh://root@h2:22", "prod true ssh://h3"]);
+    }
+
+    #[test]
+    fn the_endpoints_of_a_stored_context_expect_its_latest_cluster() {
+        let home = tempfile::tempdir().unwrap();
+        let environment = Environment { context: None, home: Some(home.path().to_owned()) };
+        store("prod", &["ssh://h1".to_owned()], &environment).unwrap();
+        for id in ["01", "02"] {
+            set_cluster("prod", id, &environment).unwrap();
+            let target = super::super::target(&[], None, &environment).unwrap();
+            assert_eq!(target.endpoints[0].ssh_destination().unwrap().cluster(), Some(id));
+        }
     }
 
     #[test]

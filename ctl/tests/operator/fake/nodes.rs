@@ -30,6 +30,7 @@ impl Service {
             joint: false,
             feature_level: scene.feature_level.unwrap_or(muster_core::state::features::HIGHEST),
             clock_ms: 0,
+            cluster_id: "0c".into(),
         }))
     }
 

@@ -36,6 +36,7 @@ pub(crate) fn raft_view(state: &State, status: &RaftStatus, me: NodeId) -> v1::R
         feature_level: features::HIGHEST,
         clock_ms: 0,
         last_log_term: 0,
+        cluster_id: state.cluster.as_ref().map(|cluster| cluster.id.to_string()).unwrap_or_default(),
     }
 }
 

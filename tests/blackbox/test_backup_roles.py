@@ -138,6 +138,11 @@ def test_a_copy_is_independent_of_the_original(site, name):
     site.add(copy, "copied", port=port)
     assert site.items(copy, port=port) == {"saved", "copied"}
     assert site.items(name) == {"saved", "later"}
+
+    client = ["redis-cli", "-a", site.password, "SMEMBERS", "item"]
+    if name == "mariadb":
+        client = ["mariadb", "--no-defaults", "-NB", "-h127.0.0.1", "-uapp", "-papp", "-e", "SELECT * FROM shop.item"]
+    assert set(site.ctl("service", "exec", copy, "--", *client).stdout.split()) == {"saved", "copied"}
     site.ctl("service", "remove", copy)
 
 

@@ -178,6 +178,8 @@ def test_a_copy_ends_at_a_gap_only_with_consent_and_does_not_act(site):
     [host], port = site.running_on("copy"), service["task"][0]["postgres"]["port"]
     found = host.sql(rf"\connect - - - {port}", ROWS, "SELECT subenabled, subslotname FROM pg_subscription")
     assert found.splitlines() == [rows, "f|"]
+    query = "SELECT current_setting('port'), current_setting('max_worker_processes')"
+    assert site.run("service", "exec", "copy", "--", BIN / "psql", "-XAtc", query).stdout == f"{port}|0\n"
     assert site.primary().sql(ROWS) == f"{rows} 6"
     site.ctl("service", "remove", "copy")
 

@@ -24,6 +24,7 @@ use imbl::OrdMap;
 pub use self::access::{Access, Keys, Location, Redacted, Store};
 pub use self::archive::{ArchiveGap, ArchiveReport, Gap, WalEnd};
 pub use self::assessment::{Assessment, Condition};
+pub use self::copy::WORKER_LIMIT;
 pub use self::grant::Grant;
 pub use self::jobs::{JOB_COMMAND, JobKind, SNAPSHOT_DIRECTORY};
 pub use self::messages::{DataSource, JobOrder, JobOutcome, JobReport, Marker, Work};

@@ -3,6 +3,7 @@
 //! The file format (TOML, JSON, YAML) is [`file`]; the grammar of `require` and `prefer` is [`selector`].
 
 pub mod backup;
+pub mod clients;
 pub mod delegate;
 pub mod driver;
 pub mod duration;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::id::ServiceName;
 use crate::spec::backup::BackupPolicy;
+use crate::spec::clients::port_option;
 use crate::spec::mount::Device;
 use crate::spec::{Driver, Mode, PlacementSpec, Replication, Restart, ServiceSpec, TaskSpec};
 use crate::state::State;
@@ -11,14 +12,8 @@ use crate::state::State;
 /// The ports of copies. They are below the kernel's range for outgoing connections.
 const PORTS: std::ops::Range<u16> = 25432..32768;
 
-/// The index of the word in a server's command that ends with its port, and that port.
-fn port_option(command: &[String]) -> Option<(usize, u16)> {
-    (1..command.len()).rev().find_map(|at| {
-        let word = command[at].as_str();
-        let value = if command[at - 1] == "--port" { word } else { word.strip_prefix("--port=")? };
-        Some((at, value.parse().ok()?))
-    })
-}
+/// PostgreSQL's limit of background workers, such as the scheduler pg_cron.
+pub const WORKER_LIMIT: &str = "max_worker_processes";
 
 /// Gives a database another directory and port.
 fn relocate(task: &mut TaskSpec, name: &ServiceName, port: u16) -> Result<(), String> {
@@ -26,6 +21,9 @@ fn relocate(task: &mut TaskSpec, name: &ServiceName, port: u16) -> Result<(), St
         postgres.directories.tablespaces.iter_mut().for_each(|path| *path = format!("{path}-{name}"));
         (postgres.data, postgres.port) = (format!("{}-{name}", postgres.data), port);
         (postgres.directories.wal, postgres.adopt) = Default::default();
+        // A worker could act on the original, whose address it finds in the restored data.
+        postgres.settings.parameters.retain(|name, _| !name.eq_ignore_ascii_case(WORKER_LIMIT));
+        postgres.settings.parameters.insert(WORKER_LIMIT.to_owned(), "0".to_owned());
         // The certificate may be among the files, which the copy does not get.
         postgres.tls.take_if(|_| !task.files.is_empty());
     } else if let (Driver::Exec(exec), Some(role)) = (&mut task.driver, &mut task.role) {

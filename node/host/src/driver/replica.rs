@@ -6,6 +6,7 @@ use muster_core::spec::driver::postgres::DEFAULT_USER;
 use muster_core::spec::replication::NODE_PLACEHOLDER;
 use muster_core::spec::{PostgresSpec, RoleSpec};
 use muster_guard::protocol as guard;
+use muster_runners::replica::postgres::socket_dir_of;
 use muster_runners::replica::{
     CONFIG_VARIABLE, Config, Database, PASSWORD_VARIABLE, SUPERUSER_PASSWORD_VARIABLE,
 };
@@ -29,11 +30,17 @@ pub(super) fn postgres(
     let passwords = passwords
         .into_iter()
         .filter_map(|(variable, name)| Some((variable.to_owned(), secrets.get(name?)?.clone())));
-    let task = guard::TaskSpec {
+    let mut task = guard::TaskSpec {
         user: Some(spec.user.as_deref().unwrap_or(DEFAULT_USER).to_owned()),
         env: environment(order, passwords),
         ..guard::TaskSpec::default()
     };
+    // Without these, a client in this task would connect to the host's default server, which may be another service.
+    let data = spec.data.replace(NODE_PLACEHOLDER, order.node.as_str());
+    let socket_dir = socket_dir_of(Path::new(&data));
+    task.env.insert("PGHOST".to_owned(), socket_dir.display().to_string().into());
+    task.env.insert("PGPORT".to_owned(), spec.port.to_string().into());
+
     let mut fixed = PostgresSpec { settings: Default::default(), ..spec.clone() };
     fixed.directories.wal =
         fixed.directories.wal.map(|path| path.replace(NODE_PLACEHOLDER, order.node.as_str()));
@@ -47,6 +54,10 @@ pub(super) fn with_role(
     order: &StartOrder,
     muster: &Path,
 ) -> Result<guard::TaskSpec, Cause> {
+    if let Some((variable, port)) = order.spec.client_variable() {
+        task.env.entry(variable.to_owned()).or_insert_with(|| port.to_string().into());
+    }
+
     let secrets = order.spec.driver.as_exec().into_iter().flat_map(|exec| exec.secrets.keys());
     let database = Database::Role {
         role: Box::new(role.clone()),

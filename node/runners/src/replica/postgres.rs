@@ -84,6 +84,12 @@ struct Layout {
     superuser_password: Option<String>,
 }
 
+/// The directory of the socket that only the server with this data directory has.
+#[must_use]
+pub fn socket_dir_of(data: &Path) -> PathBuf {
+    config::socket_dir(&data_dir::state_dir(data))
+}
+
 impl Layout {
     fn without_passwords(spec: &PostgresSpec, data: &Path) -> Result<Self, Error> {
         let user = User::from_uid(geteuid()).ok().flatten().ok_or_else(|| {

@@ -125,10 +125,16 @@ impl Operations {
         let refused = |error: CallError| ApiError::NotCalled(format!("{task_label}: {error}"));
         let agent = &self.handles.agent;
         let generation = agent.local_instances().iter().find(|it| it.slot == id.slot).map(|it| it.generation);
-        let is_container = generation.and_then(|generation| is_container(&self.state(), &id, generation));
+        let state = self.state();
+        let is_container = generation.and_then(|generation| is_container(&state, &id, generation));
+        let mut command = order.command;
+        if let Some(task) = generation.and_then(|generation| current_task(&state, &id, generation)) {
+            task.direct_client(&mut command);
+        }
+
         let session = match (order.on_host, is_container) {
-            (true, _) | (false, Some(false)) => agent.exec(id, order.command, terminal).await,
-            (false, Some(true)) => agent.exec_in_container(id, order.command, terminal).await,
+            (true, _) | (false, Some(false)) => agent.exec(id, command, terminal).await,
+            (false, Some(true)) => agent.exec_in_container(id, command, terminal).await,
             (false, None) => Err(CallError::NotRunning),
         };
         let session = session.map_err(refused)?;

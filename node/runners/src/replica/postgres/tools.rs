@@ -27,7 +27,8 @@ pub(super) const APPLICATION: &str = "muster-copy";
 
 fn program(layout: &Layout, name: &str) -> Command {
     let mut command = process::command(Path::new(layout.spec.programs.directory()).join(name));
-    command.current_dir("/");
+    // The task has these for `service exec`. In the server, they would redirect a subscription or a foreign table without a port.
+    command.current_dir("/").env_remove("PGHOST").env_remove("PGPORT");
     command
 }
 

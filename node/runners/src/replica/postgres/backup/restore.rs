@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use muster_core::repository::WORKER_LIMIT;
 use muster_core::time::Timestamp;
 use postgres_protocol::escape::escape_literal;
 
@@ -52,6 +53,13 @@ fn move_if_present(name: &str, from: &Path, to: &Path) -> Result<(), Error> {
     if from.join(name).exists() { external::move_entry(name.as_ref(), from, to) } else { Ok(()) }
 }
 
+/// Removes the line with which `ALTER SYSTEM` would give a copy its background workers back.
+fn without_worker_limit(overrides: &[u8]) -> Vec<u8> {
+    let is_kept =
+        |line: &&[u8]| !line.trim_ascii_start().to_ascii_lowercase().starts_with(WORKER_LIMIT.as_bytes());
+    overrides.split_inclusive(|byte| *byte == b'\n').filter(is_kept).flatten().copied().collect()
+}
+
 impl<'a> Restore<'a> {
     pub fn new(job: &'a Job<'a>, staging: &'a Staging, plan: &'a Plan) -> Self {
         let (data, state) = (staging.data(), staging.work());
@@ -72,7 +80,7 @@ impl<'a> Restore<'a> {
             let server = self.reach_target().await?;
             let point = self.prepare_database(server.log.last_commit.as_deref(), is_copy).await?;
             server.stop().await?;
-            self.finish_files(version).map(|()| point)
+            self.finish_files(version, is_copy).map(|()| point)
         };
         let result = self.staging.watch_space(work).await;
         if self.layout.socket_dir != self.layout.state {
@@ -202,7 +210,7 @@ impl<'a> Restore<'a> {
         Ok(point.map_or(self.plan.backup.time(), Timestamp))
     }
 
-    fn finish_files(&self, version: u32) -> Result<(), Error> {
+    fn finish_files(&self, version: u32, is_copy: bool) -> Result<(), Error> {
         let Layout { data, state, .. } = &self.layout;
         // The server could not remove the link of a tablespace that it has dropped.
         for (link, _) in external::tablespace_links(data)? {
@@ -212,6 +220,10 @@ impl<'a> Restore<'a> {
         }
         for name in ["postmaster.opts", "backup_label.old"] {
             remove_file(&data.join(name))?;
+        }
+        if is_copy && let Ok(overrides) = fs::read(state.join(OVERRIDES)) {
+            let path = state.join(OVERRIDES);
+            fs::write(&path, without_worker_limit(&overrides)).map_err(Error::io("write", &path))?;
         }
         move_if_present(OVERRIDES, state, data)
     }

@@ -51,6 +51,7 @@ pub(crate) fn command_to_proto(command: &RepositoryCommand) -> v1::RepositoryCom
             }
             RestoreRequest::RollBack => Change::RollBackRestore(service.to_string()),
             RestoreRequest::Finish => Change::FinishRestore(service.to_string()),
+            RestoreRequest::FinishAcceptingLoss => Change::FinishRestoreAcceptingLoss(service.to_string()),
         },
     };
     v1::RepositoryCommand { change: Some(change) }
@@ -85,6 +86,9 @@ pub(crate) fn command_from_proto(wire: v1::RepositoryCommand) -> Result<Box<Repo
         }
         Change::RollBackRestore(service) => restore(&service, RestoreRequest::RollBack)?,
         Change::FinishRestore(service) => restore(&service, RestoreRequest::Finish)?,
+        Change::FinishRestoreAcceptingLoss(service) => {
+            restore(&service, RestoreRequest::FinishAcceptingLoss)?
+        }
     }))
 }
 

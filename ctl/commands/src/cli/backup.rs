@@ -98,14 +98,15 @@ pub struct RestoreArgs {
     /// Recovery kit of another cluster, from whose backups the copy is made
     #[arg(long, value_name = "FILE", requires = "copy")]
     pub kit: Option<PathBuf>,
-    /// Restore up to a gap in the WAL archive, without the later commits
+    /// Restore up to a gap in the WAL archive, or an earlier backup than a damaged one; with --finish, delete the unused
+    /// data although the service does not run
     #[arg(long)]
     pub accept_loss: bool,
     /// Cancel the restore, or return to the previous data without the writes since the restore
     #[arg(long, conflicts_with_all = ["to", "copy", "kit", "accept_loss", "finish"])]
     pub rollback: bool,
     /// Delete the data that is not in use, on every host (asks for confirmation)
-    #[arg(long, conflicts_with_all = ["to", "copy", "kit", "accept_loss"])]
+    #[arg(long, conflicts_with_all = ["to", "copy", "kit"])]
     pub finish: bool,
     /// Do not wait for the result
     #[arg(long)]

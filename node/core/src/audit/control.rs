@@ -140,6 +140,7 @@ fn describe_repository(command: &RepositoryCommand) -> Option<(&'static str, Str
                 }
                 RestoreRequest::RollBack => "rollback".to_owned(),
                 RestoreRequest::Finish => "finish".to_owned(),
+                RestoreRequest::FinishAcceptingLoss => "finish accept-loss".to_owned(),
             };
             ("service restore", format!("{service} {detail}"))
         }

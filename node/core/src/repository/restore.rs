@@ -37,6 +37,8 @@ pub enum RestoreRequest {
     RollBack,
     /// Deletes the data that is not in use.
     Finish,
+    /// The same, even if the data in use is not known to work.
+    FinishAcceptingLoss,
 }
 
 /// The lineage that a restore reads.

@@ -31,6 +31,7 @@ use super::bearer::BearerCommand;
 use super::replica_sets::PromotionCommand;
 use crate::command::{Command, NodeChange};
 use crate::refusal::Refusal;
+use crate::repository::{RepositoryCommand, RestoreRequest};
 use crate::state::pause::LeaseCommand;
 use crate::volume::{OperatorCommand, VolumeCommand};
 
@@ -209,7 +210,8 @@ pub const LEVEL_18_ROUTE_OPTIONS: u32 = 18;
 pub const LEVEL_19_DERIVED_DEFAULTS: u32 = 19;
 /// Planned stops spare the members that a database needs, and a needed member starts on a drained node (PROMOTION.md P19).
 pub const LEVEL_19_NEEDED_MEMBERS: u32 = 19;
-/// A restore stops a service only if it can start it again (BACKUPS.md B18), and reboots wait for it.
+/// A restore stops a service only if it can start it again (BACKUPS.md B18), and reboots wait for it. It can be finished
+/// without a primary, and a release command that it has undone can be repeated.
 pub const LEVEL_19_SAFE_RESTORES: u32 = 19;
 /// A release command has a time limit, and waits for new databases and for the statements of a lost run. Reboots wait for it.
 pub const LEVEL_19_SAFE_RELEASES: u32 = 19;
@@ -232,7 +234,12 @@ impl Command {
             }
             Self::Lease(_) => Some(LEVEL_9_LEASE_EPOCHS),
             Self::Backup(_) | Self::Restore(_) => Some(LEVEL_9_BACKUPS),
-            Self::Repository(_) => Some(LEVEL_17_REPOSITORY),
+            Self::Repository(command) => match **command {
+                RepositoryCommand::Restore { request: RestoreRequest::FinishAcceptingLoss, .. } => {
+                    Some(LEVEL_19_SAFE_RESTORES)
+                }
+                _ => Some(LEVEL_17_REPOSITORY),
+            },
             Self::ChangeNode { change: NodeChange::DrainForReboot(_), .. } => Some(LEVEL_18_REBOOT_TURNS),
             Self::Drill(_) => Some(LEVEL_9_FAILOVER_RECORDS),
             Self::Fence(_) => Some(LEVEL_9_FENCING),

@@ -32,6 +32,10 @@ pub async fn restore(run: &mut Run, args: &RestoreArgs) -> Result<Exit, Failure>
     if is_start && !outcome.changed {
         outcome.warnings.extend(restore_of(&before, name).and_then(not_repeated));
     }
+    // The wait may never end, if the data of that restore was lost since.
+    outcome.warnings.iter().for_each(|warning| run.out.warn(warning));
+    let shown_warnings = outcome.warnings.len();
+
     if !args.detach && !args.finish {
         let revision = restore_of(&now, name).map(|it| it.revision);
         let (after, status) = follow(run, name, revision, args.rollback).await?;
@@ -50,7 +54,7 @@ pub async fn restore(run: &mut Run, args: &RestoreArgs) -> Result<Exit, Failure>
             _ => format!("service {name} {}", restore_text(restore)),
         };
     }
-    outcome.warnings.iter().for_each(|warning| run.out.warn(warning));
+    outcome.warnings.iter().skip(shown_warnings).for_each(|warning| run.out.warn(warning));
     let file = reply.copy.map(|spec| specs::to_file([&specs::to_spec(spec)?])).transpose()?;
     let result = ServiceRestored { outcome, restore, file };
     if let Some(file) = &result.file {
@@ -67,6 +71,7 @@ fn act(args: &RestoreArgs) -> Result<Act, Failure> {
     let kit = args.kit.as_deref().map(kit::read).transpose()?;
     Ok(match (args.rollback, args.finish) {
         (true, _) => Act::Rollback(true),
+        (_, true) if args.accept_loss => Act::FinishAcceptingLoss(true),
         (_, true) => Act::Finish(true),
         _ => Act::Start(pb::StartServiceRestore {
             to_ms: args.to.map(|to| to.0),
@@ -92,6 +97,9 @@ async fn confirm(run: &mut Run, args: &RestoreArgs, backups: &DataBackups) -> Re
     let last = restore_of(backups, name).filter(|last| args.finish || last.to == to);
     run.confirm(match (args.finish, last.map(|last| &last.stage)) {
         (true, None | Some(Stage::Finished | Stage::Failed)) | (false, Some(Stage::Preparing | Stage::Stopping | Stage::Restored)) => return Ok(()),
+        (true, _) if args.accept_loss => format!(
+            "the unused data of service {name} will be deleted on every host; it may be the only copy that works, until another restore has succeeded"
+        ),
         (true, Some(Stage::Reverting | Stage::RolledBack)) => {
             format!("the restored data of service {name} will be deleted on every host, with all writes to it")
         }
@@ -147,7 +155,7 @@ async fn follow(
             (Stage::Failed, true) => Verdict::Done,
             (Stage::RolledBack, false) | (Stage::Unknown(_), _) => replaced(),
             (Stage::Restored | Stage::RolledBack | Stage::Finished, _) => {
-                database_serves(status, name, running.evaluate(status, now))
+                with_way_out(database_serves(status, name, running.evaluate(status, now)), restore)
             }
         }
     })
@@ -173,6 +181,23 @@ fn database_serves(status: &pb::ClusterStatus, name: &str, all: Verdict) -> Verd
         }
         (_, all) => all,
     }
+}
+
+/// Names the next commands while a service does not serve after the switch of its data.
+fn with_way_out(verdict: Verdict, restore: &DataRestore) -> Verdict {
+    let Verdict::Waiting(mut conditions) = verdict else { return verdict };
+    let name = &restore.service;
+    let remedy = match restore.stage {
+        Stage::Restored => format!("run 'musterctl service restore {name} --rollback'"),
+        Stage::RolledBack => {
+            format!("run 'musterctl service restore {name} --finish --accept-loss', and restore again")
+        }
+        _ => return Verdict::Waiting(conditions),
+    };
+    if let Some(last) = conditions.last_mut() {
+        last.push_str(&format!(" (if it cannot start, {remedy})"));
+    }
+    Verdict::Waiting(conditions)
 }
 
 fn remedy(failed: &DataRestore) -> String {

@@ -53,7 +53,7 @@ impl Operations {
             Act::Start(start) if !start.copy_name.is_empty() => {
                 Some(convert::service_name(&start.copy_name)?)
             }
-            Act::Start(_) | Act::Rollback(_) | Act::Finish(_) => None,
+            Act::Start(_) | Act::Rollback(_) | Act::Finish(_) | Act::FinishAcceptingLoss(_) => None,
         };
         let outcome = match (retry::recorded(&self.state(), id)?, act) {
             (Some(reply), _) => FromRecord::from_record(&reply),
@@ -62,6 +62,9 @@ impl Operations {
                 self.submit_restore(context, id, &name, RestoreRequest::RollBack).await?
             }
             (None, Act::Finish(_)) => self.submit_restore(context, id, &name, RestoreRequest::Finish).await?,
+            (None, Act::FinishAcceptingLoss(_)) => {
+                self.submit_restore(context, id, &name, RestoreRequest::FinishAcceptingLoss).await?
+            }
         };
         let state = self.state();
         let copy = copy.and_then(|name| state.services.get(&name));
@@ -138,7 +141,9 @@ impl Operations {
         let (done, nothing) = match request {
             RestoreRequest::Start { .. } => ("has started", "was already requested"),
             RestoreRequest::RollBack => ("is being rolled back", "has nothing to roll back"),
-            RestoreRequest::Finish => ("is finished", "keeps no unused data"),
+            RestoreRequest::Finish | RestoreRequest::FinishAcceptingLoss => {
+                ("is finished", "keeps no unused data")
+            }
         };
         let [done, nothing] = [done, nothing].map(|text| format!("the restore of service {name} {text}"));
         let command = super::command(RepositoryCommand::Restore { service: name.clone(), request });
@@ -198,6 +203,7 @@ impl Summarize for v1::RestoreServiceRequest {
             Some(Act::Start(_)) | None => name.clone(),
             Some(Act::Rollback(_)) => format!("{name} rollback"),
             Some(Act::Finish(_)) => format!("{name} finish"),
+            Some(Act::FinishAcceptingLoss(_)) => format!("{name} finish accept-loss"),
         };
         Some(CallSummary::new("service restore", target))
     }

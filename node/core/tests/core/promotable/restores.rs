@@ -367,3 +367,62 @@ fn every_host_waits_with_its_reboot_until_restored_data_has_a_standby() {
         }
     }
 }
+
+/// Requests a restore to this time, and obeys each refusal. Returns whether the service then has the data of that request.
+fn restore_as_advised(world: &mut World, to: Timestamp) -> bool {
+    let mut refusal = None::<String>;
+    for _ in 0..6 {
+        let result = match refusal.take() {
+            None => start(world, Some(to)),
+            Some(text) if text.contains("db --finish --accept-loss'") => {
+                request(world, RestoreRequest::FinishAcceptingLoss)
+            }
+            Some(text) if text.contains("db --finish'") => request(world, RestoreRequest::Finish),
+            Some(text) if text.contains("db --rollback'") => request(world, RestoreRequest::RollBack),
+            Some(text) => panic!("the refusal names no command: {text}"),
+        };
+        refusal = result.err().map(|refusal| refusal.to_string());
+        pass_time(world);
+        if restore(world).to == Some(to) {
+            prepare(world);
+            pass_time(world);
+            return !restore(world).stage.is_running() && set(world).id == restore(world).data;
+        }
+    }
+    false
+}
+
+#[test]
+fn from_every_stage_the_commands_in_the_refusals_lead_to_another_restore() {
+    let steps: [fn(&mut World); 6] = [
+        |world| drop(start(world, None)),
+        |world| {
+            if restore(world).stage == RestoreStage::Preparing {
+                prepare(world);
+            }
+        },
+        pass_time,
+        |world| drop(request(world, RestoreRequest::RollBack)),
+        |world| drop(request(world, RestoreRequest::Finish)),
+        // The service then has no primary, as with data that cannot start.
+        |world| drop(world.apply(Command::SetServiceWanted { service: name("db"), wanted: false })),
+    ];
+    let mut first = backed_up();
+    start(&mut first, None).unwrap();
+
+    let mut seen = std::collections::BTreeSet::new();
+    let mut unexplored = vec![first];
+    while let Some(world) = unexplored.pop() {
+        let stage = restore(&world).stage.as_str();
+        if !seen.insert((stage, primary(&world).is_some(), world.state.services[&name("db")].wanted)) {
+            continue;
+        }
+        assert!(restore_as_advised(&mut world.clone(), Timestamp(2)), "a dead end in the stage {stage}");
+        for step in steps {
+            let mut next = world.clone();
+            step(&mut next);
+            unexplored.push(next);
+        }
+    }
+    assert!(seen.contains(&("rolled_back", false, false)) && seen.contains(&("restored", false, false)));
+}

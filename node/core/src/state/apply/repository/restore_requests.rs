@@ -30,11 +30,12 @@ impl State {
         let last = self.data_backups.restores.get(name).cloned();
         let RestoreRequest::Start { source, to, accept_loss, copy } = request else {
             self.existing_service(name)?;
-            let is_finish = *request == RestoreRequest::Finish;
+            let accepts_loss = *request == RestoreRequest::FinishAcceptingLoss;
+            let is_finish = accepts_loss || *request == RestoreRequest::Finish;
             // Kept volumes outlive the removal of their service, and with it the record of its restore.
             if is_finish && last.is_none() && self.volumes.parked.contains_key(name) {
                 return self
-                    .discard_kept_volumes(name, events)
+                    .discard_kept_volumes(name, accepts_loss, events)
                     .map(|()| Effect::TOPOLOGY)
                     .map_err(|why| refusal(name, why));
             }
@@ -42,7 +43,7 @@ impl State {
                 last.ok_or_else(|| refusal(name, "it has not been restored; see 'musterctl backup status'"))?;
 
             return if is_finish {
-                self.finish_data_restore(name, &last, events)
+                self.finish_data_restore(name, &last, accepts_loss, events)
             } else {
                 self.roll_back_restore(name, &last, events)
             };
@@ -125,8 +126,8 @@ impl State {
                 "a restore is in progress; wait for it, or cancel it with 'musterctl service restore {name} --rollback'"
             )),
             Some(RestoreStage::Restored) => Err(format!(
-                "it keeps its data from before its last restore; if that restore was wrong, run 'musterctl service restore \
-                 {name} --rollback' first; then delete the unused data with --finish"
+                "it keeps its data from before its last restore; delete that with 'musterctl service restore {name} \
+                 --finish', or if that restore was wrong, use --rollback first"
             )),
             Some(RestoreStage::RolledBack) => Err(format!(
                 "it keeps unused data of its last restore; delete that with 'musterctl service restore {name} --finish'"
@@ -261,16 +262,20 @@ impl State {
         &mut self,
         name: &ServiceName,
         last: &DataRestore,
+        accepts_loss: bool,
         events: &mut Vec<Event>,
     ) -> Applied {
         if !last.stage.keeps_data() {
             return self.check_no_restore(name).map(|()| Effect::NONE).map_err(|why| refusal(name, why));
         } else if !self.replica_sets.contains_key(name) {
-            self.discard_kept_volumes(name, events).map_err(|why| refusal(name, why))?;
-        } else if self.primary_node(name).is_none() {
+            self.discard_kept_volumes(name, accepts_loss, events).map_err(|why| refusal(name, why))?;
+        } else if self.primary_node(name).is_none() && !accepts_loss {
             return Err(refusal(
                 name,
-                "the unused data is kept while it has no primary; see 'musterctl service show'",
+                format!(
+                    "the unused data is kept while it has no primary; if you will restore it again, delete that data with \
+                     'musterctl service restore {name} --finish --accept-loss'"
+                ),
             ));
         }
         self.enter_restore_stage(name, RestoreStage::Finished, "", events);

@@ -226,6 +226,7 @@ impl State {
     pub(crate) fn discard_kept_volumes(
         &mut self,
         service: &ServiceName,
+        accepts_loss: bool,
         events: &mut Vec<Event>,
     ) -> Result<(), String> {
         let Some(parked) = self.volumes.parked.get(service).cloned() else { return Ok(()) };
@@ -234,9 +235,10 @@ impl State {
                 "its volumes are not filled yet, which happens when it starts; see 'musterctl service explain {service}'"
             ));
         }
-        if self.volume_snapshot_host(service).is_none() {
+        if self.volume_snapshot_host(service).is_none() && !accepts_loss {
             return Err(format!(
-                "no responding host has a current copy of the volumes in use; see 'musterctl volume show {service}'"
+                "no responding host has a current copy of the volumes in use; if you will restore them again, delete the \
+                 kept ones with 'musterctl service restore {service} --finish --accept-loss'"
             ));
         }
         self.volumes.parked.remove(service);

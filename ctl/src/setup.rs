@@ -53,7 +53,8 @@ pub async fn setup(args: &SetupArgs, out: Printer, yes: bool) -> Result<Exit, Fa
             hint: "--restore needs the file that 'musterctl backup enable --kit' wrote",
             exit: Exit::BadFile,
         })?;
-        request.rebuild = Some(Rebuild { kit, is_copy: args.as_copy, saved: None });
+        request.rebuild =
+            Some(Rebuild { kit, is_copy: args.as_copy, accept_loss: args.accept_loss, saved: None });
         if !request.programs.contains(&Program::backup()) {
             request.programs.push(Program::backup());
         }

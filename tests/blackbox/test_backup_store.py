@@ -131,7 +131,8 @@ def test_the_state_of_the_highest_incarnation_is_fetched_and_only_an_empty_repos
 
     interrupted = f"prefix/c/_state/keys/{'0' * 64}"
     store.write(interrupted, b"{}")
-    assert save(10, "new/") == save(9, "old/") == {"Ok": "done"}
+    assert save(10, "new/") == {"Ok": "done"}
+    assert "another cluster was rebuilt" in save(9, "old/")["Err"]
     assert request(site, store, "fetch_state", "c/_state", store.read_only_key) == {"Ok": {"state": "new/"}}
     store.delete("prefix/c/_state/config")
     objects = store.objects()

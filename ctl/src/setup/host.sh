@@ -305,13 +305,13 @@ init_cluster() {
 
 revoke_tokens() { for id in $(ctl -o name token list); do ctl -q token revoke "$id"; done; }
 
-# saved_cluster, with the kit on stdin
-saved_cluster() { json=$(muster recover --kit - --summary) && printf 'saved=%s\n' "$json"; }
+# saved_cluster [OPTION], with the kit on stdin
+saved_cluster() { json=$(muster recover --kit - --summary "$@") && printf 'saved=%s\n' "$json"; }
 
-# recover_cluster NAME ADDRESS OPTION, with the kit on stdin
+# recover_cluster NAME ADDRESS OPTION [OPTION], with the kit on stdin
 recover_cluster() {
     restrict_balancer "$2"
-    muster recover --now --kit - --confirm="$1" --listen "$2" "$3" >/dev/null
+    muster recover --now --kit - --confirm="$1" --listen "$2" "$3" ${4:+"$4"} >/dev/null
     revoke_tokens
     # New hosts inherit these nodes. Only the old host would have ended the drain for its reboot.
     nodes=$(ctl --timeout 60s -o name node list)

@@ -15,6 +15,8 @@ use super::remote::Remote;
 pub struct Rebuild {
     pub kit: Kit,
     pub is_copy: bool,
+    /// Whether an earlier state may replace a damaged one.
+    pub accept_loss: bool,
     /// `None` until a host has read the repository.
     pub saved: Option<Saved>,
 }
@@ -31,9 +33,16 @@ pub struct Saved {
 }
 
 impl Rebuild {
+    /// Appends the options with which `muster recover` reads the repository.
+    pub fn with_options<'a>(&self, words: &[&'a str]) -> Vec<&'a str> {
+        words.iter().copied().chain(self.accept_loss.then_some("--accept-loss")).collect()
+    }
+
     /// Reads the repository through a host that has Muster and restic.
     pub async fn read_saved(&self, remote: Remote, host: &Host) -> Result<Saved, String> {
-        let facts = remote.call_with(host, &["saved_cluster"], self.kit.print().as_bytes()).await?;
+        let facts = remote
+            .call_with(host, &self.with_options(&["saved_cluster"]), self.kit.print().as_bytes())
+            .await?;
         Saved::from_facts(&facts)
             .ok_or_else(|| "its Muster did not describe the saved cluster; upgrade it".to_owned())
     }

@@ -127,12 +127,12 @@ impl Executor<'_> {
                 self.change(host, &["init_cluster", self.name, address.as_str(), self.profile]).await
             }
             Action::Recover(address) => {
-                let Some(Rebuild { kit, is_copy, saved: Some(saved) }) = self.rebuild else {
+                let Some(rebuild @ Rebuild { kit, is_copy, saved: Some(saved), .. }) = self.rebuild else {
                     return Err("the repository has not been read".to_owned());
                 };
                 let option = if *is_copy { "--as-copy" } else { "--confirm-all-off" };
                 let words = ["change", "recover_cluster", &saved.name, &address.to_string(), option];
-                self.remote.call_with(host, &words, kit.print().as_bytes()).await
+                self.remote.call_with(host, &rebuild.with_options(&words), kit.print().as_bytes()).await
             }
             Action::RemoveOldNode(name) => self.change(host, &["remove_old_node", name]).await,
             Action::FinishRecovery => self.change(host, &["finish_recovery"]).await,

@@ -1,6 +1,7 @@
 //! The programs that use the backup repository: the generated jobs, and a host's own requests to the store.
 
 mod dump;
+mod fallback;
 pub mod job;
 pub mod memory_file;
 pub mod pgbackrest;
@@ -63,6 +64,11 @@ pub fn redact(access: &Access, text: &str) -> String {
         text,
         [&access.password, &access.secret_key, &access.access_key].map(|it| it.0.as_str()),
     )
+}
+
+/// The problem of a stored backup whose predecessors could not be deleted.
+pub(crate) fn expiry_problem(error: &Error) -> String {
+    format!("cannot delete expired backups; check that the store's key may delete: {error}")
 }
 
 fn cluster_of(access: &Access) -> &str {

@@ -47,6 +47,9 @@ pub struct Recover {
     /// Restore the latest state and the services' data with this kit from 'musterctl backup enable'; '-' reads it from stdin
     #[arg(long, value_name = "FILE", group = "backup", conflicts_with = "key")]
     pub kit: Option<PathBuf>,
+    /// With --kit: use an earlier state if the latest one in the store is damaged
+    #[arg(long, requires = "kit")]
+    pub accept_loss: bool,
     /// Only describe the saved cluster, for 'musterctl setup'
     #[arg(long, hide = true, requires = "backup")]
     pub summary: bool,
@@ -102,7 +105,7 @@ pub async fn run(args: &Recover) -> Result<(), CommandError> {
     }
     // A backup that cannot be read must leave the host untouched.
     let backup = match (&args.kit, &args.from, &args.key) {
-        (Some(kit), ..) => Some(kit::fetch(kit).await?),
+        (Some(kit), ..) => Some(kit::fetch(kit, args.accept_loss).await?),
         (None, Some(file), Some(key)) => Some(Source::from_backup(file, key)?),
         _ => None,
     };

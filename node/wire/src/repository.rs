@@ -98,10 +98,10 @@ fn report_to_proto(report: JobReport) -> Report {
         JobReport::Ended(outcome) => outcome,
     };
     match outcome {
-        JobOutcome::BackedUp { backup, oldest, expiry_failure } => Report::BackedUp(v1::BackupJobTaken {
+        JobOutcome::BackedUp { backup, oldest, problem } => Report::BackedUp(v1::BackupJobTaken {
             backup: Some(backup_to_proto(backup)),
             oldest_ms: oldest.0,
-            expiry_failure,
+            expiry_failure: problem,
         }),
         JobOutcome::Tested { label, duration_ms } => {
             Report::Tested(v1::BackupJobTested { label, duration_ms })
@@ -118,7 +118,7 @@ fn report_from_proto(wire: Report) -> Result<JobReport, DecodeError> {
         Report::BackedUp(it) => JobOutcome::BackedUp {
             backup: backup_from_proto(required(it.backup, "report.backup")?),
             oldest: Timestamp(it.oldest_ms),
-            expiry_failure: it.expiry_failure,
+            problem: it.expiry_failure,
         },
         Report::Tested(v1::BackupJobTested { label, duration_ms }) => {
             JobOutcome::Tested { label, duration_ms }

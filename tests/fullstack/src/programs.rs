@@ -68,7 +68,7 @@ async fn backup_job(setting: Setting, pid: i32, order: JobOrder) -> i32 {
         Work::Backup { .. } => {
             setting.database.back_up(host);
             let backup = TakenBackup { label: "backup".to_owned(), time, ..TakenBackup::default() };
-            JobOutcome::BackedUp { backup, oldest: time, expiry_failure: None }
+            JobOutcome::BackedUp { backup, oldest: time, problem: None }
         }
         Work::Test(backup) => JobOutcome::Tested { label: backup.label, duration_ms: 1 },
         Work::Restore { data, .. } => {

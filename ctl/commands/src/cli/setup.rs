@@ -56,6 +56,9 @@ pub struct SetupArgs {
     /// Rehearse --restore: build a separate cluster that only reads the backups, and whose services stay stopped
     #[arg(long, requires = "restore", conflicts_with = "remove")]
     pub as_copy: bool,
+    /// With --restore: use an earlier state of the cluster if the latest one in the store is damaged
+    #[arg(long, requires = "restore", conflicts_with = "remove")]
+    pub accept_loss: bool,
     /// Check the hosts and show the steps, but change nothing
     #[arg(long)]
     pub dry_run: bool,

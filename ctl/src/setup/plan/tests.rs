@@ -189,7 +189,7 @@ fn rebuild(is_copy: bool) -> Request {
     let location = Location { url: "/mnt/backups".into(), ..Location::default() };
     let kit = Kit::generate(&"1".repeat(32), location, Redacted::default(), Redacted::default()).unwrap();
     let saved = Saved::from_facts(&Facts::parse(r#"saved={"hosts": ["h2", "h3"]}"#));
-    Request { rebuild: Some(Rebuild { kit, is_copy, saved }), ..request(&[], false) }
+    Request { rebuild: Some(Rebuild { kit, is_copy, accept_loss: false, saved }), ..request(&[], false) }
 }
 
 /// The host `h1`, on which the cluster of the lost nodes `h2` and `h3` was recovered.

@@ -79,7 +79,7 @@ impl Operations {
         };
         plan(state)?;
         let access = given.state_access(&location, &probe::cluster_id(state)?);
-        let fetch = Request::FetchState { access: access.clone() };
+        let fetch = Request::FetchState { access: access.clone(), accept_loss: true };
         self.probe_all_hosts(context, state, access, request.store).await?;
         // A new state would hide the earlier one, which alone knows the lineages there and their key.
         let is_replaced =

@@ -81,6 +81,7 @@ impl State {
                 is_regular: self.job(&slot.service)?.current()?.tick.is_some()
                     || (self.open_gap(service).is_none()
                         && self.archive_report(service).is_none_or(|it| !it.needs_backup)),
+                is_independent: lineage?.test_failure.is_some(),
             },
         };
         self.lineage_grant(service, Some((service.to_string(), data, work)))

@@ -57,6 +57,9 @@ pub enum Work {
         tested: Option<String>,
         /// Whether the schedule or an operator has asked for it. Otherwise an incremental backup is enough (B9).
         is_regular: bool,
+        /// Whether the latest restore test has failed, so that this backup must not depend on earlier objects (B19).
+        #[serde(default)]
+        is_independent: bool,
     },
     /// Restore this backup from the repository alone, verify the result, and delete it (B12).
     Test(TakenBackup),
@@ -66,7 +69,7 @@ pub enum Work {
         data: String,
         /// `None`: the end of the archive, or the latest backup.
         to: Option<Timestamp>,
-        /// Whether the restore may end at a gap before that.
+        /// Whether the restore may end at a gap before that, or take an earlier backup than a damaged one.
         accept_loss: bool,
         /// Whether the result is a copy, which must not act in place of the original.
         is_copy: bool,
@@ -91,8 +94,15 @@ pub enum JobReport {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum JobOutcome {
-    /// `oldest` is the earliest time that can be restored after the expiry. The backup counts even if that has failed.
-    BackedUp { backup: TakenBackup, oldest: Timestamp, expiry_failure: Option<String> },
+    /// The backup is stored.
+    BackedUp {
+        backup: TakenBackup,
+        /// The earliest time that can be restored after the expiry.
+        oldest: Timestamp,
+        /// A fault that another backup would not repair: damaged data, or a failed expiry.
+        #[serde(rename = "expiry_failure")]
+        problem: Option<String>,
+    },
     /// The backup with this label was restored and verified.
     Tested { label: String, duration_ms: u64 },
     /// A test could not be attempted on this host, for example because of too little space.

@@ -21,7 +21,7 @@ impl AgentHandle {
         // A backup that hangs must not delay the probe of new keys.
         let (kind, subject) = match request {
             Request::Probe { token, .. } | Request::EndProbe { token, .. } => ("store-probe", token),
-            Request::FetchState { access } => ("store-read", &access.path),
+            Request::FetchState { access, .. } => ("store-read", &access.path),
             Request::SaveState { access, .. } | Request::DeleteLineage { access } => {
                 ("store-write", &access.path)
             }

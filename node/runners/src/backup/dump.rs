@@ -12,6 +12,7 @@ use muster_core::spec::RoleSpec;
 use muster_core::time::Timestamp;
 use tokio::process::Command;
 
+use super::fallback::restore_first;
 use super::restic::{Meter, Restic, supervise};
 use crate::replica::backend::{Error, Progress};
 use crate::replica::external::External;
@@ -37,9 +38,12 @@ pub(crate) async fn run(order: &JobOrder, progress: &Progress) -> Result<JobOutc
     let job =
         Job { role, data: Path::new(&role.data), secrets, restic: Restic::new(&order.access)?, progress };
     match &order.work {
-        Work::Backup { keep, tested, .. } => job.back_up(*keep, tested.as_deref()).await,
+        Work::Backup { keep, tested, is_independent, .. } => {
+            job.restic.prepare(*is_independent).await?;
+            job.back_up(*keep, tested.as_deref()).await
+        }
         Work::Test(backup) => job.test(backup).await,
-        Work::Restore { data, to, .. } => job.restore(data, *to).await,
+        Work::Restore { data, to, accept_loss, .. } => job.restore(data, *to, *accept_loss).await,
     }
 }
 
@@ -55,7 +59,6 @@ struct Job<'a> {
 
 impl Job<'_> {
     async fn back_up(&self, keep: Duration, tested: Option<&str>) -> Result<JobOutcome, Error> {
-        self.restic.prepare().await?;
         let time = next_second().await;
         let mut dump = spawn(&self.role.dump, self.data, Stdio::null())?;
         let pipe = take_output(&mut dump)?;
@@ -84,10 +87,17 @@ impl Job<'_> {
         Ok(JobOutcome::Tested { label: backup.label.clone(), duration_ms })
     }
 
-    async fn restore(&self, set: &str, to: Option<Timestamp>) -> Result<JobOutcome, Error> {
-        let backup = self.restic.select(to).await?;
-        self.stage(set, &backup).await?.complete(backup.time).await?;
-        Ok(JobOutcome::Restored { point: backup.time })
+    async fn restore(
+        &self,
+        set: &str,
+        to: Option<Timestamp>,
+        accept_loss: bool,
+    ) -> Result<JobOutcome, Error> {
+        let candidates = self.restic.select(to, accept_loss).await?;
+        let stage = |backup: TakenBackup| async move { Ok((self.stage(set, &backup).await?, backup.time)) };
+        let (staging, point) = restore_first(candidates, accept_loss, stage).await?;
+        staging.complete(point).await?;
+        Ok(JobOutcome::Restored { point })
     }
 
     /// Loads a backup beside the data directory. A failure leaves nothing; [`Error::Full`] means too little space.

@@ -79,8 +79,8 @@ async fn attempt(order: &JobOrder, listener: UnixListener, agent_user: u32) -> R
     let result = tokio::select! { result = work(order, &progress) => result, never = forward => never };
     let mut outcome = result.unwrap_or_else(|error| JobOutcome::Failed(error.to_string()));
     let summary = match &mut outcome {
-        JobOutcome::BackedUp { backup, expiry_failure, .. } => {
-            *expiry_failure = expiry_failure.as_deref().map(clean);
+        JobOutcome::BackedUp { backup, problem, .. } => {
+            *problem = problem.as_deref().map(clean);
             Ok(format!("backup {} is complete", backup.label))
         }
         JobOutcome::Tested { label, .. } => Ok(format!("backup {label} has passed the restore test")),

@@ -16,6 +16,7 @@ pub use self::transfer::{Meter, success, supervise, transfer};
 use self::transfer::{REQUEST_TIME, request};
 use super::memory_file::MemoryFile;
 use super::pgbackrest::{self, PgBackRest};
+use super::{fallback, versions};
 use crate::replica::backend::{Error, Progress};
 use crate::replica::process;
 
@@ -94,6 +95,31 @@ impl Restic {
         snapshots::parse(&success(output)?).map(Some)
     }
 
+    /// All snapshots for a restore. `snapshots` omits one that it cannot read, and exits with 0; `list` has its ID. Its time is
+    /// unknown, so it may be the latest.
+    pub(super) async fn restorable_snapshots(&self, accept_loss: bool) -> Result<Vec<Snapshot>, Error> {
+        let Some(first) = self.snapshots().await? else { return Ok(Vec::new()) };
+        let ids = success(request(self.reader("list").arg("snapshots"), REQUEST_TIME).await?)?;
+        let is_read = |id: &str, all: &[Snapshot]| all.iter().any(|snapshot| snapshot.id == id);
+        if ids.lines().all(|id| is_read(id, &first)) {
+            return Ok(first);
+        }
+
+        // A backup or an expiry between two requests looks like damage.
+        let second = self.snapshots().await?.unwrap_or_default();
+        let later_ids = success(request(self.reader("list").arg("snapshots"), REQUEST_TIME).await?)?;
+        let is_unreadable =
+            |id: &&str| !is_read(id, &first) && !is_read(id, &second) && later_ids.contains(id);
+        match ids.lines().find(is_unreadable) {
+            Some(id) if !accept_loss => Err(Error::Failed(format!(
+                "the backup {}/snapshots/{id} is unreadable, and may be the latest; {}",
+                self.access.path,
+                fallback::REMEDY
+            ))),
+            Some(_) | None => Ok(second),
+        }
+    }
+
     /// Creates the repository if it is missing, and returns its snapshots.
     pub(super) async fn open(&self) -> Result<Vec<Snapshot>, Error> {
         // After any other failure, version 0.14 could overwrite an existing repository.
@@ -132,13 +158,22 @@ impl Restic {
     }
 
     /// Creates the repository if it is missing, and removes all locks. Only a backup job may call it, whose lease excludes
-    /// other writers.
+    /// other writers. After `is_independent`, the next snapshot refers to no object that the store has lost.
     ///
     /// # Errors
     /// If restic fails.
-    pub async fn prepare(&self) -> Result<(), Error> {
+    pub async fn prepare(&self, is_independent: bool) -> Result<(), Error> {
         self.open().await?;
-        self.run("unlock", &["--remove-all"]).await
+        self.run("unlock", &["--remove-all"]).await?;
+        if !is_independent {
+            return Ok(());
+        }
+
+        let version = versions::read(process::command(PROGRAM).arg("version")).await?;
+        let has_new_name = version >= [0, 16, 0];
+        let mut command = self.command(if has_new_name { "repair" } else { "rebuild-index" });
+        command.args(has_new_name.then_some("index"));
+        transfer(command, Meter::None).await.map(drop)
     }
 
     /// Creates a snapshot. `source` adds the paths, or `--stdin` and the input, to the command.
@@ -182,7 +217,7 @@ impl Restic {
         Ok(JobOutcome::BackedUp {
             backup,
             oldest: snapshots::window_start(&all, cutoff).unwrap_or(time),
-            expiry_failure: expiry.err().map(|error| error.to_string()),
+            problem: expiry.as_ref().err().map(super::expiry_problem),
         })
     }
 
@@ -195,12 +230,12 @@ impl Restic {
         transfer(command, Meter::None).await.map(drop)
     }
 
-    /// The latest complete backup, up to a time.
+    /// The complete backups up to a time, latest first.
     ///
     /// # Errors
-    /// If restic fails, or there is none.
-    pub async fn select(&self, to: Option<Timestamp>) -> Result<TakenBackup, Error> {
-        snapshots::select(&self.snapshots().await?.unwrap_or_default(), to).map_err(Error::Failed)
+    /// If restic fails, if there is none, or without `accept_loss` if one is unreadable.
+    pub async fn select(&self, to: Option<Timestamp>, accept_loss: bool) -> Result<Vec<TakenBackup>, Error> {
+        snapshots::select(&self.restorable_snapshots(accept_loss).await?, to).map_err(Error::Failed)
     }
 
     /// Restores the files of a backup below `target`, and verifies them. `options` are those of `restic restore`.

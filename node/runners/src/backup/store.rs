@@ -46,7 +46,12 @@ pub enum Request {
     /// Adds a backup of the state, and expires old ones.
     SaveState { access: Access, incarnation: u64, revision: u64, time: Timestamp, file: StateFile },
     /// Reads the latest state of the highest incarnation. A read-only key is enough.
-    FetchState { access: Access },
+    FetchState {
+        access: Access,
+        /// Whether an earlier state may replace a damaged one.
+        #[serde(default)]
+        accept_loss: bool,
+    },
     /// Deletes all objects of a lineage.
     DeleteLineage { access: Access },
 }
@@ -82,7 +87,7 @@ impl Request {
             Self::Probe { access, .. }
             | Self::EndProbe { access, .. }
             | Self::SaveState { access, .. }
-            | Self::FetchState { access }
+            | Self::FetchState { access, .. }
             | Self::DeleteLineage { access } => access,
         }
     }
@@ -108,7 +113,9 @@ pub async fn perform(request: &Request) -> Result<Response, String> {
             Request::SaveState { access, incarnation, revision, time, file } => {
                 state::save(access, (*incarnation, *revision), *time, file).await?;
             }
-            Request::FetchState { access } => return state::fetch(access).await.map(Response::State),
+            Request::FetchState { access, accept_loss } => {
+                return state::fetch(access, *accept_loss).await.map(Response::State);
+            }
             Request::DeleteLineage { access } => delete(access).await?,
         }
         Ok(Response::Done)

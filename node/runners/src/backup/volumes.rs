@@ -6,6 +6,7 @@ use muster_core::time::Timestamp;
 use muster_core::volume::staging::TEST;
 use tokio::process::Command;
 
+use super::fallback::restore_first;
 use super::restic::Restic;
 use super::space;
 use crate::replica::backend::{Error, Progress};
@@ -20,10 +21,10 @@ pub(crate) async fn run(order: &JobOrder, progress: &Progress) -> Result<JobOutc
     let restorer =
         |id| Restorer { restic: &restic, staging: Staging::new(data, &order.service, id), progress };
     match &order.work {
-        Work::Backup { keep, tested, .. } => {
+        Work::Backup { keep, tested, is_independent, .. } => {
             // The snapshots were taken just before this program started.
             let time = clock::wall_now();
-            restic.prepare().await?;
+            restic.prepare(*is_independent).await?;
             // With relative paths, each volume is a directory at the top of the backup, with the attributes of its root.
             let source = |command: &mut Command| {
                 command.current_dir(SNAPSHOT_DIRECTORY).args(data.volumes.iter().map(|(name, _)| name));
@@ -32,7 +33,7 @@ pub(crate) async fn run(order: &JobOrder, progress: &Progress) -> Result<JobOutc
             restic.complete(uploaded, time, *keep, tested.as_deref()).await
         }
         Work::Test(backup) => restorer(TEST).test(backup).await,
-        Work::Restore { data: id, to, .. } => restorer(id).restore(*to).await,
+        Work::Restore { data: id, to, accept_loss, .. } => restorer(id).restore(*to, *accept_loss).await,
     }
 }
 
@@ -55,15 +56,20 @@ impl Restorer<'_> {
         Ok(JobOutcome::Tested { label: backup.label.clone(), duration_ms })
     }
 
-    async fn restore(&self, to: Option<Timestamp>) -> Result<JobOutcome, Error> {
+    async fn restore(&self, to: Option<Timestamp>, accept_loss: bool) -> Result<JobOutcome, Error> {
         // An import may already be reading the result of an earlier attempt.
         if let Some(point) = self.staging.completed() {
             return Ok(JobOutcome::Restored { point });
         }
+        let candidates = self.restic.select(to, accept_loss).await?;
+        restore_first(candidates, accept_loss, |backup| self.restore_backup(backup)).await
+    }
+
+    async fn restore_backup(&self, backup: TakenBackup) -> Result<JobOutcome, Error> {
         self.on_disk(Staging::delete).await?;
-        let backup = self.restic.select(to).await?;
         let (bytes, point) = (backup.bytes, backup.time);
-        self.on_disk(move |staging| staging.check_space(bytes)).await?;
+        let has_space = self.on_disk(move |staging| staging.check_space(bytes)).await;
+        has_space.map_err(|error| Error::Full(error.to_string()))?;
         let prepare = async {
             self.fetch(&backup).await?;
             // Small files take more space than their sizes.

@@ -27,12 +27,13 @@ const INSTALLABLE: [(&str, &str); 4] = [
 ];
 
 /// Reads a kit from a file, or with `-` from stdin, and fetches the state. Neither is written to a disk.
-pub(super) async fn fetch(file: &Path) -> Result<Source, RecoverError> {
+pub(super) async fn fetch(file: &Path, accept_loss: bool) -> Result<Source, RecoverError> {
     let kit =
         if file == Path::new("-") { Kit::read_from(std::io::stdin(), "on stdin")? } else { Kit::read(file)? };
     let failed = |cause| RecoverError::Repository { url: kit.location.url.clone(), cause };
-    let response =
-        store::perform(&Request::FetchState { access: kit.state_access() }).await.map_err(failed)?;
+    let response = store::perform(&Request::FetchState { access: kit.state_access(), accept_loss })
+        .await
+        .map_err(failed)?;
     let Response::State(state) = response else {
         return Err(failed("the store returned no state".to_owned()));
     };

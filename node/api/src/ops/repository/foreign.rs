@@ -32,10 +32,11 @@ impl Operations {
         &self,
         context: &CallContext,
         kit: &str,
+        accept_loss: bool,
     ) -> Result<ForeignRepository, ApiError> {
         let kit = Kit::read_from(kit.as_bytes(), "in the request")
             .map_err(|error| Refusal::Backup(error.to_string()))?;
-        let fetch = Request::FetchState { access: kit.state_access() };
+        let fetch = Request::FetchState { access: kit.state_access(), accept_loss };
         let response = self.use_store(context, &fetch).await;
         let Response::State(file) = response.map_err(|why| unreadable(&kit, why))? else {
             return Err(ApiError::Internal("the store has returned no state".to_owned()));

@@ -87,7 +87,7 @@ impl Operations {
             Some(_) if copy.is_none() => {
                 return Err(refuse("a kit restores only a copy; add --as NAME".to_owned()).into());
             }
-            Some(kit) => Some(self.read_foreign(context, &kit.text).await?),
+            Some(kit) => Some(self.read_foreign(context, &kit.text, start.accept_loss).await?),
             None => None,
         };
         let _lock = self.lock_repository(context).await?;

@@ -196,12 +196,17 @@ impl State {
 
     fn record_outcome(&mut self, service: &ServiceName, kind: JobKind, node: NodeId, outcome: &JobOutcome) {
         let (revision, time, has_gap) = (self.revision, self.now, self.open_gap(service).is_some());
+        // Up to version 0.5.0, the only problem is a failed expiry, and jobs report only its cause.
+        let subject = match self.has_features(features::LEVEL_19_SAFE_RESTORES) {
+            true => "",
+            false => "cannot delete expired backups; check that the store's key may delete: ",
+        };
         let Some((node, lineage)) = self.node_name(node).zip(self.data_backups.open_lineage_mut(service))
         else {
             return;
         };
         match (kind, outcome) {
-            (JobKind::Backup, JobOutcome::BackedUp { backup, oldest, expiry_failure })
+            (JobKind::Backup, JobOutcome::BackedUp { backup, oldest, problem })
                 if backup.text_bytes() <= MAX_RESULT_BYTES =>
             {
                 // Only the primary can tell whether the backup follows an open gap.
@@ -212,7 +217,9 @@ impl State {
                 lineage.gaps.retain(|(_, end)| end > oldest);
                 lineage.first_backup.get_or_insert(revision);
                 lineage.backup = Some(backup.clone());
-                lineage.backup_failure = expiry_failure.as_ref().map(|cause| stored(&format!("it has stored the data, but cannot delete expired backups; check that the store's key may delete: {cause}")));
+                lineage.backup_failure = problem
+                    .as_ref()
+                    .map(|text| stored(&format!("it has stored the data, but {subject}{text}")));
             }
             (JobKind::Backup, JobOutcome::Failed(cause)) => lineage.backup_failure = Some(stored(cause)),
             (JobKind::Test, JobOutcome::Tested { label, duration_ms }) => {

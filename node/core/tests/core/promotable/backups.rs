@@ -118,7 +118,7 @@ fn take_backup(world: &mut World) -> NodeId {
     pass_time(world);
     let backup = TakenBackup { label: "F".to_owned(), time: world.now, ..TakenBackup::default() };
     let oldest = lineage(world).window.map_or(world.now, |(from, _)| from);
-    end_job(world, JobKind::Backup, JobOutcome::BackedUp { backup, oldest, expiry_failure: None })
+    end_job(world, JobKind::Backup, JobOutcome::BackedUp { backup, oldest, problem: None })
 }
 
 fn pass_test(world: &mut World) -> NodeId {
@@ -248,9 +248,9 @@ fn a_failed_expiry_is_reported_and_its_backup_counts() {
     for (failure, expected) in [(Some("denied"), Condition::Failing), (None, Condition::Ok)] {
         world.must(Command::Job { service: JobKind::Backup.job_name(&name("db")), command: JobCommand::Run });
         pass_time(&mut world);
-        let (oldest, expiry_failure) = (world.now, failure.map(str::to_owned));
+        let (oldest, problem) = (world.now, failure.map(str::to_owned));
         let backup = TakenBackup { time: oldest, ..TakenBackup::default() };
-        end_job(&mut world, JobKind::Backup, JobOutcome::BackedUp { backup, oldest, expiry_failure });
+        end_job(&mut world, JobKind::Backup, JobOutcome::BackedUp { backup, oldest, problem });
         pass_time(&mut world);
         assert_eq!((condition(&world), lineage(&world).window), (expected, Some((oldest, oldest))));
         assert!(attempt(&world, JobKind::Backup).is_none(), "the backup is not repeated");

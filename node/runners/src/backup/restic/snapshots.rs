@@ -47,10 +47,17 @@ pub(super) fn parse(json: &str) -> Result<Vec<Snapshot>, Error> {
     list.map_err(|error| Error::Failed(format!("cannot read restic's list of snapshots: {error}")))
 }
 
-pub(super) fn select(all: &[Snapshot], to: Option<Timestamp>) -> Result<TakenBackup, String> {
-    let usable =
-        all.iter().filter_map(Snapshot::backup).filter(|backup| to.is_none_or(|to| backup.time <= to));
-    usable.max_by_key(|backup| backup.time).ok_or_else(|| match all.iter().filter_map(Snapshot::time).min() {
+/// The complete backups up to a time, latest first. It is never empty.
+pub(super) fn select(all: &[Snapshot], to: Option<Timestamp>) -> Result<Vec<TakenBackup>, String> {
+    let complete = all.iter().filter_map(Snapshot::backup);
+    let mut usable: Vec<_> = complete.filter(|backup| to.is_none_or(|to| backup.time <= to)).collect();
+    usable.sort_by_key(|backup| backup.time);
+    usable.reverse();
+    if !usable.is_empty() {
+        return Ok(usable);
+    }
+
+    Err(match all.iter().filter_map(Snapshot::time).min() {
         Some(first) => {
             format!("the backups begin at {}; choose a later time", UtcTime(first.0.saturating_add(999)))
         }
@@ -93,8 +100,8 @@ mod tests {
     #[test]
     fn incomplete_snapshots_are_never_restored_and_expire() {
         let all = listed(&[Some(10), Some(20), Some(30), Some(40), None]);
-        assert_eq!(select(&all, None).unwrap().label, "3");
-        assert_eq!(select(&all, Some(Timestamp(29))).unwrap().label, "1");
+        assert_eq!(select(&all, None).unwrap()[0].label, "3");
+        assert_eq!(select(&all, Some(Timestamp(29))).unwrap()[0].label, "1");
         assert!(select(&all, Some(Timestamp(9))).is_err());
         assert_eq!(expired(&all, Timestamp(35), Some("0")), ["1", "4"]);
     }
@@ -108,7 +115,8 @@ mod tests {
             let gone = expired(&all, Timestamp(cutoff), Some("0"));
             let left: Vec<_> = all.iter().filter(|it| !gone.contains(&it.id.as_str())).cloned().collect();
             let to = Some(Timestamp(cutoff + later));
-            prop_assert_eq!(select(&left, to), select(&all, to));
+            let latest = |all| select(all, to).map(|usable| usable[0].clone());
+            prop_assert_eq!(latest(&left), latest(&all));
             prop_assert!(!gone.contains(&"0"));
         }
 

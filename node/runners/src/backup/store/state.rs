@@ -11,6 +11,7 @@ use muster_core::time::Timestamp;
 
 use super::{StateFile, within};
 use crate::backup::check_mounted;
+use crate::backup::fallback::restore_first;
 use crate::backup::memory_file::MemoryFile;
 use crate::backup::restic::{self, Meter, Restic, Snapshot};
 use crate::replica::backend::Error;
@@ -59,7 +60,16 @@ pub(super) async fn save(
             let _repeated_by_the_next_backup = restic.forget(&expired).await;
         }
     }
-    saved.map(drop)
+    saved?;
+
+    if earlier.iter().filter_map(version).any(|(incarnation, _)| incarnation > own.0) {
+        return Err(Error::Failed(
+            "another cluster was rebuilt from these backups, and the recovery kit now restores that one; if it was \
+             abandoned, run 'musterctl backup disable', and enable backups with another URL and a new kit"
+                .to_owned(),
+        ));
+    }
+    Ok(())
 }
 
 /// A cluster never removes the backups of its successor.
@@ -75,16 +85,22 @@ fn expired(all: &[Snapshot], own: Version) -> Vec<&str> {
     unneeded.map(|(_, it)| it.id.as_str()).collect()
 }
 
-pub(super) async fn fetch(access: &Access) -> Result<StateFile, Error> {
+pub(super) async fn fetch(access: &Access, accept_loss: bool) -> Result<StateFile, Error> {
     check_mounted(access).await?;
     let restic = Restic::new(access)?;
-    let all = within(OPEN_TIME, restic.snapshots()).await?.unwrap_or_default();
-    let (_, id) = all.iter().filter_map(|it| Some((version(it)?, &it.id))).max().ok_or_else(|| {
-        Error::Failed(format!(
+    let all = within(OPEN_TIME, restic.restorable_snapshots(accept_loss)).await?;
+    let mut candidates: Vec<_> = all.iter().filter(|it| version(it).is_some()).collect();
+    candidates.sort_by_key(|it| Reverse(version(it)));
+    if candidates.is_empty() {
+        return Err(Error::Failed(format!(
             "{} has no backup in {}; check the recovery kit",
             access.location.url, access.path
-        ))
-    })?;
+        )));
+    }
+    restore_first(candidates, accept_loss, |snapshot| download(&restic, &snapshot.id)).await
+}
+
+async fn download(restic: &Restic, id: &str) -> Result<StateFile, Error> {
     let dump = process::spawn(restic.reader("dump").args([id, FILE_NAME]))?;
     let ended = dump.finish(&[], Keep::First(MAX_FILE_BYTES), Leftovers::Await, std::future::pending()).await;
     let ended = ended.map_err(|error| Error::Failed(format!("cannot wait for restic: {error}")))?;

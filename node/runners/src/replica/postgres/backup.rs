@@ -13,15 +13,21 @@ use muster_base::clock;
 use muster_core::calendar::UtcTime;
 use muster_core::repository::{DataSource, JobOrder, JobOutcome, TakenBackup, Work};
 use muster_core::spec::PostgresSpec;
+use muster_core::time::Timestamp;
 
+use self::catalog::{Catalog, Kind};
 use self::plan::{Plan, Request};
 use self::repository::Repository;
 use self::restore::Restore;
 use super::Layout;
+use crate::backup::expiry_problem;
 use crate::replica::backend::{Error, Progress};
 use crate::replica::log_line;
 use crate::replica::parked::{self, Staging};
 use crate::task_clock;
+
+/// The most backups that one restore tries.
+const MAX_RESTORE_ATTEMPTS: usize = 5;
 
 /// Does the work of one attempt.
 pub(crate) async fn run(order: &JobOrder, progress: &Progress) -> Result<JobOutcome, Error> {
@@ -31,7 +37,11 @@ pub(crate) async fn run(order: &JobOrder, progress: &Progress) -> Result<JobOutc
     let layout_of = |spec: &PostgresSpec| Layout::without_passwords(spec, spec.data.as_ref());
     let job = Job { layout: layout_of(spec)?, repository: Repository::new(&order.access)?, progress };
     match &order.work {
-        Work::Backup { keep, tested, is_regular } => job.back_up(*keep, tested.as_deref(), *is_regular).await,
+        Work::Backup { keep, tested, is_regular, is_independent } => {
+            job.report("reading the list of backups");
+            let usual = job.repository.catalog(None).await?.next_kind(clock::wall_now(), *is_regular);
+            job.back_up(if *is_independent { Kind::Full } else { usual }, *keep, tested.as_deref()).await
+        }
         Work::Test(backup) => job.test(backup).await,
         Work::Restore { data, to, accept_loss, is_copy, primary, wal_end } => {
             let primary = primary.as_deref().map(layout_of).transpose()?;
@@ -61,15 +71,8 @@ impl Job<'_> {
         }
     }
 
-    async fn back_up(
-        &self,
-        keep: Duration,
-        tested: Option<&str>,
-        is_regular: bool,
-    ) -> Result<JobOutcome, Error> {
+    async fn back_up(&self, kind: Kind, keep: Duration, tested: Option<&str>) -> Result<JobOutcome, Error> {
         let Self { layout, repository, .. } = self;
-        self.report("reading the list of backups");
-        let kind = repository.catalog(None).await?.next_kind(clock::wall_now(), is_regular);
         let report = |share| self.report(format!("taking {}: {share}%", kind.description()));
         repository.back_up(layout, kind, report).await?;
         self.report("archiving a restore point");
@@ -79,20 +82,23 @@ impl Job<'_> {
             Error::Failed("the repository does not list the new backup; check the store".to_owned())
         })?;
         let label = latest.label.clone();
-        if latest.is_damaged() {
-            return Err(Error::Failed(format!(
-                "backup {label} has pages with invalid checksums, so the primary's data is damaged; switch over, and run \
-                 'musterctl service reinit' for this instance"
-            )));
-        }
+
         let kept = catalog.retained(clock::wall_now().minus(keep), tested);
-        let mut expiry_failure = None;
+        let mut problem = None;
         if kept.len() < catalog.backups.len() {
             self.report("deleting expired backups");
-            expiry_failure = repository.expire(layout, kept).await.err().map(|error| error.to_string());
+            problem = repository.expire(layout, kept).await.as_ref().err().map(expiry_problem);
         }
+        // The job succeeds, because each repetition would store the same damage again.
+        if latest.is_damaged() {
+            problem = Some(format!(
+                "backup {label} has pages with invalid checksums, so the primary's data is damaged; switch over, run \
+                 'musterctl service reinit' for that instance, and take another backup"
+            ));
+        }
+
         let backup = TakenBackup { label, time: latest.time(), bytes: latest.bytes(), marker };
-        Ok(JobOutcome::BackedUp { backup, oldest: kept.first().unwrap_or(latest).time(), expiry_failure })
+        Ok(JobOutcome::BackedUp { backup, oldest: kept.first().unwrap_or(latest).time(), problem })
     }
 
     async fn test(&self, backup: &TakenBackup) -> Result<JobOutcome, Error> {
@@ -108,7 +114,10 @@ impl Job<'_> {
             self.report("reading the list of backups");
             let catalog = self.repository.catalog(None).await?;
             let plan = Plan::read(&self.repository, &catalog, &request, &staging.work()).await?;
-            Restore::new(self, &staging, &plan).run(true).await
+            let restore = Restore::new(self, &staging, &plan);
+            let version = restore.check().await?;
+            restore.fetch().await?;
+            restore.finish(version, true).await
         };
         let result = work.await;
         let duration_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -140,12 +149,7 @@ impl Job<'_> {
             request.marker = marker::write(&primary).await.map_err(skip).ok();
         }
         let staging = self.stage(set).await?;
-        let work = async {
-            self.report("listing the WAL archive");
-            let plan = Plan::read(&self.repository, &catalog, &request, &staging.work()).await?;
-            Restore::new(self, &staging, &plan).run(is_copy).await
-        };
-        match work.await {
+        match self.restore_any(&staging, &catalog, request, is_copy).await {
             Ok(point) => {
                 self.report("writing the data to disk");
                 staging.complete(point).await.map(|()| JobOutcome::Restored { point })
@@ -154,6 +158,41 @@ impl Job<'_> {
                 staging.discard().await;
                 Err(error)
             }
+        }
+    }
+
+    /// Restores the best backup whose files are intact. An earlier one must have the WAL up to the same end (B20).
+    async fn restore_any(
+        &self,
+        staging: &Staging,
+        catalog: &Catalog,
+        mut request: Request,
+        is_copy: bool,
+    ) -> Result<Timestamp, Error> {
+        self.report("listing the WAL archive");
+        let mut plan = Plan::read(&self.repository, catalog, &request, &staging.work()).await?;
+        let mut attempts = 0;
+        loop {
+            let restore = Restore::new(self, staging, &plan);
+            let version = restore.check().await?;
+            let failure = match restore.fetch().await {
+                Ok(()) => return restore.finish(version, is_copy).await,
+                Err(failure @ Error::Failed(_)) => failure,
+                Err(error) => return Err(error),
+            };
+
+            attempts += 1;
+            request.usable_backups = catalog.fallback(&plan.backup, attempts);
+            if request.usable_backups.is_none() || attempts == MAX_RESTORE_ATTEMPTS {
+                return Err(failure);
+            }
+            let earlier = match Plan::read(&self.repository, catalog, &request, &staging.work()).await {
+                Ok(earlier) if earlier.segments.last() >= plan.segments.last() => earlier,
+                Ok(_) | Err(_) => return Err(failure),
+            };
+            log_line(format_args!("restoring backup {} instead: {failure}", earlier.backup.label));
+            staging.clear().await?;
+            plan = earlier;
         }
     }
 

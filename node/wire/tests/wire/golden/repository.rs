@@ -51,11 +51,7 @@ pub fn archive_report() -> ArchiveReport {
 
 pub fn commands() -> Vec<Command> {
     let outcomes = [
-        JobOutcome::BackedUp {
-            backup: backup(),
-            oldest: Timestamp(5),
-            expiry_failure: Some("denied".into()),
-        },
+        JobOutcome::BackedUp { backup: backup(), oldest: Timestamp(5), problem: Some("denied".into()) },
         JobOutcome::Tested { label: "F".into(), duration_ms: 6 },
         JobOutcome::Untested("full".into()),
         JobOutcome::Restored { point: Timestamp(7) },

@@ -161,6 +161,18 @@ impl Catalog {
         }
     }
 
+    /// How many of the oldest backups are worth trying after `failed`, which was the failure with this number. After two failures,
+    /// the damage is probably in a backup on which both depend, so the others up to their full backup are skipped.
+    pub fn fallback(&self, failed: &Backup, failures: usize) -> Option<usize> {
+        let earlier = &self.backups[..self.backups.iter().position(|backup| backup.label == failed.label)?];
+        let next = if failures == 1 || failed.kind == Kind::Full {
+            earlier.len().checked_sub(1)
+        } else {
+            earlier.iter().rposition(|backup| backup.kind == Kind::Full)
+        };
+        next.map(|index| index + 1)
+    }
+
     /// The backups that remain, so that every time from `since` on and the tested backup can be restored.
     pub fn retained(&self, since: Timestamp, tested: Option<&str>) -> &[Backup] {
         let all = &self.backups;
@@ -205,6 +217,23 @@ pub(super) mod tests {
         let kinds =
             [(7, true), (8, true), (8, false)].map(|(now, regular)| catalog.next_kind(day(now), regular));
         assert_eq!(kinds, [Kind::Diff, Kind::Full, Kind::Incr]);
+    }
+
+    #[test]
+    fn a_restore_falls_back_to_the_previous_backup_then_its_full_one_and_then_an_earlier_week() {
+        let all = catalog(&[
+            ("full", 1, 1),
+            ("diff", 1, 2),
+            ("full", 1, 3),
+            ("diff", 1, 4),
+            ("diff", 1, 5),
+            ("diff", 1, 6),
+        ]);
+        let mut tried = vec![&all.backups[5]];
+        while let Some(usable) = all.fallback(tried[tried.len() - 1], tried.len()) {
+            tried.push(&all.backups[usable - 1]);
+        }
+        assert_eq!(tried.iter().map(|backup| &backup.label).collect::<Vec<_>>(), ["6", "5", "3", "2", "1"]);
     }
 
     #[test]

@@ -24,6 +24,8 @@ pub(super) struct Request {
     pub wal_end: Option<WalEnd>,
     pub to: Option<Timestamp>,
     pub accept_loss: bool,
+    /// Only so many of the oldest backups may be used, because a later one is damaged.
+    pub usable_backups: Option<usize>,
 }
 
 /// The point at which a replay ends.
@@ -85,7 +87,8 @@ impl Request {
             self.label.as_ref().is_none_or(|label| *label == backup.label)
                 && self.to.is_none_or(|to| backup.time() <= to)
         };
-        let mut all: Vec<_> = catalog.backups.iter().rev().filter(fits).collect();
+        let usable = catalog.backups.iter().take(self.usable_backups.unwrap_or(usize::MAX));
+        let mut all: Vec<_> = usable.rev().filter(fits).collect();
         all.sort_by_key(|backup| backup.is_damaged());
         Err(Error::Failed(match (&self.label, catalog.backups.first()) {
             _ if !all.is_empty() => return Ok(all),

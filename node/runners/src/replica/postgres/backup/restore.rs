@@ -67,16 +67,26 @@ impl<'a> Restore<'a> {
         Self { job, staging, plan, layout }
     }
 
-    /// Returns the time of the last commit, or else that of the backup. [`Error::Full`] means too little space.
-    pub async fn run(self, is_copy: bool) -> Result<Timestamp, Error> {
+    /// Checks the programs and the free space, and returns the major version. [`Error::Full`] means too little space, also in the
+    /// later steps.
+    pub async fn check(&self) -> Result<u32, Error> {
         let plan = self.plan;
         let version = self.check_programs().await?;
         let wal_bytes = plan.segment_bytes.saturating_mul(plan.segments.len() as u64).min(MAX_WAL_BYTES);
-        if let Some(problem) = self.staging.lack_of_space(plan.backup.bytes().saturating_add(wal_bytes)) {
-            return Err(Error::Full(problem));
+        match self.staging.lack_of_space(plan.backup.bytes().saturating_add(wal_bytes)) {
+            Some(problem) => Err(Error::Full(problem)),
+            None => Ok(version),
         }
+    }
+
+    /// Downloads the files of the backup.
+    pub async fn fetch(&self) -> Result<(), Error> {
+        self.staging.watch_space(self.restore_files()).await
+    }
+
+    /// Replays the WAL. Returns the time of the last commit, or else that of the backup.
+    pub async fn finish(self, version: u32, is_copy: bool) -> Result<Timestamp, Error> {
         let work = async {
-            self.restore_files().await?;
             let server = self.reach_target().await?;
             let point = self.prepare_database(server.log.last_commit.as_deref(), is_copy).await?;
             server.stop().await?;

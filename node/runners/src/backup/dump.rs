@@ -1,5 +1,6 @@
-//! Backups through the role commands `dump` and `load` (B7). A pipe connects each of them to restic.
+//! Backups through the role commands `dump` and `load` (B7). A dump waits in a file for its upload.
 
+use std::io::ErrorKind;
 use std::path::Path;
 use std::pin::pin;
 use std::process::Stdio;
@@ -13,7 +14,7 @@ use muster_core::time::Timestamp;
 use tokio::process::Command;
 
 use super::fallback::restore_first;
-use super::restic::{Meter, Restic, supervise};
+use super::restic::{Meter, Restic, Uploaded, supervise};
 use crate::replica::backend::{Error, Progress};
 use crate::replica::external::External;
 use crate::replica::parked::{self, Staging};
@@ -59,21 +60,69 @@ struct Job<'a> {
 
 impl Job<'_> {
     async fn back_up(&self, keep: Duration, tested: Option<&str>) -> Result<JobOutcome, Error> {
-        let time = next_second().await;
-        let mut dump = spawn(&self.role.dump, self.data, Stdio::null())?;
-        let pipe = take_output(&mut dump)?;
-        let source = |command: &mut Command| {
-            command.args(["--stdin", "--stdin-filename", FILE]).stdin(pipe);
+        let mut time = next_second().await;
+        let uploaded = match self.upload_through_file().await {
+            Err(Error::Full(cause)) => {
+                log_line(format_args!("uploading the dump while it is written, because {cause}"));
+                // An interrupted upload has left its lock.
+                self.restic.prepare(false).await?;
+                time = next_second().await;
+                self.upload_through_pipe().await?
+            }
+            result => result?,
         };
-        // restic takes any end of its input for a success.
-        let uploaded =
-            both(self.restic.upload(source, self.progress), self.finish("role.dump", dump)).await?;
         if uploaded.bytes == 0 {
             return Err(Error::Failed(
                 "role.dump has printed nothing; write the dump to standard output".to_owned(),
             ));
         }
         self.restic.complete(uploaded, time, keep, tested).await
+    }
+
+    /// The server need not wait for the store, which could exceed its timeouts. [`Error::Full`] means too little space.
+    async fn upload_through_file(&self) -> Result<Uploaded, Error> {
+        let staging = Staging::begin(self.data, parked::DUMP, External::default()).await?;
+        let path = staging.work().join("dump");
+        let work = async {
+            if staging.lack_of_space(1).is_some() {
+                return Err(no_space());
+            }
+            self.write_dump(&path).await?;
+            self.upload(std::fs::File::open(&path).map_err(Error::io("open", &path))?.into()).await
+        };
+        // The database keeps writing during the upload, which can take hours.
+        let result = staging.watch_space(work).await;
+        staging.discard().await;
+        result.map_err(|error| if matches!(error, Error::Full(_)) { no_space() } else { error })
+    }
+
+    async fn write_dump(&self, path: &Path) -> Result<(), Error> {
+        self.progress.send_replace(Some("writing the dump to the local disk".to_owned()));
+        let mut file = tokio::fs::File::create(path).await.map_err(Error::io("create", path))?;
+        let mut dump = spawn(&self.role.dump, self.data, Stdio::null())?;
+        let mut output =
+            dump.0.stdout.take().ok_or_else(|| Error::Failed("role.dump has no output".to_owned()))?;
+        let copy = async {
+            tokio::io::copy(&mut output, &mut file).await.map(drop).map_err(|error| match error.kind() {
+                ErrorKind::StorageFull | ErrorKind::QuotaExceeded => no_space(),
+                _ => Error::io("write", path)(error),
+            })
+        };
+        tokio::try_join!(copy, self.finish("role.dump", dump)).map(drop)
+    }
+
+    async fn upload_through_pipe(&self) -> Result<Uploaded, Error> {
+        let mut dump = spawn(&self.role.dump, self.data, Stdio::null())?;
+        let pipe = take_output(&mut dump)?;
+        // restic takes any end of its input for a success.
+        both(self.upload(pipe), self.finish("role.dump", dump)).await
+    }
+
+    async fn upload(&self, input: Stdio) -> Result<Uploaded, Error> {
+        let source = |command: &mut Command| {
+            command.args(["--stdin", "--stdin-filename", FILE]).stdin(input);
+        };
+        self.restic.upload(source, self.progress).await
     }
 
     async fn test(&self, backup: &TakenBackup) -> Result<JobOutcome, Error> {
@@ -150,6 +199,10 @@ impl Job<'_> {
         let cause = text.lines().map(str::trim).rfind(|line| !line.is_empty()).unwrap_or("no message");
         Err(Error::Failed(format!("{name} failed ({status}): {cause}")))
     }
+}
+
+fn no_space() -> Error {
+    Error::Full("the disk has no space for it".to_owned())
 }
 
 /// Waits for a whole second, so that the time which is printed for a backup also selects it.

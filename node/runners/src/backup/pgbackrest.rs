@@ -1,6 +1,7 @@
 //! The options with which pgBackRest uses one path of the repository. The host's own configuration is never read.
 
 use std::path::Path;
+use std::time::Duration;
 
 use muster_core::repository::{Access, Store};
 use tokio::process::Command;
@@ -8,12 +9,20 @@ use tokio::process::Command;
 use super::memory_file::MemoryFile;
 pub use super::versions::check_supports;
 use crate::replica::backend::Error;
-use crate::replica::process;
+use crate::replica::{log_line, process};
+use crate::task_clock;
 
 /// The name of the program.
 pub const PROGRAM: &str = "pgbackrest";
 /// The stanza of every lineage.
 pub const STANZA: &str = "db";
+/// The part of pgBackRest's message for the status "Too Many Requests".
+pub const THROTTLED: &str = "failed with 429";
+/// The seconds between the attempts of a throttled command.
+pub const THROTTLING_PAUSES: [u64; 4] = [2, 4, 8, 16];
+/// The error for a store in which `repo-ls` finds only `.`.
+pub const CANNOT_LIST: &str = "the store responds for a directory as for an object, so pgBackRest cannot list or restore its \
+    archive; SeaweedFS does that in a bucket with versions; use another store or bucket";
 const VARIABLE_PREFIX: &str = "PGBACKREST_";
 /// Parts of pgBackRest's messages, each with its remedy.
 const REMEDIES: [(&[&str], &str); 5] = [
@@ -55,6 +64,8 @@ impl PgBackRest {
     pub(super) fn command_without_stanza(&self, verb: &str) -> Command {
         let mut command = process::command(PROGRAM);
         self.configure(command.current_dir("/").args(["--no-config", verb]));
+        // The label of a backup is its local time, and must not precede that of the previous one.
+        command.env("TZ", "UTC");
         if nix::unistd::geteuid().is_root() {
             // pgBackRest 2.60 refuses root without this option. Older versions only warn about an unknown variable.
             command.env(format!("{VARIABLE_PREFIX}ALLOW_ROOT"), "y");
@@ -93,7 +104,29 @@ pub fn success(output: process::Output) -> Result<String, Error> {
     let code = code.map(|(code, _)| format!(", {code}")).unwrap_or_default();
     let remedy = REMEDIES.iter().find(|(signs, _)| signs.iter().any(|sign| cause.contains(sign)));
     let remedy = remedy.map(|(_, remedy)| format!("; {remedy}")).unwrap_or_default();
-    Err(Error::Failed(format!("{PROGRAM} failed: {cause}{code}{remedy}")))
+    let hint = error.lines().find_map(|line| line.trim_start().strip_prefix("HINT: "));
+    let hint = hint.map(|hint| format!(" ({hint})")).unwrap_or_default();
+    Err(Error::Failed(format!("{PROGRAM} failed: {cause}{code}{hint}{remedy}")))
+}
+
+/// Repeats a command for as long as the store throttles it. pgBackRest does that itself only since version 2.57.
+///
+/// # Errors
+/// Any other error, or the last one.
+pub async fn retry_throttled<T, F>(attempt: impl Fn() -> F) -> Result<T, Error>
+where
+    F: Future<Output = Result<T, Error>>,
+{
+    for seconds in THROTTLING_PAUSES {
+        match attempt().await {
+            Err(error) if error.to_string().contains(THROTTLED) => {
+                log_line(format_args!("the store limits requests; trying again in {seconds} s"));
+                task_clock::sleep(Duration::from_secs(seconds)).await;
+            }
+            result => return result,
+        }
+    }
+    attempt().await
 }
 
 /// Version 2.55 prints its warnings about the options to stdout, before it applies the log levels.

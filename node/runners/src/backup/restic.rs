@@ -9,6 +9,7 @@ use std::time::Duration;
 use muster_core::repository::{Access, JobOutcome, Store, TakenBackup};
 use muster_core::time::Timestamp;
 use serde::Deserialize;
+use tempfile::TempDir;
 use tokio::process::Command;
 
 pub(super) use self::snapshots::{Snapshot, tags};
@@ -28,6 +29,8 @@ const HOST: &str = "muster";
 const NO_REPOSITORY: i32 = 10;
 /// The messages of older versions in that case, for S3 and for a directory.
 const NO_CONFIG: [&str; 2] = ["The specified key does not exist", "config: no such file or directory"];
+/// Unlike `/tmp`, it is usually on a disk.
+const CACHE_PARENT: &str = "/var/tmp";
 /// The most snapshots that expire at once, which bounds the command line.
 const MAX_EXPIRED: usize = 1000;
 
@@ -36,6 +39,7 @@ pub struct Restic {
     access: Access,
     variables: Vec<(&'static str, String)>,
     ca: Option<MemoryFile>,
+    cache: Option<TempDir>,
 }
 
 /// A snapshot that does not count as a backup before [`Restic::complete`].
@@ -63,14 +67,28 @@ impl Restic {
             ]),
         }
         let ca = access.location.ca.as_ref().map(|pem| MemoryFile::new(pem.as_bytes())).transpose()?;
-        Ok(Self { access: access.clone(), variables, ca })
+        Ok(Self { access: access.clone(), variables, ca, cache: None })
+    }
+
+    /// Uses a temporary cache, without which each directory of a backup needs a request. It begins empty, so that a test reads the
+    /// store.
+    #[must_use]
+    pub fn with_cache(self) -> Self {
+        Self {
+            cache: tempfile::Builder::new().prefix("muster-restic-").tempdir_in(CACHE_PARENT).ok(),
+            ..self
+        }
     }
 
     pub(super) fn command(&self, verb: &str) -> Command {
         let mut command = process::command(PROGRAM);
         // pgBackRest uses no proxy, and both programs must reach the same store.
         process::remove_variables(&mut command, &["RESTIC_", "AWS_", "HTTPS_PROXY", "https_proxy"]);
-        command.current_dir("/").envs(self.variables.iter().cloned()).args([verb, "--no-cache", "--quiet"]);
+        command.current_dir("/").envs(self.variables.iter().cloned()).args([verb, "--quiet"]);
+        match &self.cache {
+            Some(cache) => command.arg("--cache-dir").arg(cache.path()),
+            None => command.arg("--no-cache"),
+        };
         if let Some(ca) = &self.ca {
             command.arg("--cacert").arg(ca.path());
         }

@@ -17,7 +17,7 @@ pub(crate) async fn run(order: &JobOrder, progress: &Progress) -> Result<JobOutc
     let DataSource::Volumes(data) = &order.data else {
         return Err(Error::Failed(format!("the service {} has no volumes", order.service)));
     };
-    let restic = Restic::new(&order.access)?;
+    let restic = Restic::new(&order.access)?.with_cache();
     let restorer =
         |id| Restorer { restic: &restic, staging: Staging::new(data, &order.service, id), progress };
     match &order.work {

@@ -39,6 +39,8 @@ use crate::task_clock::sleep;
 
 /// Takes the place of a set's ID in a restore test.
 pub(crate) const TEST: &str = "test";
+/// Takes the place of a set's ID for a dump that waits for its upload.
+pub(crate) const DUMP: &str = "dump";
 const RECEIPT: &str = "restored.json";
 /// The pause between two searches for data to delete.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3);
@@ -228,7 +230,7 @@ pub(super) async fn sweep(
 fn disposable(directive: &Directive, own: &Report) -> Vec<String> {
     let is_replicated =
         own.data == Data::Present && matches!(own.activity, Activity::Primary | Activity::Streaming);
-    let mut sets = vec![TEST.to_owned()];
+    let mut sets = vec![TEST.to_owned(), DUMP.to_owned()];
     if let Some(DirectoryOrder { kept, discarded, .. }) = &directive.directories
         && is_replicated
     {

@@ -106,18 +106,26 @@ async fn use_objects(access: &Access) -> Result<(), Error> {
             ))
         })?;
         // restic authenticates the content, so this also fails if the store has changed it.
-        restic.run_within(READ_TIME, "cat", &["config", "--no-lock"]).await.map_err(failed("read an object"))
+        restic
+            .run_within(READ_TIME, "cat", &["config", "--no-lock"])
+            .await
+            .map_err(failed("read an object"))?;
+        // A restore finds the WAL in this way.
+        let listed =
+            request(&files, "repo-ls", &["--recurse", &name]).await.map_err(failed("list the store"))?;
+        let is_listed = listed.lines().any(|line| line == "config");
+        if is_listed { Ok(()) } else { Err(Error::Failed(pgbackrest::CANNOT_LIST.to_owned())) }
     };
     let used = used.await;
     let deleted = request(&files, "repo-rm", &["--recurse", &name]).await;
     // Hosts with the same message are reported together, so it must not contain the random name.
-    used.and(deleted.map_err(failed("delete an object")))
+    used.and(deleted.map(drop).map_err(failed("delete an object")))
         .map_err(|error| Error::Failed(error.to_string().replace(&name, "_probe")))
 }
 
-async fn request(program: &PgBackRest, verb: &str, arguments: &[&str]) -> Result<(), Error> {
+async fn request(program: &PgBackRest, verb: &str, arguments: &[&str]) -> Result<String, Error> {
     let mut command = program.command_without_stanza(verb);
-    pgbackrest::success(process::run(command.arg(IO_TIMEOUT).args(arguments), PROBE_TIME).await?).map(drop)
+    pgbackrest::success(process::run(command.arg(IO_TIMEOUT).args(arguments), PROBE_TIME).await?)
 }
 
 /// The paths in a directory store.

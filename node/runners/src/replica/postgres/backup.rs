@@ -21,6 +21,7 @@ use self::repository::Repository;
 use self::restore::Restore;
 use super::Layout;
 use crate::backup::expiry_problem;
+use crate::backup::pgbackrest::retry_throttled;
 use crate::replica::backend::{Error, Progress};
 use crate::replica::log_line;
 use crate::replica::parked::{self, Staging};
@@ -74,7 +75,7 @@ impl Job<'_> {
     async fn back_up(&self, kind: Kind, keep: Duration, tested: Option<&str>) -> Result<JobOutcome, Error> {
         let Self { layout, repository, .. } = self;
         let report = |share| self.report(format!("taking {}: {share}%", kind.description()));
-        repository.back_up(layout, kind, report).await?;
+        retry_throttled(|| repository.back_up(layout, kind, report)).await?;
         self.report("archiving a restore point");
         let marker = Some(marker::write(layout).await?);
         let catalog = repository.catalog(None).await?;

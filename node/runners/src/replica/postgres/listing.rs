@@ -8,7 +8,7 @@ use tokio::process::Command;
 
 use super::copy;
 use super::tools::MAX_LINE_BYTES;
-use crate::backup::pgbackrest::STANZA;
+use crate::backup::pgbackrest::{CANNOT_LIST, STANZA};
 use crate::replica::backend::Error;
 use crate::replica::process;
 use crate::task_clock::timeout;
@@ -37,8 +37,10 @@ impl Listing {
     pub async fn read(pgbackrest: &mut Command, segment_bytes: u64) -> Result<Self, Error> {
         let mut job = process::spawn(pgbackrest.args(["--recurse", &format!("archive/{STANZA}")]))?;
         let (mut listing, mut count, mut errors) = (Self::new(segment_bytes), 0, String::new());
+        let mut is_object = false;
         let names = copy::read_lines(job.0.stdout.take(), NAME, |line| {
             count += 1;
+            is_object |= line == ".";
             if count <= MAX_FILES {
                 listing.add(line);
             }
@@ -51,6 +53,9 @@ impl Listing {
         let late = |_| Error::Failed(format!("{NAME} did not finish within {} s", LIST_TIME.as_secs()));
         timeout(LIST_TIME, async { tokio::join!(names, messages).0 }).await.map_err(late)??;
         copy::finish(job, NAME, errors).await?;
+        if is_object {
+            return Err(Error::Failed(CANNOT_LIST.to_owned()));
+        }
         if count > MAX_FILES {
             return Err(Error::Failed(format!(
                 "the archive has more than {MAX_FILES} files; lower backup.keep"

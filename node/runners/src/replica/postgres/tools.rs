@@ -25,6 +25,21 @@ pub(super) const MAX_LINE_BYTES: usize = 16 * 1024;
 /// The `application_name` of the programs. It differs from those of standbys, or a base backup would confirm commits.
 pub(super) const APPLICATION: &str = "muster-copy";
 
+/// The timeouts that are meant for applications, each with the first major version that has it.
+const TIMEOUTS: [(&str, u32); 5] = [
+    ("statement_timeout", OLDEST_VERSION),
+    ("lock_timeout", OLDEST_VERSION),
+    ("idle_in_transaction_session_timeout", OLDEST_VERSION),
+    ("idle_session_timeout", 14),
+    ("transaction_timeout", 17),
+];
+
+/// The value of `PGOPTIONS` that exempts a long session from those timeouts.
+pub(super) fn without_timeouts(version: u32) -> String {
+    let known = TIMEOUTS.iter().filter(|(_, since)| version >= *since);
+    known.map(|(name, _)| format!("-c {name}=0")).collect::<Vec<_>>().join(" ")
+}
+
 fn program(layout: &Layout, name: &str) -> Command {
     let mut command = process::command(Path::new(layout.spec.programs.directory()).join(name));
     // The task has these for `service exec`. In the server, they would redirect a subscription or a foreign table without a port.

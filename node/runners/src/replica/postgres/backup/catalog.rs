@@ -6,6 +6,7 @@ use muster_core::promotion::Position;
 use muster_core::time::Timestamp;
 use serde::Deserialize;
 
+use crate::backup::pgbackrest::THROTTLED;
 use crate::replica::postgres::history::segment_name;
 use crate::replica::postgres::pgbackrest::Tablespace;
 use crate::replica::postgres::sql::parse_lsn;
@@ -122,6 +123,10 @@ impl Catalog {
         Err(if message.contains("failed with 403") || message.contains("failed with 401") {
             "the store refuses the key; run 'musterctl backup enable' with a valid key, or use a current kit"
                 .to_owned()
+        } else if message.contains(THROTTLED) {
+            format!(
+                "the request for the list of backups has {THROTTLED} (Too Many Requests); try again later"
+            )
         } else if ["CryptoError", "FormatError", "ChecksumError"].iter().any(|name| message.contains(name)) {
             "cannot decrypt the list of backups, so the key is wrong or the list is damaged; use the kit of this repository"
                 .to_owned()

@@ -140,7 +140,7 @@ impl Plan {
         let (candidates, bytes) = (request.candidates(catalog)?, catalog.segment_bytes());
         let timeline_of =
             |backup: &Backup| segment_start(&backup.archive.start, bytes).unwrap_or_default().timeline;
-        let listing = Listing::read(&mut repository.0.command("repo-ls"), bytes).await?;
+        let listing = repository.listing(bytes).await?;
         let marked = request.marker.as_ref().and_then(|marker| segment_start(&marker.segment, bytes));
         let known = request.last_needed_segment().and_then(|name| segment_start(name, bytes));
         let (mut last, mut lost_history) = (marked.or(listing.newest().max(known)).unwrap_or_default(), None);

@@ -14,7 +14,7 @@ use tokio_util::codec::{AnyDelimiterCodec, FramedRead};
 
 use super::Job;
 use super::plan::{Plan, Target};
-use crate::backup::pgbackrest::{PROGRAM, STANZA};
+use crate::backup::pgbackrest::{PROGRAM, STANZA, THROTTLED, THROTTLING_PAUSES};
 use crate::replica::backend::Error;
 use crate::replica::postgres::copy::COPY_SILENCE;
 use crate::replica::postgres::tools::{self, ControlData, MAX_LINE_BYTES};
@@ -134,14 +134,27 @@ async fn inherited_settings(layout: &Layout) -> Result<Vec<String>, Error> {
     Ok(INHERITED.map(setting).into_iter().chain(libraries).collect())
 }
 
-fn recovery_settings(plan: &Plan, target: &Target) -> Vec<String> {
-    // PostgreSQL takes an ordinary failure for the end of the WAL. Status 255 is fatal.
+/// Fetches a segment of the plan, and repeats a throttled request.
+fn restore_command() -> String {
     let fetch =
         format!("{PROGRAM} --no-config --stanza={STANZA} archive-get %f \"$PWD/%p\" --pg1-path=\"$PWD\"");
+    let pauses = THROTTLING_PAUSES.map(|seconds| seconds.to_string()).join(" ");
+    // PostgreSQL takes an ordinary failure for the end of the WAL. Status 255 is fatal.
+    format!(
+        "grep -qxF %f \"$MUSTER_SEGMENTS\" || exit 1; \
+         for pause in {pauses} 0; do \
+         error=$({fetch} 2>&1) && exit; \
+         case $error in *'{THROTTLED}'*) sleep $pause;; *) break;; esac; \
+         done; \
+         echo \"$error\" >&2; exit 255"
+    )
+}
+
+fn recovery_settings(plan: &Plan, target: &Target) -> Vec<String> {
     let action = if matches!(target, Target::Before(_)) { "shutdown" } else { "promote" };
     let timeline = if plan.changes_timeline { plan.timeline.to_string() } else { "current".to_owned() };
     let mut all = vec![
-        format!("restore_command=grep -qxF %f \"$MUSTER_SEGMENTS\" || exit 1; {fetch} || exit 255"),
+        format!("restore_command={}", restore_command()),
         format!("recovery_target_timeline={timeline}"),
         format!("recovery_target_action={action}"),
         format!("recovery_target_inclusive={}", !matches!(target, Target::Before(_))),

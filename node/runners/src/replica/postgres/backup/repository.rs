@@ -12,11 +12,12 @@ use muster_core::time::Timestamp;
 use tokio::process::Command;
 
 use super::catalog::{Backup, Catalog, Kind};
-use crate::backup::pgbackrest::{self, PROGRAM, PgBackRest, STANZA};
+use crate::backup::pgbackrest::{self, PROGRAM, PgBackRest, STANZA, retry_throttled};
 use crate::replica::backend::Error;
 use crate::replica::log_line;
+use crate::replica::postgres::listing::Listing;
 use crate::replica::postgres::pgbackrest::share;
-use crate::replica::postgres::tools::MAX_LINE_BYTES;
+use crate::replica::postgres::tools::{self, MAX_LINE_BYTES};
 use crate::replica::postgres::{Layout, copy, history};
 use crate::replica::process::{self, Output};
 use crate::task_clock::sleep;
@@ -80,9 +81,21 @@ impl Repository {
 
     /// All backups, or one with its tablespaces.
     pub async fn catalog(&self, label: Option<&str>) -> Result<Catalog, Error> {
-        let mut command = self.0.command("info");
-        command.arg("--output=json").args(label.map(|label| format!("--set={label}")));
-        Catalog::parse(&request(&mut command).await?).map_err(Error::Failed)
+        retry_throttled(|| async {
+            let mut command = self.0.command("info");
+            command.arg("--output=json").args(label.map(|label| format!("--set={label}")));
+            Catalog::parse(&request(&mut command).await?).map_err(Error::Failed)
+        })
+        .await
+    }
+
+    /// The names of the archived files.
+    pub async fn listing(&self, segment_bytes: u64) -> Result<Listing, Error> {
+        retry_throttled(|| async { Listing::read(&mut self.0.command("repo-ls"), segment_bytes).await }).await
+    }
+
+    async fn request(&self, verb: &str, arguments: &[&str]) -> Result<String, Error> {
+        retry_throttled(|| async { request(self.0.command(verb).args(arguments)).await }).await
     }
 
     /// Fetches the history file of a timeline to a directory, and returns the ends of its ancestors.
@@ -95,8 +108,7 @@ impl Repository {
         let name = history::file_name(timeline);
         let (source, path) =
             (format!("archive/{STANZA}/{}/{name}", catalog.archive_id()), directory.join(name));
-        fs::write(&path, request(self.0.command("repo-get").arg(source)).await?)
-            .map_err(Error::io("write", &path))?;
+        fs::write(&path, self.request("repo-get", &[&source]).await?).map_err(Error::io("write", &path))?;
         history::ancestors(directory, timeline)
     }
 
@@ -110,7 +122,8 @@ impl Repository {
             format!("--pg1-user={}", primary.user),
             format!("--process-max={}", processes().div_ceil(2)),
         ]);
-        transfer(command.env("PGOPTIONS", "-c statement_timeout=0 -c lock_timeout=0"), report).await
+        let version = tools::program_version(primary).await?;
+        transfer(command.env("PGOPTIONS", tools::without_timeouts(version)), report).await
     }
 
     /// Deletes the backups and the WAL that precede `kept`.
@@ -145,10 +158,9 @@ impl Repository {
 
     /// The time at which the store received a segment, rounded up.
     pub async fn archived_at(&self, catalog: &Catalog, segment: &str) -> Result<Timestamp, Error> {
-        let mut command = self.0.command("repo-ls");
-        command.args(["--output=json", &format!("--filter=^{segment}-")]);
+        let directory = format!("archive/{STANZA}/{}/{segment:.16}", catalog.archive_id());
         let json =
-            request(command.arg(format!("archive/{STANZA}/{}/{segment:.16}", catalog.archive_id()))).await?;
+            self.request("repo-ls", &["--output=json", &format!("--filter=^{segment}-"), &directory]).await?;
         let files: BTreeMap<String, serde_json::Value> = serde_json::from_str(&json).unwrap_or_default();
         let seconds = files.values().find_map(|file| file["time"].as_u64());
         let time = seconds.map(|seconds| Timestamp(seconds.saturating_add(1).saturating_mul(1000)));

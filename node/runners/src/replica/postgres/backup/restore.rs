@@ -12,6 +12,7 @@ use postgres_protocol::escape::escape_literal;
 use super::Job;
 use super::plan::{Plan, Target};
 use super::private_server::PrivateServer;
+use crate::backup::pgbackrest::retry_throttled;
 use crate::replica::backend::Error;
 use crate::replica::parked::Staging;
 use crate::replica::postgres::pgbackrest::Tablespace;
@@ -81,7 +82,11 @@ impl<'a> Restore<'a> {
 
     /// Downloads the files of the backup.
     pub async fn fetch(&self) -> Result<(), Error> {
-        self.staging.watch_space(self.restore_files()).await
+        let attempt = || async {
+            self.staging.clear().await?;
+            self.restore_files().await
+        };
+        self.staging.watch_space(retry_throttled(attempt)).await
     }
 
     /// Replays the WAL. Returns the time of the last commit, or else that of the backup.
@@ -183,8 +188,7 @@ impl<'a> Restore<'a> {
     /// again, and ends just after the previous commit.
     async fn repeat_until(&self, last_commit: Option<String>) -> Result<PrivateServer, Error> {
         log_line("the replay has ended within a DROP DATABASE; restoring again, up to the commit before it");
-        self.staging.clear().await?;
-        self.restore_files().await?;
+        self.fetch().await?;
         let mut target = Target::Consistent;
         if let Some(time) = last_commit {
             let stopped = self.replay(&Target::Before(time)).await?;

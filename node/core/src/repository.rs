@@ -15,6 +15,7 @@ mod jobs;
 mod messages;
 mod obstacle;
 mod restore;
+mod undone_releases;
 mod upkeep;
 
 use std::sync::Arc;

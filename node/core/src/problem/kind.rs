@@ -246,6 +246,9 @@ problem_kinds! {
     /// A restore has prepared its data, and waits for a host that is drained, in maintenance or without its agent. The service
     /// keeps its present data meanwhile.
     RESTORE_BLOCKED = "restore_blocked": Host, Warning, None, InMessage;
+    /// A database was restored to a time before the release command of a service that waits for it, so that service's version may
+    /// lack its migration.
+    RELEASE_UNDONE = "release_undone": Host, Warning, None, InMessage;
     /// The data that a restore or its rollback has replaced still takes space.
     RESTORE_KEEPS_DATA = "restore_keeps_data": Host, Advice, None,
         Step("check the data in use, and then delete the other with 'musterctl service restore SERVICE --finish'");

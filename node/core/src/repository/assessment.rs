@@ -368,6 +368,7 @@ impl State {
                 problems.push(Problem::new(kind::RESTORE_KEEPS_DATA, message).of(service));
             }
         }
+        problems.extend(self.undone_release_problems());
         problems
     }
 

@@ -1,8 +1,9 @@
 //! `service restore`: begins, rolls back or finishes the restore of a service's data. The cluster does the work, so the command
 //! can be interrupted and repeated.
 
+use muster_core::problem::kind;
 use muster_proto::v1 as pb;
-use muster_view::data_backup::{DataBackups, DataRestore, ServiceRestored};
+use muster_view::data_backup::{DataBackups, DataRestore, ServiceBackup, ServiceRestored};
 use muster_view::outcome::Outcome;
 use muster_view::state::{DataRestoreStage as Stage, HasState, ReplicaState, ReplicationState, ServiceState};
 use pb::restore_service_request::Act;
@@ -40,6 +41,8 @@ pub async fn restore(run: &mut Run, args: &RestoreArgs) -> Result<Exit, Failure>
         let revision = restore_of(&now, name).map(|it| it.revision);
         let (after, status) = follow(run, name, revision, args.rollback).await?;
         now = after;
+        let undone = status.problems.iter().filter(|problem| problem.kind == kind::RELEASE_UNDONE);
+        outcome.warnings.extend(undone.map(|problem| problem.message.clone()));
         if is_start && find_service(&status, name)?.state() == ServiceState::Stopped {
             outcome.warnings.push(format!("service {name} is stopped; run 'musterctl service start {name}'"));
         }
@@ -106,9 +109,28 @@ async fn confirm(run: &mut Run, args: &RestoreArgs, backups: &DataBackups) -> Re
         (true, _) => format!("the data that service {name} had before its restore will be deleted on every host, after which no rollback is possible"),
         (false, _) => format!(
             "service {name} will restart with the data of {}, without any later writes (its present data is kept for a rollback)",
-            to.as_deref().unwrap_or("its latest backup")
+            describe_data(backups.services.iter().find(|it| it.service == *name), args)
         ),
     })
+}
+
+/// Names the time of the data that a restore will give. Only PostgreSQL can return to any time.
+fn describe_data(backups: Option<&ServiceBackup>, args: &RestoreArgs) -> String {
+    let is_continuous = backups.is_some_and(|it| it.method.as_deref() == Some("postgres"));
+    let latest = backups.and_then(|it| it.last_backup.as_ref());
+    let archived = backups.and_then(|it| it.restorable.as_ref());
+    let data = match (args.to, latest, archived) {
+        (Some(to), ..) if is_continuous => iso(to.0),
+        (None, Some(_), Some(archived)) if is_continuous => {
+            format!("the end of its WAL archive, which is known to reach {}", archived.until)
+        }
+        (to, Some(latest), _) if to.is_none_or(|to| latest.time_ms <= to.0) => {
+            format!("its backup of {}", latest.time)
+        }
+        (Some(to), ..) => format!("its last backup before {}", iso(to.0)),
+        (None, ..) => "its latest backup".to_owned(),
+    };
+    if args.accept_loss { format!("{data}, or with earlier data if that is damaged") } else { data }
 }
 
 /// The same command can mean a new restore days later, so its lack of an effect must be visible.

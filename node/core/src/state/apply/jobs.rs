@@ -42,7 +42,9 @@ impl State {
                 Ok(self.fire(name, firing, events))
             }
             JobCommand::Run => {
-                self.check_is_no_release_job(name)?;
+                if service.spec.release_of().and_then(|owner| self.undone_release(owner)).is_none() {
+                    self.check_is_no_release_job(name)?;
+                }
                 match self.queue_run(name, None, None, events) {
                     Ok(()) => Ok(Effect::TOPOLOGY),
                     Err(reason) => refuse(&self.describe_refused_run(name, reason)),

@@ -217,10 +217,11 @@ impl State {
         let awaited = service.and_then(|service| service.progress.release.as_ref()?.run);
         let wanted = service.and_then(|service| service.spec.release_job());
         let is_misplaced = wanted.is_some_and(|wanted| wanted.placement != job.spec.placement);
+        let is_repetition = self.undone_release(owner).is_some();
         let owner = owner.clone();
         if !is_needed {
             let _exists = self.remove_service(name, &mut Vec::new());
-        } else if !is_placed && run.is_some_and(|run| Some(run.id) != awaited) {
+        } else if !is_placed && !is_repetition && run.is_some_and(|run| Some(run.id) != awaited) {
             self.cancel_runs(name, None, "its version was replaced or stopped", events);
         } else if !is_placed && run.is_some() && is_misplaced {
             // The next step queues another run with the corrected rules.

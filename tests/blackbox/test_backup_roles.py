@@ -95,6 +95,9 @@ def site():
         site.ctl("secret", "create", "password", input=site.password)
         site.ctl("service", "apply", "-f", "-", input=json.dumps({"service": [site.service(each) for each in ENGINES]}))
         schema = """CREATE DATABASE shop; CREATE TABLE shop.item (name CHAR(9) PRIMARY KEY);
+            CREATE TABLE shop.price (cents INT) WITH SYSTEM VERSIONING;
+            CREATE TABLE shop.gone (id INT); CREATE VIEW shop.invalid AS SELECT id FROM shop.gone; DROP TABLE shop.gone;
+            INSERT INTO shop.price (cents) VALUES (10); UPDATE shop.price SET cents = 20;
             GRANT ALL ON shop.* TO app IDENTIFIED BY 'app'"""
         primary = site.host("mariadb")
         primary.run("mariadb", "--no-defaults", "-S", primary.dir / "mariadb/data/muster.sock", "-e", schema)
@@ -156,6 +159,8 @@ def test_a_restore_in_place_replicates_with_the_current_password(site):
         site.add(name, "new")
         assert site.items(name) == {"saved", "new"}
         wait_for(lambda name=name: site.items(name, state="streaming") == {"saved", "new"}, "the standby's copy")
+    history = "SELECT cents FROM price FOR SYSTEM_TIME ALL ORDER BY cents"
+    assert site.ask("mariadb", "", history) == site.ask("mariadb", "", history, state="streaming") == ["10", "20"]
 
 
 @pytest.mark.parametrize("name", ENGINES)

@@ -114,7 +114,7 @@ pub(super) fn drain(
     let has_member = state.replica_sets.values().any(|set| set.member_on(node.id).is_some());
     if has_member && state.has_features(muster_core::state::features::LEVEL_19_NEEDED_MEMBERS) {
         summary.push_str(&format!(
-            "; a database that needs its copy on {0} starts it again, unless 'musterctl node maintenance on {0}' follows the drain",
+            "; a database that needs its copy on {0} starts it again, unless the drain is past its deadline or 'musterctl node maintenance on {0}' follows it",
             node.name
         ));
     }

@@ -61,8 +61,11 @@ impl ReplicaSet {
             return Some(Need::SwitchoverTarget);
         }
 
-        // A broken standby keeps no commit going, and must not block the drain that precedes its repair.
-        let is_broken = member.report.problem.is_some() && !self.is_streaming(context, id);
+        // A broken standby keeps no commit going, and must not block the drain that precedes its repair. A problem can also be a
+        // mere warning, so a stopped standby, and one that was started again for this need, get their chance to stream.
+        let has_problem = self.live_report(context, id).is_some_and(|report| report.problem.is_some());
+        let is_restarted = member.drain_exemption == DrainExemption::Granted;
+        let is_broken = has_problem && !is_restarted && !self.is_streaming(context, id);
         if is_broken || context.policy.when_alone == WhenAlone::GoOn {
             return None;
         }

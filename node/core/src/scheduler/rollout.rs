@@ -7,11 +7,14 @@ use super::moves::{ask, has_probed, relocate, restartable};
 use super::placement_query::{Choice, PlacementQuery, Purpose};
 use super::plan_context::PlanContext;
 use crate::id::{NodeId, SlotId};
+use crate::plan::{Action, ActionKind};
 use crate::spec::Mode;
 use crate::state::State;
 use crate::state::service::Service;
 use crate::state::slot::{InstanceState, Phase, Placement};
 use crate::time::Timestamp;
+
+const RESTART_REASON: &str = "the service is being restarted";
 
 pub(super) fn roll_out(context: &mut PlanContext<'_>) {
     let work_queue = context.work_queue.by_importance(context, false);
@@ -33,8 +36,17 @@ fn roll_out_service(context: &mut PlanContext<'_>, service: &Service, slots: &[S
         return;
     }
     // The primary of a promotable service comes last, so that its role moves only once.
-    if old.len() > 1 || has_outdated_needed_standby(context, service) {
+    if old.len() > 1 {
         old.retain(|(slot, _)| !context.state.is_primary(slot));
+    } else if let [(slot, placement)] = &old[..]
+        && context.state.is_primary(slot)
+        && let Some(reason) = outdated_needed_standby(context, service)
+    {
+        if let Some(blocked) = &mut context.blocked {
+            let kind = ActionKind::Revoke { generation: placement.generation, target: None };
+            blocked.push((Action { slot: slot.clone(), kind, reason: RESTART_REASON.to_owned() }, reason));
+        }
+        return;
     }
     old.retain(|(slot, from)| !(from.is_running() && has_only_unfit_successors(context, slot)));
     // Instances that are not running go first, because the change may fix them.
@@ -54,19 +66,21 @@ fn roll_out_service(context: &mut PlanContext<'_>, service: &Service, slots: &[S
         if !has_probed(context, choice.target.node, service) {
             continue;
         }
-        if relocate(context, slot, from, &choice, "the service is being restarted") {
+        if relocate(context, slot, from, &choice, RESTART_REASON) {
             return;
         }
     }
 }
 
-/// Whether commits depend on a standby that a drain or maintenance keeps from its update. No standby may have tried the new version.
-fn has_outdated_needed_standby(context: &PlanContext<'_>, service: &Service) -> bool {
+/// Names a standby on which commits depend, and which a drain or maintenance keeps from its update. The primary must wait for it,
+/// because no standby may have tried the new version.
+fn outdated_needed_standby(context: &PlanContext<'_>, service: &Service) -> Option<String> {
     let name = &service.spec.name;
-    let Some((set, members)) = context.state.replica_set(name, context.now) else { return false };
-    context.state.slots_of(name).any(|(id, slot)| {
-        let is_outdated = slot.current().is_some_and(|placement| service.is_outdated(placement));
-        is_outdated && set.need_against_restart(&members, id.index).is_some()
+    let (set, members) = context.state.replica_set(name, context.now)?;
+    context.state.slots_of(name).find_map(|(id, slot)| {
+        slot.current().filter(|placement| service.is_outdated(placement))?;
+        let need = set.need_against_restart(&members, id.index)?;
+        Some(format!("{id} must be restarted first, but {}", set.describe_wait(&members, need)))
     })
 }
 

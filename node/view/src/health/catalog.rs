@@ -100,6 +100,7 @@ fn no_primary(status: &Status, finding: Finding) -> Finding {
             && (node.drain.is_some() || node.maintenance)
             && instances
                 .iter()
+                .filter(|it| !it.read_only)
                 .any(|it| it.node.as_ref() == Some(&node.name) && it.state == ReplicaState::Down)
     };
     if let Some(node) = status.nodes.iter().find(is_restricted)

@@ -91,6 +91,8 @@ fn the_primary_is_not_updated_before_the_only_standby_that_a_drain_has_to_keep()
     drain(&mut world, 1);
     restart(&mut world);
     assert_eq!(pass(&mut world, 10), [0_u64; 0]);
+    let [blocked] = &scheduler::blocked_stops(&world.state, world.now)[..] else { panic!("no reason") };
+    assert!(blocked.reason.starts_with("db/1 must be restarted first"), "{blocked:?}");
 }
 
 #[test]
@@ -188,6 +190,19 @@ fn a_broken_standby_does_not_block_its_drain() {
         report.problem = Some("its disk has failed".to_owned());
     });
     assert_eq!(scheduler::plan(&world.state, world.now).actions.len(), 1);
+}
+
+#[test]
+fn a_warning_of_a_drained_standby_does_not_keep_it_stopped() {
+    let mut world = running(3);
+    amend_report(&mut world, 1, |report| report.problem = Some("a collation has changed".to_owned()));
+    drain(&mut world, 1);
+    pass(&mut world, 1);
+    assert!(!is_placed(&world, 1));
+
+    lose(&mut world, 2);
+    pass(&mut world, 3);
+    assert!(is_placed(&world, 1));
 }
 
 #[test]

@@ -48,6 +48,20 @@ impl State {
         self.maintenance(first.id).or(self.missing_agent(first.id))
     }
 
+    /// The same for a rollback. The previous data needs its own hosts for an election, whether or not the service runs there now.
+    pub(crate) fn rollback_obstacle(&self, service: &ServiceName) -> Option<String> {
+        if !self.has_features(features::LEVEL_19_SAFE_RESTORES) {
+            return None;
+        }
+        let kept = self.data_backups.restores.get(service).and_then(|restore| restore.kept.as_ref());
+        let members = kept.into_iter().flat_map(|set| set.members.values());
+        let hosts = members.filter(|member| member.read_only.is_none()).filter_map(|member| member.node);
+        let mut connected = hosts.filter(|node| self.session_of(*node).is_some());
+
+        self.data_switch_obstacle(service, None)
+            .or_else(|| connected.find_map(|node| self.maintenance(node).or(self.missing_agent(node))))
+    }
+
     /// The obstacle for which a restore with prepared data waits.
     #[must_use]
     pub fn restore_wait(&self, service: &ServiceName) -> Option<&str> {

@@ -426,3 +426,18 @@ fn from_every_stage_the_commands_in_the_refusals_lead_to_another_restore() {
     }
     assert!(seen.contains(&("rolled_back", false, false)) && seen.contains(&("restored", false, false)));
 }
+
+#[test]
+fn a_rollback_is_refused_while_a_host_of_the_previous_data_could_not_start_it() {
+    let mut world = backed_up();
+    start(&mut world, None).unwrap();
+    prepare(&mut world);
+    pass_time(&mut world);
+    let standby = *set(&world).members.keys().find(|id| Some(**id) != primary(&world)).unwrap();
+    drain(&mut world, standby);
+    pass_time(&mut world);
+    world.must(Command::ChangeNode { node: node(&world, standby), change: NodeChange::Maintenance(true) });
+
+    let refusal = request(&mut world, RestoreRequest::RollBack).unwrap_err();
+    assert!(refusal.to_string().contains("is in maintenance"), "{refusal}");
+}

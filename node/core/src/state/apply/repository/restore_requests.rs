@@ -17,6 +17,15 @@ fn refusal(name: &ServiceName, why: impl std::fmt::Display) -> Refusal {
     Refusal::Backup(format!("service {name}: {why}"))
 }
 
+fn check_can_switch(name: &ServiceName, obstacle: Option<String>) -> Result<(), Refusal> {
+    match obstacle {
+        Some(obstacle) => {
+            Err(refusal(name, format!("it cannot be stopped for other data, because {obstacle}")))
+        }
+        None => Ok(()),
+    }
+}
+
 impl State {
     pub(super) fn request_data_restore(
         &mut self,
@@ -214,16 +223,7 @@ impl State {
                 "its major upgrade is unfinished; run 'musterctl service upgrade' with --finish or --rollback, or restore a copy with --as",
             ))
         } else {
-            self.check_can_switch(name)
-        }
-    }
-
-    fn check_can_switch(&self, name: &ServiceName) -> Result<(), Refusal> {
-        match self.data_switch_obstacle(name, None) {
-            Some(obstacle) => {
-                Err(refusal(name, format!("it cannot be stopped for other data, because {obstacle}")))
-            }
-            None => Ok(()),
+            check_can_switch(name, self.data_switch_obstacle(name, None))
         }
     }
 
@@ -242,7 +242,7 @@ impl State {
                 if last.kept.is_none() {
                     self.check_volume_rollback(name).map_err(|why| refusal(name, why))?;
                 }
-                self.check_can_switch(name)?;
+                check_can_switch(name, self.rollback_obstacle(name))?;
                 self.enter_restore_stage(name, RestoreStage::Reverting, "", events);
             }
             RestoreStage::Reverting | RestoreStage::RolledBack | RestoreStage::Failed => {

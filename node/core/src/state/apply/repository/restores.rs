@@ -68,8 +68,11 @@ impl State {
         let is_wanted = self.services.get(name).is_some_and(|service| service.wanted);
         let Some(restore) = self.restore_mut(name) else { return };
         let was_held = restore.holds_service();
+        // One obstacle after another is a single wait.
+        if restore.stage != stage {
+            restore.waiting_since = None;
+        }
         (restore.stage, restore.message) = (stage, stored(message));
-        restore.waiting_since = None;
         if stage == RestoreStage::Failed {
             restore.discard(restore.data.clone());
         } else if stage == RestoreStage::Finished {
@@ -157,8 +160,10 @@ impl State {
     /// The obstacle to a switch to the prepared data. A service without data has nothing to lose by waiting for its hosts.
     fn switch_obstacle(&self, name: &ServiceName) -> Option<String> {
         let restore = self.data_backups.restores.get(name).filter(|restore| !restore.lacks_data)?;
-        let first = if restore.stage == RestoreStage::Reverting { None } else { restore.prepared };
-        self.data_switch_obstacle(name, first.map(|(node, _)| node))
+        if restore.stage == RestoreStage::Reverting {
+            return self.rollback_obstacle(name);
+        }
+        self.data_switch_obstacle(name, restore.prepared.map(|(node, _)| node))
     }
 
     /// Stops the service for the prepared data, or lets it serve for as long as the switch could not finish.

@@ -70,8 +70,8 @@ pub struct Report {
     pub slots: Option<SlotReport>,
     /// PostgreSQL primary: the state of its WAL archive.
     pub archive: Option<ArchiveReport>,
-    /// PostgreSQL: the declared roles that exist with their databases, as far as this run has seen as a primary. `None`: the task
-    /// declares none, or its runner is older than feature level 19.
+    /// PostgreSQL: the declared roles that this run, as a primary, has created with their databases or has failed to create for
+    /// good. `None`: the task declares none, or its runner is older than feature level 19.
     pub declared_roles: Option<BTreeSet<String>>,
 }
 

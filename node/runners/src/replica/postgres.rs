@@ -334,7 +334,7 @@ impl Backend for Postgres {
     }
 
     fn declared_roles(&self) -> Option<BTreeSet<String>> {
-        (!self.layout.spec.databases.is_empty()).then(|| self.primary.databases.applied_roles())
+        (!self.layout.spec.databases.is_empty()).then(|| self.primary.databases.settled_roles())
     }
 
     fn time_lags(&self) -> BTreeMap<MemberId, u64> {

@@ -26,7 +26,12 @@ impl View<'_> {
             failed,
         });
         let is_waiting = service.wanted && !service.is_paused() && service.job.is_none();
-        let Some(message) = service.describe_release_wait().filter(|_| is_waiting) else { return };
+        let Some(mut message) = service.describe_release_wait().filter(|_| is_waiting) else { return };
+        let is_unstarted = service.awaits_own_release() && wait.is_some_and(|wait| wait.run.is_none());
+        if is_unstarted && let Some(obstacle) = self.state.release_obstacle(name) {
+            message.push_str(&format!(", which cannot start yet, because {obstacle}"));
+        }
+
         if status.state() == ServiceState::Unplaced && service.is_held_for_release() {
             (status.state, status.reason) = (ServiceState::Starting.to_string(), message.clone());
         }

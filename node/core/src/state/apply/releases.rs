@@ -243,19 +243,13 @@ impl State {
         else {
             return;
         };
-        if spec.placement.after.iter().any(|other| self.is_preparing_databases(other)) {
+        if self.release_obstacle(name).is_some() {
             return;
         }
-        if self.has_features(features::LEVEL_19_SAFE_RELEASES) {
-            let is_too_soon = self
-                .lost_release(name)
-                .is_some_and(|at| at <= self.now && self.now < at.plus(LOST_RUN_PAUSE));
-            if is_too_soon || spec.placement.after.iter().any(|other| self.would_fail_migration(other)) {
-                return;
-            }
-            if let Some(job) = &mut spec.job {
-                job.timeout.get_or_insert(DEFAULT_TIMEOUT);
-            }
+        if self.has_features(features::LEVEL_19_SAFE_RELEASES)
+            && let Some(job) = &mut spec.job
+        {
+            job.timeout.get_or_insert(DEFAULT_TIMEOUT);
         }
         let (job, id) = (spec.name.clone(), self.revision);
         if self.release_job(name).is_some() {
@@ -276,6 +270,24 @@ impl State {
             self.edit_release_wait(name, |wait| wait.run = Some(id));
             self.pin_release_job(name);
         }
+    }
+
+    /// The reason why the release command of a service may not start now.
+    #[must_use]
+    pub fn release_obstacle(&self, name: &ServiceName) -> Option<String> {
+        let is_level_19 = self.has_features(features::LEVEL_19_SAFE_RELEASES);
+        let is_unready = |other: &&ServiceName| {
+            self.is_preparing_databases(other) || (is_level_19 && self.would_fail_migration(other))
+        };
+        if let Some(database) = self.services.get(name)?.spec.placement.after.iter().find(is_unready) {
+            return Some(format!(
+                "service {database} is being started or updated; see 'musterctl service show {database}'"
+            ));
+        }
+
+        let lost = self.lost_release(name)?;
+        let is_too_soon = is_level_19 && lost <= self.now && self.now < lost.plus(LOST_RUN_PAUSE);
+        is_too_soon.then(|| "the database may still be executing the statement of a lost run".to_owned())
     }
 
     /// A new primary accepts connections before it has created its declared databases. It reports itself as a source afterwards.

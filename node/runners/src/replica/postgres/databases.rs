@@ -26,6 +26,8 @@ pub(super) const COMMENT: &str = "Muster has set the password from the secret of
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The pause after a failure.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// After so many failed rounds, a declaration is unlikely to succeed without an operator.
+const LASTING_FAILURES: u32 = 5;
 /// A repair is reported for this long.
 const REPAIR_REPORT_TIME: Duration = Duration::from_secs(3600);
 /// The most findings, because they share a host's report with its other problems.
@@ -62,6 +64,8 @@ pub(super) struct State {
     applied: Vec<Role>,
     /// The latest finished round.
     last: Round,
+    /// The number of consecutive rounds that have failed with the declaration of `last`.
+    failures: u32,
     /// When the next comparison is due; `None`: at once.
     due: Option<Instant>,
     /// `CREATE DATABASE` can wait for a checkpoint, and must not delay the directives.
@@ -103,8 +107,12 @@ impl State {
         self.due = Some(now + if round.failure.is_some() { RETRY_PAUSE } else { INTERVAL });
         self.repairs.retain(|_, until| now < *until);
         self.repairs.extend(round.repairs.drain(..).map(|repair| (repair, now + REPAIR_REPORT_TIME)));
-        if round.failure.is_none() {
-            self.applied.clone_from(&round.declared);
+        if round.failure.is_none() || round.declared != self.last.declared {
+            self.failures = 0;
+        }
+        match round.failure {
+            None => self.applied.clone_from(&round.declared),
+            Some(_) => self.failures = self.failures.saturating_add(1),
         }
         self.last = round;
     }
@@ -122,9 +130,11 @@ impl State {
         !found.is_ok_and(|found| found == self.last.settled)
     }
 
-    /// The names of the roles that are known to exist with their databases.
-    pub fn applied_roles(&self) -> BTreeSet<String> {
-        self.applied.iter().map(|role| role.name.clone()).collect()
+    /// The names of the roles for which release commands need not wait: they exist with their databases, or that keeps failing.
+    pub fn settled_roles(&self) -> BTreeSet<String> {
+        // One faulty declaration must not hold up the applications of the other databases.
+        let roles = if self.failures >= LASTING_FAILURES { &self.last.declared } else { &self.applied };
+        roles.iter().map(|role| role.name.clone()).collect()
     }
 
     /// The differences that need an operator, and the recent repairs.

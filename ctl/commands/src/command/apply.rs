@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use muster_core::id::ServiceName;
 use muster_core::problem::kind;
-use muster_core::spec::{Mode, ServiceSpec};
+use muster_core::spec::{Confirmations, Mode, ServiceSpec};
 use muster_core::state::job::Cursor;
 use muster_core::time::Timestamp;
 use muster_cron::Schedule;
@@ -162,7 +162,12 @@ async fn declare_edited(
     revision: u64,
     edited: &Edited,
 ) -> Result<Exit, Failure> {
-    let services = file::parse_bytes(&edited.path().to_string_lossy(), &edited.bytes)?;
+    let mut services = file::parse_bytes(&edited.path().to_string_lossy(), &edited.bytes)?;
+    for old in before {
+        let edited = services.iter_mut().filter(|declared| declared.spec.name == old.name);
+        edited.for_each(|declared| keep_ambiguous_zero(old, &mut declared.spec));
+    }
+
     let is_there = |name: &ServiceName| services.iter().any(|declared| declared.spec.name == *name);
     if let Some(spec) = before.iter().find(|spec| !is_there(&spec.name)) {
         return Err(Failure::Usage(format!(
@@ -190,6 +195,16 @@ async fn declare_edited(
     let options =
         ApplyOptions { if_revision: Some(revision), scope: ScopeArgs::default(), detach: args.detach };
     declare(run, &services, Survey::default(), &options).await
+}
+
+/// Muster has written the `confirmed_by = 0` of the draft, so leaving it there is no consent to asynchronous replication.
+fn keep_ambiguous_zero(old: &ServiceSpec, edited: &mut ServiceSpec) {
+    if let (Mode::Promotable(before), Mode::Promotable(after)) = (old.mode, &mut edited.mode)
+        && before.confirmations == Confirmations::AmbiguousZero
+        && after.confirmations == Confirmations::Stated(0)
+    {
+        after.confirmations = Confirmations::AmbiguousZero;
+    }
 }
 
 fn is_replicated(spec: &ServiceSpec) -> bool {

@@ -100,12 +100,13 @@ def test_drift_is_undone_and_a_renamed_service_is_removed(hosts, tofu):
     hosts.ctl("service", "scale", "auto", "2")
     tofu.assert_empty_plan()
 
-    hosts.apply(replicated("edited", extra="priority = 70"))
+    hosts.apply(replicated("edited", extra="priority = 70") + 'env = { PASSWORD = "hidden" }\n')
     hosts.ctl("service", "scale", "scaled", "2")
     hosts.ctl("service", "stop", "stopped")
     hosts.ctl("service", "remove", "removed")
     output = tofu.run("plan", "-detailed-exitcode", "-out=plan", status=2)
     assert "edited: priority was changed to 70" in output and "scaled: count was changed to 2" in output
+    assert "env.PASSWORD was changed" in output and 'hidden"' not in output
     assert "stopped was stopped" in output and "removed was removed" in output
 
     # The saved plan does not overwrite a change that it did not show.

@@ -6,14 +6,19 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/BurntSushi/toml"
 	"go.yaml.in/yaml/v3"
 )
 
-// maxShownValue is the length in bytes of the longest value that a description of drift quotes.
-const maxShownValue = 60
+// isShown tells whether a description of drift may quote a value. Any text, and any value in a task, may come from a sensitive
+// variable, and the attribute is printed in every plan.
+func isShown(key, value string) bool {
+	_, err := strconv.Atoi(value)
+	return !strings.Contains(key, ".") && (err == nil || value == "true" || value == "false")
+}
 
 // specs holds the values of a service file as JSON, by service name and dotted key. It serves only to compare files.
 // Muster alone knows which keys exist and which values are valid.
@@ -107,7 +112,7 @@ func describeDrift(applied, current specs) []string {
 		}
 		for _, key := range changedKeys(applied[name], current[name]) {
 			line := fmt.Sprintf("%s: %s was changed", name, key)
-			if value := current[name][key]; value != "" && len(value) <= maxShownValue {
+			if value := current[name][key]; isShown(key, value) {
 				line += " to " + value
 			}
 			lines = append(lines, line)

@@ -44,8 +44,6 @@ class Use(Enum):
     FIRST = auto()
     # It takes the whole cluster down.
     SECOND = auto()
-    # It asserts that commits continue, so only a planned operation may precede it.
-    AFTER_PLANNED = auto()
     # It follows a runbook that assumes no other fault.
     ALONE = auto()
 
@@ -61,6 +59,8 @@ class Operation:
     engines: Sequence[str] = ()
     # The operation may leave `check` passing, so the host of the primary is lost while it lasts.
     is_latent: bool = False
+    # The only operations that may precede it in a pair, whatever `use` says.
+    follows: Sequence[str] = ()
 
 
 SQL = ("postgres", "mariadb")
@@ -77,9 +77,14 @@ OPERATIONS = [
     Operation("drain", faults.drain),
     Operation("drain-standby", overlaps.drain_standby, Use.FIRST),
     Operation("grow", overlaps.grow, Use.FIRST, ["postgres"], is_latent=True),
-    Operation("fail-over", overlaps.crash_primary, Use.AFTER_PLANNED),
-    Operation("restart", overlaps.restart, Use.AFTER_PLANNED, ["postgres"]),
-    Operation("reinit", overlaps.reinit, Use.AFTER_PLANNED, ["postgres"]),
+    Operation("fail-over", overlaps.crash_primary, Use.ALONE, follows=["drain-standby", "grow"]),
+    Operation("restart", overlaps.restart, Use.ALONE, ["postgres"], follows=["drain-standby"]),
+    Operation("reinit", overlaps.reinit, Use.ALONE, ["postgres"], follows=["drain-standby"]),
+    Operation("bad-update", overlaps.update_badly, Use.ALONE, ["postgres"], follows=["drain-standby"]),
+    Operation("restore-service", overlaps.restore_service, Use.ALONE, ["postgres"]),
+    Operation("drain-primary", overlaps.drain_primary, Use.ALONE, follows=["restore-service"]),
+    Operation("stop-standby-agent", overlaps.stop_standby_agent, Use.ALONE, follows=["restore-service"]),
+    Operation("crash-during-release", overlaps.crash_during_release, Use.ALONE, ["postgres"]),
     Operation("refused-restore", overlaps.refuse_restore, Use.ALONE, ["postgres"]),
     Operation("reboot-during-release", overlaps.reboot_during_release, Use.ALONE, ["postgres"]),
     Operation("read-only", read_only.add_delayed_standby, Use.FIRST, ["postgres"], is_latent=True),
@@ -148,7 +153,10 @@ PAIRS = [
     "drain-standby:postgres+fail-over",
     "drain-standby:postgres+restart",
     "drain-standby:postgres+reinit",
+    "drain-standby:postgres+bad-update",
     "grow+fail-over",
+    "restore-service+drain-primary",
+    "restore-service+stop-standby-agent",
 ]
 
 
@@ -201,8 +209,8 @@ def _can_follow(first: Operation, second: Operation, engine: str) -> bool:
     # Most other operations are commands, which need an agent.
     if first.run is agents.kill_agents and second.run is not faults.crash:
         return False
-    if second.use is Use.AFTER_PLANNED:
-        is_allowed = first.run in (overlaps.drain_standby, overlaps.grow)
+    if second.follows:
+        is_allowed = first.name in second.follows
     else:
         is_allowed = first.use in (Use.ANY, Use.FIRST) and second.use in (Use.ANY, Use.SECOND)
     return is_allowed and engine in (second.engines or ENGINES)

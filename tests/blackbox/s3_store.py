@@ -51,6 +51,7 @@ class S3Store:
         self.ip, self.port = ip, free_port()
         self.url = f"https://{ip}:{self.port}/{BUCKET}"
         self.key, self.second_key, self.read_only_key = Key(), Key(), Key()
+        self._admin_key = Key()
         self._revoked: set[Key] = set()
         self._network = namespace
         self._listener: socket.socket | None = None
@@ -114,11 +115,20 @@ class S3Store:
         self._network = namespace
         self.resume()
 
+    def _curl(self, key: Key, bucket: str, *options: str) -> str:
+        signed = ["--aws-sigv4", f"aws:amz:{REGION}:s3", "--cacert", str(self.ca_file), "--noproxy", "*", *options]
+        url, user = f"https://localhost:{_S3_PORT}/{bucket}", f"user = {key.id}:{key.secret}"
+        return self._namespace.run("curl", "--config", "-", *signed, url, input=user).stdout
+
     def accepts(self, key: Key) -> bool:
         """Tells whether a key can list the bucket."""
-        options = ["--aws-sigv4", f"aws:amz:{REGION}:s3", "--cacert", str(self.ca_file), "--noproxy", "*"]
-        url, user = f"https://localhost:{_S3_PORT}/{BUCKET}", f"user = {key.id}:{key.secret}"
-        return "ListBucketResult" in self._namespace.run("curl", "--config", "-", *options, url, input=user).stdout
+        return "ListBucketResult" in self._curl(key, BUCKET)
+
+    def create_locked_bucket(self) -> str:
+        """Creates a second bucket with versions and object lock, and returns its URL."""
+        options = ["--fail-with-body", "-X", "PUT", "-H", "x-amz-bucket-object-lock-enabled: true"]
+        self._curl(self._admin_key, f"{BUCKET}-locked", *options)
+        return f"{self.url}-locked"
 
     def revoke(self, key: Key) -> None:
         """Restarts the server, which then refuses this key."""
@@ -156,6 +166,8 @@ class S3Store:
             for number, key in enumerate((self.key, self.second_key, self.read_only_key))
             if key not in self._revoked
         ]
+        admin = [{"accessKey": self._admin_key.id, "secretKey": self._admin_key.secret}]
+        identities.append({"name": "admin", "credentials": admin, "actions": ["Admin"]})
         (self.dir / "s3.json").write_text(json.dumps({"identities": identities}))
         self._server.enter_context(self._namespace.background(self._command, self.dir / "log", cwd=self.dir, env={}))
         wait_for(self._create_bucket, "SeaweedFS to start", 3 * TIMEOUT)

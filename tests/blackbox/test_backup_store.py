@@ -102,6 +102,7 @@ def test_an_unusable_store_is_refused_and_nothing_changes(site, store):
         (Key(store.key.id), None, "check the store's keys"),
         (store.read_only_key, None, "on n1, n2, n3: cannot write an object"),
         (store.key, f"{store.url}-missing", "create the bucket"),
+        (store.key, store.create_locked_bucket(), "cannot list or restore"),
         (store.key, site.dir / "missing", "mount a writable directory"),
         (store.key, site.mounts / "local", "is not shared"),
         (store.key, private, "user postgres cannot write"),

@@ -1,5 +1,6 @@
 //! The one rule that says which members a set needs now (P19). Every planned stop asks it.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use super::{Change, Context, Host, MemberId, Phase, ReplicaSet, Restriction};
@@ -177,6 +178,7 @@ impl ReplicaSet {
 
     /// Lets a member that a drain has stopped run again while it is needed.
     pub(super) fn update_drain_exemptions(&mut self, context: &Context, changes: &mut Vec<Change>) {
+        let context = &*after_stops(context, changes);
         for id in self.members.keys().copied().collect::<Vec<_>>() {
             let is_drained =
                 context.hosts.get(&id).is_some_and(|host| host.restriction == Restriction::Drain);
@@ -197,6 +199,19 @@ impl ReplicaSet {
             };
         }
     }
+}
+
+/// The context once the stops among these changes have begun.
+fn after_stops<'a>(context: &'a Context, changes: &[Change]) -> Cow<'a, Context> {
+    let mut after = Cow::Borrowed(context);
+    for change in changes {
+        if let Change::StopPrimary(id) | Change::Restart(id) = change
+            && let Some(host) = after.to_mut().hosts.get_mut(id)
+        {
+            host.is_stopping = true;
+        }
+    }
+    after
 }
 
 impl Host {

@@ -49,6 +49,8 @@ pub struct PortReport {
     pub route: Option<RouteId>,
     /// The ready instances that are set aside or have too many errors.
     pub instances: Vec<InstanceReport>,
+    /// Whether requests wait, and no instance has answered one for a minute.
+    pub is_unresponsive: bool,
 }
 
 /// The balancer's experience with one instance.
@@ -72,7 +74,7 @@ pub struct InstanceReport {
 pub enum Fault {
     /// It responds with a status from 500 on, or closes connections without a response.
     Errors,
-    /// Its responses are late.
+    /// It answers none of its requests.
     Stalls,
     /// Connects to it keep failing. Values of later releases are read as this one.
     #[serde(other)]

@@ -1,4 +1,4 @@
-//! Outlier detection: sets aside an instance that fails or stalls requests while its siblings work (INGRESS.md O1 to O5).
+//! Outlier detection: sets aside an instance that fails requests or hangs while its siblings work (INGRESS.md O1 to O5).
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -9,6 +9,10 @@ use crate::report::{Fault, InstanceReport};
 
 /// A request that waits this long for its response has stalled.
 pub const STALL_TIME: Duration = Duration::from_secs(2);
+/// An instance hangs if it has had requests for this long, and has answered none. Long polls and reports end with an answer.
+pub const HANG_TIME: Duration = Duration::from_secs(10);
+/// A route is unresponsive if none of its instances has answered for this long, although requests wait.
+pub const UNRESPONSIVE_TIME: Duration = Duration::from_secs(60);
 /// An outlier is set aside for the first of these times, doubling with each failed trial up to the second.
 pub const EJECTION: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(120));
 /// It returns after this many successful trial requests in a row.
@@ -64,6 +68,8 @@ pub(super) struct Responses {
     /// Its responses, where only errors for URLs that another instance has served count as bad.
     regressions: History,
     last_bad_client: Option<u64>,
+    /// When the first request stalled after its latest answer.
+    stalled_since: Option<Instant>,
     ejection: Option<Ejection>,
     /// Its errors, while they are most of its responses and its siblings work.
     suspect_errors: u64,
@@ -80,6 +86,10 @@ impl Responses {
         self.ejection.is_none() && self.errors.is_mostly_bad()
     }
 
+    pub fn is_hanging(&self, now: Instant) -> bool {
+        self.stalled_since.is_some_and(|since| now + STALL_TIME >= since + HANG_TIME)
+    }
+
     fn history(&self, fault: Fault) -> &History {
         if fault == Fault::Stalls { &self.stalls } else { &self.errors }
     }
@@ -91,12 +101,29 @@ pub(super) struct Traffic {
     /// The generation that has last served each URL, and when.
     urls: HashMap<u64, (u64, Instant)>,
     last_error: Option<Instant>,
+    unanswered: Option<Unanswered>,
+}
+
+/// The requests that have stalled since the latest answer of any instance.
+#[derive(Clone, Copy, Debug)]
+struct Unanswered {
+    requests: u64,
+    first_stall: Instant,
+    /// The latest time at which one of them was still waiting.
+    last_wait: Instant,
 }
 
 impl Traffic {
     /// O3. The number of connections depends on the clients, so one of them could otherwise steer its errors to one instance.
     pub fn needs_random_choice(&self, now: Instant) -> bool {
         self.last_error.is_some_and(|at| now < at + RANDOM_FOR)
+    }
+
+    fn note_stall(&mut self, now: Instant) {
+        let first = Unanswered { requests: 0, first_stall: now, last_wait: now };
+        let unanswered = self.unanswered.get_or_insert(first);
+        unanswered.requests += 1;
+        unanswered.last_wait = now;
     }
 
     /// Records the status of a URL. Returns whether it is an error, although another instance has served that URL.
@@ -133,34 +160,74 @@ impl Pool {
 
     /// Records the outcome of a request.
     pub fn record_outcome(&mut self, id: MemberId, request: Request, outcome: Outcome, now: Instant) {
-        let Some(Member { backend, responses, .. }) = self.members.get_mut(id) else { return };
+        if outcome == Outcome::Stalled {
+            self.record_stall(id, request, now);
+        } else {
+            self.record_answer(id, request, outcome, now);
+        }
+    }
+
+    /// Records that a request which has stalled is still waiting.
+    pub fn record_wait(&mut self, now: Instant) {
+        if let Some(unanswered) = &mut self.traffic.unanswered {
+            unanswered.last_wait = now;
+        }
+    }
+
+    /// Returns whether requests keep waiting, and no instance has answered for [`UNRESPONSIVE_TIME`].
+    #[must_use]
+    pub fn is_unresponsive(&self) -> bool {
+        self.traffic.unanswered.is_some_and(|Unanswered { requests, first_stall, last_wait }| {
+            requests >= MIN_RESPONSES && last_wait + STALL_TIME >= first_stall + UNRESPONSIVE_TIME
+        })
+    }
+
+    fn record_stall(&mut self, id: MemberId, request: Request, now: Instant) {
+        let Some(member) = self.members.get_mut(id) else { return };
+        self.traffic.note_stall(now);
+        member.responses.stalled_since.get_or_insert(now);
+
+        // O3. On a sticky route the clients choose, so the instances do not get the same kinds of requests.
+        if request.client.is_none() {
+            member.responses.stalls.count(true, now);
+        }
+        if request.is_trial && member.responses.is_hanging(now) {
+            self.finish_trial(id, Some(Fault::Stalls), now);
+        }
+    }
+
+    fn record_answer(&mut self, id: MemberId, request: Request, outcome: Outcome, now: Instant) {
+        let Some(member) = self.members.get_mut(id) else { return };
+        let responses = &mut member.responses;
+        responses.stalled_since = None;
+        self.traffic.unanswered = None;
+
         let is_error = matches!(outcome, Outcome::Status(500..) | Outcome::Closed);
-        let is_bad = is_error || outcome == Outcome::Stalled;
-        // O3. The client of a sticky route chooses its instance, so its repeated failures count once.
-        if is_bad
-            && request.client.is_some()
-            && std::mem::replace(&mut responses.last_bad_client, request.client) == request.client
-            && !request.is_trial
-        {
-            return;
-        }
-        if !request.has_stalled {
-            responses.stalls.count(outcome == Outcome::Stalled, now);
-        }
-        if outcome != Outcome::Stalled {
-            responses.errors.count(is_error, now);
-            let is_regression =
-                request.url.is_some_and(|url| self.traffic.note_url(url, backend.generation, is_error, now));
-            if is_regression || !is_error {
-                responses.regressions.count(is_regression, now);
+        let generation = member.backend.generation;
+        let is_regression =
+            request.url.is_some_and(|url| self.traffic.note_url(url, generation, is_error, now));
+
+        // O3. The client of a sticky route chooses its instance. Its error counts only if another instance has served that
+        // URL, and its repeated errors count once.
+        if is_error && request.client.is_some() && !request.is_trial {
+            if !is_regression || responses.last_bad_client == request.client {
+                return;
             }
+            responses.last_bad_client = request.client;
+        }
+
+        if !request.has_stalled {
+            responses.stalls.count(false, now);
+        }
+        responses.errors.count(is_error, now);
+        if is_regression || !is_error {
+            responses.regressions.count(is_regression, now);
         }
         if is_error {
             self.traffic.last_error = Some(now);
         }
-        if request.is_trial && !request.has_stalled {
-            let fault = if is_error { Fault::Errors } else { Fault::Stalls };
-            self.finish_trial(id, is_bad.then_some(fault), now);
+        if request.is_trial {
+            self.finish_trial(id, is_error.then_some(Fault::Errors), now);
         }
     }
 
@@ -196,6 +263,8 @@ impl Pool {
     pub fn find_outliers(&mut self, now: Instant) -> Vec<(MemberId, Fault)> {
         let mut found = self.eject(Fault::Errors, now);
         found.extend(self.eject(Fault::Stalls, now));
+        self.traffic.unanswered.take_if(|unanswered| now >= unanswered.last_wait + UNRESPONSIVE_TIME);
+
         let is_alone = self.standing() == 0;
         for (_, Member { responses, .. }) in &mut self.members {
             if responses.ejection.is_some_and(|ejection| is_alone || now >= ejection.until + UNTRIED_FOR) {
@@ -229,7 +298,9 @@ impl Pool {
             if member.is_standard(fault) {
                 others.remove(member.responses.history(fault), now);
             }
-            let is_outlier = others.has_outlier(member.responses.history(fault)) && self.standing() > 1;
+            let is_only_slow = fault == Fault::Stalls && !member.responses.is_hanging(now);
+            let is_outlier =
+                !is_only_slow && others.has_outlier(member.responses.history(fault)) && self.standing() > 1;
             let responses = &mut self.members[id].responses;
             if is_outlier {
                 responses.ejection =

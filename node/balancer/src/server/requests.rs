@@ -149,6 +149,7 @@ impl Server {
                 counters: port.counters,
                 route: if let PortId::Route(route) = *id { Some(route) } else { None },
                 instances: port.pool.noteworthy(self.now).collect(),
+                is_unresponsive: port.pool.is_unresponsive(),
             });
         }
         for (&address, &errno) in self.listeners.failures() {

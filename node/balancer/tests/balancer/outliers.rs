@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use muster_balancer::policy::outliers::{EJECTION, Outcome, Request};
+use muster_balancer::policy::outliers::{EJECTION, Outcome, Request, UNRESPONSIVE_TIME};
 use muster_balancer::policy::{Attempts, MemberId, Pool, Step};
 use muster_balancer::report::{Fault, InstanceReport};
 use muster_balancer::table::Backend;
@@ -97,8 +97,9 @@ fn a_failing_instance_is_set_aside_tried_again_and_restored() {
             site.visit(120, |_| OK);
             site.visit(300, failing(&[2], outcome));
             assert_eq!(site.ejected, [(2, fault)]);
-            // The detection and four or five trials.
-            assert!((9..=22).contains(&site.failed_requests), "seed {seed}: {}", site.failed_requests);
+            // The detection and four or five trials. A hang is evident only after 10 s.
+            let most = if fault == Fault::Stalls { 32 } else { 22 };
+            assert!((9..=most).contains(&site.failed_requests), "seed {seed}: {}", site.failed_requests);
             assert_eq!(Vec::from_iter(site.reports().iter().map(|it| it.fault)), [Some(fault)]);
             site.visit(EJECTION.1.as_secs() + 20, |_| OK);
             assert_eq!(site.reports(), []);
@@ -157,14 +158,60 @@ fn a_broken_url_sets_no_instance_aside_at_any_rate() {
     }
 }
 
+fn sticky(client: u64, url: u64) -> Request {
+    Request { client: Some(client), url: Some(url), ..Request::default() }
+}
+
 #[test]
-fn one_client_of_a_sticky_route_cannot_remove_its_instance() {
-    for (clients, is_ejected) in [(1, false), (20, true)] {
+fn long_polls_set_no_instance_aside() {
+    // Without stickiness each poll is answered after 4 s. With it, none is answered during the test.
+    for is_sticky in [false, true] {
+        let mut site = Site::new(&[1, 2], 1);
+        for second in 0..300 {
+            let poll = Request { client: is_sticky.then_some(second), ..Request::default() };
+            site.pool.record_outcome(0, Request::default(), OK, site.now);
+            site.pool.record_outcome(1, poll, Outcome::Stalled, site.now);
+            if !is_sticky && second >= 2 {
+                site.pool.record_outcome(1, Request { has_stalled: true, ..poll }, OK, site.now);
+            }
+            site.tick();
+        }
+        assert_eq!(site.ejected, []);
+        assert!(!site.pool.is_unresponsive());
+    }
+}
+
+#[test]
+fn a_route_is_unresponsive_only_while_many_requests_wait_and_none_is_answered() {
+    let minute = UNRESPONSIVE_TIME.as_secs();
+    let mut site = Site::new(&[1, 2], 1);
+    site.request(HOME, |_| Outcome::Stalled);
+    for _ in 0..2 * minute {
+        site.pool.record_wait(site.now);
+        site.tick();
+    }
+    assert!(!site.pool.is_unresponsive(), "one long report");
+
+    site.visit(1, |_| OK);
+    site.visit(minute - 5, |_| Outcome::Stalled);
+    assert!(!site.pool.is_unresponsive());
+    site.visit(5, |_| Outcome::Stalled);
+    assert!(site.pool.is_unresponsive());
+    site.visit(1, |_| ERROR);
+    assert!(!site.pool.is_unresponsive(), "an answer is not a hang");
+
+    site.visit(minute, |_| Outcome::Stalled);
+    (0..minute).for_each(|_| site.tick());
+    assert!(!site.pool.is_unresponsive(), "the visitors have left");
+}
+
+#[test]
+fn a_sticky_instance_is_set_aside_only_if_several_clients_fail_a_url_that_works_elsewhere() {
+    for (clients, url, is_ejected) in [(1, HOME, false), (20, HOME, true), (20, BROKEN_URL, false)] {
         let mut site = Site::new(&[1, 2], 1);
         for number in 0..100 {
-            let request = |client| Request { client: Some(client), ..Request::default() };
-            site.pool.record_outcome(0, request(1000), OK, site.now);
-            site.pool.record_outcome(1, request(number % clients), ERROR, site.now);
+            site.pool.record_outcome(0, sticky(1000, HOME), OK, site.now);
+            site.pool.record_outcome(1, sticky(number % clients, url), ERROR, site.now);
             site.tick();
         }
         assert_eq!(!site.ejected.is_empty(), is_ejected);

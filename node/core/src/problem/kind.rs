@@ -279,7 +279,7 @@ problem_kinds! {
     /// published port, cannot connect to any ready instance, or has refused connections at its limit within the last minute.
     BALANCER = "balancer": Host, Warning, None, Step("see logs/balancer.log in the data directory of NODE");
     /// The node's load balancer [avoids an instance](../how-to/https.md#failing-instances) that passes its health check, because
-    /// it fails or stalls requests while its siblings work, or cannot be reached from this node.
+    /// it fails requests or hangs while its siblings work, or cannot be reached from this node.
     INSTANCE_SET_ASIDE = "instance_set_aside": Host, Warning, None, InMessage;
     /// The leader cannot measure the load of an autoscaled service, so its count stays unchanged.
     AUTOSCALING = "autoscaling": Host, Warning, None,
@@ -383,7 +383,8 @@ problem_kinds! {
         Step("see 'musterctl route list' for the state of each ingress node");
     /// No ready instance has the routed port, although the service is in its desired state.
     ROUTE_DOWN = "route_down": Routes, Critical, Some(Ingress), Step("see 'musterctl service endpoints SERVICE --all'");
-    /// Most requests of a route at one ingress node have had a status from 500 on, for at least 5 s and 10 requests.
+    /// Most requests of a route at one ingress node have had a status from 500 on, for at least 5 s and 10 requests. Or six
+    /// requests wait, and no instance has answered for 60 s.
     ROUTE_FAILING = "route_failing": Routes, Critical, Some(Ingress),
         Step("see 'musterctl service logs SERVICE' and 'musterctl route list'");
     /// The first order has failed, the cluster orders no certificates, or a supplied one is unusable.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use muster_balancer::policy::outliers::UNRESPONSIVE_TIME;
 use muster_balancer::report::{Fault, InstanceReport, PortReport, Report};
 use muster_core::id::ServiceName;
 use muster_core::problem::{FailingInstance, MAX_PROBLEMS, Problem, kind};
@@ -31,6 +32,10 @@ impl Findings {
                 findings.add(port, instance, state, me);
             }
         }
+
+        let unresponsive = report.routes.iter().filter(|port| port.is_unresponsive);
+        let problems = unresponsive.filter_map(|port| unresponsive_route(port, state, me));
+        findings.problems.extend(problems.take(MAX_NAMED_INSTANCES));
         findings
     }
 
@@ -58,7 +63,7 @@ impl Findings {
         let logs = format!("see 'musterctl service logs {name}'");
         let cause = match instance.fault.filter(|_| instance.is_set_aside)? {
             Fault::Errors => format!("it fails requests that other instances serve; {logs}"),
-            Fault::Stalls => format!("it responds much later than other instances; {logs}"),
+            Fault::Stalls => format!("it answers no request, while other instances do; {logs}"),
             // A port without any reachable instance has a problem of its own.
             Fault::Unreachable if port.usable_backends == 0 => return None,
             Fault::Unreachable => {
@@ -71,4 +76,15 @@ impl Findings {
         }
         Some(())
     }
+}
+
+fn unresponsive_route(port: &PortReport, state: &State, me: &str) -> Option<Problem> {
+    let name = ServiceName::new(&port.service).ok()?;
+    if !state.services.get(&name)?.wanted {
+        return None;
+    }
+
+    let seconds = UNRESPONSIVE_TIME.as_secs();
+    let message = format!("service {name} has answered no request of the ingress on {me} for {seconds} s");
+    Some(Problem::new(kind::ROUTE_FAILING, message).of(&name))
 }

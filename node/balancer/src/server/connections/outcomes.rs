@@ -77,11 +77,13 @@ impl Server {
 
     fn find_stalled_requests(&mut self) {
         for (_, Connection { port, stage, pending, .. }) in &mut self.connections {
-            if let (Stage::Open { member, .. }, Some(Pending { request, since })) = (stage, pending)
-                && !request.has_stalled
-                && self.now >= *since + STALL_TIME
-                && let Some(route) = self.ports.get_mut(port)
-            {
+            let (Stage::Open { member, .. }, Some(Pending { request, since })) = (stage, pending) else {
+                continue;
+            };
+            let Some(route) = self.ports.get_mut(port) else { continue };
+            if request.has_stalled {
+                route.pool.record_wait(self.now);
+            } else if self.now >= *since + STALL_TIME {
                 route.pool.record_outcome(*member, *request, Outcome::Stalled, self.now);
                 request.has_stalled = true;
             }

@@ -3,15 +3,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_core::problem::{FailingInstance, Problem};
+use muster_core::state::trial::TrialReport;
 use tokio::sync::watch;
 
 use crate::probes::Probes;
+
+/// The load balancer's findings about the new instances of updates.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NewInstances {
+    /// See [`muster_core::problem::HostReport::failing_instances`].
+    pub failing: BTreeSet<FailingInstance>,
+    /// See [`muster_core::problem::HostReport::trials`].
+    pub trials: BTreeSet<TrialReport>,
+}
 
 /// The current problems by component. The host monitor adds them to the host's report. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct Problems {
     by_component: watch::Sender<BTreeMap<&'static str, Vec<Problem>>>,
-    failing_instances: watch::Sender<BTreeSet<FailingInstance>>,
+    new_instances: watch::Sender<NewInstances>,
     /// The outcomes of probes.
     pub probes: Probes,
 }
@@ -22,15 +32,15 @@ impl Problems {
         self.by_component.send_if_modified(|all| all.insert(component, problems.clone()) != Some(problems));
     }
 
-    /// Replaces [`muster_core::problem::HostReport::failing_instances`].
-    pub fn set_failing_instances(&self, new: BTreeSet<FailingInstance>) {
-        self.failing_instances.send_if_modified(|all| std::mem::replace(all, new) != *all);
+    /// Replaces the findings about new instances.
+    pub fn set_new_instances(&self, new: NewInstances) {
+        self.new_instances.send_if_modified(|all| std::mem::replace(all, new) != *all);
     }
 
-    /// Follows those instances.
+    /// Follows those findings.
     #[must_use]
-    pub fn failing_instances(&self) -> watch::Receiver<BTreeSet<FailingInstance>> {
-        self.failing_instances.subscribe()
+    pub fn new_instances(&self) -> watch::Receiver<NewInstances> {
+        self.new_instances.subscribe()
     }
 
     /// Follows the problems of all components.

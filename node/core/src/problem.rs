@@ -95,6 +95,8 @@ pub struct HostReport {
     pub probes: BTreeMap<Probe, Outcome>,
     /// The new instances of updates that fail requests of this host's ingress. Stored from feature level 16.
     pub failing_instances: BTreeSet<FailingInstance>,
+    /// The first requests of new instances at this host's ingress. Stored from feature level 19.
+    pub trials: BTreeSet<crate::state::trial::TrialReport>,
 }
 
 /// An instance that fails clearly more requests than its siblings or its predecessor (INGRESS.md O6).
@@ -104,7 +106,7 @@ pub struct FailingInstance {
     pub slot: SlotId,
     /// Its placement.
     pub generation: Generation,
-    /// Its errors while they may still be chance; `None` once the failure is confirmed.
+    /// Its errors while they may still be chance; `None` once the failure is confirmed. Only agents of 0.5.0 report a number.
     pub suspect_errors: Option<u32>,
 }
 
@@ -130,6 +132,7 @@ impl HostReport {
             && self.probes.iter().all(probe_fits)
             && self.problems.len() <= MAX_PROBLEMS
             && self.failing_instances.len() <= MAX_PROBLEMS
+            && self.trials.len() <= MAX_PROBES
             && self.problems.iter().all(fits)
             && self.slow_voters.len() <= MAX_LISTED
             && self.down_links.as_ref().is_none_or(|links| links.len() <= MAX_LISTED * MAX_ADDRESSES)

@@ -34,6 +34,7 @@ pub mod secret;
 pub mod service;
 pub mod session;
 pub mod slot;
+pub mod trial;
 pub mod trust;
 pub mod voting;
 

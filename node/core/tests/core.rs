@@ -66,6 +66,8 @@ mod secrets;
 mod site_addresses;
 #[path = "core/task_files.rs"]
 mod task_files;
+#[path = "core/trials.rs"]
+mod trials;
 #[path = "core/trust.rs"]
 mod trust;
 #[path = "core/updates.rs"]

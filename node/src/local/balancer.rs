@@ -194,7 +194,7 @@ impl Supervisor {
         let name = &self.handles.name;
         let findings = serving.map(|report| outliers::Findings::of(report, state, name)).unwrap_or_default();
         self.set_aside = findings.set_aside;
-        self.handles.problems.set_failing_instances(findings.failing);
+        self.handles.problems.set_new_instances(findings.new_instances);
         self.handles.balancer.send_modify(|status| {
             status.response_times = serving.map(status::response_times).unwrap_or_default();
             status.revision = if self.has_discovered && processes.all.is_empty() {

@@ -153,12 +153,13 @@ impl Monitor {
     /// Builds the report from the findings, and logs each new problem.
     async fn assemble(&self, findings: &Findings, links: &watch::Sender<LinkReport>) {
         let (mut changes, mut ingress) = (findings.subscribe(), self.ingress.clone());
-        let (mut probes, mut failing) =
-            (self.components.probes.subscribe(), self.components.failing_instances());
+        let mut probes = self.components.probes.subscribe();
+        let mut new_instances = self.components.new_instances();
         loop {
             let problems =
                 limited(&self.name, changes.borrow_and_update().values().flatten().cloned().collect());
             let LinkReport { down_links, slow_voters } = links.borrow().clone();
+            let updates = new_instances.borrow_and_update().clone();
             let report = Arc::new(HostReport {
                 guard_version: self.agent.guard_view().program,
                 problems,
@@ -166,7 +167,8 @@ impl Monitor {
                 slow_voters,
                 ingress: ingress.borrow_and_update().revision,
                 probes: self.components.probes.recent(),
-                failing_instances: failing.borrow_and_update().clone(),
+                failing_instances: updates.failing,
+                trials: updates.trials,
             });
             let before = self.report.send_replace(Arc::clone(&report));
             for problem in report.problems.difference(&before.problems) {
@@ -176,7 +178,7 @@ impl Monitor {
                 _ = tokio::time::timeout(TICK, changes.changed()) => {}
                 Ok(()) = ingress.changed() => {}
                 Ok(()) = probes.changed() => {}
-                Ok(()) = failing.changed() => {}
+                Ok(()) = new_instances.changed() => {}
             }
         }
     }
@@ -195,6 +197,7 @@ impl Monitor {
                 report.ingress != examined.ingress
                     || report.probes != examined.probes
                     || report.failing_instances != examined.failing_instances
+                    || report.trials != examined.trials
                     || report.problems.difference(&examined.problems).any(is_urgent)
             });
             drop(tokio::time::timeout(TICK, urgent).await);
@@ -229,6 +232,9 @@ fn storable(state: &State, mut report: Arc<HostReport>) -> Arc<HostReport> {
     }
     if !state.has_features(features::LEVEL_16_FAILING_INSTANCES) && !report.failing_instances.is_empty() {
         Arc::make_mut(&mut report).failing_instances.clear();
+    }
+    if !state.has_features(features::LEVEL_19_PROVEN_UPDATES) && !report.trials.is_empty() {
+        Arc::make_mut(&mut report).trials.clear();
     }
     report
 }

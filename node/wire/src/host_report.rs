@@ -6,10 +6,31 @@ use muster_core::command::Command;
 use muster_core::id::{Generation, NodeId, Revision};
 use muster_core::probe::{Outcome, Probe};
 use muster_core::problem::{FailingInstance, HostReport, Problem};
+use muster_core::state::trial::{TrialReport, TrialResult};
 use muster_proto::v1;
 
+use crate::error::known;
 use crate::error::{DecodeError, service_name};
+use crate::promotion::same_variants;
 use crate::slot::{slot_from_proto, slot_to_proto};
+
+same_variants!(result_to_proto, result_from_proto, TrialResult, TrialResult, Pending Served Errors Hangs Unreachable);
+
+fn trial_to_proto(trial: &TrialReport) -> v1::TrialReport {
+    v1::TrialReport {
+        slot: Some(slot_to_proto(&trial.slot)),
+        generation: trial.generation.0,
+        result: result_to_proto(trial.result),
+    }
+}
+
+fn trial_from_proto(trial: v1::TrialReport) -> Result<TrialReport, DecodeError> {
+    Ok(TrialReport {
+        slot: slot_from_proto(trial.slot, "trial_report.slot")?,
+        generation: Generation(trial.generation),
+        result: result_from_proto(trial.result)?,
+    })
+}
 
 /// An empty report is omitted, so snapshots without reports keep their encoding.
 pub(crate) fn to_proto(report: &HostReport) -> Option<v1::HostReport> {
@@ -38,6 +59,7 @@ pub(crate) fn to_proto(report: &HostReport) -> Option<v1::HostReport> {
         ingress: report.ingress.map(|revision| revision.0),
         probes: report.probes.iter().map(probe).collect(),
         failing_instances: report.failing_instances.iter().map(failing).collect(),
+        trials: report.trials.iter().map(trial_to_proto).collect(),
     })
 }
 
@@ -74,6 +96,7 @@ pub(crate) fn from_proto(report: Option<v1::HostReport>) -> Result<Arc<HostRepor
         ingress,
         probes,
         failing_instances,
+        trials: report.trials.into_iter().map(trial_from_proto).collect::<Result<_, _>>()?,
     }))
 }
 

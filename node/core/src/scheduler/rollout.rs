@@ -199,8 +199,7 @@ fn has_place(context: &PlanContext<'_>, slot: &SlotId) -> bool {
 /// The time from which an instance counts as started.
 pub(super) fn healthy_since(service: &Service, placement: &Placement) -> Option<Timestamp> {
     // An instance that ran before this rollout needs no observation period.
-    let patience =
-        if placement.on_trial { service.spec.update.min_healthy } else { std::time::Duration::ZERO };
+    let patience = if placement.on_trial { service.trial_time() } else { std::time::Duration::ZERO };
     // An instance whose tasks have all exited normally has completed.
     let is_over = placement.observed.state == InstanceState::Stopped;
     (placement.is_running() || is_over).then(|| placement.observed.since.plus(patience))
@@ -215,8 +214,8 @@ pub(super) fn next_steps(state: &State) -> impl Iterator<Item = Timestamp> {
     let services = services.filter(|service| service.wanted && !service.is_paused());
     services.flat_map(|service| {
         let current = || state.slots_of(&service.spec.name).filter_map(|(_, slot)| slot.current());
-        let is_waited_for =
-            current().any(|p| p.on_trial) && current().any(|p| p.is_extra || service.is_outdated(p));
+        let mut all = state.slots_of(&service.spec.name).flat_map(|(_, slot)| &slot.placements);
+        let is_waited_for = all.any(|p| p.is_extra || service.is_outdated(p));
         let trials = current().filter(|p| p.on_trial).filter(move |_| is_waited_for);
         trials.filter_map(|p| healthy_since(service, p)).collect::<Vec<_>>()
     })

@@ -71,7 +71,7 @@ fn settle(context: &mut PlanContext<'_>, id: &SlotId, slot: &Slot) {
             Phase::Revoking { target: Some(_), .. } => {
                 context.revoke(id, placement.generation, "another instance has replaced it");
             }
-            Phase::Active if last.is_running() => {
+            Phase::Active if last.is_running() && !outlasts_trial(context, &service, placement, last) => {
                 let why = format!("the instance on {} has replaced it", context.name(last.node));
                 context.revoke(id, placement.generation, &why);
             }
@@ -91,6 +91,26 @@ fn settle(context: &mut PlanContext<'_>, id: &SlotId, slot: &Slot) {
             Phase::Active => {}
         }
     }
+}
+
+/// Whether an old instance runs on beside its healthy replacement, because the new version has not been accepted. Only the
+/// requests of a route can show a fault that the health check misses.
+fn outlasts_trial(
+    context: &PlanContext<'_>,
+    service: &Service,
+    old: &Placement,
+    replacement: &Placement,
+) -> bool {
+    let is_judged = service.spec.routes().next().is_some();
+    let is_usable = context.node(old.node).is_some_and(|node| node.drain.is_none() && !node.maintenance);
+    if !is_judged || !replacement.on_trial || !is_usable || !old.is_running() {
+        return false;
+    }
+    if is_obsolete(service, replacement) {
+        // After a second update, neither instance has the current version, and the old one is known to work.
+        return true;
+    }
+    service.is_outdated(old) && (service.is_paused() || service.is_on_trial(replacement, context.now))
 }
 
 /// Whether an old instance may stay: it returned after its replacement was placed and is still suitable (LEASES.md R13), or the

@@ -47,6 +47,7 @@ mod sessions;
 #[cfg(test)]
 mod tests;
 mod tokens;
+mod trials;
 mod upgrades;
 mod volumes;
 mod voting;

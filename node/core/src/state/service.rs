@@ -10,6 +10,7 @@ use super::job::Job;
 use super::pinning::Pinning;
 use super::release::ReleaseWait;
 use super::slot::Placement;
+use super::trial::{Evidence, FailedInstance};
 use crate::id::{Revision, ServiceName};
 use crate::spec::{FileSpec, ServiceSpec};
 use crate::time::Timestamp;
@@ -71,6 +72,12 @@ pub struct Progress {
     pub awaits_images: bool,
     /// The release commands that the new version waits for. Until they have succeeded, `fallback` applies too.
     pub release: Option<ReleaseWait>,
+    /// Whether the new version has served its routes. This and the following fields are stored from feature level 19.
+    pub evidence: Evidence,
+    /// When the rollout began.
+    pub began: Option<Timestamp>,
+    /// The instance that has caused [`Self::halt`], if one has.
+    pub failed: Option<FailedInstance>,
 }
 
 /// The consequence of a new instance's failure, with its message.

@@ -77,8 +77,7 @@ fn frozen(state: &State, service: &Service) -> Option<&'static str> {
 
 fn change_in_progress(state: &State, service: &Service, now: Timestamp) -> Option<String> {
     let live = || placements(state, service).filter(|(_, placement)| !placement.is_orphaned());
-    let is_on_trial =
-        |p: &Placement| p.on_trial && p.is_running() && !p.has_run_for(service.spec.update.min_healthy, now);
+    let is_on_trial = |p: &Placement| p.is_running() && service.is_on_trial(p, now);
     if live().any(|(_, placement)| service.is_outdated(placement) || is_on_trial(placement)) {
         return Some("an update is in progress".to_owned());
     }

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use muster_balancer::policy::outliers::UNRESPONSIVE_TIME;
 use muster_balancer::report::{Fault, InstanceReport, PortReport, Report};
+use muster_base::problems::NewInstances;
 use muster_core::id::ServiceName;
 use muster_core::problem::{FailingInstance, MAX_PROBLEMS, Problem, kind};
 use muster_core::state::State;
@@ -20,7 +21,7 @@ pub(super) struct Findings {
     /// The addresses that the direct path must not use.
     pub set_aside: BTreeSet<SocketAddr>,
     pub problems: Vec<Problem>,
-    pub failing: BTreeSet<FailingInstance>,
+    pub new_instances: NewInstances,
 }
 
 impl Findings {
@@ -52,13 +53,17 @@ impl Findings {
         let service = state.services.get(&name)?;
         // It stays in the report during a pause, because as a new entry it would undo `rollout resume`.
         if (is_confirmed || instance.suspect_errors > 0)
-            && self.failing.len() < MAX_PROBLEMS
+            && self.new_instances.failing.len() < MAX_PROBLEMS
             && (service.is_paused()
                 || state.decides_rollout(service, state.slots.get(slot)?.placement(generation)?))
         {
             let errors = u32::try_from(instance.suspect_errors).unwrap_or(u32::MAX).min(MAX_SUSPECT_ERRORS);
             let suspect_errors = (!is_confirmed).then_some(errors);
-            self.failing.insert(FailingInstance { slot: slot.clone(), generation, suspect_errors });
+            self.new_instances.failing.insert(FailingInstance {
+                slot: slot.clone(),
+                generation,
+                suspect_errors,
+            });
         }
         let logs = format!("see 'musterctl service logs {name}'");
         let cause = match instance.fault.filter(|_| instance.is_set_aside)? {

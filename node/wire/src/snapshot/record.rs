@@ -14,6 +14,7 @@ use muster_core::state::release::ReleaseWait;
 use muster_core::state::service::{Former, Halt, Progress, Service};
 use muster_core::state::session::{Contact, DeferredClose, Session, Suspension};
 use muster_core::state::slot::{Failure, Observed, Phase, Placement, Slot};
+use muster_core::state::trial::{Evidence, FailedInstance};
 use muster_core::time::Timestamp;
 use muster_proto::v1;
 
@@ -24,6 +25,7 @@ use crate::node::{
     role_from_proto, role_to_proto, timing_from_proto, timing_to_proto,
 };
 use crate::plan::{target_from_proto, target_to_proto};
+use crate::promotion::same_variants;
 use crate::reply::{stored_from_proto, stored_to_proto};
 use crate::session::{enforcement_from_proto, enforcement_to_proto, key_from_bytes, key_to_bytes};
 use crate::slot::{instance_state_from_proto, instance_state_to_proto, slot_from_proto, slot_to_proto};
@@ -226,6 +228,8 @@ pub(super) fn service_to_proto(service: &Service, modified: Option<&Revision>) -
     }
 }
 
+same_variants!(evidence_to_proto, evidence_from_proto, Evidence, RolloutEvidence, Absent Awaited Settled);
+
 fn progress_to_proto(progress: &Progress) -> Option<v1::StoredRollout> {
     use v1::stored_rollout::Halt as Wire;
     (*progress != Progress::default()).then(|| v1::StoredRollout {
@@ -242,6 +246,13 @@ fn progress_to_proto(progress: &Progress) -> Option<v1::StoredRollout> {
             run: wait.run.map(|run| run.0),
         }),
         fallback: progress.fallback.map(|revision| revision.0),
+        evidence: evidence_to_proto(progress.evidence),
+        began_ms: progress.began.map(|at| at.0),
+        failed: progress.failed.map(|failed| v1::StoredFailedInstance {
+            index: failed.index,
+            node: failed.node.0,
+            placed_ms: failed.placed.0,
+        }),
     })
 }
 
@@ -266,6 +277,13 @@ fn progress_from_proto(rollout: v1::StoredRollout) -> Result<Progress, DecodeErr
         awaits_images: rollout.awaits_images,
         fallback: rollout.fallback.map(Revision),
         release: rollout.release.as_ref().map(release_wait_from_proto).transpose()?,
+        evidence: evidence_from_proto(rollout.evidence)?,
+        began: rollout.began_ms.map(Timestamp),
+        failed: rollout.failed.map(|failed| FailedInstance {
+            index: failed.index,
+            node: NodeId(failed.node),
+            placed: Timestamp(failed.placed_ms),
+        }),
     })
 }
 

@@ -13,6 +13,8 @@ use muster_core::id::{
 use muster_core::plan::{Action, ActionKind, Plan, Target};
 use muster_core::state::features;
 use muster_core::state::slot::InstanceState;
+use muster_core::state::trial::TrialReport;
+use muster_core::state::trial::TrialResult::{Errors, Hangs, Pending, Served, Unreachable};
 use muster_core::time::{Timestamp, Timing};
 use proptest::option;
 use proptest::prelude::*;
@@ -357,8 +359,13 @@ pub fn host_report(texts: Vec<String>) -> std::sync::Arc<muster_core::problem::H
                 suspect_errors,
             }
         });
+    let results = [Pending, Served, Errors, Hangs, Unreachable];
+    let trials = failing.clone().flat_map(|it| {
+        results.map(|result| TrialReport { slot: it.slot.clone(), generation: it.generation, result })
+    });
     muster_core::problem::HostReport {
         guard_version,
+        trials: trials.collect(),
         failing_instances: failing.collect(),
         problems: texts.into_iter().enumerate().map(problem).collect(),
         down_links: None,

@@ -20,8 +20,10 @@ use muster_core::state::secret::{Secret, SecretKey};
 use muster_core::state::service::{Former, Halt, Progress, Service};
 use muster_core::state::session::{Contact, DeferredClose, Session, Suspension};
 use muster_core::state::slot::{Failure, Observed, Phase, Placement, Slot};
+use muster_core::state::trial::{Evidence, FailedInstance};
 use muster_core::state::trust::{Authority, Certificates, User};
 use muster_core::state::{Cluster, State};
+use muster_core::time::Timestamp;
 use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -176,6 +178,10 @@ fn service() -> impl Strategy<Value = Service> {
             approved,
             fallback,
             awaits_images,
+            evidence: [Evidence::Absent, Evidence::Awaited, Evidence::Settled]
+                [usize::from(approved) + usize::from(awaits_images)],
+            began: leaves.map(|at| Timestamp(at.0)),
+            failed: fallback.map(|at| FailedInstance { index: 1, node: NodeId(2), placed: Timestamp(at.0) }),
             release: leaves.map(|since| muster_core::state::release::ReleaseWait {
                 since,
                 services: muster_core::id::ServiceName::new("web").into_iter().collect(),

@@ -403,10 +403,9 @@ fn rollout(service: &Service, slots: &[(&SlotId, &Slot)], now: Timestamp) -> v1:
     let current = slots.iter().filter_map(|(_, slot)| slot.current()).filter(|p| p.session.is_some());
     let (outdated, updated): (Vec<_>, Vec<_>) = current.partition(|p| service.is_outdated(p));
     let is_on_trial = |p: &&Placement| {
-        p.on_trial
+        service.is_on_trial(p, now)
             && !matches!(p.phase, Phase::Revoking { target: None, .. })
             && p.observed.state != InstanceState::Stopped
-            && !p.has_run_for(service.spec.update.min_healthy, now)
     };
     let (state, message) = match &service.progress.halt {
         Some(Halt::Paused(why)) => (RolloutState::Paused, why.to_string()),

@@ -29,6 +29,9 @@ impl State {
         if !self.has_features(features::LEVEL_16_FAILING_INSTANCES) {
             report.failing_instances.clear();
         }
+        if !self.has_features(features::LEVEL_19_PROVEN_UPDATES) {
+            report.trials.clear();
+        }
         if !report.is_within_limits() {
             return Err(Refusal::Limit {
                 resource: "problems of limited length in a host's report",
@@ -53,18 +56,19 @@ impl State {
         events.extend(resolved.map(|problem| event(EventKind::ProblemResolved, "resolved: ", problem)));
         let found = report.problems.difference(&before.problems).filter(is_event);
         events.extend(found.map(|problem| event(EventKind::ProblemFound, "", problem)));
-        let mut has_delayed_update = false;
+        let mut has_changed_update = false;
         for failing in &report.failing_instances {
             let earlier = before
                 .failing_instances
                 .iter()
                 .find(|it| (&it.slot, it.generation) == (&failing.slot, failing.generation));
             if earlier.is_none_or(|earlier| failing.is_worse_than(earlier)) {
-                has_delayed_update |= self.evaluate_failing_instance(id, failing, events);
+                has_changed_update |= self.evaluate_failing_instance(id, failing, events);
             }
         }
+        has_changed_update |= self.evaluate_trials(id, &before, report, events);
         // Below the feature level of probes, both reports have none.
-        if has_delayed_update || !scheduler_inputs(&before).eq(scheduler_inputs(report)) {
+        if has_changed_update || !scheduler_inputs(&before).eq(scheduler_inputs(report)) {
             return Ok(Effect::TOPOLOGY);
         }
         Ok(if before == *report { Effect::NONE } else { Effect::CHANGED })

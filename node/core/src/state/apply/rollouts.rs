@@ -13,16 +13,18 @@ use crate::refusal::Refusal;
 use crate::spec::{OnUpdateFailure, ServiceSpec};
 use crate::state::service::{Former, Halt, Progress, Service};
 use crate::state::slot::Placement;
+use crate::state::trial::{Evidence, FailedInstance};
 use crate::state::{State, features};
 
 impl State {
     /// Marks a service's instances for a restart: those placed before `from`, or all. `leaves`: a new spec caused the rollout.
     pub(super) fn begin_rollout(&mut self, name: &ServiceName, from: Option<Revision>, leaves: bool) {
         let (at, remembers) = (self.revision, self.has_features(features::LEVEL_4_TASK_OPTIONS));
+        let began = self.has_features(features::LEVEL_19_PROVEN_UPDATES).then_some(self.now);
         let Some(service) = self.services.get_mut(name).map(Arc::make_mut) else { return };
         let former = std::mem::replace(&mut service.rollout, from.unwrap_or(at));
         if remembers {
-            service.progress = Progress { leaves: leaves.then_some(former), ..Progress::default() };
+            service.progress = Progress { leaves: leaves.then_some(former), began, ..Progress::default() };
         }
     }
 
@@ -83,14 +85,24 @@ impl State {
         if is_paused {
             // The rollout may be paused only because hosts lack a requirement. A faulty spec is still reverted.
             let takes_back = wants_back && self.has_features(features::LEVEL_5_HOST_PROBES);
-            return takes_back && self.take_back(name, Some(&why), events).is_ok();
+            if !takes_back || self.take_back(name, Some(&why), events).is_err() {
+                return false;
+            }
+        } else {
+            self.halt_rollout(name, why, true, events);
         }
-        self.halt_rollout(name, why, true, events);
+
+        if self.has_features(features::LEVEL_19_PROVEN_UPDATES)
+            && let Ok(service) = self.existing_service_mut(name)
+        {
+            service.progress.failed =
+                Some(FailedInstance { index: slot.index, node: failed.node, placed: failed.since });
+        }
         true
     }
 
-    /// Halts a rollout whose new instance fails the requests of an ingress. While that may be chance, the instance's trial begins
-    /// again instead. Returns whether either has happened.
+    /// Halts a rollout whose new instance fails the requests of an ingress. If an agent of 0.5.0 reports errors that may be
+    /// chance, the instance's trial begins again instead. Returns whether either has happened.
     pub(super) fn evaluate_failing_instance(
         &mut self,
         ingress: NodeId,
@@ -121,8 +133,7 @@ impl State {
     /// Whether the failure of a placement would halt a rollout.
     #[must_use]
     pub fn decides_rollout(&self, service: &Service, placement: &Placement) -> bool {
-        let is_on_trial =
-            placement.on_trial && !placement.has_run_for(service.spec.update.min_healthy, self.now);
+        let is_on_trial = service.is_on_trial(placement, self.now);
         !service.is_outdated(placement)
             && (is_on_trial || (!service.is_paused() && self.has_outdated(service)))
     }
@@ -144,6 +155,7 @@ impl State {
         events.push(self.service_event(EventKind::RolloutPaused, name, message));
         if let Some(service) = self.services.get_mut(name).map(Arc::make_mut) {
             service.progress.halt = Some(Halt::Paused(why.into()));
+            service.progress.failed = None;
         }
     }
 
@@ -172,7 +184,12 @@ impl State {
         if !waits {
             return Ok(Effect::NONE);
         }
+        let has_evidence = self.has_features(features::LEVEL_19_PROVEN_UPDATES);
         if let Some(service) = self.services.get_mut(name).map(Arc::make_mut) {
+            // The operator has decided to continue despite the failure.
+            if has_evidence && service.progress.failed.take().is_some() {
+                service.progress.evidence = Evidence::Settled;
+            }
             service.progress.halt = None;
             service.progress.approved = true;
         }

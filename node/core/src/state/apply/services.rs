@@ -12,6 +12,7 @@ use crate::state::pinning::Pinning;
 use crate::state::service::{
     Former, KEPT_DECLARATIONS, MAX_ANNOTATION_BYTES, MAX_ANNOTATIONS, Progress, Service,
 };
+use crate::state::trial::Evidence;
 use crate::state::{State, features};
 
 /// The maximum number of services in a cluster.
@@ -295,6 +296,8 @@ impl State {
         if let Some(mut progress) = unfinished {
             // Nor does it repeat a release command that has failed.
             progress.halt.take_if(|_| progress.release.is_none());
+            progress.evidence = Evidence::Absent;
+            progress.failed = None;
             self.existing_service_mut(name)?.progress = progress;
         }
         self.forget_failures(name);

@@ -269,12 +269,12 @@ impl State {
     /// R13: unbinds a non-exclusive instance from its closed session.
     fn orphan(&mut self, slot: &SlotId, generation: Generation) {
         let now = self.now;
-        let min_healthy = self.services.get(&slot.service).map(|s| s.spec.update.min_healthy);
+        let trial_time = self.services.get(&slot.service).map(|service| service.trial_time());
         let placement = self.slots.get(slot).and_then(|entry| entry.placement(generation));
         let is_lost = !placement.is_some_and(|p| self.is_presumed_running(slot, p));
         self.edit_placement(slot, generation, |p| {
             // An instance that has passed its trial is not tried again when it returns.
-            p.on_trial &= !p.has_run_for(min_healthy.unwrap_or_default(), now);
+            p.on_trial &= !p.has_run_for(trial_time.unwrap_or_default(), now);
             // A revoked instance stays revoked: its agent stops it when it returns.
             if !p.is_revoking() {
                 p.phase = Phase::Orphaned { since: now };

@@ -126,9 +126,8 @@ fn operation_in_progress(state: &State, now: Timestamp) -> Option<String> {
     }
     state.slots_with_services().find_map(|(service, id, slot)| {
         let (service, placement) = service.zip(slot.current()).filter(|_| state.wants(id))?;
-        let is_on_trial = placement.on_trial
-            && placement.observed.state != InstanceState::Stopped
-            && !placement.has_run_for(service.spec.update.min_healthy, now);
+        let is_on_trial =
+            service.is_on_trial(placement, now) && placement.observed.state != InstanceState::Stopped;
         if service.is_outdated(placement) || is_on_trial {
             return Some(format!("the rollout of {} is not finished", id.service));
         }

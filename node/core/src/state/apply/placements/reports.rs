@@ -166,9 +166,8 @@ impl State {
         before: &Placement,
         events: &mut Vec<Event>,
     ) -> bool {
-        let min_healthy =
-            self.services.get(&seen.slot.service).map_or(Duration::ZERO, |s| s.spec.update.min_healthy);
-        if before.on_trial && before.has_run_for(min_healthy, self.now) {
+        let trial_time = self.services.get(&seen.slot.service).map_or(Duration::ZERO, |it| it.trial_time());
+        if before.on_trial && before.has_run_for(trial_time, self.now) {
             self.edit_placement(&seen.slot, seen.generation, |p| p.on_trial = false);
         }
         let restarted = seen.restarts > before.observed.restarts;

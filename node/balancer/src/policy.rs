@@ -3,6 +3,7 @@
 
 mod history;
 pub mod outliers;
+pub mod probation;
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
@@ -11,6 +12,7 @@ use fastrand::Rng;
 use slab::Slab;
 
 use self::outliers::{Responses, Traffic};
+use self::probation::Probation;
 use crate::sticky::Affinity;
 use crate::table::{Admission, Backend};
 
@@ -68,6 +70,8 @@ pub struct Member {
     /// The connects without a response since then.
     unanswered: u32,
     responses: Responses,
+    /// Present while the table marks it as unproven.
+    probation: Option<Probation>,
 }
 
 /// Consecutive failed connects.
@@ -103,12 +107,14 @@ impl Member {
         self.valid_until.is_some_and(|until| until <= now)
     }
 
-    /// Returns whether a connect is needed: to decide on its connections, or to renew a validity of which two fifths have passed.
+    /// Returns whether a connect is needed: to decide on its connections, to renew a validity of which two fifths have passed,
+    /// or to test a new instance.
     #[must_use]
     pub fn needs_probe(&self, now: Instant, validity: Option<Duration>) -> bool {
         let expires_soon = validity.is_some_and(|validity| self.is_expired(now + validity * 3 / 5));
         (self.connections > 0 && (self.verdict() == Verdict::Probe || (expires_soon && self.unanswered > 0)))
             || (self.is_eligible() && expires_soon && !self.is_expired(now))
+            || (self.is_ready() && self.probation.is_some_and(|probation| probation.needs_connect()))
     }
 
     /// Returns whether its host has been unreachable for `limit` while the table was not confirmed. This host is then probably
@@ -147,6 +153,7 @@ impl Pool {
         let is_lost = |backend: &Backend| !backend.session.is_some_and(|id| sessions.contains(&id));
         let mut listed: HashMap<_, _> = backends.iter().map(|backend| (key(backend), *backend)).collect();
         let mut has_gained = false;
+        let probation = Probation::new(self.traffic.is_serving());
         self.members.retain(|_, member| {
             let entry = listed.remove(&key(&member.backend));
             let (was_ready, was_eligible) = (member.is_ready(), member.is_eligible());
@@ -154,6 +161,7 @@ impl Pool {
             member.backend = entry.unwrap_or(Backend { admission: Admission::Closed, ..member.backend });
             member.is_lost = is_lost(&member.backend);
             member.is_unreachable &= member.is_lost;
+            member.probation = member.backend.is_unproven.then(|| member.probation.unwrap_or(probation));
             if member.is_ready() && !was_ready {
                 member.failures = None;
                 has_gained = true;
@@ -176,6 +184,7 @@ impl Pool {
                 heard_at: None,
                 unanswered: 0,
                 responses: Responses::default(),
+                probation: backend.is_unproven.then_some(probation),
             };
             has_gained |= member.is_eligible();
             self.members.insert(member);
@@ -322,6 +331,7 @@ impl Pool {
     pub fn record_success(&mut self, id: MemberId) -> bool {
         self.members.get_mut(id).is_some_and(|member| {
             member.is_unreachable = false;
+            member.probation.iter_mut().for_each(Probation::record_connect);
             member.failures.take().is_some()
         })
     }

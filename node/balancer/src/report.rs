@@ -47,7 +47,7 @@ pub struct PortReport {
     pub counters: Counters,
     /// The listener of a routed port.
     pub route: Option<RouteId>,
-    /// The ready instances that are set aside or have too many errors.
+    /// The instances that are set aside, have too many errors or are unproven.
     pub instances: Vec<InstanceReport>,
     /// Whether requests wait, and no instance has answered one for a minute.
     pub is_unresponsive: bool,
@@ -64,8 +64,24 @@ pub struct InstanceReport {
     pub is_set_aside: bool,
     /// Its fault, once that is confirmed.
     pub fault: Option<Fault>,
-    /// Its errors of the last minute, while they are most of its responses and its siblings or its predecessor work.
+    /// The result of its first requests, if it [is unproven](crate::table::Backend::is_unproven).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proof: Option<Proof>,
+    /// Unused. An agent of 0.5.0 rejects a report without this field.
+    #[serde(default)]
     pub suspect_errors: u64,
+}
+
+/// The result of a new instance's first requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Proof {
+    /// It has not served yet, but is expected to get requests, or does not accept connections yet.
+    Pending,
+    /// It has had more successes than failures.
+    Served,
+    /// It was tried, and has not served in time.
+    Failed(Fault),
 }
 
 /// Why an instance is set aside.

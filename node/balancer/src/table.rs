@@ -120,6 +120,9 @@ pub struct Backend {
     /// Whether the port's `near` prefers other instances to it. Processes of earlier releases ignore this, and use all alike.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_remote: bool,
+    /// Whether an update needs evidence that it serves its route. Processes of earlier releases ignore this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unproven: bool,
 }
 
 /// The connections that an instance may have.

@@ -23,6 +23,8 @@ const TRIAL_TIME: Duration = Duration::from_secs(5);
 const UNTRIED_FOR: Duration = Duration::from_secs(60);
 /// After an error, requests choose their instance at random for this long.
 const RANDOM_FOR: Duration = Duration::from_secs(10);
+/// A route without a request for this long has no visitors for whom an update could wait.
+const IDLE_TIME: Duration = Duration::from_secs(15);
 /// The most URLs that are remembered as working, and for how long.
 const KNOWN_URLS: (usize, Duration) = (1024, Duration::from_secs(600));
 /// An instance is reported as unreachable after this many doublings of its pause, and for this long after a failed connect.
@@ -71,8 +73,6 @@ pub(super) struct Responses {
     /// When the first request stalled after its latest answer.
     stalled_since: Option<Instant>,
     ejection: Option<Ejection>,
-    /// Its errors, while they are most of its responses and its siblings work.
-    suspect_errors: u64,
     /// Whether it has no sibling with responses, and fails the URLs that an earlier instance has served.
     is_regressed: bool,
 }
@@ -102,6 +102,9 @@ pub(super) struct Traffic {
     urls: HashMap<u64, (u64, Instant)>,
     last_error: Option<Instant>,
     unanswered: Option<Unanswered>,
+    /// The responses with a status below 400.
+    successes: History,
+    last_request: Option<Instant>,
 }
 
 /// The requests that have stalled since the latest answer of any instance.
@@ -117,6 +120,15 @@ impl Traffic {
     /// O3. The number of connections depends on the clients, so one of them could otherwise steer its errors to one instance.
     pub fn needs_random_choice(&self, now: Instant) -> bool {
         self.last_error.is_some_and(|at| now < at + RANDOM_FOR)
+    }
+
+    /// Returns whether the route has had several successful requests in the last minute.
+    pub fn is_serving(&self) -> bool {
+        self.successes.last(WINDOW).good >= MIN_RESPONSES
+    }
+
+    pub fn has_visitors(&self, now: Instant) -> bool {
+        self.last_request.is_some_and(|at| now < at + IDLE_TIME)
     }
 
     fn note_stall(&mut self, now: Instant) {
@@ -154,6 +166,7 @@ impl Member {
 impl Pool {
     /// Records that a request is sent to a member. Returns whether it is a trial, of which there is one at a time.
     pub fn begin_request(&mut self, id: MemberId, now: Instant) -> bool {
+        self.traffic.last_request = Some(now);
         let ejection = self.members.get_mut(id).and_then(|member| member.responses.ejection.as_mut());
         ejection.map(|ejection| ejection.until = now + TRIAL_TIME).is_some()
     }
@@ -186,6 +199,9 @@ impl Pool {
         let Some(member) = self.members.get_mut(id) else { return };
         self.traffic.note_stall(now);
         member.responses.stalled_since.get_or_insert(now);
+        if let Some(probation) = &mut member.probation {
+            probation.record_outcome(request, Outcome::Stalled, false);
+        }
 
         // O3. On a sticky route the clients choose, so the instances do not get the same kinds of requests.
         if request.client.is_none() {
@@ -206,6 +222,13 @@ impl Pool {
         let generation = member.backend.generation;
         let is_regression =
             request.url.is_some_and(|url| self.traffic.note_url(url, generation, is_error, now));
+
+        if let Some(probation) = &mut member.probation {
+            probation.record_outcome(request, outcome, is_regression);
+        }
+        if matches!(outcome, Outcome::Status(..400)) {
+            self.traffic.successes.count(false, now);
+        }
 
         // O3. The client of a sticky route chooses its instance. Its error counts only if another instance has served that
         // URL, and its repeated errors count once.
@@ -263,6 +286,8 @@ impl Pool {
     pub fn find_outliers(&mut self, now: Instant) -> Vec<(MemberId, Fault)> {
         let mut found = self.eject(Fault::Errors, now);
         found.extend(self.eject(Fault::Stalls, now));
+        self.advance_probations(now);
+        self.traffic.successes.advance();
         self.traffic.unanswered.take_if(|unanswered| now >= unanswered.last_wait + UNRESPONSIVE_TIME);
 
         let is_alone = self.standing() == 0;
@@ -288,7 +313,7 @@ impl Pool {
             let own = self.members[id].responses.history(fault).last(WINDOW);
             let responses = &mut self.members[id].responses;
             if fault == Fault::Errors {
-                (responses.suspect_errors, responses.is_regressed) = (0, false);
+                responses.is_regressed = false;
             }
             if own.bad == 0 || responses.ejection.is_some() {
                 continue;
@@ -299,43 +324,52 @@ impl Pool {
                 others.remove(member.responses.history(fault), now);
             }
             let is_only_slow = fault == Fault::Stalls && !member.responses.is_hanging(now);
-            let is_outlier =
-                !is_only_slow && others.has_outlier(member.responses.history(fault)) && self.standing() > 1;
-            let responses = &mut self.members[id].responses;
-            if is_outlier {
-                responses.ejection =
-                    Some(Ejection { fault, until: now + EJECTION.0, doublings: 0, successes: 0 });
+            let is_outlier = !is_only_slow && others.has_outlier(member.responses.history(fault));
+            if is_outlier && self.set_aside(id, fault, now) {
                 found.push((id, fault));
                 all = None;
-            } else if fault == Fault::Errors {
-                let own = if is_only_busy_member { responses.regressions.last(WINDOW) } else { own };
-                let has_standard = is_only_busy_member || others.total().good > 0;
-                if has_standard && own.bad >= own.good && own.is_worse_than(others.total()) {
-                    responses.suspect_errors = own.bad;
-                    responses.is_regressed = is_only_busy_member && own.bad >= MIN_RESPONSES;
-                }
+            } else if fault == Fault::Errors && is_only_busy_member {
+                let responses = &mut self.members[id].responses;
+                let own = responses.regressions.last(WINDOW);
+                responses.is_regressed =
+                    own.bad >= MIN_RESPONSES.max(own.good) && own.is_worse_than(others.total());
             }
         }
         found
     }
 
-    /// Returns the ready members that are set aside or have too many errors.
+    /// Sets a member aside, unless it already is, or is the last one. Returns whether it has.
+    pub(super) fn set_aside(&mut self, id: MemberId, fault: Fault, now: Instant) -> bool {
+        let is_allowed = self.standing() > 1 && self.members[id].responses.ejection.is_none();
+        if is_allowed {
+            let ejection = Ejection { fault, until: now + EJECTION.0, doublings: 0, successes: 0 };
+            self.members[id].responses.ejection = Some(ejection);
+        }
+        is_allowed
+    }
+
+    /// Returns the members that are set aside, have too many errors or are unproven.
     pub fn noteworthy(&self, now: Instant) -> impl Iterator<Item = InstanceReport> {
-        self.ready.iter().filter_map(move |id| {
-            let Member { backend, failures, responses, .. } = &self.members[*id];
-            let failures = failures.filter(|failures| now < failures.last + UNREACHABLE.1);
-            let is_unreachable = failures.is_some_and(|failures| failures.doublings >= UNREACHABLE.0);
-            let ejected_for = responses.ejection.map(|ejection| ejection.fault);
-            let report = InstanceReport {
+        self.members.iter().filter_map(move |(_, member)| {
+            let Member { backend, failures, responses, .. } = member;
+            let mut report = InstanceReport {
                 address: backend.address,
                 generation: backend.generation,
-                is_set_aside: failures.is_some() || ejected_for.is_some(),
-                fault: ejected_for
-                    .or(responses.is_regressed.then_some(Fault::Errors))
-                    .or(is_unreachable.then_some(Fault::Unreachable)),
-                suspect_errors: responses.suspect_errors,
+                is_set_aside: false,
+                fault: None,
+                proof: self.proof(member, now),
+                suspect_errors: 0,
             };
-            (report.is_set_aside || report.suspect_errors > 0).then_some(report)
+            if member.is_ready() {
+                let failures = failures.filter(|failures| now < failures.last + UNREACHABLE.1);
+                let is_unreachable = failures.is_some_and(|failures| failures.doublings >= UNREACHABLE.0);
+                let ejected_for = responses.ejection.map(|ejection| ejection.fault);
+                report.is_set_aside = failures.is_some() || ejected_for.is_some();
+                report.fault = ejected_for
+                    .or(responses.is_regressed.then_some(Fault::Errors))
+                    .or(is_unreachable.then_some(Fault::Unreachable));
+            }
+            (report.is_set_aside || report.fault.is_some() || report.proof.is_some()).then_some(report)
         })
     }
 }

@@ -111,6 +111,7 @@ pub fn ready(address: SocketAddr) -> Backend {
         proxy_protocol: false,
         admission: Admission::Ready,
         is_remote: false,
+        is_unproven: false,
     }
 }
 

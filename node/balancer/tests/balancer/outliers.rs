@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use muster_balancer::policy::outliers::{EJECTION, Outcome, Request, UNRESPONSIVE_TIME};
+use muster_balancer::policy::probation::PROBATION_TIME;
 use muster_balancer::policy::{Attempts, MemberId, Pool, Step};
-use muster_balancer::report::{Fault, InstanceReport};
+use muster_balancer::report::{Fault, InstanceReport, Proof};
 use muster_balancer::table::Backend;
 
 use crate::harness::{SESSION, ready};
@@ -18,6 +19,8 @@ const ERROR: Outcome = Outcome::Status(500);
 /// The URL that works unless an instance is broken, and the one that always fails.
 const HOME: u64 = 1;
 const BROKEN_URL: u64 = 2;
+/// The generation of an instance that the table marks as unproven.
+const NEW: u16 = 9;
 
 /// A route. Each instance's generation is also its port.
 struct Site {
@@ -41,6 +44,7 @@ impl Site {
     fn place(&mut self, generations: &[u16]) {
         let backend = |generation: &u16| Backend {
             generation: (*generation).into(),
+            is_unproven: *generation == NEW,
             ..ready(SocketAddr::from(([192, 0, 2, 1], *generation)))
         };
         self.pool.update(&generations.iter().map(backend).collect::<Vec<_>>(), &[SESSION].into());
@@ -80,6 +84,30 @@ impl Site {
 
     fn reports(&self) -> Vec<InstanceReport> {
         self.pool.noteworthy(self.now).collect()
+    }
+
+    fn proof(&self) -> Option<Proof> {
+        self.reports().iter().find_map(|report| report.proof)
+    }
+
+    /// A site that has served for a while, and then gets the new instance as member 1.
+    fn updated() -> Self {
+        let mut site = Self::new(&[1], 1);
+        site.visit(10, |_| OK);
+        site.place(&[1, NEW]);
+        site
+    }
+
+    /// Each second, the old instance serves a sticky client. Every tenth second, the new one gets a request with this outcome.
+    fn visit_rarely(&mut self, seconds: u64, outcome: Option<Outcome>) {
+        for second in 0..seconds {
+            self.pool.begin_request(0, self.now);
+            self.pool.record_outcome(0, sticky(1, HOME), OK, self.now);
+            if let Some(outcome) = outcome.filter(|_| second % 10 == 0) {
+                self.pool.record_outcome(1, sticky(2, HOME), outcome, self.now);
+            }
+            self.tick();
+        }
     }
 }
 
@@ -247,19 +275,56 @@ fn a_new_instance_is_judged_while_its_only_sibling_is_set_aside() {
 }
 
 #[test]
-fn the_first_errors_of_a_new_instance_make_it_a_suspect() {
-    let mut site = Site::new(&[1], 1);
-    site.visit(10, |_| OK);
-    site.place(&[1, 2]);
-    site.pool.record_outcome(1, Request::default(), ERROR, site.now);
-    site.tick();
-    let reports = site.reports();
-    assert_eq!(
-        Vec::from_iter(reports.iter().map(|it| (it.generation, it.suspect_errors, it.fault))),
-        [(2, 1, None)]
-    );
-    site.visit(10, |_| OK);
-    assert_eq!(site.reports(), []);
+fn a_new_instance_is_unproven_until_it_has_served_or_its_time_has_passed() {
+    for (outcome, expected) in [
+        (Some(ERROR), Some(Proof::Failed(Fault::Errors))),
+        (Some(Outcome::Stalled), Some(Proof::Failed(Fault::Stalls))),
+        (Some(Outcome::Status(404)), None),
+        (None, None),
+    ] {
+        let mut site = Site::updated();
+        site.visit_rarely(PROBATION_TIME.as_secs(), outcome);
+        assert_eq!(site.proof(), Some(Proof::Pending), "{outcome:?}");
+        site.visit_rarely(1, outcome);
+        assert_eq!(site.proof(), expected, "{outcome:?}");
+        assert_eq!(site.reports().iter().any(|report| report.is_set_aside), expected.is_some());
+    }
+
+    let mut site = Site::updated();
+    site.visit_rarely(5, Some(OK));
+    assert_eq!(site.proof(), Some(Proof::Served));
+}
+
+#[test]
+fn a_url_that_fails_everywhere_does_not_keep_a_new_instance_unproven() {
+    let mut site = Site::updated();
+    for _ in 0..10 {
+        (0..30).for_each(|_| site.request(BROKEN_URL, |_| OK));
+        site.visit(1, |_| OK);
+    }
+    assert_eq!(site.proof(), Some(Proof::Served));
+}
+
+#[test]
+fn without_visitors_a_new_instance_only_has_to_accept_a_connection() {
+    let mut site = Site::updated();
+    (0..15).for_each(|_| site.tick());
+    assert_eq!(site.proof(), None, "the visitors have left");
+
+    for listens in [true, false] {
+        let mut site = Site::new(&[1, NEW], 1);
+        assert_eq!(Vec::from_iter(site.pool.suspects(site.now, None)), [1]);
+        site.pool.record_failure(1, site.now, site.now);
+        site.tick();
+        assert_eq!(site.proof(), Some(Proof::Pending));
+
+        if listens {
+            site.pool.record_success(1);
+        }
+        (0..PROBATION_TIME.as_secs()).for_each(|_| site.tick());
+        assert_eq!(site.proof(), (!listens).then_some(Proof::Failed(Fault::Unreachable)));
+        assert_eq!(site.pool.suspects(site.now, None).count(), 0);
+    }
 }
 
 #[test]

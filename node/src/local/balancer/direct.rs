@@ -67,6 +67,7 @@ mod tests {
             session: Some(session),
             is_exclusive: false,
             proxy_protocol: false,
+            is_unproven: false,
             admission,
             is_remote,
         };

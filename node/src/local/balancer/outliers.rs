@@ -1,19 +1,19 @@
-//! Passes on the load balancer's findings about single instances (INGRESS.md O5, O6).
+//! Passes on the load balancer's findings about single instances (INGRESS.md O5 to O7).
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use muster_balancer::policy::outliers::UNRESPONSIVE_TIME;
-use muster_balancer::report::{Fault, InstanceReport, PortReport, Report};
+use muster_balancer::report::{Fault, InstanceReport, PortReport, Proof, Report};
 use muster_base::problems::NewInstances;
 use muster_core::id::ServiceName;
+use muster_core::probe::MAX_PROBES;
 use muster_core::problem::{FailingInstance, MAX_PROBLEMS, Problem, kind};
 use muster_core::state::State;
+use muster_core::state::trial::{TrialReport, TrialResult};
 
 /// The most instances that are named in problems, so that they leave room in the host's report.
 const MAX_NAMED_INSTANCES: usize = 4;
-/// Each further error of a suspect begins its trial again, up to this number.
-const MAX_SUSPECT_ERRORS: u32 = 12;
 
 /// The findings in one report.
 #[derive(Default)]
@@ -49,26 +49,28 @@ impl Findings {
                 && it.ports.iter().any(|own| own.number(it.assigned) == Some(instance.address.port()))
         })?;
         let (slot, generation, node) = (endpoint.slot, endpoint.generation, &endpoint.node.name);
-        let is_confirmed = instance.fault == Some(Fault::Errors);
         let service = state.services.get(&name)?;
+        let placement = state.slots.get(slot)?.placement(generation)?;
+        let NewInstances { failing, trials } = &mut self.new_instances;
+
         // It stays in the report during a pause, because as a new entry it would undo `rollout resume`.
-        if (is_confirmed || instance.suspect_errors > 0)
-            && self.new_instances.failing.len() < MAX_PROBLEMS
-            && (service.is_paused()
-                || state.decides_rollout(service, state.slots.get(slot)?.placement(generation)?))
-        {
-            let errors = u32::try_from(instance.suspect_errors).unwrap_or(u32::MAX).min(MAX_SUSPECT_ERRORS);
-            let suspect_errors = (!is_confirmed).then_some(errors);
-            self.new_instances.failing.insert(FailingInstance {
-                slot: slot.clone(),
-                generation,
-                suspect_errors,
-            });
+        let is_judged = service.is_paused() || state.decides_rollout(service, placement);
+        if instance.fault == Some(Fault::Errors) && is_judged && failing.len() < MAX_PROBLEMS {
+            failing.insert(FailingInstance { slot: slot.clone(), generation, suspect_errors: None });
         }
+        if let Some(proof) = instance.proof
+            && service.needs_evidence_of(placement)
+            && trials.len() < MAX_PROBES
+        {
+            trials.insert(TrialReport { slot: slot.clone(), generation, result: result_of(proof) });
+        }
+
         let logs = format!("see 'musterctl service logs {name}'");
         let cause = match instance.fault.filter(|_| instance.is_set_aside)? {
             Fault::Errors => format!("it fails requests that other instances serve; {logs}"),
             Fault::Stalls => format!("it answers no request, while other instances do; {logs}"),
+            // It may still be starting, and the update reports its failure.
+            Fault::Unreachable if instance.proof.is_some() => return None,
             // A port without any reachable instance has a problem of its own.
             Fault::Unreachable if port.usable_backends == 0 => return None,
             Fault::Unreachable => {
@@ -92,4 +94,14 @@ fn unresponsive_route(port: &PortReport, state: &State, me: &str) -> Option<Prob
     let seconds = UNRESPONSIVE_TIME.as_secs();
     let message = format!("service {name} has answered no request of the ingress on {me} for {seconds} s");
     Some(Problem::new(kind::ROUTE_FAILING, message).of(&name))
+}
+
+fn result_of(proof: Proof) -> TrialResult {
+    match proof {
+        Proof::Pending => TrialResult::Pending,
+        Proof::Served => TrialResult::Served,
+        Proof::Failed(Fault::Errors) => TrialResult::Errors,
+        Proof::Failed(Fault::Stalls) => TrialResult::Hangs,
+        Proof::Failed(Fault::Unreachable) => TrialResult::Unreachable,
+    }
 }

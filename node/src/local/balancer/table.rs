@@ -14,6 +14,7 @@ use muster_core::spec::{PortSpec, ServedBy, ServiceSpec};
 use muster_core::state::State;
 use muster_core::state::endpoint::{Endpoint, Readiness};
 use muster_core::state::node::Node;
+use muster_core::state::service::Service;
 
 use super::direct::{DirectPort, DirectPorts};
 use super::routes::{MovedRoutes, health_id, route_id};
@@ -145,12 +146,17 @@ impl Tables {
             let endpoints: Vec<_> = state.endpoints(&spec.name).collect();
             let none_is_ready = !endpoints.iter().any(Endpoint::is_ready);
             for port in &spec.named_ports {
-                let backends =
-                    || endpoints.iter().filter_map(|it| backend(it, port, spec, me, none_is_ready)).collect();
+                let backends = |is_route: bool| {
+                    let entry = |endpoint: &Endpoint<'_>| {
+                        let is_unproven = is_route && is_unproven(state, service, endpoint);
+                        Some(Backend { is_unproven, ..backend(endpoint, port, spec, me, none_is_ready)? })
+                    };
+                    endpoints.iter().filter_map(entry).collect()
+                };
                 let publish =
                     port.publish.filter(|number| self.publishes && !self.agent_ports.contains_key(number));
                 if let Some(number) = publish {
-                    ports.push(Port { number, service: spec.name.to_string(), backends: backends() });
+                    ports.push(Port { number, service: spec.name.to_string(), backends: backends(false) });
                 }
                 if let Some(guard) = guard.filter(|_| port.route.is_some()) {
                     let id = route_id(guard, &spec.name, &port.name);
@@ -163,7 +169,7 @@ impl Tables {
                         service: spec.name.to_string(),
                         wait_ms,
                         is_sticky,
-                        backends: backends(),
+                        backends: backends(true),
                     };
                     // I22.
                     let candidates: &[Backend] = if is_sticky { &[] } else { &route.backends };
@@ -192,6 +198,13 @@ impl Tables {
 
 fn lease_ms(state: &State) -> u32 {
     state.cluster.as_ref().map_or(0, |cluster| cluster.timing.lease_ttl_ms)
+}
+
+/// Returns whether an update needs evidence that this instance serves.
+fn is_unproven(state: &State, service: &Service, endpoint: &Endpoint<'_>) -> bool {
+    let placement = state.slots.get(endpoint.slot).and_then(|slot| slot.placement(endpoint.generation));
+    let needs_evidence = placement.is_some_and(|placement| service.needs_evidence_of(placement));
+    needs_evidence && service.progress.began.is_some()
 }
 
 /// Returns the entry of an instance for a published or routed port, if its version has that port.
@@ -230,5 +243,6 @@ fn backend(
         is_remote: me
             .zip(published.near.as_ref())
             .is_some_and(|(me, label)| me.is_remote(endpoint.node, label)),
+        is_unproven: false,
     })
 }

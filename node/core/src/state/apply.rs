@@ -16,6 +16,7 @@ mod failovers;
 mod fallback;
 mod fence;
 mod files;
+mod followers;
 mod hooks;
 mod host_reports;
 mod image_updates;

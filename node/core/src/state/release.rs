@@ -1,4 +1,4 @@
-//! The wait of a new version for release commands: its own, and those of the services in its `placement.after`.
+//! The wait of a new version for its own release command, and for those and the updates of the services in its `placement.after`.
 
 use std::collections::BTreeSet;
 
@@ -15,12 +15,22 @@ pub struct ReleaseWait {
     pub since: Revision,
     /// The services whose release commands have not succeeded yet, which may include this one.
     pub services: BTreeSet<ServiceName>,
+    /// The services that have not accepted their own new versions yet. Stored from feature level 19.
+    pub updates: BTreeSet<ServiceName>,
     /// The unfinished run of its own command for this version.
     pub run: Option<Revision>,
 }
 
+impl ReleaseWait {
+    /// Whether it waits for the release command or the update of this service.
+    #[must_use]
+    pub fn includes(&self, service: &ServiceName) -> bool {
+        self.services.contains(service) || self.updates.contains(service)
+    }
+}
+
 impl Service {
-    /// Whether its current version waits for a release command.
+    /// Whether its current version waits for a release command, or for the update of another service.
     #[must_use]
     pub fn awaits_release(&self) -> bool {
         self.progress.release.is_some()
@@ -38,12 +48,17 @@ impl Service {
         self.awaits_release() && self.fallback().is_none()
     }
 
-    /// Names the release commands that it waits for.
+    /// Names the release commands that it waits for, or else the updates.
     #[must_use]
     pub fn describe_release_wait(&self) -> Option<String> {
-        let names: Vec<&str> =
-            self.progress.release.as_ref()?.services.iter().map(ServiceName::as_str).collect();
-        Some(format!("waiting for the release command of {}", names.join(" and ")))
+        let wait = self.progress.release.as_ref()?;
+        let (step, services) = if wait.services.is_empty() {
+            ("update", &wait.updates)
+        } else {
+            ("release command", &wait.services)
+        };
+        let names: Vec<&str> = services.iter().map(ServiceName::as_str).collect();
+        Some(format!("waiting for the {step} of {}", names.join(" and ")))
     }
 
     /// Forgets the specs of a version that was replaced during its wait, so that no rollback can start it.

@@ -17,6 +17,9 @@ use muster_core::state::restore::RestoreCommand;
 use muster_core::state::service::Service;
 use muster_core::state::slot::Placement;
 
+#[path = "releases/followers.rs"]
+mod followers;
+
 use super::reboots::{gets_turn, obstacle};
 use super::world::{GUARD, World, name, slot, spec};
 
@@ -44,6 +47,9 @@ fn settle(world: &mut World) {
         world.schedule();
         let mut reports = scheduler::reports(&world.state);
         reports.retain(|it| !matches!(it, Command::Stopped(Stopped { why: StopCause::Finished(_), .. })));
+        if reports.is_empty() && world.state.has_expired_wait(world.now) {
+            reports.push(Command::KeepServices { services: Vec::new() });
+        }
         if reports.is_empty() {
             return;
         }
@@ -207,12 +213,14 @@ fn no_rollback_starts_a_version_whose_command_has_not_succeeded() {
             deploy(&mut world, number);
             finish(&mut world, RunOutcome::Failed);
         }
+        let is_revert = matches!(way, Command::DecideRollout { .. });
         command(&mut world, way);
         assert_eq!((&world.state.slots, runs(&world)), (&before, 3));
         assert!(service(&world, "web").former.iter().all(|former| number(&former.spec) == 1));
-        assert!(!service(&world, "web").is_paused() && service(&world, "worker").is_paused());
+        assert!(!service(&world, "web").is_paused());
+        assert_eq!(service(&world, "worker").is_paused(), !is_revert, "a revert includes the worker");
         decide(&mut world, "worker", RolloutDecision::Resume);
-        assert_eq!(placed(&world, "worker"), [3]);
+        assert_eq!(placed(&world, "worker"), [if is_revert { 1 } else { 3 }]);
     }
 }
 

@@ -243,6 +243,7 @@ fn progress_to_proto(progress: &Progress) -> Option<v1::StoredRollout> {
         release: progress.release.as_ref().map(|wait| v1::StoredReleaseWait {
             since: wait.since.0,
             services: wait.services.iter().map(ToString::to_string).collect(),
+            updates: wait.updates.iter().map(ToString::to_string).collect(),
             run: wait.run.map(|run| run.0),
         }),
         fallback: progress.fallback.map(|revision| revision.0),
@@ -258,7 +259,9 @@ fn progress_to_proto(progress: &Progress) -> Option<v1::StoredRollout> {
 
 fn release_wait_from_proto(wait: &v1::StoredReleaseWait) -> Result<ReleaseWait, DecodeError> {
     let services = wait.services.iter().map(|name| service_name(name, "rollout.release.services"));
+    let updates = wait.updates.iter().map(|name| service_name(name, "rollout.release.updates"));
     Ok(ReleaseWait {
+        updates: updates.collect::<Result<_, _>>()?,
         since: Revision(wait.since),
         services: services.collect::<Result<_, _>>()?,
         run: wait.run.map(Revision),

@@ -185,6 +185,7 @@ fn service() -> impl Strategy<Value = Service> {
             release: leaves.map(|since| muster_core::state::release::ReleaseWait {
                 since,
                 services: muster_core::id::ServiceName::new("web").into_iter().collect(),
+                updates: muster_core::id::ServiceName::new("api").into_iter().filter(|_| approved).collect(),
                 run: fallback,
             }),
         },

@@ -60,7 +60,8 @@ impl State {
             self.services.get(&spec.name).filter(|_| self.has_features(features::LEVEL_8_SAFE_ROLLOUTS))?;
         // A service that is vacant at the moment must not stay down for the duration of a release command.
         let has_release = |name| self.services.get(name).is_some_and(|it| it.spec.release_task().is_some());
-        let may_wait = spec.release_task().is_some() || spec.placement.after.iter().any(has_release);
+        let is_awaited = |name| has_release(name) || (self.may_lead(name) && !spec.mode.is_promotable());
+        let may_wait = spec.release_task().is_some() || spec.placement.after.iter().any(is_awaited);
         if !may_wait || !service.wanted || service.is_held_for_release() {
             self.slots_of(&spec.name).find(|(_, slot)| !slot.placements.is_empty())?;
         }

@@ -66,9 +66,13 @@ impl State {
 
     /// Makes these versions, which this entry has declared, wait for release commands.
     pub(super) fn await_releases(&mut self, versions: &[&ServiceSpec]) {
-        for spec in versions.iter().filter(|spec| spec.release_task().is_some()) {
-            self.await_release(&spec.name, &spec.name);
-            self.resume_waiting_for(&spec.name);
+        for spec in versions {
+            if spec.release_task().is_some() {
+                self.await_release(&spec.name, &spec.name);
+            }
+            if spec.release_task().is_some() || self.may_lead(&spec.name) {
+                self.resume_waiting_for(&spec.name);
+            }
         }
         for spec in versions.iter().filter(|spec| !spec.mode.is_promotable()) {
             for other in &spec.placement.after {
@@ -76,36 +80,52 @@ impl State {
                     self.await_release(&spec.name, other);
                 }
             }
+            self.await_updates(spec);
         }
     }
 
     fn await_release(&mut self, name: &ServiceName, of: &ServiceName) {
-        let empty = ReleaseWait { since: self.revision, services: BTreeSet::new(), run: None };
+        self.extend_release_wait(name, |wait| {
+            wait.services.insert(of.clone());
+        });
+    }
+
+    /// Adds to the wait of a service, which begins if there is none.
+    pub(super) fn extend_release_wait(&mut self, name: &ServiceName, add: impl FnOnce(&mut ReleaseWait)) {
+        let empty = ReleaseWait {
+            since: self.revision,
+            services: BTreeSet::new(),
+            updates: BTreeSet::new(),
+            run: None,
+        };
         if let Ok(service) = self.existing_service_mut(name) {
-            service.progress.release.get_or_insert(empty).services.insert(of.clone());
+            add(service.progress.release.get_or_insert(empty));
         }
     }
 
     /// Changes the wait of a service, and ends it if nothing is left to wait for.
-    fn edit_release_wait(&mut self, name: &ServiceName, edit: impl FnMut(&mut ReleaseWait)) {
+    pub(super) fn edit_release_wait(&mut self, name: &ServiceName, edit: impl FnMut(&mut ReleaseWait)) {
         let Ok(service) = self.existing_service_mut(name) else { return };
         service.progress.release.iter_mut().for_each(edit);
-        service.progress.release.take_if(|wait| wait.services.is_empty());
+        service.progress.release.take_if(|wait| wait.services.is_empty() && wait.updates.is_empty());
     }
 
-    fn service_names(&self, is_selected: impl Fn(&Service) -> bool) -> Vec<ServiceName> {
+    pub(super) fn service_names(&self, is_selected: impl Fn(&Service) -> bool) -> Vec<ServiceName> {
         self.services.iter().filter(|(_, it)| is_selected(it)).map(|(name, _)| name.clone()).collect()
     }
 
     fn waiting_for(&self, of: &ServiceName) -> Vec<ServiceName> {
-        self.service_names(|it| it.progress.release.as_ref().is_some_and(|wait| wait.services.contains(of)))
+        self.service_names(|it| it.progress.release.as_ref().is_some_and(|wait| wait.includes(of)))
     }
 
-    /// Resumes the rollouts that wait for a command which is about to run again.
-    fn resume_waiting_for(&mut self, of: &ServiceName) {
+    /// Resumes the rollouts that wait for a command which is about to run again, or for an update that continues.
+    pub(super) fn resume_waiting_for(&mut self, of: &ServiceName) {
         for name in self.waiting_for(of) {
-            if let Ok(service) = self.existing_service_mut(&name) {
-                service.progress.halt = None;
+            let was_paused =
+                self.existing_service_mut(&name).is_ok_and(|it| it.progress.halt.take().is_some());
+            // Their own followers were paused with them.
+            if was_paused && name != *of && self.may_lead(&name) {
+                self.resume_waiting_for(&name);
             }
         }
     }
@@ -119,7 +139,8 @@ impl State {
         self.existing_service_mut(name)?.progress.halt = None;
         let pending = self.service_names(Service::awaits_own_release);
         self.edit_release_wait(name, |wait| wait.services.retain(|other| pending.contains(other)));
-        if pending.contains(name) {
+        self.abandon_withdrawn_updates(name);
+        if pending.contains(name) || self.may_lead(name) {
             self.resume_waiting_for(name);
         }
         let message = format!("the rollout of service {name} was resumed");
@@ -136,9 +157,13 @@ impl State {
         }
         let before = self.services.clone();
         // Each step depends on the result of the previous one for other services.
-        for step in
-            [Self::settle_release, Self::follow_releases, Self::retire_release_job, Self::start_release]
-        {
+        for step in [
+            Self::settle_release,
+            Self::follow_releases,
+            Self::follow_updates,
+            Self::retire_release_job,
+            Self::start_release,
+        ] {
             for name in &names {
                 step(self, name, events);
             }
@@ -233,7 +258,9 @@ impl State {
     /// Queues the run for the service's current version, once the earlier run and the commands of other services have ended.
     fn start_release(&mut self, name: &ServiceName, events: &mut Vec<Event>) {
         let Some(service) = self.services.get(name).filter(|it| it.wanted && !it.is_paused()) else { return };
-        let is_due = |wait: &ReleaseWait| wait.run.is_none() && wait.services.iter().eq([name]);
+        let is_due = |wait: &ReleaseWait| {
+            wait.run.is_none() && wait.services.iter().eq([name]) && wait.updates.is_empty()
+        };
         let Some(mut spec) = service
             .progress
             .release

@@ -80,6 +80,9 @@ impl State {
         self.check_conflicts(std::slice::from_ref(&target.spec))?;
         let runs_since = self.runs_since(&target.spec);
         self.existing_service_mut(name)?.former.remove(place);
+        if self.existing_service(name)?.spec.needs_rollout(&spec) {
+            self.pause_followers(name, events);
+        }
         self.declare(spec, runs_since);
         self.restore_pins(name, target.pins);
         let mut message = format!("service {name} was rolled back to its previous version");

@@ -175,6 +175,10 @@ impl State {
     ) -> Applied {
         let service = self.existing_service(name)?;
         if decision == RolloutDecision::Revert {
+            // `rollout revert web worker` names a service that has just followed the first one.
+            if self.was_reverted_with_leader(service) {
+                return Ok(Effect::NONE);
+            }
             return self.take_back(name, None, events);
         }
         if service.awaits_release() {
@@ -193,6 +197,9 @@ impl State {
             service.progress.halt = None;
             service.progress.approved = true;
         }
+        if self.may_lead(name) {
+            self.resume_waiting_for(name);
+        }
         // The new spec may be retried on the nodes where it failed.
         self.forget_failures(name);
         let message = format!("the rollout of service {name} was resumed");
@@ -203,7 +210,12 @@ impl State {
 
     /// Reverts to the previous spec, preferring the newest different one that still runs somewhere. Instances that run it are not
     /// restarted.
-    fn take_back(&mut self, name: &ServiceName, why: Option<&str>, events: &mut Vec<Event>) -> Applied {
+    pub(super) fn take_back(
+        &mut self,
+        name: &ServiceName,
+        why: Option<&str>,
+        events: &mut Vec<Event>,
+    ) -> Applied {
         let service = self.existing_service(name)?;
         let nothing = || Refusal::NothingToRevert(name.clone());
         let leaves = service.progress.leaves.ok_or_else(nothing)?;
@@ -255,6 +267,7 @@ impl State {
         let because = why.map(|why| format!(": {why}")).unwrap_or_default();
         let message = format!("service {name} was reverted to its previous version{because}");
         events.push(self.service_event(EventKind::ServiceRolledBack, name, message));
+        self.revert_followers(name, made, why.is_some(), events);
         Ok(Effect::TOPOLOGY)
     }
 

@@ -35,9 +35,17 @@ impl State {
     ) -> Applied {
         self.check_declarations(specs, if_revision)?;
         let versions: Vec<&ServiceSpec> = specs.iter().filter(|spec| self.is_new_version(spec)).collect();
+        let is_earlier_version = |spec: &&ServiceSpec| {
+            let has_other_tasks = self.services.get(&spec.name).is_some_and(|it| it.spec.needs_rollout(spec));
+            has_other_tasks && !self.is_new_version(spec)
+        };
+        let returning: Vec<&ServiceSpec> = specs.iter().filter(is_earlier_version).collect();
         let results: Vec<_> =
             specs.iter().map(|spec| (spec.name.clone(), self.put_service(spec, events))).collect();
         self.await_releases(&versions);
+        for spec in returning {
+            self.pause_followers(&spec.name, events);
+        }
         let changed = results.iter().any(|(_, declared)| *declared != Declared::Unchanged);
         let effect = if changed { Effect::TOPOLOGY } else { Effect::NONE };
         // An empty list and no list have the same encoding, and a snapshot must not change a stored reply.

@@ -1,4 +1,4 @@
-//! The waits of restores and release commands that end with time alone. The leader then proposes an empty `KeepServices`.
+//! The waits of restores, release commands and followers that end with time alone. The leader then proposes an empty `KeepServices`.
 
 use super::Effect;
 use crate::state::{State, features};
@@ -17,7 +17,11 @@ impl State {
             .services
             .values()
             .any(|it| it.awaits_own_release() && self.lost_release(&it.spec.name).is_some());
-        if !has_restore && !has_release {
+        let has_follower = self
+            .services
+            .values()
+            .any(|it| it.progress.release.as_ref().is_some_and(|wait| !wait.updates.is_empty()));
+        if !has_restore && !has_release && !has_follower {
             return false;
         }
 

@@ -310,7 +310,7 @@ impl ServiceSpec {
             pinned: false,
             min_ready: None,
             priority: 50,
-            stop_timeout: Duration::from_secs(30),
+            stop_timeout: update::DEFAULT_STOP_TIMEOUT,
             on_quorum_loss: if mode.is_exclusive() { OnQuorumLoss::Stop } else { OnQuorumLoss::Continue },
             suspend_for: None,
             enforcement: Enforcement::Kernel,

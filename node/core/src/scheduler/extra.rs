@@ -1,5 +1,6 @@
 //! The extra instance of an update. A host runs one placement of a slot at a time, so a service with automatic ports starts its new
 //! version in the first unused slot. That instance takes the load while the others restart in place, and is stopped afterwards.
+//! A worker with long tasks does the same if no other host is free.
 
 use super::moves::has_probed;
 use super::placement_query::{PlacementQuery, Purpose};
@@ -14,7 +15,7 @@ use crate::state::slot::{Phase, Placement};
 /// Starts the extra instance if there is none, and returns whether restarts must wait for it. They do not if no node can take it.
 pub(super) fn is_awaited(context: &mut PlanContext<'_>, service: &Service) -> bool {
     let Mode::Replicated { count } = service.spec.mode else { return false };
-    if !service.spec.updates_with_extra_instance() {
+    if !context.state.allows_extra_instance(&service.spec) {
         return false;
     }
     let slot = SlotId { service: service.spec.name.clone(), index: count.into() };
@@ -70,7 +71,7 @@ pub(super) fn is_needed(context: &PlanContext<'_>, id: &SlotId, placement: &Plac
 
 /// The number of extra instances with the current version. They count as canaries.
 pub(super) fn updated(context: &PlanContext<'_>, service: &Service) -> usize {
-    if !service.spec.updates_with_extra_instance() {
+    if !context.state.allows_extra_instance(&service.spec) {
         return 0;
     }
     let slots = context.state.slots_of(&service.spec.name);

@@ -56,11 +56,12 @@ fn roll_out_service(context: &mut PlanContext<'_>, service: &Service, slots: &[S
         if context.state.fallback_for(service, slot).is_some() {
             continue;
         }
-        if from.is_running() && extra::is_awaited(context, service) {
+        let elsewhere = replacement_first(context, service, slot, from);
+        if elsewhere.is_none() && from.is_running() && extra::is_awaited(context, service) {
             return;
         }
         let choice = less_crowded(context, service, slot, from)
-            .or_else(|| replacement_first(context, service, slot, from))
+            .or(elsewhere)
             .or_else(|| ask(context, slot, Purpose::Stay(from.node)));
         let Some(choice) = choice else { continue };
         if !has_probed(context, choice.target.node, service) {
@@ -125,8 +126,8 @@ fn less_crowded(
     ask(context, slot, Purpose::Improve(from.node)).filter(|choice| on(choice.target.node) < on(from.node))
 }
 
-/// Another node for the replacement of an instance that drains its connections, so that the service keeps its capacity. An update
-/// does not weaken the spread or the preferences, unless the only instance would otherwise be down.
+/// Another node for the replacement of a worker or an instance that drains its connections, so that the service keeps its capacity.
+/// An update does not weaken the spread or the preferences, unless the only instance would otherwise be down.
 fn replacement_first(
     context: &PlanContext<'_>,
     service: &Service,
@@ -134,7 +135,7 @@ fn replacement_first(
     from: &Placement,
 ) -> Option<Choice> {
     let Mode::Replicated { count } = service.spec.mode else { return None };
-    if service.spec.pinned || !service.spec.drains_connections() || !from.is_running() {
+    if service.spec.pinned || !service.spec.overlaps_versions() || !from.is_running() {
         return None;
     }
     // Without a fixed port, nothing would keep the replacements from gathering on a few nodes.
@@ -148,6 +149,10 @@ fn replacement_first(
     };
     let choice = query.choose()?;
     let (here, there) = (context.site(from.node)?.at, context.site(choice.target.node)?.at);
+    // No port keeps two workers apart.
+    if service.spec.is_worker() && context.siblings(slot).get(there).is_some_and(|count| *count > 0) {
+        return None;
+    }
     let beside = |at| query.spread.as_ref().map_or(0, |spread| spread.beside(at));
     let is_as_good =
         beside(there) <= beside(here) && query.preferences.weight(there) >= query.preferences.weight(here);

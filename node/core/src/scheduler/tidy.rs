@@ -93,15 +93,15 @@ fn settle(context: &mut PlanContext<'_>, id: &SlotId, slot: &Slot) {
     }
 }
 
-/// Whether an old instance runs on beside its healthy replacement, because the new version has not been accepted. Only the
-/// requests of a route can show a fault that the health check misses.
+/// Whether an old instance runs on beside its healthy replacement, because the new version has not been accepted. The
+/// requests of a route can show a fault that the health check misses, and a worker usually has no health check.
 fn outlasts_trial(
     context: &PlanContext<'_>,
     service: &Service,
     old: &Placement,
     replacement: &Placement,
 ) -> bool {
-    let is_judged = service.spec.routes().next().is_some();
+    let is_judged = service.spec.routes().next().is_some() || service.spec.is_worker();
     let is_usable = context.node(old.node).is_some_and(|node| node.drain.is_none() && !node.maintenance);
     if !is_judged || !replacement.on_trial || !is_usable || !old.is_running() {
         return false;
@@ -135,5 +135,5 @@ fn may_stay(context: &PlanContext<'_>, service: &Service, old: &Placement, repla
 fn is_obsolete(service: &Service, replacement: &Placement) -> bool {
     replacement.on_trial
         && service.is_outdated(replacement)
-        && service.declaration_of(replacement).drains_connections()
+        && service.declaration_of(replacement).overlaps_versions()
 }

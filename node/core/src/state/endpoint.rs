@@ -127,6 +127,13 @@ impl Node {
 }
 
 impl State {
+    /// Whether an update of this service may start an instance beyond its count.
+    #[must_use]
+    pub fn allows_extra_instance(&self, spec: &ServiceSpec) -> bool {
+        spec.updates_with_extra_instance()
+            || (spec.is_slow_worker() && self.has_features(super::features::LEVEL_19_PROVEN_UPDATES))
+    }
+
     /// All placements of a service, ready or not, in the order of their slots.
     pub fn endpoints<'a>(&'a self, name: &'a ServiceName) -> impl Iterator<Item = Endpoint<'a>> {
         let (service, set) = (self.services.get(name), self.replica_sets.get(name));

@@ -375,7 +375,7 @@ fn was_refused(slot: &Slot) -> bool {
 /// predecessor, which still serves the clients.
 fn counted<'a>(service: &Service, slot: &'a Slot) -> Option<&'a Placement> {
     let serving = slot.placements.iter().rfind(|p| p.is_running());
-    serving.filter(|_| service.spec.drains_connections()).or(slot.current())
+    serving.filter(|_| service.spec.overlaps_versions()).or(slot.current())
 }
 
 /// The time at which an instance began to drain its connections, if its tasks have not been signalled yet.
@@ -395,7 +395,7 @@ fn message(service: &Service, placement: &Placement) -> String {
 fn has_predecessor(service: &Service, slot: &Slot) -> bool {
     let mut older = slot.placements.iter().rev().skip(1);
     older.any(|p| {
-        p.session.is_some() && service.is_outdated(p) && service.declaration_of(p).drains_connections()
+        p.session.is_some() && service.is_outdated(p) && service.declaration_of(p).overlaps_versions()
     })
 }
 

@@ -184,7 +184,7 @@ impl State {
             }
             Mode::Replicated { count }
                 if slot.index > u64::from(count)
-                    || (slot.index == u64::from(count) && !service.spec.updates_with_extra_instance()) =>
+                    || (slot.index == u64::from(count) && !self.allows_extra_instance(&service.spec)) =>
             {
                 "the slot exceeds the service's instance count"
             }
@@ -216,7 +216,7 @@ impl State {
         let observed = Observed { state: InstanceState::Placed, since: self.now, restarts: 0, message: None };
         let service = self.services.get(&slot.service);
         let fallback = service.and_then(|s| self.fallback_for(s, slot).and(s.progress.fallback));
-        let is_extra = service.is_some_and(|s| s.spec.updates_with_extra_instance()) && !self.wants(slot);
+        let is_extra = service.is_some_and(|s| self.allows_extra_instance(&s.spec)) && !self.wants(slot);
         let ports = self.free_ports(slot, target.node).unwrap_or_default();
         if fallback.is_none() {
             self.limit_fallback(&slot.service);

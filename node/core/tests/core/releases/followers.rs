@@ -144,3 +144,33 @@ fn a_service_does_not_wait_for_a_restart_a_removed_service_or_a_cycle() {
     command(&mut world, Command::RemoveService { service: name("web") });
     assert!(!service(&world, "worker").awaits_release() && !service(&world, "worker").is_paused());
 }
+
+#[test]
+fn the_replacement_of_a_worker_runs_before_the_old_one_stops_unless_they_cannot_share_the_only_host() {
+    for (nodes, stop_seconds, mode, overlaps) in [
+        (2, 30, Mode::Replicated { count: 1 }, true),
+        (1, 600, Mode::Replicated { count: 1 }, true),
+        (1, 30, Mode::Replicated { count: 1 }, false),
+        (2, 600, Mode::Exclusive, false),
+    ] {
+        let worker = |number| ServiceSpec {
+            stop_timeout: Duration::from_secs(stop_seconds),
+            placement: version("worker", number).placement,
+            ..ServiceSpec::with_defaults(name("worker"), mode, version("worker", number).tasks)
+        };
+        let mut world = World::new(nodes, 1);
+        put(&mut world, vec![spec("web", Mode::Exclusive), worker(1)]);
+        world.put(worker(2)).reply.unwrap();
+
+        let mut always_runs = true;
+        for _ in 0..30 {
+            world.schedule();
+            always_runs &= world.state.is_running(&name("worker"));
+            scheduler::reports(&world.state).into_iter().for_each(|report| drop(world.must(report)));
+            world.wait(Duration::from_secs(1));
+        }
+        assert_eq!(always_runs, overlaps, "{nodes} nodes, {stop_seconds} s, {mode:?}");
+        assert_eq!(placed(&world, "worker"), [2]);
+        assert_eq!(world.state.slots_of(&name("worker")).flat_map(|(_, slot)| &slot.placements).count(), 1);
+    }
+}

@@ -130,9 +130,17 @@ fn lists(declared: &BTreeSet<ServiceName>, all: &BTreeMap<ServiceName, Vec<Endpo
 
 fn automatic_ports(state: &State, node: NodeId, slot: &SlotId) -> Option<BTreeMap<String, u16>> {
     let placement = state.slots.get(slot)?.placements.iter().find(|placement| placement.node == node)?;
-    let ports = state.services.get(&slot.service)?.declaration_of(placement).named_ports.iter();
-    let automatic = ports.filter(|port| port.automatic.is_some());
-    automatic.map(|port| Some((port.name.clone(), port.number(&placement.ports)?))).collect()
+    let own = state.services.get(&slot.service)?.declaration_of(placement);
+    let (spec, assigned) = match own.release_of() {
+        Some(owner) => {
+            let owner = &state.services.get(owner)?.spec;
+            (owner, owner.release_ports())
+        }
+        None => (own, placement.ports.clone()),
+    };
+
+    let automatic = spec.named_ports.iter().filter(|port| port.automatic.is_some());
+    automatic.map(|port| Some((port.name.clone(), port.number(&assigned)?))).collect()
 }
 
 fn members(state: &State, service: &ServiceName) -> Vec<Endpoint> {

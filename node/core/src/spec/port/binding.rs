@@ -51,6 +51,14 @@ impl ServiceSpec {
         spec
     }
 
+    /// The numbers that its release command gets for its automatic ports. The command serves nobody, but reads the same
+    /// configuration as the task. They lie just below [`AUTOMATIC_PORTS`], so that no instance has them.
+    #[must_use]
+    pub fn release_ports(&self) -> AssignedPorts {
+        let numbers = (1..*AUTOMATIC_PORTS.start()).rev();
+        self.automatic_ports().map(|(name, _)| name.to_owned()).zip(numbers).collect()
+    }
+
     /// The spec with arbitrary numbers for its automatic ports, for checks of the settings that refer to them.
     #[must_use]
     pub fn with_example_ports(&self) -> Cow<'_, Self> {
@@ -80,6 +88,7 @@ fn bind(task: &mut TaskSpec, mut variables: Variables, of_host: &Variables) {
         command.iter_mut().chain(env.values_mut()).for_each(|text| expand(text, &variables));
         env.extend(variables.clone());
     }
+    task.release.iter_mut().flatten().for_each(|word| expand(word, &variables));
     match task.health.as_mut().map(|health| &mut health.check) {
         Some(Check::Tcp(text) | Check::Http(text)) => expand(text, of_host),
         Some(Check::Exec(command)) => command.iter_mut().for_each(|word| expand(word, &variables)),

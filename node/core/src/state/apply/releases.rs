@@ -261,18 +261,15 @@ impl State {
         let is_due = |wait: &ReleaseWait| {
             wait.run.is_none() && wait.services.iter().eq([name]) && wait.updates.is_empty()
         };
-        let Some(mut spec) = service
-            .progress
-            .release
-            .as_ref()
-            .filter(|it| is_due(it))
-            .and_then(|_| service.spec.release_job())
-        else {
-            return;
-        };
-        if self.release_obstacle(name).is_some() {
+        if !service.progress.release.as_ref().is_some_and(is_due) || self.release_obstacle(name).is_some() {
             return;
         }
+        let job = if self.has_features(features::LEVEL_19_SAFE_RELEASES) {
+            service.spec.with_ports(&service.spec.release_ports()).release_job()
+        } else {
+            service.spec.release_job()
+        };
+        let Some(mut spec) = job else { return };
         if self.has_features(features::LEVEL_19_SAFE_RELEASES)
             && let Some(job) = &mut spec.job
         {

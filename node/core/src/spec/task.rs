@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{Driver, Enforcement, FileSpec, HostPath, Mode, Mount, RoleSpec};
+use super::{Driver, Enforcement, FileSpec, HostPath, Mount, RoleSpec, ServiceSpec};
 use crate::id::{SecretName, TaskName};
 use crate::state::features;
 
@@ -180,14 +180,17 @@ pub struct HealthSpec {
 }
 
 impl HealthSpec {
-    /// [`Self::restart_after`] in a service of this mode. By default, only an instance that others can stand in for may wait.
+    /// [`Self::restart_after`] in this service. A restart does not help a site whose workers are busy or that is in maintenance, and
+    /// ends its requests. Other exclusive tasks and databases are restarted at once.
     #[must_use]
-    pub fn restart_after_in(&self, mode: Mode) -> Duration {
-        self.restart_after.unwrap_or(if mode.needs_lease() { Duration::ZERO } else { DEFAULT_RESTART_AFTER })
+    pub fn restart_after_in(&self, service: &ServiceSpec) -> Duration {
+        let is_site = service.routes().next().is_some() && !service.mode.is_promotable();
+        let is_patient = is_site || !service.mode.needs_lease();
+        self.restart_after.unwrap_or(if is_patient { DEFAULT_RESTART_AFTER } else { Duration::ZERO })
     }
 }
 
-/// The default of [`HealthSpec::restart_after`] for replicated instances. It outlasts a burst of slow requests.
+/// The default of [`HealthSpec::restart_after`] for replicated instances and sites. It outlasts a burst of slow requests.
 pub const DEFAULT_RESTART_AFTER: Duration = Duration::from_secs(60);
 
 /// The default start timeout of a task with a health check. It is longer than a database's crash recovery.

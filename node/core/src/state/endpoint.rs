@@ -33,7 +33,7 @@ pub struct Endpoint<'a> {
     pub role: Option<ServedBy>,
     /// Whether it is ready, or why not.
     pub readiness: Readiness,
-    /// Whether it is a replicated instance that runs and only fails a health check. It gets clients while no instance is ready.
+    /// Whether it runs, only fails a health check, and is no database. It gets clients while no instance is ready.
     pub is_last_resort: bool,
 }
 
@@ -155,7 +155,7 @@ impl State {
                 (Readiness::Starting, InstanceState::Starting) => placement.observed.restarts > 0,
                 _ => false,
             };
-            let is_last_resort = fails_check && !service?.spec.mode.needs_lease();
+            let is_last_resort = fails_check && !service?.spec.mode.is_promotable();
             let (generation, assigned) = (placement.generation, &placement.ports);
             Some(Endpoint {
                 slot,

@@ -95,7 +95,7 @@ fn unhealthy_instances_get_clients_only_while_none_is_ready() {
 
     let mut world = running(2, with_port(spec("web", Mode::Exclusive), 8080, Some(80)));
     observe(&mut world, 0, InstanceState::Unhealthy);
-    assert_eq!(serving(&world), [0; 0], "an exclusive instance is about to be restarted");
+    assert_eq!(serving(&world), [0], "nothing else can serve the clients of an exclusive instance");
 }
 
 #[test]

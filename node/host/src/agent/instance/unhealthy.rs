@@ -121,5 +121,5 @@ impl Instance {
 fn restart_after(life: &Life, task: usize) -> Duration {
     let was_healthy = life.cycle.tasks()[task] == TaskState::Running { healthy: Some(true) };
     let health = life.spec.tasks[task].health.as_ref().filter(|_| was_healthy);
-    health.map_or(Duration::ZERO, |health| health.restart_after_in(life.spec.mode))
+    health.map_or(Duration::ZERO, |health| health.restart_after_in(&life.spec))
 }

@@ -33,6 +33,7 @@
 mod alarm;
 mod backstop;
 mod calls;
+mod check_output;
 mod checks;
 pub(crate) mod child;
 pub(crate) mod directories;
@@ -308,6 +309,7 @@ impl Init {
         if let Some(spec) = &self.launch.spec.log {
             let (from_task, to_log) = pipe()?;
             writing = Some(to_log);
+            self.checks.task_output = from_task.try_clone().ok();
             let output = Output::begin(spec, &self.launch, from_task).map_err(failed("read the output"))?;
             self.output = Some(output);
         }
@@ -467,7 +469,7 @@ impl Init {
             Some(ToInit::Deadline) if self.take_timer(&message).is_none() => return Ok(Some(End::Killed)),
             Some(ToInit::Check { id, argv, timeout_ms }) => {
                 if !self.checks.begin(&self.launch, id, argv, timeout_ms) {
-                    self.send(&FromInit::Checked { id, how: None });
+                    self.send(&FromInit::Checked { id, how: None, output: String::new() });
                 }
             }
             Some(ToInit::Deadline | ToInit::Go | ToInit::Input | ToInit::Flush) | None => {}

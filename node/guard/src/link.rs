@@ -137,7 +137,13 @@ pub(crate) enum FromInit {
         killed: Option<String>,
     },
     /// A health check has finished. `how` is `None` if it timed out.
-    Checked { id: u64, how: Option<ExitHow> },
+    Checked {
+        id: u64,
+        how: Option<ExitHow>,
+        /// See [`crate::protocol::Reply::Checked`].
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        output: String,
+    },
     /// The reply to [`ToInit::Flush`]. The guard never receives it.
     Flushed,
 }

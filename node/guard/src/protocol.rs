@@ -297,6 +297,9 @@ pub enum Reply {
     Checked {
         /// The exit status; `None` if the command timed out and was killed, or could not be run.
         how: Option<ExitHow>,
+        /// The end of the output of a command that has succeeded. That of a failed one goes to the task's log.
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        output: String,
     },
     /// The response to `IsReady`.
     Ready(bool),

@@ -67,7 +67,9 @@ impl Guard {
                     task.is_ready = true;
                 }
             }
-            FromInit::Checked { id, how } => self.check_is_answered(number, id, how),
+            FromInit::Checked { id, how, output } => {
+                self.check_is_answered(number, id, Reply::Checked { how, output })
+            }
             FromInit::Flushed => {}
             FromInit::Exec => {
                 if let Some(task) = self.tasks.numbered(number) {
@@ -113,11 +115,11 @@ impl Guard {
         self.push(&event);
     }
 
-    fn check_is_answered(&mut self, number: u64, id: u64, how: Option<ExitHow>) {
+    fn check_is_answered(&mut self, number: u64, id: u64, reply: Reply) {
         let Some(task) = self.tasks.numbered(number) else { return };
         if let Some(index) = task.checks.iter().position(|(check, _)| *check == id) {
             let (_, asked) = task.checks.swap_remove(index);
-            self.answer(Some(asked), Ok(Reply::Checked { how }));
+            self.answer(Some(asked), Ok(reply));
         }
     }
 
@@ -265,7 +267,7 @@ impl Guard {
             self.cleaner_hangs(number);
         }
         for asked in late {
-            self.answer(Some(asked), Ok(Reply::Checked { how: None }));
+            self.answer(Some(asked), Ok(Reply::Checked { how: None, output: String::new() }));
         }
         for number in self
             .tasks

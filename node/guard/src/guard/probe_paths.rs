@@ -54,7 +54,7 @@ impl Guard {
         let hangs = |other: &Task| other.is_path_probe() && other.started_for.is_none();
         if self.tasks.cleaners.iter().any(|other| hangs(other) && other.order.spec.argv == order.spec.argv) {
             // An identical probe is hung, so a new one would hang too.
-            self.answer(Some(asked), Ok(Reply::Checked { how: None }));
+            self.answer(Some(asked), Ok(Reply::Checked { how: None, output: String::new() }));
             return Ok(());
         }
         // A probe gets no cgroup, because the next guard waits for all members of task cgroups to exit.
@@ -69,6 +69,9 @@ impl Guard {
     /// Answers the request of a probe that has exited.
     pub(super) fn finish_path_probe(&mut self, probe: &Task, asked: Asked) {
         let how = probe.how.filter(|how| matches!(how, ExitHow::Code(_)));
-        self.answer(Some(asked), probe.refusal.clone().map_or(Ok(Reply::Checked { how }), Err));
+        self.answer(
+            Some(asked),
+            probe.refusal.clone().map_or(Ok(Reply::Checked { how, output: String::new() }), Err),
+        );
     }
 }

@@ -14,13 +14,14 @@
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
 use nix::errno::Errno;
-use nix::fcntl::{OFlag, open};
+use nix::fcntl::{FcntlArg, OFlag, fcntl, open};
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::stat::Mode;
 use nix::unistd::{Pid, pipe2};
 
 use super::backstop::Backstop;
+use super::check_output::{Capture, FailureLog};
 use super::child::Command;
 use super::exec_session;
 use super::readiness::{self, Readiness};
@@ -36,6 +37,7 @@ use crate::{priority, reaping, title};
 const CHECKS_MAX: usize = 8;
 const WIRE_FD: i32 = 3;
 const READINESS_FD: i32 = 4;
+const TASK_OUTPUT_FD: i32 = 5;
 
 /// The time allowed beyond a check's timeout for the process to report the result, in nanoseconds.
 const SLACK_NS: u64 = 1_000_000_000;
@@ -57,6 +59,8 @@ pub(super) struct Checks {
     again_at_ns: Option<u64>,
     /// The timer page with the task's kill time. Each new process receives it.
     timer_page: Option<OwnedFd>,
+    /// The read end of the task's output pipe, if it has a log.
+    pub(super) task_output: Option<OwnedFd>,
 }
 
 /// The health check process, and the init's socket to it.
@@ -70,7 +74,7 @@ impl Checks {
     pub(super) fn prepare(&mut self, launch: &Launch) {
         if self.process.is_none() {
             // After a failure, the next check tries again.
-            self.process = start(launch).ok();
+            self.process = start(launch, self.task_output.as_ref()).ok();
             self.send_deadline();
         }
     }
@@ -180,9 +184,9 @@ impl Checks {
         while let Some(process) = &self.process {
             match link::receive(&process.wire, false) {
                 Ok(Some(message)) => match message.parse() {
-                    Some(FromInit::Checked { id, how }) => {
+                    Some(checked @ FromInit::Checked { id, .. }) => {
                         self.under_way.retain(|(known, _)| *known != id);
-                        news.push(FromInit::Checked { id, how });
+                        news.push(checked);
                     }
                     Some(FromInit::Flushed) => self.end_flush(),
                     Some(FromInit::Ready) => {
@@ -207,11 +211,14 @@ impl Checks {
         if let Some(process) = self.process.take() {
             reaping::signal_child(process.pid, Signal::SIGKILL);
         }
-        self.under_way.drain(..).map(|(id, _)| FromInit::Checked { id, how: None }).collect()
+        self.under_way
+            .drain(..)
+            .map(|(id, _)| FromInit::Checked { id, how: None, output: String::new() })
+            .collect()
     }
 }
 
-fn start(launch: &Launch) -> nix::Result<Process> {
+fn start(launch: &Launch, task_output: Option<&OwnedFd>) -> nix::Result<Process> {
     let (ours, theirs) = link::pair()?;
     let name = launch.spec.env.get(readiness::VARIABLE).filter(|_| launch.spec.notify);
     // Open the socket before the fork, so that it exists before the command starts.
@@ -221,14 +228,22 @@ fn start(launch: &Launch) -> nix::Result<Process> {
         Fork::Child => {
             drop(ours);
             priority::make_ordinary(launch.ordinary.nice);
-            kernel::exit_now(i32::from(live(launch, theirs, listening).is_err()));
+            kernel::exit_now(i32::from(live(launch, theirs, listening, task_output).is_err()));
         }
     }
 }
 
 /// The main function of the health check process.
-fn live(launch: &Launch, wire: OwnedFd, listening: Option<OwnedFd>) -> nix::Result<()> {
+fn live(
+    launch: &Launch,
+    wire: OwnedFd,
+    listening: Option<OwnedFd>,
+    task_output: Option<&OwnedFd>,
+) -> nix::Result<()> {
     kernel::die_with_parent(None)?;
+    // Its number may be one of those that are assigned first.
+    let task_output =
+        task_output.and_then(|pipe| fcntl(pipe, FcntlArg::F_DUPFD_CLOEXEC(TASK_OUTPUT_FD + 1)).ok());
     kernel::place_fd(wire.as_fd(), WIRE_FD)?;
     let readiness = match &listening {
         Some(socket) => {
@@ -239,7 +254,19 @@ fn live(launch: &Launch, wire: OwnedFd, listening: Option<OwnedFd>) -> nix::Resu
     };
     std::mem::forget((wire, listening));
     // In particular, close the init's socket to the guard: its hang-up tells the guard that the init has exited.
-    kernel::close_from(if readiness.is_some() { READINESS_FD } else { WIRE_FD } + 1, false);
+    let task_output = match task_output.map(kernel::inherited) {
+        Some(pipe) => {
+            kernel::place_fd(pipe.as_fd(), TASK_OUTPUT_FD)?;
+            Some(kernel::inherited(TASK_OUTPUT_FD))
+        }
+        None => None,
+    };
+    kernel::close_from(TASK_OUTPUT_FD + 1, false);
+    for (fd, is_used) in [(READINESS_FD, readiness.is_some()), (TASK_OUTPUT_FD, task_output.is_some())] {
+        if !is_used {
+            let _was_not_open = nix::unistd::close(fd);
+        }
+    }
     nix::sys::prctl::set_name(c"muster-check")?;
     title::show(&format!("check {}", launch.name));
     let mut mask = SigSet::empty();
@@ -259,6 +286,7 @@ fn live(launch: &Launch, wire: OwnedFd, listening: Option<OwnedFd>) -> nix::Resu
         running: Vec::new(),
         exec_sessions: Vec::new(),
         backstop: None,
+        failures: FailureLog::new(task_output),
     };
     while runner.turn()? {}
     Ok(())
@@ -268,6 +296,7 @@ struct Running {
     id: u64,
     pid: Pid,
     deadline_ns: u64,
+    output: Capture,
 }
 
 /// The event loop of the health check process.
@@ -280,6 +309,7 @@ struct Runner<'a> {
     /// The watcher processes of operators' commands.
     exec_sessions: Vec<Pid>,
     backstop: Option<Backstop>,
+    failures: FailureLog,
 }
 
 impl Runner<'_> {
@@ -289,14 +319,17 @@ impl Runner<'_> {
         let ready = self.readiness.as_ref().map_or(-1, Readiness::fd);
         let deadline = self.backstop.as_mut().map_or(Ok(-1), Backstop::arm)?;
         let fds = [self.signals.as_fd().as_raw_fd(), self.wire.as_raw_fd(), ready, deadline];
-        let mut entries = fds.map(|fd| libc::pollfd { fd, events: libc::POLLIN, revents: 0 });
+        let all = fds.into_iter().chain(self.running.iter().map(|check| check.output.fd()));
+        let mut entries: Vec<_> =
+            all.map(|fd| libc::pollfd { fd, events: libc::POLLIN, revents: 0 }).collect();
         let now = clock::now();
         let next = self.running.iter().map(|check| clock::until(now, check.deadline_ns)).min();
         kernel::poll_for(&mut entries, next).map_err(|_| Errno::EIO)?;
         if self.backstop.as_ref().is_some_and(Backstop::kill_if_due) {
             return Ok(false);
         }
-        let [signals, wire, ready, _] = entries.map(|entry| entry.revents != 0);
+        let [signals, wire, ready] = [0, 1, 2].map(|index| entries[index].revents != 0);
+        self.running.iter_mut().for_each(|check| check.output.read());
         let mut must_flush = false;
         if wire {
             match link::receive(&self.wire, false) {
@@ -338,18 +371,24 @@ impl Runner<'_> {
         Ok(true)
     }
 
-    fn send_result(&self, id: u64, how: Option<ExitHow>) {
+    fn send_result(&mut self, id: u64, how: Option<ExitHow>, output: Capture) {
+        let mut output = output.finish();
+        if how != Some(ExitHow::Code(0)) {
+            self.failures.record(&std::mem::take(&mut output));
+        }
         // If the init has exited, the send fails and this process is about to be killed.
-        let _init_gone = link::send_json(self.wire.as_fd(), &FromInit::Checked { id, how });
+        let _init_gone = link::send_json(self.wire.as_fd(), &FromInit::Checked { id, how, output });
     }
 
     fn start(&mut self, id: u64, argv: &[String], timeout_ms: u64) {
+        let (output, writing) =
+            Capture::open().map_or((Capture::default(), None), |(it, writing)| (it, Some(writing)));
         let command = Command {
             launch: self.launch,
             argv,
             program: None,
             input: None,
-            output: None,
+            output: writing.as_ref().map(AsFd::as_fd),
             wire: None,
             stdio: None,
         };
@@ -359,9 +398,9 @@ impl Runner<'_> {
             Some(pid) => {
                 let now_ns = clock::now().boottime_ns;
                 let deadline_ns = now_ns.saturating_add(timeout_ms.saturating_mul(1_000_000));
-                self.running.push(Running { id, pid, deadline_ns });
+                self.running.push(Running { id, pid, deadline_ns, output });
             }
-            None => self.send_result(id, None),
+            None => self.send_result(id, None, output),
         }
     }
 
@@ -373,7 +412,7 @@ impl Runner<'_> {
             // Kill the whole process group: a check is often a shell with children.
             let _ended = kill(Pid::from_raw(-late.pid.as_raw()), Signal::SIGKILL);
             let _ended = kill(late.pid, Signal::SIGKILL);
-            self.send_result(late.id, None);
+            self.send_result(late.id, None, late.output);
         }
     }
 
@@ -382,7 +421,7 @@ impl Runner<'_> {
             self.exec_sessions.retain(|watcher| *watcher != pid);
             if let Some(index) = self.running.iter().position(|check| check.pid == pid) {
                 let check = self.running.swap_remove(index);
-                self.send_result(check.id, Some(how));
+                self.send_result(check.id, Some(how), check.output);
             }
         }
         Ok(())
@@ -441,7 +480,8 @@ mod tests {
         let (wire, theirs) = link::pair().unwrap();
         let process = Some(Process { pid: idle(0), wire });
         let mut checks = Checks { process, under_way: vec![(1, 10), (2, 20)], ..Default::default() };
-        link::send_json(theirs.as_fd(), &FromInit::Checked { id: 1, how: None }).unwrap();
+        link::send_json(theirs.as_fd(), &FromInit::Checked { id: 1, how: None, output: String::new() })
+            .unwrap();
         assert_eq!((checks.receive().len(), checks.due_ns()), (1, Some(20)));
     }
 
@@ -452,8 +492,12 @@ mod tests {
             // As under a guard, standard output is always readable.
             nix::unistd::dup2_stdout(std::fs::File::open("/dev/null").unwrap()).unwrap();
             let (ends, stays, signals) = (idle(0), idle(0), SignalFd::new(&SigSet::empty()).unwrap());
-            let running =
-                vec![Running { id: 1, pid: ends, deadline_ns: clock::now().boottime_ns + 20_000_000 }];
+            let running = vec![Running {
+                id: 1,
+                pid: ends,
+                deadline_ns: clock::now().boottime_ns + 20_000_000,
+                output: Capture::default(),
+            }];
             let mut runner = Runner {
                 launch,
                 wire,
@@ -462,6 +506,7 @@ mod tests {
                 running,
                 exec_sessions: vec![ends, stays],
                 backstop: None,
+                failures: FailureLog::default(),
             };
             assert!(runner.turn().unwrap() && runner.running.is_empty() && ends_within(ends, SOON_MS));
             runner.reap().unwrap();

@@ -46,7 +46,11 @@ fn signalled(mut host: Host) -> TestResult {
     host.call(call(Call::SignalAll { signal: Signal::SIGSTOP as i32 }))?;
     let check =
         Request::RunCheck { slot: slot("web"), task: task_name(), argv: shell(":").argv, timeout_ms: 10_000 };
-    assert_eq!(host.call(check)?, Reply::Checked { how: Some(ExitHow::Code(0)) }, "helpers go on");
+    assert_eq!(
+        host.call(check)?,
+        Reply::Checked { how: Some(ExitHow::Code(0)), output: String::new() },
+        "helpers go on"
+    );
     host.call(call(Call::SignalAll { signal: Signal::SIGCONT as i32 }))?;
     let wrong = host.call(call(Call::SignalAll { signal: 0 }));
     assert!(matches!(wrong, Err(ClientError::Refused(Refusal::BadSpec { .. }))), "{wrong:?}");

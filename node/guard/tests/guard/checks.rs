@@ -28,16 +28,19 @@ fn checks_run_inside_the_namespaces() -> TestResult {
         let request = Request::RunCheck { slot: slot("web"), task: task_name(), argv, timeout_ms };
         host.call(request)
     };
-    assert_eq!(check("exit 3", 5000)?, Reply::Checked { how: Some(ExitHow::Code(3)) });
+    assert_eq!(check("exit 3", 5000)?, Reply::Checked { how: Some(ExitHow::Code(3)), output: String::new() });
     // It runs in the task's PID namespace.
     let script = "grep -q muster-init /proc/1/comm && grep -qs sleep /proc/[0-9]*/comm";
-    assert_eq!(check(script, 5000)?, Reply::Checked { how: Some(ExitHow::Code(0)) });
+    assert_eq!(check(script, 5000)?, Reply::Checked { how: Some(ExitHow::Code(0)), output: String::new() });
     let start = Instant::now();
-    assert_eq!(check("sleep 1000 & wait", 100)?, Reply::Checked { how: None });
+    assert_eq!(check("sleep 1000 & wait", 100)?, Reply::Checked { how: None, output: String::new() });
     assert!(start.elapsed() < Duration::from_secs(1));
-    assert_eq!(check("/nowhere/at/all", 5000)?, Reply::Checked { how: Some(ExitHow::Code(127)) });
+    assert_eq!(
+        check("/nowhere/at/all", 5000)?,
+        Reply::Checked { how: Some(ExitHow::Code(127)), output: String::new() }
+    );
     let long = format!("exit 5 # {}", "x".repeat(10_000));
-    assert_eq!(check(&long, 5000)?, Reply::Checked { how: Some(ExitHow::Code(5)) });
+    assert_eq!(check(&long, 5000)?, Reply::Checked { how: Some(ExitHow::Code(5)), output: String::new() });
     let too_long = check(&"x".repeat(100_000), 5000);
     assert!(matches!(too_long, Err(ClientError::Refused(Refusal::BadSpec { .. }))), "{too_long:?}");
     eventually("what the check started has ended, and the task has not", || {
@@ -57,9 +60,16 @@ fn a_stopped_process_for_checks_is_replaced() -> TestResult {
     let processes = descendants(host.pid(), "muster-check");
     assert_eq!(processes.len(), 1, "it runs before the first check");
     signal(processes[0], Signal::SIGSTOP);
-    assert_eq!(check(&mut host, "exit 0")?, Reply::Checked { how: None }, "nobody runs it");
+    assert_eq!(
+        check(&mut host, "exit 0")?,
+        Reply::Checked { how: None, output: String::new() },
+        "nobody runs it"
+    );
     eventually("it is killed", || (!runs(processes[0])).then_some(()))?;
-    assert_eq!(check(&mut host, "exit 0")?, Reply::Checked { how: Some(ExitHow::Code(0)) });
+    assert_eq!(
+        check(&mut host, "exit 0")?,
+        Reply::Checked { how: Some(ExitHow::Code(0)), output: String::new() }
+    );
     Ok(())
 }
 
@@ -74,6 +84,9 @@ fn concurrent_checks_get_their_own_results() -> TestResult {
     };
     let slow = check(&format!("while ! test -e {}; do sleep 0.01; done; exit 3", go_on.display()));
     host.agent.as_mut().ok_or("no agent")?.send(slow)?;
-    assert_eq!(host.call(check("exit 4"))?, Reply::Checked { how: Some(ExitHow::Code(4)) });
+    assert_eq!(
+        host.call(check("exit 4"))?,
+        Reply::Checked { how: Some(ExitHow::Code(4)), output: String::new() }
+    );
     Ok(())
 }

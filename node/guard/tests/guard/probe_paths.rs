@@ -25,7 +25,10 @@ fn missing_paths_are_reported_as_a_bitmask() -> TestResult {
     let exists = |path: &str| HostPath::Exists(path.to_owned());
     let mounted = |path: &str| HostPath::Mounted(path.to_owned());
     let paths = [exists(&here), exists("/no/such"), mounted("/proc"), mounted(&here)];
-    assert_eq!(host.call(look(&paths))?, Reply::Checked { how: Some(ExitHow::Code(0b1010)) });
+    assert_eq!(
+        host.call(look(&paths))?,
+        Reply::Checked { how: Some(ExitHow::Code(0b1010)), output: String::new() }
+    );
     let refused = host.call(look(&[]));
     assert!(format!("{refused:?}").contains("BadSpec"), "{refused:?}");
     // A probe is not a task, and is not listed.

@@ -515,7 +515,7 @@ fn starts_checks_and_upgrades_wait_for_the_resume(host: &mut Host) -> TestResult
     host.start_task(host.order("web", GENERATION, Binding::Free, shell("exec sleep 1000")))?;
     resume(host)?;
     host.start_task(order)?;
-    assert_eq!(host.call(check)?, Reply::Checked { how: Some(ExitHow::Code(0)) });
+    assert_eq!(host.call(check)?, Reply::Checked { how: Some(ExitHow::Code(0)), output: String::new() });
     Ok(())
 }
 

@@ -68,7 +68,7 @@ fn hung_path_probe_blocks_nothing_else() -> TestResult {
     let file_system = HungFileSystem::mount(&host)?;
     let path = HostPath::Exists(file_system.mounted.join("file").display().to_string());
     let look = Request::Look { paths: vec![path], timeout_ms: 500 };
-    assert_eq!(host.call(look)?, Reply::Checked { how: None });
+    assert_eq!(host.call(look)?, Reply::Checked { how: None, output: String::new() });
     let name = host.own_name();
     let looking =
         eventually("it was killed in vain", || descendants(host.pid(), &name).into_iter().find(is_stuck))?;

@@ -155,10 +155,10 @@ impl HostPaths {
         let request = Request::Look { paths: paths.to_vec(), timeout_ms };
         match self.guard.call(request, limit + LOOK_SLACK).await {
             // Any other exit status comes from a program that does not support probing.
-            Ok(Reply::Checked { how: Some(ExitHow::Code(bits)) }) if bits >> paths.len() == 0 => {
+            Ok(Reply::Checked { how: Some(ExitHow::Code(bits)), .. }) if bits >> paths.len() == 0 => {
                 Ok(Some(bits))
             }
-            Ok(Reply::Checked { how: Some(ExitHow::Signal(_)) | None }) => Ok(None),
+            Ok(Reply::Checked { how: Some(ExitHow::Signal(_)) | None, .. }) => Ok(None),
             Ok(_) => Err(LookError::Guard(GuardError::Unexpected)),
             Err(GuardError::Refused(Refusal::UnknownRequest { .. })) => Err(LookError::GuardTooOld),
             Err(error) => Err(LookError::Guard(error)),

@@ -275,10 +275,10 @@ impl Driver for UnderGuard {
         let request = Request::RunCheck { slot: id.slot, task: id.task, argv: argv.clone(), timeout_ms };
         async move {
             match self.guard.call(request, timeout + CHECK_SLACK).await {
-                Ok(Reply::Checked { how }) if container::is_inconclusive(&argv, how) => {
+                Ok(Reply::Checked { how, .. }) if container::is_inconclusive(&argv, how) => {
                     Err(DriverError::Unknown(GuardError::TimedOut))
                 }
-                Ok(Reply::Checked { how }) => Ok(how),
+                Ok(Reply::Checked { how, .. }) => Ok(how),
                 Ok(_) => Err(DriverError::Unknown(GuardError::Unexpected)),
                 Err(e) => {
                     Err(refused(e, |r| DriverError::Cannot(StartProblem { task, cause: check_cause(r) })))

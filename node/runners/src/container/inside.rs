@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::namespace::reveal_host;
 use super::order::Order;
-use super::{HoldError, ask, failed, in_runtime, launcher, leftovers, processes};
+use super::{HoldError, ask, failed, in_runtime, launcher, leftovers, processes, session};
 use crate::engine::{Engine, EngineError, EngineRequest};
 use crate::task_clock;
 
@@ -48,11 +48,7 @@ async fn execute(Inside { command, limit }: &Inside, order: &Order) -> Result<i3
         body: Some(&how),
         limit: *limit,
     };
-    let running = async {
-        let mut output = engine.open(question).await?;
-        while output.next().await?.is_some() {}
-        Ok::<(), EngineError>(())
-    };
+    let running = async { session::output::print(engine.open(question).await?).await };
     let ended = task_clock::timeout(*limit, running).await;
     let known = inspect(&engine, &id).await?;
     match ended {

@@ -8,7 +8,7 @@
 //! The agent therefore passes its end of the watcher's socket to this program over a second connection. The watcher then waits,
 //! while this program sees the second connection close and kills the command. This also works if the agent crashes.
 
-mod output;
+pub(super) mod output;
 mod terminal;
 
 use std::io::{self, IoSliceMut, Write};

@@ -54,9 +54,11 @@ impl Guard {
             Request::ListTasks => Ok(Some(Reply::Tasks(self.reports.values().cloned().collect()))),
             Request::RunCheck { slot, task, .. } => {
                 self.alive(&slot, Some(&task))?;
-                Ok(Some(Reply::Checked { how: Some(ExitHow::Code(0)) }))
+                Ok(Some(Reply::Checked { how: Some(ExitHow::Code(0)), output: String::new() }))
             }
-            Request::Look { .. } => Ok(Some(Reply::Checked { how: Some(ExitHow::Code(0)) })),
+            Request::Look { .. } => {
+                Ok(Some(Reply::Checked { how: Some(ExitHow::Code(0)), output: String::new() }))
+            }
             Request::LeaseStatus => Ok(Some(Reply::Lease(self.lease_status(clock::host_now())))),
             Request::StopGuard { grace_ms } => {
                 self.stopping = Some(asked);

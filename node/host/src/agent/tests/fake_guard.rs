@@ -336,11 +336,11 @@ impl Inner {
 
     fn look(&self, paths: &[HostPath]) -> Reply {
         if let Some((_, how)) = self.strange.as_ref().filter(|(path, _)| paths.contains(path)) {
-            return Reply::Checked { how: *how };
+            return Reply::Checked { how: *how, output: String::new() };
         }
         let bit = |(at, path)| i32::from(self.missing.contains(path)) << at;
         let bits = paths.iter().enumerate().map(bit).sum();
-        Reply::Checked { how: Some(ExitHow::Code(bits)) }
+        Reply::Checked { how: Some(ExitHow::Code(bits)), output: String::new() }
     }
 
     fn answer(&mut self, request: Request) -> Result<Reply, Refusal> {
@@ -396,7 +396,7 @@ impl Inner {
             Request::Look { paths, .. } => Ok(self.look(&paths)),
             Request::RunCheck { .. } => {
                 self.checks += 1;
-                Ok(Reply::Checked { how: self.check })
+                Ok(Reply::Checked { how: self.check, output: String::new() })
             }
             Request::IsReady { .. } => Ok(Reply::Ready(self.check == Some(ExitHow::Code(0)))),
             Request::MendCleanUp { slot, task, clean_up } => {

@@ -40,6 +40,22 @@ struct Frames {
     remaining: usize,
 }
 
+/// Copies the output of a command without a terminal to standard output, for as long as the engine sends any.
+pub(in crate::container) async fn print(
+    mut response: crate::engine::Stream,
+) -> Result<(), crate::engine::EngineError> {
+    let mut frames = Frames::default();
+    let mut buffer = BytesMut::new();
+    while let Some(part) = response.next().await? {
+        buffer.extend_from_slice(&part);
+        while let Ok(Some(piece)) = frames.decode(&mut buffer) {
+            // The command's result does not depend on a reader of its output.
+            let _unread = nix::unistd::write(io::stdout(), &piece.bytes);
+        }
+    }
+    Ok(())
+}
+
 impl Decoder for Frames {
     type Item = Piece;
     type Error = io::Error;

@@ -1,6 +1,7 @@
 //! Health checks: one watcher for each running task that has a check. A watcher reports only changes; the life cycle
 //! decides how to react.
 
+mod http;
 mod overdue;
 mod probe;
 mod target;
@@ -17,6 +18,7 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use self::overdue::OverdueRequests;
+use self::probe::{Cause, Health};
 pub use self::target::Target;
 use crate::driver::{Driver, TaskId};
 use muster_base::clock;
@@ -146,10 +148,6 @@ impl Watcher {
         let mut tally = Tally::new(&self.spec, self.was_healthy, clock::monotonic());
         let (mut due, mut overdue) = (None, OverdueRequests::default());
         loop {
-            // A starting instance has no traffic that could explain a late response.
-            if tally.healthy.is_none() {
-                overdue = OverdueRequests::default();
-            }
             let checked = tokio::select! {
                 biased;
                 changed = is_suspended.changed() => if changed.is_ok() { None } else { return },
@@ -186,7 +184,7 @@ impl Watcher {
         &self,
         due: Option<Instant>,
         overdue: &mut OverdueRequests,
-    ) -> (Instant, Option<Result<(), String>>) {
+    ) -> (Instant, Option<Health>) {
         if let Some(due) = due {
             tokio::time::sleep_until(due).await;
         }
@@ -228,13 +226,15 @@ impl<'a> Tally<'a> {
         self.failures = 0;
     }
 
-    fn count(&mut self, result: Result<(), String>, now: Instant) -> Option<Verdict> {
+    fn count(&mut self, result: Health, now: Instant) -> Option<Verdict> {
         let why = match result {
             Ok(()) => {
                 self.failures = 0;
                 return (self.healthy.replace(true) != Some(true)).then_some(Verdict::Healthy);
             }
-            Err(why) => why,
+            // A task that has been healthy works, although it limits Muster's requests.
+            Err(failure) if failure.cause == Cause::RateLimit && self.healthy.is_some() => return None,
+            Err(failure) => failure.why,
         };
         if self.healthy.is_none() {
             let limit = self.spec.start_timeout.unwrap_or(DEFAULT_START_TIMEOUT);
@@ -297,8 +297,8 @@ pub(super) mod tests {
         }
     }
 
-    fn bad() -> Result<(), String> {
-        Err("refused".to_owned())
+    fn bad() -> Health {
+        Err("refused".to_owned().into())
     }
 
     #[test]
@@ -311,7 +311,7 @@ pub(super) mod tests {
         let (mut now, mut reported_at) = (begin + STARTUP_PACE * EAGER.0, Vec::new());
         loop {
             let why = format!("refused {}", (now - begin).as_millis());
-            if let Some(verdict) = tally.count(Err(why), now) {
+            if let Some(verdict) = tally.count(Err(why.into()), now) {
                 reported_at.push((now - begin).as_secs());
                 if let Verdict::Unhealthy(why) = verdict {
                     assert_eq!(why, "did not become healthy within 60 s; refused 60000");
@@ -349,6 +349,18 @@ pub(super) mod tests {
         assert_eq!(tally.count(bad(), now), Some(Verdict::Unhealthy("refused".to_owned())));
         assert_eq!(tally.count(bad(), now), None, "told once");
         assert_eq!(tally.count(Ok(()), now), Some(Verdict::Healthy));
+    }
+
+    #[test]
+    fn a_rate_limit_fails_only_a_start() {
+        let spec = spec();
+        let now = Instant::now();
+        let limited = || Err(probe::Failure { why: "status 429".to_owned(), cause: Cause::RateLimit });
+        let mut running = Tally::new(&spec, Some(true), now);
+        assert!((0..9).all(|_| running.count(limited(), now).is_none()));
+
+        let verdict = Tally::new(&spec, None, now).count(limited(), now + DEFAULT_START_TIMEOUT);
+        assert!(matches!(verdict, Some(Verdict::Unhealthy(_))));
     }
 
     #[test]

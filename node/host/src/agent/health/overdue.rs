@@ -1,4 +1,4 @@
-//! Tells a busy instance from a hung one: the requests of `health.path` stay open after their timeout.
+//! Tells a busy instance from a hung one: the requests of HTTP checks stay open after their timeout.
 //!
 //! A busy server works through its queue, so each check times out, but the response to an earlier one arrives meanwhile. Withdrawing
 //! that instance would overload the others. A hung server responds to none, so at most one check passes after it has hung.
@@ -77,7 +77,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_late_error_and_a_response_after_the_limit_do_not_count() {
-        assert_eq!(results(&[1500; 5], Err("status 500".to_owned())).await, "-----");
+        assert_eq!(results(&[1500; 5], Err("status 500".to_owned().into())).await, "-----");
         assert_eq!(results(&[10_500; 30], Ok(())).await, "-".repeat(30));
     }
 }

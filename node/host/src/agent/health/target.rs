@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use muster_core::spec::route::{CertificateSource, RouteSpec};
 use muster_core::spec::{Check, ServiceSpec};
 
-use super::probe::HttpTarget;
+use super::http::HttpTarget;
 
 /// Replaces the `*` of a route that has only wildcard hosts.
 const WILDCARD_LABEL: &str = "health-check";

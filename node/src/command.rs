@@ -178,6 +178,9 @@ pub enum Command {
         #[arg(last = true, required = true)]
         command: Vec<String>,
     },
+    /// Print the addresses on which a task listens (internal; used by the agent's health checks)
+    #[command(hide = true, name = muster_host::connections::listening::SUBCOMMAND)]
+    ListListeners,
     /// Find the processes that use replaced libraries (internal; used by the agent's monitor)
     #[command(hide = true, name = muster_runners::replaced_files::SUBCOMMAND)]
     FindReplacedFiles {

@@ -138,6 +138,13 @@ fn run_own(command: Command) -> Result<(), CommandError> {
         Command::TakeBackMounts { folder } => Ok(container::release::run(&folder)?),
         Command::WriteFiles { socket } => muster_runners::files::run(&socket)
             .map_err(|source| CommandError::Io { operation: socket.display().to_string(), source }),
+        Command::ListListeners => {
+            let addresses = muster_host::connections::listening::of_own_task().map_err(|source| {
+                CommandError::Io { operation: "listing the task's sockets".to_owned(), source }
+            })?;
+            addresses.iter().for_each(|address| command::print_line(&address.to_string()));
+            Ok(())
+        }
         Command::FindReplacedFiles { socket } => muster_runners::replaced_files::run(&socket)
             .map_err(|source| CommandError::Io { operation: socket.display().to_string(), source }),
         Command::ProbeContainer { socket } => container::probe::run(&socket)

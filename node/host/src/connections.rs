@@ -4,6 +4,7 @@
 //! container's network namespace. Reading that table needs no capability.
 
 mod container;
+pub mod listening;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet};

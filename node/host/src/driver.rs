@@ -41,6 +41,10 @@ pub trait Driver: Send + Sync {
         argv: Vec<String>,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Option<ExitHow>, DriverError>>;
+    /// The addresses on which the processes of a task listen; none if they are unknown.
+    fn listeners(&self, _id: TaskId) -> BoxFuture<'_, Vec<std::net::SocketAddr>> {
+        Box::pin(async { Vec::new() })
+    }
     /// The health check of a task. With `None`, a running task counts as healthy.
     fn health(&self, task: &TaskSpec) -> Option<HealthSpec> {
         task.check().cloned()

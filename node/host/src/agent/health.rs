@@ -2,6 +2,7 @@
 //! decides how to react.
 
 mod http;
+mod listeners;
 mod overdue;
 mod probe;
 mod target;
@@ -17,6 +18,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
+use self::listeners::Listeners;
 use self::overdue::OverdueRequests;
 use self::probe::{Cause, Health};
 pub use self::target::Target;
@@ -147,13 +149,14 @@ impl Watcher {
     async fn run(self, mut is_suspended: watch::Receiver<bool>) {
         let mut tally = Tally::new(&self.spec, self.was_healthy, clock::monotonic());
         let (mut due, mut overdue) = (None, OverdueRequests::default());
+        let mut listeners = Listeners::new(clock::monotonic());
         loop {
             let checked = tokio::select! {
                 biased;
                 changed = is_suspended.changed() => if changed.is_ok() { None } else { return },
                 checked = self.check_at(due, &mut overdue) => Some(checked),
             };
-            let Some((began, result)) = checked else {
+            let Some((began, mut result)) = checked else {
                 let since = clock::monotonic();
                 if is_suspended.wait_for(|is_suspended| !is_suspended).await.is_err() {
                     return;
@@ -165,6 +168,12 @@ impl Watcher {
                 due = Some(now + tally.pace(now));
                 continue;
             };
+            // The verdict about a running task must not wait for a search.
+            if let Some(Err(failure)) = &mut result
+                && tally.healthy.is_none()
+            {
+                listeners.explain(failure, self.target.owner, &self.id, self.driver.as_ref()).await;
+            }
             if let Some(verdict) = result.and_then(|health| tally.count(health, clock::monotonic())) {
                 let is_failure = matches!(verdict, Verdict::Unhealthy(_));
                 let lease_left = if is_failure { self.driver.unrenewed_lease().await } else { None };

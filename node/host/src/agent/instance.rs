@@ -281,7 +281,7 @@ impl Instance {
             let id = TaskId { slot: self.slot.clone(), task: task.name.clone() };
             match (checks.spec_of(task), state) {
                 (Some(health), TaskState::Running { healthy }) if is_wanted => {
-                    let target = Target::of(&health.check, &life.spec, self.wanted.service_address);
+                    let target = Target::of(&health.check, task, &life.spec, self.wanted.service_address);
                     let verdict = if known.unhealthy.is_some() { Some(false) } else { *healthy };
                     checks.watch(&id, known.run, &health, &target, verdict);
                     checks.set_suspended(&id, self.is_suspended());

@@ -3,7 +3,7 @@
 mod cpu;
 mod machine;
 mod memory;
-mod processes;
+pub(crate) mod processes;
 
 use std::io;
 use std::path::Path;

@@ -35,18 +35,22 @@ pub(super) fn mapping(spec: &ServiceSpec, port: u16) -> Option<Mapping<'_>> {
 }
 
 impl Mapping<'_> {
-    /// Asks the engine for the container's main process, which is not a descendant of the task.
+    /// The main process of the container.
     pub async fn pid(&self, slot: &SlotId) -> io::Result<u32> {
-        let task = TaskId { slot: slot.clone(), task: self.task.clone() };
-        let not_running = || io::Error::other(format!("the container of {task} is not running"));
-        let engine = Engine::find(self.engine).await.map_err(io::Error::other)?;
-        let filters = json!({ "label": [format!("{TASK_LABEL}={task}")] }).to_string();
-        let running = get(engine, &format!("/containers/json?filters={}", escaped(&filters))).await?;
-        let id = running[0]["Id"].as_str().ok_or_else(not_running)?;
-        let container = get(engine, &format!("/containers/{id}/json")).await?;
-        let pid = container["State"]["Pid"].as_u64().and_then(|pid| u32::try_from(pid).ok());
-        pid.filter(|pid| *pid != 0).ok_or_else(not_running)
+        main_process(self.engine, &TaskId { slot: slot.clone(), task: self.task.clone() }).await
     }
+}
+
+/// Asks the engine for the main process of a task's container, which is not a descendant of the task.
+pub(super) async fn main_process(engine: container::Engine, task: &TaskId) -> io::Result<u32> {
+    let not_running = || io::Error::other(format!("the container of {task} is not running"));
+    let engine = Engine::find(engine).await.map_err(io::Error::other)?;
+    let filters = json!({ "label": [format!("{TASK_LABEL}={task}")] }).to_string();
+    let running = get(engine, &format!("/containers/json?filters={}", escaped(&filters))).await?;
+    let id = running[0]["Id"].as_str().ok_or_else(not_running)?;
+    let container = get(engine, &format!("/containers/{id}/json")).await?;
+    let pid = container["State"]["Pid"].as_u64().and_then(|pid| u32::try_from(pid).ok());
+    pid.filter(|pid| *pid != 0).ok_or_else(not_running)
 }
 
 async fn get(engine: Engine, path: &str) -> io::Result<Value> {

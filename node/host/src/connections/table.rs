@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::net::{IpAddr, SocketAddr};
-use std::path::Path;
+use std::path::PathBuf;
 
 // From include/net/tcp_states.h.
 const ESTABLISHED: u8 = 1;
@@ -25,6 +25,15 @@ pub enum Namespace {
     Process(u32),
 }
 
+impl Namespace {
+    fn table(self, name: &str) -> PathBuf {
+        match self {
+            Self::Host => format!("/proc/self/net/{name}").into(),
+            Self::Process(pid) => format!("/proc/{pid}/net/{name}").into(),
+        }
+    }
+}
+
 /// The unfinished TCP connections of a network namespace, by local port and address.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Table(BTreeMap<u16, BTreeMap<IpAddr, u64>>);
@@ -32,13 +41,9 @@ pub struct Table(BTreeMap<u16, BTreeMap<IpAddr, u64>>);
 impl Table {
     /// Reads the table. The kernel does not take a snapshot, so a connection can be missed while others open and close.
     pub fn read(namespace: Namespace) -> io::Result<Self> {
-        let directory = match namespace {
-            Namespace::Host => "/proc/self/net".to_owned(),
-            Namespace::Process(pid) => format!("/proc/{pid}/net"),
-        };
         let mut table = Self::default();
         for name in ["tcp6", "tcp"] {
-            let path = Path::new(&directory).join(name);
+            let path = namespace.table(name);
             match File::open(&path).and_then(|file| table.add(BufReader::new(file))) {
                 // A kernel without IPv6.
                 Err(error) if name == "tcp6" && error.kind() == io::ErrorKind::NotFound => {}
@@ -79,16 +84,18 @@ impl Table {
     }
 }
 
-/// The listening sockets of the host. The kernel lists them first, so the connections are not read.
+/// The listening sockets of the host.
 pub fn listeners() -> BTreeSet<SocketAddr> {
-    let mut all = BTreeSet::new();
-    for file in
-        ["/proc/self/net/tcp", "/proc/self/net/tcp6"].into_iter().filter_map(|path| File::open(path).ok())
-    {
+    listeners_in(Namespace::Host).into_iter().map(|(address, _)| address).collect()
+}
+
+/// The listening sockets with their inodes. The kernel lists them first, so the connections are not read.
+pub(super) fn listeners_in(namespace: Namespace) -> Vec<(SocketAddr, u64)> {
+    let mut all = Vec::new();
+    for file in ["tcp", "tcp6"].into_iter().filter_map(|name| File::open(namespace.table(name)).ok()) {
         let sockets = BufReader::new(file).lines().skip(1).map_while(|line| Socket::parse(&line.ok()?));
-        all.extend(
-            sockets.take_while(|it| it.state == LISTEN).map(|it| SocketAddr::new(it.address, it.port)),
-        );
+        let listening = sockets.take_while(|it| it.state == LISTEN);
+        all.extend(listening.map(|it| (SocketAddr::new(it.address, it.port), it.inode)));
     }
     all
 }
@@ -100,8 +107,8 @@ struct Socket {
     state: u8,
     /// Bytes that the peer has not acknowledged. A FIN counts as one.
     unacknowledged: u32,
-    /// Whether a process has it open.
-    has_owner: bool,
+    /// 0 if no process has it open.
+    inode: u64,
 }
 
 impl Socket {
@@ -114,7 +121,7 @@ impl Socket {
             port: u16::from_str_radix(port, 16).ok()?,
             state: u8::from_str_radix(fields.nth(1)?, 16).ok()?,
             unacknowledged: u32::from_str_radix(fields.next()?.split_once(':')?.0, 16).ok()?,
-            has_owner: fields.nth(4)?.parse::<u64>().ok()? != 0,
+            inode: fields.nth(4)?.parse().ok()?,
         })
     }
 
@@ -124,7 +131,7 @@ impl Socket {
             // These include connections that the server has not accepted yet.
             ESTABLISHED | SYN_RECV | CLOSE_WAIT => true,
             // The server has ended its direction. It may still be reading, or its response may still be in transit.
-            FIN_WAIT1 | FIN_WAIT2 | LAST_ACK | CLOSING => self.has_owner || self.unacknowledged > 1,
+            FIN_WAIT1 | FIN_WAIT2 | LAST_ACK | CLOSING => self.inode != 0 || self.unacknowledged > 1,
             _ => false,
         }
     }

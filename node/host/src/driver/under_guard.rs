@@ -5,7 +5,7 @@ pub mod reason;
 pub mod secret_revisions;
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +25,7 @@ use super::{
     Cause, Driver, DriverError, SecretSource, SecretValues, StartOrder, StartProblem, TaskId, backup, claim,
     container, exec, mount, ocf, replica, unit, vip,
 };
+use crate::connections::listening;
 use crate::guard_link::{GuardError, GuardLink};
 use crate::task_logs::{LOG_BYTES_MAX, LOG_FILES_KEPT, attempts, log_dir};
 use muster_base::clock;
@@ -283,6 +284,21 @@ impl Driver for UnderGuard {
                 Err(e) => {
                     Err(refused(e, |r| DriverError::Cannot(StartProblem { task, cause: check_cause(r) })))
                 }
+            }
+        }
+        .boxed()
+    }
+
+    fn listeners(&self, id: TaskId) -> BoxFuture<'_, Vec<SocketAddr>> {
+        const TIMEOUT_MS: u64 = 1000;
+        let argv = vec![self.muster.display().to_string(), listening::SUBCOMMAND.to_owned()];
+        let request = Request::RunCheck { slot: id.slot, task: id.task, argv, timeout_ms: TIMEOUT_MS };
+        async move {
+            match self.guard.call(request, Duration::from_millis(TIMEOUT_MS) + CHECK_SLACK).await {
+                Ok(Reply::Checked { output, .. }) => {
+                    output.lines().filter_map(|line| line.parse().ok()).collect()
+                }
+                Ok(_) | Err(_) => Vec::new(),
             }
         }
         .boxed()

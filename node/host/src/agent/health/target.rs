@@ -3,9 +3,10 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use muster_core::spec::route::{CertificateSource, RouteSpec};
-use muster_core::spec::{Check, ServiceSpec};
+use muster_core::spec::{Check, ServiceSpec, TaskSpec};
 
 use super::http::HttpTarget;
+use super::listeners::Owner;
 
 /// Replaces the `*` of a route that has only wildcard hosts.
 const WILDCARD_LABEL: &str = "health-check";
@@ -17,6 +18,7 @@ pub struct Target {
     pub(super) address: Option<SocketAddr>,
     /// Set if the checked port has a route.
     pub(super) visitor: Option<Visitor>,
+    pub(super) owner: Owner,
 }
 
 /// The headers that the ingress would send.
@@ -29,7 +31,12 @@ pub(super) struct Visitor {
 impl Target {
     /// `service_address` is the address at which the load balancers reach this node's instances.
     #[must_use]
-    pub fn of(check: &Check, service: &ServiceSpec, service_address: Option<IpAddr>) -> Self {
+    pub fn of(
+        check: &Check,
+        task: &TaskSpec,
+        service: &ServiceSpec,
+        service_address: Option<IpAddr>,
+    ) -> Self {
         let port = match check {
             Check::Path(_) => service.checked_port(),
             Check::Http(url) => HttpTarget::parse(url).and_then(|url| {
@@ -41,6 +48,7 @@ impl Target {
         Self {
             address: port.map(|port| SocketAddr::new(ip, port.port)),
             visitor: port.and_then(|port| Visitor::of(port.route.as_ref()?)),
+            owner: Owner::of(task),
         }
     }
 }

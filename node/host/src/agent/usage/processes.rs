@@ -89,8 +89,8 @@ fn directory(mounts: &[Mount], cgroup: &Path, is_wanted: impl Fn(&str, &str) -> 
     })
 }
 
-pub(super) struct Stat {
-    parent: i32,
+pub(crate) struct Stat {
+    pub parent: i32,
     /// User and system time, including that of reaped children.
     pub ticks: u64,
 }
@@ -116,7 +116,7 @@ pub(super) fn cannot_read(path: &Path, cause: &dyn std::fmt::Display) -> io::Err
 }
 
 /// Lists the descendants of a process, parents before their children.
-pub(super) fn descendants(proc: &Path, root: i32) -> io::Result<Vec<i32>> {
+pub(crate) fn descendants(proc: &Path, root: i32) -> io::Result<Vec<i32>> {
     // A kernel without CONFIG_PROC_CHILDREN must not look like an idle task.
     let list = proc.join(format!("{root}/task/{root}/children"));
     fs::metadata(&list).map_err(|error| cannot_read(&list, &error))?;

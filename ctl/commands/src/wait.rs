@@ -74,6 +74,13 @@ fn is_releasing(status: &pb::ClusterStatus, subjects: &[String]) -> bool {
     jobs.any(|job| job.running > 0)
 }
 
+/// Whether one of these services, or an update that it follows, waits for a new instance to serve.
+fn awaits_evidence(status: &pb::ClusterStatus, subjects: &[String]) -> bool {
+    let services = subjects.iter().filter_map(|name| find_service(status, name).ok());
+    let leaders = services.clone().flat_map(|service| &service.release).flat_map(|it| &it.awaited_updates);
+    services.chain(leaders.filter_map(|name| find_service(status, name).ok())).any(rollout::awaits_evidence)
+}
+
 /// Polls until `evaluate` is satisfied.
 ///
 /// # Errors
@@ -117,7 +124,9 @@ pub async fn until_for(
                         || (!copies.is_empty() && copies != earlier);
                     let is_draining = draining.is_awaited(&status, &pending, Instant::now());
                     let is_releasing = start.elapsed() < RELEASE_TIME && is_releasing(&status, subjects);
-                    if is_progress(&mut fewest, pending.len()) || is_copying || is_draining || is_releasing {
+                    let is_busy =
+                        is_copying || is_draining || is_releasing || awaits_evidence(&status, subjects);
+                    if is_progress(&mut fewest, pending.len()) || is_busy {
                         run.has_progressed();
                     }
                     (missing, services) = (pending, status.services);

@@ -9,8 +9,13 @@ fn rollout(fake: &Fake, state: &str, message: &str) {
     let mut scene = fake.scene();
     let web = scene.status.services.iter_mut().find(|service| service.name == "web").unwrap();
     web.instances[1].outdated = true;
-    web.rollout_status =
-        Some(pb::RolloutStatus { state: state.into(), message: message.into(), updated: 1, outdated: 1 });
+    web.rollout_status = Some(pb::RolloutStatus {
+        state: state.into(),
+        message: message.into(),
+        updated: 1,
+        outdated: 1,
+        ..Default::default()
+    });
 }
 
 const WHY: &str = "web/0 on n1: exited with 1";

@@ -351,8 +351,8 @@ fn of_service(service: &Service) -> Vec<Finding> {
     let of = |kind, message| Finding { severity, ..Finding::new(kind, None, Some(name.as_str()), message) };
     if let Some(paused) = service.paused() {
         let finding = of(kind::ROLLOUT_PAUSED, format!("service {name}: {paused}"));
-        return vec![match &service.release {
-            Some(release) => finding.with_remedy(crate::rollout::release_remedy(name, &release.awaited)),
+        return vec![match crate::rollout::release_remedy(service) {
+            Some(remedy) => finding.with_remedy(remedy),
             None => finding,
         }];
     }

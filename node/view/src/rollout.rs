@@ -14,17 +14,22 @@ pub fn remedy(service: &str) -> String {
     health::remedy(kind::ROLLOUT_PAUSED, None, Some(service)).unwrap_or_default()
 }
 
-/// The advice for a rollout that is paused while it waits for the release commands of `awaited`.
-pub fn release_remedy(service: &str, awaited: &[String]) -> String {
-    let owner = awaited.iter().find(|name| *name != service).map_or(service, String::as_str);
-    let resume = if owner == service {
-        format!("run the command again with 'musterctl service rollout resume {service}'")
-    } else {
-        format!(
-            "resume the rollout of {owner}; if that was reverted, 'musterctl service rollout resume {service}' stops waiting"
-        )
+/// The advice for a rollout that is paused while it waits for release commands or updates; `None` if it waits for none.
+pub fn release_remedy(service: &Service) -> Option<String> {
+    let name = &service.name;
+    let release = service.release.as_ref()?;
+    let leader = release.awaited.iter().chain(&release.awaited_updates).find(|other| *other != name);
+    let resume = match leader {
+        None => format!("run the command again with 'musterctl service rollout resume {name}'"),
+        Some(leader) => format!(
+            "resume the rollout of {leader}; if that was rolled back, 'musterctl service rollout resume {name}' stops waiting"
+        ),
     };
-    format!("apply a correction, give up with 'musterctl service rollout revert {service}', or {resume}")
+
+    if service.rollout_status.as_ref().is_some_and(|rollout| rollout.is_first_version) {
+        return Some(format!("apply a correction, or {resume}"));
+    }
+    Some(format!("apply a correction, give up with 'musterctl service rollout revert {name}', or {resume}"))
 }
 
 /// `service rollout status`.

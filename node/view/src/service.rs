@@ -72,11 +72,14 @@ pub struct Service {
     pub release: Option<Box<Release>>,
 }
 
-/// The release commands that a new version waits for.
+/// The release commands and updates that a new version waits for.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct Release {
     /// The services whose release commands have yet to succeed.
     pub awaited: Vec<String>,
+    /// The services that have yet to accept their own new versions; present only if there are any.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub awaited_updates: Vec<String>,
     /// The job that runs the service's own release command.
     pub job: Option<String>,
     /// The ID of that job's latest run for this version.
@@ -96,6 +99,18 @@ pub struct Rollout {
     pub updated: u32,
     /// Number of instances still to be replaced.
     pub outdated: u32,
+    /// Whether it waits for a new instance to serve a route; present only if true.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_evidence: bool,
+    /// When it began, in milliseconds since the Unix epoch; 0 if unknown.
+    #[serde(skip)]
+    pub began_ms: u64,
+    /// The instance that has halted it.
+    #[serde(skip)]
+    pub failure: Option<pb::RolloutFailure>,
+    /// Whether there is no version to revert to.
+    #[serde(skip)]
+    pub is_first_version: bool,
 }
 
 /// An instance of a service.
@@ -133,6 +148,9 @@ pub struct Instance {
     /// `since` in milliseconds since the Unix epoch.
     #[serde(skip)]
     pub since_ms: u64,
+    /// When it was placed, in milliseconds since the Unix epoch.
+    #[serde(skip)]
+    pub placed_ms: u64,
 }
 
 /// The main process of a task.
@@ -167,8 +185,8 @@ impl From<pb::ServiceStatus> for Service {
             autoscaling: wire.autoscaling.map(Autoscaling::from),
             job: wire.job.map(|job| Box::new(JobStatus::from(*job))),
             generated_for: some(&wire.generated_for),
-            release: wire.release.map(|pb::ReleaseStatus { awaited, job, run, failed }| {
-                Box::new(Release { awaited, job: some(&job), run, failed })
+            release: wire.release.map(|pb::ReleaseStatus { awaited, job, run, failed, awaited_updates }| {
+                Box::new(Release { awaited, awaited_updates, job: some(&job), run, failed })
             }),
         }
     }
@@ -176,8 +194,16 @@ impl From<pb::ServiceStatus> for Service {
 
 impl From<pb::RolloutStatus> for Rollout {
     fn from(wire: pb::RolloutStatus) -> Self {
-        let pb::RolloutStatus { state, message, updated, outdated } = wire;
-        Self { state: state.as_str().into(), message: some(&message), updated, outdated }
+        Self {
+            state: wire.state.as_str().into(),
+            message: some(&wire.message),
+            updated: wire.updated,
+            outdated: wire.outdated,
+            awaits_evidence: wire.awaits_evidence,
+            began_ms: wire.began_ms,
+            failure: wire.failure,
+            is_first_version: wire.is_first_version,
+        }
     }
 }
 
@@ -198,6 +224,7 @@ impl From<pb::InstanceStatus> for Instance {
             processes: Vec::new(),
             usage: None,
             since_ms: wire.since_ms,
+            placed_ms: wire.placed_ms,
         }
     }
 }

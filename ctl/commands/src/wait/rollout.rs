@@ -5,6 +5,7 @@ use muster_view::rollout::{release_remedy, remedy};
 use muster_view::state::{HasState, RolloutState};
 
 use crate::failure::Failure;
+use crate::run::find_service;
 
 /// The error if it is certain that the rollout will not update all instances. `declared` is the revision of the caller's own
 /// spec.
@@ -13,8 +14,11 @@ pub fn ended(service: &pb::ServiceStatus, declared: Option<u64>) -> Option<Failu
     let (name, why) = (&service.name, &rollout.message);
     let (message, hint) = match rollout.state() {
         RolloutState::Paused => {
-            let release = service.release.as_ref().map(|release| release_remedy(name, &release.awaited));
-            (format!("the rollout of {name} is paused: {why}"), release.unwrap_or_else(|| remedy(name)))
+            let mut hint = release_remedy(&service.clone().into()).unwrap_or_else(|| remedy(name));
+            if declared.is_some_and(|declared| service.revision < declared) {
+                hint = format!("{name} is unchanged, so this command has not tried it again; {hint}");
+            }
+            (format!("the rollout of {name} is paused: {why}"), hint)
         }
         // An earlier revert is irrelevant to a caller that has applied another spec since.
         RolloutState::Reverted if declared.is_some_and(|declared| service.revision > declared) => (
@@ -30,15 +34,33 @@ pub fn ended(service: &pb::ServiceStatus, declared: Option<u64>) -> Option<Failu
     Some(Failure::Ended { message, hint: Some(hint) })
 }
 
-/// Whether the service's own release command has halted its rollout.
-pub fn has_failed_release(service: &pb::ServiceStatus) -> bool {
+/// Whether the service's own release command or one of its own instances has halted its rollout.
+pub fn has_own_failure(service: &pb::ServiceStatus) -> bool {
     service.release.as_ref().is_some_and(|release| release.failed)
+        || service.rollout_status.as_ref().is_some_and(|rollout| rollout.failure.is_some())
 }
 
-/// The release commands that the service's new version waits for.
+/// The release commands that the service's new version waits for, or else the updates.
 pub fn awaited_release(service: &pb::ServiceStatus) -> Option<String> {
-    let awaited = &service.release.as_ref()?.awaited;
-    (!awaited.is_empty()).then(|| format!("the release command of {}", awaited.join(" and ")))
+    let pb::ReleaseStatus { awaited, awaited_updates, .. } = service.release.as_ref()?;
+    if !awaited.is_empty() {
+        return Some(format!("the release command of {}", awaited.join(" and ")));
+    }
+    (!awaited_updates.is_empty()).then(|| format!("the update of {}", awaited_updates.join(" and ")))
+}
+
+/// Whether the service's new version waits, directly or not, for an operator to approve the canaries of another service.
+pub fn follows_canary(status: &pb::ClusterStatus, service: &pb::ServiceStatus) -> bool {
+    let leaders = service.release.iter().flat_map(|release| &release.awaited_updates);
+    // The cluster creates no cycle of waits.
+    leaders
+        .filter_map(|name| find_service(status, name).ok())
+        .any(|leader| awaits_approval(leader) || follows_canary(status, leader))
+}
+
+/// Whether the rollout waits for a new instance to serve a route. The cluster limits that wait.
+pub fn awaits_evidence(service: &pb::ServiceStatus) -> bool {
+    service.rollout_status.as_ref().is_some_and(|rollout| rollout.awaits_evidence)
 }
 
 /// Whether the canary instances are running and await an operator's approval.

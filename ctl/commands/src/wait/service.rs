@@ -106,9 +106,9 @@ impl Running {
     pub fn evaluate(&mut self, status: &pb::ClusterStatus, now: Instant) -> Verdict {
         let mut missing = Vec::new();
         let mut unplaced = None;
-        // A failed release command also halts the services that wait for it, but is the cause.
+        // A failed release command or instance also halts the services that wait for it, but is the cause.
         let services = self.names.iter().filter_map(|name| find_service(status, name).ok());
-        let mut failed = services.filter(|service| !self.patient && rollout::has_failed_release(service));
+        let mut failed = services.filter(|service| !self.patient && rollout::has_own_failure(service));
         if let Some(failure) = failed.find_map(|service| rollout::ended(service, self.declared)) {
             return Verdict::Over(failure);
         }
@@ -117,15 +117,18 @@ impl Running {
                 Ok(service) => service,
                 Err(failure) => return Verdict::Over(failure),
             };
+            if let Some(failure) = rollout::ended(service, self.declared).filter(|_| !self.patient) {
+                return Verdict::Over(failure);
+            }
             if service.job.is_some() {
                 missing.extend(self.missing_of_job(service));
                 continue;
             }
-            if let Some(failure) = rollout::ended(service, self.declared).filter(|_| !self.patient) {
-                return Verdict::Over(failure);
-            }
             if !self.patient && keeps_crashing(&mut self.looping_since, service, now) {
                 return Verdict::Over(crashing(service));
+            }
+            if !self.patient && rollout::follows_canary(status, service) {
+                continue;
             }
             let own = volume::preparation(status, service)
                 .map_or_else(|| self.missing_of(service), |step| vec![step]);
@@ -185,6 +188,9 @@ impl Running {
         }
         let since = self.since.max(service.rollout);
         let (mut missing, mut ended) = (self.draining_predecessors(service), 0);
+        if rollout::awaits_evidence(service) {
+            missing.push(format!("the new version of {} to serve a request", service.name));
+        }
         let awaits_approval = rollout::awaits_approval(service) && !self.patient;
         for instance in service.instances.iter().filter(|instance| !instance.superseded) {
             let is_outdated = instance.outdated || instance.generation < since;

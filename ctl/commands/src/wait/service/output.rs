@@ -14,6 +14,8 @@ use crate::run::Run;
 /// The number of lines shown, and the characters of each.
 const LINES: u16 = 10;
 const LINE_CHARS: usize = 500;
+/// The clock of an instance's host may be this far behind that of the leader, which has recorded the placement.
+const CLOCK_TOLERANCE_MS: u64 = 100;
 /// The longest wait for the lines. A host that does not respond must not delay the error.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -33,30 +35,48 @@ fn is_failing(service: &Service) -> bool {
         || service.instances.iter().any(has_failed)
 }
 
-/// The instance whose output most probably explains a failure.
+/// The instance whose output most probably explains a failure. That of an earlier version would mislead.
 fn suspect(service: &Service) -> Option<&Instance> {
     let is_unready = |instance: &&Instance| {
         matches!(instance.state, InstanceState::Starting | InstanceState::Unhealthy | InstanceState::Stopping)
     };
-    let instances = || service.instances.iter();
+    let instances = || service.instances.iter().filter(|instance| !instance.outdated);
     instances().find(|instance| has_failed(instance)).or_else(|| instances().find(is_unready))
 }
 
-/// The lines that explain a failure. While a new version waits for a release command, no instance of it has written any.
-fn logs_request(service: &Service) -> Option<pb::LogsRequest> {
+/// The request for the lines that explain a failure, and the node that has written them, if only one can have.
+fn logs_request(service: &Service) -> Option<(pb::LogsRequest, Option<String>)> {
     let request = pb::LogsRequest { tail: LINES.into(), ..Default::default() };
+    // While a new version waits for a release command, no instance of it has written anything.
     if let Some(release) = &service.release {
-        return Some(pb::LogsRequest { service: release.job.clone()?, run: release.run?, ..request });
+        return Some((pb::LogsRequest { service: release.job.clone()?, run: release.run?, ..request }, None));
     }
-    let index = suspect(service).and_then(|instance| instance.id.rsplit_once('/')?.1.parse().ok());
-    Some(pb::LogsRequest { service: service.name.clone(), index, all_hosts: true, ..request })
+
+    let rollout = service.rollout_status.clone().unwrap_or_default();
+    let suspect = suspect(service);
+    let index = suspect.and_then(|instance| instance.id.rsplit_once('/')?.1.parse().ok());
+    let (index, node, since_ms) = match (rollout.failure, suspect) {
+        (Some(failure), _) => (Some(failure.index), Some(failure.node), failure.placed_ms),
+        // It may have written the cause on an earlier node.
+        (None, Some(instance)) if has_failed(instance) => (index, None, rollout.began_ms),
+        (None, Some(instance)) => (index, instance.node.clone(), instance.placed_ms),
+        // Only instances of an earlier version can have written anything.
+        (None, None) if rollout.began_ms > 0 && rollout.outdated > 0 => return None,
+        (None, None) => (None, None, rollout.began_ms),
+    };
+
+    let since_ms = since_ms.saturating_sub(CLOCK_TOLERANCE_MS);
+    Some((
+        pb::LogsRequest { service: service.name.clone(), index, since_ms, all_hosts: true, ..request },
+        node,
+    ))
 }
 
 async fn fetch(run: &mut Run, service: &Service) -> Option<String> {
     if service.job.is_some() {
         return None;
     }
-    let request = logs_request(service)?;
+    let (request, node) = logs_request(service)?;
     let (mut client, mut lines) = (run.client.another(), Vec::new());
     client.set_limit(FETCH_TIMEOUT);
     let read = async {
@@ -68,6 +88,7 @@ async fn fetch(run: &mut Run, service: &Service) -> Option<String> {
     };
     // The lines that arrived before an error or the timeout are still useful.
     timeout(FETCH_TIMEOUT, read).await.ok();
+    lines.retain(|line| node.as_ref().is_none_or(|node| line.node == *node));
     describe(&lines)
 }
 

@@ -62,9 +62,11 @@ impl View<'_> {
     /// Adapts the status of a service to a job, which is in its desired state without an instance.
     pub(super) fn consider_job(&self, service: &Service, job: &Job, status: &mut v1::ServiceStatus) {
         status.job = Some(Box::new(job_status(service, job)));
-        // Each attempt starts with the spec of its time, so there is no rollout.
-        status.rollout_status =
-            Some(v1::RolloutStatus { state: RolloutState::Done.to_string(), ..Default::default() });
+        // Each attempt starts with the spec of its time, so there is no rollout, unless the new version is held back.
+        if !service.is_paused() {
+            status.rollout_status =
+                Some(v1::RolloutStatus { state: RolloutState::Done.to_string(), ..Default::default() });
+        }
         if !service.wanted || status.state() == ServiceState::Down {
             return;
         }

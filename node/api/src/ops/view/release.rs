@@ -21,6 +21,7 @@ impl View<'_> {
         let failed = end.is_some_and(|end| end.result.outcome != RunOutcome::Succeeded);
         status.release = (failed || wait.is_some()).then(|| v1::ReleaseStatus {
             awaited: wait.iter().flat_map(|wait| &wait.services).map(ToString::to_string).collect(),
+            awaited_updates: wait.iter().flat_map(|wait| &wait.updates).map(ToString::to_string).collect(),
             job: self.state.release_job(name).map(|_| job_name(name).to_string()).unwrap_or_default(),
             run: run.map(|run| run.id.0),
             failed,

@@ -11,6 +11,7 @@ use muster_core::state::State;
 use muster_core::state::labels::suits;
 use muster_core::state::service::{Halt, Service};
 use muster_core::state::slot::{Failure, InstanceState, Phase, Placement, Slot};
+use muster_core::state::trial::Evidence;
 use muster_core::time::Timestamp;
 use muster_proto::v1;
 use muster_view::state::{
@@ -79,7 +80,7 @@ impl View<'_> {
             instances: slots.iter().flat_map(|(id, slot)| self.instances(service, id, slot)).collect(),
             priority: service.spec.priority,
             rollout: service.rollout.0,
-            rollout_status: Some(rollout(service, &slots, self.live_status.now)),
+            rollout_status: Some(rollout(self.state, service, &slots, self.live_status.now)),
             replication: self.replication(service),
             ports: endpoints::ports(&service.spec),
             autoscaling: self.live_status.autoscaler.of(self.state, name),
@@ -248,6 +249,7 @@ impl View<'_> {
             node: self.state.name_of(p.node),
             state: is_over(p).map_or_else(|| shown_state(p), |_| ShownState::Lost).to_string(),
             generation: p.generation.0,
+            placed_ms: p.since.0,
             since_ms: match is_over(p) {
                 Some(_) if self.lacks_quorum => self.quorum_lost().max(p.observed.since).0,
                 _ => leaving_since(service, p).unwrap_or(p.observed.since).0,
@@ -399,7 +401,12 @@ fn has_predecessor(service: &Service, slot: &Slot) -> bool {
     })
 }
 
-fn rollout(service: &Service, slots: &[(&SlotId, &Slot)], now: Timestamp) -> v1::RolloutStatus {
+fn rollout(
+    state: &State,
+    service: &Service,
+    slots: &[(&SlotId, &Slot)],
+    now: Timestamp,
+) -> v1::RolloutStatus {
     let current = slots.iter().filter_map(|(_, slot)| slot.current()).filter(|p| p.session.is_some());
     let (outdated, updated): (Vec<_>, Vec<_>) = current.partition(|p| service.is_outdated(p));
     let is_on_trial = |p: &&Placement| {
@@ -407,7 +414,7 @@ fn rollout(service: &Service, slots: &[(&SlotId, &Slot)], now: Timestamp) -> v1:
             && !matches!(p.phase, Phase::Revoking { target: None, .. })
             && p.observed.state != InstanceState::Stopped
     };
-    let (state, message) = match &service.progress.halt {
+    let (stage, message) = match &service.progress.halt {
         Some(Halt::Paused(why)) => (RolloutState::Paused, why.to_string()),
         Some(Halt::Reverted(why)) => (RolloutState::Reverted, why.to_string()),
         None if outdated.is_empty() && !updated.iter().any(is_on_trial) => {
@@ -422,8 +429,19 @@ fn rollout(service: &Service, slots: &[(&SlotId, &Slot)], now: Timestamp) -> v1:
         }
         None => (RolloutState::Running, String::new()),
     };
+
+    let progress = &service.progress;
+    let failure = progress.failed.map(|failed| v1::RolloutFailure {
+        index: failed.index,
+        node: state.name_of(failed.node),
+        placed_ms: failed.placed.0,
+    });
     v1::RolloutStatus {
-        state: state.to_string(),
+        awaits_evidence: progress.evidence == Evidence::Awaited && updated.iter().any(is_on_trial),
+        began_ms: progress.began.unwrap_or_default().0,
+        failure,
+        is_first_version: service.former.iter().all(|former| !former.spec.needs_rollout(&service.spec)),
+        state: stage.to_string(),
         message,
         updated: count(updated.len()),
         outdated: count(outdated.len()),

@@ -40,7 +40,7 @@ pub use history::{Fork, KEPT_FORKS, Position, is_prefix};
 pub use members::MAX_MEMBERS;
 pub use need::{DRAIN_EXEMPTION_DELAY, DrainExemption, Need};
 pub use passwords::{Password, Passwords};
-pub use report::{Activity, Data, MAX_TEXT_BYTES, Report};
+pub use report::{Activity, Data, FormerRole, MAX_TEXT_BYTES, Report};
 
 use crate::id::{Generation, NodeId, Revision, SessionId};
 use crate::spec::Replication;

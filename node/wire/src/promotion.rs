@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use muster_core::command::Command;
 use muster_core::id::{BootId, Generation, NodeId, ServiceName, SessionId};
+use muster_core::promotion::FormerRole;
 use muster_core::promotion::{
     Activity, Data, DiskMark, DrainExemption, Election, ElectionCause, Fork, Member, Phase, Position,
     Primary, Quorum, ReplicaSet, Report,
@@ -116,6 +117,9 @@ fn report_to_proto(report: &Report) -> v1::ReplicaReport {
             .declared_roles
             .as_ref()
             .map(|names| v1::ReplicaRoles { names: names.iter().cloned().collect() }),
+        former_role: report
+            .former_role
+            .map(|role| v1::ReplicaFormerRole { timeline: role.timeline, was_primary: role.was_primary }),
         lists_standbys: report.standbys.is_some(),
         standby_lags: report.standbys.clone().unwrap_or_default(),
         standby_lag_seconds: report.time_lags.clone(),
@@ -140,6 +144,9 @@ fn report_to_proto(report: &Report) -> v1::ReplicaReport {
 fn report_from_proto(report: v1::ReplicaReport) -> Result<Report, DecodeError> {
     Ok(Report {
         declared_roles: report.declared_roles.map(|roles| roles.names.into_iter().collect()),
+        former_role: report
+            .former_role
+            .map(|role| FormerRole { timeline: role.timeline, was_primary: role.was_primary }),
         run: report.run,
         copy: report.copy,
         data: data_from_proto(report.data)?,

@@ -32,6 +32,15 @@ pub fn missing(name: &str, replication: &pb::ReplicationStatus) -> Vec<String> {
     missing
 }
 
+/// The error if a new database has found data that only an operator can adopt or remove.
+pub fn needs_operator(service: &pb::ServiceStatus) -> Option<Failure> {
+    let replication = service.replication.as_ref().filter(|replication| replication.awaits_adoption)?;
+    Some(Failure::Ended {
+        message: format!("service {} cannot create its data: {}", service.name, replication.obstacle),
+        hint: Some("correct that, and apply the file again".to_owned()),
+    })
+}
+
 /// A standby on `to`, or any standby, has taken over from the primary in `before`.
 pub fn switched(
     status: &pb::ClusterStatus,

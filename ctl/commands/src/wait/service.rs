@@ -127,6 +127,11 @@ impl Running {
             if !self.patient && keeps_crashing(&mut self.looping_since, service, now) {
                 return Verdict::Over(crashing(service));
             }
+            if !self.patient
+                && let Some(failure) = replication::needs_operator(service)
+            {
+                return Verdict::Over(failure);
+            }
             if !self.patient && rollout::follows_canary(status, service) {
                 continue;
             }

@@ -372,8 +372,14 @@ impl ReplicaSet {
                 );
             }
             hosts => {
+                let remedy = match self.former_primary(context).and_then(|id| context.hosts.get(&id)) {
+                    Some(host) => {
+                        format!("add adopt = \"{0}\", because {0} was the last primary among them", host.name)
+                    }
+                    None => "set adopt to the node that was the last primary".to_owned(),
+                };
                 return format!(
-                    "the data directories on {} are not empty; set adopt to the node that was the last primary, or move them away",
+                    "the data directories on {} are not empty; {remedy}, or move them away",
                     hosts.join(", ")
                 );
             }
@@ -387,6 +393,29 @@ impl ReplicaSet {
                 context.policy.confirmed_by() + 1
             ),
         }
+    }
+
+    /// Whether no data can be created until an operator adopts or removes the data that a host has found.
+    #[must_use]
+    pub fn awaits_adoption(&self, context: &Context) -> bool {
+        let data: Vec<_> =
+            context.hosts.keys().map(|id| self.live_report(context, *id).map(|it| it.data)).collect();
+        let have_all_reported = data.iter().all(|data| data.is_some_and(|data| data != Data::Unknown));
+        !self.is_initialized()
+            && self.seed.is_none()
+            && have_all_reported
+            && data.contains(&Some(Data::Foreign))
+    }
+
+    /// The member whose foreign data was the primary of the latest timeline that any of them knows.
+    fn former_primary(&self, context: &Context) -> Option<MemberId> {
+        if !self.awaits_adoption(context) {
+            return None;
+        }
+        let roles =
+            context.hosts.keys().filter_map(|id| Some((*id, self.live_report(context, *id)?.former_role?)));
+        let (id, latest) = roles.max_by_key(|(_, role)| (role.timeline, role.was_primary))?;
+        latest.was_primary.then_some(id)
     }
 
     /// Why a member's response is missing or does not count.

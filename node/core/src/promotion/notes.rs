@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::instance::Step;
-use super::{Data, Directive, Fork, MemberId, Order, Position};
+use super::{Data, Directive, Fork, FormerRole, MemberId, Order, Position};
 use crate::time::Timestamp;
 
 /// How often a server is started on a finished copy that does not stream, before the data is copied again.
@@ -68,6 +68,14 @@ impl Notes {
     #[must_use]
     pub fn for_restored_data(&self) -> Self {
         Self { doubt: self.doubt.clone(), followed: self.followed, ..self.for_new_data() }
+    }
+
+    /// The last role of this copy, if it has had one.
+    #[must_use]
+    pub fn former_role(&self) -> Option<FormerRole> {
+        let followed = self.followed.map(|fork| fork.timeline);
+        let was_primary = self.led > followed && !self.is_standby;
+        self.led.max(followed).map(|timeline| FormerRole { timeline, was_primary })
     }
 
     /// The finished copy that a new run may use, although it has not streamed yet.

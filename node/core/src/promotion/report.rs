@@ -73,6 +73,18 @@ pub struct Report {
     /// PostgreSQL: the declared roles that this run, as a primary, has created with their databases or has failed to create for
     /// good. `None`: the task declares none, or its runner is older than feature level 19.
     pub declared_roles: Option<BTreeSet<String>>,
+    /// The last role of foreign data that a removed service has left. Stored from feature level 19.
+    pub former_role: Option<FormerRole>,
+}
+
+/// The last role of a copy in a service that no longer exists.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FormerRole {
+    /// The latest timeline that it has led or followed.
+    pub timeline: u64,
+    /// Whether it has led that timeline.
+    pub was_primary: bool,
 }
 
 /// The contents of a data directory.

@@ -312,5 +312,6 @@ fn remove_unsupported_fields(state: &State, report: &mut Report) {
     report.archive.take_if(|_| !state.has_features(features::LEVEL_17_REPOSITORY));
     if !state.has_features(features::LEVEL_19_SAFE_RELEASES) {
         report.declared_roles = None;
+        report.former_role = None;
     }
 }

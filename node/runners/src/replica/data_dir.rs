@@ -20,7 +20,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use muster_base::clock;
 use muster_core::promotion::notes::Notes;
-use muster_core::promotion::{Data, Directive};
+use muster_core::promotion::{Data, Directive, FormerRole};
 use muster_guard::atomic_file::{self, Durability, Readers};
 use serde::{Deserialize, Serialize};
 
@@ -116,6 +116,8 @@ pub(super) struct DataDir {
     data: Data,
     /// The data is an unfinished copy or rewind. The data that preceded it has already been kept.
     is_disposable: bool,
+    /// The last role of data that another set has left.
+    former_role: Option<FormerRole>,
     external: External,
     locks: Locks,
 }
@@ -135,7 +137,7 @@ impl DataDir {
             Error::Failed(format!("cannot create {}: {error}; {remedy}", state.display()))
         })?;
         let stored = match fs::read(state.join(RECORD)) {
-            Ok(bytes) => serde_json::from_slice::<Record>(&bytes).ok().filter(|record| record.set == set),
+            Ok(bytes) => serde_json::from_slice::<Record>(&bytes).ok(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(Error::io("read", &state.join(RECORD))(error)),
         };
@@ -147,6 +149,7 @@ impl DataDir {
             record,
             data: Data::Empty,
             is_disposable: false,
+            former_role: None,
             external: External::default(),
             locks: Locks::default(),
         };
@@ -156,6 +159,8 @@ impl DataDir {
         }
         this.data = Data::Foreign;
         let stored = stored.filter(|stored| identity.is_some() && stored.identity.as_deref() == identity);
+        this.former_role = stored.as_ref().and_then(|stored| stored.notes.former_role());
+        let stored = stored.filter(|stored| stored.set == set);
         if let Some(stored) = &stored {
             this.record.notes = stored.notes.for_new_data();
         }
@@ -193,6 +198,11 @@ impl DataDir {
 
     pub fn state(&self) -> (u64, Data) {
         (self.record.copy, self.data)
+    }
+
+    /// The last role of the data, while it is foreign.
+    pub fn former_role(&self) -> Option<FormerRole> {
+        if self.data == Data::Foreign { self.former_role } else { None }
     }
 
     fn read_anchor(&self) -> Option<Anchor> {

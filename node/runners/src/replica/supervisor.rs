@@ -368,6 +368,7 @@ impl<B: Backend> Supervisor<B> {
         report.time_lags = self.backend.time_lags();
         report.declared_roles = self.backend.declared_roles();
         report.archive = self.backend.archive();
+        report.former_role = self.dir.former_role();
         let doubt = self.dir.notes().doubt.as_ref().map(|doubt| {
             format!("{doubt}; this copy does not count in elections, and is replaced by a copy of the primary's data")
         });

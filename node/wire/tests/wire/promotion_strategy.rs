@@ -178,6 +178,8 @@ fn report() -> BoxedStrategy<Report> {
                     last_commit: delayed_since.filter(|_| is_source),
                     archive: is_unverified.then(crate::golden::repository::archive_report),
                     log_bound: position.filter(|_| is_unverified).map(|position| (run, position)),
+                    former_role: is_unverified
+                        .then_some(muster_core::promotion::FormerRole { timeline, was_primary: is_source }),
                     declared_roles: is_source.then(|| pending_restart.iter().cloned().collect()),
                     standbys,
                     reinit,

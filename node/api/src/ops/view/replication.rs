@@ -111,6 +111,7 @@ impl<'a> View<'a> {
             confirmed_by: assessment.confirmed_by(),
             declared_confirmed_by: assessment.context.policy.confirmed_by(),
             failover_paused: set.is_paused,
+            awaits_adoption: set.awaits_adoption(&assessment.context),
             can_fail_over: is_serving && assessment.can_fail_over(),
             failover_obstacle: assessment.failover_obstacle().filter(|_| is_serving).unwrap_or_default(),
             obstacle: outage.or_else(|| assessment.obstacle()).unwrap_or_default(),

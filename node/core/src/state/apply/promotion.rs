@@ -124,6 +124,7 @@ impl State {
         let mut report = Report { log_bound, archive, ..report.clone() };
         if !self.has_features(features::LEVEL_19_SAFE_RELEASES) {
             report.declared_roles = None;
+            report.former_role = None;
         }
         report
     }

@@ -1,4 +1,5 @@
-//! Notices a data disk that is hung, full or very slow, and ends the run of a primary on such a disk (P18).
+//! Notices a data disk that is hung, full or very slow, and ends the run of a primary on such a disk (P18). It does the
+//! same for a primary that refuses every new session.
 //!
 //! Processes that wait for a disk cannot exit, so the guard would never see the task end. The runner therefore kills the server
 //! itself and reports a new run, which tells the agent that the elected one is over (P3).
@@ -56,6 +57,8 @@ pub(super) enum Disk {
     Abandoned,
     /// The server was killed, because the disk is full, faulty or very slow.
     Failed,
+    /// The disk works, but the server was killed, because it refused every new session.
+    Refusing,
 }
 
 impl Disk {
@@ -65,6 +68,7 @@ impl Disk {
             Self::Working | Self::Stalled => None,
             Self::Abandoned => Some("the server was killed while its disk completed no writes"),
             Self::Failed => Some("the server was killed, because its disk is full, faulty or very slow"),
+            Self::Refusing => Some("the server was killed, because it refused every new connection"),
         }
     }
 
@@ -74,20 +78,24 @@ impl Disk {
 
     /// Adds the condition to a report of the supervisor, which may itself be waiting for the disk.
     pub fn amend(self, report: &mut Report) {
+        let of_disk = |fault: &str| format!("a disk of the database {fault}; check the host's storage");
         let problem = match self {
             Self::Working => return,
-            Self::Stalled => "completes no writes",
-            Self::Abandoned => {
-                "completes no writes, so the server was killed; it starts again when the disk responds"
+            Self::Stalled => of_disk("completes no writes"),
+            Self::Abandoned => of_disk(
+                "completes no writes, so the server was killed; it starts again when the disk responds",
+            ),
+            Self::Failed => of_disk("is full, faulty or very slow, so the server was killed"),
+            Self::Refusing => {
+                "the server refused every new connection, so it was killed; see its log".to_owned()
             }
-            Self::Failed => "is full, faulty or very slow, so the server was killed",
         };
         if self.is_abandoned() {
             let Report { run, copy, data, reinit, is_unverified, next_member, .. } = *report;
             let run = run.wrapping_add(1).max(1);
             *report = Report { run, copy, data, reinit, is_unverified, next_member, ..Report::default() };
         }
-        report.problem = Some(format!("a disk of the database {problem}; check the host's storage"));
+        report.problem = Some(problem);
     }
 }
 
@@ -148,10 +156,11 @@ impl Monitor {
             }
             // The directories may not exist before the server runs.
             let is_steady = matches!(self.reports.borrow().activity, Activity::Streaming | Activity::Primary);
-            let is_failing = is_steady && (failure.is_some() || self.outcomes.has_failed(Test::Session));
+            let has_disk_fault = failure.is_some() || self.outcomes.has_failed(Test::Session);
+            let is_failing = is_steady && (has_disk_fault || self.outcomes.has_failed(Test::Admission));
             failing_since = is_failing.then(|| failing_since.unwrap_or(began));
             if failing_since.is_some_and(|since| task_clock::now() >= since + FAILING_TIME)
-                && self.step_down()
+                && self.step_down(if has_disk_fault { Disk::Failed } else { Disk::Refusing })
             {
                 return;
             }
@@ -195,13 +204,13 @@ impl Monitor {
     }
 
     /// Kills the server of a primary whose standbys would do better. A switchover would need several writes to the same disk.
-    fn step_down(&self) -> bool {
+    fn step_down(&self, cause: Disk) -> bool {
         let is_due = self.may_step_down()
             && self.directives.borrow().as_ref().is_some_and(|directive| directive.has_healthy_successor)
             && *self.condition.borrow() == Disk::Working;
         if is_due {
             process_tree::kill_descendants(None);
-            self.change(Disk::Working, Disk::Failed);
+            self.change(Disk::Working, cause);
             log_line(format_args!(
                 "killed the server, because its write probe has failed for {} s",
                 FAILING_TIME.as_secs()

@@ -51,6 +51,8 @@ pub(super) enum Test {
     Write,
     /// A write by a new session of the database.
     Session,
+    /// The start of that session.
+    Admission,
     /// The progress of a standby's replay.
     Replay,
 }
@@ -127,7 +129,7 @@ impl Outcomes {
                 | Test::BaseBackup
                 | Test::RecoveryPoint => (kind::ARCHIVE_READ, None),
                 Test::Slots => (kind::SLOTS, None),
-                Test::Write | Test::Session => (kind::WRITE, None),
+                Test::Write | Test::Session | Test::Admission => (kind::WRITE, None),
                 Test::Replay => (kind::REPLAY, None),
             };
             TestOutcome { kind: kind.to_owned(), peer, failure: failure.clone() }

@@ -25,7 +25,8 @@ const QUERY: &str = "SELECT (SELECT string_agg(name, ' ') FROM pg_settings WHERE
     AND to_jsonb(s)->>'synced' IS DISTINCT FROM 'true' \
     AND pg_last_wal_replay_lsn() - restart_lsn > pg_size_bytes(current_setting('wal_keep_size')) \
     + pg_size_bytes(current_setting('max_wal_size')) AND current_setting('max_slot_wal_keep_size') <> current_setting('wal_keep_size')) \
-    AS abandoned_slot";
+    AS abandoned_slot, \
+    (SELECT min(datname::text) FROM pg_database WHERE age(datfrozenxid) > 2100000000) AS wrapping_database";
 
 #[derive(Default)]
 pub(super) struct State {
@@ -88,10 +89,16 @@ impl Postgres {
         let slot = Some(row.text("abandoned_slot")).filter(|name| !name.is_empty()).map(|name| {
             format!("the unused replication slot {name} keeps WAL on this standby; run SELECT pg_drop_replication_slot('{name}') there")
         });
+        // The standbys have the same data, so a failover would not help.
+        let wraparound = Some(row.text("wrapping_database")).filter(|name| is_primary && !name.is_empty()).map(|name| {
+            format!("the server refuses all writes soon, or already, to avoid a transaction ID wraparound; run VACUUM in {name:?}")
+        });
         let collation = collations::find_mismatch(&mut self.session, self.running.version).await;
         self.health.problem = low_space(&self.layout.data)
             .or_else(|| self.layout.external.directories().find_map(low_space))
             .or(full)
+            .or(wraparound)
+            .or_else(|| is_primary.then(|| read_only_override(&self.layout.data)).flatten())
             .or(subscription)
             .or(slot)
             .or_else(|| weak_override(&self.layout.data))
@@ -115,6 +122,17 @@ fn weak_override(data: &Path) -> Option<String> {
             format!("ALTER SYSTEM has set {name} = {value}, so acknowledged commits can be lost; run ALTER SYSTEM RESET {name} and reload")
         })
     })
+}
+
+/// Reports a primary that `ALTER SYSTEM` has made read-only. An operator has chosen that, so a failover must not undo it.
+fn read_only_override(data: &Path) -> Option<String> {
+    const NAME: &str = "default_transaction_read_only";
+    let text = std::fs::read(data.join("postgresql.auto.conf")).ok()?;
+    let text = String::from_utf8_lossy(&text);
+    let line = text.lines().rfind(|line| super::config::parameter_name(line) == NAME)?;
+
+    let is_on = ["on", "true", "yes", "1"].contains(&super::adopt::value(line).to_ascii_lowercase().as_str());
+    is_on.then(|| format!("ALTER SYSTEM has set {NAME}, so the primary refuses writes; run ALTER SYSTEM RESET {NAME} and reload"))
 }
 
 fn low_space(data: &Path) -> Option<String> {

@@ -1,9 +1,10 @@
-//! Tests that a new session can allocate disk space, as a client's `INSERT` must (P18).
+//! Tests that a new session can be opened and can allocate disk space, as a client's `INSERT` must (P18).
 
 use std::time::Duration;
 
 use muster_base::probes::Failures;
 
+use super::sql::Fault;
 use super::{Background, Postgres};
 use crate::replica::probes::Test;
 use crate::task_clock::{self, Instant};
@@ -15,10 +16,13 @@ const SHORT_INTERVAL: Duration = Duration::from_secs(1);
 const WRITE: &str = "SET work_mem = '64kB'; SET temp_file_limit = -1; SET temp_tablespaces = ''; SET log_temp_files = -1; \
     SELECT count(*) FROM generate_series(1, 10000)";
 
+const REFUSAL: &str = "the server refuses every new connection; see its log, and check the host's limits of processes, memory and \
+    open files";
+
 #[derive(Default)]
 pub(super) struct State {
     due: Option<Instant>,
-    test: Option<Background<Option<&'static str>>>,
+    test: Option<Background<Option<Fault>>>,
     failures: Failures,
 }
 
@@ -29,17 +33,26 @@ impl Postgres {
         if let Some(result) = Background::take(&mut probe.test).await {
             let failure = result.ok().flatten();
             probe.due = Some(now + if failure.is_some() { SHORT_INTERVAL } else { INTERVAL });
-            if probe.failures.confirm(failure.is_some(), Duration::ZERO) {
-                let cause =
-                    |message| format!("a new session cannot write: {message}; check the host's storage");
-                self.outcomes.record(Test::Session, failure.map(cause));
-            } else {
-                self.outcomes.forget(Test::Session);
+            let is_confirmed = probe.failures.confirm(failure.is_some(), Duration::ZERO);
+            match failure {
+                Some(Fault::Storage(cause)) if is_confirmed => {
+                    let message = format!("a new session cannot write: {cause}; check the host's storage");
+                    self.outcomes.record(Test::Session, Some(message));
+                    self.outcomes.forget(Test::Admission);
+                }
+                Some(Fault::Admission) if is_confirmed => {
+                    self.outcomes.record(Test::Admission, Some(REFUSAL.to_owned()));
+                    self.outcomes.forget(Test::Session);
+                }
+                Some(_) | None => {
+                    self.outcomes.forget(Test::Session);
+                    self.outcomes.forget(Test::Admission);
+                }
             }
         }
         if probe.test.is_none() && now >= *probe.due.get_or_insert(now + INTERVAL) {
             let session = self.layout.session();
-            probe.test = Some(Background::spawn(async move { Ok(session.storage_error(WRITE).await) }));
+            probe.test = Some(Background::spawn(async move { Ok(session.find_fault(WRITE).await) }));
         }
     }
 }

@@ -56,6 +56,28 @@ pub(super) fn parse_lsn(text: &str) -> Option<u64> {
     Some((half(high)? << 32) | half(low)?)
 }
 
+/// A fault that keeps a new session from writing. The server's own messages name files, which differ each time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    Storage(&'static str),
+    /// The server cannot start a session.
+    Admission,
+}
+
+fn storage_fault(error: &tokio_postgres::Error) -> Option<Fault> {
+    match *error.code()? {
+        SqlState::DISK_FULL => Some(Fault::Storage("the disk is full")),
+        SqlState::IO_ERROR => Some(Fault::Storage("the disk reports an I/O error")),
+        _ => None,
+    }
+}
+
+/// A postmaster that cannot fork responds in the format of protocol 2, which has no error code.
+fn admission_fault(error: &tokio_postgres::Error) -> Option<Fault> {
+    let shortages = [SqlState::INSUFFICIENT_RESOURCES, SqlState::OUT_OF_MEMORY];
+    error.code().is_none_or(|code| shortages.contains(code)).then_some(Fault::Admission)
+}
+
 /// A connection that is opened on demand, and kept.
 pub(super) struct Session {
     socket: PathBuf,
@@ -88,22 +110,17 @@ impl Session {
         config
     }
 
-    /// Runs statements on a new connection, and describes an error of the server's storage. A timeout, a full connection limit and
-    /// a lack of memory are signs of load, and yield `None`.
-    pub async fn storage_error(&self, sql: &str) -> Option<&'static str> {
+    /// Runs statements on a new connection, and describes a fault of the server's host. A timeout, a full connection limit and a
+    /// statement's lack of memory are signs of load, and yield `None`.
+    pub async fn find_fault(&self, sql: &str) -> Option<Fault> {
         let attempt = async {
             let stream = self.open_socket().await.ok()?;
-            let result = async {
-                let (client, connection) = self.config().connect_raw(stream, NoTls).await?;
-                let _driver = AbortOnDropHandle::new(tokio::spawn(connection));
-                client.batch_execute(sql).await
+            let (client, connection) = match self.config().connect_raw(stream, NoTls).await {
+                Ok(connected) => connected,
+                Err(error) => return storage_fault(&error).or_else(|| admission_fault(&error)),
             };
-            // The server's own message names a file, which differs each time.
-            match *result.await.err()?.code()? {
-                SqlState::DISK_FULL => Some("the disk is full"),
-                SqlState::IO_ERROR => Some("the disk reports an I/O error"),
-                _ => None,
-            }
+            let _driver = AbortOnDropHandle::new(tokio::spawn(connection));
+            storage_fault(&client.batch_execute(sql).await.err()?)
         };
         timeout(QUERY_TIME, attempt).await.ok()?
     }

@@ -130,7 +130,9 @@ impl State {
             let is_waiting = service.progress.release.as_ref().is_some_and(|wait| wait.includes(leader));
             // Once such a service has started its new version, it may have migrated its own data.
             let has_data = spec.pinned || (service.job.is_none() && spec.mode.needs_lease());
-            spec.placement.after.contains(leader) && (is_waiting || (service.made() == made && !has_data))
+            let has_new_tasks = service.former.last().is_some_and(|former| former.spec.needs_rollout(spec));
+            let has_started = service.made() == made && has_new_tasks;
+            spec.placement.after.contains(leader) && (is_waiting || (has_started && !has_data))
         };
 
         let why = format!("{leader} was reverted");

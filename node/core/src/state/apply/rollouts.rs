@@ -184,7 +184,8 @@ impl State {
         if service.awaits_release() {
             return self.resume_release(name, events);
         }
-        let waits = service.is_paused() || (service.spec.update.canary > 0 && !service.progress.approved);
+        let was_paused = service.is_paused();
+        let waits = was_paused || (service.spec.update.canary > 0 && !service.progress.approved);
         if !waits {
             return Ok(Effect::NONE);
         }
@@ -197,7 +198,7 @@ impl State {
             service.progress.halt = None;
             service.progress.approved = true;
         }
-        if self.may_lead(name) {
+        if was_paused && self.may_lead(name) {
             self.resume_waiting_for(name);
         }
         // The new spec may be retried on the nodes where it failed.

@@ -1,6 +1,6 @@
 //! A worker and a job follow the update of `web`, with or without a release command.
 
-use muster_core::spec::JobSpec;
+use muster_core::spec::{JobSpec, Restart, TaskSpec};
 use muster_core::state::slot::InstanceState;
 
 use super::super::updates::observe;
@@ -13,10 +13,11 @@ fn stack(number: u32, has_release: bool, on_failure: OnUpdateFailure) -> Vec<Ser
     web.tasks[0].release.take_if(|_| !has_release);
 
     let worker = version("worker", number);
+    let run = TaskSpec { restart: Restart::Once, ..worker.tasks[0].clone() };
     let tick = ServiceSpec {
         job: Some(JobSpec::default()),
         placement: worker.placement.clone(),
-        ..ServiceSpec::with_defaults(name("tick"), Mode::Job, worker.tasks.clone())
+        ..ServiceSpec::with_defaults(name("tick"), Mode::Job, vec![run])
     };
     vec![tick, worker, web]
 }
@@ -93,9 +94,6 @@ fn followers_pause_with_a_refused_version_until_it_is_resumed_or_corrected() {
             }
         } else {
             decide(&mut world, "web", RolloutDecision::Resume);
-            for index in 0..2 {
-                observe(&mut world, index, InstanceState::Running);
-            }
         }
         pass_time(&mut world);
         assert_followers_have(&world, 2);
@@ -123,6 +121,17 @@ fn followers_never_start_a_version_that_was_reverted_or_rolled_back() {
             assert_followers_have(&world, 1);
         }
     }
+}
+
+#[test]
+fn a_follower_whose_tasks_did_not_change_is_not_reverted() {
+    let mut world = updating(false, OnUpdateFailure::Pause);
+    pass_time(&mut world);
+    let mut services = stack(3, false, OnUpdateFailure::Pause).split_off(2);
+    services.push(ServiceSpec { priority: 60, ..version("worker", 2) });
+    put(&mut world, services);
+    decide(&mut world, "web", RolloutDecision::Revert);
+    assert_followers_have(&world, 2);
 }
 
 #[test]

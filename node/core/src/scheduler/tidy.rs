@@ -61,6 +61,7 @@ fn settle(context: &mut PlanContext<'_>, id: &SlotId, slot: &Slot) {
         if !context.allows_changes(placement.node) {
             continue;
         }
+        let awaits_trial = awaits_trial(&service, placement, last);
         match placement.phase {
             Phase::Orphaned { .. } if context.node(placement.node).is_none() => {
                 let generation = placement.generation;
@@ -71,7 +72,15 @@ fn settle(context: &mut PlanContext<'_>, id: &SlotId, slot: &Slot) {
             Phase::Revoking { target: Some(_), .. } => {
                 context.revoke(id, placement.generation, "another instance has replaced it");
             }
-            Phase::Active if last.is_running() && !outlasts_trial(context, &service, placement, last) => {
+            Phase::Active if awaits_trial && (service.is_paused() || is_obsolete(&service, last)) => {
+                let keep = ActionKind::Keep { generation: placement.generation };
+                let why = "the version of its replacement was not accepted".to_owned();
+                if context.allows_changes(last.node) && context.step(id, keep, why) {
+                    return;
+                }
+            }
+            Phase::Active if awaits_trial && service.is_on_trial(last, context.now) => {}
+            Phase::Active if last.is_running() => {
                 let why = format!("the instance on {} has replaced it", context.name(last.node));
                 context.revoke(id, placement.generation, &why);
             }
@@ -93,24 +102,12 @@ fn settle(context: &mut PlanContext<'_>, id: &SlotId, slot: &Slot) {
     }
 }
 
-/// Whether an old instance runs on beside its healthy replacement, because the new version has not been accepted. The
-/// requests of a route can show a fault that the health check misses, and a worker usually has no health check.
-fn outlasts_trial(
-    context: &PlanContext<'_>,
-    service: &Service,
-    old: &Placement,
-    replacement: &Placement,
-) -> bool {
+/// Whether a running old instance has a replacement of another version, which must pass its trial first. The requests of a route
+/// can show a fault that the health check misses, and a worker usually has no health check.
+fn awaits_trial(service: &Service, old: &Placement, replacement: &Placement) -> bool {
     let is_judged = service.spec.routes().next().is_some() || service.spec.is_worker();
-    let is_usable = context.node(old.node).is_some_and(|node| node.drain.is_none() && !node.maintenance);
-    if !is_judged || !replacement.on_trial || !is_usable || !old.is_running() {
-        return false;
-    }
-    if is_obsolete(service, replacement) {
-        // After a second update, neither instance has the current version, and the old one is known to work.
-        return true;
-    }
-    service.is_outdated(old) && (service.is_paused() || service.is_on_trial(replacement, context.now))
+    let is_update = service.is_outdated(old) || is_obsolete(service, replacement);
+    is_judged && is_update && replacement.on_trial && replacement.is_running() && old.is_running()
 }
 
 /// Whether an old instance may stay: it returned after its replacement was placed and is still suitable (LEASES.md R13), or the

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use super::service::Service;
-use super::slot::Placement;
-use crate::id::{Generation, NodeId, SlotId};
+use super::slot::{Phase, Placement};
+use super::{State, features};
+use crate::id::{Generation, NodeId, ServiceName, SlotId};
 use crate::time::Timestamp;
 
 /// The longest wait for evidence. An ingress decides within a minute, so this applies only if its report does not arrive.
@@ -80,5 +81,20 @@ impl Service {
     #[must_use]
     pub fn needs_evidence_of(&self, placement: &Placement) -> bool {
         placement.on_trial && !self.is_outdated(placement) && self.progress.evidence != Evidence::Settled
+    }
+}
+
+impl State {
+    /// The current placements of a service, and the old instances that run on while their replacements are on trial.
+    pub(super) fn active_placements<'a>(
+        &'a self,
+        name: &'a ServiceName,
+    ) -> impl Iterator<Item = &'a Placement> {
+        let keeps_old = self.has_features(features::LEVEL_19_PROVEN_UPDATES);
+        self.slots_of(name).flat_map(move |(_, slot)| {
+            let older = slot.placements.iter().rev().skip(1);
+            let kept = older.filter(move |placement| keeps_old && placement.phase == Phase::Active);
+            slot.current().into_iter().chain(kept)
+        })
     }
 }

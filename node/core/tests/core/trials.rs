@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use muster_core::command::{Command, RolloutDecision};
-use muster_core::id::NodeId;
+use muster_core::command::{Command, DrainOptions, NodeChange, RolloutDecision};
 use muster_core::problem::HostReport;
 use muster_core::spec::port::AutomaticPort;
 use muster_core::spec::route::{CertificateSource, Host, RoutePath, RouteSpec};
@@ -53,7 +52,7 @@ fn wait(world: &mut World, seconds: u64) {
 }
 
 /// The ingress on a node reports this result for the newest instance, or withdraws its report.
-fn report(world: &mut World, ingress: u64, result: Option<TrialResult>) {
+fn report(world: &mut World, ingress: usize, result: Option<TrialResult>) {
     let all = world
         .state
         .slots
@@ -63,7 +62,8 @@ fn report(world: &mut World, ingress: u64, result: Option<TrialResult>) {
     let trials =
         result.map(|result| TrialReport { slot: slot.clone(), generation, result }).into_iter().collect();
     let report = HostReport { trials, ..HostReport::default() }.into();
-    world.must(Command::ReportHost { node: NodeId(ingress), report });
+    let node = *world.state.nodes.keys().nth(ingress).unwrap();
+    world.must(Command::ReportHost { node, report });
     world.come_to_rest();
 }
 
@@ -144,6 +144,43 @@ fn a_failed_trial_reverts_on_request_and_a_correction_needs_its_own_evidence() {
         report(&mut world, 1, Some(TrialResult::Pending));
         wait(&mut world, 30);
         assert!(has_old_instance(&world));
+    }
+}
+
+#[test]
+fn a_revert_after_two_bad_versions_returns_to_the_one_that_runs() {
+    for (port, has_paused) in [(None, true), (Some(8080), true), (Some(8080), false)] {
+        let mut world = unproven(World::new(3, 1), port, OnUpdateFailure::Pause);
+        if has_paused {
+            report(&mut world, 1, Some(TrialResult::Hangs));
+        }
+        world.put(site(port, 3)).reply.unwrap();
+        world.come_to_rest();
+        assert_eq!(web(&world).progress.fallback, Some(web(&world).former[0].made));
+
+        world.must(Command::DecideRollout { service: name("web"), decision: RolloutDecision::Revert });
+        wait(&mut world, 6);
+        assert_eq!(web(&world).spec.tasks, site(port, 1).tasks);
+        assert!(has_old_instance(&world) && placements(&world).len() == 1);
+    }
+}
+
+#[test]
+fn a_drain_during_a_trial_or_a_pause_leaves_an_instance_of_the_working_version() {
+    for port in PORTS {
+        for (has_paused, drained) in [(false, 1), (true, 0)] {
+            let mut world = unproven(World::new(4, 1), port, OnUpdateFailure::Pause);
+            let node = placements(&world)[drained].node;
+            if has_paused {
+                report(&mut world, 1, Some(TrialResult::Hangs));
+            }
+            world.must(Command::ChangeNode {
+                node,
+                change: NodeChange::Drain(DrainOptions { deadline: None, max_parallel: 0, force: false }),
+            });
+            wait(&mut world, 1);
+            assert!(placements(&world).iter().any(|it| it.is_running() && web(&world).runs_former(it)));
+        }
     }
 }
 

@@ -72,7 +72,7 @@ impl State {
 
     /// The fallback of the service's rollout, if that rollout waits or has instances left to update.
     pub(super) fn unfinished_fallback(&self, service: &Service) -> Option<Revision> {
-        let mut placed = self.slots_of(&service.spec.name).filter_map(|(_, slot)| slot.current());
+        let mut placed = self.active_placements(&service.spec.name);
         let waits = service.is_paused() || service.awaits_release();
         service.progress.fallback.filter(|_| waits || placed.any(|p| service.runs_former(p)))
     }

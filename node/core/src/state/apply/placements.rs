@@ -212,6 +212,14 @@ impl State {
         service.map_or(Revision(0), |service| service.made())
     }
 
+    /// The instance that a new placement in this slot replaces. That is still the old one if a replacement moves during its trial.
+    fn replaced_in(&self, slot: &SlotId) -> Option<&Placement> {
+        let entry = self.slots.get(slot)?;
+        let keeps_old = self.has_features(features::LEVEL_19_PROVEN_UPDATES);
+        let oldest_active = entry.placements.iter().find(|placement| placement.phase == Phase::Active);
+        if keeps_old { oldest_active.or(entry.current()) } else { entry.current() }
+    }
+
     fn place(&mut self, slot: &SlotId, target: Target, reason: &str, events: &mut Vec<Event>) {
         let observed = Observed { state: InstanceState::Placed, since: self.now, restarts: 0, message: None };
         let service = self.services.get(&slot.service);
@@ -229,8 +237,7 @@ impl State {
             observed,
             reason: reason.to_owned(),
             since: self.now,
-            on_trial: fallback.is_none()
-                && self.is_trial(&slot.service, self.slots.get(slot).and_then(Slot::current)),
+            on_trial: fallback.is_none() && self.is_trial(&slot.service, self.replaced_in(slot)),
             made: fallback.unwrap_or_else(|| self.current_spec_revision(&slot.service)),
             ports,
             is_extra,

@@ -248,6 +248,7 @@ impl State {
         let restart = self.restart_of(service, &restored);
         let rollout = self.oldest_of(name, started.made).map_or(leaves, |oldest| oldest.max(restart));
         let now = self.revision;
+        let began = self.has_features(features::LEVEL_19_PROVEN_UPDATES).then_some(self.now);
         let Some(service) = self.services.get_mut(name).map(Arc::make_mut) else { return Err(nothing()) };
         let made = service.made();
         let Former { made: restored_made, pins, .. } = service.former.remove(at);
@@ -262,7 +263,7 @@ impl State {
         service.made = if restored_made.0 > 0 { restored_made } else { now };
         service.rollout = rollout;
         let halt = why.map(|why| Halt::Reverted(why.into()));
-        service.progress = Progress { halt, ..Progress::default() };
+        service.progress = Progress { halt, began, ..Progress::default() };
         self.follow_job_spec(name, Some(&bad));
         self.forget_failures(name);
         let because = why.map(|why| format!(": {why}")).unwrap_or_default();
@@ -274,8 +275,8 @@ impl State {
 
     /// The placement revision of the oldest instance that runs the spec created at `made`.
     fn oldest_of(&self, name: &ServiceName, made: Revision) -> Option<Revision> {
-        let current = self.slots_of(name).filter_map(|(_, slot)| slot.current());
-        let runs_it = current.filter(|p| made.0 > 0 && p.made == made && p.session.is_some());
+        let runs_it =
+            self.active_placements(name).filter(|p| made.0 > 0 && p.made == made && p.session.is_some());
         runs_it.map(|p| Revision(p.generation.0)).min()
     }
 }

@@ -41,6 +41,12 @@ pub enum Outcome {
     Stalled,
 }
 
+impl Outcome {
+    fn is_error(self) -> bool {
+        matches!(self, Self::Status(500..) | Self::Closed)
+    }
+}
+
 /// A routed request.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Request {
@@ -98,13 +104,21 @@ impl Responses {
 /// The experience with the responses of all instances of a port.
 #[derive(Debug, Default)]
 pub(super) struct Traffic {
-    /// The generation that has last served each URL, and when.
-    urls: HashMap<u64, (u64, Instant)>,
+    urls: HashMap<u64, Served>,
     last_error: Option<Instant>,
     unanswered: Option<Unanswered>,
     /// The responses with a status below 400.
     successes: History,
     last_request: Option<Instant>,
+}
+
+/// The latest response to a URL that was no error.
+#[derive(Clone, Copy, Debug)]
+struct Served {
+    generation: u64,
+    at: Instant,
+    /// Whether its status was below 400.
+    is_success: bool,
 }
 
 /// The requests that have stalled since the latest answer of any instance.
@@ -138,21 +152,26 @@ impl Traffic {
         unanswered.last_wait = now;
     }
 
-    /// Records the status of a URL. Returns whether it is an error, although another instance has served that URL.
-    fn note_url(&mut self, url: u64, generation: u64, is_error: bool, now: Instant) -> bool {
-        if !is_error {
+    /// Records the outcome for a URL. Returns whether another instance has done better: it has had no error for that URL, or a
+    /// success in place of a status from 400 on.
+    fn note_url(&mut self, url: u64, generation: u64, outcome: Outcome, now: Instant) -> bool {
+        let is_recent_elsewhere =
+            |served: &&Served| served.generation != generation && now < served.at + KNOWN_URLS.1;
+        let elsewhere = self.urls.get(&url).filter(is_recent_elsewhere);
+        let is_success = matches!(outcome, Outcome::Status(..400));
+        if elsewhere.is_some_and(|served| outcome.is_error() || (served.is_success && !is_success)) {
+            return true;
+        }
+
+        if outcome.is_error() {
+            self.urls.remove(&url);
+        } else {
             if self.urls.len() >= KNOWN_URLS.0 {
                 self.urls.clear();
             }
-            self.urls.insert(url, (generation, now));
-            return false;
+            self.urls.insert(url, Served { generation, at: now, is_success });
         }
-        let is_regression =
-            self.urls.get(&url).is_some_and(|(server, at)| *server != generation && now < *at + KNOWN_URLS.1);
-        if !is_regression {
-            self.urls.remove(&url);
-        }
-        is_regression
+        false
     }
 }
 
@@ -218,13 +237,13 @@ impl Pool {
         responses.stalled_since = None;
         self.traffic.unanswered = None;
 
-        let is_error = matches!(outcome, Outcome::Status(500..) | Outcome::Closed);
+        let is_error = outcome.is_error();
         let generation = member.backend.generation;
-        let is_regression =
-            request.url.is_some_and(|url| self.traffic.note_url(url, generation, is_error, now));
+        let is_worse = request.url.is_some_and(|url| self.traffic.note_url(url, generation, outcome, now));
+        let is_regression = is_error && is_worse;
 
         if let Some(probation) = &mut member.probation {
-            probation.record_outcome(request, outcome, is_regression);
+            probation.record_outcome(request, outcome, is_worse);
         }
         if matches!(outcome, Outcome::Status(..400)) {
             self.traffic.successes.count(false, now);

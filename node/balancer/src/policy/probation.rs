@@ -23,6 +23,8 @@ pub(super) struct Probation {
     errors: u64,
     /// The errors for URLs that another instance has served.
     regressions: u64,
+    /// The responses with a status from 400 to 499 for URLs with which another instance has had success.
+    rejections: u64,
     /// The requests that have stalled, and have not been answered since.
     unanswered: u64,
     /// Whether [`PROBATION_TIME`] has passed.
@@ -45,24 +47,28 @@ impl Probation {
         self.has_connected = true;
     }
 
-    pub fn record_outcome(&mut self, request: Request, outcome: Outcome, is_regression: bool) {
+    /// `is_worse`: another instance has done better with the same URL.
+    pub fn record_outcome(&mut self, request: Request, outcome: Outcome, is_worse: bool) {
         if request.has_stalled {
             self.unanswered = self.unanswered.saturating_sub(1);
         }
         match outcome {
             Outcome::Stalled => self.unanswered += 1,
             Outcome::Status(..400) => self.successes += 1,
-            // A scanner gets these from a broken release too.
-            Outcome::Status(400..500) => {}
-            Outcome::Status(_) | Outcome::Closed => self.errors += 1,
+            Outcome::Status(400..500) => self.rejections += u64::from(is_worse),
+            Outcome::Status(_) | Outcome::Closed => {
+                self.errors += 1;
+                self.regressions += u64::from(is_worse);
+                // That shows that the previous version was better, however few requests the route has.
+                self.expects_requests |= is_worse;
+            }
         }
-        self.regressions += u64::from(is_regression);
     }
 
-    /// The second condition tolerates long polls, and a client that keeps requesting a URL that fails everywhere.
+    /// The second condition tolerates a client that keeps requesting a URL that fails everywhere.
     fn has_served(&self) -> bool {
         self.successes > self.errors + self.unanswered
-            || (self.successes >= MIN_RESPONSES && self.successes > self.regressions)
+            || (self.successes >= MIN_RESPONSES && self.successes > self.regressions + self.unanswered)
     }
 }
 
@@ -82,7 +88,9 @@ impl Member {
         if self.responses.is_hanging(now) || probation.unanswered >= MIN_RESPONSES {
             return Some(Fault::Stalls);
         }
-        (probation.errors > 0).then_some(Fault::Errors)
+        // A working release also rejects some URLs, such as the previous version's scripts.
+        let rejects_all = probation.successes == 0 && probation.rejections >= MIN_RESPONSES;
+        (probation.errors > 0 || rejects_all).then_some(Fault::Errors)
     }
 }
 

@@ -279,7 +279,7 @@ fn a_new_instance_is_unproven_until_it_has_served_or_its_time_has_passed() {
     for (outcome, expected) in [
         (Some(ERROR), Some(Proof::Failed(Fault::Errors))),
         (Some(Outcome::Stalled), Some(Proof::Failed(Fault::Stalls))),
-        (Some(Outcome::Status(404)), None),
+        (Some(Outcome::Status(404)), Some(Proof::Failed(Fault::Errors))),
         (None, None),
     ] {
         let mut site = Site::updated();
@@ -303,6 +303,16 @@ fn a_url_that_fails_everywhere_does_not_keep_a_new_instance_unproven() {
         site.visit(1, |_| OK);
     }
     assert_eq!(site.proof(), Some(Proof::Served));
+}
+
+#[test]
+fn a_scanner_alone_does_not_fail_a_new_instance() {
+    let mut site = Site::updated();
+    for url in 100..=100 + PROBATION_TIME.as_secs() {
+        site.pool.record_outcome(1, sticky(2, url), Outcome::Status(404), site.now);
+        site.visit_rarely(1, None);
+    }
+    assert_eq!(site.reports(), []);
 }
 
 #[test]

@@ -34,6 +34,17 @@ impl Findings {
             }
         }
 
+        // An instance with several routed ports has served only if none of them is in doubt.
+        let trials = &mut findings.new_instances.trials;
+        let in_doubt: BTreeSet<_> = trials
+            .iter()
+            .filter(|it| it.result != TrialResult::Served)
+            .map(|it| (it.slot.clone(), it.generation))
+            .collect();
+        trials.retain(|it| {
+            it.result != TrialResult::Served || !in_doubt.contains(&(it.slot.clone(), it.generation))
+        });
+
         let unresponsive = report.routes.iter().filter(|port| port.is_unresponsive);
         let problems = unresponsive.filter_map(|port| unresponsive_route(port, state, me));
         findings.problems.extend(problems.take(MAX_NAMED_INSTANCES));

@@ -7,7 +7,7 @@ import signal
 import pytest
 
 from cluster import run
-from postgres_disks import BIN, DiskHost, DiskHosts
+from postgres_disks import AS_POSTGRES, BIN, DiskHost, DiskHosts
 from support import arguments_of, require_tool, send_signal, wait_for
 
 SERVICE = """
@@ -72,6 +72,37 @@ def test_a_primary_with_a_full_disk_is_replaced(site):
     filler.unlink()
     assert site.settle()[0] is new
     assert new.sql("SELECT count(*) FROM ledger WHERE id > 0") == "100"
+
+
+def test_a_read_only_primary_is_reported_and_stays(site):
+    primary, *_ = site.settle()
+    primary.sql("ALTER SYSTEM SET default_transaction_read_only = on", "SELECT pg_reload_conf()")
+    wait_problem(site, "refuses writes")
+    primary.sql("ALTER SYSTEM RESET default_transaction_read_only", "SELECT pg_reload_conf()")
+    assert site.settle()[0] is primary
+
+
+def test_a_database_that_is_applied_again_names_its_last_primary(site):
+    last = site.settle()[0].name
+    site.run("service", "remove", "db", "--yes")
+    done = site.run("service", "apply", "-f", "-", input=SERVICE.format(site.mounts), check=False)
+    assert done.returncode == 1 and f'adopt = "{last}"' in done.stderr, done
+
+    site.apply(SERVICE.format(site.mounts) + f'adopt = "{last}"\n', "--detach")
+    wait_for(lambda: site.replication()["primary"] == last, "the adoption")
+    for host in site.nodes:
+        if host.name != last:
+            wait_for(lambda: site.run("service", "reinit", "db", "--node", host.name, "--yes"), "a new copy")  # noqa: B023
+    assert site.settle()[0].sql("SELECT count(*) FROM ledger WHERE id > 0") == "100"
+
+
+def test_a_primary_that_cannot_fork_is_replaced(site):
+    """It needs the new service of the previous test, because a primary does not step down soon after another one."""
+    primary, *_ = site.settle()
+    postmaster = min(pid for pid in primary.namespace.pids() if arguments_of(pid)[:1] == [str(BIN / "postgres")])
+    run(*AS_POSTGRES, "prlimit", "--nproc=1", f"--pid={postmaster}")
+    wait_problem(site, "refuses every new connection")
+    successor(site, primary)
 
 
 def test_a_stuck_replay_is_reported_and_blocks_no_election(site):

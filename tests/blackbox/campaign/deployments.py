@@ -67,3 +67,38 @@ def prune(step: Step) -> float:
         leader.kill()
     step.round.finishers.append(finish)
     return 3
+
+
+def refuse_release(step: Step) -> float:
+    """A site refuses its new version while the leader loses its power. Its worker must never start that version."""
+    world = step.world
+    marks = world.site.dir / "release.marks"
+
+    def stack(version: int, ending: str) -> str:
+        def service(name: str, script: str, keys: str) -> str:
+            header = f'[[service]]\nname = "{name}"\nmode = "replicated"\n{keys}\n'
+            return f'{header}[[service.task]]\nname = "main"\nexec.command = ["/bin/sh", "-c", "{script}"]\n'
+
+        site = service("store", ending, 'count = 2\nupdate.on_failure = "revert"')
+        worker = service("store-worker", f"echo {version} >> {marks}; exec sleep 86400", 'placement.after = ["store"]')
+        return site + worker
+
+    good = write_file(world, "good.toml", stack(1, "exec sleep 86400"))
+    assert world.operate("service", "apply", "-f", good), "the store does not start"
+    bad = write_file(world, "bad.toml", stack(2, "sleep 2; exit 1"))
+    assert world.operate("service", "apply", "-f", bad, "--detach"), "the release is not accepted"
+
+    time.sleep(step.random.uniform(0, 3))
+    leader = world.site.node(world.status()["cluster"]["leader"])
+    step.tell(f"{leader.name} loses its power")
+    leader.kill()
+
+    def finish() -> None:
+        text = "the site and its worker are not both reverted"
+        require(world, "release", lambda: world.operate("service", "plan", "-f", good), text)
+        if "2" in marks.read_text():
+            world.story.violate("release", "the worker has started a version that the site has refused")
+        remove(world, "store-worker", "store")
+
+    step.round.finishers.append(finish)
+    return 3

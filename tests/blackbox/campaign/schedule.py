@@ -98,6 +98,7 @@ OPERATIONS = [
     Operation("route-keys", route_keys.add_route_keys, Use.FIRST, is_latent=True),
     Operation("failing-instances", unhealthy.fail_health_checks, Use.FIRST),
     Operation("stuck-replay", unhealthy.stop_replay, Use.FIRST, ["postgres"], is_latent=True),
+    Operation("refused-release", deployments.refuse_release, Use.ALONE),
     Operation("prune", deployments.prune, Use.ALONE),
     Operation("rotate-password", logical.rotate_password, engines=["postgres"], is_latent=True),
     Operation("fence", faults.fence),

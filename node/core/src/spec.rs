@@ -25,6 +25,7 @@ pub mod replication;
 pub mod route;
 pub mod scale;
 pub mod selector;
+pub mod shorthand;
 pub mod suspension;
 pub mod task;
 pub mod task_file;

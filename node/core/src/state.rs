@@ -6,6 +6,7 @@ pub mod apply;
 pub mod backup;
 pub mod bearer;
 pub mod client;
+mod completion;
 pub mod crash_loop;
 pub mod endpoint;
 pub mod failback;

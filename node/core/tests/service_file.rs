@@ -215,6 +215,7 @@ fn every_key_is_read() {
         tasks: vec![TaskSpec {
             name: TaskName::new("server").unwrap(),
             driver: Driver::Exec(redis()),
+            shorthand: Default::default(),
             health: Some(redis_health()),
             needs: [exists("/srv/a"), exists("/srv/b"), HostPath::Mounted("/srv".to_owned())].into(),
             mounts: Vec::new(),

@@ -56,7 +56,7 @@ use secret_files::SecretFiles;
 use signals::Signals;
 
 /// The name by which a container reaches its node's service address, and there the published ports of all services.
-pub const HOST_NAME: &str = "host.muster.internal";
+pub const HOST_NAME: &str = muster_core::spec::shorthand::variables::CONTAINER_HOST;
 /// The timeout of each step. A busy engine needs seconds.
 const STEP_TIME: Duration = Duration::from_secs(60);
 /// Between attempts to reach an engine that is being restarted.

@@ -229,10 +229,7 @@ impl Engine {
 /// Percent-encodes text for a query.
 #[must_use]
 pub fn escaped(text: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-    text.bytes()
-        .map(|byte| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
-        .collect()
+    muster_core::spec::shorthand::variables::percent_encoded(text)
 }
 
 /// A mock engine with these routes, for responses that no installed engine gives. It listens in the returned directory.

@@ -7,6 +7,7 @@ mod ocf;
 pub(crate) mod port;
 mod replication;
 mod sandbox;
+mod shorthand;
 pub(crate) mod task;
 mod unit;
 mod vip;

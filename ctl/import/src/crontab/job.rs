@@ -144,7 +144,7 @@ impl Entry<'_> {
     fn variable(&self, name: &str) -> Option<&str> {
         match self.variables.get(name)? {
             EnvEntry::Text(value) => Some(value),
-            EnvEntry::Secret(_) => None,
+            EnvEntry::Secret(_) | EnvEntry::Derived(_) => None,
         }
     }
 }

@@ -74,7 +74,7 @@ impl Operations {
     }
 
     /// On the leader: encrypts the value. Only the ciphertext is proposed.
-    async fn put_secret_on_leader(
+    pub(super) async fn put_secret_on_leader(
         &self,
         context: &CallContext,
         request: v1::PutSecretRequest,

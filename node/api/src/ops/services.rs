@@ -19,7 +19,7 @@ use super::forward::CallKind;
 use super::promotion::PromotionRequest;
 use super::retry::FromRecord;
 use super::submit::act_reply;
-use super::{CallContext, OpResult, Operations, convert, planner, plans, routes};
+use super::{CallContext, OpResult, Operations, completion, convert, planner, plans, routes};
 use muster_auth::api_error::ApiError;
 
 impl Operations {
@@ -27,21 +27,25 @@ impl Operations {
     pub(crate) async fn apply(
         &self,
         context: &CallContext,
-        request: v1::ApplyRequest,
+        mut request: v1::ApplyRequest,
     ) -> OpResult<v1::ApplyReply> {
         context.summarize(&request);
+        let generated = Box::pin(self.complete_specs(context, &mut request.services)).await?;
         if request.dry_run {
             // The dry run reports every other error.
             let specs =
                 request.services.iter().filter_map(|spec| muster_wire::spec_from_proto(spec.clone()).ok());
             Box::pin(self.check_certificates(context, &specs.collect::<Vec<_>>())).await?;
             return self
-                .dry_run(context, false, move |state, now, budget| plans::apply(state, now, request, budget))
+                .dry_run(context, false, move |state, now, budget| {
+                    plans::apply(&completion::with_secrets(state, generated), now, request, budget)
+                })
                 .await;
         }
         let specs = specs(&self.state(), request.services)?;
         Box::pin(self.check_certificates(context, &specs)).await?;
         let warnings = warnings(&self.state(), &specs);
+        Box::pin(self.generate_secrets(context, &generated)).await?;
         self.unlabelled_clients.note_apply(request.request, &specs, request.if_revision.is_some());
         let (request, if_revision) =
             (convert::request_id(request.request), request.if_revision.map(Revision));

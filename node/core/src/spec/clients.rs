@@ -28,6 +28,13 @@ impl TaskSpec {
         Some(&self.driver.as_exec()?.command)
     }
 
+    /// The port of the database in this task, if its settings show it.
+    #[must_use]
+    pub fn server_port(&self) -> Option<u16> {
+        let of_role = || Some(port_option(self.server_command()?)?.1);
+        self.driver.as_postgres().map(|postgres| postgres.port).or_else(of_role)
+    }
+
     /// The variable that gives the clients in this task the port of its server.
     #[must_use]
     pub fn client_variable(&self) -> Option<(&'static str, u16)> {

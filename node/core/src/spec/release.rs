@@ -71,6 +71,7 @@ fn job_task(task: &TaskSpec) -> Option<TaskSpec> {
     Some(TaskSpec {
         restart: Restart::Once,
         needs: task.needs.clone(),
+        shorthand: task.shorthand.clone(),
         mounts: task.mounts.clone(),
         files: task.files.iter().map(file).collect(),
         ..TaskSpec::new(task.name.clone(), driver)

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::shorthand::Shorthand;
 use super::{Driver, Enforcement, FileSpec, HostPath, Mount, RoleSpec, ServiceSpec};
 use crate::id::{SecretName, TaskName};
 use crate::state::features;
@@ -34,6 +35,8 @@ pub struct TaskSpec {
     pub after: Option<BTreeSet<TaskName>>,
     /// The command that runs once for each new version of the service, in place of this task's own.
     pub release: Option<Vec<String>>,
+    /// The short forms of the service file from which other fields were derived.
+    pub shorthand: Shorthand,
 }
 
 impl TaskSpec {
@@ -53,6 +56,7 @@ impl TaskSpec {
             files: Vec::new(),
             after: None,
             release: None,
+            shorthand: Shorthand::default(),
         }
     }
 
@@ -105,6 +109,9 @@ impl TaskSpec {
     /// The feature level that agents need to support this task.
     #[must_use]
     pub fn features(&self) -> u32 {
+        if self.shorthand != Shorthand::default() {
+            return features::LEVEL_19_SHORT_FILES;
+        }
         if self.release.is_some() {
             return self.driver.features().max(features::LEVEL_18_RELEASES);
         }

@@ -91,6 +91,7 @@ pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
     super::backup::check(spec)?;
     super::suspension::check(spec)?;
     mount::check(spec)?;
+    super::shorthand::variables::check(spec)?;
     super::release::check(spec)
 }
 

@@ -217,6 +217,8 @@ pub const LEVEL_19_SAFE_RESTORES: u32 = 19;
 pub const LEVEL_19_SAFE_RELEASES: u32 = 19;
 /// The trial of a new version lasts until it has served, and the services that wait for it follow its outcome.
 pub const LEVEL_19_PROVEN_UPDATES: u32 = 19;
+/// The keys of [`crate::spec::shorthand`].
+pub const LEVEL_19_SHORT_FILES: u32 = 19;
 
 impl Command {
     /// The level that must be active before this command is proposed, because older agents stop at a command that they do not

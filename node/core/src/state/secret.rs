@@ -25,6 +25,20 @@ pub struct Secret {
     pub sealed: SealedValue,
 }
 
+impl Secret {
+    /// A secret without a value, which stands in a dry run for one that would be generated.
+    #[must_use]
+    pub fn placeholder(revision: Revision, now: Timestamp) -> Self {
+        Self {
+            revision,
+            created: now,
+            changed: now,
+            key: SecretKeyId::default(),
+            sealed: SealedValue::default(),
+        }
+    }
+}
+
 /// The non-secret metadata of a key that encrypts secrets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SecretKey {

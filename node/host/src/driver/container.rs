@@ -42,6 +42,9 @@ pub(super) fn work(
     addresses: &[IpAddr],
 ) -> Result<guard::TaskSpec, Cause> {
     let value = |(file, name): (&String, _)| Some((file.clone(), secrets.get(name)?.as_str().to_owned()));
+    let variable = |(variable, name): (&String, _)| {
+        Some((variable.clone(), order.spec.formatted(variable, secrets.get(name)?.as_str())))
+    };
     let network_mode = NetworkMode::of(&order.service, &order.id.task);
     let (instance, task) = (order.id.slot.to_string(), order.id.to_string());
     // Later containers depend on this one's network, and are removed first.
@@ -61,7 +64,7 @@ pub(super) fn work(
         leftovers: vec![leftovers],
         guests: guests.collect(),
         secrets: container.secrets.iter().filter_map(value).collect(),
-        secret_env: container.secret_env.iter().filter_map(value).collect(),
+        secret_env: container.secret_env.iter().filter_map(variable).collect(),
         loan,
         container: description(container, order, &network_mode, &binds, addresses),
         pid_namespace: container.options.pid_namespace,

@@ -104,7 +104,9 @@ fn variables(
     secrets: &SecretValues,
 ) -> BTreeMap<String, guard::EnvText> {
     let texts = exec.env.iter().map(|(variable, text)| (variable.clone(), text.as_str().into()));
-    let secret = |(variable, name): (&String, _)| Some((variable.clone(), secrets.get(name)?.clone()));
+    let secret = |(variable, name): (&String, _)| {
+        Some((variable.clone(), order.spec.formatted(variable, secrets.get(name)?.as_str()).into()))
+    };
     environment(order, texts.chain(exec.secrets.iter().filter_map(secret)))
 }
 

@@ -12,6 +12,7 @@ use super::container::{container_from_proto, container_to_proto};
 use super::exec::{exec_from_proto, exec_to_proto};
 use super::ocf::{ocf_from_proto, ocf_to_proto};
 use super::replication::{postgres_from_proto, postgres_to_proto, role_from_proto, role_to_proto};
+use super::shorthand::{shorthand_from_proto, shorthand_to_proto};
 use super::unit::{unit_from_proto, unit_to_proto};
 use super::vip::{vip_from_proto, vip_to_proto};
 use crate::error::{DecodeError, known, required, task_name, to_ms};
@@ -44,6 +45,7 @@ pub(super) fn task_to_proto(task: &TaskSpec) -> v1::TaskSpec {
         role: task.role.as_deref().map(role_to_proto),
         files: task.files.iter().map(file_to_proto).collect(),
         release: task.release.clone().map(|command| v1::ExecCheck { command }),
+        shorthand: shorthand_to_proto(&task.shorthand),
         after: task
             .after
             .as_ref()
@@ -194,6 +196,7 @@ pub(super) fn task_from_proto(task: v1::TaskSpec) -> Result<TaskSpec, DecodeErro
             .transpose()?,
         files: task.files.into_iter().map(file_from_proto).collect::<Result<_, _>>()?,
         release: task.release.map(|release| release.command),
+        shorthand: shorthand_from_proto(task.shorthand.unwrap_or_default())?,
     })
 }
 

@@ -402,6 +402,7 @@ fn task() -> impl Strategy<Value = TaskSpec> {
                 role,
                 files,
                 after,
+                shorthand: if only_primary { shorthand(&name) } else { Default::default() },
                 release: only_primary.then(|| vec![name]),
             }
         },
@@ -503,4 +504,15 @@ pub fn spec() -> BoxedStrategy<ServiceSpec> {
             }
         })
         .boxed()
+}
+
+fn shorthand(name: &str) -> muster_core::spec::shorthand::Shorthand {
+    use muster_core::spec::shorthand::variables::{Format, UrlTarget};
+
+    let service = muster_core::id::ServiceName::new(name).expect("legal by construction");
+    let mut shorthand = muster_core::spec::shorthand::Shorthand::default();
+    shorthand.formats.insert("A".to_owned(), Format { before: name.to_owned(), after: "@host".to_owned() });
+    shorthand.urls.insert("B".to_owned(), UrlTarget { service, path: Some(name.to_owned()) });
+    shorthand.generated.extend(muster_core::id::SecretName::new(name));
+    shorthand
 }

@@ -71,7 +71,8 @@ fn add_changes(plan: &mut Plan, services: &[Declared], mut views: BTreeMap<Strin
                 vec!["no diff: this musterctl cannot read the current spec; upgrade musterctl".to_owned()];
             continue;
         };
-        let found = changes(&ServiceEntry::from(&before), &ServiceEntry::from(*after));
+        let after = after.as_stored_after(&before);
+        let found = changes(&ServiceEntry::from(&before), &ServiceEntry::from(&after));
         plan.drift.extend(drift::of(&view, &found));
         item.diff = budget.lines(&found);
         (item.file_changes, item.key_changes) = found.into_iter().partition(Change::is_of_file);

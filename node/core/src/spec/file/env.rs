@@ -1,4 +1,4 @@
-//! The value of an environment variable in a service file: a literal string or the name of a secret.
+//! The value of an environment variable in a service file: a literal string, the name of a secret, or a derived value.
 
 use std::fmt;
 
@@ -8,6 +8,7 @@ use serde::{Serialize, Serializer};
 
 use super::table::table;
 use crate::id::SecretName;
+use crate::spec::shorthand::variables::VariableEntry;
 
 table!(
     /// A reference to a secret.
@@ -24,6 +25,8 @@ pub enum EnvEntry {
     Text(String),
     /// It stands nowhere.
     Secret(SecretEntry),
+    /// Muster generates or composes it.
+    Derived(VariableEntry),
 }
 
 impl Serialize for EnvEntry {
@@ -31,6 +34,7 @@ impl Serialize for EnvEntry {
         match self {
             Self::Text(text) => serializer.serialize_str(text),
             Self::Secret(secret) => secret.serialize(serializer),
+            Self::Derived(variable) => variable.serialize(serializer),
         }
     }
 }
@@ -50,7 +54,12 @@ impl<'de> Deserialize<'de> for EnvEntry {
             }
 
             fn visit_map<A: de::MapAccess<'de>>(self, map: A) -> Result<EnvEntry, A::Error> {
-                SecretEntry::deserialize(MapAccessDeserializer::new(map)).map(EnvEntry::Secret)
+                Ok(match VariableEntry::deserialize(MapAccessDeserializer::new(map))? {
+                    VariableEntry { secret, generate: false, format: None, url: None } => {
+                        EnvEntry::Secret(SecretEntry { secret })
+                    }
+                    derived @ VariableEntry { .. } => EnvEntry::Derived(derived),
+                })
             }
         }
         deserializer.deserialize_any(Value)

@@ -7,6 +7,7 @@ use super::{
 };
 use crate::spec::duration::{Time, TimeRange};
 use crate::spec::replication::{DEFAULT_MAX_LAG, Only, WhenAlone};
+use crate::spec::shorthand::variables;
 use crate::spec::{
     Check, Driver, HealthSpec, HostPath, Mode, OnTaskFailure, PlacementSpec, Restart, RestartPolicy,
     ServiceSpec, TaskSpec, UpdatePolicy,
@@ -141,6 +142,7 @@ fn task(spec: &TaskSpec) -> TaskEntry {
         ..TaskEntry::default()
     };
     spec.driver.print(&mut entry);
+    variables::print(&mut entry, &spec.shorthand);
     entry
 }
 

@@ -9,6 +9,7 @@ use super::{
 };
 use crate::spec::job::{JobSpec, not_restarted};
 use crate::spec::replication::{Confirmations, DEFAULT_COUNT, Replication};
+use crate::spec::shorthand::{Shorthand, variables};
 use crate::spec::validate::{SpecError, check, wrong};
 use crate::spec::{
     Check, Driver, HealthSpec, HostPath, Mode, OnTaskFailure, PlacementSpec, Preference, Resources, Restart,
@@ -53,7 +54,7 @@ impl TryFrom<ServiceEntry> for ServiceSpec {
         let volumes = entry.volume.into_iter().map(VolumeEntry::read).collect::<Result<_, _>>()?;
         let base = Self::with_defaults(name, mode, tasks).with_volumes(volumes);
         let named_ports: Vec<_> = entry.port.into_iter().map(PortEntry::read).collect::<Result<_, _>>()?;
-        let spec = Self {
+        let mut spec = Self {
             labels: entry.labels,
             pinned: entry.pinned,
             min_ready: entry.min_ready,
@@ -88,6 +89,11 @@ impl TryFrom<ServiceEntry> for ServiceSpec {
             update: update(&entry.update),
             ..base
         };
+        for target in spec.tasks.iter().flat_map(|task| task.shorthand.urls.values()) {
+            if target.service != spec.name && !spec.placement.after.contains(&target.service) {
+                spec.placement.after.push(target.service.clone());
+            }
+        }
         check(&spec)?;
         Ok(spec)
     }
@@ -204,6 +210,8 @@ fn task(at: usize, mut entry: TaskEntry, mode: Mode) -> Result<TaskSpec, SpecErr
         .name
         .take()
         .ok_or_else(|| missing(format!("task.#{}.name", at + 1), "add name = \"...\" to each task"))?;
+    let mut shorthand = Shorthand::default();
+    variables::read(&mut entry, &mut shorthand, &format!("task.{name}"))?;
     let driver = Driver::read(&format!("task.{name}"), &mut entry)?;
     let health = entry.health.map(|h| health(&format!("task.{name}.health"), h, &driver)).transpose()?;
     let restart = match (entry.once, entry.restart) {
@@ -240,6 +248,7 @@ fn task(at: usize, mut entry: TaskEntry, mode: Mode) -> Result<TaskSpec, SpecErr
         files,
         after,
         release: entry.release.map(|command| command.0),
+        shorthand,
     })
 }
 

@@ -17,6 +17,7 @@ use crate::spec::driver::container::Ulimit;
 use crate::spec::driver::container::file::{AttachmentEntry, NetworksEntry};
 use crate::spec::duration::{Time, TimeRange};
 use crate::spec::selector::Requirement;
+use crate::spec::shorthand::variables::VariableEntry;
 
 /// A duration: integers with units, the longest unit first.
 const DURATION: &str = "([0-9]+d)?([0-9]+h)?([0-9]+m)?([0-9]+s)?([0-9]+ms)?";
@@ -143,7 +144,7 @@ key_values! {
     CommandEntry => Vec::<String>::schema(generator);
     Paths, HostsEntry, Reload => either(&json_schema!({ "type": "string" }), &Vec::<String>::schema(generator));
     BackupEntry => either(&bool::schema(generator), &BackupSettingsEntry::schema(generator));
-    EnvEntry => either(&String::schema(generator), &SecretEntry::schema(generator));
+    EnvEntry => either(&String::schema(generator), &VariableEntry::schema(generator));
     CertificateEntry =>
         either(&json_schema!({ "type": "string", "enum": ["acme", "none"] }), &SecretEntry::schema(generator));
     NetworksEntry =>

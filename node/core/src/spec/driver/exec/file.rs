@@ -130,6 +130,10 @@ pub(in crate::spec) fn split_env(
         match value {
             EnvEntry::Text(text) => drop(env.insert(variable, text)),
             EnvEntry::Secret(SecretEntry { secret: Some(name) }) => drop(secrets.insert(variable, name)),
+            EnvEntry::Derived(_) => {
+                let problem = "is derived, which only exec and container tasks support";
+                return Err(wrong(format!("{path}.env.{variable}"), problem, "write { secret = \"NAME\" }"));
+            }
             EnvEntry::Secret(SecretEntry { secret: None }) => {
                 return Err(missing(format!("{path}.env.{variable}.secret"), "write { secret = \"NAME\" }"));
             }

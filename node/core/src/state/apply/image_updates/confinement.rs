@@ -83,6 +83,6 @@ fn with_allowed_keys(task: &TaskSpec, container: &ContainerSpec) -> TaskSpec {
         command cpu_max_percent directory engine entrypoint env image memory_max_bytes network ports pull registry_login
         secret_env secrets stop_signal user volumes
     } ContainerSpec { options, ..ContainerSpec::default() });
-    keep!(task => TaskSpec { after files health mounts needs on_failure only_primary release restart }
+    keep!(task => TaskSpec { after files health mounts needs on_failure only_primary release restart shorthand }
         TaskSpec::new(task.name.clone(), Driver::Container(Box::new(container))))
 }

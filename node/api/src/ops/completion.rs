@@ -1,0 +1,85 @@
+//! Completes the short forms in an `apply`, and creates the secrets that it declares as generated.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use muster_auth::api_error::ApiError;
+use muster_core::id::{Revision, SecretName};
+use muster_core::spec::ServiceSpec;
+use muster_core::state::secret::Secret;
+use muster_core::state::{State, features};
+use muster_proto::v1;
+
+use super::forward::CallKind;
+use super::{CallContext, OpResult, Operations};
+
+/// The random bytes of a generated secret. In hexadecimal they fit every password limit, and exceed the 50 characters that
+/// Django expects of its key.
+const GENERATED_BYTES: usize = 32;
+
+impl Operations {
+    /// Completes the specs of a request, and returns the secrets that must be generated for them.
+    pub(super) async fn complete_specs(
+        &self,
+        context: &CallContext,
+        messages: &mut Vec<v1::ServiceSpec>,
+    ) -> OpResult<BTreeSet<SecretName>> {
+        let has_short_form =
+            messages.iter().flat_map(|spec| &spec.tasks).any(|task| task.shorthand.is_some());
+        if !has_short_form {
+            return Ok(BTreeSet::new());
+        }
+
+        // An outdated state could lack a service or a secret, whose values would then be chosen again.
+        let newest = Revision(self.newest_revision(context).await?);
+        let state = self.state_at_or_lagging(context, newest).await?;
+        state.require_features(features::LEVEL_19_SHORT_FILES).map_err(ApiError::from)?;
+
+        let decoded: Result<Vec<ServiceSpec>, _> =
+            messages.drain(..).map(muster_wire::spec_from_proto).collect();
+        let mut specs = decoded.map_err(|error| ApiError::of_invalid_spec(&error))?;
+        let missing = state.complete(&mut specs).map_err(ApiError::from)?;
+        *messages = specs.iter().map(muster_wire::spec_to_proto).collect();
+        Ok(missing)
+    }
+
+    /// Creates secrets with random values. One that a concurrent `apply` has just created keeps its value.
+    pub(super) async fn generate_secrets(
+        &self,
+        context: &CallContext,
+        names: &BTreeSet<SecretName>,
+    ) -> OpResult<()> {
+        for name in names {
+            let mut random = [0; GENERATED_BYTES];
+            getrandom::fill(&mut random).map_err(|error| ApiError::Internal(error.to_string()))?;
+            let value: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
+
+            let request = v1::PutSecretRequest {
+                name: name.to_string(),
+                value: value.into_bytes().into(),
+                create: true,
+                request: None,
+            };
+            let creating = self.on_leader(context, CallKind::Write, request, |_, request| {
+                self.put_secret_on_leader(context, request)
+            });
+            if let Err(error) = Box::pin(creating).await {
+                let newest = Revision(self.newest_revision(context).await?);
+                if !self.state_at_or_lagging(context, newest).await?.secrets.contains_key(name) {
+                    return Err(error);
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The state for a dry run, in which the secrets that `apply` would generate already exist.
+pub(super) fn with_secrets(state: &State, names: BTreeSet<SecretName>) -> State {
+    let mut state = state.clone();
+    for name in names {
+        let secret = Secret::placeholder(state.revision, state.now);
+        state.secrets.insert(name, Arc::new(secret));
+    }
+    state
+}

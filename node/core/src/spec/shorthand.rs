@@ -1,0 +1,33 @@
+//! The short forms of a service file. Reading a file expands them to ordinary settings, and records here what the file has said.
+//!
+//! Some values depend on the cluster. The agent that receives an `apply` fills them in
+//! ([`State::complete`](crate::state::State::complete)), so a stored spec has everything that its tasks need.
+
+pub mod variables;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use self::variables::{Format, UrlTarget};
+use super::ServiceSpec;
+use crate::id::SecretName;
+
+/// The short forms that one task uses.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Shorthand {
+    /// The text around the secrets of variables.
+    pub formats: BTreeMap<String, Format>,
+    /// The variables with the URL of a database. Each also has a secret and a format, once the spec is complete.
+    pub urls: BTreeMap<String, UrlTarget>,
+    /// The secrets that `apply` creates if they are missing. A complete spec has none.
+    pub generated: BTreeSet<SecretName>,
+}
+
+impl ServiceSpec {
+    /// The spec as it would be printed after it has replaced `previous`, for a comparison of the two.
+    #[must_use]
+    pub fn as_stored_after(&self, _previous: &Self) -> Self {
+        let mut spec = self.clone();
+        spec.tasks.iter_mut().for_each(|task| task.shorthand.generated.clear());
+        spec
+    }
+}

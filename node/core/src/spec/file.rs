@@ -29,6 +29,7 @@ use super::replication::{Only, WhenAlone};
 pub use super::route::{CertificateEntry, HostsEntry};
 pub use super::scale::ScaleEntry;
 use super::selector::Requirement;
+pub use super::shorthand::engine::EngineEntry;
 pub use super::task_file::FileEntry;
 pub use super::volume::VolumeEntry;
 use super::{Enforcement, Failback, Fence, OnQuorumLoss, OnTaskFailure, OnUpdateFailure, Restart};
@@ -278,7 +279,7 @@ table!(
 );
 
 table!(
-    /// A task. It has exactly one driver table: `exec`, `container`, `unit`, `ocf`, `vip`, `claim` or `postgres`.
+    /// A task. It has exactly one driver table: `exec`, `container`, `unit`, `ocf`, `vip`, `claim`, `postgres`, `redis` or `mariadb`.
     TaskEntry, "task" {
         /// The name, unique in the service. Required.
         name: Option<TaskName>,
@@ -316,6 +317,10 @@ table!(
         claim: Option<ClaimEntry>,
         /// Driver: runs a replicated PostgreSQL server.
         postgres: Option<PostgresEntry>,
+        /// Driver: runs a replicated Redis or Valkey server.
+        redis: Option<EngineEntry>,
+        /// Driver: runs a replicated MariaDB server.
+        mariadb: Option<EngineEntry>,
         /// The commands that promote and replicate a database that the `exec` driver runs.
         role: Option<RoleEntry>,
         /// The health check. Default: the task is healthy while it runs.

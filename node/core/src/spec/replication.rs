@@ -244,6 +244,7 @@ impl TaskSpec {
             return std::borrow::Cow::Borrowed(self);
         }
         let mut task = self.clone();
+        task.shorthand.engine = None;
         task.files.iter_mut().for_each(super::FileSpec::clear_live_settings);
         task.role.iter_mut().for_each(|role| (role.adopt, role.dump, role.load) = Default::default());
         if let Driver::Postgres(postgres) = &mut task.driver {

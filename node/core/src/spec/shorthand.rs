@@ -3,10 +3,12 @@
 //! Some values depend on the cluster. The agent that receives an `apply` fills them in
 //! ([`State::complete`](crate::state::State::complete)), so a stored spec has everything that its tasks need.
 
+pub mod engine;
 pub mod variables;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use self::engine::Engine;
 use self::variables::{Format, UrlTarget};
 use super::ServiceSpec;
 use crate::id::SecretName;
@@ -14,6 +16,8 @@ use crate::id::SecretName;
 /// The short forms that one task uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Shorthand {
+    /// The database whose [settings](engine::EngineSettings) the task's command and role commands are derived from.
+    pub engine: Option<Engine>,
     /// The text around the secrets of variables.
     pub formats: BTreeMap<String, Format>,
     /// The variables with the URL of a database. Each also has a secret and a format, once the spec is complete.

@@ -1,10 +1,40 @@
 //! The short forms of tasks.
 
 use muster_core::spec::shorthand::Shorthand;
+use muster_core::spec::shorthand::engine::{Engine, EngineSettings};
 use muster_core::spec::shorthand::variables::{Format, UrlTarget};
 use muster_proto::v1;
 
-use crate::error::{DecodeError, secret_name, service_name};
+use crate::error::{DecodeError, known, node_name, secret_name, service_name};
+use crate::promotion::same_variants;
+
+same_variants!(kind_to_proto, kind_from_proto, Engine, DatabaseEngine, Redis MariaDb);
+
+pub(super) fn engine_to_proto(settings: EngineSettings) -> v1::EngineSpec {
+    v1::EngineSpec {
+        engine: kind_to_proto(settings.engine),
+        password: settings.password.to_string(),
+        port: settings.port.into(),
+        data: settings.data,
+        user: settings.user,
+        options: settings.options,
+        adopt: settings.adopt.map(|node| node.to_string()),
+        keep_old_data: settings.keep_old_data,
+    }
+}
+
+pub(super) fn engine_from_proto(spec: v1::EngineSpec) -> Result<EngineSettings, DecodeError> {
+    Ok(EngineSettings {
+        engine: kind_from_proto(spec.engine)?,
+        password: secret_name(&spec.password, "engine.password")?,
+        port: super::port(spec.port)?,
+        data: spec.data,
+        user: spec.user,
+        options: spec.options,
+        adopt: spec.adopt.map(|node| node_name(&node, "engine.adopt")).transpose()?,
+        keep_old_data: spec.keep_old_data,
+    })
+}
 
 /// An empty shorthand is omitted, so other tasks keep their encoding.
 pub(super) fn shorthand_to_proto(shorthand: &Shorthand) -> Option<v1::TaskShorthand> {
@@ -21,7 +51,10 @@ pub(super) fn shorthand_to_proto(shorthand: &Shorthand) -> Option<v1::TaskShorth
     })
 }
 
-pub(super) fn shorthand_from_proto(shorthand: v1::TaskShorthand) -> Result<Shorthand, DecodeError> {
+pub(super) fn shorthand_from_proto(
+    shorthand: v1::TaskShorthand,
+    engine: Option<Engine>,
+) -> Result<Shorthand, DecodeError> {
     let format = |(variable, v1::SecretFormat { before, after })| (variable, Format { before, after });
     let url = |(variable, target): (String, v1::UrlTarget)| {
         let service = service_name(&target.service, "shorthand.urls")?;
@@ -29,6 +62,7 @@ pub(super) fn shorthand_from_proto(shorthand: v1::TaskShorthand) -> Result<Short
     };
     let generated = shorthand.generated.iter().map(|name| secret_name(name, "shorthand.generated"));
     Ok(Shorthand {
+        engine,
         formats: shorthand.formats.into_iter().map(format).collect(),
         urls: shorthand.urls.into_iter().map(url).collect::<Result<_, DecodeError>>()?,
         generated: generated.collect::<Result<_, _>>()?,

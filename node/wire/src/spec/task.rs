@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use muster_core::spec::mount::Device;
+use muster_core::spec::shorthand::engine::EngineSettings;
 use muster_core::spec::{Check, Driver, HealthSpec, HostPath, Mount, OnTaskFailure, Restart, TaskSpec};
 use muster_proto::v1;
 
@@ -12,7 +13,7 @@ use super::container::{container_from_proto, container_to_proto};
 use super::exec::{exec_from_proto, exec_to_proto};
 use super::ocf::{ocf_from_proto, ocf_to_proto};
 use super::replication::{postgres_from_proto, postgres_to_proto, role_from_proto, role_to_proto};
-use super::shorthand::{shorthand_from_proto, shorthand_to_proto};
+use super::shorthand::{engine_from_proto, engine_to_proto, shorthand_from_proto, shorthand_to_proto};
 use super::unit::{unit_from_proto, unit_to_proto};
 use super::vip::{vip_from_proto, vip_to_proto};
 use crate::error::{DecodeError, known, required, task_name, to_ms};
@@ -30,6 +31,10 @@ pub(super) fn task_to_proto(task: &TaskSpec) -> v1::TaskSpec {
         // Each agent derives this driver from `mounts`.
         Driver::Mount(_) => None,
     };
+    let (driver, role) = match EngineSettings::of(task) {
+        Some(settings) => (Some(v1::task_spec::Driver::Engine(engine_to_proto(settings))), None),
+        None => (driver, task.role.as_deref().map(role_to_proto)),
+    };
     // The requirements of a driver are derived from the driver itself.
     let Paths { exist: requires_path, mounted: requires_mount, .. } = Paths::from(&task.needs);
     v1::TaskSpec {
@@ -42,7 +47,7 @@ pub(super) fn task_to_proto(task: &TaskSpec) -> v1::TaskSpec {
         mounts: task.mounts.iter().map(mount_to_proto).collect(),
         on_failure: on_failure_to_proto(task.on_failure).into(),
         only_primary: task.only_primary,
-        role: task.role.as_deref().map(role_to_proto),
+        role,
         files: task.files.iter().map(file_to_proto).collect(),
         release: task.release.clone().map(|command| v1::ExecCheck { command }),
         shorthand: shorthand_to_proto(&task.shorthand),
@@ -169,7 +174,16 @@ fn restart_from_proto(restart: i32) -> Result<Restart, DecodeError> {
 }
 
 pub(super) fn task_from_proto(task: v1::TaskSpec) -> Result<TaskSpec, DecodeError> {
+    let mut role = task.role.map(role_from_proto).transpose()?;
+    let mut engine = None;
     let driver = match required(task.driver, "task.driver")? {
+        v1::task_spec::Driver::Engine(spec) => {
+            let settings = engine_from_proto(spec)?;
+            let (driver, commands) = settings.expand();
+            engine = Some(settings.engine);
+            role = Some(commands);
+            driver
+        }
         v1::task_spec::Driver::Exec(exec) => Driver::Exec(exec_from_proto(exec)?),
         v1::task_spec::Driver::Ocf(ocf) => Driver::Ocf(ocf_from_proto(ocf)),
         v1::task_spec::Driver::Unit(unit) => Driver::Unit(unit_from_proto(unit)),
@@ -189,14 +203,14 @@ pub(super) fn task_from_proto(task: v1::TaskSpec) -> Result<TaskSpec, DecodeErro
         restart: restart_from_proto(task.restart)?,
         on_failure: on_failure_from_proto(task.on_failure)?,
         only_primary: task.only_primary,
-        role: task.role.map(role_from_proto).transpose()?,
+        role,
         after: task
             .after
             .map(|after| after.names.iter().map(|name| task_name(name, "task.after")).collect())
             .transpose()?,
         files: task.files.into_iter().map(file_from_proto).collect::<Result<_, _>>()?,
         release: task.release.map(|release| release.command),
-        shorthand: shorthand_from_proto(task.shorthand.unwrap_or_default())?,
+        shorthand: shorthand_from_proto(task.shorthand.unwrap_or_default(), engine)?,
     })
 }
 

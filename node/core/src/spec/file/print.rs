@@ -7,6 +7,7 @@ use super::{
 };
 use crate::spec::duration::{Time, TimeRange};
 use crate::spec::replication::{DEFAULT_MAX_LAG, Only, WhenAlone};
+use crate::spec::shorthand::engine::EngineSettings;
 use crate::spec::shorthand::variables;
 use crate::spec::{
     Check, Driver, HealthSpec, HostPath, Mode, OnTaskFailure, PlacementSpec, Restart, RestartPolicy,
@@ -142,6 +143,9 @@ fn task(spec: &TaskSpec) -> TaskEntry {
         ..TaskEntry::default()
     };
     spec.driver.print(&mut entry);
+    if let Some(settings) = EngineSettings::of(spec) {
+        settings.print(&mut entry);
+    }
     variables::print(&mut entry, &spec.shorthand);
     entry
 }

@@ -9,6 +9,7 @@ use super::{
 };
 use crate::spec::job::{JobSpec, not_restarted};
 use crate::spec::replication::{Confirmations, DEFAULT_COUNT, Replication};
+use crate::spec::shorthand::engine::EngineSettings;
 use crate::spec::shorthand::{Shorthand, variables};
 use crate::spec::validate::{SpecError, check, wrong};
 use crate::spec::{
@@ -212,7 +213,12 @@ fn task(at: usize, mut entry: TaskEntry, mode: Mode) -> Result<TaskSpec, SpecErr
         .ok_or_else(|| missing(format!("task.#{}.name", at + 1), "add name = \"...\" to each task"))?;
     let mut shorthand = Shorthand::default();
     variables::read(&mut entry, &mut shorthand, &format!("task.{name}"))?;
-    let driver = Driver::read(&format!("task.{name}"), &mut entry)?;
+    let engine = EngineSettings::read(&mut entry, &format!("task.{name}"))?;
+    shorthand.engine = engine.as_ref().map(|settings| settings.engine);
+    let (driver, own_role) = match engine.map(|settings| settings.expand()) {
+        Some((driver, role)) => (driver, Some(role)),
+        None => (Driver::read(&format!("task.{name}"), &mut entry)?, None),
+    };
     let health = entry.health.map(|h| health(&format!("task.{name}.health"), h, &driver)).transpose()?;
     let restart = match (entry.once, entry.restart) {
         (_, Some(_)) if mode == Mode::Job => return Err(not_restarted(format!("task.{name}.restart"))),
@@ -244,7 +250,7 @@ fn task(at: usize, mut entry: TaskEntry, mode: Mode) -> Result<TaskSpec, SpecErr
         restart,
         on_failure,
         only_primary,
-        role,
+        role: role.or(own_role),
         files,
         after,
         release: entry.release.map(|command| command.0),

@@ -1,0 +1,205 @@
+//! The `redis` and `mariadb` tasks. Each stands for an `exec` task with the role commands that Muster ships.
+//!
+//! Only the settings are stored. Each agent derives the commands from them, so a later version can change those.
+
+use crate::id::{NodeName, SecretName};
+use crate::spec::clients::port_option;
+use crate::spec::file::table::table;
+use crate::spec::file::{SecretEntry, TaskEntry};
+use crate::spec::validate::{SpecError, wrong};
+use crate::spec::{Driver, ExecSpec, RoleSpec, TaskSpec};
+
+/// The directory in which the packages install the role scripts.
+const SCRIPTS: &str = "/usr/lib/muster/roles";
+/// Each failover leaves a full copy behind, so the number is limited by default.
+pub(super) const DEFAULT_KEEP_OLD_DATA: u32 = 2;
+
+/// A database with role commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Engine {
+    /// Redis or Valkey.
+    Redis,
+    MariaDb,
+}
+
+impl Engine {
+    /// The name of its table in a file, of its script, and of its directory below `/var/lib`.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Redis => "redis",
+            Self::MariaDb => "mariadb",
+        }
+    }
+
+    fn default_user(self) -> &'static str {
+        match self {
+            Self::Redis => "redis",
+            Self::MariaDb => "mysql",
+        }
+    }
+
+    pub(super) fn default_port(self) -> u16 {
+        match self {
+            Self::Redis => 6379,
+            Self::MariaDb => 3306,
+        }
+    }
+
+    fn password_variable(self) -> &'static str {
+        match self {
+            Self::Redis => super::variables::REDIS_PASSWORD,
+            Self::MariaDb => "MARIADB_REPLICATION_PASSWORD",
+        }
+    }
+}
+
+table!(
+    /// A replicated Redis, Valkey or MariaDB server.
+    EngineEntry, "database" {
+        /// The secret with the password of Redis' default user, or of MariaDB's replication account. Default: a generated one.
+        password: Option<SecretEntry>,
+        /// The TCP port of the server. Default: 6379 or 3306.
+        port: Option<u16>,
+        /// The data directory. `user` must own its parent. Default: `/var/lib/redis/SERVICE` or `/var/lib/mariadb/SERVICE`.
+        data: Option<String>,
+        /// The operating system user. Default: `redis` or `mysql`.
+        user: Option<String>,
+        /// Further arguments of the server, such as `["--maxmemory", "1gb"]`.
+        options: Vec<String>,
+        /// The node whose existing data is the first copy. Default: start with an empty database.
+        adopt: Option<NodeName>,
+        /// The number of old data directories to keep. Default: 2.
+        keep_old_data: Option<u32>,
+    }
+);
+
+/// The settings of a `redis` or `mariadb` task.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EngineSettings {
+    pub engine: Engine,
+    pub password: SecretName,
+    pub port: u16,
+    pub data: String,
+    /// `None`: the user of the distribution's package.
+    pub user: Option<String>,
+    pub options: Vec<String>,
+    pub adopt: Option<NodeName>,
+    /// `None`: the default.
+    pub keep_old_data: Option<u32>,
+}
+
+impl EngineSettings {
+    /// The task's driver and role commands.
+    #[must_use]
+    pub fn expand(&self) -> (Driver, Box<RoleSpec>) {
+        let script = format!("{SCRIPTS}/{}", self.engine.name());
+        let verb = |verb: &str| vec![script.clone(), verb.to_owned()];
+
+        // A configuration file must be the first argument.
+        let mut command = verb("server");
+        command.extend(self.options.iter().cloned());
+        match self.engine {
+            Engine::Redis => command.extend(["--port".to_owned(), self.port.to_string()]),
+            Engine::MariaDb => {
+                command.extend(["--bind-address=*".to_owned(), format!("--port={}", self.port)])
+            }
+        }
+
+        let exec = ExecSpec {
+            command,
+            user: Some(self.user.as_deref().unwrap_or(self.engine.default_user()).to_owned()),
+            secrets: [(self.engine.password_variable().to_owned(), self.password.clone())].into(),
+            ..ExecSpec::default()
+        };
+        let role = RoleSpec {
+            data: self.data.clone(),
+            adopt: self.adopt.clone(),
+            status: verb("status"),
+            position: verb("position"),
+            promote: verb("promote"),
+            follow: verb("follow"),
+            probe: verb("probe"),
+            dump: verb("dump"),
+            load: verb("load"),
+            resync_after_restart: true,
+            keep_old_data: self.keep_old_data.or(Some(DEFAULT_KEEP_OLD_DATA)),
+        };
+        (Driver::Exec(exec), Box::new(role))
+    }
+
+    /// The inverse of [`Self::expand`], for a task that was declared in this form.
+    #[must_use]
+    pub fn of(task: &TaskSpec) -> Option<Self> {
+        let engine = task.shorthand.engine?;
+        let exec = task.driver.as_exec()?;
+        let role = task.role.as_ref()?;
+        // Two words precede the options, and two follow them.
+        let options = exec.command.get(2..exec.command.len().checked_sub(2)?)?;
+        Some(Self {
+            engine,
+            password: exec.secrets.get(engine.password_variable())?.clone(),
+            port: port_option(&exec.command)?.1,
+            data: role.data.clone(),
+            user: exec.user.clone().filter(|user| user != engine.default_user()),
+            options: options.to_vec(),
+            adopt: role.adopt.clone(),
+            keep_old_data: role.keep_old_data.filter(|count| *count != DEFAULT_KEEP_OLD_DATA),
+        })
+    }
+
+    /// Takes the `redis` or `mariadb` table out of a task's entry. Its password and directory have been filled in.
+    pub(in crate::spec) fn read(task: &mut TaskEntry, at: &str) -> Result<Option<Self>, SpecError> {
+        let (engine, entry) = match (task.redis.take(), task.mariadb.take()) {
+            (None, None) => return Ok(None),
+            (Some(entry), None) => (Engine::Redis, entry),
+            (None, Some(entry)) => (Engine::MariaDb, entry),
+            (Some(_), Some(_)) => {
+                return Err(wrong(at, "has more than one driver table", "use a separate service for each"));
+            }
+        };
+        let path = format!("{at}.{}", engine.name());
+        if task.role.is_some() || Driver::read(at, task).map_or_else(|error| error.path != at, |_| true) {
+            return Err(wrong(
+                path,
+                "already provides the driver and the role commands",
+                "remove the other table",
+            ));
+        }
+        if entry.options.iter().any(|word| word == "--port" || word.starts_with("--port=")) {
+            return Err(wrong(format!("{path}.options"), "sets the port", "use the key port"));
+        }
+
+        let password = entry.password.and_then(|password| password.secret);
+        let (password, data) =
+            password.zip(entry.data).ok_or_else(|| wrong(path, "is incomplete", "add password and data"))?;
+        Ok(Some(Self {
+            engine,
+            password,
+            port: entry.port.unwrap_or(engine.default_port()),
+            data,
+            user: entry.user,
+            options: entry.options,
+            adopt: entry.adopt,
+            keep_old_data: entry.keep_old_data,
+        }))
+    }
+
+    /// Replaces the driver and the role commands in a task's entry.
+    pub(in crate::spec) fn print(self, task: &mut TaskEntry) {
+        let entry = EngineEntry {
+            password: Some(SecretEntry { secret: Some(self.password) }),
+            port: (self.port != self.engine.default_port()).then_some(self.port),
+            data: Some(self.data),
+            user: self.user,
+            options: self.options,
+            adopt: self.adopt,
+            keep_old_data: self.keep_old_data,
+        };
+        task.exec = None;
+        task.role = None;
+        match self.engine {
+            Engine::Redis => task.redis = Some(entry),
+            Engine::MariaDb => task.mariadb = Some(entry),
+        }
+    }
+}

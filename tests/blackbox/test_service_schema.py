@@ -92,7 +92,7 @@ def test_the_parser_reads_every_value_that_the_schema_accepts(schema):
         ('"exclusive"', '"single"'),
         ("priority = 1", 'priority = "1"'),
         ("priority = 1", "stop_timeout = 30"),
-        ('name = "main"', ""),
+        ('name = "web"', ""),
         ("[[service.task]]", "[service.task]"),
         ("task.exec]", "task.docker]"),
         ('["/bin/sh", "-c", "true"]', '"/bin/true"'),

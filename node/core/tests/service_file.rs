@@ -367,7 +367,6 @@ fn contradictions_are_named_with_their_path() {
             "\"ip\"",
             "task.server.exec.clean_up.command: does not start with the absolute path of a program",
         ),
-        ("name   = \"server\"", "", "service.orders-db.task.#1.name: is missing"),
     ] {
         assert!(FULL.contains(from), "{from}");
         let error = read(&FULL.replacen(from, to, 1)).unwrap_err();

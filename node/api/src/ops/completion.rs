@@ -38,7 +38,8 @@ impl Operations {
         let decoded: Result<Vec<ServiceSpec>, _> =
             messages.drain(..).map(muster_wire::spec_from_proto).collect();
         let mut specs = decoded.map_err(|error| ApiError::of_invalid_spec(&error))?;
-        let missing = state.complete(&mut specs).map_err(ApiError::from)?;
+        let installed = muster_base::blocking::run(newest_postgres).await.ok().flatten();
+        let missing = state.complete(&mut specs, installed).map_err(ApiError::from)?;
         *messages = specs.iter().map(muster_wire::spec_to_proto).collect();
         Ok(missing)
     }
@@ -72,6 +73,13 @@ impl Operations {
         }
         Ok(())
     }
+}
+
+/// The newest major version of the PostgreSQL server packages on this host. A client package has a directory too.
+fn newest_postgres() -> Option<u32> {
+    let directories = std::fs::read_dir("/usr/lib/postgresql").ok()?.flatten();
+    let servers = directories.filter(|directory| directory.path().join("bin/postgres").exists());
+    servers.filter_map(|directory| directory.file_name().to_str()?.parse().ok()).max()
 }
 
 /// The state for a dry run, in which the secrets that `apply` would generate already exist.

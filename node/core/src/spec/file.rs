@@ -57,7 +57,8 @@ table!(
         /// Labels for `--selector`, such as the owner of the service. Changing them restarts nothing.
         labels: super::Labels,
         /// `exclusive`: one instance, never two. `replicated`: `count` instances. `everywhere`: one on each eligible node.
-        /// `promotable`: a database with a primary and standbys. `job`: runs to completion. Default: `exclusive`.
+        /// `promotable`: a database with a primary and standbys. `job`: runs to completion. Default: `promotable` with a database task,
+        /// and otherwise `exclusive`.
         mode: Option<Choice<ModeName>>,
         /// The number of instances: up to 1000 if replicated, up to 9 if promotable. Default: `scale.min` or 1, and 3 if
         /// promotable.
@@ -281,7 +282,7 @@ table!(
 table!(
     /// A task. It has exactly one driver table: `exec`, `container`, `unit`, `ocf`, `vip`, `claim`, `postgres`, `redis` or `mariadb`.
     TaskEntry, "task" {
-        /// The name, unique in the service. Required.
+        /// The name, unique in the service. Default for the only task: `server` if it is a database, and otherwise `main`.
         name: Option<TaskName>,
         /// Makes this an init task, which runs to completion before the tasks that depend on it start.
         once: bool,

@@ -3,11 +3,13 @@
 //! Some values depend on the cluster. The agent that receives an `apply` fills them in
 //! ([`State::complete`](crate::state::State::complete)), so a stored spec has everything that its tasks need.
 
+pub mod defaults;
 pub mod engine;
 pub mod variables;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use self::defaults::Omitted;
 use self::engine::Engine;
 use self::variables::{Format, UrlTarget};
 use super::ServiceSpec;
@@ -24,13 +26,16 @@ pub struct Shorthand {
     pub urls: BTreeMap<String, UrlTarget>,
     /// The secrets that `apply` creates if they are missing. A complete spec has none.
     pub generated: BTreeSet<SecretName>,
+    /// The settings of a database that the file omits, and that have provisional values. A complete spec has none.
+    pub omitted: BTreeSet<Omitted>,
 }
 
 impl ServiceSpec {
     /// The spec as it would be printed after it has replaced `previous`, for a comparison of the two.
     #[must_use]
-    pub fn as_stored_after(&self, _previous: &Self) -> Self {
+    pub fn as_stored_after(&self, previous: &Self) -> Self {
         let mut spec = self.clone();
+        spec.inherit(previous);
         spec.tasks.iter_mut().for_each(|task| task.shorthand.generated.clear());
         spec
     }

@@ -158,7 +158,8 @@ impl State {
             order.other.data = order.other.data.replace(NODE_PLACEHOLDER, &self.name_of(node));
         }
         let postgres = service.spec.replicated_task().and_then(|task| task.driver.as_postgres());
-        let settings = postgres.map(|postgres| postgres.settings.clone()).unwrap_or_default();
+        let node = set.members.get(&slot.index).and_then(|member| self.nodes.get(&member.node?));
+        let settings = postgres.map(|postgres| self.effective_settings(postgres, node)).unwrap_or_default();
         // A pause stops no service (R16).
         let may_step_down = directive.may_step_down && self.pause.is_none();
         let incarnation = self.cluster.as_ref().map_or(0, |cluster| cluster.incarnation.0);

@@ -1,6 +1,7 @@
 //! The short forms of tasks.
 
 use muster_core::spec::shorthand::Shorthand;
+use muster_core::spec::shorthand::defaults::Omitted;
 use muster_core::spec::shorthand::engine::{Engine, EngineSettings};
 use muster_core::spec::shorthand::variables::{Format, UrlTarget};
 use muster_proto::v1;
@@ -9,6 +10,7 @@ use crate::error::{DecodeError, known, node_name, secret_name, service_name};
 use crate::promotion::same_variants;
 
 same_variants!(kind_to_proto, kind_from_proto, Engine, DatabaseEngine, Redis MariaDb);
+same_variants!(omitted_to_proto, omitted_from_proto, Omitted, OmittedSetting, Count Port NamedPorts Version Data KeepOldData Hba ListenAddresses);
 
 pub(super) fn engine_to_proto(settings: EngineSettings) -> v1::EngineSpec {
     v1::EngineSpec {
@@ -48,6 +50,7 @@ pub(super) fn shorthand_to_proto(shorthand: &Shorthand) -> Option<v1::TaskShorth
         formats: shorthand.formats.iter().map(format).collect(),
         urls: shorthand.urls.iter().map(url).collect(),
         generated: shorthand.generated.iter().map(ToString::to_string).collect(),
+        omitted: shorthand.omitted.iter().copied().map(omitted_to_proto).collect(),
     })
 }
 
@@ -66,5 +69,6 @@ pub(super) fn shorthand_from_proto(
         formats: shorthand.formats.into_iter().map(format).collect(),
         urls: shorthand.urls.into_iter().map(url).collect::<Result<_, DecodeError>>()?,
         generated: generated.collect::<Result<_, _>>()?,
+        omitted: shorthand.omitted.into_iter().map(omitted_from_proto).collect::<Result<_, _>>()?,
     })
 }

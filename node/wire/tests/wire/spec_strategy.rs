@@ -513,6 +513,7 @@ fn shorthand(name: &str) -> muster_core::spec::shorthand::Shorthand {
     let mut shorthand = muster_core::spec::shorthand::Shorthand::default();
     shorthand.formats.insert("A".to_owned(), Format { before: name.to_owned(), after: "@host".to_owned() });
     shorthand.urls.insert("B".to_owned(), UrlTarget { service, path: Some(name.to_owned()) });
+    shorthand.omitted.insert(muster_core::spec::shorthand::defaults::Omitted::Version);
     shorthand.generated.extend(muster_core::id::SecretName::new(name));
     shorthand
 }

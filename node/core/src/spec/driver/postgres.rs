@@ -4,10 +4,13 @@ mod databases;
 mod file;
 mod storage;
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
 use serde::{Deserialize, Serialize};
 
 pub use databases::{DatabaseEntry, Databases, MAX_DATABASES, alternate_role};
-pub use file::{PgBackRestEntry, PostgresEntry, TlsEntry};
+pub use file::{Parameter, PgBackRestEntry, PostgresEntry, TlsEntry};
 pub use storage::{CopySettings, Directories, PgBackRest};
 
 use super::DriverTable;
@@ -25,6 +28,10 @@ pub const DEFAULT_PORT: u16 = 5432;
 pub const DEFAULT_USER: &str = "postgres";
 /// Earlier versions cannot change their primary without a restart.
 pub const OLDEST_VERSION: u32 = 13;
+/// As a line of `hba`, it stands for [`PostgresSpec::derived_hba`]. As [`LISTEN_ADDRESSES`], it stands for the node's addresses.
+pub const DERIVED: &str = "auto";
+/// The parameter with the addresses on which the server listens.
+pub const LISTEN_ADDRESSES: &str = "listen_addresses";
 /// The most parameters, and the most lines of `hba`.
 const MAX_SETTINGS: usize = 256;
 /// The longest value of a parameter, line of `hba`, or command.
@@ -142,6 +149,24 @@ impl PostgresSpec {
         self.databases.values().chain(self.alternate_passwords.values())
     }
 
+    /// The lines of `pg_hba.conf` that admit each declared role to its own database from these addresses.
+    #[must_use]
+    pub fn derived_hba(&self, addresses: &BTreeSet<IpAddr>) -> Vec<String> {
+        let alternates = self.alternate_passwords.keys().map(|database| alternate_role(database));
+        let roles = self.databases.keys().cloned().chain(alternates);
+        let quoted: Vec<String> = roles.map(|role| format!("\"{}\"", role.replace('"', "\"\""))).collect();
+        if quoted.is_empty() {
+            return Vec::new();
+        }
+
+        // With `samerole`, a role reaches only the database whose owner it is, or acts as.
+        let line = |address: &IpAddr| {
+            let bits = if address.is_ipv4() { 32 } else { 128 };
+            format!("host samerole {} {address}/{bits} scram-sha-256", quoted.join(","))
+        };
+        addresses.iter().map(line).collect()
+    }
+
     fn check_settings(&self, at: &str) -> Result<(), SpecError> {
         let Settings { parameters, hba, .. } = &self.settings;
         if parameters.len() > MAX_SETTINGS || hba.len() > MAX_SETTINGS {
@@ -196,6 +221,10 @@ impl DriverTable for PostgresSpec {
     }
 
     fn features(&self) -> u32 {
+        let addresses = self.settings.parameters.get(LISTEN_ADDRESSES);
+        if self.settings.hba.iter().chain(addresses).any(|value| value == DERIVED) {
+            return features::LEVEL_19_SHORT_FILES;
+        }
         if !self.alternate_passwords.is_empty() {
             return features::LEVEL_18_DATABASE_WATCH;
         }
@@ -271,6 +300,11 @@ impl DriverTable for PostgresSpec {
         if let Some((name, value)) = self.settings.parameters.iter().find(weakens) {
             return Some(format!(
                 "{at}.parameters.{name}: with the value {value:?}, a failure can lose acknowledged commits"
+            ));
+        }
+        if self.settings.hba == [DERIVED] && self.databases.is_empty() {
+            return Some(format!(
+                "{at}.databases: is empty, so clients can connect only through the Unix socket; declare a database, or add lines to hba"
             ));
         }
         self.settings.hba.is_empty().then(|| {

@@ -10,7 +10,7 @@ use super::{
 use crate::spec::job::{JobSpec, not_restarted};
 use crate::spec::replication::{Confirmations, DEFAULT_COUNT, Replication};
 use crate::spec::shorthand::engine::EngineSettings;
-use crate::spec::shorthand::{Shorthand, variables};
+use crate::spec::shorthand::{Shorthand, defaults, variables};
 use crate::spec::validate::{SpecError, check, wrong};
 use crate::spec::{
     Check, Driver, HealthSpec, HostPath, Mode, OnTaskFailure, PlacementSpec, Preference, Resources, Restart,
@@ -46,7 +46,8 @@ impl TryFrom<ServiceFile> for Vec<ServiceSpec> {
 impl TryFrom<ServiceEntry> for ServiceSpec {
     type Error = SpecError;
 
-    fn try_from(entry: ServiceEntry) -> Result<Self, SpecError> {
+    fn try_from(mut entry: ServiceEntry) -> Result<Self, SpecError> {
+        let filled = defaults::fill(&mut entry)?;
         let mode = mode(&entry)?;
         let job = JobSpec::read(&entry, mode)?;
         let name = entry.name.ok_or_else(|| missing("name", "add name = \"...\""))?;
@@ -90,6 +91,10 @@ impl TryFrom<ServiceEntry> for ServiceSpec {
             update: update(&entry.update),
             ..base
         };
+        if let Some(database) = spec.tasks.iter_mut().find(|task| task.is_replicated()) {
+            database.shorthand.generated.extend(filled.generated);
+            database.shorthand.omitted = filled.omitted;
+        }
         for target in spec.tasks.iter().flat_map(|task| task.shorthand.urls.values()) {
             if target.service != spec.name && !spec.placement.after.contains(&target.service) {
                 spec.placement.after.push(target.service.clone());

@@ -45,7 +45,7 @@ impl Engine {
         }
     }
 
-    fn password_variable(self) -> &'static str {
+    pub(super) fn password_variable(self) -> &'static str {
         match self {
             Self::Redis => super::variables::REDIS_PASSWORD,
             Self::MariaDb => "MARIADB_REPLICATION_PASSWORD",

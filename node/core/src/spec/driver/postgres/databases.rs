@@ -23,9 +23,10 @@ pub type Databases = BTreeMap<String, SecretName>;
 table!(
     /// A database, and its owner: a role of the same name.
     DatabaseEntry, "database" {
-        /// The secret with the password of the role. Required.
+        /// The secret with the password of the role. Default: the generated secret `SERVICE-DATABASE-password`.
         password: Option<SecretEntry>,
-        /// The secret with the password of a second login role, `NAME_alt`, which acts as the owner. Default: no such role.
+        /// The secret with the password of a second login role, `NAME_alt`, which acts as the owner; `{}` generates it. Default: no such
+        /// role.
         alternate_password: Option<SecretEntry>,
     }
 );
@@ -75,6 +76,7 @@ pub(super) fn hba_warning(spec: &PostgresSpec, at: &str) -> Option<String> {
         };
         // A quoted name can contain spaces, and is not analysed.
         line.contains('"')
+            || line == super::DERIVED
             || (has(&["all", "samerole", database]) && has(&["all", &alternate_role(database)]))
     };
     let is_refused = |database: &&String| !spec.settings.hba.iter().any(|line| admits(line, database));

@@ -20,11 +20,11 @@ use crate::spec::validate::{SpecError, wrong};
 table!(
     /// The `postgres` driver, which runs a replicated PostgreSQL server.
     PostgresEntry, "postgres" {
-        /// The major version of Debian's or Ubuntu's package. Set either this or `bin`.
+        /// The major version of Debian's or Ubuntu's package. Default: the newest one that is installed at the first `apply`.
         version: Option<u32>,
         /// The directory of `postgres`, `initdb` and the other programs. Set either this or `version`.
         bin: Option<String>,
-        /// The data directory. `user` must own its parent. Required.
+        /// The data directory. `user` must own its parent. Default: `/var/lib/postgresql/SERVICE`.
         data: Option<String>,
         /// An existing directory for the WAL. Default: the WAL is in the data directory.
         wal: Option<String>,
@@ -34,13 +34,13 @@ table!(
         port: Option<u16>,
         /// The operating system user, who is also the superuser of the database. Default: `postgres`.
         user: Option<String>,
-        /// The secret with the password of the role `muster_replication`. Required.
+        /// The secret with the password of the role `muster_replication`. Default: the generated secret `SERVICE-replication`.
         password: Option<SecretEntry>,
         /// The secret with the password of the superuser. Default: no password.
         superuser_password: Option<SecretEntry>,
         /// The node whose existing data is the first copy. Default: start with an empty database.
         adopt: Option<NodeName>,
-        /// Lines of `pg_hba.conf`; at most 256.
+        /// Lines of `pg_hba.conf`; at most 256. The line `auto` admits the declared roles from the cluster's hosts.
         hba: Vec<String>,
         /// The command that archives a WAL file. It requires `restore_command`.
         archive_command: Option<String>,

@@ -13,6 +13,8 @@ use crate::spec::{Driver, ExecSpec, RoleSpec, TaskSpec};
 const SCRIPTS: &str = "/usr/lib/muster/roles";
 /// Each failover leaves a full copy behind, so the number is limited by default.
 pub(super) const DEFAULT_KEEP_OLD_DATA: u32 = 2;
+/// The prefixes of MariaDB's options that the private server of a restore needs too.
+const LOAD_OPTIONS: [&str; 3] = ["--defaults-", "--no-defaults", "--plugin"];
 
 /// A database with role commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,10 +100,19 @@ impl EngineSettings {
         // A configuration file must be the first argument.
         let mut command = verb("server");
         command.extend(self.options.iter().cloned());
+        let mut load = verb("load");
         match self.engine {
             Engine::Redis => command.extend(["--port".to_owned(), self.port.to_string()]),
             Engine::MariaDb => {
-                command.extend(["--bind-address=*".to_owned(), format!("--port={}", self.port)])
+                // The distributions' option files bind the server to the loopback address.
+                let stated =
+                    self.options.iter().rfind(|it| it.replace('_', "-").starts_with("--bind-address="));
+                command.push(stated.map_or("--bind-address=*", String::as_str).to_owned());
+                command.push(format!("--port={}", self.port));
+
+                let is_needed =
+                    |option: &&String| LOAD_OPTIONS.iter().any(|prefix| option.starts_with(prefix));
+                load.extend(self.options.iter().filter(is_needed).cloned());
             }
         }
 
@@ -120,7 +131,7 @@ impl EngineSettings {
             follow: verb("follow"),
             probe: verb("probe"),
             dump: verb("dump"),
-            load: verb("load"),
+            load,
             resync_after_restart: true,
             keep_old_data: self.keep_old_data.or(Some(DEFAULT_KEEP_OLD_DATA)),
         };

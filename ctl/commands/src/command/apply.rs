@@ -175,7 +175,7 @@ async fn declare_edited(
             spec.name
         )));
     }
-    if services.iter().all(|declared| before.contains(&declared.spec)) {
+    if services.iter().all(|declared| before.iter().any(|old| declared.spec.restates(old))) {
         run.out.note("nothing was changed");
         if run.out.is_structured() {
             run.out.show(&Applied::nothing(before.iter().map(|spec| &spec.name), revision))?;

@@ -13,6 +13,7 @@ use self::defaults::Omitted;
 use self::engine::Engine;
 use self::variables::{Format, UrlTarget};
 use super::ServiceSpec;
+use super::file::ServiceEntry;
 use crate::id::SecretName;
 
 /// The short forms that one task uses.
@@ -31,6 +32,13 @@ pub struct Shorthand {
 }
 
 impl ServiceSpec {
+    /// Whether this spec from a file equals a stored one, in which the URLs have been resolved.
+    #[must_use]
+    pub fn restates(&self, stored: &Self) -> bool {
+        let has_urls = self.tasks.iter().any(|task| !task.shorthand.urls.is_empty());
+        self == stored || (has_urls && ServiceEntry::from(self) == ServiceEntry::from(stored))
+    }
+
     /// The spec as it would be printed after it has replaced `previous`, for a comparison of the two.
     #[must_use]
     pub fn as_stored_after(&self, previous: &Self) -> Self {

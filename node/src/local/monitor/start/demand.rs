@@ -47,7 +47,9 @@ impl Needs {
             ),
         ];
         let words = container.env.values().chain(&container.command).chain(&container.entrypoint);
-        let texts = words.map(String::as_str).chain(task.files.iter().map(|file| &*file.content));
+        let formats = task.shorthand.formats.values().flat_map(|format| [&format.before, &format.after]);
+        let texts =
+            words.chain(formats).map(String::as_str).chain(task.files.iter().map(|file| &*file.content));
         // The name and the port are often in separate settings.
         let names_host = is_on_bridge && texts.clone().any(|text| text.contains(HOST_NAME));
         let numbers = texts.filter(|_| names_host).flat_map(|text| text.split(|c: char| !c.is_ascii_digit()));

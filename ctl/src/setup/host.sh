@@ -231,8 +231,11 @@ install_program() {
         mkdir -p /etc/postgresql-common/createcluster.d
         echo 'create_main_cluster = false' >/etc/postgresql-common/createcluster.d/muster.conf
     fi
+    unit=$1
     shift
     [ $# = 0 ] || { refresh_apt; apt_install --no-install-recommends "$@"; }
+    # The parent of the default data directories. The package's own directory is itself a data directory.
+    [ "$unit" != mariadb.service ] || [ -e /var/lib/mariadb ] || install -d -o mysql -g mysql /var/lib/mariadb
 }
 
 # install_engine UNIT [PACKAGE]...

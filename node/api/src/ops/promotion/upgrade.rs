@@ -59,7 +59,9 @@ fn target(state: &State, name: &ServiceName, start: v1::StartUpgrade) -> Result<
         _ if !start.data.is_empty() => Some(start.data),
         // The command is being repeated.
         _ if programs == current.programs => Some(current.data.clone()),
-        Some((old, new)) => replace_version(&current.data, old, new),
+        Some((old, new)) => {
+            replace_version(&current.data, old, new).or_else(|| beside_default(&current.data, name, old, new))
+        }
         None => None,
     };
     let data =
@@ -81,9 +83,24 @@ fn replace_version(path: &str, old: u32, new: u32) -> Option<String> {
     Some(format!("{before}/{new}/{after}").trim_end_matches('/').to_owned())
 }
 
+/// Appends the version to the directory that a service gets by default, which has none.
+fn beside_default(path: &str, service: &ServiceName, old: u32, new: u32) -> Option<String> {
+    let default = format!("/var/lib/postgresql/{service}");
+    // A service name cannot contain this separator, so the directory is no other service's default.
+    (path == default || path == format!("{default}+{old}")).then(|| format!("{default}+{new}"))
+}
+
 #[cfg(test)]
 mod tests {
-    use super::replace_version;
+    use super::{ServiceName, beside_default, replace_version};
+
+    #[test]
+    fn the_default_directory_gets_the_version_once() {
+        let service = ServiceName::new("db").unwrap();
+        let paths = ["/var/lib/postgresql/db", "/var/lib/postgresql/db+15", "/srv/db"];
+        let new = Some("/var/lib/postgresql/db+18".to_owned());
+        assert_eq!(paths.map(|path| beside_default(path, &service, 15, 18)), [new.clone(), new, None]);
+    }
 
     #[test]
     fn only_a_whole_component_is_a_version() {

@@ -46,11 +46,29 @@ func parseSpecs(content string) (specs, error) {
 		if err != nil {
 			return nil, fmt.Errorf("cannot read the spec of service %v: %w", service["name"], err)
 		}
+		nameOnlyTask(tree)
 		values := map[string]string{}
 		flatten("", tree, values)
 		result[fmt.Sprint(service["name"])] = values
 	}
 	return result, nil
+}
+
+// nameOnlyTask gives the only task of a service its default name, so that its keys match those of the stored spec.
+func nameOnlyTask(service any) {
+	table, _ := service.(map[string]any)
+	tasks, _ := table["task"].([]any)
+	if len(tasks) != 1 {
+		return
+	}
+	task, ok := tasks[0].(map[string]any)
+	if !ok || task["name"] != nil {
+		return
+	}
+	task["name"] = "main"
+	if task["postgres"] != nil || task["redis"] != nil || task["mariadb"] != nil {
+		task["name"] = "server"
+	}
 }
 
 // flatten adds the leaves of a tree to values. Entries with a name, such as tasks, have it in their keys; the key of their list

@@ -34,6 +34,8 @@ class DiskHost(Host):
         super().__init__(cluster, number)
         self.disks = cluster.memory / self.name
         self.unmounted: set[str] = set()
+        # Further shell commands that prepare its mount namespace.
+        self.further_mounts: list[str] = []
         for name in DISKS:
             (make_directory(self.disks / name) / "lost+found").mkdir(mode=0o700)
 
@@ -46,6 +48,7 @@ class DiskHost(Host):
         if programs := self.cluster.programs:
             steps.append(f"mount --bind -o ro {programs.parent} {BIN.parent}")
         steps += [
+            *self.further_mounts,
             f"mount -t tmpfs -o size=4M,uid=postgres none {mounts / 'small'}",
             "mount --make-rshared /",
             'exec "$@"',

@@ -62,6 +62,8 @@ mod scaling;
 mod scopes;
 #[path = "core/secrets.rs"]
 mod secrets;
+#[path = "core/short_files.rs"]
+mod short_files;
 #[path = "core/site_addresses.rs"]
 mod site_addresses;
 #[path = "core/task_files.rs"]

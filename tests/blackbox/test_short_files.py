@@ -99,6 +99,17 @@ def test_one_apply_gives_an_application_its_databases_and_prints_no_password(sit
     assert secrets(site) == before
 
 
+def test_the_password_of_redis_changes_only_while_it_is_stopped(site):
+    refused = site.run("secret", "set", "cache-password", input="second", check=False)
+    assert refused.returncode and "service stop cache" in refused.stderr, refused
+
+    site.run("service", "stop", "cache")
+    site.run("secret", "set", "cache-password", input="second")
+    site.run("service", "start", "cache")
+    site.run("service", "restart", "web")
+    assert shell(site, 'redis-cli --no-auth-warning -u "redis://default${REDIS_URL#redis://}" get a') == "1"
+
+
 def test_a_mariadb_task_replicates(site):
     task = 'task = [{ mariadb.options = ["--innodb-buffer-pool-size=16M"] }]'
     site.apply(f'[[service]]\nname = "shop"\ncount = 2\n{task}')

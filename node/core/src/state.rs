@@ -8,6 +8,7 @@ pub mod bearer;
 pub mod client;
 mod completion;
 pub mod crash_loop;
+mod database_access;
 pub mod endpoint;
 pub mod failback;
 pub mod failover;

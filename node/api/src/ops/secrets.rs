@@ -91,6 +91,9 @@ impl Operations {
             false if self.has_value(&state, &name, &request.value) => SecretWrite::KEEP,
             false => SecretWrite::Set,
         };
+        if matches!(how, SecretWrite::Set) {
+            passwords::check_change(&state, &name)?;
+        }
         let reply = self.write_secret(context, id, &name, &request.value, how).await?;
         let state = self.state_at(context, reply.revision).await?;
         if !reply.changed {

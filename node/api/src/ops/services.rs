@@ -460,6 +460,7 @@ pub(super) fn warnings(state: &State, specs: &[ServiceSpec]) -> Vec<String> {
             }
         }
     }
+    warnings.extend(state.access_warnings(specs));
     warnings.extend(routes::checks::warnings(state, specs));
     warnings
 }

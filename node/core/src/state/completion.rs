@@ -1,7 +1,7 @@
 //! Fills in the values of [short forms](crate::spec::shorthand) that depend on the cluster, before specs are proposed.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 
 use super::{Node, State, labels};
 use crate::id::{SecretName, ServiceName};
@@ -110,8 +110,7 @@ impl State {
         Ok(())
     }
 
-    /// The settings of a PostgreSQL task on a node, with the values that `auto` stands for. The load balancers connect from their nodes'
-    /// addresses, also on behalf of containers.
+    /// The settings of a PostgreSQL task on a node, with the values that `auto` stands for.
     pub(super) fn effective_settings(&self, postgres: &PostgresSpec, node: Option<&Node>) -> Settings {
         let mut settings = postgres.settings.clone();
         if let Some(value) = settings.parameters.get_mut(LISTEN_ADDRESSES).filter(|value| *value == DERIVED) {
@@ -121,11 +120,8 @@ impl State {
             return settings;
         };
 
-        let mut addresses = BTreeSet::from([IpAddr::from(Ipv4Addr::LOCALHOST)]);
-        for node in self.nodes.values() {
-            addresses.extend(node.service_addresses());
-            addresses.extend(node.socket_addresses().iter().map(std::net::SocketAddr::ip));
-        }
+        let mut addresses = self.client_addresses();
+        addresses.insert(Ipv4Addr::LOCALHOST.into());
         settings.hba.splice(position..=position, postgres.derived_hba(&addresses));
         settings.hba.retain(|line| line != DERIVED);
         settings

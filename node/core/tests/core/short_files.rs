@@ -180,6 +180,32 @@ fn the_derived_hba_admits_only_the_declared_roles_from_the_current_nodes() {
 }
 
 #[test]
+fn an_apply_warns_if_clients_could_not_log_in() {
+    let mut world = World::new(2, 1);
+    let (specs, _) = apply(&mut world, SHORT, 15);
+    let node = world.state.nodes.values().next().unwrap().service_addresses()[0];
+    let warnings = |keys: &str, hba: &str| {
+        let task = format!("postgres = {{ databases.site = {{}}, hba = [{hba}] }}");
+        let mut specs = read(&format!("[[service]]\nname = 'db'\n{keys}\ntask = [{{ {task} }}]")).unwrap();
+        world.state.complete(&mut specs, None).unwrap();
+        world.state.access_warnings(&specs).join("\n")
+    };
+
+    assert!(world.state.access_warnings(&specs).is_empty());
+    for address in [format!("{node}/8"), "0.0.0.0/0".to_owned(), "samenet".to_owned()] {
+        assert_eq!(warnings("", &format!("'host all all {address} md5'")), "");
+    }
+    assert!(
+        warnings("", "'host all all 198.51.100.0/24 md5', 'host all all ::/0 md5'")
+            .contains("no line of hba")
+    );
+    assert!(
+        warnings("port = [{ name = 'sql', port = 5432, publish = 1 }]", "")
+            .starts_with("service web still has")
+    );
+}
+
+#[test]
 fn mistakes_in_short_forms_name_their_key() {
     for (task, expected) in [
         (r#"exec = { command = ["a"], env.A = { generate = true } }"#, "env.A.secret: is missing"),

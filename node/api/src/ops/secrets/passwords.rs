@@ -1,4 +1,4 @@
-//! Secrets that are passwords of a `postgres` task, which applies them without a restart.
+//! Secrets that are passwords of a database. Only a `postgres` task applies them without a restart.
 
 use std::collections::BTreeSet;
 
@@ -56,6 +56,16 @@ pub(super) fn check_value(state: &State, name: &SecretName, value: &[u8]) -> Res
         Err(ApiError::Invalid(format!(
             "secret {name} is a password of service {}; store one line of text in it",
             service.spec.name
+        )))
+    })
+}
+
+/// Rejects a change after which a restarted standby could not follow its primary.
+pub(super) fn check_change(state: &State, name: &SecretName) -> Result<(), ApiError> {
+    state.replicates_with(name).map_or(Ok(()), |service| {
+        Err(ApiError::Invalid(format!(
+            "secret {name} is the replication password of service {service}, whose instances must all have the same one; run \
+             'musterctl service stop {service}', set the secret, and start the service again"
         )))
     })
 }

@@ -47,7 +47,7 @@ impl Engine {
         }
     }
 
-    pub(super) fn password_variable(self) -> &'static str {
+    pub(crate) fn password_variable(self) -> &'static str {
         match self {
             Self::Redis => super::variables::REDIS_PASSWORD,
             Self::MariaDb => "MARIADB_REPLICATION_PASSWORD",

@@ -90,6 +90,12 @@ impl Network {
         self.address.is_ipv6()
     }
 
+    pub(crate) fn contains(&self, address: IpAddr) -> bool {
+        let host = Self { address, prefix_length: 0 };
+        host.is_ipv6() == self.is_ipv6()
+            && Self { prefix_length: self.prefix_length, ..host }.range() == self.range()
+    }
+
     /// Its addresses as numbers. An IPv4 address occupies the highest bits, so both families span the same numbers.
     pub(crate) fn range(&self) -> RangeInclusive<u128> {
         let bits = match self.address {

@@ -121,8 +121,10 @@ def test_the_same_file_uses_further_hosts_and_survives_the_loss_of_the_first(sit
     for name in ("n2", "n3"):
         site.run("node", "label", name, "data=yes")
     site.apply(APPLICATION)
-    primary, *_ = site.settle()
+    wait_for(lambda: [each["in_sync"] for each in site.replication()["instances"]] == [True] * 3, "the standbys", 90)
+    wait_for(lambda: site.replication()["can_fail_over"], "the readiness for a failover")
     assert site.replication()["confirmed_by"] == 1
+    primary = site.node(site.replication()["primary"])
     sql(site, "DATABASE_URL", "INSERT INTO orders VALUES (2)")
 
     primary.kill()

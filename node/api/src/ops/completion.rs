@@ -82,7 +82,7 @@ fn newest_postgres() -> Option<u32> {
     servers.filter_map(|directory| directory.file_name().to_str()?.parse().ok()).max()
 }
 
-/// The state for a dry run, in which the secrets that `apply` would generate already exist.
+/// The state in which the secrets that `apply` would generate already exist.
 pub(super) fn with_secrets(state: &State, names: BTreeSet<SecretName>) -> State {
     let mut state = state.clone();
     for name in names {

@@ -45,7 +45,12 @@ impl Operations {
         let specs = specs(&self.state(), request.services)?;
         Box::pin(self.check_certificates(context, &specs)).await?;
         let warnings = warnings(&self.state(), &specs);
-        Box::pin(self.generate_secrets(context, &generated)).await?;
+        if !generated.is_empty() {
+            // A refused file must leave no secrets behind.
+            let state = completion::with_secrets(&self.state(), generated.clone());
+            state.check_declarations(&specs, request.if_revision.map(Revision)).map_err(ApiError::from)?;
+            Box::pin(self.generate_secrets(context, &generated)).await?;
+        }
         self.unlabelled_clients.note_apply(request.request, &specs, request.if_revision.is_some());
         let (request, if_revision) =
             (convert::request_id(request.request), request.if_revision.map(Revision));

@@ -53,7 +53,11 @@ impl State {
         Ok(effect.with(value))
     }
 
-    fn check_declarations(
+    /// Checks the specs of one `apply` without storing them.
+    ///
+    /// # Errors
+    /// The first reason to refuse them.
+    pub fn check_declarations(
         &self,
         specs: &[ServiceSpec],
         if_revision: Option<Revision>,

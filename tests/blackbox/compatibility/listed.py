@@ -17,7 +17,25 @@ class Listed:
         return bool(re.fullmatch(".*".join(map(re.escape, self.pattern.split("*"))), line))
 
 
-LISTED: list[Listed] = []
+_SCHEMAS = ("schema", "openapi")
+_DERIVED = "The key has a default now. Files that state it keep their meaning, and Muster still prints it."
+
+LISTED: list[Listed] = [
+    Listed(
+        _SCHEMAS,
+        '*Entry.properties.env.additionalProperties.anyOf.1.$ref: "*/SecretEntry" -> "*/VariableEntry"',
+        "The new table has the key secret with the same meaning, and further optional keys.",
+    ),
+    Listed(_SCHEMAS, "*.DatabaseEntry.required[password]: true -> absent", _DERIVED),
+    Listed(_SCHEMAS, "*.PostgresEntry.required[data]: true -> absent", _DERIVED),
+    Listed(_SCHEMAS, "*.PostgresEntry.required[password]: true -> absent", _DERIVED),
+    Listed(_SCHEMAS, "*.TaskEntry.required[name]: true -> absent", _DERIVED),
+    Listed(
+        _SCHEMAS,
+        '*.DatabaseEntry.properties.alternate_password.*$ref: "*/SecretEntry" -> "*/AlternateEntry"',
+        "The new table has the same key, which is now optional.",
+    ),
+]
 
 
 def complaints(state: str, lines: list[str], listed: list[Listed] = LISTED) -> tuple[list[str], list[Listed]]:

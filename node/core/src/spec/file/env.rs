@@ -13,7 +13,7 @@ use crate::spec::shorthand::variables::VariableEntry;
 table!(
     /// A reference to a secret.
     SecretEntry, "variable in env" {
-        /// The name of a secret of the cluster. Only the password of a database may omit it, and is then generated.
+        /// The name of a secret of the cluster. Required.
         secret: Option<SecretName>,
     }
 );

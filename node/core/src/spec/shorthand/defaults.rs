@@ -126,12 +126,8 @@ impl Filled {
         for (name, database) in &mut entry.databases {
             let at = format!("{at}.databases.{}", name.escape_debug());
             self.password(&mut database.password, &format!("{service}-{name}-password"), &at)?;
-            if database.alternate_password.is_some() {
-                self.password(
-                    &mut database.alternate_password,
-                    &format!("{service}-{name}-alt-password"),
-                    &at,
-                )?;
+            if let Some(alternate) = &mut database.alternate_password {
+                self.secret(&mut alternate.secret, &format!("{service}-{name}-alt-password"), &at)?;
             }
         }
         Ok(())
@@ -174,7 +170,10 @@ impl Filled {
     }
 
     fn password(&mut self, entry: &mut Option<SecretEntry>, name: &str, at: &str) -> Result<(), SpecError> {
-        let secret = &mut entry.get_or_insert_default().secret;
+        self.secret(&mut entry.get_or_insert_default().secret, name, at)
+    }
+
+    fn secret(&mut self, secret: &mut Option<SecretName>, name: &str, at: &str) -> Result<(), SpecError> {
         if secret.is_none() {
             let problem = "is missing, and no valid secret name can be derived";
             let invalid =

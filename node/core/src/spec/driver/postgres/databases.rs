@@ -27,7 +27,15 @@ table!(
         password: Option<SecretEntry>,
         /// The secret with the password of a second login role, `NAME_alt`, which acts as the owner; `{}` generates it. Default: no such
         /// role.
-        alternate_password: Option<SecretEntry>,
+        alternate_password: Option<AlternateEntry>,
+    }
+);
+
+table!(
+    /// The password of a database's second login role.
+    AlternateEntry, "password" {
+        /// The name of a secret of the cluster. Default: the generated secret `SERVICE-DATABASE-alt-password`.
+        secret: Option<SecretName>,
     }
 );
 
@@ -44,14 +52,14 @@ pub(super) fn read(
 ) -> Result<(Databases, Databases), SpecError> {
     let (mut owners, mut alternates) = (Databases::new(), Databases::new());
     for (name, entry) in entries {
-        let secret = |key: &str, entry: Option<SecretEntry>| {
+        let secret = |key: &str, secret: Option<SecretName>| {
             let remedy = "create a secret with 'musterctl secret create', and write { secret = \"NAME\" }";
             let absent = || missing(format!("{at}.databases.{}.{key}", name.escape_debug()), remedy);
-            entry.and_then(|entry| entry.secret).ok_or_else(absent)
+            secret.ok_or_else(absent)
         };
-        owners.insert(name.clone(), secret("password", entry.password)?);
-        if entry.alternate_password.is_some() {
-            alternates.insert(name.clone(), secret("alternate_password", entry.alternate_password)?);
+        owners.insert(name.clone(), secret("password", entry.password.and_then(|it| it.secret))?);
+        if let Some(alternate) = entry.alternate_password {
+            alternates.insert(name.clone(), secret("alternate_password", alternate.secret)?);
         }
     }
     Ok((owners, alternates))
@@ -60,7 +68,8 @@ pub(super) fn read(
 pub(super) fn print(spec: &PostgresSpec) -> BTreeMap<String, DatabaseEntry> {
     let secret = |name: &SecretName| SecretEntry { secret: Some(name.clone()) };
     let entry = |(name, password): (&String, &SecretName)| {
-        let alternate_password = spec.alternate_passwords.get(name).map(secret);
+        let alternate = spec.alternate_passwords.get(name);
+        let alternate_password = alternate.map(|name| AlternateEntry { secret: Some(name.clone()) });
         (name.clone(), DatabaseEntry { password: Some(secret(password)), alternate_password })
     };
     spec.databases.iter().map(entry).collect()

@@ -18,9 +18,12 @@ impl State {
             && self.services.get(name).is_some_and(|it| is_application(it))
     }
 
-    /// Makes a new version wait for the unfinished updates of the services in its `placement.after`.
-    pub(super) fn await_updates(&mut self, spec: &ServiceSpec) {
-        for leader in &spec.placement.after {
+    /// Makes a new version wait for the unfinished updates of the services in its `placement.after`. A new service has no
+    /// version to keep meanwhile, so it waits only for the updates among `versions`, which were applied together with it.
+    pub(super) fn await_updates(&mut self, spec: &ServiceSpec, versions: &[&ServiceSpec]) {
+        let is_new = self.services.get(&spec.name).is_some_and(|service| service.former.is_empty());
+        let is_relevant = |leader: &&ServiceName| !is_new || versions.iter().any(|it| it.name == **leader);
+        for leader in spec.placement.after.iter().filter(is_relevant) {
             let is_updating = self
                 .services
                 .get(leader)

@@ -80,7 +80,7 @@ impl State {
                     self.await_release(&spec.name, other);
                 }
             }
-            self.await_updates(spec);
+            self.await_updates(spec, versions);
         }
     }
 

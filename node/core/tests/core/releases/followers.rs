@@ -124,6 +124,20 @@ fn followers_never_start_a_version_that_was_reverted_or_rolled_back() {
 }
 
 #[test]
+fn a_new_service_waits_only_for_an_update_that_was_applied_with_it() {
+    let added = || ServiceSpec { name: name("added"), ..version("worker", 2) };
+    let mut world = updating(false, OnUpdateFailure::Pause);
+    fail_trial(&mut world);
+    put(&mut world, vec![added()]);
+    assert!(!service(&world, "added").awaits_release());
+
+    let mut world = World::new(4, 1);
+    deploy_stack(&mut world, 1, false, OnUpdateFailure::Pause);
+    put(&mut world, [stack(2, false, OnUpdateFailure::Pause), vec![added()]].concat());
+    assert!(service(&world, "added").awaits_release());
+}
+
+#[test]
 fn a_follower_whose_tasks_did_not_change_is_not_reverted() {
     let mut world = updating(false, OnUpdateFailure::Pause);
     pass_time(&mut world);

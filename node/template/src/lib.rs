@@ -12,7 +12,6 @@
 
 mod check;
 mod inputs;
-mod redact;
 
 use std::collections::BTreeMap;
 
@@ -23,7 +22,7 @@ use muster_core::spec::FileSpec;
 
 pub use check::{QUICK_CHECK_BYTES, check};
 pub use inputs::{Endpoint, Inputs};
-pub use redact::redact;
+pub use muster_core::redact::redact;
 
 /// The maximum size of a rendered file.
 pub const MAX_RENDERED_BYTES: usize = 4 << 20;

@@ -119,6 +119,7 @@ impl Guard {
             .map_err(failed("reach the shim"))?;
         // The environment has been passed on and may contain secrets, so keep it out of the task table and the handover state.
         order.spec.env.clear();
+        order.spec.hidden.clear();
         self.tasks.made += 1;
         Ok(Task::new(self.tasks.made, order, shim.number, Some(ours.into())))
     }

@@ -1,15 +1,16 @@
-//! The output of health checks. The last lines of a failed check go to the task's log, because they may contain secrets that the
-//! readers of the cluster's status must not see.
+//! The output of health checks. The last lines of a failed check go to the task's log, without the task's secrets.
 //!
 //! Nothing here may block, because the same process is the backstop at lease expiry.
 
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
+use muster_core::redact::redact;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, open};
 use nix::sys::stat::{Mode, fchmod};
 use nix::unistd::pipe2;
 
+use crate::protocol::EnvText;
 use crate::{clock, kernel};
 
 /// The last bytes of a check's output that are kept.
@@ -82,7 +83,7 @@ impl FailureLog {
         Self { task_output, next_ns: clock::now().boottime_ns.saturating_add(QUIET_NS) }
     }
 
-    pub(super) fn record(&mut self, output: &str) {
+    pub(super) fn record(&mut self, output: &str, secrets: &[EnvText]) {
         let now_ns = clock::now().boottime_ns;
         let Some(pipe) = &self.task_output else { return };
         if now_ns < self.next_ns || output.trim().is_empty() {
@@ -90,6 +91,10 @@ impl FailureLog {
         }
         self.next_ns = now_ns.saturating_add(LOG_PAUSE_NS);
 
+        // The start of a truncated output may be the end of a secret, which would not be recognised.
+        let is_truncated = output.len() >= KEPT_BYTES;
+        let output = output.trim_start_matches(|c: char| is_truncated && !c.is_whitespace());
+        let output = redact(output, secrets.iter().map(EnvText::as_str));
         let lines: Vec<&str> = output.lines().filter(|line| !line.trim().is_empty()).collect();
         let last = &lines[lines.len().saturating_sub(LOGGED_LINES)..];
         let text: String = last.iter().flat_map(|line| ["[health check] ", line, "\n"]).collect();
@@ -120,9 +125,9 @@ mod tests {
         let (logged, _task) = Capture::open().unwrap();
         let task_output = logged.pipe.as_ref().map(|pipe| pipe.try_clone().unwrap());
         let mut log = FailureLog { task_output, next_ns: 0 };
-        log.record(&output);
-        log.record("too soon");
-        let expected = "[health check] line 19997\n[health check] line 19998\n[health check] line 19999\n";
+        log.record(&output, &["19998".into()]);
+        log.record("too soon", &[]);
+        let expected = "[health check] line 19997\n[health check] line ***\n[health check] line 19999\n";
         assert_eq!(logged.finish(), expected);
     }
 }

@@ -374,7 +374,7 @@ impl Runner<'_> {
     fn send_result(&mut self, id: u64, how: Option<ExitHow>, output: Capture) {
         let mut output = output.finish();
         if how != Some(ExitHow::Code(0)) {
-            self.failures.record(&std::mem::take(&mut output));
+            self.failures.record(&std::mem::take(&mut output), &self.launch.spec.hidden);
         }
         // If the init has exited, the send fails and this process is about to be killed.
         let _init_gone = link::send_json(self.wire.as_fd(), &FromInit::Checked { id, how, output });

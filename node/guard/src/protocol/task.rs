@@ -87,6 +87,9 @@ pub struct TaskSpec {
     /// Whether the agent will send `RunCheck`. If so, the health check process is started before the command.
     #[serde(default)]
     pub checks: bool,
+    /// The secrets that are removed from the logged output of failed checks. Guards that ignore this field log no such output.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hidden: Vec<EnvText>,
     /// Whether the task reports readiness through `NOTIFY_SOCKET`, as under systemd. Version 3.
     #[serde(default)]
     pub notify: bool,

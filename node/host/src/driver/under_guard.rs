@@ -127,7 +127,10 @@ impl UnderGuard {
         };
         let spec = backup::with_order(spec, &order, &secrets, &self.muster)?;
         let spec = exec::sandboxed(spec, &order.spec.driver, &self.muster).map_err(cannot)?;
-        let spec = self.with_suspension(spec, &order);
+        let mut spec = self.with_suspension(spec, &order);
+        if spec.checks {
+            spec.hidden = secrets.values().cloned().collect();
+        }
         let start = guard::StartTask {
             slot: order.id.slot.clone(),
             task: task.clone(),

@@ -147,6 +147,7 @@ fn each_key_of_a_task_reaches_the_guard() {
         stops_last: false,
         suspend_ms: 0,
         withdraws: false,
+        hidden: Vec::new(),
         argv: exec.command.clone(),
         user: exec.user.clone(),
         group: exec.group.clone(),

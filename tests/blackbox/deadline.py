@@ -29,6 +29,7 @@ COVERS = {
     "test_draining.py": ("node/balancer/*", "*ingress*", "*drain*"),
     "test_postgres_upgrade.py": ("node/core/src/promotion/upgrade*", "node/runners/src/replica/postgres/upgrade*"),
     "test_shop.py": ("deploy/examples/shop*", "docs/tutorials/shop.md", "node/core/src/spec/*"),
+    "test_updates.py": ("node/balancer/*", "*trial*", "*followers*", "*check_output*"),
 }
 # The seconds that are assumed for a file without a line in durations.txt, and the margin for a slower machine.
 UNKNOWN_DURATION = 120

@@ -227,6 +227,10 @@ class World:
         commands = dict.fromkeys(("status", "position", "promote", "follow"), [self.program("refuse")])
         task = {"exec": self.exec("role", SLEEP), "role": {"data": f"{data}-role", **commands}}
         self.service("role", "refused", task, mode="promotable", count=1)
+        # Their users do not own the parent of the data directories.
+        for engine, port in {"redis": 6390, "mariadb": 3310}.items():
+            keys = {"password": self.secret(engine, delivered=False), "data": f"{data}-{engine}", "port": port}
+            self.service(engine, "Permission denied", {engine: keys}, mode="promotable", count=1)
         postgres = {
             "bin": self.program("postgres"),
             "data": f"{data}-postgres",

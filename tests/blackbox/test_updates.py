@@ -96,6 +96,7 @@ def test_the_only_instance_keeps_its_visitors_while_its_check_fails(hosts):
     assert not load.failures and instance()["restarts"] == 0, load.summary()
 
 
+@pytest.mark.smoke
 def test_a_worker_and_a_job_keep_their_version_until_the_site_has_accepted_its_own(hosts):
     marks = hosts.dir / "marks"
 
@@ -120,6 +121,7 @@ def test_a_worker_and_a_job_keep_their_version_until_the_site_has_accepted_its_o
     assert marks.read_text().splitlines() == ["worker 1", "job 1", "worker 3", "job 3"]
 
 
+@pytest.mark.smoke
 def test_a_failed_apply_names_the_listener_and_shows_the_check_but_no_earlier_error(hosts):
     def release(script: str, check: str = 'path = "/"'):
         keys = f'{AUTOMATIC_PORT}\nplacement.require = ["node == n2"]'

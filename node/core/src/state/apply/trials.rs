@@ -48,7 +48,7 @@ impl State {
 
         let why = format!("{fault} (seen by the ingress on {})", self.name_of(ingress));
         self.evaluate_rollout(&trial.slot, &placement, &why, events);
-        // A rollout that was reverted instead has begun anew, and needs its own evidence.
+        // A revert starts a new rollout, which needs its own evidence.
         if self.services.get(name).is_some_and(|service| service.is_paused()) {
             self.set_evidence(name, Evidence::Settled);
         }

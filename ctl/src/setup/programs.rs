@@ -15,9 +15,11 @@ const PUBLIC_CAS: &str = "ca-certificates";
 /// The requirement of docs/how-to/install.md.
 const OLDEST_HAPROXY: &str = "2.6";
 /// The values of `--with` other than PostgreSQL's.
-const NAMES: [&str; 8] = ["docker", "podman", HAPROXY, "pgbouncer", "mariadb", "redis", "drbd", "backup"];
-/// Matches the package of each major version, as a pattern of `dpkg-query`.
+const NAMES: [&str; 9] =
+    ["docker", "podman", HAPROXY, "pgbouncer", "mariadb", "redis", "valkey", "drbd", "backup"];
+/// Match the package of each major version, and those of its extensions, as patterns of `dpkg-query`.
 const POSTGRESQL_SERVERS: &str = "postgresql-[0-9][0-9]";
+const POSTGRESQL_EXTENSIONS: &str = "postgresql-[0-9][0-9]-*";
 
 /// The treatment of the unit that a program brings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +46,6 @@ impl Program {
 
     /// Parses a value of `--with`.
     pub fn parse(name: &str) -> Result<Self, String> {
-        let has_version = name.strip_prefix("postgresql-").is_some_and(|it| it.parse::<u8>().is_ok());
         Ok(match name {
             "docker" => Self::new(&[DOCKER], Unit::Enabled("docker.service")),
             "podman" => Self::new(&["podman"], Unit::Enabled("podman.socket")),
@@ -53,13 +54,17 @@ impl Program {
             "pgbouncer" => Self::new(&["pgbouncer"], Unit::Masked("pgbouncer.service")),
             "mariadb" => Self::new(&["mariadb-server"], Unit::Masked("mariadb.service")),
             "redis" => Self::new(&["redis-server"], Unit::Masked("redis-server.service")),
+            "valkey" => Self::new(&["valkey-server"], Unit::Masked("valkey-server.service")),
             "backup" => Self::backup(),
             "drbd" => Self::new(&["drbd-utils"], Unit::Masked("drbd.service")),
-            _ if name == POSTGRESQL || has_version => Self::new(&[name], Unit::Masked("postgresql.service")),
+            // The package of an extension installs its server too.
+            _ if name == POSTGRESQL || is_versioned_postgresql(name) => {
+                Self::new(&[name], Unit::Masked("postgresql.service"))
+            }
             _ => {
                 return Err(format!(
                     "--with does not know '{name}'; choose from docker, podman, haproxy, postgresql, \
-                     postgresql-VERSION, pgbouncer, mariadb, redis, drbd and backup"
+                     postgresql-VERSION, postgresql-VERSION-EXTENSION, pgbouncer, mariadb, redis, valkey, drbd and backup"
                 ));
             }
         })
@@ -180,6 +185,16 @@ impl Program {
     }
 }
 
+/// Whether this is a package such as `postgresql-17` or `postgresql-17-pgvector`.
+fn is_versioned_postgresql(name: &str) -> bool {
+    let Some(rest) = name.strip_prefix("postgresql-") else { return false };
+    let version = rest.split_once('-').map_or(rest, |(version, _)| version);
+    // To apt, a final minus sign would mean a removal.
+    let is_package = rest.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || "-.".contains(c))
+        && rest.ends_with(|c: char| c.is_ascii_alphanumeric());
+    version.parse::<u8>().is_ok() && is_package
+}
+
 fn known() -> impl Iterator<Item = Program> {
     NAMES.into_iter().filter_map(|name| Program::parse(name).ok())
 }
@@ -187,7 +202,10 @@ fn known() -> impl Iterator<Item = Program> {
 /// The packages whose versions a survey reports.
 pub fn surveyed(requested: &[Program]) -> BTreeSet<String> {
     let programs = known().chain([Program::wireguard()]).chain(requested.iter().cloned());
-    programs.flat_map(|it| it.packages).chain([DOCKER_CE, POSTGRESQL_SERVERS].map(str::to_owned)).collect()
+    programs
+        .flat_map(|it| it.packages)
+        .chain([DOCKER_CE, POSTGRESQL_SERVERS, POSTGRESQL_EXTENSIONS].map(str::to_owned))
+        .collect()
 }
 
 /// The units of all programs.

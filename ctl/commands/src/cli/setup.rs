@@ -34,7 +34,8 @@ pub struct SetupArgs {
     /// Upgrade the hosts to --package, one at a time
     #[arg(long, requires = "package", conflicts_with_all = ["remove", "restore"])]
     pub upgrade: bool,
-    /// Also install these programs: docker, podman, haproxy, postgresql, postgresql-VERSION, pgbouncer, mariadb, redis, drbd,
+    /// Also install these programs: docker, podman, haproxy, postgresql, postgresql-VERSION, an extension such as
+    /// postgresql-17-pgvector, pgbouncer, mariadb, redis, valkey, drbd,
     /// backup (pgBackRest and restic). A further host also gets those that the members have
     #[arg(long, value_name = "PROGRAM", value_delimiter = ',')]
     pub with: Vec<String>,

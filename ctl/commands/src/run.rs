@@ -99,11 +99,21 @@ impl Run {
         if !self.out.can_ask() {
             return Err(Failure::Unconfirmed { act });
         }
-        output::write_stderr(&format!("{act}. Continue? [y/N] "));
+        if Self::ask(&format!("{act}. Continue?"))? { Ok(()) } else { Err(Failure::Declined) }
+    }
+
+    /// Whether an operator is at the terminal, and has not ruled out questions.
+    pub(crate) fn is_interactive(&self) -> bool {
+        !self.yes && !self.client.is_dry_run() && self.out.can_ask()
+    }
+
+    /// Returns whether the operator has answered yes.
+    pub(crate) fn ask(question: &str) -> Result<bool, Failure> {
+        output::write_stderr(&format!("{question} [y/N] "));
         let mut answer = String::new();
         let read = std::io::stdin().lock().read_line(&mut answer);
         read.map_err(|source| Failure::Io { doing: "reading the answer", source })?;
-        if matches!(answer.trim(), "y" | "Y" | "yes") { Ok(()) } else { Err(Failure::Declined) }
+        Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
     }
 }
 

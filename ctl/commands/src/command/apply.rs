@@ -2,6 +2,7 @@
 
 mod differences;
 mod ownership;
+mod terms;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -60,6 +61,7 @@ pub struct ApplyOptions {
 /// If a file is invalid, or a service does not run.
 pub async fn apply(run: &mut Run, files: &[String], mut options: ApplyOptions) -> Result<Exit, Failure> {
     let services = load(files).await?;
+    terms::offer(run, &services).await?;
     let mut survey = Survey::of(run, &services, &options.scope).await?;
     if !survey.pruned.is_empty() {
         let confirmed = survey.pruned;

@@ -2,6 +2,7 @@
 //! [`VolumeSet`] records which of them are *current*. Its methods are the rules that `apply` enforces; [`host`] has those
 //! that each host follows.
 
+mod addition;
 pub(crate) mod choice;
 pub mod host;
 mod placement;
@@ -73,7 +74,7 @@ pub struct VolumeSet {
     pub index: u8,
     /// The volumes, in the order of their minors.
     pub volumes: Vec<Volume>,
-    /// The two copies; none until their hosts are chosen.
+    /// The two copies, or one while only one host suits the service (V16); none until their hosts are chosen.
     pub copies: Vec<VolumeCopy>,
     /// Incremented by every exclusion and replacement (V3, V4).
     pub epoch: u64,
@@ -110,6 +111,8 @@ pub struct Volume {
     pub is_formatted: bool,
     /// The snapshot that an operator has requested.
     pub snapshot: Option<Snapshot>,
+    /// V17: when it was added to a set that had copies, while it is not yet part of their DRBD resource.
+    pub pending_since: Option<Timestamp>,
 }
 
 /// A request for a snapshot.

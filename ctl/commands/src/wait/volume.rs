@@ -127,7 +127,7 @@ pub fn compared(set: &pb::VolumeSetStatus) -> Verdict {
         None if is_keeping => "taking snapshots of the differences".to_owned(),
         _ if !set.verifying => return Verdict::Done,
         Some(progress) => progress_text(progress.into()),
-        None if set.state() == VolumeSetState::Redundant => "starting".to_owned(),
+        None if set.state() == VolumeSetState::Redundant || set.copies.len() == 1 => "starting".to_owned(),
         None => obstacles(set),
     };
     Verdict::Waiting(vec![format!("{}compared ({detail})", subject(set))])

@@ -238,6 +238,8 @@ problem_kinds! {
     BACKUP_UNTESTED = "backup_untested": Host, Warning, None, Step("see 'musterctl backup status'");
     /// A WAL archive lacks a segment, and no base backup follows it.
     ARCHIVE_GAP = "archive_gap": Promotable, Warning, None, InMessage;
+    /// The cluster has routes or backups, but nobody would learn of a [total outage](../how-to/monitoring.md#detect-a-total-outage).
+    UNMONITORED = "unmonitored": Host, Advice, None, InMessage;
     /// A service has data that is not backed up. `backup = false` silences it.
     NO_BACKUP = "no_backup": Host, Advice, None, InMessage;
     /// A copy, or a service of a rebuilt cluster, stays stopped because its restore has failed.
@@ -343,8 +345,10 @@ problem_kinds! {
     PENDING_RESTART = "pending_restart": Promotable, Advice, None, InMessage;
     /// A [declared database](drivers/postgres.md#differences-from-the-declaration) was dropped or renamed.
     DATABASE_MISSING = "database_missing": Promotable, Critical, None, InMessage;
-    /// A declared database has another owner, one of its roles cannot log in, or a repair has failed.
+    /// A declared database has another owner, one of its roles cannot log in or use a table, or a repair has failed.
     DATABASE_DIFFERS = "database_differs": Promotable, Warning, None, InMessage;
+    /// A failover or a restart would lose users or settings that were changed in a [running server](drivers/role.md#behaviour-and-limits).
+    SETTINGS_UNSAVED = "settings_unsaved": Promotable, Warning, None, InMessage;
     /// The primary has repaired a role of a declared database within the last hour.
     DATABASE_REPAIRED = "database_repaired": Promotable, Advice, None, InMessage;
 
@@ -357,7 +361,8 @@ problem_kinds! {
     VOLUME_FULL = "volume_full": Volumes, Critical, Some(Volumes), InMessage;
     /// A mounted volume is at least 90 % full.
     VOLUME_NEARLY_FULL = "volume_nearly_full": Volumes, Warning, None, InMessage;
-    /// A copy is stale, resynchronising, failed, disconnected, or on a host that is lost or not responding.
+    /// A copy is stale, resynchronising, failed, disconnected, or on a host that is lost or not responding. Or a
+    /// further host cannot store the second copy.
     VOLUME_DEGRADED = "volume_degraded": Volumes, Warning, Some(Volumes), InMessage;
     /// A host cannot create, attach, connect or grow its copy.
     VOLUME_FAULT = "volume_fault": Volumes, Warning, Some(Volumes), Step("check the pool and the kernel log of that host");
@@ -370,6 +375,8 @@ problem_kinds! {
     VOLUME_GROWING = "volume_growing": Volumes, Warning, None, InMessage;
     /// With `when_alone = "wait"`, the loss of either host stops the writes.
     VOLUME_NEEDS_BOTH = "volume_needs_both": Volumes, Advice, None, InMessage;
+    /// The volumes have one copy, because only one host suits their service.
+    VOLUME_SINGLE_COPY = "volume_single_copy": Volumes, Advice, None, InMessage;
     /// No service uses the volumes.
     VOLUME_UNUSED = "volume_unused": Volumes, Advice, None, InMessage;
     /// A pool contains data that belongs to no volume.

@@ -8,6 +8,7 @@ use crate::probe::{self, Probe};
 use crate::spec::ServiceSpec;
 use crate::spec::file::Size;
 use crate::state::{State, labels};
+use crate::volume::choice::Choice;
 use crate::volume::report::{CopyReport, Disk, Link, Pool};
 use crate::volume::{Volume, VolumeCopy, VolumeSet};
 
@@ -60,9 +61,12 @@ impl State {
     }
 
     /// Returns a copy that is no evidence of redundancy, with the cause. `None` means that both copies are current, and that both
-    /// hosts have reported them as connected and in sync, or that the set has no copies yet.
+    /// hosts have reported them as connected and in sync, or that the set has fewer than two copies.
     #[must_use]
     pub fn missing_redundancy(&self, set: &VolumeSet) -> Option<(NodeId, String)> {
+        if set.single_copy().is_some() {
+            return None;
+        }
         let gaps = set.copies.iter().filter_map(|copy| Some((copy, self.copy_gap(copy)?)));
         // Both hosts report a lost connection; the stale, silent or secondary copy is the one to name.
         let rank = |copy: &VolumeCopy| {
@@ -123,7 +127,7 @@ impl State {
         })
     }
 
-    /// The two hosts on which a service with volumes can run; empty for other services, and until the hosts are chosen.
+    /// The hosts on which a service with volumes can run; empty for other services, and until the hosts are chosen.
     #[must_use]
     pub fn volume_hosts(&self, service: &ServiceName) -> Vec<NodeId> {
         let is_declared = self.services.get(service).is_some_and(|it| !it.spec.volumes.is_empty());
@@ -204,6 +208,7 @@ impl<'a> Assessment<'a> {
                 self.unavailable()
                     .or_else(|| self.suspended())
                     .or_else(|| self.degraded())
+                    .or_else(|| self.refused_second_copy())
                     .or_else(|| self.failed_drbd_probe()),
             );
             found.extend(self.failed_write_probes());
@@ -217,7 +222,10 @@ impl<'a> Assessment<'a> {
                     .any(|old| old.problem.kind == new.problem.kind || old.problem.kind == kind::VOLUME_FULL)
             });
             found.extend(exhaustion);
-            found.extend(self.difference().into_iter().chain(self.waits().filter(|_| !is_impaired)));
+            found.extend(self.difference());
+            if !is_impaired {
+                found.extend(self.waits().or_else(|| self.single_copy()));
+            }
         }
         found.extend(self.unused());
         found
@@ -299,6 +307,38 @@ impl<'a> Assessment<'a> {
             message += &format!(", so the loss of {} would stop the service", state.name_of(peer.id.node));
         }
         Some(self.problem(kind::VOLUME_DEGRADED, Some(node), format!("{message}; {remedy}")))
+    }
+
+    /// V16: another host suits the service, but cannot store the second copy.
+    fn refused_second_copy(&self) -> Option<VolumeProblem> {
+        let (state, service) = (self.state, self.service);
+        let own = self.set.single_copy()?.id.node;
+        self.spec?;
+
+        let choice = Choice::new(state, service, self.set);
+        // A host that has just joined has not reported its pool yet.
+        if choice.awaits_reports() {
+            return None;
+        }
+        let other = choice.admitted().find(|node| node.id != own && node.has_been_alive())?;
+        let why = choice.objection(other).or_else(|| choice.mismatch(other.id, own))?;
+        let message = format!(
+            "the volumes of {service} have no redundancy: their only copy is on {}, and {} {why}; correct that, and it gets a \
+             second copy",
+            state.name_of(own),
+            other.name
+        );
+        Some(self.problem(kind::VOLUME_DEGRADED, Some(other.id), message))
+    }
+
+    fn single_copy(&self) -> Option<VolumeProblem> {
+        let name = self.state.name_of(self.set.single_copy()?.id.node);
+        let service = &self.spec?.name;
+        let message = format!(
+            "the volumes of {service} have only one copy, so their data is lost with the disk of {name}; add a host, which then \
+             gets a second copy"
+        );
+        Some(self.problem(kind::VOLUME_SINGLE_COPY, None, message).advisory())
     }
 
     fn faults(&self) -> impl Iterator<Item = VolumeProblem> + '_ {
@@ -425,7 +465,7 @@ impl<'a> Assessment<'a> {
         let (service, size) = (self.service, Size(self.set.bytes()));
         self.spec.is_none().then(|| {
             let message = format!(
-                "no service uses the volumes of {service}, which take {size} on each of two hosts; apply the service again, or \
+                "no service uses the volumes of {service}, which take {size} on each of their hosts; apply the service again, or \
                  delete their data with 'musterctl volume remove {service} --yes'"
             );
             self.problem(kind::VOLUME_UNUSED, None, message).advisory()

@@ -296,6 +296,9 @@ pub(super) fn why_unplaced(context: &PlanContext<'_>, slot: &SlotId) -> String {
         let (first, second) = (context.name(first), context.name(second));
         return format!("its volumes are on {first} and {second}, and neither can take it");
     }
+    if let [only] = context.state.volume_hosts(&slot.service)[..] {
+        return format!("its volumes are only on {}, which cannot take it", context.name(only));
+    }
     if let Some(why) = why_no_preemption(context, slot) {
         return why;
     }
@@ -344,6 +347,9 @@ pub fn drain_blocked(state: &State, node: NodeId, now: Timestamp) -> Vec<(SlotId
                 "{} has the only current copy of its volumes, and {cause}",
                 context.name(node)
             ));
+        }
+        if hosts == [node] {
+            return Some(format!("{} has the only copy of its volumes", context.name(node)));
         }
         let is_relevant = |c: &Candidate| c.node != node && (hosts.is_empty() || hosts.contains(&c.node));
         let first_refusal = |c: Candidate| {

@@ -24,7 +24,7 @@
 //! | 16 | [`LEVEL_16_IMAGE_FALLBACK`], [`LEVEL_16_DEFERRED_CLOSE`], [`LEVEL_16_SOCKET_NAMES`], [`LEVEL_16_LEASE_REPORTS`], [`LEVEL_16_HEALTH_KEYS`], [`LEVEL_16_FAILING_INSTANCES`], [`LEVEL_16_LOG_BOUNDS`] |
 //! | 17 | [`LEVEL_17_REPOSITORY`] |
 //! | 18 | [`LEVEL_18_REBOOT_TURNS`], [`LEVEL_18_REVOCATION`], [`LEVEL_18_HOST_UPDATES`], [`LEVEL_18_RELEASES`], [`LEVEL_18_AUTOMATIC_PORTS`], [`LEVEL_18_DATABASE_WATCH`], [`LEVEL_18_ROUTE_OPTIONS`] |
-//! | 19 | [`LEVEL_19_DERIVED_DEFAULTS`], [`LEVEL_19_NEEDED_MEMBERS`], [`LEVEL_19_SAFE_RESTORES`], [`LEVEL_19_SAFE_RELEASES`] |
+//! | 19 | [`LEVEL_19_DERIVED_DEFAULTS`], [`LEVEL_19_NEEDED_MEMBERS`], [`LEVEL_19_SAFE_RESTORES`], [`LEVEL_19_SAFE_RELEASES`], [`LEVEL_19_PROVEN_UPDATES`], [`LEVEL_19_SHORT_FILES`], [`LEVEL_19_SINGLE_COPIES`], [`LEVEL_19_ADDED_VOLUMES`] |
 
 use super::State;
 use super::bearer::BearerCommand;
@@ -219,6 +219,10 @@ pub const LEVEL_19_SAFE_RELEASES: u32 = 19;
 pub const LEVEL_19_PROVEN_UPDATES: u32 = 19;
 /// The keys of [`crate::spec::shorthand`].
 pub const LEVEL_19_SHORT_FILES: u32 = 19;
+/// Volumes can begin with one copy, which gets a second one when a host joins (VOLUMES.md V16).
+pub const LEVEL_19_SINGLE_COPIES: u32 = 19;
+/// A volume can be added to the existing ones of a service (VOLUMES.md V17).
+pub const LEVEL_19_ADDED_VOLUMES: u32 = 19;
 
 impl Command {
     /// The level that must be active before this command is proposed, because older agents stop at a command that they do not

@@ -68,7 +68,7 @@ pub struct Progress {
     pub approved: bool,
     /// The [`Service::made`] of the version that new placements run while the rollout is paused or waits on its canaries.
     pub fallback: Option<Revision>,
-    /// The new version has other images, and has not been placed yet. While no host has them, `fallback` applies too.
+    /// The new version has other images or a further volume, and has not been placed yet. While no host has them, `fallback` applies too.
     pub awaits_images: bool,
     /// The release commands that the new version waits for. Until they have succeeded, `fallback` applies too.
     pub release: Option<ReleaseWait>,

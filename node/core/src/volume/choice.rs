@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use super::host::is_complete;
 use super::report::Disk;
 use super::rules::Sound;
 use super::{Move, VolumeSet};
@@ -153,8 +154,24 @@ impl<'a> Choice<'a> {
         nodes.into_iter().map(|node| node.id).collect()
     }
 
-    /// The hosts of the first two copies. One of them has the data to import.
-    pub(crate) fn pair(&self) -> Option<[NodeId; 2]> {
+    /// The nodes that the service's constraints admit, including those that are lost, cordoned or without a pool.
+    pub(crate) fn admitted(&self) -> impl Iterator<Item = &'a Node> + use<'a, '_> {
+        let spec = self.state.services.get(self.service).map(|service| &service.spec);
+        self.state.nodes.values().filter(move |node| {
+            node.role != crate::command::Role::Witness
+                && spec.is_none_or(|spec| labels::suits(node, &node.all_labels(), self.is_guarded, spec))
+        })
+    }
+
+    /// V16: whether new volumes begin with one copy. They wait for a second host that only has a fault.
+    pub(crate) fn allows_single_copy(&self) -> bool {
+        self.state.has_features(features::LEVEL_19_SINGLE_COPIES)
+            && !self.state.needs_both_copies(self.service)
+            && self.admitted().count() == 1
+    }
+
+    /// The hosts of the first copies. The first has the data to import.
+    pub(crate) fn first_hosts(&self) -> Option<Vec<NodeId>> {
         if self.awaits_reports() {
             return None;
         }
@@ -162,13 +179,18 @@ impl<'a> Choice<'a> {
         if source.is_none() && self.state.unrecorded_data(self.service).is_some() {
             return None;
         }
+        if self.allows_single_copy() {
+            let only = nodes.into_iter().find(|node| source.is_none_or(|source| source == *node))?;
+            return Some(vec![only]);
+        }
+
         let has_partner =
             |first: NodeId| nodes.iter().any(|node| *node != first && self.mismatch(*node, first).is_none());
         let first = nodes
             .iter()
             .copied()
             .find(|node| source.is_none_or(|source| source == *node) && has_partner(*node))?;
-        Some([first, self.best(first, None)?])
+        Some(vec![first, self.best(first, None)?])
     }
 }
 
@@ -177,6 +199,22 @@ impl State {
     #[must_use]
     pub fn import_node(&self, service: &ServiceName) -> Option<NodeId> {
         self.volumes.imports.iter().find(|(id, _)| id.service == *service).map(|(_, import)| import.node)
+    }
+
+    /// V16: the host that gets a second copy of a service's volumes now.
+    pub(crate) fn due_second_copy(&self, service: &ServiceName, set: &VolumeSet) -> Option<NodeId> {
+        let source = set.single_copy()?;
+        let is_used = self.services.get(service).is_some_and(|it| !it.spec.volumes.is_empty());
+        if !is_used || self.pause.is_some() || self.is_held() {
+            return None;
+        }
+
+        // A copy that an operator has forced is not complete by itself until it has been promoted (V5).
+        let report = self.fresh_report(source)?;
+        if !source.is_current() || !is_complete::<Sound>(false, &report.seen) {
+            return None;
+        }
+        Choice::new(self, service, set).best(source.id.node, None)
     }
 
     /// The automatic replacement that is due for a service's volumes: that of a stale copy whose host has left, or has been lost
@@ -210,7 +248,7 @@ impl State {
         let choice = Choice::new(self, service, set);
         // A host that has lost the files of its copy can store a new one. A disk that has failed would fail again.
         let has_lost_files = old.is_allocated
-            && self.fresh_report(old).is_some_and(|report| report.volumes.len() < set.volumes.len())
+            && self.fresh_report(old).is_some_and(|report| set.has_lost_files(report))
             && self.has_features(features::LEVEL_15_LOST_COPIES);
         let partner = set.peer_of(from)?.id.node;
         let fits = |node: &&Node| choice.objection(node).or_else(|| choice.mismatch(from, partner)).is_none();

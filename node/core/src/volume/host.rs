@@ -26,8 +26,11 @@ pub struct Directive {
     /// V11: whether the copy only waits for its replacement. It is detached, so that an operator can delete its files.
     #[serde(default)]
     pub is_rolled_back: bool,
-    /// Whether this host declares the two new copies identical.
+    /// Whether this host declares the two new copies identical, or its new single copy usable.
     pub initializes: bool,
+    /// V16: whether the set has no second copy.
+    #[serde(default)]
+    pub is_single: bool,
     /// The other copy, unless it does not exist yet or its host is unknown.
     pub peer: Option<Peer>,
 }
@@ -74,6 +77,7 @@ impl VolumeSet {
             is_forced: self.forced == Some(node),
             is_rolled_back: own.is_rolled_back,
             initializes: !self.is_initialized && self.copies.first().is_some_and(|first| first.id == own.id),
+            is_single: self.single_copy().is_some(),
             peer,
         })
     }
@@ -95,6 +99,8 @@ pub enum Step {
     Disconnect,
     /// Declares two new copies identical, without a resynchronisation.
     Initialize,
+    /// V16: `primary --force` for a new single copy. DRBD then remembers that no peer has any data.
+    InitializeAlone,
     /// Makes it secondary.
     Demote,
     /// V6: disconnects, detaches and only then resumes I/O, so that the pending writes fail.
@@ -120,6 +126,9 @@ pub fn next_step(directive: &Directive, seen: &Observation) -> Option<Step> {
     if (seen.is_rolled_back || directive.is_rolled_back) && !seen.is_primary {
         // V11: it stays attached until the record has the rollback. After an accepted loss, it is attached again with its own mark.
         return (directive.is_rolled_back || directive.is_forced).then_some(Step::Down);
+    }
+    if directive.is_single && directive.initializes && seen.disk == Disk::Inconsistent {
+        return Some(Step::InitializeAlone);
     }
     let drops_peer = seen.is_primary && seen.disk == Disk::UpToDate;
     let peer = directive.peer.filter(|peer| !(peer.is_leaving && drops_peer));

@@ -96,7 +96,23 @@ impl State {
         if let Some(source) = self.import_node(&spec.name).filter(|source| *source != node.id) {
             return lasting(format!("waits for the import of the volumes on {}", self.name_of(source)));
         }
-        self.restore_objection(spec, set, node.id).or_else(|| self.copy_objection(spec, set, copy))
+        self.restore_objection(spec, set, node.id)
+            .or_else(|| self.addition_objection(spec, set))
+            .or_else(|| self.copy_objection(spec, set, copy))
+    }
+
+    /// V17.
+    fn addition_objection(&self, spec: &ServiceSpec, set: &VolumeSet) -> Option<Objection> {
+        let name = &set.pending_volume_of(spec)?.name;
+        let cause = self.addition_obstacle(spec, set)?;
+        let is_working = |copy: &VolumeCopy| self.fresh_report(copy).is_some_and(|it| it.error.is_none());
+        if set.copies.iter().all(is_working) {
+            return pending(format!("waits for the new volume {name}: {cause}"));
+        }
+        lasting(format!(
+            "waits for the new volume {name}: {cause}; to run without it, see 'musterctl service rollback {}'",
+            spec.name
+        ))
     }
 
     /// V12.
@@ -141,7 +157,9 @@ impl State {
                 return lasting(format!("waits for the new copy on {}: {error}", self.name_of(copy.id.node)));
             }
         }
-        let peer = set.peer_of(own.id.node)?.id.node;
+        let Some(peer) = set.peer_of(own.id.node).map(|peer| peer.id.node) else {
+            return pending("is creating the volumes");
+        };
         let (other, port) = (self.name_of(peer), set.port());
         if self.session_of(peer).is_none() {
             lasting(format!("waits for {other}, which is lost, to create its copy of the volumes"))
@@ -154,9 +172,49 @@ impl State {
         }
     }
 
+    /// V16.
+    fn single_copy_objection(
+        &self,
+        service: &ServiceName,
+        set: &VolumeSet,
+        copy: &VolumeCopy,
+    ) -> Option<Objection> {
+        let node = copy.id.node;
+        if !copy.is_current() {
+            let cause = if copy.is_rolled_back {
+                "its disk was restored from an older image"
+            } else {
+                "the volumes may have had a second copy since the cluster's backup"
+            };
+            return lasting(format!(
+                "has a copy of the volumes that may lack writes, because {cause}; see 'musterctl volume promote {service} \
+                 --node {}'",
+                self.name_of(node)
+            ));
+        }
+
+        let Some(report) = self.fresh_report(copy) else {
+            return self
+                .session_of(node)
+                .and_then(|_| pending("has not reported its copy of the volumes yet"));
+        };
+        if is_complete::<Sound>(set.forced == Some(node), &report.seen) {
+            return None;
+        }
+        let why = format!("cannot promote the volumes: {}", why_incomplete(&report.seen));
+        match (&report.error, report.seen.disk) {
+            (Some(error), _) => lasting(format!("{why}: {error}")),
+            (None, Disk::Consistent | Disk::Outdated) => lasting(format!(
+                "{why}; see 'musterctl volume promote {service} --node {}'",
+                self.name_of(node)
+            )),
+            (None, _) => pending(why),
+        }
+    }
+
     fn copy_objection(&self, spec: &ServiceSpec, set: &VolumeSet, copy: &VolumeCopy) -> Option<Objection> {
         let (node, service) = (copy.id.node, &spec.name);
-        let peer = set.peer_of(node)?;
+        let Some(peer) = set.peer_of(node) else { return self.single_copy_objection(service, set, copy) };
         let (name, other) = (self.name_of(node), self.name_of(peer.id.node));
         let remedy =
             format!("if {other} is lost for good, see 'musterctl volume promote {service} --node {name}'");

@@ -31,6 +31,10 @@ pub trait Rules {
     const COMPARISON_NEEDS_BOTH: bool = true;
     /// V11: after an accepted loss on a copy that was rolled back, the other copy is replaced.
     const ROLLBACK_SEPARATES: bool = true;
+    /// V16: only a current copy gets a second one.
+    const SECOND_COPY_NEEDS_SOURCE: bool = true;
+    /// V16: the report of a single copy makes it current only when it is new.
+    const DISTRUSTS_SINGLE_COPY: bool = true;
 }
 
 /// The rules as specified.

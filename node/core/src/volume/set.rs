@@ -101,6 +101,12 @@ impl VolumeSet {
         self.copies.iter().filter(|copy| copy.is_current()).count()
     }
 
+    /// V16: the copy of a set that has never had a second one.
+    #[must_use]
+    pub fn single_copy(&self) -> Option<&VolumeCopy> {
+        if let [only] = self.copies.as_slice() { Some(only) } else { None }
+    }
+
     /// V11: whether the copies must not connect.
     #[must_use]
     pub fn has_rollback(&self) -> bool {
@@ -176,11 +182,9 @@ impl VolumeSet {
 
     /// V4: updates the current copies from a report of the copy on `node`. `is_placed`: its holder is the current placement.
     pub fn observe<R: Rules>(&mut self, node: NodeId, report: &CopyReport, is_placed: bool, now: Timestamp) {
-        let (Some(own), Some(peer)) = (self.copy_on(node), self.peer_of(node)) else { return };
-        let (seen, is_current, peer_id, peer_is_current) =
-            (report.seen, own.is_current(), peer.id, peer.is_current());
-        let peer_agrees =
-            peer.report.as_ref().is_some_and(|it| it.epoch == self.epoch && it.seen.is_in_sync());
+        let Some(own) = self.copy_on(node) else { return };
+        let is_current = own.is_current();
+        let seen = report.seen;
         if report.epoch != self.epoch && R::REPORT_NEEDS_EPOCH {
             return;
         }
@@ -190,6 +194,12 @@ impl VolumeSet {
         if self.forced == Some(node) && seen.is_primary {
             self.forced = None;
         }
+
+        let Some(peer) = self.peer_of(node) else { return self.observe_single_copy::<R>(seen.disk) };
+        let peer_id = peer.id;
+        let peer_is_current = peer.is_current();
+        let peer_agrees =
+            peer.report.as_ref().is_some_and(|it| it.epoch == self.epoch && it.seen.is_in_sync());
         if seen.peer_number != Some(peer_id.number) && R::REPORT_NEEDS_PEER_NUMBER {
             return;
         }
@@ -208,6 +218,15 @@ impl VolumeSet {
             {
                 self.keep_only(peer_id.node, now);
             }
+        }
+    }
+
+    /// V16. After a recovery, `UpToDate` proves nothing: the set may have had a second copy since the backup.
+    fn observe_single_copy<R: Rules>(&mut self, disk: Disk) {
+        let is_new = !self.is_initialized;
+        if disk == Disk::UpToDate && (is_new || !R::DISTRUSTS_SINGLE_COPY) {
+            self.copies.iter_mut().for_each(|copy| copy.stale_since = None);
+            self.is_initialized = true;
         }
     }
 
@@ -276,6 +295,25 @@ impl VolumeSet {
         Ok(())
     }
 
+    /// V16: gives a single copy a second one. Like a replacement, that one is empty and not current.
+    ///
+    /// # Errors
+    /// If the set has two copies, or its only one may lack writes.
+    pub fn add_copy<R: Rules>(&mut self, new: CopyId, now: Timestamp) -> Result<(), Denied> {
+        let source = self.single_copy().ok_or(Denied::NoCopy)?;
+        if !source.is_current() && R::SECOND_COPY_NEEDS_SOURCE {
+            return Err(Denied::NoSource);
+        }
+
+        let mut copy = VolumeCopy::new(new, now);
+        if !R::REPLACEMENT_IS_STALE {
+            copy.stale_since = None;
+        }
+        self.copies.push(copy);
+        self.epoch = self.epoch.saturating_add(1);
+        Ok(())
+    }
+
     /// V10: forgets everything that may have changed since a backup was taken.
     pub fn distrust<R: Rules>(&mut self, now: Timestamp) {
         if self.copies.is_empty() || !R::RECOVERY_DISTRUSTS {
@@ -284,7 +322,14 @@ impl VolumeSet {
         for copy in &mut self.copies {
             (copy.stale_since, copy.is_allocated, copy.report) = (Some(now), true, None);
         }
-        self.volumes.iter_mut().for_each(|volume| volume.is_formatted = true);
+        for volume in &mut self.volumes {
+            if volume.pending_since.is_some() {
+                // V17: it may have been in use since the backup. With another time, hosts refuse the files that they have.
+                volume.pending_since = Some(now);
+            } else {
+                volume.is_formatted = true;
+            }
+        }
         for snapshot in self.volumes.iter_mut().filter_map(|volume| volume.snapshot.as_mut()) {
             snapshot.restore = snapshot.restore.map(|_| Restore::Unknown);
         }

@@ -2,6 +2,8 @@
 
 #[path = "volumes/backups.rs"]
 mod backups;
+#[path = "volumes/growth.rs"]
+mod growth;
 #[path = "volumes/operations.rs"]
 mod operations;
 #[path = "volumes/probes.rs"]

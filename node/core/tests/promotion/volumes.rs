@@ -11,7 +11,7 @@ use muster_core::volume::rules::{Rules, Sound};
 
 use self::faults::Fault::{
     self, AcceptLoss, Delay, DiskFailure, GracefulDisconnect, Isolation, Lag, LastingSuspension, LinkLoss,
-    PlacementLoss, Reboot, Recovery, Replacement, Restart, Rollback, Suspension,
+    PlacementLoss, Reattachment, Reboot, Recovery, Replacement, Restart, Rollback, Suspension,
 };
 use self::faults::{EMPTY_IS_CURRENT, FORMATTED_AGAIN, LOST_WRITE, ONLY_COPY_REPLACED};
 use self::search::{Faults, Search, Violation};
@@ -75,6 +75,8 @@ without! {
     TrustsBackup: RECOVERY_DISTRUSTS;
     OneHostCompares: COMPARISON_NEEDS_BOTH;
     ReconnectsAfterRollback: ROLLBACK_SEPARATES;
+    CopiesStaleSingleCopy: SECOND_COPY_NEEDS_SOURCE;
+    TrustsSingleCopy: DISTRUSTS_SINGLE_COPY;
 }
 
 fn assert_safe<R: Rules>(faults: Faults<'_>, is_strict: bool) -> Search<R> {
@@ -110,6 +112,43 @@ fn assert_caught<R: Rules>(flaw: Option<Flaw>, faults: &[Fault], expected: &str)
 fn no_acknowledged_write_is_lost_and_the_service_runs_again() {
     if let Some(trace) = assert_safe::<Sound>(any_faults(), false).stuck() {
         panic!("the service never runs on two current copies after:\n{trace}");
+    }
+}
+
+#[test]
+fn a_single_copy_gets_a_second_one_without_losing_a_write() {
+    let search = Search::<Sound>::run_with_copies(1, None, any_faults(), false);
+    let mut search = search.unwrap_or_else(|Violation { kind, trace }| panic!("{kind}:\n{trace}"));
+    println!("no violation in {} states", search.states());
+    if let Some(trace) = search.stuck() {
+        panic!("the service never runs on two current copies after:\n{trace}");
+    }
+}
+
+#[test]
+fn every_mutant_of_the_rules_for_a_single_copy_is_caught() {
+    fn violation<R: Rules>(faults: &[Fault]) -> Option<&'static str> {
+        let Violation { kind, trace } =
+            Search::<R>::run_with_copies(1, None, Faults::Sequence(faults), false).err()?;
+        print!("{}: {kind}\n{trace}", name::<R>());
+        Some(kind)
+    }
+
+    // The second copy has served alone, and the backup does not know it.
+    let forgotten_failover = [Reboot, Recovery];
+    assert_eq!(violation::<ReplacementIsCurrent>(&[]), Some(EMPTY_IS_CURRENT));
+    assert_eq!(violation::<TrustsSingleCopy>(&[PlacementLoss, Recovery]), Some(LOST_WRITE));
+    assert_eq!(violation::<CopiesStaleSingleCopy>(&forgotten_failover), Some(LOST_WRITE));
+    assert_eq!(violation::<Sound>(&forgotten_failover), None);
+}
+
+#[test]
+fn both_hosts_can_attach_their_copies_again_for_an_added_volume() {
+    for last in [LinkLoss, Reboot, Lag] {
+        let faults = [PlacementLoss, Reattachment, Reattachment, last];
+        if let Some(trace) = assert_safe::<Sound>(Faults::Sequence(&faults), false).stuck() {
+            panic!("the service never runs on two current copies after:\n{trace}");
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use muster_core::id::ServiceName;
 use muster_core::volume::host::{Directive, Step, next_step};
-use muster_core::volume::report::Observation;
+use muster_core::volume::report::{Disk, Observation};
 
 use super::protocol::{Change, Resource};
 use super::record::{self, Connection, Record};
@@ -22,8 +22,9 @@ const DEMOTION_PAUSE: Duration = Duration::from_millis(50);
 /// Whether a resource in this state can and should grow.
 #[must_use]
 pub fn needs_resize(resource: &Resource, seen: &Observation) -> bool {
+    let is_usable_alone = resource.directive.is_single && seen.disk == Disk::UpToDate;
     seen.is_primary
-        && seen.is_in_sync()
+        && (seen.is_in_sync() || is_usable_alone)
         && resource.volumes.iter().any(|volume| kernel::device_bytes(volume.minor) < volume.agreed_bytes)
 }
 
@@ -50,9 +51,10 @@ pub(super) fn change(change: &Change, agent: &Path) -> Result<(), VolumeError> {
             Some(_) | None => Err(VolumeError("the copy is not attached".to_owned())),
         },
         Change::Down(service) => with_record(service, |record, seen| match seen.holder {
+            // A holder that has not promoted it waits for the new resource.
+            _ if !seen.is_primary => drbd::down(record),
             Some(_) => Err(VolumeError(format!("the previous volumes of {service} are still mounted"))),
-            None if seen.is_primary => give_up(record),
-            None => drbd::down(record),
+            None => give_up(record),
         }),
     }
 }
@@ -73,7 +75,7 @@ fn take_step(resource: &Resource, secret: Option<&str>, agent: &Path) -> Result<
         let attaches = next_step(&resource.directive, &Observation::default()) == Some(Step::Attach);
         return if attaches { drbd::attach(resource, agent).map(|()| true) } else { Ok(false) };
     };
-    if record.name != resource.name {
+    if !record.matches(resource) {
         return Err(VolumeError(format!("the previous copy of the volumes of {service} is still attached")));
     }
     let seen =
@@ -90,6 +92,7 @@ fn take_step(resource: &Resource, secret: Option<&str>, agent: &Path) -> Result<
         }
         Some(Step::Disconnect) => drbd::disconnect(&record)?,
         Some(Step::Initialize) => return drbd::initialize(&record).map(|()| false),
+        Some(Step::InitializeAlone) => drbd::initialize_alone(&record)?,
         Some(Step::Demote | Step::Abandon) => give_up(&record)?,
     }
     Ok(true)

@@ -136,6 +136,11 @@ pub(super) fn initialize(record: &Record) -> Result<(), VolumeError> {
     for_minors(record, &["new-current-uuid", "--clear-bitmap"], |minor| minor.disk == Disk::Inconsistent)
 }
 
+/// V16. The forced promotion records in the metadata that the peer is outdated, so no later one needs the handler.
+pub(super) fn initialize_alone(record: &Record) -> Result<(), VolumeError> {
+    for_minors(record, &["primary", "--force"], |minor| minor.disk == Disk::Inconsistent)
+}
+
 /// Without the peer, this returns only after the handler has.
 pub(super) fn promote(record: &Record, force: bool) -> Result<(), VolumeError> {
     let command: &[&str] = if force { &["primary", "--force"] } else { &["primary"] };
@@ -180,15 +185,12 @@ fn abandoned_marker(name: &super::protocol::CopyName) -> PathBuf {
 
 /// Grows the devices to their agreed sizes. Both hosts have filled the new space with zeros.
 pub(super) fn resize(resource: &Resource) -> Result<(), VolumeError> {
+    // Without a peer, DRBD would keep the size that the peer last had. A later second copy is filled in full.
+    let assumption = if resource.directive.is_single { "--assume-peer-has-space" } else { "--assume-clean" };
     let mut small = resource.volumes.iter().filter(|it| kernel::device_bytes(it.minor) < it.agreed_bytes);
     small.try_for_each(|volume| {
         pool::open(&resource.pool, &resource.name, volume.minor)?;
-        setup_to_end(&[
-            "resize",
-            &volume.minor.to_string(),
-            &size_option(volume.agreed_bytes),
-            "--assume-clean",
-        ])
+        setup_to_end(&["resize", &volume.minor.to_string(), &size_option(volume.agreed_bytes), assumption])
     })
 }
 

@@ -78,7 +78,7 @@ fn find_copy(service: &ServiceName) -> Attempt<(Record, Resource)> {
     let not_attached = || Ok(Err(format!("the copy is not attached; see 'musterctl volume show {service}'")));
     let Some(record) = Record::read(service)? else { return not_attached() };
     match agent::ask(&record, &Question::Resource(service.clone()), || true) {
-        Answer::Resource(resource) if resource.name == record.name => Ok(Ok((record, *resource))),
+        Answer::Resource(resource) if record.matches(&resource) => Ok(Ok((record, *resource))),
         Answer::Resource(_) | Answer::Done => not_attached(),
         Answer::Wait(why) => Ok(Err(why)),
         Answer::Refused(why) => Err(VolumeError(why)),
@@ -139,7 +139,7 @@ impl Order {
             Err(why) => return Ok(Err(why)),
         };
         let _lock = record::lock(service)?;
-        let Some(record) = Record::read(service)?.filter(|record| record.name == resource.name) else {
+        let Some(record) = Record::read(service)?.filter(|record| record.matches(&resource)) else {
             return Ok(Err("the copy is not attached".to_owned()));
         };
         handler::remove_host_name(service)?;

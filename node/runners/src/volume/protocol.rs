@@ -2,6 +2,7 @@
 
 use muster_core::id::{Generation, Revision, ServiceName, VolumeName};
 use muster_core::spec::volume::FileSystem;
+use muster_core::time::Timestamp;
 use muster_core::volume::Endpoint;
 use muster_core::volume::host::Directive;
 use muster_core::volume::report::{Pool, VolumeReport};
@@ -30,6 +31,9 @@ pub struct Resource {
     pub name: CopyName,
     /// Its volumes, in the order of their minors.
     pub volumes: Vec<Volume>,
+    /// V17: the volumes that only have to be created in the pool.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pending: Vec<PendingVolume>,
     /// The TCP port of the replication.
     pub port: u16,
     /// This host.
@@ -41,6 +45,22 @@ pub struct Resource {
     pub mark: u64,
     /// V13: the request for a snapshot of each volume.
     pub kept: Option<Revision>,
+}
+
+/// V17: a volume that is not yet part of the DRBD resource, and therefore has no data on any host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingVolume {
+    /// The volume.
+    pub volume: Volume,
+    /// When it was added. Both hosts derive DRBD's generation identifier from this.
+    pub since: Timestamp,
+}
+
+impl Resource {
+    /// The volumes that must exist in the pool.
+    pub fn allocated_volumes(&self) -> impl Iterator<Item = &Volume> {
+        self.volumes.iter().chain(self.pending.iter().map(|pending| &pending.volume))
+    }
 }
 
 /// One volume of a copy.

@@ -96,6 +96,13 @@ impl Record {
         write_json(&path(&self.name.service, "json"), self)
     }
 
+    /// Whether it is this copy, with exactly its volumes. An added volume needs a new resource (V17).
+    #[must_use]
+    pub fn matches(&self, resource: &Resource) -> bool {
+        self.name == resource.name
+            && self.minors.iter().eq(resource.volumes.iter().map(|volume| &volume.minor))
+    }
+
     /// The state of the resource.
     ///
     /// # Errors

@@ -84,8 +84,8 @@ fn of_loss(status: &Status, worst: pb::PlanReply) -> Vec<(Finding, Item)> {
     let mut skipped = services_with(status, &known);
     // The result must not depend on whether a job happens to be running.
     skipped.extend(status.services.iter().filter(|it| it.job.is_some()).map(|job| job.name.as_str()));
-    // A service that is pinned to its data, or needs both copies of its volumes, is not expected to fail over.
-    let by_choice = [kind::LOCAL_DATA, kind::VOLUME_NEEDS_BOTH];
+    // A service that is pinned to its data, needs both copies of its volumes or has only one is not expected to fail over.
+    let by_choice = [kind::LOCAL_DATA, kind::VOLUME_NEEDS_BOTH, kind::VOLUME_SINGLE_COPY];
     let pinned = status.cluster.problems.iter().filter(|it| it.advisory && by_choice.contains(&&*it.kind));
     skipped.extend(pinned.filter_map(|problem| problem.service.as_deref()));
     let describe = |item: Item| {

@@ -66,6 +66,7 @@ fn set_to_proto(service: &ServiceName, set: &VolumeSet) -> v1::StoredVolumeSet {
         wanted_bytes: volume.wanted_bytes,
         agreed_bytes: volume.agreed_bytes,
         formatted: volume.is_formatted,
+        pending_since_ms: volume.pending_since.map(|since| since.0),
         snapshot: volume.snapshot.map(|it| v1::StoredVolumeSnapshot {
             request: it.request.0,
             node: it.node.0,
@@ -144,6 +145,7 @@ fn volume_from_proto(volume: &v1::StoredVolume) -> Result<Volume, DecodeError> {
         wanted_bytes: volume.wanted_bytes,
         agreed_bytes: volume.agreed_bytes,
         is_formatted: volume.formatted,
+        pending_since: volume.pending_since_ms.map(Timestamp),
         snapshot: volume.snapshot.map(snapshot).transpose()?,
     })
 }

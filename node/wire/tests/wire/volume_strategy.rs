@@ -195,6 +195,7 @@ fn volume() -> BoxedStrategy<Volume> {
             wanted_bytes,
             agreed_bytes,
             is_formatted,
+            pending_since: snapshot.map(|it| it.time),
             snapshot,
         })
         .boxed()

@@ -1,5 +1,5 @@
 //! Keeps a rollout that is paused, or waits on its canaries or a release command, from spreading: new placements run the previous
-//! version. They also do so while no host has the new images, so that a failover does not wait for a registry.
+//! version. They also do so while no host has the new images or an added volume is not ready, so that a failover waits for neither.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ impl State {
         let waits = service.is_paused()
             || service.awaits_release()
             || service.waits_after(updated.take(canary).count())
-            || (service.progress.awaits_images && self.needs_host(slot) && self.all_lack_images(service));
+            || (service.progress.awaits_images && self.needs_host(slot) && self.cannot_start(service));
         waits.then_some(fallback)
     }
 
@@ -30,6 +30,14 @@ impl State {
     fn needs_host(&self, slot: &SlotId) -> bool {
         let current = self.slots.get(slot).and_then(Slot::current).filter(|p| p.session.is_some());
         current.and_then(|p| self.nodes.get(&p.node)).is_none_or(|node| node.drain.is_some())
+    }
+
+    /// Whether no host could start the current version now.
+    fn cannot_start(&self, service: &Service) -> bool {
+        let set = self.volumes.sets.get(&service.spec.name);
+        let adding = set.filter(|set| set.pending_volume_of(&service.spec).is_some());
+        adding.is_some_and(|set| self.addition_obstacle(&service.spec, set).is_some())
+            || self.all_lack_images(service)
     }
 
     /// Whether suitable hosts have reported on the current version, and each of them lacks one of its images.
@@ -52,6 +60,12 @@ impl State {
         let mut images = service.spec.containers().map(|container| service.current().reference(container));
         images.any(|image| old.spec.containers().all(|container| old.reference(container) != image))
             && placed.all(|p| !service.declaration_of(p).needs_rollout(old.spec))
+    }
+
+    /// Whether the current version has a further volume, which its hosts must first allocate.
+    fn adds_volume(&self, service: &Service, old: Version<'_>) -> bool {
+        let is_growing = !old.spec.volumes.is_empty() && service.spec.volumes.len() > old.spec.volumes.len();
+        is_growing && self.has_features(features::LEVEL_19_ADDED_VOLUMES)
     }
 
     /// The revision that the rollout of `spec` falls back to. Call it before `spec` replaces the service's spec.
@@ -89,7 +103,7 @@ impl State {
         let old = fallback.and_then(|made| service.former_version(made));
         let awaits_images = self.has_features(features::LEVEL_16_IMAGE_FALLBACK)
             && service.job.is_none()
-            && old.is_some_and(|old| self.needs_new_images(service, old));
+            && old.is_some_and(|old| self.needs_new_images(service, old) || self.adds_volume(service, old));
         let Some(service) = self.services.get_mut(name).map(Arc::make_mut) else { return };
         service.progress.fallback = fallback;
         service.progress.awaits_images = awaits_images;

@@ -1,5 +1,6 @@
 //! Applies the commands about volumes, and keeps their records in line with the service specs and the nodes.
 
+mod growth;
 mod operator;
 mod restores;
 mod snapshots;
@@ -193,8 +194,7 @@ impl State {
         }
         let before = set.clone();
         set.observe::<Sound>(node, report, self.is_placed(service, node, report.seen.holder), self.now);
-        let has_all =
-            |report: &CopyReport| before.volumes.iter().all(|volume| report.volume(&volume.name).is_some());
+        let has_all = |report: &CopyReport| !before.has_lost_files(report);
         for copy in set.copies.iter_mut().filter(|copy| copy.id.node == node) {
             copy.is_allocated |= has_all(report);
             (copy.mark, copy.report) = (copy.mark.max(report.mark), Some(report.clone()));
@@ -236,7 +236,8 @@ impl State {
             (it.session, it.seen.disk, it.seen.was_abandoned, it.seen.is_rolled_back, it.error.clone())
         };
         let known = before.copy_on(node).and_then(|copy| copy.report.as_ref());
-        Ok(if known.map(scheduled_by) != Some(scheduled_by(report)) {
+        let awaits_allocation = set.pending_volumes().next().is_some() && before != *set;
+        Ok(if awaits_allocation || known.map(scheduled_by) != Some(scheduled_by(report)) {
             Effect::TOPOLOGY
         } else if before == *set {
             Effect::NONE
@@ -317,6 +318,7 @@ impl State {
                     .insert(service, Arc::new(VolumeSet { moving: None, ..VolumeSet::clone(&set) }));
             }
         }
+        self.grow_volume_sets(events);
         if !self.volumes.is_used() && !self.volumes.pools.is_empty() {
             self.volumes.pools.clear();
         }
@@ -333,13 +335,19 @@ impl State {
         if !declared.wanted || self.is_held() || awaits_restore {
             return;
         }
-        let Some(nodes) = Choice::new(self, service, set).pair() else { return };
-        let copies = nodes.map(|node| VolumeCopy::new(CopyId { node, number: self.revision }, self.now));
-        let set = self.with_new_history(VolumeSet { copies: copies.into(), ..set.clone() });
+        let Some(nodes) = Choice::new(self, service, set).first_hosts() else { return };
+        let set = self.with_new_history(VolumeSet { copies: self.new_copies(&nodes), ..set.clone() });
         self.volumes.sets.insert(service.clone(), Arc::new(set));
-        let [first, second] = nodes.map(|node| self.name_of(node));
-        let message = format!("the volumes of {service} are being created on {first} and {second}");
+        let message = format!("the volumes of {service} are being created on {}", self.hosts_text(&nodes));
         events.push(self.service_event(EventKind::VolumeChanged, service, message));
+    }
+
+    fn new_copies(&self, nodes: &[NodeId]) -> Vec<VolumeCopy> {
+        nodes.iter().map(|&node| VolumeCopy::new(CopyId { node, number: self.revision }, self.now)).collect()
+    }
+
+    fn hosts_text(&self, nodes: &[NodeId]) -> String {
+        nodes.iter().map(|node| self.name_of(*node)).collect::<Vec<_>>().join(" and ")
     }
 
     /// Refuses to remove a node that has the only current copy of a volume, unless an administrator has given up its host.
@@ -349,6 +357,10 @@ impl State {
     pub fn check_keeps_volumes(&self, node: NodeId) -> Result<(), Refusal> {
         let is_last = |set: &VolumeSet| set.current_count() == 1 && set.allows_placement::<Sound>(node);
         match self.volumes.sets.iter().find(|(_, set)| is_last(set)) {
+            Some((service, set)) if set.single_copy().is_some() => Err(refusal(
+                service,
+                format!("{} has the only copy; add a host that can store a second one", self.name_of(node)),
+            )),
             Some((service, _)) => Err(refusal(
                 service,
                 format!(

@@ -54,7 +54,7 @@ fn the_names_and_types_of_existing_volumes_cannot_change() {
     assert_refused(world.put(other.clone()), "has the type ext4, which cannot be changed");
     other.volumes[0].name = VolumeName::new("logs").unwrap();
     other.tasks[0].mounts = vec![mount(Device::Volume(other.volumes[0].name.clone()))];
-    assert_refused(world.put(other), "volume logs cannot be added to the existing ones (data)");
+    assert_refused(world.put(other), "volume logs would be empty, and the file lacks volume data");
 }
 
 #[test]

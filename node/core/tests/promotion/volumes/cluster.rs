@@ -127,7 +127,7 @@ impl Cluster {
 }
 
 impl<R: Rules> Model<R> {
-    /// Two copies that have just been allocated.
+    /// Copies that have just been allocated.
     pub fn start() -> Cluster {
         let (disk, history) = (Disk::Inconsistent, History::Blank);
         let stored = Stored {
@@ -188,6 +188,7 @@ impl<R: Rules> Model<R> {
                 }
             };
             take(&mut |after| self.converge(after, host));
+            take(&mut |after| self.add_copy(after, host));
             take(&mut |after| self.commit(after, host, cluster.report(host)).ok().and(Some("reports")));
             take(&mut |after| after.hosts[host].lag.take().and(Some("catches up with the log")));
             if !cluster.hosts[host].stays_frozen() {
@@ -207,6 +208,22 @@ impl<R: Rules> Model<R> {
                 take(&mut |after| self.replicate(after, host, false));
             }
         }
+    }
+
+    /// V16. The second copy goes to the first host that has never had one.
+    fn add_copy(&mut self, cluster: &mut Cluster, host: usize) -> Option<&'static str> {
+        let is_unused = |host: &usize| {
+            let own = &cluster.drbd.0[*host];
+            own.link == Link::Unconfigured
+                && own.stored.disk == Disk::Inconsistent
+                && own.stored.history == History::Blank
+        };
+        let is_single = self.records.get(cluster.record).set.single_copy().is_some();
+        if !is_single || (1..HOSTS).find(is_unused) != Some(host) {
+            return None;
+        }
+        self.commit(cluster, host, Change::AddCopy).ok()?;
+        Some("joins, and gets the second copy")
     }
 
     fn schedule(&self, cluster: &mut Cluster, host: usize) -> Option<&'static str> {
@@ -278,6 +295,10 @@ impl<R: Rules> Model<R> {
             }
             Step::Disconnect => drbd.disconnect(host, Link::StandAlone, self.flaw),
             Step::Initialize => drbd.synchronize(host, drbd.partner(host)?),
+            Step::InitializeAlone => {
+                let own = &mut drbd.0[host];
+                (own.disk, own.peer_disk, own.is_primary) = (Disk::UpToDate, Disk::Outdated, true);
+            }
             Step::Demote => (drbd.0[host].is_primary, drbd.0[host].handler) = (false, Handler::Idle),
             Step::Abandon => self.abandon(cluster, host),
         }
@@ -288,6 +309,7 @@ impl<R: Rules> Model<R> {
             Step::Connect { discard: false } => "waits for its peer",
             Step::Disconnect => "disconnects",
             Step::Initialize => "declares the new copies identical",
+            Step::InitializeAlone => "forces the promotion of its new copy",
             Step::Demote => "demotes",
             Step::Abandon => "abandons the suspended writes",
         })

@@ -28,10 +28,12 @@ pub enum Fault {
     Lag,
     Replacement,
     AcceptLoss,
-    /// `muster recover` from a backup that has the present copies.
+    /// `muster recover` from a backup that has the present copies, or only the single one with which the set began.
     Recovery,
     /// A host starts from an older image of its disk, in the worst case with the same metadata. The other copy has all writes.
     Rollback,
+    /// V17: a secondary removes its resource and attaches it again, with a further volume. Its holder and its agent continue.
+    Reattachment,
     /// The guard freezes the tasks. The session may then close without a further fault.
     Suspension,
     /// The session of a primary with a current peer closes, and its tasks stay frozen for ever.
@@ -97,6 +99,11 @@ impl<R: Rules> Model<R> {
                     cluster.end_placement();
                 }
                 "FAULT: reboots"
+            }
+            Fault::Reattachment if !seen.is_primary => {
+                cluster.drbd.down(host);
+                cluster.hosts[host].was_abandoned = false;
+                "FAULT: removes its resource to add a volume"
             }
             Fault::PlacementLoss if cluster.placed == Some(host) => {
                 cluster.end_placement();
@@ -268,7 +275,10 @@ impl<R: Rules> Model<R> {
                 return Some(EMPTY_IS_CURRENT);
             }
             is_in_use |= own.stored.has_all_writes && copy.is_some();
-            is_kept |= own.stored.has_all_writes && set.retired.iter().any(|id| id.node == node(host));
+            // A host never deletes a copy that a recovered record does not know.
+            let is_unrecorded = copy.is_none() && set.single_copy().is_some();
+            is_kept |= own.stored.has_all_writes
+                && (is_unrecorded || set.retired.iter().any(|id| id.node == node(host)));
         }
         match (is_in_use || !cluster.has_data, is_kept) {
             (false, false) => Some(LOST_WRITE),

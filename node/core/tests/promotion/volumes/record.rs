@@ -39,6 +39,7 @@ pub enum Change {
     BeginFormat { is_placed: bool },
     FinishFormat { is_placed: bool },
     Replace,
+    AddCopy,
     AcceptLoss,
     Recover,
 }
@@ -59,10 +60,11 @@ pub struct Records<R> {
 }
 
 impl<R: Rules> Records<R> {
-    /// The record of two new copies.
+    /// The record of the new copies.
     pub const FIRST: RecordId = RecordId(0);
 
-    pub fn new() -> Self {
+    /// The set begins with so many copies.
+    pub fn new(count: usize) -> Self {
         let volume = Volume {
             name: VolumeName::new("data").unwrap(),
             file_system: FileSystem::Ext4,
@@ -70,11 +72,12 @@ impl<R: Rules> Records<R> {
             agreed_bytes: 1,
             is_formatted: false,
             snapshot: None,
+            pending_since: None,
         };
         let copies =
-            [0, 1].map(|host| VolumeCopy::new(CopyId { node: node(host), number: number(host) }, NOW));
+            (0..count).map(|host| VolumeCopy::new(CopyId { node: node(host), number: number(host) }, NOW));
         let mut records = Self { entries: Vec::new(), changes: FastMap::default(), rules: PhantomData };
-        records.store(VolumeSet { copies: copies.into(), ..VolumeSet::new(0, vec![volume]) });
+        records.store(VolumeSet { copies: copies.collect(), ..VolumeSet::new(0, vec![volume]) });
         records
     }
 
@@ -121,8 +124,12 @@ impl<R: Rules> Records<R> {
         let position = self.entries.iter().position(|entry| entry.set == set).unwrap_or_else(|| {
             let directive = |host| {
                 // The key names the peer's host.
-                let peer = u8::try_from(set.peer_of(node(host))?.id.node.0).unwrap();
-                set.directive(node(host), None, Some(Endpoint { address: [0; 4].into(), key: [peer; 32] }))
+                let peer = set.peer_of(node(host)).map(|peer| u8::try_from(peer.id.node.0).unwrap());
+                set.directive(
+                    node(host),
+                    None,
+                    peer.map(|peer| Endpoint { address: [0; 4].into(), key: [peer; 32] }),
+                )
             };
             self.entries.push(Entry { directives: std::array::from_fn(directive), set });
             self.entries.len() - 1
@@ -150,6 +157,10 @@ fn apply<R: Rules>(set: &mut VolumeSet, from: NodeId, change: Change) -> Result<
         }
         Change::Replace => {
             set.replace::<R>(from, CopyId { node: node(SPARE), number: number(SPARE) }, NOW)?
+        }
+        Change::AddCopy => {
+            let host = usize::try_from(from.0).unwrap();
+            set.add_copy::<R>(CopyId { node: from, number: number(host) }, NOW)?;
         }
         Change::AcceptLoss => set.accept_loss::<R>(from, NOW),
         Change::Recover => set.distrust::<R>(NOW),

@@ -76,8 +76,18 @@ pub struct Search<R> {
 
 impl<R: Rules> Search<R> {
     pub fn run(flaw: Option<Flaw>, faults: Faults<'_>, is_strict: bool) -> Result<Self, Violation> {
+        Self::run_with_copies(2, flaw, faults, is_strict)
+    }
+
+    /// The volume begins with so many copies.
+    pub fn run_with_copies(
+        copies: usize,
+        flaw: Option<Flaw>,
+        faults: Faults<'_>,
+        is_strict: bool,
+    ) -> Result<Self, Violation> {
         let mut search = Self {
-            model: Model { records: Records::new(), flaw },
+            model: Model { records: Records::new(copies), flaw },
             is_strict,
             visits: vec![Visit { cluster: Model::<R>::start(), parent: 0, host: 0, step: "" }],
             positions: FastMap::default(),
@@ -187,8 +197,14 @@ impl<R: Rules> Search<R> {
             && copies()
                 .all(|it| it.disk != Disk::UpToDate && !matches!(it.disk, Disk::Diskless | Disk::Unknown))
             && copies().any(|it| it.stored.history == History::Blank);
+        // V16: after a recovery, an operator has to promote a single copy.
+        let is_distrusted = set.is_initialized && set.single_copy().is_some_and(|copy| !copy.is_current());
         // V11: replacements are faults in this model.
-        (set.current_count() == 2 && (0..HOSTS).any(serves)) || set.has_rollback() || is_split || lacks_source
+        (set.current_count() == 2 && (0..HOSTS).any(serves))
+            || is_distrusted
+            || set.has_rollback()
+            || is_split
+            || lacks_source
     }
 
     fn trace(&self, end: usize) -> String {

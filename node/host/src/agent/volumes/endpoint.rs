@@ -103,6 +103,7 @@ mod tests {
             mark: 0,
             kept: None,
             endpoint: own.0.endpoint,
+            pending: Vec::new(),
             directive: Directive { peer, ..Directive::default() },
         };
         own.0.secret(&resource).unwrap()

@@ -58,7 +58,8 @@ pub(super) async fn keep(host: &Host) {
 fn is_unfinished(request: &Provision, result: &Provisioned) -> bool {
     let mut copies = result.copies.iter().filter(|copy| copy.error.is_none());
     copies.any(|copy| {
-        let mut wanted = request.copies.iter().filter(|it| it.name == copy.name).flat_map(|it| &it.volumes);
+        let mut wanted =
+            request.copies.iter().filter(|it| it.name == copy.name).flat_map(|it| it.allocated_volumes());
         wanted.any(|wanted| {
             !copy.volumes.iter().any(|it| it.name == wanted.name && it.allocated_bytes >= wanted.wanted_bytes)
         })

@@ -13,7 +13,7 @@ use muster_core::volume::Endpoint;
 use muster_core::volume::report::{Observation, Usage};
 use muster_runners::volume::Mounted;
 use muster_runners::volume::kernel::{self, Kernel};
-use muster_runners::volume::protocol::{CopyName, Resource, Volume};
+use muster_runners::volume::protocol::{CopyName, PendingVolume, Resource, Volume};
 use muster_runners::volume::record::{self, Record};
 use muster_runners::volume::write_probe::WriteProbe;
 use tokio::time::Instant;
@@ -79,7 +79,7 @@ impl View {
     /// The kernel's resource for the wanted copy of a service.
     pub fn attached(&self, service: &ServiceName) -> Option<&Found> {
         let wanted = self.wanted.get(service)?;
-        self.found.get(service).filter(|found| found.record.name == wanted.name)
+        self.found.get(service).filter(|found| found.record.matches(wanted))
     }
 }
 
@@ -118,7 +118,7 @@ pub(super) fn resource(
     let peer = set.peer_of(node).map(|peer| peer.id.node).filter(|peer| is_wanted(*peer));
     let peer = peer.and_then(|peer| state.volumes.pools.get(&peer)?.endpoint);
     let placement = placement.filter(|placement| placement.phase == Phase::Active);
-    let volumes = set.minors().map(|(minor, volume)| {
+    let describe = |minor, volume: &muster_core::volume::Volume| {
         let import =
             state.volumes.imports.get(&VolumeId { service: service.clone(), volume: volume.name.clone() });
         Volume {
@@ -135,11 +135,21 @@ pub(super) fn resource(
                 .filter(|snapshot| snapshot.node == node)
                 .map(|snapshot| snapshot.request),
         }
-    });
+    };
+    let mut volumes = Vec::new();
+    let mut pending = Vec::new();
+    for (minor, volume) in set.minors() {
+        match volume.pending_since {
+            Some(since) => pending.push(PendingVolume { volume: describe(minor, volume), since }),
+            None => volumes.push(describe(minor, volume)),
+        }
+    }
+
     Some(Resource {
         pool: settings.pool.clone(),
         name,
-        volumes: volumes.collect(),
+        volumes,
+        pending,
         port: set.port(),
         kept: set.kept_of(set.copy_on(node)?).map(|kept| kept.request),
         mark: set.copy_on(node)?.mark,

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 use super::metadata;
 use super::name::{Kind, Part};
 use super::store::{self, Entries, Extent, Store};
-use crate::volume::protocol::{CopyName, Resource, Volume};
+use crate::volume::protocol::{CopyName, PendingVolume, Resource, Volume};
 use crate::volume::{VolumeError, snapshot};
 
 /// Brings a copy in line with its request, unless the pool is not `usable`. Returns the volumes that exist, and the first error.
@@ -39,8 +39,35 @@ pub(super) fn provide(
             kept,
         })
     };
-    let volumes = resource.volumes.iter().zip(snapshots).filter_map(report).collect();
-    (volumes, allocated.and(refreshed).err())
+    let mut volumes: Vec<_> = resource.volumes.iter().zip(snapshots).filter_map(report).collect();
+    let mut error = allocated.and(refreshed.clone()).err();
+
+    for pending in &resource.pending {
+        let Some(found) = report((&pending.volume, [None, None])) else { continue };
+        match check_unused(store, resource, pending) {
+            Ok(()) => volumes.push(found),
+            Err(refusal) => error = error.or(Some(refusal)),
+        }
+    }
+    (volumes, error)
+}
+
+/// V17: DRBD's generation identifier of an added volume. The lowest bit stands for the role, and 4 for new metadata.
+fn first_generation(pending: &PendingVolume) -> u64 {
+    pending.since.0.saturating_add(1) << 8
+}
+
+/// V10: checks that the existing files of a pending volume were created for this addition, and not before a recovery.
+fn check_unused(store: &dyn Store, resource: &Resource, pending: &PendingVolume) -> Result<(), VolumeError> {
+    let [(meta, _), (data, _)] = wanted(resource, &pending.volume);
+    let history = metadata::history(&store.activate(&meta)?, String::new());
+    if history.is_some_and(|history| history.current == first_generation(pending)) {
+        return Ok(());
+    }
+    Err(VolumeError(format!(
+        "{} may hold data from before a recovery; copy the files that you need, then delete it and {meta}",
+        store.path(&data).display()
+    )))
 }
 
 /// Deletes all parts of a copy.
@@ -68,9 +95,16 @@ fn wanted(resource: &Resource, volume: &Volume) -> [(Part, u64); 2] {
         .map(|(kind, bytes)| (Part::new(&resource.name, volume.minor, kind), bytes))
 }
 
+/// The pending volume to which a part belongs.
+fn pending_of<'a>(resource: &'a Resource, part: &Part) -> Option<&'a PendingVolume> {
+    let has_part =
+        |pending: &&PendingVolume| wanted(resource, &pending.volume).iter().any(|(own, _)| own == part);
+    resource.pending.iter().find(has_part)
+}
+
 fn allocate(store: &dyn Store, resource: &Resource, deadline: Instant) -> Result<(), VolumeError> {
     let mut parts: Vec<(Part, u64)> =
-        resource.volumes.iter().flat_map(|volume| wanted(resource, volume)).collect();
+        resource.allocated_volumes().flat_map(|volume| wanted(resource, volume)).collect();
     let entries = store.list()?;
     parts.retain(|(part, bytes)| entries.get(&part.to_string()).is_none_or(|extent| extent.usable < *bytes));
     if parts.is_empty() {
@@ -86,7 +120,17 @@ fn allocate(store: &dyn Store, resource: &Resource, deadline: Instant) -> Result
             break;
         }
         if is_new && part.kind == Kind::Meta {
-            metadata::create(&store.path(&target))?;
+            let path = store.path(&target);
+            metadata::create(&path)?;
+            if let Some(pending) = pending_of(resource, &part) {
+                let bytes = pending.volume.agreed_bytes;
+                metadata::mark_in_sync(
+                    &path,
+                    first_generation(pending),
+                    bytes,
+                    resource.directive.is_single,
+                )?;
+            }
         }
         if is_new {
             store.publish(&part)?;
@@ -105,7 +149,8 @@ fn check(
     let find = |part: &Part| entries.get(&part.to_string()).copied();
     let (service, pool) = (&resource.name.service, &resource.pool);
     if resource.directive.is_allocated
-        && let Some((lost, _)) = parts.iter().find(|(part, _)| find(part).is_none())
+        && let Some((lost, _)) =
+            parts.iter().find(|(part, _)| find(part).is_none() && pending_of(resource, part).is_none())
     {
         return Err(VolumeError(format!(
             "{} does not exist; make it available again, or replace this copy with 'musterctl volume move {service} \

@@ -22,6 +22,11 @@ const GENERATIONS_FIELD: u64 = 8;
 /// The position of `flags`, whose lowest bit is `MDF_CONSISTENT`.
 const FLAGS_FIELD: u64 = 56;
 
+/// `MDF_CONSISTENT` and `MDF_WAS_UP_TO_DATE`.
+const HAS_DATA: u32 = 1 | 1 << 4;
+/// `MDF_PEER_OUT_DATED`.
+const PEER_IS_OUTDATED: u32 = 1 << 5;
+
 /// The sizes in a superblock.
 pub(super) struct Recorded {
     /// The size that the DRBD device last had; 0 for a new copy.
@@ -43,6 +48,27 @@ pub(super) fn create(path: &Path) -> Result<(), VolumeError> {
         ["--force", "-", "v08", &path.to_string_lossy(), "flex-external", "create-md"],
     )?;
     File::open(path).and_then(|file| file.sync_all()).map_err(VolumeError::io(path.display()))
+}
+
+/// V17: turns new metadata into that of a device which was in sync at this generation. Both hosts do this for data that is all
+/// zeros. `drbdmeta set-gi` cannot set the size, without which DRBD would mark every block as out of sync.
+pub(super) fn mark_in_sync(
+    path: &Path,
+    generation: u64,
+    bytes: u64,
+    is_single: bool,
+) -> Result<(), VolumeError> {
+    let written = File::options().read(true).write(true).open(path).and_then(|file| {
+        let mut flags = [0; 4];
+        file.read_exact_at(&mut flags, FLAGS_FIELD)?;
+        let flags = u32::from_be_bytes(flags) | HAS_DATA | if is_single { PEER_IS_OUTDATED } else { 0 };
+
+        file.write_all_at(&(bytes / 512).to_be_bytes(), DEVICE_SIZE_FIELD)?;
+        file.write_all_at(&generation.to_be_bytes(), GENERATIONS_FIELD)?;
+        file.write_all_at(&flags.to_be_bytes(), FLAGS_FIELD)?;
+        file.sync_all()
+    });
+    written.map_err(VolumeError::io(path.display()))
 }
 
 /// Reads the sizes in the superblock.

@@ -7,12 +7,13 @@ use std::path::Path;
 
 use muster_core::id::{Revision, ServiceName, VolumeName};
 use muster_core::spec::volume::FileSystem;
+use muster_core::time::Timestamp;
 use muster_core::volume::Endpoint;
 use muster_core::volume::host::Directive;
 use muster_core::volume::report::DataHistory;
 
 use super::*;
-use crate::volume::protocol::{Resource, Volume};
+use crate::volume::protocol::{PendingVolume, Resource, Volume};
 
 const MIB: u64 = 1 << 20;
 
@@ -70,6 +71,7 @@ impl Host {
             pool: pool.clone(),
             name: name(number),
             volumes: vec![volume],
+            pending: Vec::new(),
             port: 7500,
             endpoint: Endpoint { address: Ipv4Addr::LOCALHOST.into(), key: [0; 32] },
             directive: Directive::default(),
@@ -121,6 +123,32 @@ fn sizes(request: &Provision) -> Result<Vec<u64>, String> {
     let copy = run(request).copies.remove(0);
     copy.error
         .map_or_else(|| Ok(copy.volumes.iter().map(|volume| volume.allocated_bytes / MIB).collect()), Err)
+}
+
+#[test]
+fn an_added_volume_is_created_only_while_it_is_pending_and_never_takes_over_older_files() {
+    let Some(host) = Host::new("ext4", "512") else { return };
+    let mut request = host.request(7, 32);
+    assert_eq!(sizes(&request), Ok(vec![32]));
+    request.copies[0].directive.is_allocated = true;
+    let volume = Volume {
+        name: VolumeName::new("logs").unwrap(),
+        minor: 1001,
+        ..request.copies[0].volumes[0].clone()
+    };
+
+    let mut joined = request.clone();
+    joined.copies[0].volumes.push(volume.clone());
+    assert!(sizes(&joined).unwrap_err().contains("does not exist"));
+
+    request.copies[0].pending.push(PendingVolume { volume, since: Timestamp(5) });
+    assert_eq!(sizes(&request), Ok(vec![32, 32]));
+    assert_eq!(sizes(&joined), Ok(vec![32, 32]));
+
+    request.copies[0].pending[0].since = Timestamp(6);
+    let refused = run(&request).copies.remove(0);
+    assert!(refused.error.unwrap().contains("from before a recovery"));
+    assert_eq!(refused.volumes.len(), 1);
 }
 
 #[test]

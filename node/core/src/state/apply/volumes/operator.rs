@@ -82,6 +82,11 @@ impl State {
     ) -> Applied {
         let old = self.name_of(from);
         let refuse = |why: String| Err(refusal(service, why));
+        if set.single_copy().is_some() {
+            return refuse(
+                "there is only one copy; it gets a second one when another host can store it".to_owned(),
+            );
+        }
         let Some(partner) = set.copy_on(from).and(set.peer_of(from)).map(|copy| copy.id.node) else {
             return refuse(format!("{old} has no copy; see 'musterctl volume show {service}'"));
         };
@@ -136,7 +141,7 @@ impl State {
     ) -> Applied {
         let name = self.name_of(node);
         let refuse = |why: String| Err(refusal(service, why));
-        let Some((copy, peer)) = set.copy_on(node).zip(set.peer_of(node)) else {
+        let Some(copy) = set.copy_on(node) else {
             return refuse(format!("{name} has no copy; see 'musterctl volume show {service}'"));
         };
         if set.forced == Some(node) {
@@ -153,17 +158,20 @@ impl State {
         if seen.is_rolled_back && !copy.is_rolled_back {
             return refuse(format!("{name} has not reported the present state of its copy yet; try again"));
         }
-        let other_serves = self
-            .fresh_report(peer)
-            .is_some_and(|it| peer.is_current() && is_complete::<Sound>(false, &it.seen));
+        let serves = |copy: &VolumeCopy| {
+            let report = self.fresh_report(copy);
+            copy.is_current() && report.is_some_and(|it| is_complete::<Sound>(false, &it.seen))
+        };
         if let Some(placement) = self.volume_placement(service) {
             return refuse(format!(
                 "the service is placed on {}; stop it first",
                 self.name_of(placement.node)
             ));
         }
-        if seen.link == Link::Connected || other_serves {
-            let other = self.name_of(peer.id.node);
+        // A single copy that could serve needs no decision either.
+        let alternative = set.peer_of(node).unwrap_or(copy);
+        if seen.link == Link::Connected || serves(alternative) {
+            let other = self.name_of(alternative.id.node);
             return refuse(format!("the copy on {other} is available, so no write has to be lost"));
         }
         set.accept_loss::<Sound>(node, self.now);

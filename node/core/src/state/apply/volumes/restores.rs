@@ -9,7 +9,7 @@ use crate::spec::ServiceSpec;
 use crate::spec::volume::VolumeId;
 use crate::state::{State, features};
 use crate::volume::choice::Choice;
-use crate::volume::{CopyId, Import, VolumeCopy, VolumeSet, staging};
+use crate::volume::{Import, VolumeSet, staging};
 
 /// The most hosts whose objections a refusal lists.
 const MAX_OBJECTIONS: usize = 3;
@@ -33,7 +33,9 @@ impl State {
     /// Identifies the history of a service's volumes, once they are formatted. A failover or a new copy continues it.
     pub(crate) fn volume_data_id(&self, service: &ServiceName) -> Option<String> {
         let (spec, set) = self.declared_set(service).ok()?;
-        set.has_data_of(spec).then(|| format!("volumes-{}", set.history.map_or(0, |begin| begin.0)))
+        // The previous version keeps writing while an added volume is pending.
+        let is_in_use = set.has_data_of(spec) || set.pending_volume_of(spec).is_some();
+        is_in_use.then(|| format!("volumes-{}", set.history.map_or(0, |begin| begin.0)))
     }
 
     /// The host on which snapshots of a service's volumes can be taken now.
@@ -70,7 +72,7 @@ impl State {
         (!hosts.contains(&node) && hosts.iter().any(fits)).then_some("has no copy of the volumes")
     }
 
-    /// Checks that two hosts can store the restored volumes of a service, which need not exist yet.
+    /// Checks that enough hosts can store the restored volumes of a service, which need not exist yet.
     pub(crate) fn check_volume_restore(&self, spec: &ServiceSpec) -> Result<(), String> {
         let service = &spec.name;
         if !self.services.contains_key(service) && self.volumes.sets.contains_key(service) {
@@ -86,13 +88,16 @@ impl State {
         }
         let set = self.set_for_restore(spec);
         let choice = Choice::new(self, service, &set);
-        if choice.awaits_reports() || choice.ranked(None).len() >= 2 {
+        let is_single = choice.allows_single_copy();
+        let needed = if is_single { 1 } else { 2 };
+        if choice.awaits_reports() || choice.ranked(None).len() >= needed {
             return Ok(());
         }
         let objections =
             self.nodes.values().filter_map(|it| Some(format!("; {} {}", it.name, choice.objection(it)?)));
         let objections: String = objections.take(MAX_OBJECTIONS).collect();
-        Err(format!("a restore needs two hosts that can store a new copy of the volumes{objections}"))
+        let hosts = if is_single { "a host" } else { "two hosts" };
+        Err(format!("a restore needs {hosts} that can store a new copy of the volumes{objections}"))
     }
 
     /// Parks the copies of a stopped service, and creates new ones that import the files staged on `node`. Returns false if
@@ -113,46 +118,49 @@ impl State {
         }
         let mut set = self.set_for_restore(spec);
         let choice = Choice::new(self, service, &set);
-        let partner = match self.partner_for_restore(&choice, present, node) {
+        let hosts = match self.hosts_for_restore(&choice, present, node) {
             Err(_) if choice.awaits_reports() => return Ok(false),
-            partner => partner?,
+            hosts => hosts?,
         };
         let pool = self.volume_data(spec, node).pool;
         let staged = format!("{}/{}", staging::root(&pool), staging::entry(service.as_str(), data));
-        set.copies = [node, partner]
-            .map(|node| VolumeCopy::new(CopyId { node, number: self.revision }, self.now))
-            .into();
+        set.copies = self.new_copies(&hosts);
         self.cancel_imports(service);
         for volume in &set.volumes {
             let id = VolumeId { service: service.clone(), volume: volume.name.clone() };
             self.volumes.imports.insert(id, Import { node, source: format!("{staged}/{}", volume.name) });
         }
         self.exchange_sets(service, self.with_new_history(set));
-        let (first, second) = (self.name_of(node), self.name_of(partner));
-        let message = format!("the restored volumes of {service} are being created on {first} and {second}");
+        let message =
+            format!("the restored volumes of {service} are being created on {}", self.hosts_text(&hosts));
         events.push(self.service_event(EventKind::VolumeChanged, service, message));
         Ok(true)
     }
 
-    /// The host of the second new copy. The volumes stay on their hosts if those have the space.
-    fn partner_for_restore(
+    /// The hosts of the new copies. The volumes stay on their hosts if those have the space.
+    fn hosts_for_restore(
         &self,
         choice: &Choice<'_>,
         present: &VolumeSet,
         node: NodeId,
-    ) -> Result<NodeId, String> {
+    ) -> Result<Vec<NodeId>, String> {
         let name = self.name_of(node);
         if let Some(why) =
             self.nodes.get(&node).map_or(Some("was removed".to_owned()), |it| choice.objection(it))
         {
             return Err(format!("the restored files are on {name}, which {why}"));
         }
+        if choice.allows_single_copy() {
+            return Ok(vec![node]);
+        }
+
         let fits =
             |peer: &NodeId| choice.ranked(None).contains(peer) && choice.mismatch(*peer, node).is_none();
         let previous = present.copy_on(node).and(present.peer_of(node)).map(|copy| copy.id.node);
-        previous.filter(fits).or_else(|| choice.best(node, None)).ok_or_else(|| {
+        let partner = previous.filter(fits).or_else(|| choice.best(node, None)).ok_or_else(|| {
             format!("no host can store a new copy of the volumes beside {name}; see 'musterctl volume list'")
-        })
+        })?;
+        Ok(vec![node, partner])
     }
 
     /// Checks that the service could start on its parked copies.

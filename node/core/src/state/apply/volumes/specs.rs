@@ -7,7 +7,7 @@ use crate::id::VolumeName;
 use crate::refusal::Refusal;
 use crate::spec::ServiceSpec;
 use crate::spec::file::Size;
-use crate::spec::volume::VolumeSpec;
+use crate::spec::volume::{MAX_VOLUMES, VolumeSpec};
 use crate::state::{State, features};
 use crate::volume::{MAX_SETS, SIZE_STEP, Volume, VolumeSet};
 
@@ -40,9 +40,15 @@ impl State {
             let Some(set) = self.volumes.sets.get(&spec.name).filter(|set| !set.copies.is_empty()) else {
                 continue;
             };
-            if let Some(why) = spec.volumes.iter().find_map(|volume| mismatch(set, volume)) {
+            if spec.waits_for_both_copies() && set.single_copy().is_some() {
+                let why = "its volumes have only one copy; add a host before you set when_alone = \"wait\"";
+                return Err(refusal(&spec.name, why.to_owned()));
+            }
+            let may_add = self.has_features(features::LEVEL_19_ADDED_VOLUMES);
+            if let Some(why) = spec.volumes.iter().find_map(|volume| mismatch(set, volume, may_add)) {
                 return Err(refusal(&spec.name, why));
             }
+            self.check_added_volumes(spec, set).map_err(|why| refusal(&spec.name, why))?;
         }
         Ok(())
     }
@@ -59,6 +65,7 @@ impl State {
                     let declared = spec.volumes.iter().find(|declared| declared.name == volume.name);
                     volume.wanted_bytes = declared.map_or(0, rounded).max(volume.agreed_bytes);
                 }
+                self.add_volumes(&mut set, spec);
                 set
             }
             known => {
@@ -71,6 +78,18 @@ impl State {
         };
         self.volumes.sets.insert(spec.name.clone(), Arc::new(set));
     }
+
+    /// V17.
+    fn add_volumes(&self, set: &mut VolumeSet, spec: &ServiceSpec) {
+        if !self.has_features(features::LEVEL_19_ADDED_VOLUMES) {
+            return;
+        }
+        for declared in &spec.volumes {
+            if set.volume(&declared.name).is_none() && set.volumes.len() < MAX_VOLUMES {
+                set.volumes.push(Volume { pending_since: Some(self.now), ..new_volume(declared) });
+            }
+        }
+    }
 }
 
 pub(super) fn new_volume(spec: &VolumeSpec) -> Volume {
@@ -81,17 +100,19 @@ pub(super) fn new_volume(spec: &VolumeSpec) -> Volume {
         agreed_bytes: rounded(spec),
         is_formatted: false,
         snapshot: None,
+        pending_since: None,
     }
 }
 
-fn mismatch(set: &VolumeSet, declared: &VolumeSpec) -> Option<String> {
+fn mismatch(set: &VolumeSet, declared: &VolumeSpec, may_add: bool) -> Option<String> {
     let name = &declared.name;
     let Some(volume) = set.volume(name) else {
         let names: Vec<&str> = set.volumes.iter().map(|volume| volume.name.as_str()).collect();
-        return Some(format!(
+        let why = format!(
             "volume {name} cannot be added to the existing ones ({}); use a directory on one of those",
             names.join(", ")
-        ));
+        );
+        return (!may_add).then_some(why);
     };
     if volume.file_system != declared.file_system {
         Some(format!("volume {name} has the type {}, which cannot be changed", volume.file_system.as_str()))
